@@ -1,9 +1,12 @@
-//! Lets transactions that wait for the same keys share one two-phase commit (P16).
+//! Group commit over shards: transactions on the same keys share one two-phase commit (P16).
 //!
 //! A key is locked for two commits in each transaction, so a hot key would serve only a few hundred
 //! transactions a second. Of this node's transactions on the same keys, only one is in progress.
-//! The others wait here, and then run together: the first one leads, and the rest are its *riders*.
+//! The others wait here, and then run as one *batch*, in the order of their arrival.
 //! To clients that looks like one transaction after the other.
+//!
+//! Invariants: a [`BatchKey`] has a queue exactly while commands that carry this key are in
+//! progress; the end of those commands begins the next batch; waiting commands hold no locks.
 
 use std::collections::VecDeque;
 
@@ -17,7 +20,7 @@ use super::{Commands, Coordinator, CoordinatorIo};
 use crate::context::Context;
 use crate::requests::errors;
 
-/// The most requests of one shared transaction.
+/// A batch with this many requests takes no further commands.
 pub(super) const REQUESTS_MAX: usize = 512;
 /// Commands with more requests or bytes run alone.
 const OWN_REQUESTS_MAX: usize = 64;
@@ -35,32 +38,101 @@ pub(crate) enum BatchKey {
 }
 
 impl BatchKey {
-    /// Returns `None` for commands that run alone. The secondaries compute their replies before the
-    /// primary knows whether a watch is broken, so commands with a watch do.
+    /// Returns `None` for commands that run alone.
     fn of(commands: &Commands, level: u8) -> Option<Self> {
+        // A broken watch aborts the whole transaction, and the shards check only one client's
+        // watch.
+        if !commands.client.watch.is_empty() {
+            return None;
+        }
+        // These limits bound the size of a batch's entries.
         let requests = &commands.requests;
-        let bytes: usize = requests.iter().map(|it| it.args().bytes().len()).sum();
-        if !commands.client.watch.is_empty()
-            || requests.len() > OWN_REQUESTS_MAX
-            || bytes > OWN_BYTES_MAX
-        {
+        let bytes: usize = requests.iter().map(|request| request.args().bytes().len()).sum();
+        if requests.len() > OWN_REQUESTS_MAX || bytes > OWN_BYTES_MAX {
             return None;
         }
         if !commands.is_computation() {
-            let slots = sorted(requests.iter().map(|it| it.slot).collect());
-            return (!slots.contains(&WHOLE_SHARD)).then_some(Self::Split(slots));
+            Self::of_split(commands)
+        } else if commands.runs_at_home(level) {
+            Self::of_call(commands)
+        } else {
+            Self::of_pop(commands)
         }
-        if commands.runs_at_home(level) {
-            let keys = Some(commands.declared_keys()).filter(|keys| !keys.is_empty());
-            return keys.filter(|_| !is_optimistic(commands)).map(|keys| Self::Call(sorted(keys)));
-        }
-        let [pop] = &requests[..] else { return None };
-        let spec = entry_of(pop.args())?;
-        let pops_one =
-            spec.role == Role::PopFirst && !matches!(spec.further_keys, FurtherKeys::Counted(_));
-        let is_list = spec.family == Family::List;
-        pops_one.then(|| Self::Pop { is_list, keys: sorted(commands.declared_keys()) })
     }
+
+    fn of_split(commands: &Commands) -> Option<Self> {
+        let slots = sorted(commands.requests.iter().map(|request| request.slot).collect());
+        // Equal slots must imply equal shards, and a command without keys may go to any shard.
+        if slots.contains(&WHOLE_SHARD) {
+            return None;
+        }
+        Some(Self::Split(slots))
+    }
+
+    fn of_call(commands: &Commands) -> Option<Self> {
+        let keys = commands.declared_keys();
+        // Calls without declared keys need not have any key in common.
+        if keys.is_empty() {
+            return None;
+        }
+        // A validated read takes no locks, and has no commit to share.
+        if is_optimistic(commands) {
+            return None;
+        }
+        Some(Self::Call(sorted(keys)))
+    }
+
+    fn of_pop(commands: &Commands) -> Option<Self> {
+        let [pop] = &commands.requests[..] else { return None };
+        let spec = entry_of(pop.args())?;
+        if spec.role != Role::PopFirst {
+            return None;
+        }
+        // The plan of a batch counts one element for each pop, but `LMPOP` and the like take more.
+        if matches!(spec.further_keys, FurtherKeys::Counted(_)) {
+            return None;
+        }
+        Some(Self::Pop {
+            is_list: spec.family == Family::List,
+            keys: sorted(commands.declared_keys()),
+        })
+    }
+
+    fn is_pop(&self) -> bool {
+        matches!(self, Self::Pop { .. })
+    }
+}
+
+/// Answers the waiting pops of clients that have left with null. Their elements would be lost.
+fn drop_abandoned_pops(io: &mut CoordinatorIo<'_>, waiting: &mut VecDeque<Commands>) {
+    let has_left = |pop: &Commands| io.callers.has_left(pop.client.conn);
+    if !waiting.iter().any(has_left) {
+        return;
+    }
+    let (abandoned, present): (VecDeque<_>, _) = waiting.drain(..).partition(has_left);
+    *waiting = present;
+    for pop in abandoned {
+        io.answer(pop, vec![b"_\r\n".to_vec()]);
+    }
+}
+
+/// Takes the next batch off the front of a queue.
+fn take_batch(cx: &Context, waiting: &mut VecDeque<Commands>) -> Option<Commands> {
+    let mut first = waiting.pop_front()?;
+    let mut requests = first.requests.len();
+    // The batch times out with its first commands, so the others must be about as old.
+    let latest_deadline = first.deadline + cx.deadline_slack();
+    while requests < REQUESTS_MAX
+        && let Some(next) = waiting.pop_front_if(|next| next.deadline <= latest_deadline)
+    {
+        requests += next.requests.len();
+        first.batched.push(next);
+    }
+    // Other nodes probably want these keys too, so a parallel attempt would find them locked.
+    if first.is_batch() {
+        first.is_sequential = true;
+    }
+    Some(first)
 }
 
 fn sorted<T: Ord>(mut items: Vec<T>) -> Vec<T> {
@@ -70,12 +142,14 @@ fn sorted<T: Ord>(mut items: Vec<T>) -> Vec<T> {
 }
 
 impl Coordinator {
-    /// Begins commands, or queues them behind this node's transaction on the same keys.
+    /// Begins commands, or queues them until this node's transaction on the same keys has ended.
     pub(super) fn begin_or_queue(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
-        // A blocked client's commit has no deadline, so no other client may depend on it.
+        // A blocked client's commit has no deadline, so no client with a deadline may depend on it.
+        // Hence only blocked clients batch their pops, and they batch nothing else.
         let is_blocked = io.callers.is_blocked(commands.client.conn);
-        let fits = |batch_key: &BatchKey| is_blocked == matches!(batch_key, BatchKey::Pop { .. });
-        if let Some(batch_key) = BatchKey::of(&commands, io.cx.level).filter(fits) {
+        if let Some(batch_key) = BatchKey::of(&commands, io.cx.level)
+            && batch_key.is_pop() == is_blocked
+        {
             if let Some(waiting) = self.waiting.get_mut(&batch_key) {
                 return waiting.push_back(commands);
             }
@@ -89,32 +163,15 @@ impl Coordinator {
     pub(crate) fn begin_waiting(&mut self, io: &mut CoordinatorIo<'_>) {
         while let Some(batch_key) = io.ended.pop() {
             let Some(waiting) = self.waiting.get_mut(&batch_key) else { continue };
-            let is_gone = |it: &Commands| io.callers.has_left(it.client.conn);
-            if matches!(batch_key, BatchKey::Pop { .. }) && waiting.iter().any(is_gone) {
-                // An element that is popped for such a client would be lost.
-                let (gone, present): (VecDeque<_>, _) = waiting.drain(..).partition(is_gone);
-                *waiting = present;
-                for commands in gone {
-                    io.answer(commands, vec![b"_\r\n".to_vec()]);
-                }
+            if batch_key.is_pop() {
+                drop_abandoned_pops(io, waiting);
             }
-            let Some(mut first) = waiting.pop_front() else {
+            let Some(mut batch) = take_batch(io.cx, waiting) else {
                 self.waiting.remove(&batch_key);
                 continue;
             };
-            let mut requests = first.requests.len();
-            // Riders time out with their leader, so they must be about as old.
-            let latest = first.deadline + io.cx.deadline_slack();
-            while requests < REQUESTS_MAX
-                && let Some(member) = waiting.pop_front_if(|it| it.deadline <= latest)
-            {
-                requests += member.requests.len();
-                first.batched.push(member);
-            }
-            // Other nodes probably want these keys too, and would refuse a parallel attempt.
-            first.is_sequential |= !first.batched.is_empty();
-            first.batch_key = Some(batch_key);
-            self.begin_now(io, first);
+            batch.batch_key = Some(batch_key);
+            self.begin_now(io, batch);
         }
     }
 
@@ -122,7 +179,7 @@ impl Coordinator {
     pub(crate) fn expire_waiting(&mut self, io: &mut CoordinatorIo<'_>, now: Time) {
         for waiting in self.waiting.values_mut() {
             while let Some(commands) =
-                waiting.pop_front_if(|it| it.deadline.max(io.cx.timeouts_from) <= now)
+                waiting.pop_front_if(|first| first.times_out_at(io.cx) <= now)
             {
                 let error = errors::not_locked(io.cx, commands.requests[0].shard);
                 io.fail(commands, error);
@@ -133,13 +190,15 @@ impl Coordinator {
     /// When the next wait for other transactions ends.
     pub(crate) fn next_expiry_at(&self, cx: &Context) -> Time {
         let firsts = self.waiting.values().filter_map(VecDeque::front);
-        firsts.map(|commands| commands.deadline.max(cx.timeouts_from)).min().unwrap_or(Time::NEVER)
+        firsts.map(|commands| commands.times_out_at(cx)).min().unwrap_or(Time::NEVER)
     }
 
-    /// Puts commands back at the head of their queue, in their order. Their leader has not ended.
+    /// Puts commands back at the head of their queue, in their order. Their batch has not ended.
     pub(super) fn queue_again(&mut self, batch_key: &BatchKey, all: Vec<Commands>) {
         let waiting =
-            self.waiting.get_mut(batch_key).expect("the queue lasts until its leader ends");
-        all.into_iter().rev().for_each(|commands| waiting.push_front(commands));
+            self.waiting.get_mut(batch_key).expect("the queue lasts until its batch ends");
+        for commands in all.into_iter().rev() {
+            waiting.push_front(commands);
+        }
     }
 }

@@ -1,4 +1,7 @@
 //! A client's commands on their way through the coordinator, with the state that outlives a retry.
+//!
+//! The commands are planned as *parts*: requests that each go to one shard, and get one reply. In a
+//! [batch](super::batching), the first client's [`Commands`] own those of the other clients.
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::execute::home_call::Keys;
@@ -26,7 +29,7 @@ pub(crate) struct Commands {
     pub(super) map_epoch: u64,
     /// When the commands time out.
     pub(super) deadline: Time,
-    /// Whether the shards lock their keys one at a time.
+    /// Whether the next attempt locks one shard at a time, ascending, and so may wait for locks.
     pub(super) is_sequential: bool,
     /// Whether the commands lock all data shards.
     pub(crate) is_exclusive: bool,
@@ -36,7 +39,8 @@ pub(crate) struct Commands {
     pub(super) home: HomeHistory,
     /// Set if other commands on the same keys wait for the end of these.
     pub(super) batch_key: Option<BatchKey>,
-    /// The commands of other clients that run behind these, in the same transaction.
+    /// The commands of other clients that run after these, in the same transaction. Their own
+    /// `batched` is empty.
     pub(super) batched: Vec<Commands>,
     /// Whether the commands are a pop from a key that had an element when it was locked.
     pub(super) expects_element: bool,
@@ -91,7 +95,7 @@ impl Commands {
         self.scripts.answers.extend(answers);
     }
 
-    /// These commands, and then their riders.
+    /// The commands of all clients of the batch, in the order of their execution.
     pub(super) fn all(&self) -> impl Iterator<Item = &Self> {
         std::iter::once(self).chain(&self.batched)
     }
@@ -102,21 +106,21 @@ impl Commands {
         std::iter::once(self).chain(batched)
     }
 
-    /// Discards the replies of these commands and of their riders before an attempt.
+    /// Discards the replies of the whole batch before an attempt.
     pub(super) fn reset(&mut self) {
         self.gather.reset();
         self.batched.iter_mut().for_each(Self::reset);
     }
 
-    /// Stores the reply to a part. The parts of the riders follow those of these commands.
+    /// Stores the reply to a part. The parts are numbered through the whole batch.
     pub(super) fn store_reply(&mut self, mut part: usize, reply: &[u8]) {
         let batched = self.batched.iter_mut().map(|member| &mut member.gather);
         for gather in std::iter::once(&mut self.gather).chain(batched) {
-            let Some(later) = part.checked_sub(gather.len()) else {
+            if part < gather.len() {
                 gather.answer(part, reply);
                 return;
-            };
-            part = later;
+            }
+            part -= gather.len();
         }
     }
 
@@ -130,9 +134,10 @@ impl Commands {
         keys
     }
 
-    /// The keys that one shard should have, since their values are too large to travel. Undeclared
-    /// keys may be many and short-lived, so they count only once the declared ones have met.
+    /// The keys that one shard should have, since their values are too large to lend. Undeclared
+    /// keys may be many and short-lived, so they count only once the declared ones share a shard.
     pub(super) fn keys_to_gather(&self, cx: &Context) -> Vec<Vec<u8>> {
+        // An exclusive call has named the keys of its largest value in `extra_keys`.
         let mut keys = if self.is_exclusive { Keys::new() } else { self.declared_keys() };
         let owner = |(_, key): &(u8, Vec<u8>)| cx.map.as_ref()?.owner_of(key);
         if keys.iter().all(|key| owner(key) == owner(&keys[0])) {
@@ -141,14 +146,31 @@ impl Commands {
         keys.into_iter().map(|(_, key)| key).collect()
     }
 
-    /// Whether keys have moved since these commands or their riders were planned.
+    /// Whether keys have moved since any commands of the batch were planned. The requests may then
+    /// address the former owners, so the commands must fail with `KEYS_MOVED`, and be planned
+    /// again.
     pub(super) fn are_outdated(&self, cx: &Context) -> bool {
         self.all().any(|commands| commands.map_epoch != cx.map_epoch())
     }
 
+    /// Whether the commands of other clients share the transaction.
+    pub(super) fn is_batch(&self) -> bool {
+        !self.batched.is_empty()
+    }
+
+    /// Whether some command has keys in several shards, and can't be split.
+    pub(super) fn is_computation(&self) -> bool {
+        self.requests.iter().any(|request| request.spans_shards)
+    }
+
+    /// The deadline, which is postponed while a node reports long work (P34).
+    pub(super) fn times_out_at(&self, cx: &Context) -> Time {
+        self.deadline.max(cx.timeouts_from)
+    }
+
     /// Whether enough time is left to learn whether the primary commits.
     pub(super) fn has_time_to_commit(&self, cx: &Context) -> bool {
-        self.deadline.max(cx.timeouts_from).since(cx.last_now.time) >= cx.deadline_slack()
+        self.times_out_at(cx).since(cx.last_now.time) >= cx.deadline_slack()
     }
 }
 

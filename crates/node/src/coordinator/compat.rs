@@ -6,9 +6,8 @@
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Merge, PartReply};
-use flotilla_kv::entry::WHOLE_SHARD;
 
-use super::{Commands, Coordinator, CoordinatorIo};
+use super::{Commands, Coordinator, CoordinatorIo, Outgoing};
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply};
 
 /// A command for all shards, and the rule that merges their replies.
@@ -37,9 +36,10 @@ impl Coordinator {
     ) {
         let shards = io.cx.data_shards.clone();
         let replies = vec![None; shards.len()];
-        let (number, deadline) = (io.requests.next_number(), io.cx.request_deadline());
+        let number = io.requests.next_number();
+        let deadline = io.cx.request_deadline();
         for (shard, part) in shards.into_iter().zip(0..) {
-            let read = (CoordinatorRequest::Query(part), WHOLE_SHARD, query.args.clone());
+            let read = Outgoing::without_slot(CoordinatorRequest::Query(part), query.args.clone());
             io.submit(RequestKind::Read, shard, number, [read], deadline);
         }
         self.work.insert(number, PendingQuery { query, replies, commands });

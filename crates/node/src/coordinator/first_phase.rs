@@ -1,9 +1,15 @@
 //! The first phase of two-phase commit: the shards lock their keys, and the primary decides (P16).
 //!
-//! A *split* transaction locks its keys in the secondaries (`HOLD`); then the primary executes its
-//! part (`RUN`), which commits. A transaction on *borrowed* values locks its keys in all shards.
-//! The node computes the writes, and *writes back* with the same two steps. A call at
-//! [home](super::home) locks the lent keys in the secondaries; then the primary executes it all.
+//! One participant is the *primary*: its log entry is the commit point. The others are
+//! *secondaries*. `HOLD` is the prepare: a shard locks keys and computes replies, but changes no
+//! data. `RUN` makes the primary execute its part and record the commit. An attempt has one or more
+//! rounds of `HOLD`:
+//!
+//! | attempt | first round | later rounds | commit |
+//! |---|---|---|---|
+//! | split by key | secondaries | none | `RUN` |
+//! | on [borrowed](super::borrow) values | all shards | secondaries with writes | `RUN` |
+//! | at [home](super::home) | shards that lend values | shards with further keys | the call |
 //!
 //! There are no deadlocks, because a transaction waits only in a shard above all shards where it
 //! holds locks. The first attempt asks the shards in parallel, and none waits. If one is busy, the
@@ -38,8 +44,8 @@ pub(super) struct FirstPhase {
     refused: Vec<ShardId>,
     /// Shards that may wait for locked keys are asked one at a time.
     locking: Locking,
-    /// Whether all participants may hold locks from an earlier round.
-    is_write_back: bool,
+    /// Whether all participants may hold locks, also those that this round has not asked.
+    all_may_hold_locks: bool,
     /// The decision if the attempt ended now.
     decision: Decision,
     /// The lent values that a committed call has changed.
@@ -71,12 +77,13 @@ impl FirstPhase {
     /// is the primary.
     pub(super) fn split(id: TransactionId, shards: &[ShardId], is_sequential: bool) -> Self {
         let (&primary, secondaries) = shards.split_last().expect("a transaction has a shard");
-        // A transaction that holds no locks yet may wait.
-        Self::borrow(id, primary, secondaries.to_vec(), is_sequential || secondaries.len() == 1)
+        // With a single secondary the attempt holds no lock while it waits, and can't deadlock.
+        let may_wait = is_sequential || secondaries.len() == 1;
+        Self::new(id, primary, secondaries.to_vec(), may_wait)
     }
 
     /// An attempt that first locks the keys in all of `shards`, ascending.
-    pub(super) fn borrow(
+    pub(super) fn new(
         id: TransactionId,
         primary: ShardId,
         shards: Vec<ShardId>,
@@ -91,26 +98,29 @@ impl FirstPhase {
             asked: 0,
             locked: 0,
             refused: Vec::new(),
-            locking: locking_of(is_sequential),
-            is_write_back: false,
+            locking: if is_sequential { Locking::Wait } else { Locking::Try },
+            all_may_hold_locks: false,
             decision: Decision::Abort,
             results: ShardDumps::new(),
         }
     }
 
     /// Continues an attempt that has borrowed its values. Only secondaries with writes prepare.
+    /// `adds_keys` says that the writes have keys which the first round has not named.
     pub(super) fn write_back(self, adds_keys: bool, has_writes: impl Fn(ShardId) -> bool) -> Self {
         assert!(self.is_locked(), "writes are computed only from locked values");
-        let to_lock = self.secondaries.iter().copied().filter(|it| has_writes(*it)).collect();
-        // A shard can try only the writes of keys that its lock names. If recovery has released
-        // that lock, a wait would break the order of shards.
+        let to_lock = self.secondaries.iter().copied().filter(|shard| has_writes(*shard)).collect();
+        // A prepare executes the writes, and then restores only the keys that its lock names. So
+        // new keys must join the lock. Neither mode waits: if recovery has released the first
+        // round's lock, a wait would break the order of shards.
         let locking = if adds_keys { Locking::More } else { Locking::Try };
-        Self { to_lock, asked: 0, locked: 0, locking, is_write_back: true, ..self }
+        Self { to_lock, asked: 0, locked: 0, locking, all_may_hold_locks: true, ..self }
     }
 
-    /// Records that the primary gets a call, in which it may take locks too.
-    pub(super) fn call_primary(&mut self) {
-        self.is_write_back = true;
+    /// Records that the primary gets a request in which it may take locks too. An abort then goes
+    /// to all participants.
+    pub(super) fn expect_locks_in_primary(&mut self) {
+        self.all_may_hold_locks = true;
     }
 
     /// Whether the primary may wait for locked keys: the attempt holds none in a higher shard.
@@ -134,13 +144,13 @@ impl FirstPhase {
     }
 
     /// Records that the primary has committed a call, with the lent values that have changed.
-    pub(super) fn commit(&mut self, results: ShardDumps) {
+    pub(super) fn record_commit(&mut self, results: ShardDumps) {
         self.decide(Decision::Commit);
         self.results = results;
     }
 
     /// Records that the primary may have committed a call.
-    pub(super) fn doubt(&mut self) {
+    pub(super) fn record_unknown_outcome(&mut self) {
         self.decide(Decision::Unknown);
     }
 
@@ -172,6 +182,7 @@ impl FirstPhase {
                 self.decide(Decision::Commit);
                 Step::Committed
             }
+            // Only the simulator forces this branch.
             ReplyKind::Ok if Branch::LockRefused.is_forced() => Step::Retry,
             ReplyKind::Ok => {
                 assert!(self.locked < self.asked, "each grant answers a request of this round");
@@ -185,7 +196,9 @@ impl FirstPhase {
             }
             // The primary was not asked, so nothing can commit.
             ReplyKind::Uncertain => Step::TimedOut(reply.shard),
+            // Another transaction holds a key, or recovery has aborted this attempt.
             ReplyKind::Busy | ReplyKind::Aborted => Step::Retry,
+            // The request has certainly had no effect.
             ReplyKind::Refused => {
                 self.refused.push(reply.shard);
                 Step::Failed(reply.bytes)
@@ -197,10 +210,13 @@ impl FirstPhase {
     /// The second phase that ends this attempt: the decision goes to each shard that may hold
     /// locks.
     pub(super) fn second_phase(&self) -> SecondPhase {
-        let shards = if self.is_write_back {
+        let shards = if self.all_may_hold_locks {
+            let mut shards = self.secondaries.clone();
             // A commit has released the primary's locks.
-            let primary = Some(self.primary).filter(|_| !self.is_committed());
-            self.secondaries.iter().copied().chain(primary).collect()
+            if !self.is_committed() {
+                shards.push(self.primary);
+            }
+            shards
         } else {
             // A shard that has not answered may hold locks too.
             let asked = self.to_lock[..self.asked].iter().copied();
@@ -257,10 +273,6 @@ impl FirstPhase {
     pub(super) fn is_committed(&self) -> bool {
         self.decision == Decision::Commit
     }
-}
-
-fn locking_of(is_sequential: bool) -> Locking {
-    if is_sequential { Locking::Wait } else { Locking::Try }
 }
 
 #[cfg(test)]

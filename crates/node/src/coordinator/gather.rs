@@ -1,5 +1,9 @@
 //! Scatter/gather: collects and combines the partial replies of a command over several slots or
 //! shards.
+//!
+//! A *part* is one request to one shard. The replies arrive in any order, and only the first reply
+//! to a part counts. The combined reply never invites a retry of a write that some shard may have
+//! applied.
 
 use std::ops::Range;
 
@@ -12,17 +16,21 @@ use crate::id_map::IdMap;
 use crate::requests::errors::PARTLY_APPLIED;
 use crate::requests::shard_reply::{ErrorCode, KEYS_MOVED, is_refusal, is_uncertain};
 
+/// The replies to a batch of reads may be as long as those of this many single commands.
+const FULL_REPLIES_MAX: usize = 4;
+
 /// A command that waits for the replies of its parts.
 #[derive(Debug)]
 pub(crate) struct Gather {
     /// The command's place in the client's reply queue.
     pub(crate) place: u64,
     /// Whether the command writes.
-    write: bool,
+    is_write: bool,
     /// Whether the command is `WATCH`, whose parts change no data.
     is_watch: bool,
-    whole: GatherKind,
-    parts: Vec<Part>,
+    kind: GatherKind,
+    parts: Vec<GatheredPart>,
+    /// The number of parts without a reply.
     missing: usize,
     /// The replies so far, in the order of their arrival; none if they are too long to send.
     replies: Vec<u8>,
@@ -52,7 +60,7 @@ impl Gathers {
     /// Stores the reply of one part. Removes and returns the command once no reply is missing.
     pub(crate) fn on_reply(&mut self, id: u64, part: usize, reply: &[u8]) -> Option<Gather> {
         let is_complete = self.all.get_mut(&id)?.answer(part, reply);
-        is_complete.then(|| self.all.remove(&id))?
+        if is_complete { self.all.remove(&id) } else { None }
     }
 }
 
@@ -85,32 +93,38 @@ pub(crate) enum Member {
 }
 
 #[derive(Debug)]
-struct Part {
+struct GatheredPart {
     /// The position in `replies`.
     reply: Option<Range<usize>>,
+    /// The positions of the part's keys in the whole command.
     positions: Vec<u32>,
 }
 
 impl Gather {
     /// Starts gathering one command. `positions` lists, for each part, the positions of its keys in
     /// the whole command (empty if the order of keys does not matter).
-    pub(crate) fn new(place: u64, write: bool, combine: Merge, positions: Vec<Vec<u32>>) -> Self {
-        Self::of(place, write, GatherKind::Command(combine), positions)
+    pub(crate) fn new(
+        place: u64,
+        is_write: bool,
+        combine: Merge,
+        positions: Vec<Vec<u32>>,
+    ) -> Self {
+        Self::of(place, is_write, GatherKind::Command(combine), positions)
     }
 
     /// Like `new`, for the commands of a transaction.
     pub(crate) fn of_transaction(
         place: u64,
-        write: bool,
+        is_write: bool,
         members: Vec<Member>,
         positions: Vec<Vec<u32>>,
     ) -> Self {
-        Self::of(place, write, GatherKind::Transaction { has_check: false, members }, positions)
+        Self::of(place, is_write, GatherKind::Transaction { has_check: false, members }, positions)
     }
 
     /// Makes a transaction's first part a check that decides if the other parts run.
     pub(crate) fn with_leading_check(mut self) -> Self {
-        if let GatherKind::Transaction { has_check, .. } = &mut self.whole {
+        if let GatherKind::Transaction { has_check, .. } = &mut self.kind {
             *has_check = true;
         }
         self
@@ -119,16 +133,16 @@ impl Gather {
     /// Like `new`, for a batch of commands with one reply each.
     pub(crate) fn of_batch(
         place: u64,
-        write: bool,
+        is_write: bool,
         members: Vec<Member>,
         positions: Vec<Vec<u32>>,
     ) -> Self {
-        Self::of(place, write, GatherKind::Batch(members), positions)
+        Self::of(place, is_write, GatherKind::Batch(members), positions)
     }
 
     /// Like `new`, for a command that is one request.
-    pub(crate) fn of_request(place: u64, write: bool) -> Self {
-        Self::of_batch(place, write, vec![Member::Parts(1, None)], vec![Vec::new()])
+    pub(crate) fn of_request(place: u64, is_write: bool) -> Self {
+        Self::of_batch(place, is_write, vec![Member::Parts(1, None)], vec![Vec::new()])
     }
 
     /// Collects the replies to the parts of a `WATCH`.
@@ -136,15 +150,15 @@ impl Gather {
         Self { is_watch: true, ..Self::new(place, true, Merge::Combine(Combine::AllOk), positions) }
     }
 
-    fn of(place: u64, write: bool, whole: GatherKind, positions: Vec<Vec<u32>>) -> Self {
+    fn of(place: u64, is_write: bool, kind: GatherKind, positions: Vec<Vec<u32>>) -> Self {
         let missing = positions.len();
-        let part = |positions| Part { reply: None, positions };
+        let part = |positions| GatheredPart { reply: None, positions };
         let parts = positions.into_iter().map(part).collect();
         Self {
             place,
-            write,
+            is_write,
             is_watch: false,
-            whole,
+            kind,
             parts,
             missing,
             replies: Vec::new(),
@@ -161,31 +175,33 @@ impl Gather {
     /// Expects `count` replies, to be joined by `combine`, in place of the reply to the only
     /// request.
     pub(crate) fn split_only_request(&mut self, count: usize, combine: Merge) {
-        if let GatherKind::Transaction { members, .. } | GatherKind::Batch(members) =
-            &mut self.whole
+        if let GatherKind::Transaction { members, .. } | GatherKind::Batch(members) = &mut self.kind
         {
-            let asked = members.iter_mut().find(|it| matches!(it, Member::Parts(1.., _)));
+            let asked = members.iter_mut().find(|member| matches!(member, Member::Parts(1.., _)));
             *asked.expect("one command owns the request") = Member::Parts(count, Some(combine));
         }
-        self.parts.resize_with(count, || Part { reply: None, positions: Vec::new() });
+        self.parts.resize_with(count, || GatheredPart { reply: None, positions: Vec::new() });
         self.reset();
     }
 
     /// Discards all replies before a retry.
     pub(crate) fn reset(&mut self) {
-        self.parts.iter_mut().for_each(|part| part.reply = None);
+        for part in &mut self.parts {
+            part.reply = None;
+        }
         self.replies.clear();
-        (self.missing, self.bytes) = (self.parts.len(), 0);
+        self.missing = self.parts.len();
+        self.bytes = 0;
     }
 
     /// Whether the first part is a check that decides if the other parts run.
     pub(crate) fn begins_with_check(&self) -> bool {
-        matches!(self.whole, GatherKind::Transaction { has_check: true, .. })
+        matches!(self.kind, GatherKind::Transaction { has_check: true, .. })
     }
 
     /// Removes that leading check, if present.
     pub(crate) fn remove_leading_check(&mut self) {
-        if let GatherKind::Transaction { has_check, .. } = &mut self.whole
+        if let GatherKind::Transaction { has_check, .. } = &mut self.kind
             && std::mem::take(has_check)
         {
             self.parts.remove(0);
@@ -209,6 +225,8 @@ impl Gather {
 
     /// Stores the reply of one part. Returns true if no reply is missing any more.
     pub(crate) fn answer(&mut self, part: usize, reply: &[u8]) -> bool {
+        // A computation stores its own reply first, and the replies to its writes must not replace
+        // it.
         if self.parts[part].reply.is_some() {
             return self.missing == 0;
         }
@@ -216,6 +234,7 @@ impl Gather {
         self.parts[part].reply = Some(self.bytes..self.bytes + reply.len());
         self.bytes += reply.len();
         if self.is_too_long() {
+            // The client will get an error, so the memory is freed at once.
             self.replies = Vec::new();
         } else {
             self.replies.extend_from_slice(reply);
@@ -223,15 +242,18 @@ impl Gather {
         self.missing == 0
     }
 
-    fn reply_of(&self, part: &Part) -> Option<&[u8]> {
+    fn reply_of(&self, part: &GatheredPart) -> Option<&[u8]> {
         self.replies.get(part.reply.clone()?)
     }
 
     /// Whether a read's replies exceed the reply limit. Replies to writes are short.
     fn is_too_long(&self) -> bool {
-        let commands =
-            if let GatherKind::Batch(members) = &self.whole { members.len().min(4) } else { 1 };
-        !self.write && self.bytes > self.bytes_max.max(commands * MAX_REPLY_BYTES)
+        let commands = if let GatherKind::Batch(members) = &self.kind {
+            members.len().min(FULL_REPLIES_MAX)
+        } else {
+            1
+        };
+        !self.is_write && self.bytes > self.bytes_max.max(commands * MAX_REPLY_BYTES)
     }
 
     fn answered(&self) -> Vec<PartReply<'_>> {
@@ -244,7 +266,7 @@ impl Gather {
 
     /// The combined replies: one per command for a batch, otherwise a single reply.
     pub(crate) fn answers(&self) -> Vec<Vec<u8>> {
-        let GatherKind::Batch(members) = &self.whole else { return vec![self.combined()] };
+        let GatherKind::Batch(members) = &self.kind else { return vec![self.combined()] };
         if self.is_too_long() {
             return vec![reply_too_long(self.bytes_max)];
         }
@@ -263,17 +285,24 @@ impl Gather {
         if let Some(uncertain) = replies().find(|reply| is_uncertain(reply)) {
             return uncertain.to_vec();
         }
+        // The node plans the command again by the new slot map (P14).
         if replies().any(|reply| reply == KEYS_MOVED) {
             return KEYS_MOVED.to_vec();
         }
         // After a retryable error the client would apply the successful parts twice.
-        if self.write && replies().any(is_refusal) && !replies().all(is_refusal) {
-            let is_busy = |it: &&[u8]| ErrorCode::of(it) == Some(ErrorCode::BusyScript);
-            let busy = replies().find(is_busy).filter(|_| self.is_watch);
-            return busy.unwrap_or(PARTLY_APPLIED).to_vec();
+        if self.is_write && replies().any(is_refusal) && !replies().all(is_refusal) {
+            // A `WATCH` changes no data, so its client may learn that a script is in the way.
+            let is_busy = |reply: &&[u8]| ErrorCode::of(reply) == Some(ErrorCode::BusyScript);
+            if self.is_watch
+                && let Some(busy) = replies().find(is_busy)
+            {
+                return busy.to_vec();
+            }
+            return PARTLY_APPLIED.to_vec();
         }
-        let (parts, mut out) = (self.answered(), Vec::new());
-        match &self.whole {
+        let parts = self.answered();
+        let mut out = Vec::new();
+        match &self.kind {
             GatherKind::Batch(members) => {
                 answer_each(members, &parts, |member| out.extend_from_slice(&member));
             }
@@ -298,12 +327,14 @@ fn answer_members(
         return out.extend_from_slice(refused.reply);
     }
     if has_check && let Some((check, rest)) = parts.split_first() {
+        // The shard has skipped the commands; for a broken watch the reply is null.
         if check.reply != encode::OK {
             return out.extend_from_slice(check.reply);
         }
         parts = rest;
     }
-    let commands = |it: &Member| if let Member::Compounds(_, parts) = it { parts.len() } else { 1 };
+    let commands =
+        |member: &Member| if let Member::Compounds(_, parts) = member { parts.len() } else { 1 };
     encode::array_header(out, members.iter().map(commands).sum());
     answer_each(members, parts, |member| out.extend_from_slice(&member));
 }
@@ -341,9 +372,9 @@ fn answer_each(members: &[Member], mut parts: &[PartReply<'_>], mut answer: impl
 mod tests {
     use super::*;
 
-    fn combined(write: bool, replies: [&[u8]; 2]) -> Vec<u8> {
+    fn combined(is_write: bool, replies: [&[u8]; 2]) -> Vec<u8> {
         let mut gather =
-            Gather::new(1, write, Merge::Combine(Combine::Sum), vec![vec![0], vec![1]]);
+            Gather::new(1, is_write, Merge::Combine(Combine::Sum), vec![vec![0], vec![1]]);
         assert!(!gather.answer(0, replies[0]));
         assert!(gather.answer(1, replies[1]));
         gather.combined()

@@ -12,28 +12,33 @@
 //! | may not wait for a locked key | releases all locks, waits for the home, and begins again |
 //! | asks for `INFO` | releases all locks, gets the replies, and begins again |
 //! | needs all keys, or lacks keys again and again | [locks all shards](super::borrow) |
+//!
+//! The home is the primary of the [two-phase commit](super::first_phase). In each case of the
+//! table, the call has changed no data.
+//!
+//! Invariants: the home gets the call only while all lent values are locked; a call that may have
+//! committed never runs again; the error of one call in a batch reaches no other client.
 
 use std::slice::Iter;
 
 use flotilla_kv::command::{Spec, entry_of};
-use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::home_call::{HomeCall, HomeReply, Keys, TOO_MUCH};
 use flotilla_kv::rare::Branch;
 use flotilla_kv::scripts::{ScriptCall, ScriptNotes, ScriptReply, ScriptSetting};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_shard::{Gate, ShardId};
 
-use super::borrow::{EXTENSIONS_MAX, MissingInput, RESTARTS_FOR_RECEIVERS, TOO_MANY_KEYS};
 use super::compat::KeyspaceQuery;
 use super::first_phase::{FirstPhase, Step};
-use super::loans::{KeyGroup, Loans, NoLoan};
+use super::loans::{KeyGroup, LoanError, Loans};
+use super::restart::{EXTENSIONS_MAX, MissingInput, RESTARTS_FOR_RECEIVERS, TOO_MANY_KEYS};
 use super::validated_read::{ReadPath, is_optimistic};
-use super::{Commands, Coordinator, CoordinatorIo, Effect};
+use super::{Commands, Coordinator, CoordinatorIo, Effect, Outgoing};
 use crate::limits::{BORROWED_BYTES_MAX, RESTARTS_MAX};
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply, errors};
 
 /// After this many refusals of its home, a call also locks the home's keys, in the order of shards.
-/// A call that did so at once would make the calls behind it do the same, for ever.
+/// A call that did so at once would make all later calls do the same, for ever.
 const REFUSALS_MAX: u32 = 3;
 
 /// The outcomes of a call's earlier attempts.
@@ -42,7 +47,7 @@ pub(super) struct HomeHistory {
     /// Whether the commands can't run at home, so that this node executes them.
     pub(super) runs_on_node: bool,
     /// The number of attempts in which a shard has refused to lend large values.
-    moves: u32,
+    pub(super) home_changes: u32,
     /// The number of attempts that have found the home's keys locked.
     refusals: u32,
 }
@@ -61,24 +66,35 @@ impl CallAtHome {
     /// Asks a shard to lock its keys and, unless it is the home, to lend their values.
     fn lock(&self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
         let hold = self.attempt.hold(self.commands.client.watch_in(shard));
-        let own = self.loans.at_home().filter(|group| group.shard == shard);
-        let requests = std::iter::once((CoordinatorRequest::Lend, WHOLE_SHARD, hold))
+        let home_keys = self.loans.at_home().filter(|group| group.shard == shard);
+        let requests = std::iter::once(Outgoing::without_slot(CoordinatorRequest::Lend, hold))
             .chain(self.loans.requests(shard))
-            .chain(own.flat_map(KeyGroup::locks));
-        let (number, deadline) = (self.attempt.number(), self.commands.deadline);
-        io.submit(RequestKind::Write, shard, number, requests, deadline);
+            .chain(home_keys.flat_map(KeyGroup::locks));
+        io.submit(
+            RequestKind::Write,
+            shard,
+            self.attempt.number(),
+            requests,
+            self.commands.deadline,
+        );
     }
 
-    /// Encodes the call; `None` if that is too long for a log entry.
+    /// Encodes the call; `None` if the call is too long for a log entry.
     fn encode(&self) -> Option<ArgsBuf> {
         let Self { attempt, commands, loans, .. } = self;
         assert!(attempt.is_locked(), "a call runs only on locked values");
         assert!(loans.missing().is_empty(), "a call runs only with all lent values");
-        let lenders = attempt.participants().filter(|shard| *shard != loans.home);
-        let dumps: Vec<_> = lenders.map(|it| (it.0, loans.dump(|of| of == it))).collect();
-        let requests = || commands.all().flat_map(|it| &it.requests);
-        let scripts: Vec<_> = requests().map(|it| with_answers(it.args(), commands)).collect();
-        let encoded = requests().zip(&scripts);
+        // A secondary that only checks a watch has an empty dump, since the home takes its list of
+        // secondaries from the dumps.
+        let secondaries = attempt.participants().filter(|shard| *shard != loans.home);
+        let dumps: Vec<_> = secondaries.map(|shard| (shard.0, loans.dump_of(shard))).collect();
+        let requests = || commands.all().flat_map(|member| &member.requests);
+        let scripts: Vec<_> =
+            requests().map(|request| with_script_input(request.args(), commands)).collect();
+        let encoded = requests().zip(&scripts).map(|(request, script)| match script {
+            Some(script) => script.as_args(),
+            None => request.args(),
+        });
         let call = HomeCall {
             id: attempt.id(),
             home: loans.home.0,
@@ -87,35 +103,42 @@ impl CallAtHome {
             is_watched: !commands.client.watch.is_empty(),
             is_long: false,
             dumps: dumps.iter().map(|(shard, dump)| (*shard, &dump[..])).collect(),
-            commands: encoded
-                .map(|(it, script)| script.as_ref().map_or(it.args(), ArgsBuf::as_args))
-                .collect(),
+            commands: encoded.collect(),
         };
-        (call.bytes() <= BORROWED_BYTES_MAX).then(|| call.to_args())
+        if call.bytes() > BORROWED_BYTES_MAX {
+            return None;
+        }
+        Some(call.to_args())
     }
 }
 
 /// Adds the replies that earlier runs have lacked to a call of a script; `None` for other commands.
-fn with_answers(args: Args<'_>, commands: &Commands) -> Option<ArgsBuf> {
-    let (call, input) = (ScriptCall::of(args)?, &commands.scripts);
+fn with_script_input(args: Args<'_>, commands: &Commands) -> Option<ArgsBuf> {
+    let call = ScriptCall::of(args)?;
+    let input = &commands.scripts;
     let mut setting = ScriptSetting::of(args);
     setting.may_ask_for_receivers = input.restarts < RESTARTS_FOR_RECEIVERS;
-    // A kill would also end the calls of the other clients.
-    if !commands.batched.is_empty() {
+    // A client can kill a trial run (P34), which would also end the calls of the other clients.
+    if commands.is_batch() {
         setting.forbid_trial();
     }
-    setting.answers.extend(input.answers.iter().map(|(asked, it)| (asked.as_args(), &it[..])));
+    setting
+        .answers
+        .extend(input.answers.iter().map(|(asked, reply)| (asked.as_args(), &reply[..])));
     Some(call.to_args_with(&setting).with_context_of(args))
 }
 
 impl Coordinator {
-    /// Begins an attempt of commands in their home. Commands without keys have none.
+    /// Begins an attempt of commands in their home.
     pub(super) fn begin_at_home(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
         let Some(loans) = self.loans_of(io, &commands) else {
+            // Commands without keys have no home.
             return self.begin_on_node(io, commands);
         };
-        let (home, mut shards) = (loans.home, loans.missing());
+        let home = loans.home;
+        let mut shards = loans.missing();
         commands.reset();
+        // A read can validate the lent values afterwards, and needs no locks.
         if !shards.is_empty() && is_optimistic(&commands) {
             return self.attempt_read(io, commands, ReadPath::Home(loans.into()));
         }
@@ -125,116 +148,138 @@ impl Coordinator {
         if let Some(shard) = io.unreachable_among(&shards).or(io.unreachable_among(&[home])) {
             return self.delay(io, shard, commands, Self::begin_computation);
         }
-        shards
-            .extend(Branch::HomeLocked.or(commands.home.refusals >= REFUSALS_MAX).then_some(home));
+        // Without a position in the home's lock queue, a call on busy keys could starve.
+        if Branch::HomeLocked.or(commands.home.refusals >= REFUSALS_MAX) {
+            shards.push(home);
+        }
         shards.sort_unstable();
         shards.dedup();
-        // A transaction that holds no locks yet may wait.
+        // With a single shard the attempt holds no lock while it waits, and can't deadlock.
         let is_sequential = commands.is_sequential || shards.len() == 1;
-        let id = io.cx.transaction_id(io.requests.next_number());
-        let mut attempt = FirstPhase::borrow(id, home, shards, is_sequential);
+        let id = io.new_attempt_id();
+        let mut attempt = FirstPhase::new(id, home, shards, is_sequential);
         let step = attempt.advance();
         self.work.insert(id.number, CallAtHome { attempt, commands, loans, extensions: 0 });
         self.take_home_step(io, id.number, step);
     }
 
+    /// Chooses the home of commands by the sizes that this node knows now.
     fn loans_of(&self, io: &CoordinatorIo<'_>, commands: &Commands) -> Option<Loans> {
-        let keys = [commands.declared_keys(), commands.scripts.extra_keys.clone()];
-        let sizes = (&self.sizes, io.cx.last_now.time);
-        Loans::new(io.cx.map.as_ref()?, keys, sizes, commands.home.moves)
+        Loans::new(io.cx.map.as_ref()?, commands, &self.sizes, io.cx.last_now.time)
     }
 
-    /// Handles a shard's reply to `HOLD`, or its values.
-    pub(super) fn on_lender_reply(
+    /// Handles a shard's reply to `HOLD`.
+    pub(super) fn on_lender_vote(
         &mut self,
         io: &mut CoordinatorIo<'_>,
         number: u64,
-        request: CoordinatorRequest,
         reply: ShardReply<'_>,
     ) {
         let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
-        let CoordinatorRequest::Loan(index) = request else {
-            let step = call.attempt.on_reply(reply);
-            return self.take_home_step(io, number, step);
-        };
-        let sizes = (&mut self.sizes, io.cx.last_now.time);
-        if let Err(why) = call.loans.on_reply(index, reply.bytes, sizes) {
-            let CallAtHome { attempt, commands, loans, .. } = self.work.take::<CallAtHome>(number);
-            self.send_decision(io, &attempt);
-            self.without_loan(io, commands, &loans, &why, reply);
+        let step = call.attempt.on_reply(reply);
+        self.take_home_step(io, number, step);
+    }
+
+    /// Handles a shard's reply with the values of the key group `index`.
+    pub(super) fn on_loan(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        number: u64,
+        index: u32,
+        reply: ShardReply<'_>,
+    ) {
+        let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
+        let now = io.cx.last_now.time;
+        if let Err(error) = call.loans.on_reply(index, reply.bytes, &mut self.sizes, now) {
+            let commands = self.end_call(io, number);
+            self.on_loan_error(io, commands, error, reply);
         } else if call.attempt.is_locked() {
-            self.take_home_step(io, number, Step::Locked);
+            self.call_home(io, number);
         }
     }
 
-    /// Moves a call to the shard whose values were too large, or else ends it with an error.
-    pub(super) fn without_loan(
+    /// Moves a call to the shard whose values were too large, or else ends the call with an error.
+    pub(super) fn on_loan_error(
         &mut self,
         io: &mut CoordinatorIo<'_>,
         mut commands: Commands,
-        loans: &Loans,
-        why: &NoLoan,
+        error: LoanError,
         reply: ShardReply<'_>,
     ) {
-        let (home, is_unlimited) = (loans.home, loans.is_unlimited());
-        commands.home.moves += 1;
-        let stays = || self.loans_of(io, &commands).is_some_and(|next| next.home == home);
-        match reply.kind {
-            ReplyKind::Uncertain => io.fail(commands, errors::not_locked(io.cx, reply.shard)),
-            _ if reply.is_error() => io.fail(commands, reply.bytes),
-            _ if *why == NoLoan::Error || (is_unlimited && stays()) => io.fail(commands, TOO_MUCH),
-            _ => self.begin_computation(io, commands),
+        // The call can't have committed, so the client must not hear that the outcome is unknown.
+        if reply.kind == ReplyKind::Uncertain {
+            return io.fail(commands, errors::not_locked(io.cx, reply.shard));
+        }
+        if reply.is_error() {
+            return io.fail(commands, reply.bytes);
+        }
+        commands.home.home_changes += 1;
+        let is_final = match error {
+            LoanError::LargerThanHome => false,
+            // With the same home, the next attempt would ask for the same values.
+            LoanError::AboveLimit { home } => {
+                self.loans_of(io, &commands).is_some_and(|next| next.home == home)
+            }
+            LoanError::SumAboveLimit | LoanError::NoValues => true,
+        };
+        if is_final {
+            io.fail(commands, TOO_MUCH);
+        } else {
+            self.begin_computation(io, commands);
         }
     }
 
     fn take_home_step(&mut self, io: &mut CoordinatorIo<'_>, number: u64, step: Step<'_>) {
+        let Some(call) = self.work.get::<CallAtHome>(number) else { return };
+        match step {
+            // A call sends no `RUN`: `on_home_reply` learns of the commit.
+            Step::Wait | Step::Committed => {}
+            Step::Lock(shards) => {
+                for shard in shards {
+                    call.lock(io, shard);
+                }
+            }
+            Step::Locked => self.call_home(io, number),
+            Step::Retry => self.retry_call(io, number),
+            Step::TimedOut(shard) => {
+                let error = errors::not_locked(io.cx, shard);
+                self.fail_call(io, number, error.as_bytes());
+            }
+            Step::Failed(reply) => self.fail_call(io, number, reply),
+        }
+    }
+
+    /// Sends a call that holds all its locks to its home.
+    fn call_home(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
         let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
-        let error = match step {
-            Step::Wait | Step::Committed => return,
-            Step::Lock(shards) => return shards.iter().for_each(|shard| call.lock(io, *shard)),
-            // A shard's values follow its grant.
-            Step::Locked if !call.loans.missing().is_empty() => return,
-            // Close to the deadline, a sure abort serves the client better than an unknown outcome.
-            Step::Locked if !call.commands.has_time_to_commit(io.cx) => {
-                Some(errors::not_locked(io.cx, call.loans.home).into_bytes())
+        let home = call.loans.home;
+        // A shard's values follow its reply to `HOLD`, and `on_loan` then comes here again.
+        if !call.loans.missing().is_empty() {
+            return;
+        }
+        // Close to the deadline, a sure abort serves the client better than an unknown outcome.
+        if !call.commands.has_time_to_commit(io.cx) {
+            let error = errors::not_locked(io.cx, home);
+            return self.fail_call(io, number, error.as_bytes());
+        }
+        if call.commands.is_batch() && Branch::BatchSplits.is_forced() {
+            return self.split_batch(io, number);
+        }
+        match call.encode() {
+            Some(args) => {
+                // A home that lacks keys locks those that the call has used so far.
+                call.attempt.expect_locks_in_primary();
+                let request = Outgoing::without_slot(CoordinatorRequest::Compute, args);
+                io.submit(RequestKind::Write, home, number, [request], call.commands.deadline);
             }
-            Step::Locked
-                if !call.commands.batched.is_empty() && Branch::BatchSplits.is_forced() =>
-            {
-                return self.run_alone(io, number);
+            // Each call by itself may fit into an entry.
+            None if call.commands.is_batch() => self.split_batch(io, number),
+            // If this node executes the call, only the changed values go into the logs.
+            None => {
+                let mut commands = self.end_call(io, number);
+                commands.home.runs_on_node = true;
+                self.begin_computation(io, commands);
             }
-            Step::Locked => {
-                if let Some(args) = call.encode() {
-                    call.attempt.call_primary();
-                    let request = [(CoordinatorRequest::Compute, WHOLE_SHARD, args)];
-                    let (home, deadline) = (call.loans.home, call.commands.deadline);
-                    return io.submit(RequestKind::Write, home, number, request, deadline);
-                }
-                if !call.commands.batched.is_empty() {
-                    return self.run_alone(io, number);
-                }
-                call.commands.home.runs_on_node = true;
-                None
-            }
-            Step::Retry => {
-                assert!(
-                    call.attempt.is_aborted(),
-                    "a call that may have committed never runs again"
-                );
-                call.commands.is_sequential = true;
-                if call.extensions > 0 {
-                    // Only the order of shards lets the call wait for the keys that it has found.
-                    call.commands.home.refusals = REFUSALS_MAX;
-                }
-                None
-            }
-            Step::TimedOut(shard) => Some(errors::not_locked(io.cx, shard).into_bytes()),
-            Step::Failed(reply) => Some(reply.to_vec()),
-        };
-        let Some(commands) = self.end_call(io, number) else { return };
-        match error {
-            Some(error) => io.fail(commands, error),
-            None => self.begin_computation(io, commands),
         }
     }
 
@@ -246,99 +291,124 @@ impl Coordinator {
         reply: ShardReply<'_>,
     ) {
         let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
-        let step = match HomeReply::read(reply.bytes) {
-            None => {
-                // Only a refusal proves that no log has the call.
-                if reply.kind != ReplyKind::Refused {
-                    call.attempt.doubt();
-                }
-                Step::Failed(reply.bytes)
+        let Some(outcome) = HomeReply::read(reply.bytes) else {
+            // Only a refusal proves that no log has the call. After any other error, an abort could
+            // undo the lenders' half of a committed call.
+            if reply.kind != ReplyKind::Refused {
+                call.attempt.record_unknown_outcome();
             }
-            Some(HomeReply::Committed { replies, results }) => {
-                call.attempt.commit(results);
-                let Some(commands) = self.end_call(io, number) else { return };
+            return self.fail_call(io, number, reply.bytes);
+        };
+        match outcome {
+            HomeReply::Committed { replies, results } => {
+                call.attempt.record_commit(results);
                 let mut replies = replies.iter();
-                return commands.into_all().for_each(|it| answer(io, it, &mut replies));
+                for member in self.end_call(io, number).into_all() {
+                    answer(io, member, &mut replies);
+                }
             }
-            Some(HomeReply::Aborted) => Step::Retry,
-            Some(HomeReply::Busy(keys)) => return self.wait_for_home(io, number, keys),
-            // The need or the error of one call must not reach the other clients.
-            Some(_) if !call.commands.batched.is_empty() => return self.run_alone(io, number),
-            Some(HomeReply::Lacks(keys)) => return self.extend(io, number, keys),
-            Some(HomeReply::Asks(questions)) => {
-                let Some(commands) = self.end_call(io, number) else { return };
-                return self.restart(io, commands, missing_replies(questions));
+            HomeReply::Aborted => self.retry_call(io, number),
+            HomeReply::Busy(keys) => self.wait_for_home(io, number, keys),
+            // Each of the remaining outcomes belongs to one call, and must not reach other clients.
+            _ if call.commands.is_batch() => self.split_batch(io, number),
+            HomeReply::Lacks(keys) => self.extend(io, number, keys),
+            HomeReply::Asks(questions) => {
+                let commands = self.end_call(io, number);
+                self.restart(io, commands, missing_replies(questions));
             }
-            Some(HomeReply::Failed(error)) => {
-                return self.take_home_step(io, number, Step::Failed(&error));
-            }
-            Some(HomeReply::NeedsAllKeys) => {
+            HomeReply::Failed(error) => self.fail_call(io, number, &error),
+            HomeReply::NeedsAllKeys => {
                 call.commands.is_exclusive = io.cx.has(Gate::ExclusiveCalls);
                 call.commands.home.runs_on_node = true;
-                Step::Retry
+                self.retry_call(io, number);
             }
-        };
-        self.take_home_step(io, number, step);
+        }
     }
 
-    /// Begins each of the calls that have shared an attempt by itself.
-    fn run_alone(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
-        for commands in self.end_call(io, number).into_iter().flat_map(Commands::into_all) {
-            self.begin_computation(io, commands);
+    /// Aborts the attempt of a batch, and begins each of its calls by itself.
+    fn split_batch(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+        for member in self.end_call(io, number).into_all() {
+            self.begin_computation(io, member);
         }
     }
 
     /// Borrows further keys. The attempt keeps its locks, so that the next run finds the same keys.
     fn extend(&mut self, io: &mut CoordinatorIo<'_>, number: u64, keys: Keys) {
-        let (Some(call), Some(map)) = (self.work.get_mut::<CallAtHome>(number), &io.cx.map) else {
-            return;
-        };
+        let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
+        let Some(map) = &io.cx.map else { return };
         call.extensions += 1;
+        // A later attempt borrows these keys from the start.
         call.commands.scripts.extra_keys.clone_from(&keys);
         call.loans.add(map, keys);
         let shards = call.loans.missing();
+        // The locks so far would stall other clients until the timeout.
         if let Some(shard) = io.unreachable_among(&shards) {
-            let Some(commands) = self.end_call(io, number) else { return };
+            let commands = self.end_call(io, number);
             return self.delay(io, shard, commands, Self::begin_computation);
         }
-        call.commands.is_exclusive =
-            call.extensions > EXTENSIONS_MAX && io.cx.has(Gate::ExclusiveCalls);
-        let step = if call.commands.is_exclusive {
-            Step::Retry
-        } else if call.extensions > RESTARTS_MAX {
-            Step::Failed(TOO_MANY_KEYS)
-        } else {
-            call.attempt.extend(shards)
-        };
+        // A script that follows a chain of keys would run again for each key.
+        if call.extensions > EXTENSIONS_MAX && io.cx.has(Gate::ExclusiveCalls) {
+            call.commands.is_exclusive = true;
+            return self.retry_call(io, number);
+        }
+        // At a feature level without exclusive calls, only this limit ends such a script.
+        if call.extensions > RESTARTS_MAX {
+            return self.fail_call(io, number, TOO_MANY_KEYS);
+        }
+        let step = call.attempt.extend(shards);
         self.take_home_step(io, number, step);
     }
 
-    /// Begins a call again, once the requests ahead of it have left the home's lock queue.
+    /// Releases all locks, and begins a call again once the earlier requests have left the home's
+    /// lock queue. The refused run has found the undeclared `keys`.
     fn wait_for_home(&mut self, io: &mut CoordinatorIo<'_>, number: u64, keys: Keys) {
-        let (Some(call), Some(map)) = (self.work.get_mut::<CallAtHome>(number), &io.cx.map) else {
-            return;
-        };
+        let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
+        let Some(map) = &io.cx.map else { return };
         if !keys.is_empty() {
             call.commands.scripts.extra_keys.clone_from(&keys);
         }
         call.loans.add(map, keys);
         call.commands.home.refusals += 1;
-        let locks_home = call.commands.home.refusals >= REFUSALS_MAX;
-        call.commands.is_sequential |= locks_home;
-        let (home, own) = (call.loans.home, call.loans.at_home().last());
-        let read = own.filter(|_| !locks_home).map(|it| it.mark(CoordinatorRequest::Reachability));
-        let Some(commands) = self.end_call(io, number) else { return };
+        let home = call.loans.home;
+        let read = if call.commands.home.refusals >= REFUSALS_MAX {
+            // The next attempt itself waits in the home's lock queue.
+            call.commands.is_sequential = true;
+            None
+        } else {
+            // A read of the keys that were added last returns once their locks are released.
+            call.loans.at_home().last().map(|group| group.mark(CoordinatorRequest::Reachability))
+        };
+        let commands = self.end_call(io, number);
         match read {
-            Some(read) => self.delay_until(io, (home, read), commands, Self::begin_computation),
+            Some(read) => self.delay_until(io, home, read, commands, Self::begin_computation),
             None => self.begin_computation(io, commands),
         }
     }
 
-    /// Removes a call and sends its decision.
-    fn end_call(&mut self, io: &mut CoordinatorIo<'_>, number: u64) -> Option<Commands> {
-        let CallAtHome { attempt, commands, .. } = self.work.remove::<CallAtHome>(number)?;
+    /// Releases all locks and retries in shard order, which cannot deadlock.
+    fn retry_call(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+        let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
+        assert!(call.attempt.is_aborted(), "a call that may have committed never runs again");
+        call.commands.is_sequential = true;
+        if call.extensions > 0 {
+            // The next attempt locks the home too: only the order of shards lets the call wait for
+            // the keys that it has found.
+            call.commands.home.refusals = REFUSALS_MAX;
+        }
+        let commands = self.end_call(io, number);
+        self.begin_computation(io, commands);
+    }
+
+    fn fail_call(&mut self, io: &mut CoordinatorIo<'_>, number: u64, error: &[u8]) {
+        let commands = self.end_call(io, number);
+        io.fail(commands, error);
+    }
+
+    /// Removes a call, and sends the decision of its attempt.
+    fn end_call(&mut self, io: &mut CoordinatorIo<'_>, number: u64) -> Commands {
+        let CallAtHome { attempt, commands, .. } = self.work.take(number);
         self.send_decision(io, &attempt);
-        Some(commands)
+        commands
     }
 }
 
@@ -356,7 +426,8 @@ fn missing_replies(questions: Vec<ArgsBuf>) -> MissingInput {
 
 /// Answers the client of a committed call, and passes on its scripts' notes and messages.
 fn answer(io: &mut CoordinatorIo<'_>, mut commands: Commands, replies: &mut Iter<'_, Vec<u8>>) {
-    let (mut notes, mut messages) = (ScriptNotes::default(), Vec::new());
+    let mut notes = ScriptNotes::default();
+    let mut messages = Vec::new();
     for (part, reply) in (0..commands.requests.len()).zip(replies) {
         if let ScriptReply::Done(done) = notes.take_from(reply) {
             messages.extend(done.to_publish);

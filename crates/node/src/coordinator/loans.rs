@@ -1,4 +1,12 @@
 //! Chooses the home of a call, and collects the values that the other shards lend.
+//!
+//! A call over several shards runs in one of them, its [home](super::home). The other shards send
+//! a *dump* of their values there, so the best home is the shard with the largest values. The node
+//! learns sizes by trying: each request names a limit, and a shard whose values exceed the limit
+//! replies with their sizes instead. The next attempt then chooses again.
+//!
+//! Invariants: each key is in one group; a call has at most `BORROWED_BYTES_MAX` of dumps. The
+//! choice of the home affects only the cost of a call, never its result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -7,9 +15,9 @@ use flotilla_kv::ArgsBuf;
 use flotilla_kv::execute::home_call::Keys;
 use flotilla_kv::execute::lending::{self, Loan};
 use flotilla_raft::Time;
-use flotilla_shard::{ShardId, SlotMap, slot_of};
+use flotilla_shard::{META, ShardId, SlotMap, slot_of};
 
-use crate::coordinator::Outgoing;
+use super::{Commands, Outgoing};
 use crate::limits::BORROWED_BYTES_MAX;
 use crate::requests::{CoordinatorRequest, commands};
 use crate::small_map::SmallMap;
@@ -19,24 +27,41 @@ const SIZE_LIFETIME_MICROS: u64 = 2_000_000;
 /// The most sizes that a node remembers.
 const SIZES_MAX: usize = 4_096;
 /// A call that has changed its home this often borrows the other values whatever their size.
-const MOVES_MAX: u32 = 3;
+const HOME_CHANGES_MAX: u32 = 3;
+/// A shard lends values up to this multiple of the home's values. Without a margin, two values of
+/// about the same size would take turns as the home.
+const LOAN_FACTOR: u64 = 2;
 
 /// The sizes of the large values that shards have refused to lend. A wrong size costs only time.
 #[derive(Debug, Default)]
-pub(super) struct Sizes(BTreeMap<u64, (u64, Time)>);
+pub(super) struct Sizes {
+    by_key_hash: BTreeMap<u64, KnownSize>,
+}
+
+#[derive(Debug)]
+struct KnownSize {
+    bytes: u64,
+    learned_at: Time,
+}
 
 impl Sizes {
-    fn of(&self, database: u8, key: &[u8], now: Time) -> u64 {
-        let known = self.0.get(&hash_of(database, key));
-        known.filter(|(_, at)| now.since(*at) < SIZE_LIFETIME_MICROS).map_or(0, |(size, _)| *size)
+    /// The size of a key's value; 0 if no shard has reported that size lately.
+    fn bytes_of(&self, database: u8, key: &[u8], now: Time) -> u64 {
+        match self.by_key_hash.get(&hash_of(database, key)) {
+            Some(known) if now.since(known.learned_at) < SIZE_LIFETIME_MICROS => known.bytes,
+            _ => 0,
+        }
     }
 
-    fn record(&mut self, keys: &KeyGroup, sizes: &[u64], now: Time) {
-        if self.0.len() >= SIZES_MAX {
-            self.0.clear();
+    fn record(&mut self, group: &KeyGroup, sizes: &[u64], now: Time) {
+        if self.by_key_hash.len() >= SIZES_MAX {
+            self.by_key_hash.clear();
         }
-        let sized = keys.keys.iter().zip(sizes).filter(|(_, size)| **size > 0).take(SIZES_MAX);
-        self.0.extend(sized.map(|(key, size)| (hash_of(keys.database, key), (*size, now))));
+        let large = group.keys().zip(sizes).filter(|(_, bytes)| **bytes > 0);
+        for (key, &bytes) in large.take(SIZES_MAX) {
+            let size = KnownSize { bytes, learned_at: now };
+            self.by_key_hash.insert(hash_of(group.database, key), size);
+        }
     }
 }
 
@@ -63,13 +88,15 @@ impl KeyGroup {
 
     /// Addresses a command on these keys.
     pub(super) fn request(&self, purpose: CoordinatorRequest, args: ArgsBuf) -> Outgoing {
-        (purpose, slot_of(&self.keys[0]).0, args)
+        Outgoing { purpose, slot: slot_of(&self.keys[0]).0, args }
     }
 
     /// Cheap commands that make a `HOLD` lock the keys.
     pub(super) fn locks(&self) -> impl Iterator<Item = Outgoing> {
-        self.keys().map(|key| {
-            (CoordinatorRequest::Ignored, slot_of(key).0, commands::lock_key(self.database, key))
+        self.keys().map(|key| Outgoing {
+            purpose: CoordinatorRequest::Ignored,
+            slot: slot_of(key).0,
+            args: commands::lock_key(self.database, key),
         })
     }
 
@@ -77,7 +104,9 @@ impl KeyGroup {
     /// between replicas, so it must stay out of the log.
     pub(super) fn mark(&self, purpose: CoordinatorRequest) -> Outgoing {
         let mut mark = commands::mark(self.database, &self.keys[0]);
-        self.keys().skip(1).for_each(|key| mark.push(key));
+        for key in self.keys().skip(1) {
+            mark.push(key);
+        }
         self.request(purpose, mark)
     }
 }
@@ -87,46 +116,61 @@ impl KeyGroup {
 pub(super) struct Loans {
     pub(super) home: ShardId,
     /// The bytes of large values that a shard lends at most.
-    limit: u64,
+    limit_bytes: u64,
     groups: Vec<KeyGroup>,
+    /// The keys of all groups, with their databases.
     known: BTreeSet<(u8, Vec<u8>)>,
 }
 
-/// The reason why a shard has lent nothing.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum NoLoan {
-    /// Its values are larger than those of the home.
-    TooLarge,
-    /// The request has failed, or the lent values are above the limit of a call.
-    Error,
+/// The reason why an attempt can't use a shard's reply to a request for values.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LoanError {
+    /// The values are much larger than those of the home, so their shard is the better home.
+    LargerThanHome,
+    /// The values exceed what any call may borrow, and can't come to this home.
+    AboveLimit { home: ShardId },
+    /// The values of all shards together exceed what a call may borrow.
+    SumAboveLimit,
+    /// The reply has neither values nor sizes: the request has failed.
+    NoValues,
+}
+
+/// A shard's claim to be the home. The fields are compared in their order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    bytes: u64,
+    has_declared_key: bool,
 }
 
 impl Loans {
-    /// Chooses the shard with the largest values as the home, or else the highest shard of a
-    /// declared key, since only the highest shard may wait. Returns `None` without keys.
+    /// Chooses the home of commands, and groups their keys. Returns `None` without keys.
     pub(super) fn new(
         map: &SlotMap,
-        [declared, undeclared]: [Keys; 2],
-        (sizes, now): (&Sizes, Time),
-        moves: u32,
+        commands: &Commands,
+        sizes: &Sizes,
+        now: Time,
     ) -> Option<Self> {
-        let mut loans = Self::without_home(map, declared);
-        let declared = loans.groups.len();
-        loans.add(map, undeclared);
-        let mut ranks: SmallMap<ShardId, (u64, bool)> = SmallMap::default();
-        for (at, group) in loans.groups.iter().enumerate() {
-            let (bytes, is_declared) = ranks.get_or_default(group.shard);
-            *bytes += group.keys().map(|key| sizes.of(group.database, key, now)).sum::<u64>();
-            *is_declared |= at < declared;
+        let mut loans = Self::without_home(map, commands.declared_keys());
+        let declared_groups = loans.groups.len();
+        loans.add(map, commands.scripts.extra_keys.clone());
+        let mut ranks: SmallMap<ShardId, Rank> = SmallMap::default();
+        for (index, group) in loans.groups.iter().enumerate() {
+            let rank = ranks.get_or_default(group.shard);
+            for key in group.keys() {
+                rank.bytes += sizes.bytes_of(group.database, key, now);
+            }
+            rank.has_declared_key |= index < declared_groups;
         }
-        let (home, (bytes, _)) = ranks.into_iter().max_by_key(|(_, rank)| *rank)?;
-        // Two values of about the same size must not take turns.
-        let limit = if moves < MOVES_MAX { 2 * bytes } else { u64::MAX };
-        Some(Self { home, limit: limit.min(BORROWED_BYTES_MAX as u64), ..loans })
+        // Among equal ranks the highest shard wins, since only that shard may wait for locks.
+        let (home, rank) = ranks.into_iter().max_by_key(|(_, rank)| *rank)?;
+        let may_change_home = commands.home.home_changes < HOME_CHANGES_MAX;
+        let limit_bytes = if may_change_home { LOAN_FACTOR * rank.bytes } else { u64::MAX };
+        Some(Self { home, limit_bytes: limit_bytes.min(BORROWED_BYTES_MAX as u64), ..loans })
     }
 
+    /// Only groups the keys. The meta shard owns no key, so all groups count as lent.
     pub(super) fn without_home(map: &SlotMap, keys: Keys) -> Self {
-        let mut loans = Self { home: ShardId(0), limit: 0, groups: vec![], known: BTreeSet::new() };
+        let mut loans = Self { home: META, limit_bytes: 0, groups: vec![], known: BTreeSet::new() };
         loans.add(map, keys);
         loans
     }
@@ -145,8 +189,9 @@ impl Loans {
                 groups.entry((shard, database)).or_default().push(key);
             }
         }
-        let group = |((shard, database), keys)| KeyGroup { shard, database, keys, dump: None };
-        self.groups.extend(groups.into_iter().map(group));
+        for ((shard, database), keys) in groups {
+            self.groups.push(KeyGroup { shard, database, keys, dump: None });
+        }
     }
 
     /// The keys in the home.
@@ -161,9 +206,10 @@ impl Loans {
 
     /// The requests for the values that a shard has not lent yet.
     pub(super) fn requests(&self, shard: ShardId) -> impl Iterator<Item = Outgoing> {
-        let missing = self.lent().filter(move |(_, it)| it.shard == shard && it.dump.is_none());
+        let missing =
+            self.lent().filter(move |(_, group)| group.shard == shard && group.dump.is_none());
         missing.map(|(index, group)| {
-            let lend = lending::request(group.database, self.limit, group.keys());
+            let lend = lending::request(group.database, self.limit_bytes, group.keys());
             group.request(CoordinatorRequest::Loan(index), lend)
         })
     }
@@ -179,30 +225,40 @@ impl Loans {
         &mut self,
         index: u32,
         reply: &[u8],
-        (sizes, now): (&mut Sizes, Time),
-    ) -> Result<(), NoLoan> {
+        sizes: &mut Sizes,
+        now: Time,
+    ) -> Result<(), LoanError> {
         let group = &mut self.groups[index as usize];
-        match Loan::read(reply).ok_or(NoLoan::Error)? {
+        match Loan::read(reply).ok_or(LoanError::NoValues)? {
             Loan::Parcel(dump) => group.dump = Some(dump),
-            Loan::TooLarge(named) => {
-                sizes.record(group, &named, now);
-                return Err(NoLoan::TooLarge);
+            Loan::TooLarge(reported) => {
+                sizes.record(group, &reported, now);
+                if self.limit_bytes == BORROWED_BYTES_MAX as u64 {
+                    return Err(LoanError::AboveLimit { home: self.home });
+                }
+                return Err(LoanError::LargerThanHome);
             }
         }
-        let dumps = self.groups.iter().filter_map(|group| group.dump.as_ref());
-        let bytes: usize = dumps.map(Vec::len).sum();
-        if bytes <= BORROWED_BYTES_MAX { Ok(()) } else { Err(NoLoan::Error) }
+        // All dumps go to the home in one request.
+        if self.dumps().map(<[u8]>::len).sum::<usize>() > BORROWED_BYTES_MAX {
+            return Err(LoanError::SumAboveLimit);
+        }
+        Ok(())
     }
 
-    /// Whether the shards were asked for as much as a call may borrow.
-    pub(super) fn is_unlimited(&self) -> bool {
-        self.limit == BORROWED_BYTES_MAX as u64
+    /// The values that one shard has lent, as one dump.
+    pub(super) fn dump_of(&self, shard: ShardId) -> Vec<u8> {
+        let groups = self.groups.iter().filter(|group| group.shard == shard);
+        groups.filter_map(|group| group.dump.as_deref()).collect::<Vec<_>>().concat()
     }
 
-    /// The values that the shards selected by `is_wanted` have lent, as one dump.
-    pub(super) fn dump(&self, is_wanted: impl Fn(ShardId) -> bool) -> Vec<u8> {
-        let wanted = self.groups.iter().filter(|group| is_wanted(group.shard));
-        wanted.filter_map(|group| group.dump.as_deref()).collect::<Vec<_>>().concat()
+    /// All lent values, as one dump.
+    pub(super) fn dump_of_all(&self) -> Vec<u8> {
+        self.dumps().collect::<Vec<_>>().concat()
+    }
+
+    fn dumps(&self) -> impl Iterator<Item = &[u8]> {
+        self.groups.iter().filter_map(|group| group.dump.as_deref())
     }
 }
 
@@ -212,10 +268,11 @@ mod tests {
 
     #[test]
     fn a_mark_covers_all_keys_of_its_shard() {
-        let (map, names) = (SlotMap::from_owners(1, |_| Some(ShardId(1))), [b"a", b"b", b"c"]);
+        let map = SlotMap::from_owners(1, |_| Some(ShardId(1)));
+        let names = [b"a", b"b", b"c"];
         let loans = Loans::without_home(&map, names.map(|key| (0, key.to_vec())).into());
         let (_, group) = loans.lent().next().expect("the shard has keys");
-        let (.., mark) = group.mark(CoordinatorRequest::Mark(0));
+        let mark = group.mark(CoordinatorRequest::Mark(0)).args;
         assert_eq!(mark.as_args().iter().skip(2).collect::<Vec<_>>(), names);
     }
 }

@@ -1,5 +1,13 @@
 //! The coordinator of commands over several shards (P16).
 //!
+//! Each shard is a Raft group with its own log. The client's node makes a command over several
+//! shards atomic, by two-phase commit with locks. One participant, the *primary*, commits in its
+//! own log; the others are *secondaries*. The coordinator stores nothing: if its node fails, the
+//! shards ask the primary for the outcome ([`recovery`]).
+//!
+//! A command takes one or more *attempts*, each with a number of its own ([`work`]). Commands of
+//! which at least one can't be split by key are a *computation*.
+//!
 //! | commands | run as | module |
 //! |---|---|---|
 //! | reads | two rounds without locks | [`validated_read`] |
@@ -7,13 +15,18 @@
 //! | scripts, and others such as `RENAME` | the same, in one shard, on lent values | [`home`] |
 //! | moves of one element, such as `LMOVE` | the same, planned by this node | [`borrow`] |
 //! | calls on unknown keys, or on all | the same, with all shards locked | [`borrow`] |
-//! | writes and pops on the keys of a running one | one shared commit | [`sharing`] |
+//! | writes and pops on the keys of a running one | one commit for a batch | [`batching`] |
 //! | `SCAN` | rounds of reads until the page is full | [`scan`] |
 //! | a move of keys | a copy, and a two-phase commit | [`transfer`] |
 //!
 //! [`first_phase`] and [`second_phase`] are the commit protocol, as state machines without IO. The
 //! [`Coordinator`] turns their steps into requests. Its work for clients, channels and scripts goes
 //! to the caller as [`Effect`]s.
+//!
+//! Invariants:
+//! - Commands begin another attempt only if the last one has certainly changed nothing.
+//! - Each attempt that has asked for locks ends with a second phase, which releases them.
+//! - The node's low-water mark never passes an undecided attempt ([`Coordinator::lowest`]).
 
 mod batching;
 mod borrow;
@@ -26,6 +39,7 @@ mod loans;
 mod reachability;
 mod read_batches;
 mod recovery;
+mod restart;
 pub(crate) mod scan;
 mod second_phase;
 mod stream_reads;
@@ -40,6 +54,7 @@ mod work;
 use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_kv::command::Merge;
+use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::home_call::TOO_MUCH;
 use flotilla_kv::scripts::{Message, ScriptNotes};
 use flotilla_kv::{ArgsBuf, TransactionId};
@@ -49,15 +64,16 @@ use flotilla_shard::ShardId;
 use self::transfer::Transfer;
 use crate::context::Context;
 use crate::event::ConnId;
-use crate::requests::shard_reply::KEYS_MOVED;
-use crate::requests::{CoordinatorRequest, ReplyTo, RequestKind, Requests, ShardReply};
+use crate::requests::{CoordinatorRequest, ReplyTo, Request, RequestKind, Requests, ShardReply};
 use crate::shards::Shards;
 
 use batching::BatchKey;
-pub(crate) use borrow::{ComputationJob, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
+pub(crate) use borrow::ComputationJob;
 pub(crate) use commands::{Commands, FetchedReplies, shards_of};
 use loans::Sizes;
 use read_batches::ReadBatches;
+use recovery::Recovery;
+pub(crate) use restart::{RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
 use stream_reads::split_xread;
 pub(crate) use transfer::MoveResult;
 use validated_read::ValidatedRead;
@@ -77,14 +93,7 @@ pub(crate) struct Coordinator {
     jobs: VecDeque<ComputationJob>,
     read_batches: ReadBatches,
     sizes: Sizes,
-    /// No transaction counts as too old before this time, since a coordinator computes.
-    locks_kept_until: Time,
-    /// The time of the next check for orphaned transactions.
-    check_at: Time,
-    /// When a check first saw each transaction in the lock queue of a local replica.
-    queued_at: BTreeMap<(ShardId, TransactionId), Time>,
-    /// The bytes of long decisions that recovery has sent since the disk last had room.
-    used_reserve_bytes: usize,
+    recovery: Recovery,
     /// The latest time that a script on this node may have seen, in microseconds.
     script_clock_micros: u64,
 }
@@ -107,9 +116,8 @@ pub(crate) struct CoordinatorIo<'a> {
 pub(crate) enum Effect {
     /// Answer a client, and cancel its watch. A single reply answers every command of a batch.
     Reply { client: WaitingClient, replies: Vec<Vec<u8>> },
-    /// Bring the keys of a call together, since its values are too large to travel.
+    /// Move the keys of a call into one shard, since the values are too large to lend (P32).
     TooLarge { client: WaitingClient, keys: Vec<Vec<u8>> },
-
     /// Record the end of a move of keys.
     Moved(Box<MoveResult>),
     /// Publish the messages of committed scripts.
@@ -123,10 +131,12 @@ pub(crate) enum Effect {
 impl Coordinator {
     /// Begins commands as an atomic transaction. Each shard sees its commands in their order.
     pub(crate) fn begin(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
-        let map = io.cx.map.as_ref();
-        if let Some(parts) = map.and_then(|map| split_xread(&commands.requests, map)) {
+        if let Some(map) = &io.cx.map
+            && let Some(parts) = split_xread(&commands.requests, map)
+        {
             commands.gather.split_only_request(parts.len(), Merge::Streams);
             commands.requests = parts;
+            // Only a log entry can check a watch.
             if commands.client.watch.is_empty() {
                 return self.begin_read(io, commands);
             }
@@ -134,6 +144,7 @@ impl Coordinator {
         self.begin_or_queue(io, commands);
     }
 
+    /// Begins commands that need not wait for another transaction of this node.
     fn begin_now(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
         if commands.is_computation() {
             self.begin_computation(io, commands);
@@ -148,7 +159,7 @@ impl Coordinator {
         self.read_batches.is_due()
     }
 
-    /// Queues the requests that the reads of this pass share.
+    /// Sends the read batches that need not wait for further reads.
     pub(crate) fn send_shared(&mut self, io: &mut CoordinatorIo<'_>) {
         self.read_batches.send(io, self.work.numbers(Class::ValidatedRead).len());
     }
@@ -163,27 +174,29 @@ impl Coordinator {
         request: CoordinatorRequest,
         reply: ShardReply<'_>,
     ) {
-        use CoordinatorRequest as Request;
+        use CoordinatorRequest as Purpose;
         match request {
-            Request::Borrow | Request::KeyValue(_) | Request::KeyDetail(_) => {
+            Purpose::Borrow | Purpose::KeyValue(_) | Purpose::KeyDetail(_) => {
                 self.on_borrow_reply(io, shards, number, request, reply);
             }
-            Request::Loan(_) if self.work.get::<ValidatedRead>(number).is_some() => {
+            // Both a validated read and a call with locks borrow values.
+            Purpose::Loan(_) if self.work.get::<ValidatedRead>(number).is_some() => {
                 self.on_read_reply(io, number, request, reply);
             }
-            Request::Lend | Request::Loan(_) => self.on_lender_reply(io, number, request, reply),
-            Request::Compute => self.on_home_reply(io, number, reply),
-            Request::Prepare | Request::Commit => self.on_vote(io, number, reply),
-            Request::Command(part) => self.on_command_reply(io, number, part, reply),
-            Request::Decision | Request::Recovery => self.on_decision_reply(io, number, reply),
-            Request::Reachability => self.on_reachability_reply(io, number, reply),
-            Request::Read(_) | Request::Mark(_) => self.on_read_reply(io, number, request, reply),
-            Request::ReadBatch => self.on_read_batch_reply(io, number, reply),
-            Request::LockedRead => self.on_locked_read(number, reply),
-            Request::ScanPage => self.on_scan_reply(io, shards, number, reply),
-            Request::Query(part) => self.on_query_reply(io, number, part, reply),
-            Request::Transfer => self.on_transfer_reply(io, number, reply),
-            Request::Ignored => {}
+            Purpose::Loan(index) => self.on_loan(io, number, index, reply),
+            Purpose::Lend => self.on_lender_vote(io, number, reply),
+            Purpose::Compute => self.on_home_reply(io, number, reply),
+            Purpose::Prepare | Purpose::Commit => self.on_vote(io, number, reply),
+            Purpose::Command(part) => self.on_command_reply(io, number, part, reply),
+            Purpose::Decision | Purpose::Recovery => self.on_decision_reply(io, number, reply),
+            Purpose::Reachability => self.on_reachability_reply(io, number, reply),
+            Purpose::Read(_) | Purpose::Mark(_) => self.on_read_reply(io, number, request, reply),
+            Purpose::ReadBatch => self.on_read_batch_reply(io, number, reply),
+            Purpose::LockedRead => self.on_locked_read(number, reply),
+            Purpose::ScanPage => self.on_scan_reply(io, shards, number, reply),
+            Purpose::Query(part) => self.on_query_reply(io, number, part, reply),
+            Purpose::Transfer => self.on_transfer_reply(io, number, reply),
+            Purpose::Ignored => {}
         }
     }
 
@@ -220,10 +233,11 @@ impl CoordinatorIo<'_> {
         self.effects.push(Effect::Reply { client, replies });
     }
 
-    /// Answers each of these commands and of their riders with the same error.
+    /// Answers all clients of a batch with the same error.
     fn fail(&mut self, commands: Commands, error: impl Into<Vec<u8>>) {
         let error = error.into();
         for commands in commands.into_all() {
+            // The commands may still succeed once their keys are in one shard.
             if error == TOO_MUCH {
                 let keys = commands.keys_to_gather(self.cx);
                 self.ended.extend(commands.batch_key);
@@ -234,13 +248,10 @@ impl CoordinatorIo<'_> {
         }
     }
 
-    /// Returns commands that may begin an attempt. After a move, they must be planned again.
-    fn unless_outdated(&mut self, commands: Commands) -> Option<Commands> {
-        if !commands.are_outdated(self.cx) {
-            return Some(commands);
-        }
-        self.fail(commands, KEYS_MOVED);
-        None
+    /// Takes the id of a new attempt. Under the id of an earlier attempt, a late abort of that
+    /// attempt would release the new locks.
+    fn new_attempt_id(&mut self) -> TransactionId {
+        self.cx.transaction_id(self.requests.next_number())
     }
 
     /// Queues one shard's requests for the work `number`. The shard executes them atomically.
@@ -252,11 +263,35 @@ impl CoordinatorIo<'_> {
         requests: impl IntoIterator<Item = Outgoing>,
         deadline: Time,
     ) {
-        let address =
-            |(request, slot, args)| (slot, args, ReplyTo::Coordinator { number, request });
-        self.requests.submit_joined(shard, kind, requests.into_iter().map(address), deadline);
+        let addressed = requests.into_iter().map(|Outgoing { purpose, slot, args }| {
+            (slot, args, ReplyTo::Coordinator { number, request: purpose })
+        });
+        self.requests.submit_joined(shard, kind, addressed, deadline);
     }
 }
 
-/// A request's purpose, slot and command.
-type Outgoing = (CoordinatorRequest, u16, ArgsBuf);
+/// A request of the coordinator to a shard.
+#[derive(Debug)]
+struct Outgoing {
+    /// Selects the handler of the reply.
+    purpose: CoordinatorRequest,
+    slot: u16,
+    args: ArgsBuf,
+}
+
+impl Outgoing {
+    /// A command that belongs to no single slot.
+    fn without_slot(purpose: CoordinatorRequest, args: ArgsBuf) -> Self {
+        Self { purpose, slot: WHOLE_SHARD, args }
+    }
+
+    /// A planned request that is sent once.
+    fn of(purpose: CoordinatorRequest, request: Request) -> Self {
+        Self { purpose, slot: request.slot, args: request.into_args() }
+    }
+
+    /// A planned request that a later attempt may need again.
+    fn copy_of(purpose: CoordinatorRequest, request: &Request) -> Self {
+        Self { purpose, slot: request.slot, args: request.args().into() }
+    }
+}

@@ -4,7 +4,6 @@
 //! clients that need only those shards. The coordinator first waits, without locks, for the reply
 //! to a read of the unreachable shard.
 
-use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_shard::ShardId;
 
 use super::{Commands, Coordinator, CoordinatorIo, Outgoing};
@@ -36,15 +35,17 @@ impl Coordinator {
         commands: Commands,
         begin: Begin,
     ) {
-        let read = (CoordinatorRequest::Reachability, WHOLE_SHARD, commands::quorum_read());
-        self.delay_until(io, (shard, read), commands, begin);
+        let read =
+            Outgoing::without_slot(CoordinatorRequest::Reachability, commands::quorum_read());
+        self.delay_until(io, shard, read, commands, begin);
     }
 
     /// Calls `begin` once a shard has answered this read.
     pub(super) fn delay_until(
         &mut self,
         io: &mut CoordinatorIo<'_>,
-        (shard, read): (ShardId, Outgoing),
+        shard: ShardId,
+        read: Outgoing,
         commands: Commands,
         begin: Begin,
     ) {
@@ -61,6 +62,7 @@ impl Coordinator {
         reply: ShardReply<'_>,
     ) {
         let Some(Delayed { commands, begin }) = self.work.remove::<Delayed>(number) else { return };
+        // Any other reply, even an error, shows that the shard serves requests.
         if reply.kind == ReplyKind::Refused {
             io.fail(commands, reply.bytes);
         } else {

@@ -1,7 +1,12 @@
-//! Lets the rounds of small [validated reads](super::validated_read) share their requests.
+//! Batches the requests of small [validated reads](super::validated_read).
 //!
-//! In each pass, all parts for one shard travel as one [read batch], with a mark for each key.
-//! Under load, they also wait for the shard's previous read batch.
+//! An `MGET` of ten keys needs two rounds of requests to up to ten shards. So the node sends the
+//! parts of all such reads for one shard as one [request](read_batch), whose reply has a mark for
+//! each key. Under load, a batch also waits for the reply to the shard's previous batch, and grows
+//! meanwhile.
+//!
+//! Invariant: a part joins only an unsent batch. So a shard serves a read's second round after the
+//! whole first round, as validation requires.
 
 use std::collections::BTreeMap;
 
@@ -11,20 +16,22 @@ use flotilla_kv::execute::{compound, read_batch};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
-use super::{Commands, CoordinatorIo};
+use super::{Commands, CoordinatorIo, Outgoing};
 use crate::requests::{CoordinatorRequest, Request, RequestKind};
 
 /// A read with a longer request goes alone. This also limits the length of a read batch.
 const PART_BYTES_MAX: usize = 1 << 10;
+/// A new batch has memory for this many parts.
+const INITIAL_PARTS: usize = 16;
 
-/// The reads in their first attempt, and their read batches.
+/// The batches that are not answered yet.
 #[derive(Debug, Default)]
 pub(super) struct ReadBatches {
     /// The unsent read batches, by the number of their shard.
     unsent: Vec<Vec<ReadBatch>>,
     /// The parts of each read batch that waits for its reply, by the read batch's shard and number.
-    sent: BTreeMap<(ShardId, u64), Vec<Part>>,
-    /// Whether an unsent read batch may have become ready since the last pass.
+    sent: BTreeMap<(ShardId, u64), Vec<BatchedPart>>,
+    /// Whether an unsent read batch may have become ready since the last `send`.
     is_due: bool,
 }
 
@@ -33,78 +40,101 @@ struct ReadBatch {
     /// The slot of the first key.
     slot: u16,
     args: ArgsBuf,
-    parts: Vec<Part>,
+    parts: Vec<BatchedPart>,
     /// The earliest deadline of the reads.
     deadline: Time,
 }
 
-/// The number of a read, and the index of one of its requests.
-type Part = (u64, usize);
-
-impl ReadBatches {
-    pub(super) fn is_due(&self) -> bool {
-        self.is_due
+impl ReadBatch {
+    /// Begins an empty batch for the shard and the database of a request.
+    fn new(first: &Request, deadline: Time) -> Self {
+        let args = read_batch::begin(first.args().database());
+        Self { slot: first.slot, args, parts: Vec::with_capacity(INITIAL_PARTS), deadline }
     }
 
-    /// Adds the parts of a read's next round to the read batches that are not sent yet.
-    pub(super) fn add(
-        &mut self,
-        number: u64,
-        Commands { requests, deadline, .. }: &Commands,
-        is_validating: bool,
-    ) {
+    fn accepts(&self, database: u8) -> bool {
+        self.args.as_args().database() == database && self.parts.len() < read_batch::PARTS_MAX
+    }
+}
+
+/// One request of a read, as a member of a batch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BatchedPart {
+    /// The number of the read.
+    pub(super) number: u64,
+    /// The index of the request in that read.
+    pub(super) index: usize,
+}
+
+impl ReadBatches {
+    /// Adds the parts of a read's next round to the batches that are not sent yet.
+    pub(super) fn add(&mut self, number: u64, commands: &Commands, is_validating: bool) {
         self.is_due = true;
-        for (index, request) in requests.iter().enumerate() {
-            let (args, slot, deadline) = (request.args(), request.slot, *deadline);
-            let shard = request.shard.0 as usize;
-            self.unsent.resize_with(self.unsent.len().max(shard + 1), Vec::new);
-            let read_batches = &mut self.unsent[shard];
-            let has_room = |it: &ReadBatch| {
-                it.args.as_args().database() == args.database()
-                    && it.parts.len() < read_batch::PARTS_MAX
-            };
-            let at = read_batches.iter().rposition(has_room).unwrap_or_else(|| {
-                let (args, parts) = (read_batch::begin(args.database()), Vec::with_capacity(16));
-                read_batches.push(ReadBatch { slot, args, parts, deadline });
-                read_batches.len() - 1
-            });
+        for (index, request) in commands.requests.iter().enumerate() {
+            let args = request.args();
             let key = args.get(1).expect("the command's only key comes first");
-            read_batch::add(&mut read_batches[at].args, key, (!is_validating).then_some(args));
-            read_batches[at].parts.push((number, index));
-            read_batches[at].deadline = read_batches[at].deadline.min(deadline);
+            // The second round needs only the key's mark.
+            let command = if is_validating { None } else { Some(args) };
+            let batch = self.batch_for(request, commands.deadline);
+            read_batch::add(&mut batch.args, key, command);
+            batch.parts.push(BatchedPart { number, index });
+            batch.deadline = batch.deadline.min(commands.deadline);
         }
     }
 
-    /// Sends the read batches that need not wait.
+    /// The newest unsent batch that accepts a request, or else a new batch.
+    fn batch_for(&mut self, request: &Request, deadline: Time) -> &mut ReadBatch {
+        let shard = request.shard.0 as usize;
+        if self.unsent.len() <= shard {
+            self.unsent.resize_with(shard + 1, Vec::new);
+        }
+        let batches = &mut self.unsent[shard];
+        let database = request.args().database();
+        let at = batches.iter().rposition(|batch| batch.accepts(database)).unwrap_or_else(|| {
+            batches.push(ReadBatch::new(request, deadline));
+            batches.len() - 1
+        });
+        &mut batches[at]
+    }
+
+    /// Sends the batches that need not wait.
     pub(super) fn send(&mut self, io: &mut CoordinatorIo<'_>, open_reads: usize) {
         self.is_due = false;
-        for (shard, read_batches) in
-            (0..).map(ShardId).zip(&mut self.unsent).filter(|it| !it.1.is_empty())
-        {
-            let mut sent = self.sent.range((shard, 0)..=(shard, u64::MAX));
-            if open_reads >= io.cx.options.busy_commands && sent.next().is_some() {
+        let is_busy = open_reads >= io.cx.options.busy_commands;
+        for (shard, batches) in (0..).map(ShardId).zip(&mut self.unsent) {
+            if batches.is_empty() {
                 continue;
             }
-            for ReadBatch { slot, args, parts, deadline } in read_batches.drain(..) {
-                let (number, read) = (io.requests.next_number(), CoordinatorRequest::ReadBatch);
-                io.submit(RequestKind::Read, shard, number, [(read, slot, args)], deadline);
+            // Under load, fewer and larger requests are cheaper. The awaited reply sets `is_due`.
+            if is_busy && self.sent.range((shard, 0)..=(shard, u64::MAX)).next().is_some() {
+                continue;
+            }
+            for ReadBatch { slot, args, parts, deadline } in batches.drain(..) {
+                let number = io.requests.next_number();
+                let read = Outgoing { purpose: CoordinatorRequest::ReadBatch, slot, args };
+                io.submit(RequestKind::Read, shard, number, [read], deadline);
                 self.sent.insert((shard, number), parts);
             }
         }
     }
 
-    /// The parts of a read batch that has its reply.
-    pub(super) fn take_parts(&mut self, shard: ShardId, number: u64) -> Vec<Part> {
+    /// The parts of a batch that has its reply.
+    pub(super) fn take_parts(&mut self, shard: ShardId, number: u64) -> Vec<BatchedPart> {
         self.is_due = true;
         self.sent.remove(&(shard, number)).unwrap_or_default()
     }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.is_due
+    }
 }
 
+/// Whether a read's requests are few and short, and each has a single key for its mark.
 pub(super) fn may_batch(requests: &[Request]) -> bool {
-    let may_share = |request: &Request| {
+    let fits = |request: &Request| {
         let args = request.args();
         args.bytes().len() <= PART_BYTES_MAX
             && entry_of(args).is_some_and(|spec| compound::key_of(spec, args).is_some())
     };
-    requests.len() <= read_batch::PARTS_MAX && requests.iter().all(may_share)
+    requests.len() <= read_batch::PARTS_MAX && requests.iter().all(fits)
 }

@@ -11,9 +11,14 @@
 //! A leader with a full disk rejects the coordinators' decisions like other writes. So the leader
 //! itself ends all transactions that hold locks in its shard, using the log's reserved space, and
 //! reads continue.
+//!
+//! Invariant: recovery delivers only the primary's decision. So the timeouts here affect only how
+//! long keys stay locked, never whether a transaction is atomic.
+
+use std::collections::BTreeMap;
 
 use flotilla_kv::rare::{Branch, Limit};
-use flotilla_kv::{Machine, OpenTransaction, TransactionId, TransactionRole};
+use flotilla_kv::{OpenTransaction, TransactionId, TransactionRole};
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
 
@@ -27,6 +32,69 @@ use crate::transport::peers::Peer;
 
 /// The interval between checks, microseconds.
 const CHECK_MICROS: u64 = 100_000;
+
+/// The same in a simulation that shrinks the interval, so that recovery races with coordinators.
+const SHRUNK_CHECK_MICROS: u64 = 2_000;
+
+/// A decision up to this length may always use the reserve of a full disk.
+const SHORT_DECISION_BYTES: usize = 1 << 10;
+
+/// Longer decisions use at most this much of the reserve while the disk stays full; further ones
+/// wait for free space. A log that has used up its reserve could not even store a vote.
+const RESERVE_BYTES_MAX: usize = 128 << 10;
+
+/// The state of the search for *orphans*: transactions that their coordinator will not end.
+#[derive(Debug, Default)]
+pub(super) struct Recovery {
+    /// The time of the next check.
+    check_at: Time,
+    /// No transaction counts as too old before this time, since a coordinator runs a long job.
+    locks_kept_until: Time,
+    /// When a check first saw each transaction in the lock queue of a local replica.
+    queued_at: BTreeMap<(ShardId, TransactionId), Time>,
+    /// The bytes of long decisions that recovery has sent since the disk last had free space.
+    used_reserve_bytes: usize,
+}
+
+impl Recovery {
+    /// Charges a decision of this length to the log's reserve. Returns false if it does not fit.
+    pub(super) fn try_use_reserve(&mut self, bytes: usize) -> bool {
+        let used_bytes = self.used_reserve_bytes + bytes.saturating_sub(SHORT_DECISION_BYTES);
+        if used_bytes > RESERVE_BYTES_MAX {
+            return false;
+        }
+        self.used_reserve_bytes = used_bytes;
+        true
+    }
+
+    /// Records the transactions that have entered a lock queue, and forgets those that have left.
+    fn note_queued(&mut self, shards: &mut Shards, now: Time) {
+        let before = std::mem::take(&mut self.queued_at);
+        for shard in shards.replicas.shards_of(|summary| summary.has_transactions) {
+            let Some(replica) = shards.replicas.get(shard) else { continue };
+            let Some(machine) = replica.machine() else { continue };
+            for id in machine.queued_transactions() {
+                let first_seen_at = before.get(&(shard, id)).copied().unwrap_or(now);
+                self.queued_at.insert((shard, id), first_seen_at);
+            }
+        }
+    }
+
+    /// The time that a transaction has spent in a shard's lock queue, by this node's clock.
+    fn queued_ms(&self, shard: ShardId, id: TransactionId, now: Time) -> u64 {
+        self.queued_at.get(&(shard, id)).map_or(0, |at| now.since(*at) / 1_000)
+    }
+
+    /// Whether even a live coordinator has given up a transaction of this age. Such a coordinator
+    /// may be unable to reach the shard's leader with its decision.
+    fn is_too_old(&self, cx: &Context, age_ms: u64, now: Time) -> bool {
+        // A long job holds its locks beyond the request timeout (P34).
+        if now < self.locks_kept_until {
+            return false;
+        }
+        age_ms >= cx.options.request_timeout_ms + cx.options.election_timeout_ms
+    }
+}
 
 /// A transaction that a shard's replica must end.
 struct Orphan {
@@ -42,27 +110,28 @@ impl Coordinator {
         if now.time < self.next_recovery_at(shards) {
             return;
         }
-        self.check_at = now.time + Limit::RecoveryMicros.of(CHECK_MICROS, 2_000);
+        self.recovery.check_at =
+            now.time + Limit::RecoveryMicros.of(CHECK_MICROS, SHRUNK_CHECK_MICROS);
         if !shards.is_disk_full {
-            self.used_reserve_bytes = 0;
+            self.recovery.used_reserve_bytes = 0;
         }
-        self.note_queued(shards, now.time);
-        for Orphan { shard, transaction, is_stuck } in self.orphans(io.cx, shards, now) {
-            let OpenTransaction { id, role, .. } = transaction;
-            let is_ending =
-                |phase: &SecondPhase| phase.id() == id && (phase.is_for_participant() || !is_stuck);
-            // A full disk rejects the coordinator's own decision, which therefore does not count.
-            if self.work.values::<SecondPhase>().any(is_ending) {
+        self.recovery.note_queued(shards, now.time);
+        for orphan in self.orphans(io.cx, shards, now) {
+            if self.is_ending(&orphan) {
                 continue;
             }
+            let shard = orphan.shard;
+            let OpenTransaction { id, role, .. } = orphan.transaction;
             let second_phase = match role {
                 // A participant never decides alone: the primary may have committed.
                 TransactionRole::Prepared(primary) => {
                     SecondPhase::for_participant(id, ShardId(primary), shard)
                 }
+                // The primary sends its commit again, with the lent values that the call has
+                // changed.
                 TransactionRole::Committed(secondaries) => {
-                    let machine = shards.replicas.get(shard).and_then(|it| it.machine());
-                    let results = machine.map(|it| it.results_of(id)).unwrap_or_default();
+                    let machine = shards.replicas.get(shard).and_then(|replica| replica.machine());
+                    let results = machine.map(|machine| machine.results_of(id)).unwrap_or_default();
                     let shards = secondaries.into_iter().map(ShardId).collect();
                     SecondPhase::new(id, shard, Decision::Commit, shards).with_results(results)
                 }
@@ -74,42 +143,44 @@ impl Coordinator {
 
     /// Spares the locks of live coordinators until this time.
     pub(crate) fn keep_locks_until(&mut self, until: Time) {
-        self.locks_kept_until = until;
+        self.recovery.locks_kept_until = until;
     }
 
-    /// Records the transactions that have entered a lock queue, and forgets those that have left.
-    fn note_queued(&mut self, shards: &mut Shards, now: Time) {
-        let before = std::mem::take(&mut self.queued_at);
-        for shard in shards.replicas.shards_of(|it| it.has_transactions) {
-            let machine = shards.replicas.get(shard).and_then(|it| it.machine());
-            for id in machine.into_iter().flat_map(Machine::queued_transactions) {
-                self.queued_at.insert((shard, id), *before.get(&(shard, id)).unwrap_or(&now));
-            }
+    /// Whether a second phase on this node will already end an orphan.
+    fn is_ending(&self, orphan: &Orphan) -> bool {
+        let mut phases =
+            self.work.values::<SecondPhase>().filter(|phase| phase.id() == orphan.transaction.id);
+        if orphan.is_stuck {
+            // A full disk rejects the coordinator's own decision, which therefore does not count.
+            phases.any(SecondPhase::is_for_participant)
+        } else {
+            phases.next().is_some()
         }
     }
 
     /// The open transactions of this node's shards whose coordinators will not end them.
     fn orphans(&self, cx: &Context, shards: &mut Shards, now: Now) -> Vec<Orphan> {
-        // By then the coordinator has given up, but a deaf one can't find the leader to tell.
-        let age_ms_max = cx.options.request_timeout_ms + cx.options.election_timeout_ms;
         let mut orphans = Vec::new();
-        for shard in shards.replicas.shards_of(|it| it.has_transactions) {
+        for shard in shards.replicas.shards_of(|summary| summary.has_transactions) {
             let Some(replica) = shards.replicas.get(shard) else { continue };
             let Some(machine) = replica.machine() else { continue };
             let leads = replica.lead.is_some() && replica.is_open();
             let is_full = replica.lead.as_ref().is_some_and(LeaderState::is_refusing);
             for open in machine.open_transactions() {
-                let age_ms = machine.clock_ms().saturating_sub(open.since_ms);
-                let is_silent =
-                    age_ms >= cx.options.election_timeout_ms && cx.is_silent(open.id.node, now);
+                // The shard's clock stands still without entries, so this node's clock counts too.
+                let logged_age_ms = machine.clock_ms().saturating_sub(open.since_ms);
+                let age_ms = logged_age_ms.max(self.recovery.queued_ms(shard, open.id, now.time));
+                let is_old = self.recovery.is_too_old(cx, age_ms, now.time);
+                // A silent node may merely be idle, so silence counts only for an older
+                // transaction.
+                let is_silent = logged_age_ms >= cx.options.election_timeout_ms
+                    && is_node_silent(cx, NodeId(open.id.node), now.time);
                 let holds_locks = matches!(open.role, TransactionRole::Prepared(_));
-                let queued_at = self.queued_at.get(&(shard, open.id));
-                let age_ms = queued_at.map_or(0, |at| now.time.since(*at) / 1_000).max(age_ms);
-                let is_old = age_ms >= age_ms_max && now.time >= self.locks_kept_until;
                 let is_stuck = is_full && holds_locks;
                 let is_orphan = if leads {
                     is_old || is_silent || is_stuck || self.is_gone(cx, open.id)
                 } else {
+                    // The leader has had its time, and perhaps can't reach the primary.
                     is_old && holds_locks
                 };
                 if Branch::OrphanRecovered.or(is_orphan) {
@@ -134,15 +205,16 @@ impl Coordinator {
 
     /// When [`Coordinator::recover`] next has work to do.
     pub(crate) fn next_recovery_at(&self, shards: &Shards) -> Time {
-        if shards.replicas.summary().has_transactions { self.check_at } else { Time::NEVER }
+        if shards.replicas.summary().has_transactions {
+            self.recovery.check_at
+        } else {
+            Time::NEVER
+        }
     }
 }
 
-impl Context {
-    /// Whether a node has sent nothing for an election timeout. The node may merely be idle.
-    fn is_silent(&self, node: u32, now: Now) -> bool {
-        let peer = self.peers.map.get(&NodeId(node));
-        let timeout = self.options.election_timeout_ms * 1_000;
-        peer.is_some_and(|peer| now.time.since(peer.heard_at) >= timeout)
-    }
+/// Whether a node has sent nothing for an election timeout.
+fn is_node_silent(cx: &Context, node: NodeId, now: Time) -> bool {
+    let timeout_micros = cx.options.election_timeout_ms * 1_000;
+    cx.peers.map.get(&node).is_some_and(|peer| now.since(peer.heard_at) >= timeout_micros)
 }

@@ -4,6 +4,8 @@
 //! the node continues with the next range. Once ranges have few keys, the node asks all shards at
 //! once, for a share of the page that doubles each time. So a small database fits in one page, as
 //! on a single Redis, and a large one costs about one request per page.
+//!
+//! A page takes no locks, and sees each shard at a different moment.
 
 use flotilla_kv::command::{Merge, PartReply};
 use flotilla_kv::execute::cursor as parse_cursor;
@@ -12,7 +14,7 @@ use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{Value, encode, parse_value};
 use flotilla_shard::{Gate, ShardId};
 
-use super::{Coordinator, CoordinatorIo, Effect};
+use super::{Coordinator, CoordinatorIo, Effect, Outgoing};
 use crate::context::Context;
 use crate::coordinator::WaitingClient;
 use crate::requests::plan::{Plan, Planner, ScanScope};
@@ -22,7 +24,11 @@ use crate::shards::Shards;
 /// The most rounds of requests for one page.
 const ROUNDS_MAX: u32 = 64;
 /// The default `COUNT`.
-const COUNT: usize = 10;
+const DEFAULT_COUNT: usize = 10;
+/// The node asks one shard at a time while this many rounds like the last one would fill the page.
+const SINGLE_ROUNDS_MAX: usize = 4;
+/// The share grows by this factor, so that a few rounds suffice even if one shard has all keys.
+const SHARE_GROWTH: usize = 2;
 
 /// A page that is being assembled.
 #[derive(Debug)]
@@ -31,6 +37,7 @@ pub(crate) struct Scan {
     scope: ScanScope,
     /// The command, with the cursor to continue from.
     args: ArgsBuf,
+    /// The command's `COUNT`.
     wanted: usize,
     found: Vec<Vec<u8>>,
     rounds: u32,
@@ -54,7 +61,7 @@ impl Scan {
         Self {
             client,
             scope,
-            wanted: count_of(args.as_args()).unwrap_or(COUNT),
+            wanted: count_of(args.as_args()).unwrap_or(DEFAULT_COUNT),
             args,
             found: Vec::new(),
             rounds: 0,
@@ -77,26 +84,33 @@ impl Scan {
         let missing = self.wanted.saturating_sub(self.found.len());
         let map = cx.map.as_ref()?;
         let position = ScanPosition::of_cursor(parse_cursor(cursor)?, cx.level)?;
-        // `MATCH` and `TYPE` may leave few of the keys that the shards have examined.
-        let has_examined_enough = match self.share {
-            1.. => self.share >= self.wanted,
-            0 => map.owner(position.slot()) == self.asked.first().copied(),
+        // The scan has ended, or the page is full.
+        if cursor == b"0" || missing == 0 {
+            return None;
+        }
+        // As in Redis, `COUNT` bounds the examined keys, of which `MATCH` and `TYPE` may leave few.
+        let has_examined_enough = if self.share == 0 {
+            // The shard has stopped before the end of its range.
+            map.owner(position.slot()) == self.asked.first().copied()
+        } else {
+            self.share >= self.wanted
         };
-        if cursor == b"0" || missing == 0 || has_examined_enough || self.rounds >= ROUNDS_MAX {
+        if has_examined_enough || self.rounds >= ROUNDS_MAX {
             return None;
         }
         let mut words: Vec<&[u8]> = self.args.as_args().iter().collect();
         words[1] = cursor;
         self.args = ArgsBuf::from_slices(&words).with_context_of(self.args.as_args());
-        let (planner, args) = (Planner::of(cx, shards), self.args.as_args());
-        let are_ranges_rich = self.share == 0 && added >= missing.div_ceil(4);
+        let planner = Planner::of(cx, shards);
+        let args = self.args.as_args();
+        let are_ranges_dense = self.share == 0 && added >= missing.div_ceil(SINGLE_ROUNDS_MAX);
         // On the cluster port, the pinned keys of a node's slots may be in any shard.
         let follows_slots = self.scope != ScanScope::All && map.has_pins();
-        if are_ranges_rich || follows_slots || !cx.has(Gate::WideScans) {
+        if are_ranges_dense || follows_slots || !cx.has(Gate::WideScans) {
             return Some(planner.plan_scan(args, self.scope, map));
         }
         let share = self.share.max(missing.div_ceil(cx.data_shards.len()));
-        self.share = share.saturating_mul(2).min(self.wanted);
+        self.share = share.saturating_mul(SHARE_GROWTH).min(self.wanted);
         Some(planner.plan_wide_scan(args, self.scope, self.share, missing))
     }
 
@@ -126,11 +140,12 @@ impl Coordinator {
     ) {
         scan.rounds += 1;
         scan.asked = requests.iter().map(|request| request.shard).collect();
-        let (number, deadline) = (io.requests.next_number(), io.cx.request_deadline());
+        let number = io.requests.next_number();
+        let deadline = io.cx.request_deadline();
         self.work.insert(number, scan);
         for request in requests {
             let shard = request.shard;
-            let read = (CoordinatorRequest::ScanPage, request.slot, request.into_args());
+            let read = Outgoing::of(CoordinatorRequest::ScanPage, request);
             io.submit(RequestKind::Read, shard, number, [read], deadline);
         }
     }
@@ -152,6 +167,7 @@ impl Coordinator {
         }
         let reply = scan.take_reply();
         let Some((mut cursor, keys)) = page_of(&reply) else {
+            // The client gets the error, and can continue from its own cursor.
             return scan.answer(io, reply.clone());
         };
         let before = scan.found.len();
@@ -169,7 +185,9 @@ impl Coordinator {
         encode::array_header(&mut page, 2);
         encode::bulk(&mut page, &cursor);
         encode::array_header(&mut page, scan.found.len());
-        scan.found.iter().for_each(|key| encode::bulk(&mut page, key));
+        for key in &scan.found {
+            encode::bulk(&mut page, key);
+        }
         scan.answer(io, page);
     }
 }
@@ -185,7 +203,7 @@ fn page_of(reply: &[u8]) -> Option<(Vec<u8>, impl Iterator<Item = Vec<u8>>)> {
 /// The command's `COUNT`, or the default; `None` if the options are malformed.
 pub(crate) fn count_of(args: Args<'_>) -> Option<usize> {
     let mut words = args.iter().skip(2);
-    let mut count = COUNT;
+    let mut count = DEFAULT_COUNT;
     while let Some(option) = words.next() {
         let value = words.next()?;
         if option.eq_ignore_ascii_case(b"count") {

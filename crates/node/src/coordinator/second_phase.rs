@@ -1,9 +1,17 @@
 //! The second phase of two-phase commit: sends the decision to the participants (P16).
 //!
+//! The protocol presumes abort: a primary without a commit record answers "aborted". The phase has
+//! up to three rounds, and repeats each round until all asked shards have answered.
+//!
+//! | round | to | needed if |
+//! |---|---|---|
+//! | `RESOLVE`: report the outcome | the primary | this node does not know the outcome |
+//! | `FINISH`: commit or abort, and unlock | the participants | any of them may hold locks |
+//! | `CLOSE`: drop the commit record | the primary | all participants have the commit |
+//!
 //! Invariants: no participant gets a decision that the primary could contradict; the primary keeps
 //! its commit record until every participant has acknowledged the commit.
 
-use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::home_call::{ShardDumps, read_decision};
 use flotilla_kv::rare::Branch;
 use flotilla_kv::{ArgsBuf, TransactionId};
@@ -12,24 +20,20 @@ use flotilla_shard::ShardId;
 
 use super::first_phase::FirstPhase;
 use super::work::Class;
-use super::{Coordinator, CoordinatorIo};
+use super::{Coordinator, CoordinatorIo, Outgoing};
 use crate::event::Notice;
 use crate::requests::commands::Finish;
 use crate::requests::{CoordinatorRequest, RequestKind, ShardReply, commands};
 
 /// The delay before a retry to a shard that has not answered, microseconds.
-const PAUSE_MICROS: u64 = 50_000;
+const RETRY_MICROS: u64 = 50_000;
+
+/// The delay of a decision that the simulator holds back.
+const FORCED_DELAY_MICROS: u64 = 12_500;
 
 /// Above this many pending decisions, the node stops retrying undelivered aborts. The shards'
 /// leaders resolve those transactions themselves.
 const PENDING_MAX: usize = 1_000;
-
-/// A decision up to this length may always use the reserve of a full disk.
-const SHORT_DECISION_BYTES: usize = 1 << 10;
-
-/// Longer decisions use at most this much of the reserve while the disk stays full; further ones
-/// wait for room. A log that has used up its reserve could not even store a vote.
-const RESERVE_BYTES_MAX: usize = 128 << 10;
 
 /// The outcome of a transaction, as far as this node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +115,8 @@ impl SecondPhase {
         } else if !self.shards.is_empty() {
             (Finish { id: self.id, is_committed, results: None }.encode(), self.shards.clone())
         } else if is_committed && !self.is_for_participant && !self.is_closed {
-            // Without this record, a participant that still asked would be told to abort.
+            // All participants have the commit. Any earlier, one of them could still ask the
+            // primary, find no record, and abort its part.
             (commands::close(self.id), vec![self.primary])
         } else {
             return None;
@@ -122,7 +127,7 @@ impl SecondPhase {
 
     /// The command that takes the place of a round's `FINISH` in a shard with changed values.
     fn delivery(&self, shard: ShardId) -> Option<ArgsBuf> {
-        let (_, dump) = self.results.iter().find(|(of, _)| *of == shard.0)?;
+        let (_, dump) = self.results.iter().find(|(owner, _)| *owner == shard.0)?;
         Some(Finish { id: self.id, is_committed: true, results: Some(dump) }.encode())
     }
 
@@ -131,14 +136,18 @@ impl SecondPhase {
         assert!(self.asked.contains(&reply.shard), "each reply answers a request of this round");
         self.asked.retain(|shard| *shard != reply.shard);
         if Branch::DecisionRepeated.or(reply.is_error()) {
-            self.next_at = now + PAUSE_MICROS;
+            // The state stays, so the next round asks this shard again.
+            self.next_at = now + RETRY_MICROS;
         } else if self.decision == Decision::Unknown {
+            // The primary has answered `RESOLVE`.
             let results = read_decision(reply.bytes);
             self.decision = if results.is_some() { Decision::Commit } else { Decision::Abort };
             self.results = results.unwrap_or_default();
         } else if self.shards.is_empty() {
+            // The primary has answered `CLOSE`.
             self.is_closed = true;
         } else {
+            // A participant has answered `FINISH`.
             self.shards.retain(|shard| *shard != reply.shard);
         }
     }
@@ -173,7 +182,7 @@ impl Coordinator {
     ) {
         assert!(!self.knows(number), "an attempt ends before its decision leaves, and only once");
         if Branch::DecisionWaits.is_forced() {
-            let late = second_phase.not_before(io.cx.last_now.time + PAUSE_MICROS / 4);
+            let late = second_phase.not_before(io.cx.last_now.time + FORCED_DELAY_MICROS);
             self.work.insert(number, late);
             return;
         }
@@ -183,8 +192,10 @@ impl Coordinator {
 
     /// Begins a second phase's next round, unless one is in progress.
     pub(super) fn advance_second_phase(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
-        let second_phase = self.work.get_mut::<SecondPhase>(number);
-        let Some(second_phase) = second_phase.filter(|it| it.asked.is_empty()) else { return };
+        let Some(second_phase) = self.work.get_mut::<SecondPhase>(number) else { return };
+        if !second_phase.asked.is_empty() {
+            return;
+        }
         let Some((args, shards)) = second_phase.next_round() else {
             self.work.remove::<SecondPhase>(number);
             return;
@@ -193,14 +204,14 @@ impl Coordinator {
         for shard in shards {
             let args = second_phase.delivery(shard).unwrap_or_else(|| args.clone());
             let bytes = args.as_args().bytes().len();
-            let used = self.used_reserve_bytes + bytes.saturating_sub(SHORT_DECISION_BYTES);
-            let request = if second_phase.is_for_participant && used <= RESERVE_BYTES_MAX {
-                self.used_reserve_bytes = used;
+            // A shard with a full disk accepts only the requests of recovery.
+            let purpose = if second_phase.is_for_participant && self.recovery.try_use_reserve(bytes)
+            {
                 CoordinatorRequest::Recovery
             } else {
                 CoordinatorRequest::Decision
             };
-            let requests = [(request, WHOLE_SHARD, args)];
+            let requests = [Outgoing::without_slot(purpose, args)];
             io.submit(RequestKind::Write, shard, number, requests, deadline);
         }
     }
@@ -215,6 +226,7 @@ impl Coordinator {
         let now = io.cx.last_now.time;
         let has_too_many = self.work.numbers(Class::SecondPhase).len() > PENDING_MAX;
         let Some(second_phase) = self.work.get_mut::<SecondPhase>(number) else { return };
+        // The shard could not store a value that the committed call has changed.
         if let Some(text) = reply.lost_result() {
             io.cx.notice(Notice::Warning(format!("shard {}: {text}", reply.shard)));
         }

@@ -22,7 +22,10 @@ pub(super) fn split_xread(requests: &RequestList, map: &SlotMap) -> Option<Reque
 
 fn split(requests: &RequestList) -> Option<StreamReads> {
     let [request] = requests.as_slice() else { return None };
-    request.spans_shards.then(|| stream_reads(request.args()))?
+    if !request.spans_shards {
+        return None;
+    }
+    stream_reads(request.args())
 }
 
 /// An `XREADGROUP` over several shards.
@@ -46,7 +49,7 @@ impl GroupRead {
 
     /// The reads to commit: the first one that will fail, or else all.
     pub(super) fn to_commit(&self, lacks_group: impl Fn(&[u8]) -> bool) -> &[StreamRead] {
-        let failing = self.each.iter().find(|it| !it.is_id_valid || lacks_group(&it.key));
+        let failing = self.each.iter().find(|read| !read.is_id_valid || lacks_group(&read.key));
         failing.map_or(&self.each, std::slice::from_ref)
     }
 }

@@ -88,7 +88,7 @@ fn the_transaction_of_a_lost_client_ends_and_leaves_no_locks() {
 }
 
 #[test]
-fn no_element_is_popped_for_a_lost_client_that_waits_behind_another() {
+fn no_element_is_popped_for_a_lost_client_that_waits_for_another() {
     let mut rig = Rig::new();
     rig.begin(7, "BLPOP b a 0");
     rig.begin(8, "BLPOP b a 0");
@@ -178,7 +178,7 @@ fn failed_query_ends_a_move_of_an_element() {
 }
 
 #[test]
-fn command_behind_a_stuck_transaction_times_out_at_its_own_deadline() {
+fn command_after_a_stuck_transaction_times_out_at_its_own_deadline() {
     let mut rig = prepared();
     rig.wait(100);
     rig.begin(8, "MSET a 3 b 4");

@@ -1,7 +1,13 @@
 //! Drives a transaction whose writes are known through its [first phase](super::first_phase).
+//!
+//! The writes are a client's commands, split by shard, or the results of a
+//! [computation](super::borrow). Each secondary gets its writes together with `HOLD`, and replies
+//! from a dry run. Then the primary gets its writes together with `RUN`, and commits.
+//!
+//! Invariants: replies, messages and keyspace events leave only after the primary has committed; a
+//! retry follows only an attempt that is certainly aborted.
 
 use flotilla_kv::KeyEvent;
-use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::scripts::Message;
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
@@ -9,6 +15,7 @@ use flotilla_shard::ShardId;
 use super::commands::ScriptInput;
 use super::first_phase::{FirstPhase, Step};
 use super::{Commands, Coordinator, CoordinatorIo, Effect, Outgoing, shards_of};
+use crate::requests::shard_reply::KEYS_MOVED;
 use crate::requests::{CoordinatorRequest, Request, RequestKind, ShardReply, errors};
 
 /// A client's transaction and the progress of its current attempt.
@@ -16,10 +23,17 @@ use crate::requests::{CoordinatorRequest, Request, RequestKind, ShardReply, erro
 pub(super) struct Transaction {
     attempt: FirstPhase,
     commands: Commands,
-    /// The requests that the shards execute, each with the part of the gather that gets its reply.
-    parts: Vec<(u32, Request)>,
+    parts: Vec<Part>,
     /// Set if the transaction writes back the results of a computation.
     results: Option<Results>,
+}
+
+/// A request that a shard executes in the transaction.
+#[derive(Debug)]
+pub(super) struct Part {
+    /// The index under which [`Commands::store_reply`] stores the shard's reply.
+    pub(super) reply_index: u32,
+    pub(super) request: Request,
 }
 
 /// The results of a computation that count only once its writes are committed.
@@ -36,50 +50,62 @@ impl Transaction {
     pub(super) fn new(
         attempt: FirstPhase,
         commands: Commands,
-        parts: Vec<(u32, Request)>,
+        parts: Vec<Part>,
         results: Option<Results>,
     ) -> Self {
         Self { attempt, commands, parts, results }
     }
 
-    /// Sends a shard its commands, behind `HOLD` or `RUN`.
+    /// Sends a shard `HOLD` or `RUN`, and then the shard's parts.
     fn send(&self, io: &mut CoordinatorIo<'_>, shard: ShardId, first: Outgoing, deadline: Time) {
-        let own = self.parts.iter().filter(|(_, request)| request.shard == shard);
-        let own =
-            own.map(|(part, it)| (CoordinatorRequest::Command(*part), it.slot, it.args().into()));
-        let requests = std::iter::once(first).chain(own);
+        let parts = self.parts.iter().filter(|part| part.request.shard == shard).map(|part| {
+            Outgoing::copy_of(CoordinatorRequest::Command(part.reply_index), &part.request)
+        });
+        let requests = std::iter::once(first).chain(parts);
         io.submit(RequestKind::Write, shard, self.attempt.number(), requests, deadline);
     }
 
     /// Asks a secondary to prepare.
     fn prepare(&self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
         let hold = self.attempt.hold(self.commands.client.watch_in(shard));
-        let hold = (CoordinatorRequest::Prepare, WHOLE_SHARD, hold);
+        let hold = Outgoing::without_slot(CoordinatorRequest::Prepare, hold);
         self.send(io, shard, hold, self.commands.deadline);
     }
 
     /// Asks the primary to commit.
     fn commit(&self, io: &mut CoordinatorIo<'_>) {
         // A blocked client must learn the primary's outcome, or a popped element could be lost.
-        let is_blocked = self.commands.all().any(|it| io.callers.is_blocked(it.client.conn));
+        let is_blocked =
+            self.commands.all().any(|member| io.callers.is_blocked(member.client.conn));
         let deadline = if is_blocked { Time::NEVER } else { self.commands.deadline };
         let primary = self.attempt.primary();
         let run = self.attempt.run(self.commands.client.watch_in(primary));
-        self.send(io, primary, (CoordinatorRequest::Commit, WHOLE_SHARD, run), deadline);
+        self.send(io, primary, Outgoing::without_slot(CoordinatorRequest::Commit, run), deadline);
+    }
+
+    /// Whether all clients of the batch have all their replies.
+    fn has_all_replies(&self) -> bool {
+        // Replies arrive in the order of the commands, so a search from the end stops soonest.
+        self.commands.batched.iter().rev().all(|member| member.gather.is_complete())
+            && self.commands.gather.is_complete()
     }
 }
 
-/// Moves the requests of commands and of their riders into one numbered list.
-fn take_parts(commands: &mut Commands) -> Vec<(u32, Request)> {
+/// Moves the requests of a whole batch into one numbered list.
+fn take_parts(commands: &mut Commands) -> Vec<Part> {
     let mut requests = std::mem::take(&mut commands.requests);
-    requests.extend(commands.batched.iter_mut().flat_map(|it| std::mem::take(&mut it.requests)));
-    (0..).zip(requests).collect()
+    for member in &mut commands.batched {
+        requests.extend(std::mem::take(&mut member.requests));
+    }
+    (0..).zip(requests).map(|(reply_index, request)| Part { reply_index, request }).collect()
 }
 
 impl Coordinator {
     /// Begins a transaction in which each shard executes its own commands.
     pub(super) fn begin_split(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
+        // The batched commands have the same slots and no watch, and so add no shard.
         let shards = shards_of(&commands.requests, &commands.client.watch);
+        // Locks in the healthy shards would stall their clients until the timeout.
         if let Some(shard) = io.unreachable_among(&shards) {
             return self.delay(io, shard, commands, Self::begin_split);
         }
@@ -92,13 +118,14 @@ impl Coordinator {
         &mut self,
         io: &mut CoordinatorIo<'_>,
         shards: &[ShardId],
-        commands: Commands,
-        parts: Vec<(u32, Request)>,
+        mut commands: Commands,
+        parts: Vec<Part>,
     ) {
-        let Some(mut commands) = io.unless_outdated(commands) else { return };
-        // A late abort of an earlier attempt must not release the locks of this one.
-        let id = io.cx.transaction_id(io.requests.next_number());
-        let attempt = FirstPhase::split(id, shards, commands.is_sequential);
+        // After a move of keys, the parts may address the former owners.
+        if commands.are_outdated(io.cx) {
+            return io.fail(commands, KEYS_MOVED);
+        }
+        let attempt = FirstPhase::split(io.new_attempt_id(), shards, commands.is_sequential);
         commands.reset();
         self.begin_transaction(io, Transaction::new(attempt, commands, parts, None));
     }
@@ -144,72 +171,77 @@ impl Coordinator {
 
     fn take_step(&mut self, io: &mut CoordinatorIo<'_>, number: u64, step: Step<'_>) {
         let Some(transaction) = self.work.get::<Transaction>(number) else { return };
-        let error = match step {
-            Step::Wait => return,
-            Step::Lock(shards) => return shards.iter().for_each(|it| transaction.prepare(io, *it)),
-            // Close to the deadline, a sure abort serves the client better than an unknown outcome.
-            Step::Locked if transaction.commands.has_time_to_commit(io.cx) => {
-                return transaction.commit(io);
+        match step {
+            Step::Wait => {}
+            Step::Lock(shards) => {
+                for shard in shards {
+                    transaction.prepare(io, shard);
+                }
             }
-            Step::Committed => return self.conclude(io, number),
-            Step::Retry => return self.retry(io, number),
-            Step::Locked => errors::not_locked(io.cx, transaction.attempt.primary()).into_bytes(),
-            Step::TimedOut(shard) => errors::not_locked(io.cx, shard).into_bytes(),
-            Step::Failed(reply) => reply.to_vec(),
-        };
-        if let Some(transaction) = self.end_attempt(io, number) {
-            io.fail(transaction.commands, error);
+            // Close to the deadline, a sure abort serves the client better than an unknown outcome.
+            Step::Locked if !transaction.commands.has_time_to_commit(io.cx) => {
+                let error = errors::not_locked(io.cx, transaction.attempt.primary());
+                self.fail_transaction(io, number, error.as_bytes());
+            }
+            Step::Locked => transaction.commit(io),
+            Step::Committed => self.conclude(io, number),
+            Step::Retry => self.retry_transaction(io, number),
+            Step::TimedOut(shard) => {
+                let error = errors::not_locked(io.cx, shard);
+                self.fail_transaction(io, number, error.as_bytes());
+            }
+            Step::Failed(reply) => self.fail_transaction(io, number, reply),
         }
     }
 
-    /// Answers the client once the transaction is committed and all commands have replies.
+    /// Answers the clients once the transaction is committed and all commands have replies.
     fn conclude(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
-        let Some(Transaction { attempt, commands, .. }) = self.work.get::<Transaction>(number)
-        else {
-            return;
-        };
-        // The replies arrive in the order of the commands, so the last rider's is missing longest.
-        let is_complete = |it: &Commands| it.gather.is_complete();
+        let Some(transaction) = self.work.get::<Transaction>(number) else { return };
         // A secondary's replies come from a dry run, and count only once the primary has committed.
-        if !attempt.is_committed()
-            || !commands.batched.iter().rev().chain([commands]).all(is_complete)
-        {
+        if !transaction.attempt.is_committed() {
             return;
         }
-        let Some(Transaction { mut commands, results, .. }) = self.end_attempt(io, number) else {
+        // The replies to the primary's parts follow its reply to `RUN`.
+        if !transaction.has_all_replies() {
             return;
-        };
+        }
+        let Transaction { mut commands, results, .. } = self.end_transaction(io, number);
         let Results { mut replies, to_publish, events } = results.unwrap_or_default();
         io.cx.notifications.key_events.extend(events);
         io.effects.push(Effect::Publish(to_publish));
-        let (batch_key, mut again) = (commands.batch_key.take(), Vec::new());
-        for commands in commands.into_all() {
-            if commands.expects_element && commands.gather.is_null() {
-                // The key has expired under its lock, and a later key may have an element.
-                again.push(Commands { is_sequential: true, ..commands });
+
+        let batch_key = commands.batch_key.take();
+        let mut empty_pops = Vec::new();
+        for member in commands.into_all() {
+            if member.expects_element && member.gather.is_null() {
+                // The key has expired under its lock, and a later key may have an element. The pop
+                // has changed nothing, and so may run again.
+                empty_pops.push(Commands { is_sequential: true, ..member });
             } else {
-                let replies = replies.take().unwrap_or_else(|| commands.gather.answers());
-                io.answer(commands, replies);
+                let replies = replies.take().unwrap_or_else(|| member.gather.answers());
+                io.answer(member, replies);
             }
         }
-        if let Some(batch_key) = &batch_key {
-            self.queue_again(batch_key, again);
+        if let Some(batch_key) = batch_key {
+            // These clients keep their turn before the clients that have waited meanwhile.
+            self.queue_again(&batch_key, empty_pops);
+            io.ended.push(batch_key);
         } else {
-            for commands in again {
-                self.begin_computation(io, commands);
+            for pop in empty_pops {
+                self.begin_computation(io, pop);
             }
         }
-        io.ended.extend(batch_key);
     }
 
     /// Releases all locks and retries in shard order, which cannot deadlock.
-    pub(super) fn retry(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
-        let Some(transaction) = self.end_attempt(io, number) else { return };
-        let Transaction { attempt, mut commands, parts, results } = transaction;
+    fn retry_transaction(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+        let Transaction { attempt, mut commands, parts, results } =
+            self.end_transaction(io, number);
         assert!(attempt.is_aborted(), "commands that may have committed never run again");
         commands.is_sequential = true;
         if results.is_some() {
-            // The scripts may take another path on the next values.
+            // Without the locks the borrowed values may change, so the writes are void. Scripts may
+            // take another path on the next values, and need other input.
             commands.scripts = ScriptInput::default();
             return self.begin_computation(io, commands);
         }
@@ -217,10 +249,15 @@ impl Coordinator {
         self.attempt_split(io, &shards, commands, parts);
     }
 
+    fn fail_transaction(&mut self, io: &mut CoordinatorIo<'_>, number: u64, error: &[u8]) {
+        let transaction = self.end_transaction(io, number);
+        io.fail(transaction.commands, error);
+    }
+
     /// Removes a transaction, and sends the decision of its attempt.
-    fn end_attempt(&mut self, io: &mut CoordinatorIo<'_>, number: u64) -> Option<Transaction> {
-        let transaction = self.work.remove::<Transaction>(number)?;
+    fn end_transaction(&mut self, io: &mut CoordinatorIo<'_>, number: u64) -> Transaction {
+        let transaction: Transaction = self.work.take(number);
         self.send_decision(io, &transaction.attempt);
-        Some(transaction)
+        transaction
     }
 }

@@ -1,25 +1,38 @@
 //! Drives one move of keys (P14), with one [request](flotilla_kv::moves) at a time.
 //!
-//! The node copies pages from the sender to the receiver until the receiver has caught up. Then a
-//! transaction locks both shards, the last changes follow, and the receiver commits. Every move
-//! ends with `end` in both shards, whose reply alone says whether the move has happened.
+//! 1. **Copy.** The node reads *pages* of keys and of later changes from the sender. It writes each
+//!    page to the receiver, as a *piece* of a hidden copy. Clients go on writing to the sender.
+//! 2. **Switch.** Once the copy has caught up, a transaction locks both shards, and the last
+//!    changes follow. The receiver is the primary, and commits only if the copy has the sender's
+//!    digest.
+//! 3. **End.** After a commit or any failure, both shards get `end`, and refuse the move from then
+//!    on.
+//!
+//! Invariants: the commit follows a last page that was read under the locks; only the sender's
+//! reply to `end` says whether the move has happened, since the reply to the commit may be lost.
 
 use flotilla_kv::moves::{self, COPY_DIFFERS, Progress};
 use flotilla_kv::rare::{Branch, Limit};
-use flotilla_kv::{ArgsBuf, WHOLE_SHARD, WatchCheck};
+use flotilla_kv::{ArgsBuf, WatchCheck};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 use flotilla_shard::sharding::Move;
 
 use super::first_phase::{FirstPhase, Step};
-use super::{Coordinator, CoordinatorIo, Effect};
+use super::{Coordinator, CoordinatorIo, Effect, Outgoing};
 use crate::requests::shard_reply::{bulk_in, split_code};
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply};
 
 /// The wait before a request is repeated, microseconds.
 const PAUSE_MICROS: u64 = 20_000;
-/// If the copy has not caught up after twice its bytes and this many pages, the writers are
-/// too fast. The rest then travels under the locks.
+/// A page is this fraction of a full batch of writes, so that clients' writes share its entry.
+const PAGES_PER_BATCH: usize = 4;
+/// The size of a page in a simulation that shrinks it, so that small moves have many pages.
+const SHRUNK_PAGE_BYTES: usize = 25;
+/// The copy may send this multiple of the keys' bytes: once for the keys, and once for changes.
+const COPY_BYTES_FACTOR: u64 = 2;
+/// If the copy has not caught up after this many further pages, the writers are too fast. The rest
+/// then travels under the locks.
 const SPARE_PAGES: u64 = 32;
 /// The spare pages are larger by this factor, to outrun the writers.
 const SPARE_PAGE_FACTOR: usize = 4;
@@ -43,8 +56,9 @@ pub(crate) struct MoveResult {
 #[derive(Debug)]
 pub(super) struct Transfer {
     result: MoveResult,
+    /// Whether the receiver replays the changes of a large value, or gets the whole value again.
     replays: bool,
-    stage: Stage,
+    stage: MoveStage,
     /// The number of the open request.
     number: u64,
     /// The pages that were read, and those that were written: an empty page is not.
@@ -54,134 +68,197 @@ pub(super) struct Transfer {
     bytes_left: u64,
     /// The bytes of the last pages in a row that have ended within a string.
     string_bytes: usize,
-    /// The transaction, and its start.
-    switch: Option<(FirstPhase, Time)>,
+    switch: Option<Switch>,
     /// The time at which the stage begins again, or the locks are given up.
     due_at: Time,
 }
 
+/// The transaction that changes the keys' owner.
+#[derive(Debug)]
+struct Switch {
+    attempt: FirstPhase,
+    started_at: Time,
+}
+
+/// The kind of the open request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum MoveStage {
+    /// The shard joins the move: first the receiver, then the sender.
     Begin(ShardId),
+    /// The sender reads a page.
     Page,
-    Piece {
-        is_last: bool,
-    },
-    /// A request of the transaction.
+    /// The receiver stores a page.
+    Piece { is_caught_up: bool },
+    /// A shard locks its keys, or the receiver commits.
     Switch,
+    /// The shard ends the move: first the sender, then the receiver.
     End(ShardId),
 }
 
+/// The state of a move after a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MoveStatus {
+    /// The move waits for a further reply, or for its timer.
+    Running,
+    /// The move is committed or has failed, and the shards must get `end`.
+    Over,
+}
+
 impl Transfer {
-    /// Sends the joined requests of a stage. Only the first one's reply counts.
+    /// Sends the one or two joined requests of a stage. Only the first one's reply counts.
     fn send<const N: usize>(
         &mut self,
         io: &mut CoordinatorIo<'_>,
-        (stage, shard): (Stage, ShardId),
+        stage: MoveStage,
+        shard: ShardId,
         requests: [ArgsBuf; N],
     ) {
-        (self.stage, self.number) = (stage, io.requests.next_number());
-        let kind = if stage == Stage::Page { RequestKind::Read } else { RequestKind::Write };
+        self.stage = stage;
+        self.number = io.requests.next_number();
+        let kind = if stage == MoveStage::Page { RequestKind::Read } else { RequestKind::Write };
         let purposes = [CoordinatorRequest::Transfer, CoordinatorRequest::Ignored].into_iter();
-        let requests = purposes.zip(requests).map(|(purpose, args)| (purpose, WHOLE_SHARD, args));
+        let requests =
+            purposes.zip(requests).map(|(purpose, args)| Outgoing::without_slot(purpose, args));
         io.submit(kind, shard, self.number, requests, io.cx.request_deadline());
     }
 
     fn begin_in(&mut self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
         let begin = moves::begin(&self.result.planned, shard, self.replays);
-        self.send(io, (Stage::Begin(shard), shard), [begin]);
+        self.send(io, MoveStage::Begin(shard), shard, [begin]);
     }
 
     fn read_page(&mut self, io: &mut CoordinatorIo<'_>) {
         let Move { number, from, .. } = self.result.planned;
         let factor = if self.bytes_left < spare_bytes(io) { SPARE_PAGE_FACTOR } else { 1 };
         let page = moves::page(number, self.pages, factor * page_bytes(io));
-        self.send(io, (Stage::Page, from), [page]);
+        self.send(io, MoveStage::Page, from, [page]);
         self.pages += 1;
     }
 
     fn end_in(&mut self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
-        self.send(io, (Stage::End(shard), shard), [moves::end(self.result.planned.number)]);
+        self.send(io, MoveStage::End(shard), shard, [moves::end(self.result.planned.number)]);
     }
 
-    /// Takes the next step before the end. Returns false once the move is committed or has failed.
-    fn on_reply(&mut self, io: &mut CoordinatorIo<'_>, reply: ShardReply<'_>) -> bool {
-        let Move { number, from, to, .. } = self.result.planned;
+    /// Handles a reply in any stage before the end.
+    fn on_reply(&mut self, io: &mut CoordinatorIo<'_>, reply: ShardReply<'_>) -> MoveStatus {
+        // The transaction must see errors too, to know whether the receiver may have committed.
+        if self.stage == MoveStage::Switch {
+            let Some(switch) = &mut self.switch else { return MoveStatus::Over };
+            let step = switch.attempt.on_reply(reply);
+            return self.take_step(io, &step);
+        }
+        if Branch::MoveFails.or(reply.is_error()) {
+            return MoveStatus::Over;
+        }
+        let Move { from, to, .. } = self.result.planned;
         match (self.stage, bulk_in(reply.bytes)) {
-            (Stage::Switch, _) => {
-                let step = self.switch.as_mut().map(|(attempt, _)| attempt.on_reply(reply));
-                return step.is_some_and(|step| self.take_step(io, &step));
+            (MoveStage::Begin(shard), _) if shard == to => {
+                self.begin_in(io, from);
+                MoveStatus::Running
             }
-            _ if Branch::MoveFails.or(reply.is_error()) => return false,
-            (Stage::Begin(shard), _) if shard == to => self.begin_in(io, from),
-            (Stage::Page, Some([progress, items @ ..])) => {
-                let is_last = *progress == Progress::CaughtUp as u8;
-                if items.is_empty() {
-                    return self.after_page(io, is_last);
-                }
-                let is_in_string = *progress == Progress::InString as u8;
-                self.string_bytes = if is_in_string { self.string_bytes + items.len() } else { 0 };
-                io.cx.expect_long_turns(self.string_bytes, io.cx.last_now.time);
-                self.bytes_left = self.bytes_left.saturating_sub(items.len() as u64);
-                self.send(
-                    io,
-                    (Stage::Piece { is_last }, to),
-                    [moves::piece(number, self.pieces, items)],
-                );
-                self.pieces += 1;
+            (MoveStage::Page, Some([progress, items @ ..])) => self.on_page(io, *progress, items),
+            (MoveStage::Piece { is_caught_up }, _) => self.after_page(io, is_caught_up),
+            // Both shards have joined the move.
+            _ => {
+                self.read_page(io);
+                MoveStatus::Running
             }
-            (Stage::Piece { is_last }, _) => return self.after_page(io, is_last),
-            _ => self.read_page(io),
         }
-        true
     }
 
-    fn after_page(&mut self, io: &mut CoordinatorIo<'_>, is_last: bool) -> bool {
-        let (Move { number, from, to, .. }, now) = (&self.result.planned, io.cx.last_now.time);
-        match &mut self.switch {
-            // Only a page that was read under the locks has the sender's last changes.
-            Some((attempt, _)) if is_last => {
-                // From here on, only the receiver can end the transaction.
-                self.due_at = Time::NEVER;
-                let requests = [attempt.run(WatchCheck::default()), moves::adopt(*number)];
-                self.send(io, (Stage::Switch, *to), requests);
-            }
-            // A backup pauses the nodes so that all transactions end (P25).
-            None if io.callers.are_paused() && self.bytes_left == 0 => return false,
-            None if io.callers.are_paused() => self.due_at = now + PAUSE_MICROS,
-            None if is_last || Branch::MoveSwitchesEarly.or(self.bytes_left == 0) => {
-                let id = io.cx.transaction_id(io.requests.next_number());
-                let mut attempt =
-                    FirstPhase::borrow(id, *to, vec![*from.min(to), *from.max(to)], true);
-                attempt.call_primary();
-                let step = attempt.advance();
-                self.switch = Some((attempt, now));
-                self.due_at = now + LOCKED_TIMEOUTS_MAX * io.cx.options.election_timeout_ms * 1_000;
-                return self.take_step(io, &step);
-            }
-            _ => self.read_page(io),
+    /// Passes a page of the sender to the receiver. `progress` is the byte of a [`Progress`].
+    fn on_page(&mut self, io: &mut CoordinatorIo<'_>, progress: u8, items: &[u8]) -> MoveStatus {
+        let is_caught_up = progress == Progress::CaughtUp as u8;
+        if items.is_empty() {
+            return self.after_page(io, is_caught_up);
         }
-        true
+        // A very long string makes for long turns, which other nodes must not take for a failure.
+        let is_in_string = progress == Progress::InString as u8;
+        self.string_bytes = if is_in_string { self.string_bytes + items.len() } else { 0 };
+        io.cx.expect_long_turns(self.string_bytes, io.cx.last_now.time);
+
+        self.bytes_left = self.bytes_left.saturating_sub(items.len() as u64);
+        let Move { number, to, .. } = self.result.planned;
+        let piece = moves::piece(number, self.pieces, items);
+        self.send(io, MoveStage::Piece { is_caught_up }, to, [piece]);
+        self.pieces += 1;
+        MoveStatus::Running
     }
 
-    fn take_step(&mut self, io: &mut CoordinatorIo<'_>, step: &Step<'_>) -> bool {
+    /// Takes the next step once the receiver has all pages so far.
+    fn after_page(&mut self, io: &mut CoordinatorIo<'_>, is_caught_up: bool) -> MoveStatus {
+        let Some(switch) = &self.switch else { return self.after_unlocked_page(io, is_caught_up) };
+        // Only a page that was read under the locks has the sender's last changes.
+        if is_caught_up {
+            // From here on the receiver may commit, so this node must not abort on a timeout.
+            self.due_at = Time::NEVER;
+            let Move { number, to, .. } = self.result.planned;
+            let requests = [switch.attempt.run(WatchCheck::default()), moves::adopt(number)];
+            self.send(io, MoveStage::Switch, to, requests);
+        } else {
+            self.read_page(io);
+        }
+        MoveStatus::Running
+    }
+
+    fn after_unlocked_page(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        is_caught_up: bool,
+    ) -> MoveStatus {
+        let is_outrun = self.bytes_left == 0;
+        // A backup pauses the nodes so that all transactions end (P25). No switch may begin then.
+        if io.callers.are_paused() {
+            if is_outrun {
+                return MoveStatus::Over;
+            }
+            self.due_at = io.cx.last_now.time + PAUSE_MICROS;
+            return MoveStatus::Running;
+        }
+        if is_caught_up || Branch::MoveSwitchesEarly.or(is_outrun) {
+            return self.begin_switch(io);
+        }
+        self.read_page(io);
+        MoveStatus::Running
+    }
+
+    fn begin_switch(&mut self, io: &mut CoordinatorIo<'_>) -> MoveStatus {
+        let Move { from, to, .. } = self.result.planned;
+        // The switch waits for the locks of clients, and so must lock in the order of shards.
+        let is_sequential = true;
+        let shards = vec![from.min(to), from.max(to)];
+        let mut attempt = FirstPhase::new(io.new_attempt_id(), to, shards, is_sequential);
+        attempt.expect_locks_in_primary();
+        let step = attempt.advance();
+        let now = io.cx.last_now.time;
+        self.switch = Some(Switch { attempt, started_at: now });
+        // All clients of both shards wait during the switch.
+        let election_timeout_micros = io.cx.options.election_timeout_ms * 1_000;
+        self.due_at = now + LOCKED_TIMEOUTS_MAX * election_timeout_micros;
+        self.take_step(io, &step)
+    }
+
+    fn take_step(&mut self, io: &mut CoordinatorIo<'_>, step: &Step<'_>) -> MoveStatus {
         match (step, &self.switch) {
-            (Step::Lock(shards), Some((attempt, _))) => {
-                let requests =
-                    [attempt.hold(WatchCheck::default()), moves::hold(self.result.planned.number)];
+            (Step::Lock(shards), Some(switch)) => {
                 assert_eq!(shards.len(), 1, "a move locks one shard at a time");
-                self.send(io, (Stage::Switch, shards[0]), requests);
+                let hold = switch.attempt.hold(WatchCheck::default());
+                let lock_shard = moves::hold(self.result.planned.number);
+                self.send(io, MoveStage::Switch, shards[0], [hold, lock_shard]);
+                MoveStatus::Running
             }
-            (Step::Locked, _) => self.read_page(io),
-            _ => return false,
+            (Step::Locked, _) => {
+                self.read_page(io);
+                MoveStatus::Running
+            }
+            // The switch has committed or failed. It has no retry: the planner begins a new move.
+            _ => MoveStatus::Over,
         }
-        true
     }
 }
 
-/// A page is a part of a batch, so that clients' writes share its entry.
 fn page_bytes(io: &CoordinatorIo<'_>) -> usize {
-    Limit::MovePageBytes.of(io.cx.options.max_batch_bytes / 4, 25)
+    Limit::MovePageBytes.of(io.cx.options.max_batch_bytes / PAGES_PER_BATCH, SHRUNK_PAGE_BYTES)
 }
 
 fn spare_bytes(io: &CoordinatorIo<'_>) -> u64 {
@@ -198,7 +275,7 @@ impl Coordinator {
         bytes: Option<u64>,
         replays: bool,
     ) {
-        let (from, to) = (planned.from, planned.to);
+        let Move { from, to, .. } = planned;
         let result = MoveResult {
             planned,
             is_committed: false,
@@ -209,11 +286,11 @@ impl Coordinator {
         let transfer = self.transfer.insert(Box::new(Transfer {
             result,
             replays,
-            stage: Stage::Page,
+            stage: MoveStage::Page,
             number: 0,
             pages: 0,
             pieces: 0,
-            bytes_left: 2 * bytes.unwrap_or(0) + spare_bytes(io),
+            bytes_left: COPY_BYTES_FACTOR * bytes.unwrap_or(0) + spare_bytes(io),
             string_bytes: 0,
             switch: None,
             due_at: Time::NEVER,
@@ -221,31 +298,35 @@ impl Coordinator {
         if bytes.is_some() { transfer.begin_in(io, to) } else { transfer.end_in(io, from) }
     }
 
+    /// Handles a shard's reply to a request of the move.
     pub(super) fn on_transfer_reply(
         &mut self,
         io: &mut CoordinatorIo<'_>,
         number: u64,
         reply: ShardReply<'_>,
     ) {
+        let Some(transfer) = &mut self.transfer else { return };
         // The reply may belong to a request that a timeout has replaced.
-        let Some(transfer) = self.transfer.as_mut().filter(|it| it.number == number) else {
+        if transfer.number != number {
             return;
-        };
+        }
         let Move { from, to, .. } = transfer.result.planned;
         match transfer.stage {
-            Stage::End(_) if reply.is_error() => {
+            // The outcome is final only once both shards have ended the move, so `end` is repeated.
+            MoveStage::End(_) if reply.is_error() => {
                 transfer.due_at = io.cx.last_now.time + PAUSE_MICROS;
             }
-            Stage::End(shard) if shard == from => {
+            MoveStage::End(shard) if shard == from => {
                 transfer.result.is_committed = reply.kind == ReplyKind::Integer(1);
                 transfer.end_in(io, to);
             }
-            Stage::End(_) => {
-                io.effects
-                    .extend(self.transfer.take().map(|it| Effect::Moved(Box::new(it.result))));
+            MoveStage::End(_) => {
+                if let Some(ended) = self.transfer.take() {
+                    io.effects.push(Effect::Moved(Box::new(ended.result)));
+                }
             }
             _ => {
-                if transfer.on_reply(io, reply) {
+                if transfer.on_reply(io, reply) == MoveStatus::Running {
                     return;
                 }
                 transfer.result.has_differed = reply.bytes == COPY_DIFFERS;
@@ -257,10 +338,14 @@ impl Coordinator {
 
     /// Repeats a request after a pause, or gives up locks that were held for too long.
     pub(crate) fn continue_transfer(&mut self, io: &mut CoordinatorIo<'_>, now: Time) {
-        let Some(transfer) = self.transfer.as_mut().filter(|it| it.due_at <= now) else { return };
+        let Some(transfer) = &mut self.transfer else { return };
+        if now < transfer.due_at {
+            return;
+        }
         transfer.due_at = Time::NEVER;
         match transfer.stage {
-            Stage::End(shard) => transfer.end_in(io, shard),
+            MoveStage::End(shard) => transfer.end_in(io, shard),
+            // The copy has waited because clients are paused.
             _ if transfer.switch.is_none() => transfer.read_page(io),
             _ => {
                 self.end_transfer(
@@ -278,16 +363,18 @@ impl Coordinator {
 
     /// The number of the move's transaction, until that is decided.
     pub(super) fn switch_number(&self) -> Option<u64> {
-        Some(self.transfer.as_ref()?.switch.as_ref()?.0.number())
+        Some(self.transfer.as_ref()?.switch.as_ref()?.attempt.number())
     }
 
+    /// Sends the decision of the switch, if that has begun, and then `end`.
     fn end_transfer(&mut self, io: &mut CoordinatorIo<'_>, error: Option<String>) {
         let Some(mut transfer) = self.transfer.take() else { return };
-        if let Some((attempt, since)) = transfer.switch.take() {
-            transfer.result.locked_micros = io.cx.last_now.time.since(since);
+        if let Some(Switch { attempt, started_at }) = transfer.switch.take() {
+            transfer.result.locked_micros = io.cx.last_now.time.since(started_at);
             self.send_decision(io, &attempt);
         }
-        (transfer.result.error, transfer.due_at) = (error, Time::NEVER);
+        transfer.result.error = error;
+        transfer.due_at = Time::NEVER;
         transfer.end_in(io, transfer.result.planned.from);
         self.transfer = Some(transfer);
     }

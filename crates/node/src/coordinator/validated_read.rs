@@ -1,8 +1,15 @@
 //! Atomic reads over several shards, without locks or log entries (P16).
 //!
-//! Each shard serves its part together with a *mark* that says when those keys last changed. After
-//! all parts, the node fetches the marks again. If none has changed, all values were current at the
-//! last reply of the first round. If the keys keep changing, the read takes locks.
+//! This is optimistic concurrency control. Each shard serves its part together with a *mark*: a
+//! version number that changes whenever one of the keys does. After all parts, the node fetches the
+//! marks again. If none has changed, all values were current at the last reply of the first round.
+//! If the keys keep changing, the read takes locks.
+//!
+//! A shard serves no mark of a key that an earlier transaction still locks. So a read can't see the
+//! primary's half of a transaction without the secondaries' half.
+//!
+//! Invariants: a part and its mark come from one state of the shard; the second round begins after
+//! the last reply of the first; the client gets values only if all marks are equal in both rounds.
 
 use flotilla_kv::command::entry_of;
 use flotilla_kv::execute::lending::read_at_home;
@@ -12,9 +19,10 @@ use flotilla_shard::{Gate, ShardId};
 use smallvec::SmallVec;
 
 use super::loans::Loans;
-use super::read_batches::{ReadBatches, may_batch};
+use super::read_batches::{BatchedPart, ReadBatches, may_batch};
 use super::work::Class;
-use super::{Commands, Coordinator, CoordinatorIo, KEYS_MOVED, Outgoing};
+use super::{Commands, Coordinator, CoordinatorIo, Outgoing};
+use crate::requests::shard_reply::KEYS_MOVED;
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply};
 
 /// After this many attempts with changed keys, a read takes locks.
@@ -29,6 +37,7 @@ pub(super) struct ValidatedRead {
     marks: Vec<SmallVec<[u8; 16]>>,
     /// The replies that this round still lacks.
     missing: usize,
+    /// Whether the second round has begun.
     is_validating: bool,
 }
 
@@ -46,6 +55,7 @@ pub(super) enum ReadPath {
 /// Whether a computation is a single read of declared keys, and has attempts left.
 pub(super) fn is_optimistic(commands: &Commands) -> bool {
     let [request] = &commands.requests[..] else { return false };
+    // The marks would not cover the keys that a pattern of `SORT` finds.
     let is_read = entry_of(request.args())
         .is_some_and(|spec| !spec.is_write() && !spec.reads_pattern_keys(request.args()));
     // Only an entry can check a watch.
@@ -57,72 +67,108 @@ fn has_attempts(commands: &Commands) -> bool {
 }
 
 impl ValidatedRead {
-    fn send_round(
-        &mut self,
-        io: &mut CoordinatorIo<'_>,
-        read_batches: &mut ReadBatches,
-        number: u64,
-    ) {
+    /// Sends the requests of the first or the second round.
+    fn send_round(&mut self, io: &mut CoordinatorIo<'_>, batches: &mut ReadBatches, number: u64) {
         assert_eq!(self.missing, 0, "the marks are fetched again only after all parts");
-        let Commands { requests, deadline, .. } = &self.commands;
         let (ReadPath::Parts(loans) | ReadPath::Home(loans)) = &self.path else {
-            self.missing = requests.len();
-            return read_batches.add(number, &self.commands, self.is_validating);
+            self.missing = self.commands.requests.len();
+            return batches.add(number, &self.commands, self.is_validating);
         };
-        let mut reads: Vec<(ShardId, Outgoing)> = Vec::new();
-        if let ReadPath::Home(_) = self.path {
-            reads.extend(
-                loans
-                    .missing()
-                    .into_iter()
-                    .flat_map(|shard| loans.requests(shard).map(move |it| (shard, it))),
-            );
-        } else if !self.is_validating {
-            reads.extend(requests.iter().zip(0..).map(|(it, part)| {
-                (it.shard, (CoordinatorRequest::Read(part), it.slot, it.args().into()))
-            }));
+        let mut reads = if self.is_validating { Vec::new() } else { self.reads_of_values() };
+        for (index, group) in loans.lent() {
+            reads.push((group.shard, group.mark(CoordinatorRequest::Mark(index))));
         }
-        reads.extend(
-            loans.lent().map(|(index, it)| (it.shard, it.mark(CoordinatorRequest::Mark(index)))),
-        );
-        // Each shard serves its parts and its marks from one state.
-        reads.sort_by_key(|(shard, _)| *shard);
         self.missing = reads.len();
+        // A shard's requests are submitted together, so that values and marks come from one state.
+        reads.sort_by_key(|(shard, _)| *shard);
         let mut reads = reads.into_iter().peekable();
         while let Some(&(shard, _)) = reads.peek() {
-            let own = std::iter::from_fn(|| Some(reads.next_if(|(of, _)| *of == shard)?.1));
-            io.submit(RequestKind::Read, shard, number, own, *deadline);
+            let of_shard = std::iter::from_fn(|| reads.next_if(|(next, _)| *next == shard));
+            let requests = of_shard.map(|(_, read)| read);
+            io.submit(RequestKind::Read, shard, number, requests, self.commands.deadline);
         }
     }
 
-    /// Returns false if the keys have changed since the first round.
-    fn on_mark(&mut self, index: usize, mark: &[u8]) -> bool {
-        if !self.is_validating {
-            self.marks[index] = mark.into();
+    /// The first round's requests for the lent values, or for the replies to the parts.
+    fn reads_of_values(&self) -> Vec<(ShardId, Outgoing)> {
+        let mut reads = Vec::new();
+        if let ReadPath::Home(loans) = &self.path {
+            for shard in loans.missing() {
+                reads.extend(loans.requests(shard).map(|read| (shard, read)));
+            }
+        } else {
+            for (part, request) in (0..).zip(&self.commands.requests) {
+                let read = Outgoing::copy_of(CoordinatorRequest::Read(part), request);
+                reads.push((request.shard, read));
+            }
         }
-        self.marks[index][..] == *mark
+        reads
+    }
+
+    /// Stores a mark of the first round, or compares one of the second. Returns false if the keys
+    /// have changed.
+    fn on_mark(&mut self, index: usize, mark: &[u8]) -> bool {
+        if self.is_validating {
+            return self.marks[index][..] == *mark;
+        }
+        self.marks[index] = mark.into();
+        true
+    }
+
+    /// Counts a reply. After a round's last reply, sends the next requests, if there are any.
+    fn advance(&mut self, io: &mut CoordinatorIo<'_>, batches: &mut ReadBatches, number: u64) {
+        assert!(self.missing > 0, "each reply answers a request of this round");
+        self.missing -= 1;
+        if self.missing > 0 {
+            return;
+        }
+        if let ReadPath::Home(loans) = &self.path
+            && !self.commands.gather.is_complete()
+        {
+            // The home reads between the two rounds, so its keys need no marks.
+            let group = loans.at_home().next().expect("the home has a key");
+            let command = self.commands.requests[0].args();
+            let args = read_at_home(command, &loans.dump_of_all(), group.keys());
+            let read = group.request(CoordinatorRequest::Read(0), args);
+            io.submit(RequestKind::Read, group.shard, number, [read], self.commands.deadline);
+            self.missing = 1;
+        } else if !self.is_validating {
+            self.is_validating = true;
+            self.send_round(io, batches, number);
+        }
     }
 }
 
 impl Coordinator {
     /// Begins a read whose requests each have one shard.
     pub(crate) fn begin_read(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
-        if !io.cx.has(Gate::SharedReads) || !may_batch(&commands.requests) {
-            self.begin_read_alone(io, commands);
-        } else if let Some(commands) = io.unless_outdated(commands) {
+        // After a move of keys, the requests may address the former owners.
+        if commands.are_outdated(io.cx) {
+            io.fail(commands, KEYS_MOVED);
+        } else if io.cx.has(Gate::SharedReads) && may_batch(&commands.requests) {
             self.attempt_read(io, commands, ReadPath::Batched);
+        } else {
+            self.begin_read_alone(io, commands);
         }
     }
 
+    /// Begins a read with requests of its own, which can wait for locks and for jobs.
     fn begin_read_alone(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
-        let Some(commands) = io.unless_outdated(commands) else { return };
-        let map = io.cx.map.as_ref().filter(|_| has_attempts(&commands));
-        match map.map(|map| Loans::without_home(map, commands.declared_keys())) {
-            Some(keys) => self.attempt_read(io, commands, ReadPath::Parts(keys.into())),
-            None => self.begin(io, Commands { deadline: io.cx.request_deadline(), ..commands }),
+        if commands.are_outdated(io.cx) {
+            return io.fail(commands, KEYS_MOVED);
+        }
+        if let Some(map) = &io.cx.map
+            && has_attempts(&commands)
+        {
+            let groups = Loans::without_home(map, commands.declared_keys());
+            self.attempt_read(io, commands, ReadPath::Parts(groups.into()));
+        } else {
+            // Writers could starve the read, so the read becomes a transaction with a full timeout.
+            self.begin(io, Commands { deadline: io.cx.request_deadline(), ..commands });
         }
     }
 
+    /// Begins an attempt under a new number, so that late replies to the last one are ignored.
     pub(super) fn attempt_read(
         &mut self,
         io: &mut CoordinatorIo<'_>,
@@ -130,11 +176,12 @@ impl Coordinator {
         path: ReadPath,
     ) {
         commands.reset();
-        let count = match &path {
+        let mark_count = match &path {
             ReadPath::Batched => commands.requests.len(),
             ReadPath::Parts(loans) | ReadPath::Home(loans) => loans.group_count(),
         };
-        let (number, marks) = (io.requests.next_number(), vec![SmallVec::new(); count]);
+        let marks = vec![SmallVec::new(); mark_count];
+        let number = io.requests.next_number();
         let mut read = ValidatedRead { commands, path, marks, missing: 0, is_validating: false };
         read.send_round(io, &mut self.read_batches, number);
         self.work.insert(number, read);
@@ -148,110 +195,104 @@ impl Coordinator {
         request: CoordinatorRequest,
         reply: ShardReply<'_>,
     ) {
-        let Some(mut read) = self.work.remove::<ValidatedRead>(number) else { return };
+        let Some(read) = self.work.get_mut::<ValidatedRead>(number) else { return };
+        // A refusal is no mark: two equal refusals must not pass the validation.
+        if reply.kind == ReplyKind::Refused {
+            return io.fail(self.end_read(number), reply.bytes);
+        }
         match (request, &mut read.path) {
-            _ if reply.kind == ReplyKind::Refused => return io.fail(read.commands, reply.bytes),
             (CoordinatorRequest::Read(part), _) => {
-                _ = read.commands.gather.answer(part as usize, reply.bytes);
+                read.commands.gather.answer(part as usize, reply.bytes);
             }
             (CoordinatorRequest::Loan(index), ReadPath::Home(loans)) => {
-                if let Err(why) =
-                    loans.on_reply(index, reply.bytes, (&mut self.sizes, io.cx.last_now.time))
-                {
-                    return self.without_loan(io, read.commands, loans, &why, reply);
+                let now = io.cx.last_now.time;
+                if let Err(error) = loans.on_reply(index, reply.bytes, &mut self.sizes, now) {
+                    let commands = self.end_read(number);
+                    return self.on_loan_error(io, commands, error, reply);
                 }
             }
             (CoordinatorRequest::Mark(index), _) => {
                 let has_changed = !read.on_mark(index as usize, reply.bytes);
                 // The parts may never have been current at the same moment.
                 if read.is_validating && Branch::ReadChanged.or(has_changed) {
-                    read.commands.failed_reads += 1;
-                    let again = if let ReadPath::Home(_) = read.path {
-                        Self::begin_computation
-                    } else {
-                        Self::begin_read_alone
-                    };
-                    return again(self, io, read.commands);
+                    return self.retry_read(io, number);
                 }
             }
             _ => {}
         }
-        self.advance_read(io, number, read);
+        self.advance_read(io, number);
     }
 
-    /// Hands out the parts of a read batch. A read whose part is skipped or has changed goes on
-    /// alone.
+    /// Passes each part of a batch's reply to its read.
     pub(super) fn on_read_batch_reply(
         &mut self,
         io: &mut CoordinatorIo<'_>,
-        number: u64,
+        batch_number: u64,
         reply: ShardReply<'_>,
     ) {
         let mut replies = reply.bytes;
-        for (number, index) in self.read_batches.take_parts(reply.shard, number) {
+        for BatchedPart { number, index } in self.read_batches.take_parts(reply.shard, batch_number)
+        {
+            // The part of a read that has ended must be consumed too.
             let part = read_batch::next_part(&mut replies);
-            let Some(mut read) = self.work.remove::<ValidatedRead>(number) else { continue };
-            let part = part.filter(|(mark, _)| read.on_mark(index, mark));
-            if !Branch::SharedReadFails.or(part.is_none())
-                && let Some((_, part)) = part
+            let Some(read) = self.work.get_mut::<ValidatedRead>(number) else { continue };
+            let valid_reply = match &part {
+                Some((mark, bytes)) if read.on_mark(index, mark) => Some(*bytes),
+                // The key has changed, the shard has skipped the part, or the batch has failed.
+                _ => None,
+            };
+            if !Branch::SharedReadFails.or(valid_reply.is_none())
+                && let Some(bytes) = valid_reply
             {
-                read.commands.gather.answer(index, part);
-                self.advance_read(io, number, read);
-            } else if reply.kind == ReplyKind::Refused
-                && read.commands.deadline <= io.cx.last_now.time
-            {
-                io.fail(read.commands, reply.bytes);
+                // The gather keeps the first round's reply, and ignores the empty one of the
+                // second.
+                read.commands.gather.answer(index, bytes);
+                self.advance_read(io, number);
+                continue;
+            }
+            let commands = self.end_read(number);
+            // A batch times out with its oldest read, and a younger read may still have time.
+            if reply.kind == ReplyKind::Refused && commands.deadline <= io.cx.last_now.time {
+                io.fail(commands, reply.bytes);
             } else {
-                self.begin_read_alone(io, read.commands);
+                self.begin_read_alone(io, commands);
             }
         }
     }
 
-    /// Counts a reply, and ends the round with its last one.
-    fn advance_read(&mut self, io: &mut CoordinatorIo<'_>, number: u64, mut read: ValidatedRead) {
-        assert!(read.missing > 0, "each reply answers a request of this round");
-        read.missing -= 1;
-        match &read.path {
-            _ if read.missing > 0 => {}
-            // The home reads between the two rounds, so its keys need no marks.
-            ReadPath::Home(loans) if !read.commands.gather.is_complete() => {
-                let own = loans.at_home().next().expect("the home has a key");
-                let args = read_at_home(
-                    read.commands.requests[0].args(),
-                    &loans.dump(|_| true),
-                    own.keys(),
-                );
-                io.submit(
-                    RequestKind::Read,
-                    own.shard,
-                    number,
-                    [own.request(CoordinatorRequest::Read(0), args)],
-                    read.commands.deadline,
-                );
-                read.missing = 1;
-            }
-            _ if !read.is_validating => {
-                read.is_validating = true;
-                read.send_round(io, &mut self.read_batches, number);
-            }
-            _ => {}
-        }
+    /// Counts a valid reply, and answers the client after the last one.
+    fn advance_read(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+        let Some(read) = self.work.get_mut::<ValidatedRead>(number) else { return };
+        read.advance(io, &mut self.read_batches, number);
         if read.missing > 0 {
-            self.work.insert(number, read);
-        } else {
-            assert!(read.is_validating, "a read is answered only after its second round");
-            assert!(read.commands.gather.is_complete(), "a read is answered with all its parts");
-            let replies = read.commands.gather.answers();
-            io.answer(read.commands, replies);
+            return;
         }
+        assert!(read.is_validating, "a read is answered only after its second round");
+        assert!(read.commands.gather.is_complete(), "a read is answered with all its parts");
+        let replies = read.commands.gather.answers();
+        io.answer(self.end_read(number), replies);
+    }
+
+    /// Begins a read again whose keys have changed between the rounds.
+    fn retry_read(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+        let ValidatedRead { mut commands, path, .. } = self.work.take(number);
+        commands.failed_reads += 1;
+        match path {
+            ReadPath::Home(_) => self.begin_computation(io, commands),
+            ReadPath::Batched | ReadPath::Parts(_) => self.begin_read_alone(io, commands),
+        }
+    }
+
+    /// Removes a read. The shards keep no state for a read, and need no decision.
+    fn end_read(&mut self, number: u64) -> Commands {
+        self.work.take::<ValidatedRead>(number).commands
     }
 
     /// Has all reads planned again, since their next rounds would go to the former owners.
     pub(crate) fn on_new_map(&mut self, io: &mut CoordinatorIo<'_>) {
         self.read_batches = ReadBatches::default();
         while let Some(&number) = self.work.numbers(Class::ValidatedRead).first() {
-            let read: ValidatedRead = self.work.take(number);
-            io.fail(read.commands, KEYS_MOVED);
+            io.fail(self.end_read(number), KEYS_MOVED);
         }
     }
 }

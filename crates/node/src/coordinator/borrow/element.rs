@@ -1,4 +1,8 @@
 //! Cross-shard commands that move or pop elements without borrowing the whole collection.
+//!
+//! For `LMOVE`, the node locks both keys, and reads their types and the element at the source's
+//! end. The node then commits a pop in one shard and a push in the other. All checks come before
+//! the writes, since a push that failed in the transaction would not undo the pop.
 
 use flotilla_kv::command::{Family, FurtherKeys, Role, blocking_timeout, entry_of, resolve};
 use flotilla_kv::{Args, ArgsBuf};
@@ -29,6 +33,7 @@ impl Move {
     pub(super) fn of(requests: &RequestList) -> Option<Self> {
         let [request] = requests.as_slice() else { return None };
         let args = request.args();
+        // The general path gives an invalid command its error.
         if blocking_timeout(args).is_some_and(|timeout| timeout.is_err()) {
             return None;
         }
@@ -42,10 +47,10 @@ impl Move {
         }
     }
 
-    /// The two queries about the source key (`is_first`) or the destination key.
-    pub(super) fn key_queries<'a>(&'a self, is_first: bool, key: &'a [u8]) -> [Vec<&'a [u8]>; 2] {
+    /// The two queries about the source key (`is_source`) or the destination key.
+    pub(super) fn key_queries<'a>(&'a self, is_source: bool, key: &'a [u8]) -> [Vec<&'a [u8]>; 2] {
         let about = match self {
-            _ if !is_first => vec![b"EXISTS", key],
+            _ if !is_source => vec![b"EXISTS", key],
             Self::List { from_left: true, .. } => vec![b"LINDEX", key, b"0"],
             Self::List { .. } => vec![b"LINDEX", key, b"-1"],
             Self::Member(member) => vec![b"SISMEMBER", key, member],
@@ -53,47 +58,74 @@ impl Move {
         [vec![b"TYPE", key], about]
     }
 
-    /// Computes the reply and the writes to both keys, if any. `types` holds the types of both
-    /// keys, and `found` is the result of the element query on the source.
+    /// Computes the reply and the writes. `found` is the reply to the second query about the
+    /// source.
     pub(super) fn plan(
         &self,
-        [from, to]: [&[u8]; 2],
-        types: [KeyType; 2],
+        source: TypedKey<'_>,
+        destination: TypedKey<'_>,
         found: &[u8],
-    ) -> (Vec<u8>, Option<[ArgsBuf; 2]>) {
-        let own = if matches!(self, Self::Member(_)) { KeyType::Set } else { KeyType::List };
-        let mut reply = Vec::new();
-        if types[0] == KeyType::NoKey {
+    ) -> MovePlan {
+        // As in Redis, a missing source hides a destination of the wrong type.
+        if source.key_type == KeyType::NoKey {
+            let mut reply = Vec::new();
             match self {
                 Self::List { .. } => encode::null(&mut reply),
                 Self::Member(_) => encode::integer(&mut reply, 0),
             }
-            return (reply, None);
+            return MovePlan { reply, writes: None };
         }
-        if types[0] != own || (types[1] != own && types[1] != KeyType::NoKey) {
-            return (WRONG_TYPE.to_vec(), None);
-        }
-        let (take, give, element): (&[u8], &[u8], _) = match self {
-            Self::Member(_) if count_in(found) != Some(1) => return (found.to_vec(), None),
-            Self::Member(member) => (b"SREM", b"SADD", &member[..]),
-            Self::List { from_left, to_left } => {
-                let Some(element) = bulk_in(found) else {
-                    return (found.to_vec(), None);
-                };
-                let (take, give) = (
-                    if *from_left { b"LPOP" } else { b"RPOP" },
-                    if *to_left { b"LPUSH" } else { b"RPUSH" },
-                );
-                (take, give, element)
-            }
+        let expected = match self {
+            Self::List { .. } => KeyType::List,
+            Self::Member(_) => KeyType::Set,
         };
-        let mut taken = vec![take, from];
-        if matches!(self, Self::Member(_)) {
-            taken.push(element);
+        let can_receive =
+            destination.key_type == expected || destination.key_type == KeyType::NoKey;
+        if source.key_type != expected || !can_receive {
+            return MovePlan { reply: WRONG_TYPE.to_vec(), writes: None };
         }
-        let writes = [taken, vec![give, to, element]].map(|words| ArgsBuf::from_slices(&words));
-        (found.to_vec(), Some(writes))
+        // `LINDEX` has the reply of `LMOVE`, and `SISMEMBER` that of `SMOVE`.
+        MovePlan { reply: found.to_vec(), writes: self.writes(source.key, destination.key, found) }
     }
+
+    /// The removal and the insertion; `None` if the source lacks the element.
+    fn writes(&self, source: &[u8], destination: &[u8], found: &[u8]) -> Option<[ArgsBuf; 2]> {
+        match self {
+            Self::Member(member) => {
+                if count_in(found) != Some(1) {
+                    return None;
+                }
+                Some([
+                    ArgsBuf::from_slices(&[b"SREM", source, member]),
+                    ArgsBuf::from_slices(&[b"SADD", destination, member]),
+                ])
+            }
+            Self::List { from_left, to_left } => {
+                let element = bulk_in(found)?;
+                let pop = if *from_left { b"LPOP" } else { b"RPOP" };
+                let push = if *to_left { b"LPUSH" } else { b"RPUSH" };
+                Some([
+                    ArgsBuf::from_slices(&[pop, source]),
+                    ArgsBuf::from_slices(&[push, destination, element]),
+                ])
+            }
+        }
+    }
+}
+
+/// A locked key, with the type that its shard has reported.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TypedKey<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) key_type: KeyType,
+}
+
+/// The outcome of a move, if its transaction commits.
+#[derive(Debug)]
+pub(super) struct MovePlan {
+    pub(super) reply: Vec<u8>,
+    /// The write to the source, and the write to the destination.
+    pub(super) writes: Option<[ArgsBuf; 2]>,
 }
 
 /// The family of requests that are a single command that pops from its first non-empty key.
@@ -119,8 +151,13 @@ pub(super) fn with_single_key(args: Args<'_>, key: &[u8]) -> Option<ArgsBuf> {
 /// True for `LEFT`, false for `RIGHT`, `None` for any other argument.
 fn is_left(args: Args<'_>, at: usize) -> Option<bool> {
     let side = args.get(at)?;
-    let is = |word: &[u8]| side.eq_ignore_ascii_case(word);
-    (is(b"left") || is(b"right")).then(|| is(b"left"))
+    if side.eq_ignore_ascii_case(b"left") {
+        Some(true)
+    } else if side.eq_ignore_ascii_case(b"right") {
+        Some(false)
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,11 @@
 //! Executes commands on borrowed values, in a temporary keyspace.
-
-use std::collections::BTreeSet;
+//!
+//! The node restores the values into an empty [`ShardState`], and runs the commands with the same
+//! code as a shard. Each key that was written then becomes a `RESTORE` or a `DEL` for its shard. In
+//! an [exclusive](super::exclusive) call, [`LockedKeys`] fetches the values and finds the writes
+//! instead.
+//!
+//! A run has no effect but its [`Computed`] result, so the caller may discard or repeat it.
 
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::exclusive::LockedKeys;
@@ -13,10 +18,11 @@ use flotilla_lua::Interrupt;
 use flotilla_shard::{SLOTS, SlotMap, slot_of};
 
 use super::exclusive::requests_of;
+use super::is_of_meta;
 use super::key::BorrowedKey;
-use super::script_access::{BorrowedKeys, MissingInput};
-use super::{RESTARTS_FOR_RECEIVERS, is_of_meta};
+use super::script_access::BorrowedKeys;
 use crate::coordinator::commands::ScriptInput;
+use crate::coordinator::restart::{MissingInput, RESTARTS_FOR_RECEIVERS};
 use crate::requests::Request;
 
 /// The seeds, the time and the options with which commands are executed.
@@ -53,97 +59,138 @@ pub(super) struct Computed {
     pub(super) events: Vec<KeyEvent>,
 }
 
-/// A temporary keyspace with the borrowed values.
+/// Commands, and all their input but the values of their keys.
+pub(super) struct Execution<'a> {
+    pub(super) requests: &'a [Request],
+    pub(super) scripts: &'a ScriptInput,
+    pub(super) environment: Environment,
+    /// Set if a client can kill the scripts.
+    pub(super) interrupt: Option<Interrupt>,
+}
+
+impl Execution<'_> {
+    /// Executes the commands on borrowed values.
+    pub(super) fn on_borrowed(mut self, keys: &[BorrowedKey]) -> Computed {
+        // The shards have already decided which keys expired, so none may expire here.
+        if let Some(first_expiry_ms) = keys.iter().filter_map(|key| key.expiry()?.at_ms()).min() {
+            let last_alive_ms = first_expiry_ms.saturating_sub(1);
+            self.environment.now_ms = self.environment.now_ms.min(last_alive_ms);
+        }
+        let mut executor = Executor::new(&self, keys, None);
+        executor.load(keys);
+        let replies = executor.run_all(self.requests);
+        let writes = executor.writes(keys);
+        Computed { writes, ..executor.finish(replies) }
+    }
+
+    /// Executes the commands on all keys of the locked shards.
+    pub(super) fn on_locked(self, locked: LockedKeys<'_>, map: &SlotMap) -> Computed {
+        let mut executor = Executor::new(&self, &[], Some(locked));
+        let replies = executor.run_all(self.requests);
+        let locked = executor.access.locked.take().expect("the executor has the locked keys");
+        let to_gather = locked.keys_to_gather();
+        match locked.into_writes(&mut executor.state) {
+            Ok(writes) => {
+                let may_compound = !self.environment.records_events;
+                Computed {
+                    writes: requests_of(writes, map, may_compound),
+                    ..executor.finish(replies)
+                }
+            }
+            Err(error) => Computed { error: Some(error), to_gather, ..executor.finish(replies) },
+        }
+    }
+}
+
+/// A temporary keyspace, and the findings of the commands that have run on it.
 struct Executor<'a, 'b> {
     state: ShardState,
+    /// All slots: the keyspace takes the keys of any shard.
     slots: SlotSet,
-    setting: Environment,
+    environment: Environment,
     access: BorrowedKeys<'a, 'b>,
     may_ask_for_receivers: bool,
     to_publish: Vec<Message>,
 }
 
-/// Executes the commands on the values of `keys`, or on all keys if they are `locked`.
-pub(super) fn execute<'b>(
-    (requests, scripts): (&[Request], &ScriptInput),
-    (keys, locked): (&[BorrowedKey], Option<(LockedKeys<'b>, &'b SlotMap)>),
-    setting: Environment,
-    interrupt: Option<Interrupt>,
-) -> Computed {
-    // The shards have already decided which keys expired, so none may expire here.
-    let expiries = keys.iter().filter_map(|key| key.expiry()?.at_ms());
-    let now_ms = expiries.map(|at_ms| at_ms.saturating_sub(1)).fold(setting.now_ms, u64::min);
-    let borrowed: BTreeSet<_> = keys.iter().map(|it| (it.database, it.key.as_slice())).collect();
-    let (known, missing) = (&scripts.answers[..], MissingInput::default());
-    let mut executor = Executor {
-        state: empty_state(setting),
-        slots: SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]),
-        setting: Environment { now_ms, ..setting },
-        access: BorrowedKeys {
-            borrowed: &borrowed,
-            known,
-            missing,
+impl<'a, 'b> Executor<'a, 'b> {
+    /// Creates an empty keyspace, in which scripts may use `keys`, or all keys if they are
+    /// `locked`.
+    fn new(
+        execution: &Execution<'a>,
+        keys: &'a [BorrowedKey],
+        locked: Option<LockedKeys<'b>>,
+    ) -> Self {
+        let environment = execution.environment;
+        let mut state = ShardState::new(environment.hash_seed);
+        state.set_random_seed(environment.seed);
+        state.set_level(environment.level);
+        state.advance_script_clock(environment.after_micros);
+        if environment.records_events {
+            state.keyspace.record_events();
+        }
+        if let Some(interrupt) = &execution.interrupt {
+            state.set_script_budget(environment.instructions_max, interrupt.clone());
+        }
+        let access = BorrowedKeys {
+            borrowed: keys.iter().map(|borrowed| (borrowed.database, &borrowed.key[..])).collect(),
+            known: &execution.scripts.answers,
+            missing: MissingInput::default(),
             locked,
-            stops_at_once: setting.is_job,
-        },
-        may_ask_for_receivers: scripts.restarts < RESTARTS_FOR_RECEIVERS,
-        to_publish: Vec::new(),
-    };
-    if let Some(interrupt) = interrupt {
-        executor.state.set_script_budget(setting.instructions_max, interrupt);
-    }
-    executor.load(keys);
-    let own = requests.iter().enumerate().filter(|(_, it)| !is_of_meta(it));
-    let replies = own.map(|(part, request)| (part, executor.run(request))).collect();
-    let (mut writes, mut error) =
-        (if keys.is_empty() { Vec::new() } else { executor.writes(keys) }, None);
-    let Executor { mut state, access, to_publish, .. } = executor;
-    let to_gather = access.locked.iter().flat_map(|(keys, _)| keys.keys_to_gather()).collect();
-    if let Some((locked, map)) = access.locked {
-        match locked.into_writes(&mut state) {
-            Ok(all) => writes = requests_of(all, map, !setting.records_events),
-            Err(why) => error = Some(why),
+            stops_at_once: environment.is_job,
+        };
+        Self {
+            state,
+            slots: SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]),
+            environment,
+            access,
+            may_ask_for_receivers: execution.scripts.restarts < RESTARTS_FOR_RECEIVERS,
+            to_publish: Vec::new(),
         }
     }
-    let events = if setting.records_events { state.keyspace.take_events() } else { Vec::new() };
-    Computed { writes, replies, error, to_gather, missing: access.missing, to_publish, events }
-}
 
-fn empty_state(setting: Environment) -> ShardState {
-    let mut state = ShardState::new(setting.hash_seed);
-    state.set_random_seed(setting.seed);
-    state.set_level(setting.level);
-    state.advance_script_clock(setting.after_micros);
-    if setting.records_events {
-        state.keyspace.record_events();
-    }
-    state
-}
-
-impl Executor<'_, '_> {
     /// Restores the borrowed values, and records all later writes to their keys.
     fn load(&mut self, keys: &[BorrowedKey]) {
+        // Subscribers get the events of the client's commands, not those of `RESTORE`.
+        let is_quiet = self.environment.records_events;
         for borrowed in keys {
             if let (Some(value), Some(expires_at)) = (&borrowed.value, &borrowed.detail) {
-                self.run(&borrowed.write(value, expires_at, self.setting.records_events));
+                self.run(&borrowed.write(value, expires_at, is_quiet));
             }
         }
+        // The keyspace reports each write to an awaited key, as it does for blocked clients.
         for BorrowedKey { database, key, .. } in keys {
             let id = self.state.keyspace.awaited_key(slot_of(key), *database, key);
             self.state.keyspace.set_awaited(id, true);
         }
     }
 
+    /// Executes the commands in order, and returns each reply with the index of its request.
+    fn run_all(&mut self, requests: &[Request]) -> Vec<(usize, Vec<u8>)> {
+        let mut replies = Vec::new();
+        for (index, request) in requests.iter().enumerate() {
+            // The meta shard executes its own commands in the write-back.
+            if !is_of_meta(request) {
+                replies.push((index, self.run(request)));
+            }
+        }
+        replies
+    }
+
     /// Executes one command, and returns its reply.
     fn run(&mut self, request: &Request) -> Vec<u8> {
-        let (args, now_ms) = (request.args(), self.setting.now_ms);
+        let args = request.args();
+        let now_ms = self.environment.now_ms;
         if let Some(script) = ScriptCall::of(args) {
             return self.run_script(&script, args);
         }
         let mut reply = Vec::new();
+        // An exclusive call fetches the command's keys here, or gets the reply from the shards.
         if self.access.answers(&mut self.state, args, &mut reply) {
             return reply;
         }
+        // A pattern of `SORT` may find keys that were not borrowed. `admits` records them as
+        // missing.
         for key in pattern_keys(&self.state, args, now_ms, usize::MAX).into_iter().flatten() {
             self.access.admits(&self.state.keyspace, args.database(), &key);
         }
@@ -155,13 +202,16 @@ impl Executor<'_, '_> {
 
     fn run_script(&mut self, script: &ScriptCall<'_>, args: Args<'_>) -> Vec<u8> {
         let Self { state, slots, access, .. } = self;
+        // An earlier script has reached a limit, so the run is void, and must keep that error.
         if access.missing.stop.is_some() {
             return Vec::new();
         }
-        let Environment { now_ms, level, is_job, .. } = self.setting;
+        let Environment { now_ms, level, is_job, .. } = self.environment;
         let mut setting = ScriptSetting::of(args);
-        (setting.is_long, setting.may_ask_for_receivers) = (is_job, self.may_ask_for_receivers);
-        setting.answers.extend(access.known.iter().map(|(asked, it)| (asked.as_args(), &it[..])));
+        setting.is_long = is_job;
+        setting.may_ask_for_receivers = self.may_ask_for_receivers;
+        let known = access.known.iter().map(|(asked, reply)| (asked.as_args(), &reply[..]));
+        setting.answers.extend(known);
         let host = ScriptHost { state, slots, now_ms, database: args.database(), level };
         let mut run = run_script_with(host, script, &setting, access);
         self.to_publish.append(&mut run.to_publish);
@@ -170,22 +220,32 @@ impl Executor<'_, '_> {
         run.reply
     }
 
-    /// The commands that write the changed keys back. A write breaks watches, and so is written
-    /// back, also if the key had that value already.
+    /// The commands that write the changed keys back.
     fn writes(&mut self, keys: &[BorrowedKey]) -> Vec<Request> {
         let written = self.state.keyspace.take_awaited_changes().unwrap_or_default().changed;
+        // If this node has recorded the commands' events, the shards must add none.
+        let is_quiet = self.environment.records_events;
         let mut writes = Vec::new();
         for borrowed @ BorrowedKey { database, key, .. } in keys {
-            let [value, expires_at] = [&b"DUMP"[..], b"PEXPIRETIME"]
-                .map(|verb| self.run(&borrowed.command(&[verb, key])));
-            if written.contains(&self.state.keyspace.awaited_key(slot_of(key), *database, key))
-                || Some(&value) != borrowed.value.as_ref()
-                || Some(&expires_at) != borrowed.detail.as_ref()
-            {
-                writes.extend(borrowed.touch(&value, &expires_at, self.setting.level));
-                writes.push(borrowed.write(&value, &expires_at, self.setting.records_events));
+            let value = self.run(&borrowed.command(&[b"DUMP", key]));
+            let expires_at = self.run(&borrowed.command(&[b"PEXPIRETIME", key]));
+            let has_changed = Some(&value) != borrowed.value.as_ref()
+                || Some(&expires_at) != borrowed.detail.as_ref();
+            // A write breaks watches even if the key had that value already.
+            let id = self.state.keyspace.awaited_key(slot_of(key), *database, key);
+            if has_changed || written.contains(&id) {
+                writes.extend(borrowed.touch(&value, &expires_at, self.environment.level));
+                writes.push(borrowed.write(&value, &expires_at, is_quiet));
             }
         }
         writes
+    }
+
+    /// The results of the run, without its writes.
+    fn finish(self, replies: Vec<(usize, Vec<u8>)>) -> Computed {
+        let Self { mut state, environment, access, to_publish, .. } = self;
+        let events =
+            if environment.records_events { state.keyspace.take_events() } else { Vec::new() };
+        Computed { replies, missing: access.missing, to_publish, events, ..Computed::default() }
     }
 }

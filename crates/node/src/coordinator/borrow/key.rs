@@ -56,28 +56,39 @@ impl BorrowedKey {
         self.value.is_some() && self.detail.is_some()
     }
 
-    /// Builds a write that breaks the watches of an absent key, if writing the key back may not:
-    /// by these replies to `DUMP` and `PEXPIRETIME` the key was deleted again, or the key or all
-    /// its fields may expire before they arrive.
+    /// Builds a write that breaks the key's watches, if [`Self::write`] alone might leave an absent
+    /// key absent. The arguments are the replies to `DUMP` and `PEXPIRETIME` after the run.
     pub(super) fn touch(&self, value: &[u8], expires_at: &[u8], level: u8) -> Option<Request> {
-        let is_lasting = Expiry::of(expires_at) == Some(Expiry::Never)
-            && !bulk_in(value).is_some_and(has_expiring_fields);
-        if self.expiry() != Some(Expiry::NoKey) || is_lasting {
+        // Any write-back changes a key that has existed.
+        if self.expiry() != Some(Expiry::NoKey) {
             return None;
         }
-        Some(self.request(
-            ArgsBuf::from_slices(&[b"SET", &self.key, b""]),
-            Gate::SharedKeyEvents.is_open(level),
-        ))
+        // A value without any expiry certainly creates the key.
+        let is_lasting = Expiry::of(expires_at) == Some(Expiry::Never)
+            && !bulk_in(value).is_some_and(has_expiring_fields);
+        if is_lasting {
+            return None;
+        }
+        // The run has deleted the key again, or the key or all its fields may expire on their way.
+        let set = ArgsBuf::from_slices(&[b"SET", &self.key, b""]);
+        let is_quiet = Gate::SharedKeyEvents.is_open(level);
+        Some(self.request(set, is_quiet))
     }
 
     /// Builds the command that sets this key from a `DUMP` reply and a `PEXPIRETIME` reply.
     pub(super) fn write(&self, value: &[u8], expires_at: &[u8], is_quiet: bool) -> Request {
         let args = match bulk_in(value) {
             Some(payload) => {
-                let at = Expiry::of(expires_at).and_then(Expiry::at_ms).unwrap_or(0).to_string();
-                let at = at.as_bytes();
-                ArgsBuf::from_slices(&[b"RESTORE", &self.key, at, payload, b"REPLACE", b"ABSTTL"])
+                // For `RESTORE`, the time 0 means no expiry.
+                let at_ms = Expiry::of(expires_at).and_then(Expiry::at_ms).unwrap_or(0).to_string();
+                ArgsBuf::from_slices(&[
+                    b"RESTORE",
+                    &self.key,
+                    at_ms.as_bytes(),
+                    payload,
+                    b"REPLACE",
+                    b"ABSTTL",
+                ])
             }
             None => ArgsBuf::from_slices(&[b"DEL", &self.key]),
         };
@@ -89,9 +100,13 @@ impl BorrowedKey {
 pub(super) fn keys_of(commands: &Commands, map: &SlotMap) -> Vec<BorrowedKey> {
     let mut known = BTreeSet::new();
     let named = commands.declared_keys().into_iter().chain(commands.scripts.extra_keys.clone());
-    let borrowed = |(database, key): (u8, Vec<u8>)| {
-        let shard = map.owner_of(&key)?;
-        Some(BorrowedKey { shard, database, key, value: None, detail: None })
-    };
-    named.filter(|key| known.insert(key.clone())).filter_map(borrowed).collect()
+    let mut keys = Vec::new();
+    for (database, key) in named {
+        if known.insert((database, key.clone()))
+            && let Some(shard) = map.owner_of(&key)
+        {
+            keys.push(BorrowedKey { shard, database, key, value: None, detail: None });
+        }
+    }
+    keys
 }

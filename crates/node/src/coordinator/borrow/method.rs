@@ -1,5 +1,12 @@
 //! Chooses how much of its values a computation borrows. Some single commands need only a few facts
 //! about each key, and so cost the same whatever the values' size.
+//!
+//! | method | first and second query about a key | writes |
+//! |---|---|---|
+//! | execute | value, expiry | each written key, whole |
+//! | move | type, the element | a removal and an insertion |
+//! | pop | type, length | the client's command, on one key |
+//! | group read | existence of the key, and of the group | the client's command, for each stream |
 
 use std::collections::BTreeMap;
 
@@ -7,7 +14,7 @@ use flotilla_kv::command::{Family, Merge};
 use flotilla_kv::scripts::declared_keys;
 use flotilla_shard::{ShardId, slot_of};
 
-use super::element::{Move, family_of_pop, with_single_key};
+use super::element::{Move, MovePlan, TypedKey, family_of_pop, with_single_key};
 use super::key::BorrowedKey;
 use crate::coordinator::Commands;
 use crate::coordinator::gather::Gather;
@@ -32,17 +39,24 @@ impl Method {
     /// The cheapest method for these requests.
     pub(super) fn of(requests: &RequestList) -> Self {
         if let Some(family) = family_of_pop(requests) {
-            return Self::Pop(family);
+            Self::Pop(family)
+        } else if let Some(moves) = Move::of(requests) {
+            Self::Move(moves)
+        } else if let Some(read) = GroupRead::of(requests) {
+            Self::GroupRead(read)
+        } else {
+            Self::Execute
         }
-        let group_read = || GroupRead::of(requests).map(Self::GroupRead);
-        Move::of(requests).map(Self::Move).or_else(group_read).unwrap_or(Self::Execute)
     }
 
-    /// The index of the key whose shard is the primary. Most commands that store a result store it
-    /// in their first key. The primary's events come first, and Redis announces a moved element's
-    /// push before its pop.
+    /// The index of the key whose shard is the primary.
     pub(super) fn primary_key(&self) -> usize {
-        usize::from(matches!(self, Self::Move(Move::List { .. })))
+        match self {
+            // The primary's events come first, and Redis announces the push before the pop.
+            Self::Move(Move::List { .. }) => 1,
+            // Most commands store their result in the first key, and the primary needs no prepare.
+            _ => 0,
+        }
     }
 
     /// The two queries about the key with this index.
@@ -86,39 +100,51 @@ impl Method {
 /// Computes the reply and the writes of a single-element move.
 fn plan_move(moves: &Move, keys: &[BorrowedKey], gather: &mut Gather) -> Option<Vec<Request>> {
     let [from, to] = keys else { return None };
-    let types = [from.key_type()?, to.key_type()?];
-    let (reply, writes) = moves.plan([&from.key, &to.key], types, from.detail.as_deref()?);
+    let source = TypedKey { key: &from.key, key_type: from.key_type()? };
+    let destination = TypedKey { key: &to.key, key_type: to.key_type()? };
+    let MovePlan { reply, writes } = moves.plan(source, destination, from.detail.as_deref()?);
     gather.answer(0, &reply);
     let writes = keys.iter().zip(writes.into_iter().flatten());
     Some(writes.map(|(borrowed, args)| borrowed.request(args, false)).collect())
 }
 
-/// Reduces the pop of the commands, and of each rider, to the same command on one key.
+/// A key of a batch of pops.
+struct PopSource {
+    shard: ShardId,
+    /// The elements that the earlier pops of the batch leave.
+    elements_left: u64,
+}
+
+/// Reduces each pop of a batch to the same command on one key.
 fn plan_pops(commands: &mut Commands, keys: &[BorrowedKey]) -> Option<Vec<Request>> {
-    // A key of another type never runs out: each pop gets its error.
-    let elements = |key: &BorrowedKey| match key.key_type() {
-        Some(KeyType::NoKey) => 0,
-        _ => key.length().unwrap_or(u64::MAX),
-    };
-    let mut left = keys.iter().map(|it| (&it.key[..], (it.shard, elements(it)))).collect();
-    let mut writes = vec![plan_pop(commands, &mut left)?];
+    let mut sources = BTreeMap::new();
+    for borrowed in keys {
+        let elements_left = match borrowed.key_type() {
+            Some(KeyType::NoKey) => 0,
+            // A key of another type has no length, and never runs out: each pop gets its error.
+            _ => borrowed.length().unwrap_or(u64::MAX),
+        };
+        sources.insert(&borrowed.key[..], PopSource { shard: borrowed.shard, elements_left });
+    }
+    let mut writes = vec![plan_pop(commands, &mut sources)?];
     for member in &mut commands.batched {
-        writes.push(plan_pop(member, &mut left)?);
+        writes.push(plan_pop(member, &mut sources)?);
     }
     Some(writes)
 }
 
-/// Chooses the first key of a pop that has an element `left`, and counts that element.
-fn plan_pop(pop: &mut Commands, left: &mut BTreeMap<&[u8], (ShardId, u64)>) -> Option<Request> {
+/// Chooses the first key of a pop that has an element left, and counts that element.
+fn plan_pop(pop: &mut Commands, sources: &mut BTreeMap<&[u8], PopSource>) -> Option<Request> {
     let args = pop.requests.first()?.args();
     let keys = declared_keys(args);
-    let found = keys.iter().find(|key| left.get(**key).is_some_and(|(_, count)| *count > 0));
+    let found =
+        keys.iter().find(|key| sources.get(**key).is_some_and(|source| source.elements_left > 0));
     pop.expects_element = found.is_some();
     // A shard checks the arguments also if all keys are empty.
     let key = found.or(keys.first())?;
-    let (shard, count) = left.get_mut(*key)?;
-    *count = count.saturating_sub(1);
-    Some(Request::whole(*shard, slot_of(key).0, with_single_key(args, key)?))
+    let source = sources.get_mut(*key)?;
+    source.elements_left = source.elements_left.saturating_sub(1);
+    Some(Request::whole(source.shard, slot_of(key).0, with_single_key(args, key)?))
 }
 
 /// Splits an `XREADGROUP` into one command per stream.
@@ -127,7 +153,8 @@ fn plan_group_read(
     keys: &[BorrowedKey],
     gather: &mut Gather,
 ) -> Option<Vec<Request>> {
-    let keys: BTreeMap<&[u8], &BorrowedKey> = keys.iter().map(|it| (&it.key[..], it)).collect();
+    let keys: BTreeMap<&[u8], &BorrowedKey> =
+        keys.iter().map(|borrowed| (&borrowed.key[..], borrowed)).collect();
     let pending = |key: &[u8]| keys.get(key).and_then(|borrowed| borrowed.detail.as_deref());
     let reads = read.to_commit(|key| pending(key).is_none_or(is_without_group));
     let writes = reads.iter().map(|read| {

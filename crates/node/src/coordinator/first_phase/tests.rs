@@ -28,7 +28,8 @@ fn shown(args: &ArgsBuf) -> String {
 
 /// Runs the second phase to its end, and lists its rounds. `RESOLVE` gets the reply `resolved`.
 fn second_phase(phase: &FirstPhase, resolved: &str) -> Vec<String> {
-    let (mut second, mut rounds) = (phase.second_phase(), Vec::new());
+    let mut second = phase.second_phase();
+    let mut rounds = Vec::new();
     while let Some((args, shards)) = second.next_round() {
         let numbers: Vec<u32> = shards.iter().map(|shard| shard.0).collect();
         rounds.push(format!("{} to {numbers:?}", shown(&args)));
@@ -51,7 +52,7 @@ fn prepared() -> FirstPhase {
 
 /// A transaction that has borrowed from all shards, and writes to shard 3 and to its primary, 1.
 fn writing_back() -> FirstPhase {
-    let mut phase = FirstPhase::borrow(ID, ShardId(1), SHARDS.to_vec(), false);
+    let mut phase = FirstPhase::new(ID, ShardId(1), SHARDS.to_vec(), false);
     assert_eq!(phase.advance(), lock(&[1, 2, 3]));
     let steps = [1, 2, 3].map(|shard| reply(&mut phase, shard, OK));
     assert_eq!(steps, [Step::Wait, Step::Wait, Step::Locked]);

@@ -107,7 +107,9 @@ impl Rig {
         let ReplyTo::Coordinator { number, request } = owner else { panic!("{owner:?}") };
         let bytes = format!("{reply}\r\n");
         let reply = ShardReply::parse(ShardId(shard), bytes.as_bytes());
-        self.drive(|it, io, shards| it.on_reply(io, shards, number, request, reply));
+        self.drive(|coordinator, io, shards| {
+            coordinator.on_reply(io, shards, number, request, reply)
+        });
     }
 
     /// Lets the time pass until the coordinator repeats its undelivered decisions.
@@ -148,7 +150,7 @@ impl Rig {
         }
     }
 
-    /// Takes the replies for clients, each behind its client's id.
+    /// Takes the replies for clients, each after its client's id.
     pub(super) fn answers(&mut self) -> String {
         std::mem::take(&mut self.answers).join(", ")
     }
@@ -182,7 +184,7 @@ impl Rig {
     }
 }
 
-/// A command's words, without the word `FLOTILLA` and the transaction's id behind the verb.
+/// A command's words, without the word `FLOTILLA` and the transaction's id after the verb.
 fn line_of(args: &ArgsBuf) -> String {
     let mut words: Vec<_> = args.as_args().iter().map(String::from_utf8_lossy).collect();
     if words[0] == "FLOTILLA" {

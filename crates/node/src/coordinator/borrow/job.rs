@@ -1,0 +1,167 @@
+//! Runs a computation off the event loop, in a *job* (P15).
+//!
+//! Large values, long scripts and [exclusive](super::exclusive) calls need jobs. The job takes the
+//! whole computation to another thread, while the shards keep its locks. An exclusive call returns
+//! whenever it needs reads, and goes on in a further job.
+//!
+//! Invariants: from the first job to the end of the last, an [`Offloaded`] record stands for the
+//! attempt, so recovery spares its locks and the low-water mark does not pass it; a killed script
+//! never commits.
+
+use flotilla_kv::scripts::ScriptCall;
+use flotilla_lua::Interrupt;
+use flotilla_raft::Time;
+
+use super::Computation;
+use super::exclusive::Exclusive;
+use super::execute::{Computed, Environment};
+use crate::coordinator::work::Class;
+use crate::coordinator::{Coordinator, CoordinatorIo, Outgoing};
+use crate::log_line::{LogLine, LogTopic};
+use crate::requests::{CoordinatorRequest, RequestKind, ShardReply};
+use crate::shards::leader::trial::{KILLED, KillSwitch};
+use crate::transport::codec::{Activity, KillOutcome};
+
+/// A computation with all that another thread needs to execute its commands.
+#[derive(Debug)]
+pub(crate) struct ComputationJob {
+    computation: Computation,
+    environment: Environment,
+    /// Set if the commands have scripts.
+    interrupt: Option<Interrupt>,
+    exclusive: Option<Exclusive>,
+    /// The result, once the commands have run to their end.
+    computed: Option<Computed>,
+}
+
+impl ComputationJob {
+    /// Executes the commands; an exclusive call only up to its next reads.
+    pub(crate) fn run(&mut self) {
+        self.computed = match &mut self.exclusive {
+            Some(exclusive) => exclusive.resume(),
+            None => Some(self.computation.execute(self.environment, self.interrupt.clone())),
+        };
+    }
+
+    pub(crate) fn interrupt(&self) -> Option<&Interrupt> {
+        self.interrupt.as_ref()
+    }
+}
+
+/// The coordinator's record of a computation that a job owns.
+#[derive(Debug)]
+pub(in crate::coordinator) struct Offloaded {
+    script: Option<RunningScript>,
+    /// The job, while its exclusive call waits for reads.
+    parked: Option<ComputationJob>,
+}
+
+/// The scripts of a job, for `SCRIPT KILL` and `BUSY` errors.
+#[derive(Debug)]
+struct RunningScript {
+    started_at: Time,
+    switch: KillSwitch,
+}
+
+impl Coordinator {
+    /// Queues the first job of a computation that has all its locks and values.
+    pub(super) fn offload(
+        &mut self,
+        io: &CoordinatorIo<'_>,
+        computation: Computation,
+        environment: Environment,
+    ) {
+        let environment = Environment { is_job: true, ..environment };
+        let commands = &computation.commands;
+        let call = commands.requests.iter().find_map(|request| ScriptCall::of(request.args()));
+        let script = call.map(|call| RunningScript {
+            started_at: io.cx.last_now.time,
+            switch: KillSwitch::new(call.function.is_some()),
+        });
+        let interrupt = script.as_ref().map(|script| script.switch.interrupt.clone());
+        let exclusive = match &io.cx.map {
+            Some(map) if commands.is_exclusive => {
+                Some(Exclusive::new(&computation, environment, interrupt.clone(), map.clone()))
+            }
+            _ => None,
+        };
+        self.work.insert(computation.attempt.number(), Offloaded { script, parked: None });
+        self.jobs.push_back(ComputationJob {
+            computation,
+            environment,
+            interrupt,
+            exclusive,
+            computed: None,
+        });
+    }
+
+    /// Continues a computation whose job has run.
+    pub(crate) fn finish_job(&mut self, io: &mut CoordinatorIo<'_>, mut job: ComputationJob) {
+        let number = job.computation.attempt.number();
+        // The kill has been answered, so the script must not commit, even if it has ended.
+        if job.interrupt.as_ref().is_some_and(Interrupt::is_raised) {
+            self.work.take::<Offloaded>(number);
+            io.cx.log(LogLine::warning(
+                LogTopic::Client,
+                "script stopped: killed on its client's node",
+            ));
+            self.send_decision(io, &job.computation.attempt);
+            return io.fail(job.computation.commands, KILLED);
+        }
+        let Some(computed) = job.computed.take() else {
+            return self.send_locked_reads(io, job);
+        };
+        // An exclusive run may outlast the request timeout, and still needs time for its commit.
+        if job.exclusive.is_some() && computed.error.is_none() {
+            let commands = &mut job.computation.commands;
+            commands.deadline = commands.deadline.max(io.cx.request_deadline());
+        }
+        self.work.take::<Offloaded>(number);
+        self.write_back(io, job.computation, computed);
+    }
+
+    /// Sends the reads for which an exclusive call waits, and parks its job.
+    fn send_locked_reads(&mut self, io: &mut CoordinatorIo<'_>, job: ComputationJob) {
+        let number = job.computation.attempt.number();
+        let deadline = io.cx.request_deadline();
+        let exclusive = job.exclusive.as_ref().expect("only an exclusive call pauses");
+        for (shard, args) in exclusive.reads() {
+            let read = Outgoing::without_slot(CoordinatorRequest::LockedRead, args.clone());
+            io.submit(RequestKind::Read, *shard, number, [read], deadline);
+        }
+        let record = self.work.get_mut::<Offloaded>(number).expect("each job has a record");
+        record.parked = Some(job);
+    }
+
+    /// Stores a reply for an exclusive call, and queues its next job after the last reply.
+    pub(in crate::coordinator) fn on_locked_read(&mut self, number: u64, reply: ShardReply<'_>) {
+        let Some(Offloaded { parked, .. }) = self.work.get_mut(number) else { return };
+        let Some(ComputationJob { exclusive: Some(exclusive), .. }) = parked else { return };
+        exclusive.add_reply(reply.bytes);
+        if exclusive.has_all_replies() {
+            self.jobs.extend(parked.take());
+        }
+    }
+
+    /// Kills the scripts, or the functions, that run in this node's jobs.
+    pub(crate) fn kill(&self, is_function: bool) -> KillOutcome {
+        let outcomes = self.running_scripts().map(|script| script.switch.kill(is_function));
+        outcomes.max().unwrap_or(KillOutcome::NotBusy)
+    }
+
+    /// The start and the kind of the script that has been in a job for the longest time.
+    pub(crate) fn oldest_script(&self) -> Option<(Time, Activity)> {
+        let oldest = self.running_scripts().min_by_key(|script| script.started_at)?;
+        Some((oldest.started_at, oldest.switch.activity()))
+    }
+
+    /// Whether a computation is in a job.
+    #[inline]
+    pub(crate) fn is_computing(&self) -> bool {
+        !self.work.numbers(Class::InJob).is_empty()
+    }
+
+    fn running_scripts(&self) -> impl Iterator<Item = &RunningScript> {
+        self.work.values::<Offloaded>().filter_map(|record| record.script.as_ref())
+    }
+}
