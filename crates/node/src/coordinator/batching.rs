@@ -62,7 +62,7 @@ impl BatchKey {
 
     fn of_split(commands: &Commands) -> Option<Self> {
         let slots = sorted(commands.requests.iter().map(|request| request.slot).collect());
-        // Equal slots must imply equal shards, and a command without keys may go to any shard.
+        // Commands without keys need not have any shard in common.
         if slots.contains(&WHOLE_SHARD) {
             return None;
         }

@@ -2,6 +2,8 @@
 
 mod rig;
 
+use flotilla_shard::slot_of;
+
 use self::rig::Rig;
 use crate::event::ConnId;
 
@@ -225,4 +227,19 @@ fn above_a_thousand_undelivered_decisions_only_aborts_are_given_up() {
     rig.await_retry();
     assert_eq!(rig.fail_all(1, OK), 1_000);
     rig.exchange(2, "CLOSE", &[OK]);
+}
+
+#[test]
+fn batch_includes_the_shard_of_a_pinned_key_with_the_slot_of_another_key() {
+    assert_eq!(slot_of(b"pin:27308"), slot_of(b"b"));
+    let mut rig = prepared();
+    rig.pin_to_third_shard("pin:");
+    rig.begin(8, "MSET a 3 b 4");
+    rig.begin(9, "MSET a 5 pin:27308 6");
+    rig.exchange(2, "RUN 0 1, MSET b 2", &[OK, OK]);
+    assert_eq!(rig.answers(), "7 +OK");
+    rig.exchange(1, "FINISH COMMIT, HOLD 3 WAIT 0, MSET a 3, MSET a 5", &[OK; 4]);
+    rig.exchange(2, "CLOSE, HOLD 3 WAIT 0, MSET b 4", &[OK; 3]);
+    rig.exchange(3, "RUN 0 1 2, MSET pin:27308 6", &[OK; 2]);
+    assert_eq!(rig.answers(), "8 +OK, 9 +OK");
 }

@@ -103,8 +103,14 @@ fn take_parts(commands: &mut Commands) -> Vec<Part> {
 impl Coordinator {
     /// Begins a transaction in which each shard executes its own commands.
     pub(super) fn begin_split(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
-        // The batched commands have the same slots and no watch, and so add no shard.
-        let shards = shards_of(&commands.requests, &commands.client.watch);
+        let mut shards = shards_of(&commands.requests, &commands.client.watch);
+        // The batched commands have the same slots, but a pin puts keys of one slot into different
+        // shards (P32). The transaction would commit without the parts of a missing shard.
+        for request in commands.batched.iter().flat_map(|member| &member.requests) {
+            if let Err(at) = shards.binary_search(&request.shard) {
+                shards.insert(at, request.shard);
+            }
+        }
         // Locks in the healthy shards would stall their clients until the timeout.
         if let Some(shard) = io.unreachable_among(&shards) {
             return self.delay(io, shard, commands, Self::begin_split);

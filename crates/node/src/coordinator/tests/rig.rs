@@ -53,6 +53,16 @@ impl Rig {
         }
     }
 
+    /// Adds shard 3, and pins the keys that begin with `prefix` to that shard.
+    pub(super) fn pin_to_third_shard(&mut self, prefix: &str) {
+        let mut map = serde_json::to_value(&self.cx.map).expect("a map is JSON");
+        map["pins"] =
+            serde_json::json!([{ "prefix": prefix.as_bytes(), "owners": [[0, 16_383, 3]] }]);
+        self.cx.map = serde_json::from_value(map).expect("the map is valid");
+        self.cx.data_shards.push(ShardId(3));
+        self.requests.open_queues(&self.cx);
+    }
+
     /// Connects the client `id`, and begins its command.
     pub(super) fn begin(&mut self, id: u64, line: &str) {
         let Self { cx, connections, .. } = self;
