@@ -46,7 +46,7 @@
 //! - Levels 0 and 1 follow Redis 7.0, without `cjson.new` and with at most 7,900 results of
 //!   `unpack`. At these levels `tostring` shows no offsets, and `collectgarbage` does nothing.
 //!
-//! `lua-5.1.5/README.md` lists the changes to Lua's C code and the security advisories.
+//! `patch/README.md` lists the changes to Lua's C code and the security advisories.
 
 mod bits;
 mod convert;

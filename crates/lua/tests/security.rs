@@ -1,4 +1,4 @@
-//! The advisories that `lua-5.1.5/README.md` lists, and faults of the same kinds. Each test holds
+//! The advisories that `patch/README.md` lists, and faults of the same kinds. Each test holds
 //! at every feature level.
 
 use flotilla_lua::{Engine, Limit, Limits, Run};
