@@ -26,6 +26,7 @@
 //! write and has a function; a node-local command has no function; flags agree with the route.
 
 mod access;
+mod argument_docs;
 mod blocking;
 mod combine;
 mod compat_page;
@@ -44,6 +45,8 @@ mod route;
 mod shipping;
 mod split;
 mod stream_reads;
+#[doc(hidden)]
+pub mod syntax;
 mod table;
 
 pub use crate::compat::Reach;

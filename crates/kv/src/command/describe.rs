@@ -246,12 +246,16 @@ fn documented(specs: &[&Spec], end: usize, out: &mut Vec<u8>) {
         ];
         let known = fields.iter().filter(|(_, text)| !text.is_empty());
         let is_container = !spec.subcommands.is_empty();
-        encode::map_header(out, known.clone().count() + usize::from(is_container));
+        let has_arguments = !is_container && !spec.syntax.is_empty();
+        encode::map_header(out, known.clone().count() + usize::from(is_container || has_arguments));
         for (field, text) in known {
             encode::bulk(out, field);
             encode::bulk(out, text);
         }
-        if is_container {
+        if has_arguments {
+            encode::bulk(out, "arguments");
+            super::argument_docs::write(spec.syntax, out);
+        } else if is_container {
             encode::bulk(out, "subcommands");
             documented(&spec.subcommands.iter().collect::<Vec<_>>(), end, out);
         }

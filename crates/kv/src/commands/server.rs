@@ -234,7 +234,7 @@ const COMMAND_COMMANDS: &[Spec] = &[
         syntax: "[command-name [command-name ...]]",
         since: "7.0.0",
         complexity: "O(N) in the number of commands asked for",
-        difference: "Omits the structured description of arguments.",
+        difference: "Gives keys and numbers the type `string`, and has no `history`.",
         route: Route::Local(Local::Command(CommandVerb::Docs)),
         ..COMMAND
     },

@@ -8,12 +8,12 @@
 use std::sync::LazyLock;
 
 use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::syntax::is_keyword;
 use flotilla_kv::command::{Flag, Spec, resolve};
 use flotilla_kv::limits::SMALL_VALUE_BYTES_MAX;
 use flotilla_shard::Gate;
 
 use super::model::Model;
-use super::syntax::is_keyword;
 use super::vocabulary::{Entry, is_among, is_excluded_option};
 use super::{ALL_KEYS, KEYS, KeySet, Keys, PREFIX, Step, is_of_keyspace};
 use crate::features::{Feature, Features, VALUE_BYTES_MAX};

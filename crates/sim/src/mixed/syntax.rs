@@ -1,13 +1,6 @@
 //! Expands a command's syntax, in the notation of the Redis manual, into one valid form.
-//!
-//! | notation | meaning |
-//! |---|---|
-//! | `KEYWORD`, `placeholder` | one argument |
-//! | `[…]` | optional |
-//! | `[… ...]` | repeated |
-//! | `<…>` | a group |
-//! | `A b \| C` | alternatives up to the brackets around them |
-//! | `A\|b` | alternatives for one argument |
+
+use flotilla_kv::command::syntax::{Alternatives, Part, parse};
 
 use crate::random::Random;
 
@@ -16,32 +9,13 @@ const OPTIONAL_PERCENT: u64 = 30;
 /// The most options in a row when their order is free. More would nearly always contradict.
 const OPTIONS_MAX: u64 = 3;
 
-#[derive(Debug)]
-enum Part {
-    Word(&'static str),
-    Group(Alternatives),
-    Optional(Alternatives),
-    Repeated(Alternatives),
-}
-
-type Alternatives = Vec<Vec<Part>>;
-
 /// A parsed syntax.
 #[derive(Debug)]
 pub(crate) struct Syntax(Alternatives);
 
 impl Syntax {
-    pub(crate) fn parse(mut text: &'static str) -> Self {
-        let (mut alternatives, _) = parse_alternatives(&mut text);
-        // In `AND | OR destkey key`, the arguments follow each of the keywords.
-        if let [first @ .., last] = alternatives.as_mut_slice()
-            && !first.is_empty()
-            && first.iter().all(|it| matches!(it[..], [Part::Word(word)] if is_keyword(word)))
-        {
-            let rest = last.split_off(1);
-            return Self(vec![[Part::Group(alternatives)].into_iter().chain(rest).collect()]);
-        }
-        Self(alternatives)
+    pub(crate) fn parse(text: &'static str) -> Self {
+        Self(parse(text))
     }
 
     /// Draws keywords and placeholders. Each repeated part comes `width - 1` times, so that the
@@ -69,42 +43,6 @@ impl Syntax {
         }
         words
     }
-}
-
-/// Whether a word stands for itself.
-pub(crate) fn is_keyword(word: &str) -> bool {
-    !word.contains(|letter: char| letter.is_ascii_lowercase())
-}
-
-/// Parses up to a closing bracket or the end. Also returns whether the part has an ellipsis.
-fn parse_alternatives(text: &mut &'static str) -> (Alternatives, bool) {
-    let (mut alternatives, mut parts, mut is_repeated) = (Vec::new(), Vec::new(), false);
-    while let Some(token) = next_token(text) {
-        match token {
-            "]" | ">" => break,
-            "|" => alternatives.push(std::mem::take(&mut parts)),
-            "..." => is_repeated = true,
-            "<" => parts.push(Part::Group(parse_alternatives(text).0)),
-            "[" => parts.push(match parse_alternatives(text) {
-                (inner, true) => Part::Repeated(inner),
-                (inner, false) => Part::Optional(inner),
-            }),
-            _ if token.contains('|') => {
-                parts.push(Part::Group(token.split('|').map(|it| vec![Part::Word(it)]).collect()));
-            }
-            _ => parts.push(Part::Word(token)),
-        }
-    }
-    alternatives.push(parts);
-    (alternatives, is_repeated)
-}
-
-fn next_token(text: &mut &'static str) -> Option<&'static str> {
-    let rest = text.trim_start();
-    let end = rest.find([' ', '[', ']', '<', '>']).map_or(rest.len(), |at| at.max(1));
-    let token;
-    (token, *text) = rest.split_at(end);
-    (end > 0).then_some(token)
 }
 
 fn expand(from: &Alternatives, width: u64, random: &mut Random, words: &mut Vec<&'static str>) {

@@ -3,12 +3,13 @@
 //! The syntax also tells which arguments are keys, independently of the row's key columns.
 
 use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::syntax::is_keyword;
 use flotilla_kv::command::{Family, Spec, resolve};
 use flotilla_kv::scripts::key_in_other_database;
 
 use crate::features::Features;
 use crate::mixed::arguments::Arguments;
-use crate::mixed::syntax::{Syntax, is_keyword};
+use crate::mixed::syntax::Syntax;
 use crate::random::Random;
 use crate::trace::digest_of;
 
