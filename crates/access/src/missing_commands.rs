@@ -62,7 +62,8 @@ pub(crate) fn is_rule_of_redis(allows: bool, name: &[u8]) -> bool {
     }
 }
 
-fn is_missing(name: &[u8]) -> bool {
+/// Whether only Redis or Valkey has a command with this full name in lower case.
+pub(crate) fn is_missing(name: &[u8]) -> bool {
     MISSING.iter().any(|it| it.as_bytes() == name)
         || lists(MISSING_OF_LATER_SERVERS, name)
         || is_of_module(name)

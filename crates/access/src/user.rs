@@ -2,13 +2,14 @@
 
 use flotilla_kv::Args;
 use flotilla_kv::command::{KeyUse, Spec};
-use flotilla_kv::permissions::{Denied, Permissions, Refusal};
+use flotilla_kv::permissions::{Denied, Grant, Permissions, Refusal};
 use flotilla_kv::scripts::Named;
 
 use crate::commands::Unknown;
 use crate::error::{RuleError, RulesError, without_passwords};
 use crate::limits::RULES_BYTES_MAX;
 use crate::password::PasswordHash;
+use crate::renames::Renames;
 use crate::selector::{Selector, SelectorDescription};
 
 /// An ACL user. The `Debug` output contains no password.
@@ -28,8 +29,9 @@ pub struct User {
     may_everything: bool,
     /// The permissions of all selectors.
     permissions: Permissions,
-    /// The SHA-1 of the encoded permissions, and the encoding.
-    encoded: ([u8; 20], Vec<u8>),
+    /// The SHA-1 of the encoded permissions of scripts, and the encoding; `None` if scripts may
+    /// do everything.
+    encoded: Option<([u8; 20], Vec<u8>)>,
 }
 
 impl User {
@@ -45,7 +47,7 @@ impl User {
             others: Vec::new(),
             may_everything: false,
             permissions: Permissions::default(),
-            encoded: Default::default(),
+            encoded: None,
         }
         .resolved()
     }
@@ -64,13 +66,28 @@ impl User {
 
     /// Computes the permissions from the selectors.
     fn resolved(mut self) -> Self {
-        let grants: Vec<_> =
-            std::iter::once(&self.root).chain(&self.others).map(Selector::grant).collect();
+        let grants = self.grants();
         self.may_everything = grants[0].is_everything();
         self.permissions = Permissions::new(grants);
-        let bytes = self.permissions.encode();
-        self.encoded = (Named::new(&bytes).sha1, bytes);
+        self.with_renames(&Renames::default())
+    }
+
+    /// Forbids the renamed commands in the user's scripts. A script runs on all replicas of a
+    /// shard, which know only the permissions that the call carries.
+    pub(crate) fn with_renames(mut self, renames: &Renames) -> Self {
+        let mut grants = self.grants();
+        for grant in &mut grants {
+            renames.commands().for_each(|spec| grant.commands.set(spec, false));
+        }
+        self.encoded = (!grants[0].is_everything()).then(|| {
+            let bytes = Permissions::new(grants).encode();
+            (Named::new(&bytes).sha1, bytes)
+        });
         self
+    }
+
+    fn grants(&self) -> Vec<Grant> {
+        std::iter::once(&self.root).chain(&self.others).map(Selector::grant).collect()
     }
 
     /// Returns a copy of the user with `rules` applied. After an error, no rule takes effect.
@@ -200,10 +217,10 @@ impl User {
         self.permissions.allows_key(key, KeyUse { reads: false, writes: false })
     }
 
-    /// The permissions that the user's scripts carry; `None` if the user may do everything.
+    /// The permissions that the user's scripts carry; `None` if they may do everything.
     pub fn permissions_of_scripts(&self) -> Option<Named<'_>> {
-        let (sha1, bytes) = &self.encoded;
-        (!self.may_everything).then_some(Named { sha1: *sha1, text: Some(bytes) })
+        let (sha1, bytes) = self.encoded.as_ref()?;
+        Some(Named { sha1: *sha1, text: Some(bytes) })
     }
 
     /// Describes the user for `ACL GETUSER`.

@@ -8,6 +8,7 @@ use thiserror::Error;
 use crate::error::{REDACTED, RulesError};
 use crate::password::PasswordHash;
 use crate::pattern::has_spaces;
+use crate::renames::Renames;
 use crate::user::User;
 
 /// The name of a connection's user until the client authenticates as another user.
@@ -20,6 +21,8 @@ pub struct Users {
     by_name: BTreeMap<Vec<u8>, Arc<User>>,
     /// The built-in `default` user, in effect while `by_name` has no user of that name.
     first: Arc<User>,
+    /// The commands that no script of these users may call.
+    renames: Renames,
 }
 
 impl Default for Users {
@@ -33,7 +36,15 @@ impl Users {
     /// Creates only the `default` user, unrestricted and with the given password, if any.
     pub fn new(password: Option<PasswordHash>) -> Self {
         let first = Arc::new(User::unlimited(DEFAULT, password));
-        Self { by_name: BTreeMap::new(), first }
+        Self { by_name: BTreeMap::new(), first, renames: Renames::default() }
+    }
+
+    /// Forbids the renamed commands in the scripts of all present and later users.
+    pub fn set_renames(&mut self, renames: &Renames) {
+        self.renames = renames.clone();
+        for user in self.by_name.values_mut().chain([&mut self.first]) {
+            *user = Arc::new(User::clone(user).with_renames(renames));
+        }
     }
 
     /// Looks up a user by name.
@@ -83,7 +94,7 @@ impl Users {
 
     /// Inserts a user, replacing any user of the same name.
     pub fn set(&mut self, user: User) {
-        self.by_name.insert(user.name().to_vec(), Arc::new(user));
+        self.by_name.insert(user.name().to_vec(), Arc::new(user.with_renames(&self.renames)));
     }
 
     /// Removes a user, or resets `default` to its initial state. Returns whether such a user was
@@ -112,7 +123,7 @@ impl Users {
     /// Replaces all configured users with those of an ACL file. An error leaves the users
     /// unchanged.
     pub fn read_text(&mut self, text: &[u8]) -> Result<(), TextError> {
-        let mut read = Self::default();
+        let mut read = Self { renames: self.renames.clone(), ..Self::default() };
         for (at, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let line = line.trim_ascii();
             if line.is_empty() {

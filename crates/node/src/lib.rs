@@ -97,7 +97,7 @@ pub use cluster::settings::{
 };
 pub use event::*;
 pub use flotilla_access::{
-    HttpDenial, HttpResource, LinkSecrets, NO_PROOF, PasswordHash, Secrets, Users,
+    HttpDenial, HttpResource, LinkSecrets, NO_PROOF, PasswordHash, Renames, Secrets, Users,
 };
 pub use flotilla_kv::Relocation;
 pub use flotilla_lua::REDIS_VERSION;

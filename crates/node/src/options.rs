@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_access::{LinkSecrets, PasswordHash, Users};
+use flotilla_access::{LinkSecrets, PasswordHash, Renames, Users};
 use flotilla_kv::limits::{LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX};
 use flotilla_resp::limits::{REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
 use flotilla_shard::sharding::ShardCount;
@@ -143,6 +143,8 @@ pub struct Startup {
     /// Whether the operator expects, as of Redis, that only these settings and users are in force.
     /// The log then names the others that the cluster has stored.
     pub is_exhaustive: bool,
+    /// The commands that the clients of this node reach by other names, or not at all.
+    pub renames: Renames,
     /// The path of the file that `CONFIG REWRITE` writes.
     pub config_file: Option<String>,
 }

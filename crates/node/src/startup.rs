@@ -46,7 +46,7 @@ impl Node {
         let start = Start::of(&boot.options, &address);
         let founding = Founding::new(&boot.layout, me, state, boot.options.known_level).at(start);
         let access = Acl::new(boot.options.password, boot.secrets.clone())
-            .with_first_users(boot.options.startup.users.clone());
+            .with_startup(&boot.options.startup);
         let cx = Context::new(&boot, layout, me, address, origin, log_writes, now);
         let mut node = Self {
             cluster: Cluster::new(founding, &boot, has_moved, now.time),

@@ -79,7 +79,7 @@ pub use console::{LogFormat, LogTarget, log_line, log_to, start_log, warn};
 pub use disk::create_durably;
 pub use flotilla_node::{
     Cause, FileTask, FirstUsers, Health, HealthState, LinkSecrets, LogLevel, MoveStatus,
-    NodeStatus, Options as NodeOptions, PasswordHash, REDIS_VERSION, ReplicaStatus,
+    NodeStatus, Options as NodeOptions, PasswordHash, REDIS_VERSION, Renames, ReplicaStatus,
     SENTINEL_MASTER_NAME, SETTINGS, Serve, Setting, SettingScope, ShardStatus, Startup, Status,
     Timeouts, Tolerance, Users, Voter, memory_bytes, refusal_of_limit,
 };

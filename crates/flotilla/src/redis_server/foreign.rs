@@ -56,10 +56,6 @@ pub(super) fn is_known(name: &str) -> bool {
 /// allows, or the node would have another role. `value` is in lower case.
 pub(super) fn refusal(name: &str, value: &str) -> Option<&'static str> {
     Some(match (name, value) {
-        ("rename-command", _) => {
-            "commands can't be renamed or removed: forbid them in a line such as \
-             'user default on >PASSWORD ~* &* +@all -flushall'"
-        }
         (_, "")
         | ("replicaof" | "slaveof", "no one")
         | ("min-replicas-to-write" | "min-slaves-to-write", "0")

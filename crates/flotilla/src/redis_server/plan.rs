@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_server::{
-    Config, FirstUsers, LinkSecrets, Listening, PasswordHash, SETTINGS, Setting, SettingScope,
-    Users, is_local, refusal_of_limit, resolve,
+    Config, FirstUsers, LinkSecrets, Listening, PasswordHash, Renames, SETTINGS, Setting,
+    SettingScope, Users, is_local, refusal_of_limit, resolve,
 };
 
 use super::rewrite::RedisFiles;
@@ -46,6 +46,7 @@ pub(super) struct Plan {
     changeable: BTreeMap<&'static str, String>,
     /// The last `user` directive for each user's name.
     users: BTreeMap<Vec<u8>, Directive>,
+    renames: Renames,
     /// The names of the directives without effect.
     pub(super) ignored: BTreeSet<String>,
     flags: ServeFlags,
@@ -61,6 +62,7 @@ impl Plan {
             last: BTreeMap::new(),
             changeable: BTreeMap::new(),
             users: BTreeMap::new(),
+            renames: Renames::default(),
             ignored: BTreeSet::new(),
             flags: ServeFlags::new(),
         };
@@ -84,6 +86,7 @@ impl Plan {
         let name = directive.name.as_str();
         match Setting::find(name) {
             _ if name == "user" => return self.add_user(directive),
+            _ if name == "rename-command" => return self.add_rename(directive),
             _ if name == "requirepass" => {}
             Some(setting) if setting.is_changeable() => return self.change(setting, directive),
             Some(Setting { scope: SettingScope::Start, .. }) => {}
@@ -115,6 +118,13 @@ impl Plan {
             self.ignored.insert(directive.name.clone());
         }
         Ok(())
+    }
+
+    fn add_rename(&mut self, directive: &Directive) -> anyhow::Result<()> {
+        let [from, to] = &directive.words[..] else {
+            bail!("the directive takes two values: a command, and its new name or \"\"");
+        };
+        Ok(self.renames.rename(from, to)?)
     }
 
     fn add_user(&mut self, directive: &Directive) -> anyhow::Result<()> {
@@ -333,6 +343,7 @@ impl Plan {
     fn add_settings(&self, config: &mut Config, bind: String) -> anyhow::Result<()> {
         let seeds = config.options.serve.as_ref().map(|serve| serve.seeds.join(","));
         let startup = &mut config.options.startup;
+        startup.renames = self.renames.clone();
         startup.is_exhaustive = true;
         let of_start = SETTINGS.iter().filter(|it| it.scope == SettingScope::Start);
         let of_start = of_start.filter_map(|it| Some((it.name, self.text(it.name)?)));

@@ -13,7 +13,7 @@ use super::syntax::{Directive, decoded, line_of, words_of};
 use crate::settings::rewrite::rewrite;
 
 /// Flags that concern one start, or that the node reports itself.
-const NOT_KEPT: [&str; 3] = ["daemonize", "reset-default-user", "user"];
+const NOT_KEPT: [&str; 4] = ["daemonize", "rename-command", "reset-default-user", "user"];
 
 /// The new lines for each name.
 type Lines = BTreeMap<String, Vec<Vec<u8>>>;

@@ -56,9 +56,9 @@ pub(super) fn check(directive: &Directive) -> anyhow::Result<()> {
     match (name, directive.words.len()) {
         ("bind" | "rdma-bind", _)
         | ("loadmodule", 1..)
-        | ("rename-command" | "replicaof" | "slaveof", 2)
+        | ("replicaof" | "slaveof", 2)
         | ("replicaof" | "slaveof", 0) => Ok(()),
-        ("rename-command" | "replicaof" | "slaveof", _) => bail!("the directive takes two values"),
+        ("replicaof" | "slaveof", _) => bail!("the directive takes two values"),
         _ if is_list(name) => directive.words.iter().try_for_each(|word| check_word(name, word)),
         _ => check_word(name, directive.word()?),
     }

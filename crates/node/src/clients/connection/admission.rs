@@ -3,13 +3,14 @@
 //! In order: the size of its values, its name and arity, the user's rights, the feature level, the
 //! state of the connection, and its arguments. Inside `MULTI` a command that passes is queued.
 
-use flotilla_kv::Args;
+use flotilla_access::Renames;
 use flotilla_kv::command::{
     ClientVerb, FlotillaVerb, Local, Rejected, Role, Route, Spec, SubscriptionKind, resolve,
 };
 use flotilla_kv::execute::with_trimming_block;
 use flotilla_kv::keyspace::DATABASES;
 use flotilla_kv::limits::LARGE_VALUE_BYTES_MAX;
+use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::encode;
 use flotilla_resp::limits::VALUE_BYTES_MAX;
 use flotilla_shard::{FEATURE_LEVEL, Gate};
@@ -33,6 +34,7 @@ impl Client {
         // If the total is within the limit, so is each argument.
         let is_long = args.bytes().len() > options.max_value_bytes.min(VALUE_BYTES_MAX)
             && size_refusal(args, options, level).is_some();
+        let renames = &options.startup.renames;
         match resolve(args) {
             Ok(spec)
                 if !is_long
@@ -41,6 +43,7 @@ impl Client {
                     && !self.transaction.is_open()
                     && !self.is_resp2_subscriber()
                     && self.connected.port_kind != PortKind::Sentinel
+                    && (renames.is_empty() || !renames.has_renamed(spec))
                     && spec.argument_error(args).is_none()
                     && self.session.identity.may(spec, args) =>
             {
@@ -101,13 +104,15 @@ impl Client {
         level: u8,
         out: &mut Vec<u8>,
     ) -> Option<&'static Spec> {
+        let is_known = self.restore_name(&options.startup.renames);
         let args = self.args.as_args();
         if let Some(text) = size_refusal(args, options, level) {
             encode::error(out, text);
             self.transaction.on_refused(None);
             return None;
         }
-        let rejected = match resolve(args) {
+        let resolved = if is_known { resolve(args) } else { Err(Rejected::UnknownCommand(args)) };
+        let rejected = match resolved {
             Ok(spec) => return Some(spec),
             Err(rejected) => rejected,
         };
@@ -118,6 +123,22 @@ impl Client {
         rejected.write_to(out);
         self.transaction.on_refused(known);
         None
+    }
+
+    /// Gives a renamed command its original name, which all nodes know. Returns false if the
+    /// renames leave no command with the request's name.
+    fn restore_name(&mut self, renames: &Renames) -> bool {
+        if renames.is_empty() {
+            return true;
+        }
+        let name = self.args().name().unwrap_or_default();
+        let Some(original) = renames.original_name(name) else { return false };
+        if !original.eq_ignore_ascii_case(name) {
+            let mut words: Vec<&[u8]> = self.args().iter().collect();
+            words[0] = &original;
+            self.args = ArgsBuf::from_slices(&words);
+        }
+        true
     }
 
     /// Whether a command may start now. Otherwise writes its reply: an error or `QUEUED`.

@@ -111,7 +111,7 @@ impl Scripts {
         let of_keys = common_shard(cx.map.as_ref(), call.keys.iter().copied());
         let shard = if !cx.has(Gate::ScriptSettings) {
             // Such a call can't carry permissions.
-            of_keys.filter(|_| client.user().may_everything())
+            of_keys.filter(|_| client.user().permissions_of_scripts().is_none())
         } else if call.keys.is_empty() {
             self.history
                 .last_shard(&call.sha1)

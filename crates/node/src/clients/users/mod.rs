@@ -20,7 +20,7 @@ use flotilla_access::{AccessLog, Denied, PasswordHash, Place, Secrets, Users};
 use crate::clients::connection::Listed;
 use crate::clients::connection::{Client, reason_of};
 use crate::context::Context;
-use crate::options::FirstUsers;
+use crate::options::{FirstUsers, Startup};
 use changes::PendingChange;
 pub(crate) use changes::{FinishedChange, UserChange};
 use first_users::Unstored;
@@ -56,11 +56,13 @@ impl Acl {
         }
     }
 
-    /// Adds the users of the start, which replace the stored ones.
-    pub(crate) fn with_first_users(mut self, first: Option<FirstUsers>) -> Self {
+    /// Adds the users of the start, which replace the stored ones, and the renamed commands.
+    pub(crate) fn with_startup(mut self, startup: &Startup) -> Self {
+        let first = startup.users.clone();
         if let Some(FirstUsers::All(users)) = &first {
             self.users = Arc::clone(users);
         }
+        Arc::make_mut(&mut self.users).set_renames(&startup.renames);
         Self { unstored: first.map(Unstored::new), ..self }
     }
 

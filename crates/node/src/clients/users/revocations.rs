@@ -48,7 +48,7 @@ impl Acl {
         }
         for (name, user) in users {
             let name = name.as_slice();
-            if before.find(name).is_none_or(|old| **old != user) {
+            if before.find(name).is_none_or(|old| old.rules() != user.rules()) {
                 Arc::make_mut(&mut self.users).set(user);
                 let conns = clients_of(connections, name);
                 revocations.extend(conns.filter_map(|conn| self.update(connections, conn, name)));
