@@ -29,10 +29,8 @@ const MISSING: &[&str] = &[
     "module|unload",
     "pfdebug",
     "pfselftest",
-    "replicaof",
     "restore-asking",
     "script|debug",
-    "slaveof",
 ];
 
 /// The same for Redis 8.8 and Valkey 9.

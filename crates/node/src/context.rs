@@ -67,6 +67,8 @@ pub(crate) struct Context {
     pub(crate) is_cut_off: bool,
     /// The token that a connection needs in order to write; 0 unless the cluster follows a Redis.
     pub(crate) importer: u64,
+    /// Whether a shard has too few voters for `min-replicas-to-write`.
+    pub(crate) lacks_replicas: bool,
     /// Whether a client of this node has turned `CLIENT TRACKING` on.
     pub(crate) has_tracking_clients: bool,
     /// The time at the end of the last turn.
@@ -181,6 +183,7 @@ impl Context {
             is_draining: false,
             is_cut_off: false,
             importer: 0,
+            lacks_replicas: false,
             has_tracking_clients: false,
             last_now: now,
             timeouts_from: Time(0),

@@ -15,7 +15,7 @@ const NAMES: &str = "always-show-logo aof_rewrite_cpulist bgsave-cpulist bgsave_
     ignore-warnings import-mode jemalloc-bg-thread key-memory-histograms latency-tracking \
     latency-tracking-info-percentiles lazyexpire-nested-arbitrary-keys loadmodule locale-collate \
     log-timestamp-format lookahead masterauth masteruser min-replicas-max-lag \
-    min-replicas-to-write min-slaves-max-lag min-slaves-to-write mptcp no-appendfsync-on-rewrite \
+    min-slaves-max-lag mptcp no-appendfsync-on-rewrite \
     prefetch-batch-max-size primaryauth primaryuser proc-title-template \
     propagation-error-behavior rdbchecksum rdma-bind rdma-completion-vector rdma-port rdma-rx-size \
     rename-command server-cpulist server_cpulist set-proc-title socket-mark-id tcp-backlog \
@@ -56,15 +56,11 @@ pub(super) fn is_known(name: &str) -> bool {
 /// allows, or the node would have another role. `value` is in lower case.
 pub(super) fn refusal(name: &str, value: &str) -> Option<&'static str> {
     Some(match (name, value) {
-        (_, "")
-        | ("replicaof" | "slaveof", "no one")
-        | ("min-replicas-to-write" | "min-slaves-to-write", "0")
-        | ("tls-auth-clients-user", "off") => return None,
+        (_, "") | ("replicaof" | "slaveof", "no one") | ("tls-auth-clients-user", "off") => {
+            return None;
+        }
         ("replicaof" | "slaveof", _) => {
             "a node is never a read-only replica: `flotilla import --follow` follows a server"
-        }
-        ("min-replicas-to-write" | "min-slaves-to-write", _) => {
-            "a node does not wait for Redis replicas: remove the line, and add nodes instead"
         }
         ("cluster-enabled", "yes") => {
             "nodes form a cluster by --seeds, and serve cluster clients on --cluster-port"

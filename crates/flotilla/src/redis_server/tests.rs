@@ -121,7 +121,7 @@ fn a_restriction_that_cannot_be_honoured_is_refused() {
     for (file, expected) in [
         ("\nrename-command FLUSHAL \"\"", "line 2: rename-command: there is no such command"),
         ("replicaof db1 6379", "never a read-only replica"),
-        ("min-replicas-to-write 1", "does not wait for Redis replicas"),
+        ("min-replicas-to-write one", "min-replicas-to-write"),
         ("tls-protocols TLSv1.3", "always accepts TLS 1.2"),
         ("tls-port 1\ntls-cert-file c\ntls-key-file k", "needs tls-ca-cert-file"),
         ("requirpass hush", "no such directive, but there is 'requirepass'"),

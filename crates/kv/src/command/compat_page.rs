@@ -102,7 +102,7 @@ const MISSING: &str = "Not implemented: `BGREWRITEAOF`, `CLUSTER ADDSLOTS`, \
     `CLUSTER FORGET`, `CLUSTER MEET`, `CLUSTER REPLICATE`, `CLUSTER RESET`, `CLUSTER SAVECONFIG`, \
     `CLUSTER SET-CONFIG-EPOCH`, `CLUSTER SETSLOT`, `CLUSTER SLAVES`, `FAILOVER`, \
     `MIGRATE`, `MODULE LOAD`, `MODULE LOADEX`, `MODULE UNLOAD`, `PFDEBUG`, `PFSELFTEST`, \
-    `REPLICAOF`, `RESTORE-ASKING`, `SCRIPT DEBUG`, `SLAVEOF`.";
+    `RESTORE-ASKING`, `SCRIPT DEBUG`.";
 
 /// The text after the list of missing commands.
 const MISSING_NOTES: &str = "These commands return an error, but ACL rules may still name them. \

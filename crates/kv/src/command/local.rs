@@ -18,6 +18,8 @@ pub enum Local {
     Quit,
     ReadOnly,
     ReadWrite,
+    /// `REPLICAOF` and `SLAVEOF`.
+    ReplicaOf,
     Reset,
     Role,
     /// `SAVE` and `BGSAVE`.

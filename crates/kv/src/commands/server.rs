@@ -56,6 +56,18 @@ const SAVE: Spec = Spec {
     ..ADMIN
 };
 
+const REPLICA_OF: Spec = Spec {
+    arity: 3,
+    flag_list: &[Flag::Admin, Flag::NoScript, Flag::Stale],
+    summary: "Confirms that the node follows no other server.",
+    syntax: "host port | NO ONE",
+    difference: "Accepts only `NO ONE`. [`flotilla import --follow`](migrate.md) follows a \
+                 server; until its cut-over, `NO ONE` fails too.",
+    level: 4,
+    route: Route::Local(Local::ReplicaOf),
+    ..ADMIN
+};
+
 /// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec { name: "bgsave", arity: -1, syntax: "[SCHEDULE]", ..SAVE },
@@ -164,6 +176,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         subcommands: MODULE_COMMANDS,
         ..ADMIN
     },
+    Spec { name: "replicaof", since: "5.0.0", ..REPLICA_OF },
     Spec {
         name: "role",
         flag_list: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast],
@@ -204,6 +217,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         route: Route::Local(Local::Shutdown),
         ..ADMIN
     },
+    Spec { name: "slaveof", ..REPLICA_OF },
     Spec {
         name: "time",
         flag_list: &[Flag::Loading, Flag::Stale, Flag::Fast],

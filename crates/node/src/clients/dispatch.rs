@@ -270,6 +270,9 @@ fn check_node(
         if !may_write && changes_data(&caller.client, spec) {
             return reject(caller, spec, format!("-{READ_ONLY}\r\n").as_bytes());
         }
+        if cx.lacks_replicas && changes_data(&caller.client, spec) {
+            return reject(caller, spec, b"-NOREPLICAS Not enough good replicas to write.\r\n");
+        }
         return NodeCheck::Run;
     };
     match documents.decide(cx, ConnId(caller.client.id()), caller, spec) {

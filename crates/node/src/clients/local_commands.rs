@@ -211,6 +211,7 @@ impl Clients {
         if !settings.is_empty() {
             self.settings.change(settings);
             self.stats.timing.configure(&self.settings);
+            self.check_min_replicas(cx);
             self.tracking.configure(&self.settings);
             self.connections.watch_timeouts(now.time);
             self.pubsub.share_event_classes(cx, &self.settings);

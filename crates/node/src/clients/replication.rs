@@ -7,6 +7,7 @@ use flotilla_raft::Time;
 use crate::clients::Clients;
 use crate::clients::connection::{Caller, Client, Closing, Start, Wait};
 use crate::clients::documents::documents;
+use crate::clients::settings::table::MIN_REPLICAS;
 use crate::clients::users::audit;
 use crate::context::Context;
 use crate::coordinator::Commands;
@@ -75,6 +76,15 @@ impl Clients {
             let failed = self.redis_replicas.advance(cx, requests, connections, shards, current);
             self.close_all(cx, shards, failed, Closing::Abort("its replication has ended"));
         }
+    }
+
+    /// Decides whether `min-replicas-to-write` forbids writes. A commit proves that a majority has
+    /// the write, so the number of voters counts, and not the number of live ones.
+    pub(super) fn check_min_replicas(&self, cx: &mut Context) {
+        let needed = self.settings.number(MIN_REPLICAS) as usize;
+        // A majority of 2n or 2n + 1 voters is one node and n others.
+        cx.lacks_replicas = needed > 0
+            && cx.data_shards.iter().any(|shard| cx.members.voters_of(*shard).len() / 2 < needed);
     }
 
     /// Puts a new reservation of the writes in force. A blocked pop would take imported elements.

@@ -70,6 +70,7 @@ impl Clients {
             self.apply_users(cx, shards, cluster);
             self.apply_reservation(cx, shards);
         }
+        self.check_min_replicas(cx);
         self.follow_sharding(cx, shards);
         cx.leader_zone = self.sharding.leader_zone();
         if cx.sentinel_name != self.sharding.sentinel_name() {

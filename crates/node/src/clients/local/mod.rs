@@ -77,6 +77,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Sentinel => sentinel::reply(client, view, out),
         Local::Role if client.port_kind() == PortKind::Sentinel => sentinel::role(view, out),
         Local::Role => info::role(client, view, out),
+        Local::ReplicaOf => replica_of(client, view, out),
         Local::Save => return saving::refuse(out),
         Local::Shutdown => return shutdown::reply(client, out),
         Local::LastSave => encode::integer(out, saving::LAST_SAVE_TIME),
@@ -134,6 +135,18 @@ fn client_command(client: &Client, verb: ClientVerb, view: &dyn View, out: &mut 
         ClientVerb::TrackingInfo => tracking::info(client, out),
     }
     Change::default()
+}
+
+/// `REPLICAOF`. The `OK` to `NO ONE` promises that the node accepts writes.
+fn replica_of(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
+    let words: Vec<&[u8]> = client.args().iter().skip(1).collect();
+    if !words.join(&b' ').eq_ignore_ascii_case(b"no one") {
+        encode::error(out, "ERR a node is never a replica: run `flotilla import --follow`");
+    } else if view.is_importing() {
+        encode::error(out, "ERR the cluster follows a server: cut `flotilla import` over");
+    } else {
+        ok(out);
+    }
 }
 
 /// Answers an `EXEC` without a transaction, or after a rejected command.

@@ -75,10 +75,14 @@ impl<'a> NodeView<'a> {
     }
 
     /// The error for a script's commands that add data, if one of these shards has no room; or for
-    /// all its writes, if these are reserved.
+    /// all its writes, if these are reserved or lack replicas.
     pub(super) fn growth_error(&self, concerned: &[ShardId], flags: Flags) -> Option<String> {
         if self.cx.importer > 0 {
             return Some(READ_ONLY.to_owned());
+        }
+        if self.cx.lacks_replicas {
+            // Only this code makes the replicas of every version refuse deletions too.
+            return Some("READONLY Not enough good replicas to write.".to_owned());
         }
         let reply =
             self.shards.growth.shortage_error(concerned.iter().copied(), flags.allow_oom)?;

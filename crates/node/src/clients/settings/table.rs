@@ -75,6 +75,7 @@ impl Setting {
 
 pub(crate) const EVENTS: &str = "notify-keyspace-events";
 pub(crate) const MAX_MEMORY: &str = "maxmemory";
+pub(crate) const MIN_REPLICAS: &str = "min-replicas-to-write";
 pub(crate) const PASSWORD: &str = "requirepass";
 pub(crate) const POLICY: &str = "maxmemory-policy";
 pub(super) const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
@@ -151,6 +152,12 @@ pub static SETTINGS: &[Setting] = &[
         "0",
         ValueType::BytesOrPercent,
         "Limit of all clients' buffers, in bytes or in percent of maxmemory",
+    ),
+    node(
+        MIN_REPLICAS,
+        "0",
+        SMALL_COUNT,
+        "Refuse writes unless each reaches this many more nodes: 1 of three replicas, 2 of five",
     ),
     node(
         "protected-mode",
@@ -258,11 +265,12 @@ pub static SETTINGS: &[Setting] = &[
 ];
 
 /// Names from before Redis 7, each with its current name.
-pub(super) const OLD_NAMES: [(&str, &str); 6] = [
+pub(super) const OLD_NAMES: [(&str, &str); 7] = [
     ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
     ("hash-max-ziplist-value", "hash-max-listpack-value"),
     ("list-max-ziplist-size", "list-max-listpack-size"),
     ("lua-time-limit", "busy-reply-threshold"),
+    ("min-slaves-to-write", MIN_REPLICAS),
     ("zset-max-ziplist-entries", "zset-max-listpack-entries"),
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];
