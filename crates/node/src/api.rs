@@ -42,7 +42,7 @@ impl Node {
     }
 
     /// Takes the outcome of the oldest [`Notice::WriteFile`](crate::Notice::WriteFile).
-    pub fn finish_file_task(&mut self, outcome: Result<(), String>) {
+    pub fn finish_file_task(&mut self, outcome: Result<crate::FileOutcome, String>) {
         self.clients.finish_file_task(&mut self.cx, outcome);
     }
 

@@ -423,7 +423,7 @@ pub struct WriteBatch {
     pub writes: Vec<(ShardId, Write)>,
 }
 
-/// A file that a client asks a node to write. Users are lines of an ACL file.
+/// A file that a client asks a node to write or read. Users are lines of an ACL file.
 #[derive(Clone, PartialEq, Eq)]
 pub enum FileTask {
     /// `CONFIG REWRITE`.
@@ -435,6 +435,17 @@ pub enum FileTask {
     },
     /// `ACL SAVE`, with all users.
     Users(Vec<u8>),
+    /// `ACL LOAD`.
+    LoadUsers,
+}
+
+/// The result of a [`FileTask`] that has succeeded.
+#[derive(Debug)]
+pub enum FileOutcome {
+    /// The file is on disk.
+    Written,
+    /// The ACL file has these users.
+    Users(flotilla_access::Users),
 }
 
 impl fmt::Debug for FileTask {

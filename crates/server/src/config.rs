@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use flotilla_node::FileTask;
+use flotilla_node::{FileOutcome, FileTask};
 use flotilla_shard::{Layout, NodeId};
 
 use crate::tls::TlsConfig;
@@ -77,10 +77,10 @@ pub struct Listening {
     pub holds_first_clients: bool,
 }
 
-/// Writes the files of `CONFIG REWRITE` and `ACL SAVE`, in their syntax.
+/// Handles the files of `CONFIG REWRITE`, `ACL SAVE` and `ACL LOAD`, in their syntax.
 pub trait ConfigFiles: Debug + Send + Sync {
-    /// Writes a file durably. An error is the text for the client.
-    fn write(&self, task: &FileTask) -> Result<(), String>;
+    /// Reads a file, or writes one durably. An error is the text for the client.
+    fn run(&self, task: &FileTask) -> Result<FileOutcome, String>;
 }
 
 /// Why a node did not start, or had to stop.

@@ -10,7 +10,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_node::{Event, FileTask, Freshness, Node, Notice, Now, Output, Unchanged, Users};
+use flotilla_node::{
+    Event, FileOutcome, FileTask, Freshness, Node, Notice, Now, Output, Unchanged, Users,
+};
 use flotilla_raft::{Index, SnapshotMeta, Time};
 use flotilla_shard::ShardId;
 use flotilla_storage::{BuildOn, Chore, Damage};
@@ -60,7 +62,7 @@ const LEADERLESS_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The thread that runs the node's jobs.
 type Executor = Worker<flotilla_node::Job, flotilla_node::Job>;
 /// The thread that writes configuration files.
-type FileWriter = Worker<Box<FileTask>, Result<(), String>>;
+type FileWriter = Worker<Box<FileTask>, Result<FileOutcome, String>>;
 
 /// The event loop of one node, with everything that the loop drives.
 #[derive(Debug)]
@@ -144,7 +146,7 @@ pub(crate) struct Parts {
     pub(crate) publishes: bool,
     /// Half an election timeout, microseconds.
     pub(crate) late_micros: u64,
-    /// The thread for `CONFIG REWRITE` and `ACL SAVE`.
+    /// The thread for `CONFIG REWRITE`, `ACL SAVE` and `ACL LOAD`.
     pub(crate) file_writer: Option<FileWriter>,
     /// The work that waits for the node's start.
     pub(crate) opening: Option<Opening>,

@@ -78,10 +78,10 @@ pub use config::{Config, ConfigFiles, Listening, PortSetting, ServerError};
 pub use console::{LogFormat, LogTarget, log_line, log_to, start_log, warn};
 pub use disk::create_durably;
 pub use flotilla_node::{
-    Cause, FileTask, FirstUsers, Health, HealthState, LinkSecrets, LogLevel, MoveStatus,
-    NodeStatus, Options as NodeOptions, PasswordHash, REDIS_VERSION, Renames, ReplicaStatus,
-    SENTINEL_MASTER_NAME, SETTINGS, Serve, Setting, SettingScope, ShardStatus, Startup, Status,
-    Timeouts, Tolerance, Users, Voter, memory_bytes, refusal_of_limit,
+    Cause, FileOutcome, FileTask, FirstUsers, Health, HealthState, LinkSecrets, LogLevel,
+    MoveStatus, NodeStatus, Options as NodeOptions, PasswordHash, REDIS_VERSION, Renames,
+    ReplicaStatus, SENTINEL_MASTER_NAME, SETTINGS, Serve, Setting, SettingScope, ShardStatus,
+    Startup, Status, Timeouts, Tolerance, Users, Voter, memory_bytes, refusal_of_limit,
 };
 pub use flotilla_storage::Options as StorageOptions;
 pub use memory::default_limit as default_memory_limit;

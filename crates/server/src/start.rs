@@ -129,7 +129,7 @@ pub(crate) fn run_node(
     accept_clients(config, ports, is_stale, &mut network)
         .map_err(ServerError::system("can't accept connections"))?;
     let write_files = |files: Arc<dyn ConfigFiles>| {
-        let write = move |task: Box<FileTask>| Some(files.write(&task));
+        let write = move |task: Box<FileTask>| Some(files.run(&task));
         Worker::start("settings writer", network.waker(), write)
     };
     let file_writer = config.files.clone().map(write_files).transpose()?;

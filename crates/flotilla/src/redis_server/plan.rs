@@ -13,7 +13,7 @@ use flotilla_server::{
 };
 
 use super::rewrite::RedisFiles;
-use super::syntax::{Configuration, Directive, read_text};
+use super::syntax::{Configuration, Directive, read_users};
 use super::{foreign, random_secret, shapes};
 use crate::arguments::Serve;
 use crate::settings::{self, ServeFlags, absolute, items, most_alike};
@@ -306,8 +306,8 @@ impl Plan {
         }
         config.listening = listening;
         config.storage.first_segment_bytes = Some(FIRST_SEGMENT_BYTES);
-        self.add_settings(&mut config, bind)?;
         self.add_users(&mut config)?;
+        self.add_settings(&mut config, bind)?;
         Ok(config)
     }
 
@@ -368,6 +368,7 @@ impl Plan {
         let files = RedisFiles::new(
             self.file.clone(),
             self.path("aclfile"),
+            config.options.password,
             &self.of_flags,
             &self.directory,
         );
@@ -388,11 +389,7 @@ impl Plan {
                 self.users.is_empty(),
                 "there are both user lines and an aclfile: keep one kind"
             );
-            let text = read_text(&path)?;
-            let lines = text.split(|byte| *byte == b'\n');
-            let lines = lines.map(|it| if it.trim_ascii().starts_with(b"#") { &[] } else { it });
-            let read = users.read_text(&lines.collect::<Vec<_>>().join(&b'\n'));
-            read.map_err(|error| anyhow!("{}, {error}", path.display()))?;
+            users = read_users(&path, options.password)?;
         } else if self.users.is_empty() {
             return Ok(());
         } else {

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use flotilla_server::{ConfigFiles, FileTask, Setting};
+use flotilla_server::{ConfigFiles, FileOutcome, FileTask, PasswordHash, Setting};
 
-use super::syntax::{Directive, decoded, line_of, words_of};
+use super::syntax::{Directive, decoded, line_of, read_users, words_of};
 use crate::settings::rewrite::rewrite;
 
 /// Flags that concern one start, or that the node reports itself.
@@ -22,6 +22,8 @@ type Lines = BTreeMap<String, Vec<Vec<u8>>>;
 pub(super) struct RedisFiles {
     config: Option<PathBuf>,
     acl: Option<PathBuf>,
+    /// The password of the user `default`, unless the ACL file defines that user.
+    password: Option<PasswordHash>,
     /// The flags of this start, which a rewrite also keeps. They may hold a password.
     of_flags: Lines,
 }
@@ -31,6 +33,7 @@ impl RedisFiles {
     pub(super) fn new(
         config: Option<PathBuf>,
         acl: Option<PathBuf>,
+        password: Option<PasswordHash>,
         flags: &[Directive],
         directory: &Path,
     ) -> Self {
@@ -40,7 +43,7 @@ impl RedisFiles {
         };
         let kept = flags.iter().filter(|flag| !NOT_KEPT.contains(&flag.name.as_str()));
         let of_flags = kept.map(|flag| (current_name(&flag.name), vec![line(flag)])).collect();
-        Self { config, acl, of_flags }
+        Self { config, acl, password, of_flags }
     }
 
     fn lines(&self, settings: &BTreeMap<&str, String>, users: &[u8]) -> Lines {
@@ -63,11 +66,16 @@ impl RedisFiles {
 }
 
 impl ConfigFiles for RedisFiles {
-    fn write(&self, task: &FileTask) -> Result<(), String> {
+    fn run(&self, task: &FileTask) -> Result<FileOutcome, String> {
         match task {
             FileTask::Settings { settings, users } => {
                 let path = self.config.as_ref().ok_or("there is no configuration file")?;
                 rewrite(path, |old| Ok(with_lines(&decoded(old), self.lines(settings, users))))
+            }
+            FileTask::LoadUsers => {
+                let path = self.acl.as_ref().ok_or("there is no ACL file")?;
+                let users = read_users(path, self.password).map(FileOutcome::Users);
+                users.map_err(|error| format!("{error:#}. The users have not changed"))
             }
             FileTask::Users(users) => {
                 rewrite(self.acl.as_ref().ok_or("there is no ACL file")?, |_| Ok(users.clone()))

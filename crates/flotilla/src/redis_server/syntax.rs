@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_kv::execute::Glob;
+use flotilla_server::{PasswordHash, Users};
 
 use super::shapes;
 use crate::settings::absolute;
@@ -138,8 +139,20 @@ impl Configuration {
     }
 }
 
+/// Reads an ACL file. The user `default` has `password`, unless the file defines that user.
+pub(super) fn read_users(path: &Path, password: Option<PasswordHash>) -> anyhow::Result<Users> {
+    let text = read_text(path)?;
+    let lines = text.split(|byte| *byte == b'\n');
+    // Comments become empty lines, so that errors have the right numbers.
+    let lines = lines.map(|line| if line.trim_ascii().starts_with(b"#") { &[] } else { line });
+    let mut users = Users::new(password);
+    let read = users.read_text(&lines.collect::<Vec<_>>().join(&b'\n'));
+    read.map_err(|error| anyhow!("{}, {error}", path.display()))?;
+    Ok(users)
+}
+
 /// Reads a text file as UTF-8 without a byte order mark. Comments may be in any code page.
-pub(super) fn read_text(path: &Path) -> anyhow::Result<Vec<u8>> {
+fn read_text(path: &Path) -> anyhow::Result<Vec<u8>> {
     let bytes = fs::read(path).with_context(|| format!("can't read {}", path.display()))?;
     Ok(decoded(&bytes))
 }

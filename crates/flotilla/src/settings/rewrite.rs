@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, anyhow};
-use flotilla_server::{ConfigFiles, FileTask, Setting, memory_bytes};
+use flotilla_server::{ConfigFiles, FileOutcome, FileTask, Setting, memory_bytes};
 use toml::de::DeTable;
 
 /// The nodes of a process share their file.
@@ -18,7 +18,7 @@ static REWRITING: Mutex<()> = Mutex::new(());
 pub(crate) struct TomlFile(pub(crate) PathBuf);
 
 impl ConfigFiles for TomlFile {
-    fn write(&self, task: &FileTask) -> Result<(), String> {
+    fn run(&self, task: &FileTask) -> Result<FileOutcome, String> {
         let FileTask::Settings { settings, .. } = task else {
             return Err("only `flotilla redis-server` has an ACL file".to_owned());
         };
@@ -30,7 +30,7 @@ impl ConfigFiles for TomlFile {
 pub(crate) fn rewrite(
     path: &Path,
     edit: impl FnOnce(&[u8]) -> anyhow::Result<Vec<u8>>,
-) -> Result<(), String> {
+) -> Result<FileOutcome, String> {
     let _alone = REWRITING.lock().unwrap_or_else(PoisonError::into_inner);
     let replace = || {
         let path = fs::canonicalize(path)?;
@@ -40,7 +40,8 @@ pub(crate) fn rewrite(
         new.as_file().set_permissions(fs::metadata(&path)?.permissions())?;
         new.as_file().sync_all()?;
         new.persist(&path).map_err(|failed| failed.error)?;
-        anyhow::Ok(File::open(directory)?.sync_all()?)
+        File::open(directory)?.sync_all()?;
+        anyhow::Ok(FileOutcome::Written)
     };
     replace().map_err(|error| format!("can't rewrite {}: {error:#}", path.display()))
 }

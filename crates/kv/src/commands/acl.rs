@@ -98,8 +98,8 @@ const ACL_COMMANDS: &[Spec] = &[
     Spec {
         name: "acl|load",
         summary: "Loads users from an ACL file.",
-        difference: "Always returns an error: only the start of \
-                     [`redis-server`](redis-server.md#users) loads an ACL file.",
+        difference: "The [file of this node](redis-server.md#users) replaces the users of the \
+                     whole cluster.",
         route: Route::Local(Local::Acl(AclVerb::Load)),
         ..ACL_ADMIN
     },

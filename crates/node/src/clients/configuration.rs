@@ -12,7 +12,7 @@ use crate::clients::local::Reconfigured;
 use crate::clients::settings::table::{EVENTS, POLICY};
 use crate::clients::users::audit;
 use crate::context::Context;
-use crate::event::{ConnId, FileTask, Notice, Now};
+use crate::event::{ConnId, FileOutcome, FileTask, Notice, Now};
 use crate::log_line::{LogLine, LogTopic};
 use crate::options::FirstUsers;
 use crate::requests::shard_reply::is_error;
@@ -123,7 +123,7 @@ impl Clients {
             && self.settings.text("protected-mode") == "yes"
     }
 
-    /// Passes a file of `CONFIG REWRITE` or `ACL SAVE` to the driver. The client waits.
+    /// Passes a file of `CONFIG REWRITE`, `ACL SAVE` or `ACL LOAD` to the driver. The client waits.
     pub(super) fn start_file_task(
         &mut self,
         cx: &mut Context,
@@ -134,16 +134,26 @@ impl Clients {
         let Some(caller) = self.connections.get_mut(conn) else { return };
         cx.log(audit::local(&caller.client, spec, None));
         let place = caller.client.defer_with_command();
-        self.file_writers.push_back(caller.client.wait_for(conn, vec![place], false));
+        let changes_users = *task == FileTask::LoadUsers;
+        if changes_users {
+            // Later commands must see the new users.
+            caller.begin_document_change();
+        }
+        self.file_writers.push_back(caller.client.wait_for(conn, vec![place], changes_users));
         cx.notice(Notice::WriteFile(task));
     }
 
     /// Answers the client of the oldest file task.
-    pub(crate) fn finish_file_task(&mut self, cx: &mut Context, outcome: Result<(), String>) {
+    pub(crate) fn finish_file_task(
+        &mut self,
+        cx: &mut Context,
+        outcome: Result<FileOutcome, String>,
+    ) {
         let Some(client) = self.file_writers.pop_front() else { return };
         let mut reply = Vec::new();
         match outcome {
-            Ok(()) => encode::ok(&mut reply),
+            Ok(FileOutcome::Written) => encode::ok(&mut reply),
+            Ok(FileOutcome::Users(users)) => return self.replace_users(cx, client, users),
             Err(reason) => encode::error(&mut reply, format!("ERR {reason}")),
         }
         self.answer_waiting(cx, &client, &[reply]);

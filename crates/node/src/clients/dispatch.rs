@@ -420,7 +420,7 @@ fn runs_alone(spec: &Spec) -> bool {
         // outcome of the earlier commands.
         Route::Local(command) => matches!(
             command,
-            Local::Acl(AclVerb::SetUser | AclVerb::DelUser | AclVerb::Save)
+            Local::Acl(AclVerb::SetUser | AclVerb::DelUser | AclVerb::Load | AclVerb::Save)
                 | Local::Config(ConfigVerb::Set | ConfigVerb::Rewrite)
                 | Local::Shutdown
         ),

@@ -253,7 +253,8 @@ impl Clients {
             return b"-ERR the policy was not changed: that is not allowed inside MULTI\r\n".into();
         }
         if change.file.is_some() {
-            return b"-ERR the file was not written: that is not allowed inside MULTI\r\n".into();
+            return b"-ERR the file was not written or read: that is not allowed inside MULTI\r\n"
+                .into();
         }
         if let Some(caller) = self.connections.get_mut(conn) {
             caller.client.apply_change(change.client, &reply);

@@ -1,6 +1,7 @@
 //! Puts the cluster's users, functions and scripts in force on this node (P19). Drives
 //! [`documents`](super::documents) and [`users`](super::users), and carries out their outcomes.
 
+use flotilla_access::Users;
 use flotilla_kv::cache_settings::CacheSettings;
 use flotilla_raft::Time;
 
@@ -10,6 +11,7 @@ use crate::clients::documents::{LeaseEvent, documents};
 use crate::clients::users::{FinishedChange, Revocation, UserChange};
 use crate::cluster::Cluster;
 use crate::context::Context;
+use crate::coordinator::WaitingClient;
 use crate::event::ConnId;
 use crate::requests::ShardReply;
 use crate::shards::Shards;
@@ -37,6 +39,14 @@ impl Clients {
     pub(crate) fn change_users(&mut self, cx: &mut Context, conn: ConnId, change: UserChange) {
         let Some(caller) = self.connections.get_mut(conn) else { return };
         let finished = self.acl.start_change(cx, &mut self.requests, caller, change);
+        self.answer_user_changes(cx, finished);
+    }
+
+    /// Continues a client's `ACL LOAD` with the users of the file.
+    pub(super) fn replace_users(&mut self, cx: &mut Context, client: WaitingClient, users: Users) {
+        let Some(caller) = self.connections.get_mut(client.conn) else { return };
+        let change = UserChange::Replace(users);
+        let finished = self.acl.change_for_waiting(cx, &mut self.requests, caller, client, change);
         self.answer_user_changes(cx, finished);
     }
 

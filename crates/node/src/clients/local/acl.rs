@@ -23,8 +23,6 @@ const NO_FILE: &[u8] =
     b"ERR This Redis instance is not configured to use an ACL file. You may want \
     to specify users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you \
     have a Redis configuration file set) in order to store users in the Redis configuration.";
-const NO_RELOAD: &[u8] =
-    b"ERR Flotilla reads the ACL file only at its start: restart the node, or use ACL SETUSER";
 /// The default number of entries for `ACL LOG`.
 const LOG_COUNT_DEFAULT: i64 = 10;
 
@@ -56,7 +54,9 @@ pub(super) fn reply(client: &Client, verb: AclVerb, view: &dyn View, out: &mut V
         }
         (AclVerb::Log, [] | [_]) => reply_log(words.first().copied(), view, out),
         (AclVerb::Load | AclVerb::Save, []) if !has_file(view) => encode::error(out, NO_FILE),
-        (AclVerb::Load, []) => encode::error(out, NO_RELOAD),
+        (AclVerb::Load, []) => {
+            return Change { file: Some(Box::new(FileTask::LoadUsers)), ..Change::default() };
+        }
         (AclVerb::Save, []) => {
             let lines = users.iter().flat_map(|user| [line(user), b"\n".to_vec()]);
             let task = FileTask::Users(lines.flatten().collect());

@@ -58,6 +58,10 @@ pub(super) fn user_change(client: LogLine, change: &UserChange, reply: &[u8]) ->
             let line = LogLine { message: "ACL SETUSER answered".to_owned(), ..client };
             with_outcome(line.with("target", joined([name])), ("rules", joined(rules)), reply)
         }
+        UserChange::Replace(users) => {
+            let line = LogLine { message: "ACL LOAD answered".to_owned(), ..client };
+            with_outcome(line, ("target", joined(users.iter().map(|user| user.name()))), reply)
+        }
         UserChange::Delete(names) => {
             let line = LogLine { message: "ACL DELUSER answered".to_owned(), ..client };
             with_outcome(line, ("target", joined(names.iter().map(Vec::as_slice))), reply)

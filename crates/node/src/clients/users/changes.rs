@@ -1,4 +1,4 @@
-//! Writes the changes of `ACL SETUSER`, `ACL DELUSER` and `CONFIG SET requirepass` to shard 0.
+//! Writes the changes of `ACL SETUSER`, `DELUSER`, `LOAD` and `CONFIG SET requirepass` to shard 0.
 //!
 //! A change is a compare-and-set: it names the version of the users on which it is based. After a
 //! conflict the node waits for the newer version, and computes the change again.
@@ -33,6 +33,8 @@ pub(crate) enum UserChange {
     },
     /// Deletes these users.
     Delete(Vec<Vec<u8>>),
+    /// Leaves exactly these users.
+    Replace(Users),
 }
 
 /// A change in flight.
@@ -76,24 +78,32 @@ impl Acl {
         caller: &mut Caller,
         change: UserChange,
     ) -> Option<FinishedChange> {
-        let refusal = if cx.map.is_none() {
-            NOT_FOUNDED
-        } else if cx.is_draining {
-            caller.note_refusal();
-            LEAVING
-        } else if !cx.has(Gate::Documents) {
-            NEEDS_LEVEL
-        } else {
-            let (conn, place) = (ConnId(caller.client.id()), caller.client.defer_with_command());
-            let client = caller.client.wait_for(conn, vec![place], true);
-            caller.begin_document_change();
-            let author = audit::from_client(&caller.client, "");
-            let pending =
-                PendingChange { client, change, author, reply: Vec::new(), retry_at: None };
-            return self.write(cx, requests, pending);
-        };
-        caller.client.reply(refusal);
-        None
+        if let Some(refusal) = refusal(cx, caller) {
+            caller.client.reply(refusal);
+            return None;
+        }
+        let conn = ConnId(caller.client.id());
+        let place = caller.client.defer_with_command();
+        let client = caller.client.wait_for(conn, vec![place], true);
+        self.change_for_waiting(cx, requests, caller, client, change)
+    }
+
+    /// Starts the change of a client that already waits for its reply.
+    pub(crate) fn change_for_waiting(
+        &mut self,
+        cx: &Context,
+        requests: &mut Requests,
+        caller: &mut Caller,
+        client: WaitingClient,
+        change: UserChange,
+    ) -> Option<FinishedChange> {
+        caller.begin_document_change();
+        let author = audit::from_client(&caller.client, "");
+        let pending = PendingChange { client, change, author, reply: Vec::new(), retry_at: None };
+        match refusal(cx, caller) {
+            Some(refusal) => Some(pending.finish(refusal.to_vec())),
+            None => self.write(cx, requests, pending),
+        }
     }
 
     /// Handles the reply of shard 0 to a change.
@@ -156,6 +166,20 @@ impl Acl {
     }
 }
 
+/// The error for a change that this node can't make now.
+fn refusal(cx: &Context, caller: &mut Caller) -> Option<&'static [u8]> {
+    if cx.map.is_none() {
+        Some(NOT_FOUNDED)
+    } else if cx.is_draining {
+        caller.note_refusal();
+        Some(LEAVING)
+    } else if cx.has(Gate::Documents) {
+        None
+    } else {
+        Some(NEEDS_LEVEL)
+    }
+}
+
 impl UserChange {
     /// Returns the documents to write, and the reply to send once they are applied.
     fn plan(&self, users: &Users) -> (Vec<Document>, Vec<u8>) {
@@ -172,6 +196,13 @@ impl UserChange {
                     Vec::new()
                 }
             },
+            Self::Replace(wanted) => {
+                encode::ok(&mut reply);
+                let gone = users.iter().filter(|user| wanted.find(user.name()).is_none());
+                let deleted = gone.map(|user| (user.name().to_vec(), None));
+                let set = wanted.iter().map(|user| (user.name().to_vec(), Some(user.rules())));
+                set.chain(deleted).collect()
+            }
             Self::Delete(names) => {
                 let mut names = names.clone();
                 names.sort_unstable();
