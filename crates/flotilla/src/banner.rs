@@ -45,6 +45,9 @@ pub(crate) fn text(
             .expect("a string takes everything");
     }
     out.push_str("\nEach http address has a page that shows the cluster.\n");
+    if crate::IS_UNOPTIMIZED {
+        let _ = writeln!(out, "{}", crate::UNOPTIMIZED);
+    }
     let at = |node: usize| &file.layout.nodes[node.min(numbers.nodes - 1)];
     let port = |node: usize| usize::from(numbers.port) + node.min(numbers.nodes - 1);
     let program = program();

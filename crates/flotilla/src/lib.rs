@@ -24,6 +24,11 @@ use flotilla_tools::{backup, groups, locate, members, migrate, plan, restore, st
 
 use crate::arguments::Verb;
 
+/// `Cargo.toml` keeps the debug assertions of this crate on in unoptimized builds.
+const IS_UNOPTIMIZED: bool = cfg!(debug_assertions);
+const UNOPTIMIZED: &str =
+    "This build is unoptimized, and several times slower: use --release to measure or deploy.";
+
 /// Runs the verb on the command line.
 pub fn run() -> ExitCode {
     let words = redis_server::with_verb(std::env::args_os().collect());
@@ -88,6 +93,10 @@ fn prepare_process(verb: &Verb) {
         && let Err(error) = flotilla_server::ignore_stray_signals(!matches!(verb, Verb::Up(_)))
     {
         flotilla_server::warn(error);
+    }
+    // The banner of `up` says so for all its nodes.
+    if IS_UNOPTIMIZED && matches!(verb, Verb::Run(_) | Verb::Serve(_)) {
+        flotilla_server::log_line(LogLevel::Info, format_args!("{UNOPTIMIZED}"));
     }
     for warning in settings::variables::warnings(verb, std::env::vars_os()) {
         flotilla_server::warn(warning);
