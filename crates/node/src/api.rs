@@ -46,6 +46,16 @@ impl Node {
         self.clients.finish_file_task(&mut self.cx, outcome);
     }
 
+    /// Registers a connection of the driver itself, which may send `SYNC` without a login.
+    pub fn connect_dump_writer(&mut self, conn: crate::ConnId) {
+        self.clients.connect_dump_writer(&mut self.cx, conn);
+    }
+
+    /// Takes the outcome of a [`Notice::Save`](crate::Notice::Save).
+    pub fn finish_save(&mut self, outcome: Result<(), String>) {
+        self.clients.finish_save(&mut self.cx, outcome);
+    }
+
     /// The users and their permissions.
     pub fn users(&self) -> Arc<Users> {
         Arc::clone(self.clients.users())

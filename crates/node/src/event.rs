@@ -518,6 +518,9 @@ pub enum Notice {
     },
     /// The driver writes a file, and then calls [`crate::Node::finish_file_task`].
     WriteFile(Box<FileTask>),
+    /// The driver reads a dump through [`crate::Node::connect_dump_writer`], writes it to the file
+    /// of the setting `dbfilename`, and then calls [`crate::Node::finish_save`].
+    Save,
     /// The link to a node came up or broke.
     Link {
         /// The peer.

@@ -66,6 +66,8 @@ pub struct Config {
 pub struct Listening {
     /// Further addresses for the plain port and the TLS port, each with whether it may be missing.
     pub more_ips: Vec<(IpAddr, bool)>,
+    /// Whether `::` stands only for the IPv6 addresses.
+    pub is_only_v6: bool,
     /// The path and the permissions of a Unix socket.
     pub unix_socket: Option<(PathBuf, u32)>,
     /// Whether the plain port stays closed.

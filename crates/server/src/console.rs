@@ -243,7 +243,7 @@ impl Console {
                 log_line(Level::Info, format_args!("{verb} cluster={cluster}"));
             }
             // The lane carries these out, and the audit log names their clients.
-            Notice::Stop { .. } | Notice::WriteFile(_) => {}
+            Notice::Stop { .. } | Notice::WriteFile(_) | Notice::Save => {}
             Notice::Level { level } => {
                 log_line(
                     Level::Info,

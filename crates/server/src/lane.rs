@@ -23,6 +23,7 @@ use crate::clock::Clock;
 use crate::compaction::Compaction;
 use crate::config::ServerError;
 use crate::console::{Console, Level, log_line, set_log_level};
+use crate::dump::DumpWriter;
 use crate::frames::Frames;
 use crate::helper::{Answer, Helper, Job};
 use crate::memory::Memory;
@@ -108,6 +109,7 @@ pub(crate) struct Lane {
     release_at: Instant,
     compaction: Compaction,
     file_writer: Option<FileWriter>,
+    dump_writer: DumpWriter,
     opening: Option<Opening>,
 }
 
@@ -148,6 +150,8 @@ pub(crate) struct Parts {
     pub(crate) late_micros: u64,
     /// The thread for `CONFIG REWRITE`, `ACL SAVE` and `ACL LOAD`.
     pub(crate) file_writer: Option<FileWriter>,
+    /// The thread for `SAVE`.
+    pub(crate) dump_writer: DumpWriter,
     /// The work that waits for the node's start.
     pub(crate) opening: Option<Opening>,
 }
@@ -173,6 +177,7 @@ impl Lane {
             publishes,
             late_micros,
             file_writer,
+            dump_writer,
             opening,
         } = parts;
         Self {
@@ -208,6 +213,7 @@ impl Lane {
             release_at: Instant::now(),
             compaction: Compaction::default(),
             file_writer,
+            dump_writer,
             opening,
         }
     }
@@ -426,6 +432,9 @@ impl Lane {
             Output::Notice(Notice::WriteFile(task)) => {
                 self.file_writer.as_ref().expect("a node with files has a writer").enqueue(task)?;
             }
+            Output::Notice(Notice::Save) => {
+                self.dump_writer.begin(&mut self.node, &mut self.network)?;
+            }
             Output::Notice(Notice::Fatal(reason)) => return Err(ServerError::Node(reason)),
             Output::Notice(notice) => {
                 self.console.notice(&notice);
@@ -484,6 +493,7 @@ impl Lane {
         if self.disk_probe.take()?.is_some() {
             self.node.finish_disk_probe(now);
         }
+        self.dump_writer.poll(&mut self.node, &mut self.network)?;
         while let Some(outcome) = self.file_writer.as_ref().map_or(Ok(None), Worker::take)? {
             self.node.finish_file_task(outcome);
         }

@@ -56,15 +56,18 @@ pub(crate) struct Ports {
 impl Ports {
     /// Opens the ports; an error names the first requested port that is unavailable. `nodes` are
     /// the addresses of all nodes; `keep_waiting` returns whether to keep waiting for a port.
+    /// With `is_only_v6`, the address `::` does not stand for the IPv4 addresses too.
     pub(crate) fn open(
         address: SocketAddr,
+        is_only_v6: bool,
         [cluster, sentinel, http]: [PortSetting; 3],
         tls: Option<u16>,
         nodes: &[String],
         keep_waiting: &dyn Fn() -> bool,
     ) -> Result<Self, ServerError> {
-        let listen = |ip, port| listen_while(ip, port, PORT_TIMEOUT, keep_waiting);
-        let try_to_listen = |ip, port| listen_while(ip, port, OPTIONAL_PORT_TIMEOUT, keep_waiting);
+        let listen = |ip, port| listen_while(ip, port, is_only_v6, PORT_TIMEOUT, keep_waiting);
+        let try_to_listen =
+            |ip, port| listen_while(ip, port, is_only_v6, OPTIONAL_PORT_TIMEOUT, keep_waiting);
         let plain = listen(address.ip(), address.port())?;
         let mut warnings = Vec::new();
         let mut open = |setting, distance, name| match setting {
@@ -124,20 +127,21 @@ fn default_port(
 
 /// Listens on a port, and waits if only a connection, not a listener, occupies the port.
 pub fn listen(ip: IpAddr, port: u16) -> Result<TcpListener, ServerError> {
-    listen_while(ip, port, PORT_TIMEOUT, &|| true)
+    listen_while(ip, port, false, PORT_TIMEOUT, &|| true)
 }
 
 /// Like `listen`, but waits for at most `timeout`, and only while `keep_waiting` returns true.
 fn listen_while(
     ip: IpAddr,
     port: u16,
+    is_only_v6: bool,
     timeout: Duration,
     keep_waiting: &dyn Fn() -> bool,
 ) -> Result<TcpListener, ServerError> {
     let until = Instant::now() + timeout;
     let mut has_warned = false;
     loop {
-        match listen_once(ip, port) {
+        match listen_at(SocketAddr::new(ip, port), is_only_v6) {
             Err(ServerError::PortInUse { .. })
                 if !has_listener(port) && Instant::now() < until && keep_waiting() => {}
             outcome => return outcome,
@@ -197,11 +201,6 @@ fn connecting_socket(address: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Listens on a port. `SO_REUSEADDR` does not let two programs listen.
-fn listen_once(ip: IpAddr, port: u16) -> Result<TcpListener, ServerError> {
-    listen_at(SocketAddr::new(ip, port), false)
-}
-
 /// Listens on a port at further addresses. An address that may be missing is skipped if this
 /// machine lacks it.
 fn listen_also(ips: &[(IpAddr, bool)], port: u16) -> Result<Vec<TcpListener>, ServerError> {
@@ -215,6 +214,7 @@ fn listen_also(ips: &[(IpAddr, bool)], port: u16) -> Result<Vec<TcpListener>, Se
     ips.iter().filter_map(open).collect()
 }
 
+/// Listens on a port. `SO_REUSEADDR` does not let two programs listen.
 /// With `is_only_v6`, a listener on `::` leaves the IPv4 addresses to other listeners.
 fn listen_at(address: SocketAddr, is_only_v6: bool) -> Result<TcpListener, ServerError> {
     let (ip, port) = (address.ip(), address.port());
@@ -255,7 +255,14 @@ mod tests {
         let (_held, port) = taken();
         let open = |plain: u16, cluster| {
             let address = SocketAddr::new(LOCALHOST, plain);
-            Ports::open(address, [cluster, PortSetting::Off, PortSetting::Off], None, &[], &|| true)
+            Ports::open(
+                address,
+                false,
+                [cluster, PortSetting::Off, PortSetting::Off],
+                None,
+                &[],
+                &|| true,
+            )
         };
         let error = open(port, PortSetting::Off).expect_err("the port is in use");
         assert!(error.to_string().starts_with(&format!("port {port} on 127.0.0.1 is in use")));
@@ -284,10 +291,10 @@ mod tests {
             let (_other, port) = taken();
             let link = begin(SocketAddr::new(LOCALHOST, port)).expect("the port is open");
             let own = link.local_addr().expect("a local address").port();
-            let while_open = listen_once(LOCALHOST, own).is_ok();
+            let while_open = listen_at((LOCALHOST, own).into(), false).is_ok();
             // The side that closes first stays in `TIME_WAIT` for a minute.
             drop(link);
-            while_open && listen_once(LOCALHOST, own).is_ok()
+            while_open && listen_at((LOCALHOST, own).into(), false).is_ok()
         };
         // Recent connections of other programs may share the port and make an attempt fail.
         let attempts = 2_000;
@@ -310,7 +317,8 @@ mod tests {
             holder.take();
             true
         };
-        listen_while(LOCALHOST, port, PORT_TIMEOUT, &keep_waiting).expect("the port was released");
+        listen_while(LOCALHOST, port, false, PORT_TIMEOUT, &keep_waiting)
+            .expect("the port was released");
         assert!(holder.take().is_none(), "the listener had to wait");
     }
 }

@@ -31,7 +31,7 @@ use crate::tls::{Tls, TlsConfig};
 use crate::unix_socket::UnixSocket;
 use crate::watch::{SharedState, start_watchdog};
 use crate::worker::Worker;
-use crate::{admin, backup, helper};
+use crate::{admin, backup, dump, helper};
 
 /// If startup takes longer than this, connections that are waiting to be accepted are closed.
 const BACKLOG_AGE_MAX: Duration = Duration::from_secs(1);
@@ -60,7 +60,9 @@ pub(crate) fn run_node(
         let listening = network.listen_at_path(UnixSocket::open(path, *mode)?);
         listening.map_err(ServerError::system("can't accept connections"))?;
     }
-    let ports = match Ports::open(address, optional, tls_port, &config.layout.nodes, &keep_waiting)
+    let is_only_v6 = config.listening.is_only_v6;
+    let nodes = &config.layout.nodes;
+    let ports = match Ports::open(address, is_only_v6, optional, tls_port, nodes, &keep_waiting)
         .and_then(|ports| ports.also_at(&config.listening.more_ips))
     {
         Err(_) if shared.is_stopping() => return Ok(()),
@@ -133,6 +135,7 @@ pub(crate) fn run_node(
         Worker::start("settings writer", network.waker(), write)
     };
     let file_writer = config.files.clone().map(write_files).transpose()?;
+    let dump_writer = dump::DumpWriter::start(config, &network)?;
     let opening = Opening::begin(config, &mut network);
     if let Some(tls) = &tls {
         tls.watch()?;
@@ -158,6 +161,7 @@ pub(crate) fn run_node(
         publishes,
         late_micros,
         file_writer,
+        dump_writer,
         opening,
     };
     Lane::new(parts).run(config.stop_wait)
@@ -250,6 +254,7 @@ fn start_node(
         options: NodeOptions {
             former_disk_is_lost: config.data.join(FORMER_DISK_IS_LOST).exists(),
             serve,
+            startup: dump::with_place(config),
             ..config.options.clone()
         },
     };

@@ -93,6 +93,10 @@ fn source(plan: &Plan) -> anyhow::Result<Option<PathBuf>> {
 /// that time, the directory's oldest file stands in.
 fn is_newer(source: &Path, data: &Path) -> bool {
     let modified = |file: &Path| file.metadata().and_then(|it| it.modified()).ok();
+    if modified(source) <= modified(&data.join(flotilla_server::LAST_SAVE)) {
+        // The node has written the file itself.
+        return false;
+    }
     let created = data.metadata().and_then(|it| it.created()).ok();
     modified(source) > own_files(data).iter().filter_map(|it| modified(it)).chain(created).min()
 }

@@ -57,8 +57,6 @@ Directives:
 pub(crate) fn with_verb(mut words: Vec<OsString>) -> Vec<OsString> {
     let name = words.first().and_then(|program| Path::new(program).file_name());
     let is_link = name.is_some_and(|name| LINKS.iter().any(|link| name == *link));
-    let is_directive =
-        |word: &str| word.strip_prefix("--").is_some_and(|name| Setting::find(name).is_some());
     let is_of_redis = words.get(1).is_some_and(|first| {
         Path::new(first).extension().is_some_and(|it| it == "conf")
             || first.to_str().is_some_and(is_directive)
@@ -71,6 +69,13 @@ pub(crate) fn with_verb(mut words: Vec<OsString>) -> Vec<OsString> {
         words.insert(1, VERB.into());
     }
     words
+}
+
+/// Whether a word is `--name`, `--name=value` or `--name value` for a directive of Redis.
+fn is_directive(word: &str) -> bool {
+    let Some(flag) = word.strip_prefix("--") else { return false };
+    let name = flag.split([' ', '=']).next().unwrap_or_default();
+    Setting::find(name).is_some() || foreign::is_known(name) || ["include", "user"].contains(&name)
 }
 
 /// Runs the subcommand until the process is told to stop.
@@ -118,6 +123,9 @@ fn start(plan: &Plan, mut serve: Serve) -> anyhow::Result<ExitCode> {
     if !plan.ignored.is_empty() {
         let names = plan.ignored.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         warn(format_args!("these directives have no effect, and every write is synced: {names}"));
+    }
+    if plan.ignored.contains("databases") {
+        warn("a node has 16 databases, whatever `databases` says: SELECT fails from 16 on");
     }
     first_import::run(plan, &config)?;
     let kind = if config.listening.has_no_plain_port { "unix" } else { "tcp" };

@@ -318,6 +318,7 @@ impl Plan {
         let mode = mode.filter(|mode| *mode != 0).unwrap_or(0o700);
         let count = |text: &str| text.parse().ok().filter(|count| *count > 0);
         let mut listening = Listening {
+            is_only_v6: self.bind().is_some(),
             unix_socket: self.path("unixsocket").map(|path| (path, mode)),
             clients_max: self.parsed("maxclients", "a positive number", count)?,
             has_no_plain_port: self.port("port")? == Some(0)
@@ -456,7 +457,7 @@ fn addresses(bind: &str) -> anyhow::Result<Vec<(IpAddr, bool)>> {
         }
     }
     ensure!(all.len() <= BIND_ADDRESSES_MAX, "there are over {BIND_ADDRESSES_MAX} addresses");
-    // The first socket on `::` would take the IPv4 addresses too.
+    // Only the first address gets the optional ports, and IPv4 reaches more clients.
     all.sort_by_key(|(ip, _)| ip.is_ipv6());
     Ok(all)
 }

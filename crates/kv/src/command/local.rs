@@ -5,6 +5,7 @@
 pub enum Local {
     Asking,
     Auth,
+    BgSave,
     Discard,
     Echo,
     Hello,
@@ -22,7 +23,6 @@ pub enum Local {
     ReplicaOf,
     Reset,
     Role,
-    /// `SAVE` and `BGSAVE`.
     Save,
     Select,
     Sentinel,

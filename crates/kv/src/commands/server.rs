@@ -49,9 +49,9 @@ const ADMIN: Spec = Spec {
 };
 
 const SAVE: Spec = Spec {
-    summary: "Fails, since Flotilla writes no RDB file.",
-    difference: "Always fails: Flotilla writes no `dump.rdb`. Use `flotilla backup`. After the \
-                 first attempt, the node's `INFO` has `rdb_last_bgsave_status:err`.",
+    summary: "Writes the data of the whole cluster into an RDB file on this node.",
+    difference: "[Writes the file](redis-server.md#dumps) without a fork, and other clients go \
+                 on. Fails inside `MULTI`.",
     route: Route::Local(Local::Save),
     ..ADMIN
 };
@@ -70,7 +70,13 @@ const REPLICA_OF: Spec = Spec {
 
 /// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec { name: "bgsave", arity: -1, syntax: "[SCHEDULE]", ..SAVE },
+    Spec {
+        name: "bgsave",
+        arity: -1,
+        syntax: "[SCHEDULE]",
+        route: Route::Local(Local::BgSave),
+        ..SAVE
+    },
     Spec {
         name: "command",
         arity: -1,
@@ -145,8 +151,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         flag_list: &[Flag::Loading, Flag::Stale, Flag::Fast],
         categories: &[Category::Admin, Category::Fast, Category::Dangerous],
         tips: &["nondeterministic_output"],
-        summary: "Returns 0, the time of a save that has never happened.",
-        difference: "Always 0, like `rdb_last_save_time` in `INFO`. \
+        summary: "Returns the time of this node's last successful save.",
+        difference: "0 until the first save after a start, like `rdb_last_save_time` in `INFO`. \
                      `rdb_changes_since_last_save` counts the changes since the node's own \
                      snapshots, which are no RDB files.",
         route: Route::Local(Local::LastSave),

@@ -422,6 +422,9 @@ fn runs_alone(spec: &Spec) -> bool {
             command,
             Local::Acl(AclVerb::SetUser | AclVerb::DelUser | AclVerb::Load | AclVerb::Save)
                 | Local::Config(ConfigVerb::Set | ConfigVerb::Rewrite)
+                | Local::BgSave
+                | Local::LastSave
+                | Local::Save
                 | Local::Shutdown
         ),
         _ => false,

@@ -48,6 +48,9 @@ impl Clients {
             self.start_file_task(cx, conn, spec, task);
             return Start::Done;
         }
+        if let Some(reply) = change.save {
+            return self.start_save(cx, conn, spec, reply);
+        }
         if reply.is_empty() && spec.route == Route::Local(Local::Shutdown) {
             self.disconnect(cx, shards, conn);
             return Start::Done;
@@ -188,7 +191,6 @@ impl Clients {
                 cx.pool = BufferPool::default();
             }
             NodeAction::ResetStats => self.stats.reset(),
-            NodeAction::NoteFailedSave => self.stats.has_failed_save = true,
             NodeAction::ResetSlowLog => self.stats.timing.slow_log.reset(),
             NodeAction::ResetSpikes(events) => {
                 for event in events {

@@ -43,6 +43,7 @@ mod pubsub;
 mod redis_replicas;
 mod replication;
 mod rights;
+mod saves;
 mod scripts;
 pub(crate) mod sentinel;
 pub(crate) mod settings;
@@ -109,6 +110,7 @@ pub(crate) struct Clients {
     first_settings: FirstSettings,
     /// The clients that wait for the driver to write a file, in the order of their tasks.
     file_writers: VecDeque<WaitingClient>,
+    saves: saves::Saves,
     stats: Stats,
 }
 
@@ -135,6 +137,7 @@ impl Clients {
             settings: Settings::new(cx.options.log_level),
             first_settings: FirstSettings::DueAt(Time(0)),
             file_writers: VecDeque::new(),
+            saves: saves::Saves::default(),
             stats: Stats::new(&Settings::default()),
         }
     }

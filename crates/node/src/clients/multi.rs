@@ -252,7 +252,7 @@ impl Clients {
         if change.policy.is_some() {
             return b"-ERR the policy was not changed: that is not allowed inside MULTI\r\n".into();
         }
-        if change.file.is_some() {
+        if change.file.is_some() || change.save.is_some() {
             return b"-ERR the file was not written or read: that is not allowed inside MULTI\r\n"
                 .into();
         }

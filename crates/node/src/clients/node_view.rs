@@ -105,8 +105,8 @@ impl View for Overview<'_> {
         }
     }
 
-    fn has_failed_save(&self) -> bool {
-        self.clients.stats.has_failed_save
+    fn save_status(&self) -> super::local::SaveStatus {
+        self.clients.saves.status
     }
 
     fn changes_since_snapshots(&self) -> u64 {

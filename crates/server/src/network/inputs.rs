@@ -2,6 +2,8 @@
 
 use std::io::{self, ErrorKind, Read as _};
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use flotilla_node::{ConnId, Event, LINK_PREFACE, PortKind};
@@ -300,6 +302,19 @@ impl Network {
             connection.readable = true;
         }
         self.queue(at);
+    }
+
+    /// Connects a client within this process, and returns the client's end. Such a client needs no
+    /// port and no TLS, and gets in beyond the limit of clients.
+    pub(crate) fn connect_own_client(&mut self) -> io::Result<(ConnId, UnixStream)> {
+        let (of_node, of_client) = UnixStream::pair()?;
+        of_node.set_nonblocking(true)?;
+        let socket = TcpStream::from_std(OwnedFd::from(of_node).into());
+        let conn = ConnId(self.accepted + 1);
+        self.insert(Connection::accepted(conn, socket, Kind::Client))?;
+        self.accepted += 1;
+        self.accepted_open += 1;
+        Ok((conn, of_client))
     }
 
     fn fire_deadlines(&mut self) {

@@ -128,7 +128,7 @@ impl Client {
     /// Gives a renamed command its original name, which all nodes know. Returns false if the
     /// renames leave no command with the request's name.
     fn restore_name(&mut self, renames: &Renames) -> bool {
-        if renames.is_empty() {
+        if renames.is_empty() || self.is_dump_writer() {
             return true;
         }
         let name = self.args().name().unwrap_or_default();

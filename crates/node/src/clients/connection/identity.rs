@@ -18,6 +18,10 @@ const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
 const UNKNOWN_RIGHTS: &str = "UNAVAILABLE this node can't confirm the user's rights: shard 0 has \
     no majority within reach; the command was not applied";
 
+/// The user of the driver's client for `SAVE`. No ACL user can have a name with a tab.
+/// A space would split the field in `CLIENT LIST`.
+const DUMP_WRITER: &[u8] = b"dump\twriter";
+
 /// The most denials buffered per turn; more would not fit in the ACL log anyway.
 const DENIALS_MAX: usize = flotilla_access::ENTRIES_MAX;
 
@@ -147,6 +151,18 @@ impl Client {
         };
         let mut sessions = std::iter::once(&self.session).chain(after);
         sessions.any(|it| it.identity.user().name() == name)
+    }
+
+    /// Logs the driver's client for `SAVE` in, with all rights.
+    pub(crate) fn become_dump_writer(&mut self) {
+        let user = Arc::new(User::unlimited(DUMP_WRITER, None));
+        self.session.identity = Identity::new(user, Login::Confirmed);
+        self.limit_requests();
+    }
+
+    /// Whether this is the driver's client for `SAVE`.
+    pub(crate) fn is_dump_writer(&self) -> bool {
+        self.is_user(DUMP_WRITER)
     }
 
     /// Whether the client has logged in by current users.

@@ -4,7 +4,7 @@ use flotilla_kv::cache_settings::Policy;
 use flotilla_kv::command::{PubSubVerb, ScriptVerb};
 use flotilla_raft::Time;
 
-use super::Reconfigured;
+use super::{Reconfigured, SaveReply};
 use crate::ConnId;
 use crate::clients::connection::{ClientChange, Paused, Session, TrackingMode};
 use crate::clients::users::UserChange;
@@ -25,6 +25,8 @@ pub(crate) struct Change {
     pub(crate) policy: Option<Policy>,
     /// A file for the driver to write. The reply comes when the file is written.
     pub(crate) file: Option<Box<FileTask>>,
+    /// A dump for the driver to write.
+    pub(crate) save: Option<SaveReply>,
 }
 
 impl Change {
@@ -75,8 +77,6 @@ pub(crate) enum NodeAction {
     PurgeMemory,
     /// `CONFIG RESETSTAT`.
     ResetStats,
-    /// `SAVE` or `BGSAVE`.
-    NoteFailedSave,
     /// `MONITOR`.
     Monitor,
     /// `ACL LOG RESET`.

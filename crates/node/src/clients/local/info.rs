@@ -10,7 +10,6 @@ use flotilla_resp::encode;
 
 use super::View;
 use super::cluster::Topology;
-use super::saving::LAST_SAVE_TIME;
 use super::session::REDIS_VERSION;
 use crate::clients::connection::Client;
 use crate::clients::redis_replicas::RedisReplicaStatus;
@@ -195,13 +194,13 @@ fn persistence(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("async_loading", 0);
     // A snapshot stands for a save. The log has these changes on disk as well.
     lines.field("rdb_changes_since_last_save", inputs.view.changes_since_snapshots());
-    // The node never forks a background save.
-    lines.field("rdb_bgsave_in_progress", 0);
-    lines.field("rdb_last_save_time", LAST_SAVE_TIME);
-    if inputs.view.has_failed_save() {
-        lines.field("rdb_last_bgsave_status", "err");
+    let saves = inputs.view.save_status();
+    lines.field("rdb_bgsave_in_progress", u8::from(saves.is_running));
+    lines.field("rdb_last_save_time", saves.last_success_seconds);
+    if let Some(has_succeeded) = saves.has_last_succeeded {
+        lines.field("rdb_last_bgsave_status", if has_succeeded { "ok" } else { "err" });
     }
-    lines.field("rdb_saves", 0);
+    lines.field("rdb_saves", saves.successes);
     lines.field("aof_enabled", 1);
     lines.field("aof_rewrite_in_progress", 0);
     // Redis's field for a log that cannot be written; clients and monitoring tools know it.

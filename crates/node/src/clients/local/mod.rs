@@ -35,6 +35,7 @@ use crate::PortKind;
 use crate::clients::connection::{Client, ClientChange};
 pub(crate) use change::{Change, NodeAction};
 pub(crate) use config::Reconfigured;
+pub(crate) use saving::{SaveReply, SaveStatus};
 pub(crate) use view::View;
 
 const PREVIOUS_ERRORS: &[u8] = b"EXECABORT Transaction discarded because of previous errors.";
@@ -78,9 +79,10 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Role if client.port_kind() == PortKind::Sentinel => sentinel::role(view, out),
         Local::Role => info::role(client, view, out),
         Local::ReplicaOf => replica_of(client, view, out),
-        Local::Save => return saving::refuse(out),
+        Local::Save => return saving::start(client, SaveReply::AtEnd, view, out),
+        Local::BgSave => return saving::start(client, SaveReply::AtStart, view, out),
         Local::Shutdown => return shutdown::reply(client, out),
-        Local::LastSave => encode::integer(out, saving::LAST_SAVE_TIME),
+        Local::LastSave => encode::integer(out, view.save_status().last_success_seconds as i64),
         Local::ModuleList => encode::array_header(out, 0),
         Local::Acl(verb) => return acl::reply(client, verb, view, out),
         Local::Client(verb) => return client_command(client, verb, view, out),

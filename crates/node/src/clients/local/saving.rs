@@ -1,22 +1,49 @@
-//! `SAVE`, `BGSAVE` and `LASTSAVE`, and their fields of `INFO`.
+//! `SAVE` and `BGSAVE`, and the state that `LASTSAVE` and `INFO` report.
 //!
-//! A node writes no `dump.rdb`. A backup script that asks for one and waits for its completion must
-//! not copy a missing or stale file. So a save fails, the time of the last save is always 0, also
-//! after a restart, and `INFO` never reports a successful save.
+//! A backup script asks for a dump, waits for its completion, and copies the file. So a node
+//! reports only saves of its own process that are on disk, and the time 0 before the first one.
 
 use flotilla_resp::encode;
 
-use super::{Change, NodeAction};
+use super::{Change, View, syntax_error};
+use crate::clients::connection::Client;
 
-/// The Unix time of the last save: never.
-pub(super) const LAST_SAVE_TIME: i64 = 0;
+/// The outcome of a node's saves since its start.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SaveStatus {
+    pub(crate) is_running: bool,
+    /// `None` before the first save has ended.
+    pub(crate) has_last_succeeded: Option<bool>,
+    pub(crate) successes: u64,
+    /// The Unix time of the last success.
+    pub(crate) last_success_seconds: u64,
+}
 
-/// `SAVE` and `BGSAVE`.
-pub(super) fn refuse(out: &mut Vec<u8>) -> Change {
-    encode::error(
-        out,
-        "ERR Flotilla writes no dump.rdb: every acknowledged write is in the log already. Run \
-         `flotilla backup` for a copy of the data",
-    );
-    NodeAction::NoteFailedSave.into()
+/// The moment at which the client of a save gets its reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SaveReply {
+    /// `BGSAVE`.
+    AtStart,
+    /// `SAVE`.
+    AtEnd,
+}
+
+/// `SAVE` and `BGSAVE [SCHEDULE]`.
+pub(super) fn start(
+    client: &Client,
+    reply: SaveReply,
+    view: &dyn View,
+    out: &mut Vec<u8>,
+) -> Change {
+    let args = client.args();
+    if args.len() > 2 || args.get(1).is_some_and(|word| !word.eq_ignore_ascii_case(b"schedule")) {
+        syntax_error(out);
+        return Change::default();
+    }
+    // The running save may lack this client's last writes, so it can't stand in for a new one.
+    if view.save_status().is_running {
+        encode::error(out, "ERR Background save already in progress");
+        return Change::default();
+    }
+    Change { save: Some(reply), ..Change::default() }
 }

@@ -75,8 +75,8 @@ pub(crate) trait View {
     /// Appends the reply with up to `count` keys that the local replica has in a slot.
     fn list_keys_in_slot(&self, slot: Slot, count: usize, out: &mut Vec<u8>);
 
-    /// Whether a client has asked this node for an RDB file.
-    fn has_failed_save(&self) -> bool;
+    /// The outcome of `SAVE` and `BGSAVE` on this node.
+    fn save_status(&self) -> super::SaveStatus;
 
     /// The changes to keys in this node's replicas since their last snapshots.
     fn changes_since_snapshots(&self) -> u64;

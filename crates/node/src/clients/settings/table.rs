@@ -189,7 +189,7 @@ pub static SETTINGS: &[Setting] = &[
     start("availability-zone", "Zone of the node").with_flag("zone"),
     start("bind", "Addresses to listen on; one with '-' in front may be missing [* -::*]"),
     start("daemonize", "Run in the background [no]").with_default("no"),
-    start("dbfilename", "RDB file to import, which also names the data directory [dump.rdb]"),
+    start("dbfilename", "RDB file to import and to SAVE; names the data directory too [dump.rdb]"),
     start("dir", "Directory of the data and of relative paths [the current directory]"),
     start("logfile", "File of the log [standard output]"),
     start("maxclients", "Most connected clients [as many as file descriptors allow]"),

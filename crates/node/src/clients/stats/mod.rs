@@ -18,8 +18,6 @@ use timing::Timing;
 pub(crate) struct Stats {
     /// Connections accepted since this boot.
     pub(crate) accepted: u64,
-    /// Whether a client has asked for an RDB file since this boot.
-    pub(crate) has_failed_save: bool,
     pub(crate) commands: CommandCounts,
     /// Reads that a local replica has answered by its lease.
     pub(crate) leased_reads: u64,

@@ -124,8 +124,8 @@ impl View for World {
         flotilla_resp::encode::array_header(out, 0);
     }
 
-    fn has_failed_save(&self) -> bool {
-        false
+    fn save_status(&self) -> super::SaveStatus {
+        super::SaveStatus::default()
     }
 
     fn changes_since_snapshots(&self) -> u64 {

@@ -90,10 +90,10 @@ fn info_counts_changes_and_scripts() {
 }
 
 #[test]
-fn nothing_makes_a_backup_script_believe_in_a_dump() {
+fn node_without_a_file_reports_no_dump() {
     let mut host = host();
     for save in ["BGSAVE", "BGSAVE SCHEDULE", "SAVE"] {
-        assert!(answers(&mut host, save).starts_with("-ERR Flotilla writes no dump.rdb"), "{save}");
+        assert!(answers(&mut host, save).starts_with("-ERR this node has no file"), "{save}");
     }
     assert_eq!(answers(&mut host, "CONFIG RESETSTAT\nLASTSAVE"), "+OK :0 ");
     let info = answers(&mut host, "INFO persistence");

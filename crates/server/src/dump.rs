@@ -1,0 +1,176 @@
+//! Writes the RDB file of `SAVE` and `BGSAVE`.
+//!
+//! A thread asks its own node for the file, as `redis-cli --rdb` does, so a slow disk slows the
+//! copy and fills no memory. Only a complete and synced file replaces the old one.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, ErrorKind, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use flotilla_node::{Node, Startup};
+
+use crate::config::{Config, ServerError};
+use crate::console::{Level, log_line};
+use crate::network::Network;
+use crate::worker::Worker;
+
+/// An empty file in the data directory, whose time is not before that of the node's last dump.
+pub const LAST_SAVE: &str = "last-save";
+
+/// The node ends a copy when a value needs a newer format. There are three formats to try.
+const ATTEMPTS_MAX: u32 = 3;
+/// The node sends line breaks while it waits for its shards, so this only ends a paused copy.
+const SILENCE_MAX: Duration = Duration::from_mins(1);
+
+/// The settings of a start, with the place of dumps: by default, the data directory.
+pub(crate) fn with_place(config: &Config) -> Startup {
+    let mut startup = config.options.startup.clone();
+    let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
+    startup.settings.entry("dir".to_owned()).or_insert_with(|| data.display().to_string());
+    startup.settings.entry("dbfilename".to_owned()).or_insert_with(|| "dump.rdb".to_owned());
+    startup
+}
+
+/// A lane's side of the thread that writes dumps.
+#[derive(Debug)]
+pub(crate) struct DumpWriter {
+    path: PathBuf,
+    thread: Worker<UnixStream, io::Result<()>>,
+    /// The attempts of the running save; 0 if none runs.
+    attempts: u32,
+}
+
+impl DumpWriter {
+    pub(crate) fn start(config: &Config, network: &Network) -> Result<Self, ServerError> {
+        let settings = with_place(config).settings;
+        let path = Path::new(&settings["dir"]).join(&settings["dbfilename"]);
+        let file = path.clone();
+        let data = config.data.clone();
+        let write = move |node| Some(save(node, &file, &data));
+        let thread = Worker::start("dump writer", network.waker(), write)?;
+        Ok(Self { path, thread, attempts: 0 })
+    }
+
+    /// Begins an attempt to save.
+    pub(crate) fn begin(
+        &mut self,
+        node: &mut Node,
+        network: &mut Network,
+    ) -> Result<(), ServerError> {
+        self.attempts += 1;
+        match network.connect_own_client() {
+            Ok((conn, stream)) => {
+                node.connect_dump_writer(conn);
+                self.thread.enqueue(stream)?;
+            }
+            Err(error) => self.finish(node, Err(error)),
+        }
+        Ok(())
+    }
+
+    /// Handles the end of an attempt, if one has ended.
+    pub(crate) fn poll(
+        &mut self,
+        node: &mut Node,
+        network: &mut Network,
+    ) -> Result<(), ServerError> {
+        if self.attempts == 0 {
+            return Ok(());
+        }
+        match self.thread.take()? {
+            Some(Err(error)) if is_cut_off(&error) && self.attempts < ATTEMPTS_MAX => {
+                self.begin(node, network)?;
+            }
+            Some(outcome) => self.finish(node, outcome),
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, node: &mut Node, outcome: io::Result<()>) {
+        self.attempts = 0;
+        let path = self.path.display();
+        let outcome = outcome.map_err(|error| format!("can't write {path}: {error}"));
+        match &outcome {
+            Ok(()) => log_line(Level::Info, format_args!("DB saved on disk: {path}")),
+            Err(reason) => log_line(Level::Warning, format_args!("{reason}")),
+        }
+        node.finish_save(outcome);
+    }
+}
+
+fn save(mut node: UnixStream, path: &Path, data: &Path) -> io::Result<()> {
+    node.set_read_timeout(Some(SILENCE_MAX))?;
+    // The name is fixed, so the next save reuses the file of a crash. Servers may share `dir`.
+    let owner = data.file_name().unwrap_or_default().display();
+    let partial = path.with_file_name(format!("temp-{owner}.rdb"));
+    let mut file = File::create(&partial)?;
+    let mut write = || {
+        node.write_all(b"REPLCONF capa eof rdb-only 1\r\nSYNC\r\n")?;
+        receive(BufReader::with_capacity(1 << 16, &node), &mut file)?;
+        file.sync_all()?;
+        File::create(data.join(LAST_SAVE))?.set_modified(file.metadata()?.modified()?)?;
+        fs::rename(&partial, path)?;
+        File::open(path.with_file_name("."))?.sync_all()
+    };
+    write().inspect_err(|_| _ = fs::remove_file(&partial))
+}
+
+/// Copies the bytes between `$EOF:marker` and the marker.
+fn receive(mut node: impl BufRead, file: &mut impl io::Write) -> io::Result<()> {
+    let marker = loop {
+        let mut line = String::new();
+        node.read_line(&mut line)?;
+        if !line.ends_with('\n') {
+            return Err(cut_off());
+        } else if let Some(error) = line.strip_prefix('-') {
+            return Err(io::Error::other(error.trim_end()));
+        } else if let Some(marker) = line.strip_prefix("$EOF:") {
+            break marker.trim_end().to_owned();
+        }
+    };
+    // These last bytes may be a part of the marker.
+    let mut held = Vec::new();
+    while held != marker.as_bytes() {
+        let bytes = node.fill_buf()?;
+        let count = bytes.len();
+        if count == 0 {
+            return Err(cut_off());
+        }
+        held.extend_from_slice(bytes);
+        node.consume(count);
+        let of_file = held.len().saturating_sub(marker.len());
+        file.write_all(held.drain(..of_file).as_slice())?;
+    }
+    Ok(())
+}
+
+fn cut_off() -> io::Error {
+    io::Error::new(ErrorKind::UnexpectedEof, "the node has ended the copy, and its log says why")
+}
+
+fn is_cut_off(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_copy_with_its_marker_is_complete() {
+        let sent = b"+OK\r\n\n\n$EOF:mark\r\nREDISmarmark";
+        for piece in 1..sent.len() {
+            let mut file = Vec::new();
+            receive(BufReader::with_capacity(piece, &sent[..]), &mut file).expect("it is whole");
+            assert_eq!(file, b"REDISmar");
+        }
+        for end in 0..sent.len() {
+            assert!(receive(&sent[..end], &mut Vec::new()).is_err_and(|it| is_cut_off(&it)));
+        }
+        let refused = receive(&b"+OK\r\n-CLUSTERDOWN no\r\n"[..], &mut Vec::new());
+        assert_eq!(refused.expect_err("there is no file").to_string(), "CLUSTERDOWN no");
+    }
+}
