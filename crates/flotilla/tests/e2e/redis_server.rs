@@ -1,5 +1,10 @@
 //! `flotilla redis-server` in the place of Redis, and settings that outlast a restart.
 
+mod access;
+mod dumps;
+mod restrictions;
+mod slips;
+
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::symlink;
@@ -314,11 +319,13 @@ fn a_node_imports_once_and_grows_into_three() {
     assert_eq!(["AUTH x", "APPEND greeting !"].map(|it| alone.1.say(it)), ["OK", "6"]);
     shut_down(alone);
     let seeds = machines.each_ref().map(Machine::address).join(",");
+    let needs_replica = "--min-replicas-to-write 1";
     let mut nodes = Vec::new();
     for machine in &machines {
         machine.write("secret", "the same on all");
-        nodes
-            .push(machine.launch(&format!("--requirepass x --seeds {seeds} --secret-file secret")));
+        nodes.push(machine.launch(&format!(
+            "--requirepass x --seeds {seeds} --secret-file secret {needs_replica}"
+        )));
     }
     wait_for("each shard has three voters", || {
         let mut wire = machines[2].wire();
@@ -333,6 +340,7 @@ fn a_node_imports_once_and_grows_into_three() {
     drop(nodes.remove(0));
     let mut wire = machines[1].wire();
     assert_eq!(["AUTH x", "GET greeting"].map(|it| wire.say(it)), ["OK", "hello!"]);
+    wait_for("two of three nodes accept writes", || (wire.say("SET k v") == "OK").then_some(()));
     assert_eq!(machines[0].read("appendonly.aof"), commands);
 }
 

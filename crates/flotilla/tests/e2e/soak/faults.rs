@@ -51,7 +51,7 @@ pub(super) enum Fault {
     WipeAdded,
     /// Any node leaves.
     Remove,
-    /// A backup is restored into a second cluster, and audited there.
+    /// A backup and a dump are each loaded into a second cluster, and audited there.
     Backup,
     /// The archiver is killed and started, and the end of its archive is restored and audited.
     Archive,
@@ -211,7 +211,10 @@ impl Operator<'_, '_> {
             Fault::Remove => self.remove(place),
             Fault::Follow => self.follow_and_cut_over(&running),
             Fault::Archive => self.restore_archive(),
-            Fault::Backup => self.back_up_and_restore(),
+            Fault::Backup => {
+                self.back_up_and_restore();
+                self.save_and_import(&running);
+            }
             Fault::BackupFromData => self.restore_from_disks(&running),
         }
     }
@@ -362,6 +365,23 @@ impl Operator<'_, '_> {
         let before = self.ledger.counts();
         self.cluster.operate(self.cluster.nodes.verb(&["backup", "--to", path]));
         self.restore_and_audit(directory.path(), &before);
+    }
+
+    fn save_and_import(&mut self, running: &[usize]) {
+        let place = *self.random.pick(running);
+        let before = self.ledger.counts();
+        let session = self.cluster.session(self.random.word());
+        let mut session = session.with_node(self.cluster.nodes.address(place));
+        session.insist("SAVE", |session| session.run("SAVE").map(drop));
+
+        let second = self.cluster.found_second(1);
+        let mut import = second.nodes.verb(&["import"]);
+        import.arg(self.cluster.nodes.data(place).join("dump.rdb"));
+        self.cluster.operate(import);
+        second.session(self.random.word()).insist("the audit of an imported dump", |session| {
+            session.run("FCALL version 0")?;
+            audit::check(session, self.ledger, &before)
+        });
     }
 
     fn restore_archive(&mut self) {

@@ -1,6 +1,10 @@
 //! A network for nodes that need fixed addresses.
 
+use std::fs::File;
+use std::os::fd::AsFd as _;
 use std::process::Command;
+
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::Process;
 
@@ -19,6 +23,13 @@ impl Network {
         assert!(made.expect("there is `ip`").success(), "a network namespace");
         network.ask("ip", &["link", "set", "lo", "up"]);
         network
+    }
+
+    /// Moves the calling thread into the namespace, with the processes that it starts from now on.
+    pub(crate) fn enter(&self) {
+        let file = File::open(format!("/run/netns/{}", self.name)).expect("`ip` has made it");
+        move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))
+            .expect("root may do that");
     }
 
     pub(crate) fn command(&self, program: &str) -> Command {

@@ -1,0 +1,64 @@
+//! `SAVE` and `BGSAVE`.
+
+use std::fs;
+
+use super::{Machine, named};
+use crate::support::{Cluster, PortRange, RedisServer, wait_for};
+
+#[test]
+fn dump_has_the_earlier_writes_and_starts_another_node() {
+    let machine = Machine::new();
+    let flags = "--requirepass x --maxclients 1 --rename-command sync gone";
+    let (node, mut wire) = machine.start(flags);
+    wire.send(b"AUTH x\r\nLASTSAVE\r\nSET k v\r\nBGSAVE\r\n").expect("the node reads");
+    assert_eq!([(); 4].map(|()| wire.next_words()), ["OK", "0", "OK", "Background saving started"]);
+    wait_for("the save ends", || (wire.say("LASTSAVE") != "0").then_some(()));
+    assert!(wire.say("INFO persistence").contains("rdb_last_bgsave_status:ok\r\nrdb_saves:1"));
+    drop(node);
+    assert!(!machine.start(flags).0.printed().contains("is not loaded"));
+
+    let other = Machine::new();
+    other.write("dump.rdb", machine.read("dump.rdb"));
+    assert_eq!(other.start("").1.say("GET k"), "v");
+}
+
+#[test]
+fn failed_save_keeps_the_old_dump_and_says_so() {
+    let machine = Machine::new();
+    let (_node, mut wire) = machine.start("");
+    assert_eq!(["SAVE", "SET k v"].map(|command| wire.say(command)), ["OK", "OK"]);
+    let old = machine.read("dump.rdb");
+    let obstacle = machine.file("temp-dump.flotilla.rdb");
+    fs::create_dir(&obstacle).expect("there is room");
+    assert!(wire.say("SAVE").starts_with("ERR can't write"));
+    assert!(wire.say("INFO persistence").contains("rdb_last_bgsave_status:err\r\nrdb_saves:1"));
+    assert_eq!(machine.read("dump.rdb"), old);
+    fs::remove_dir(obstacle).expect("it is empty");
+    assert_eq!(wire.say("SAVE"), "OK");
+    assert_ne!(machine.read("dump.rdb"), old);
+}
+
+#[test]
+#[ignore = "needs redis-server, FLOTILLA_REDIS_8 and FLOTILLA_VALKEY_9"]
+fn dump_of_several_shards_loads_in_redis_7_redis_8_and_valkey_9() {
+    let cluster = Cluster::of_shards(3, 3).start();
+    let mut wire = cluster.wire(1);
+    for number in 0..100 {
+        assert_eq!(wire.say(&format!("HSET {number} field value")), "1");
+    }
+    let ask_dump = |server: &str, command: &str| {
+        let directory = tempfile::tempdir().expect("a directory for the server");
+        fs::copy(cluster.data(1).join("dump.rdb"), directory.path().join("dump.rdb"))
+            .expect("the node has saved");
+        let ports = PortRange::claim(1);
+        RedisServer::start(server, ports.first(), directory.path(), "").wire.say(command)
+    };
+    // Only the newer format has the expiry of a field.
+    assert_eq!(wire.say("HEXPIREAT 7 4102444800 FIELDS 1 field"), "1");
+    assert_eq!(wire.say("SAVE"), "OK");
+    assert_eq!(ask_dump(&named("FLOTILLA_REDIS_8"), "HEXPIRETIME 7 FIELDS 1 field"), "4102444800");
+    assert_eq!(["DEL 7", "SAVE"].map(|command| wire.say(command)), ["1", "OK"]);
+    for server in ["redis-server", &named("FLOTILLA_REDIS_8"), &named("FLOTILLA_VALKEY_9")] {
+        assert_eq!(ask_dump(server, "DBSIZE"), "99", "{server}");
+    }
+}
