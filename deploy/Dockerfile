@@ -1,18 +1,34 @@
 # docker build -f deploy/Dockerfile -t localhost/flotilla:0.3.0 .
-FROM rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked -p flotilla && deploy/notices >NOTICES
+RUN cargo build --release --locked -p flotilla \
+    && cp target/release/flotilla LICENSE / \
+    && deploy/notices >/NOTICES
 
-FROM debian:bookworm-slim
-COPY --from=build /source/target/release/flotilla /usr/local/bin/
-COPY --from=build /source/LICENSE /source/NOTICES /usr/share/doc/flotilla/
-COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
-RUN install -d -o 65532 -g 65532 /data
-USER 65532:65532
+# `cargo xtask package` builds this stage too, from its own three files.
+FROM docker.io/library/debian:bookworm-slim
+# The users `redis` and `valkey` are those of their images. Of Debian's Redis, only the clients stay.
+RUN groupadd --gid 999 redis \
+    && useradd --system --uid 999 --gid 999 --home-dir /data redis \
+    && groupadd --non-unique --gid 999 valkey \
+    && useradd --system --non-unique --uid 999 --gid 999 --home-dir /data valkey \
+    && apt-get update -qq \
+    && DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends ca-certificates redis-tools >/dev/null \
+    && rm -r /usr/bin/redis-check-* /var/lib/apt/lists/* \
+    && apt-get clean \
+    && ln -s flotilla /usr/local/bin/redis-server \
+    && ln -s flotilla /usr/local/bin/valkey-server \
+    && ln -s ../local/bin/flotilla /usr/bin/flotilla \
+    && install -d -o 65532 -g 65532 -m 1777 /data
+COPY deploy/image/ /usr/local/bin/
+COPY --from=build /flotilla /usr/local/libexec/
+COPY --from=build /LICENSE /NOTICES /usr/share/doc/flotilla/
 WORKDIR /data
 VOLUME /data
+EXPOSE 6379 7000
 # As in Redis's image: only published ports can be reached from outside.
 ENV FLOTILLA_DATA=/data/node FLOTILLA_PROTECTED_MODE=no
-ENTRYPOINT ["flotilla"]
+# /usr/local/bin/flotilla gives up root before the program starts.
+ENTRYPOINT ["docker-entrypoint.sh"]
 CMD ["redis-server"]

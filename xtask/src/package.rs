@@ -1,8 +1,8 @@
 //! `cargo xtask package`: a tarball, a Debian package and an OCI image of one binary.
 //!
 //! The binary needs a glibc at least as new as that of the machine that has built it. The image
-//! holds that machine's libraries and CA certificates, and nothing else. A binary for arm64 can be
-//! packaged on another processor, with Debian's cross tools and libraries, and with QEMU.
+//! is the last stage of `deploy/Dockerfile`. A binary for arm64 can be packaged on another
+//! processor, with Debian's cross libraries and QEMU.
 
 mod optimized;
 
@@ -13,11 +13,11 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, bail, ensure};
 
-use crate::{root, target};
+use crate::{root, succeed, target};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The user and group of the image.
-const USER: &str = "65532:65532";
+/// A larger binary has debug information, or lacks optimization.
+const PROGRAM_BYTES_MAX: u64 = 40_000_000;
 /// The files of the Debian package from the repository: mode, source, and place.
 const DEBIAN_FILES: [(&str, &str, &str); 9] = [
     ("644", "LICENSE", "usr/share/doc/flotilla/copyright"),
@@ -31,16 +31,11 @@ const DEBIAN_FILES: [(&str, &str, &str); 9] = [
     ("644", "README.md", "usr/share/doc/flotilla/README.md"),
 ];
 
-/// The CA certificates for `rediss://` sources, and their licence.
-const AUTHORITIES: [&str; 2] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/usr/share/doc/ca-certificates/copyright"];
-
 /// The processor of a binary, and the means to handle such a binary on this machine.
 struct Processor {
     /// The names of Linux, and of Debian and OCI.
     name: &'static str,
     architecture: &'static str,
-    objcopy: &'static str,
     /// The directory with the libraries, if the binary needs QEMU.
     cross_root: Option<&'static str>,
 }
@@ -49,17 +44,14 @@ impl Processor {
     fn of(program: &Path) -> anyhow::Result<Self> {
         let mut header = [0; 20];
         fs::File::open(program)?.read_exact(&mut header)?;
-        let native =
-            |name, architecture| Self { name, architecture, objcopy: "objcopy", cross_root: None };
+        let native = |name, architecture| Self { name, architecture, cross_root: None };
         // The last two bytes are the field `e_machine` of ELF.
         Ok(match (&header[18..], std::env::consts::ARCH) {
             ([62, 0], "x86_64") => native("x86_64", "amd64"),
             ([183, 0], "aarch64") => native("aarch64", "arm64"),
-            ([183, 0], _) => Self {
-                objcopy: "aarch64-linux-gnu-objcopy",
-                cross_root: Some("/usr/aarch64-linux-gnu"),
-                ..native("aarch64", "arm64")
-            },
+            ([183, 0], _) => {
+                Self { cross_root: Some("/usr/aarch64-linux-gnu"), ..native("aarch64", "arm64") }
+            }
             _ => bail!("packages need a binary for arm64, or one for x86-64 on such a machine"),
         })
     }
@@ -69,14 +61,6 @@ impl Processor {
         let emulator = self.cross_root.into_iter().flat_map(|root| ["qemu-aarch64", "-L", root]);
         output(work, &emulator.chain(words.iter().copied()).collect::<Vec<_>>())
     }
-
-    /// The output of `ldd` for the binary in `work`.
-    fn libraries(&self, work: &Path) -> anyhow::Result<String> {
-        match self.cross_root {
-            None => output(work, &["ldd", "flotilla"]),
-            Some(_) => self.run(work, &["-E", "LD_TRACE_LOADED_OBJECTS=1", "./flotilla"]),
-        }
-    }
 }
 
 /// The options of the verb.
@@ -85,11 +69,14 @@ pub(crate) struct Options {
     /// Package this binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
+    /// Build the image on this Debian 12, such as oci-archive:FILE [default: the Dockerfile's]
+    #[arg(long, value_name = "IMAGE")]
+    base: Option<String>,
 }
 
 /// Runs the verb.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
-    for tool in ["objcopy", "dpkg-deb", "buildah"] {
+    for tool in ["dpkg-deb", "buildah"] {
         output(root(), &[tool, "--version"])?;
     }
     let program = options.program.clone().map_or_else(optimized::build, Ok)?;
@@ -103,8 +90,11 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     fs::copy(&program, work.join("flotilla"))
         .with_context(|| format!("can't read {}", program.display()))?;
     let processor = &Processor::of(&program)?;
-    // The line tables stay, for backtraces.
-    output(work, &[processor.objcopy, "--compress-debug-sections", "flotilla"])?;
+    let bytes = fs::metadata(&program)?.len();
+    ensure!(
+        bytes < PROGRAM_BYTES_MAX,
+        "the binary has {bytes} bytes: package a build of --release"
+    );
     let name = format!("../flotilla-{VERSION}-linux-{}", processor.name);
     fs::copy(root().join("LICENSE"), work.join("LICENSE"))?;
     fs::write(work.join("NOTICES"), output(root(), &["bash", "deploy/notices"])? + "\n")?;
@@ -122,7 +112,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         ],
     )?;
     debian_package(work, processor)?;
-    image(work, processor, &format!("{name}.oci.tar"))?;
+    image(work, processor, options.base.as_deref(), &format!("{name}.oci.tar"))?;
     fs::remove_dir_all(work)?;
     eprintln!("written into {}:\n{}", out.display(), output(&out, &["ls"])?);
     Ok(())
@@ -155,39 +145,24 @@ fn debian_package(work: &Path, processor: &Processor) -> anyhow::Result<()> {
     output(work, &["dpkg-deb", "--root-owner-group", "-Zgzip", "--build", "deb", ".."]).map(drop)
 }
 
-fn image(work: &Path, processor: &Processor, file: &str) -> anyhow::Result<()> {
-    output(work, &["install", "-D", "flotilla", "image/usr/bin/flotilla"])?;
-    output(
-        work,
-        &["install", "-Dm644", "-t", "image/usr/share/doc/flotilla", "LICENSE", "NOTICES"],
-    )?;
-    for library in processor.libraries(work)?.split_whitespace().filter(|it| it.starts_with('/')) {
-        let source = format!("{}{library}", processor.cross_root.unwrap_or_default());
-        output(work, &["install", "-D", &source, &format!("image{library}")])?;
-    }
-    for file in AUTHORITIES {
-        output(work, &["install", "-Dm644", file, &format!("image{file}")])?;
-    }
-    output(work, &["install", "-dm1777", "image/tmp"])?;
-    fs::create_dir_all(work.join("owned/data"))?;
-    let storage = fs::canonicalize(work)?.join("storage");
-    let storage = storage.to_string_lossy();
-    let buildah = |line: &str| {
-        let mut words =
-            vec!["buildah", "--storage-driver=vfs", "--root", &storage, "--runroot", &storage];
-        words.extend(line.split(' '));
-        output(work, &words)
-    };
-    buildah("from --name new scratch")?;
-    buildah("copy new image /")?;
-    buildah(&format!("copy --chown {USER} new owned /"))?;
-    buildah(&format!("config --user {USER} --workingdir /data --volume /data --port 7000 new"))?;
-    buildah("config --env PATH=/usr/bin --env FLOTILLA_DATA=/data/node new")?;
-    buildah(&format!("config --arch {} new", processor.architecture))?;
-    buildah(r#"config --entrypoint ["flotilla"] new"#)?;
-    buildah(r#"config --env FLOTILLA_PROTECTED_MODE=no --cmd ["redis-server"] new"#)?;
-    buildah(&format!("commit --quiet --rm new oci-archive:{file}:localhost/flotilla:{VERSION}"))
-        .map(drop)
+/// Builds the last stage of the Dockerfile. The files in `work` stand in for the first stage.
+fn image(work: &Path, processor: &Processor, base: Option<&str>, file: &str) -> anyhow::Result<()> {
+    let dockerfile = fs::read_to_string(root().join("deploy/Dockerfile"))?;
+    let last_stage = dockerfile.rfind("\nFROM ").context("the Dockerfile has no stage")?;
+    fs::write(work.join("Dockerfile"), &dockerfile[last_stage..])?;
+
+    let work = &fs::canonicalize(work)?;
+    let shown = work.display();
+    let mut build = Command::new("buildah");
+    build.current_dir(work).arg("--storage-driver=vfs");
+    build.args([format!("--root={shown}/storage"), format!("--runroot={shown}/storage")]);
+    // This isolation needs no runtime, and so also works within a container.
+    build.args(["build", "--quiet", "--isolation=chroot", "--arch", processor.architecture]);
+    build.args([format!("--file={shown}/Dockerfile"), format!("--build-context=build={shown}")]);
+    build.args(base.map(|base| format!("--from={base}")));
+    build.arg(format!("--tag=oci-archive:{file}:localhost/flotilla:{VERSION}")).arg(root());
+    succeed(build)
+        .context("can't build the image. Without a registry, pass --base: see docs/deploy.md")
 }
 
 /// Runs a program in a directory, and returns its output.
