@@ -249,7 +249,7 @@ impl<'a> LockedKeys<'a> {
     fn read(&mut self, requests: Vec<(ShardId, ArgsBuf)>) -> Result<Vec<Vec<u8>>, CallError> {
         let replies = (self.read_shards)(requests).ok_or(CallError::Abandoned)?;
         let body_of = |reply: Vec<u8>| match Loan::read(&reply) {
-            Some(Loan::Parcel(body)) => Ok(body),
+            Some(Loan::Dump(body)) => Ok(body),
             _ => Err(CallError::ReadFailed(reply)),
         };
         replies.into_iter().map(body_of).collect()

@@ -139,7 +139,7 @@ impl LockedKeys<'_> {
         let mut reply = Vec::new();
         state.view().read(&scope, lend.as_args(), &mut reply);
         match Loan::read(&reply) {
-            Some(Loan::Parcel(record)) => Ok(record),
+            Some(Loan::Dump(record)) => Ok(record),
             _ => Err(CallError::UntransferableValue),
         }
     }

@@ -34,7 +34,7 @@ pub(crate) const KEYS_AT: usize = 3;
 #[derive(Debug, PartialEq, Eq)]
 pub enum Loan {
     /// The values.
-    Parcel(Vec<u8>),
+    Dump(Vec<u8>),
     /// The values are above the limit. Each key's size in bytes, or 0 if its value is small.
     TooLarge(Vec<u64>),
 }
@@ -44,7 +44,7 @@ impl Loan {
     pub fn read(reply: &[u8]) -> Option<Self> {
         let size = |it: &Reply| if let Reply::Integer(size) = it { *size as u64 } else { 0 };
         match parse_value(reply).ok()??.0 {
-            Reply::Bulk(dump) => Some(Self::Parcel(dump)),
+            Reply::Bulk(dump) => Some(Self::Dump(dump)),
             Reply::Array(sizes) => Some(Self::TooLarge(sizes.iter().map(size).collect())),
             _ => None,
         }

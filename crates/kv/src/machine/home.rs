@@ -186,7 +186,7 @@ impl Execution<'_> {
                     let lend = lending::request(value.database, u64::MAX, [value.key].into_iter());
                     let mut reply = Vec::new();
                     self.write_anywhere(lend.as_args(), call.is_long, &mut reply);
-                    let Loan::Parcel(record) = Loan::read(&reply)? else { return None };
+                    let Loan::Dump(record) = Loan::read(&reply)? else { return None };
                     // After the commit, the lender could no longer refuse the value.
                     if !LentValue::all(&record).all(LentValue::is_readable) {
                         return None;

@@ -230,7 +230,7 @@ impl Loans {
     ) -> Result<(), LoanError> {
         let group = &mut self.groups[index as usize];
         match Loan::read(reply).ok_or(LoanError::NoValues)? {
-            Loan::Parcel(dump) => group.dump = Some(dump),
+            Loan::Dump(dump) => group.dump = Some(dump),
             Loan::TooLarge(reported) => {
                 sizes.record(group, &reported, now);
                 if self.limit_bytes == BORROWED_BYTES_MAX as u64 {

@@ -423,7 +423,7 @@ fn a_lender_gets_the_values_that_its_home_has_kept() {
         let mut logs = Logs::new();
         let id = logs.begin();
         let lend = lending::request(0, u64::MAX, [logs.key(1).as_bytes()].into_iter());
-        let Some(Loan::Parcel(dump)) = Loan::read(&logs.prepare(id, 1, 2, lend)) else {
+        let Some(Loan::Dump(dump)) = Loan::read(&logs.prepare(id, 1, 2, lend)) else {
             panic!("the shard lends its value");
         };
         let transfer = [logs.command(1, "DECRBY 10"), logs.command(2, "INCRBY 10")];
