@@ -159,6 +159,7 @@ fn image(work: &Path, processor: &Processor, base: Option<&str>, file: &str) -> 
     // This isolation needs no runtime, and so also works within a container.
     build.args(["build", "--quiet", "--isolation=chroot", "--arch", processor.architecture]);
     build.args([format!("--file={shown}/Dockerfile"), format!("--build-context=build={shown}")]);
+    build.arg("--disable-compression=false");
     build.args(base.map(|base| format!("--from={base}")));
     build.arg(format!("--tag=oci-archive:{file}:localhost/flotilla:{VERSION}")).arg(root());
     succeed(build)

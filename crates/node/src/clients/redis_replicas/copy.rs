@@ -132,6 +132,13 @@ impl RdbCopy {
         if self.needs_8_8 && !self.is_for_8_8 {
             return Err(NEEDS_8_8);
         }
+        // A dump has the format that most servers load, unless that loses more than a statistic.
+        let statistic = Loss::ActiveTimes.description().as_bytes();
+        let loses_data = out.losses.iter().any(|loss| loss.description != statistic);
+        if loses_data && feed.server == Server::Redis7 && io.client.is_dump_writer() {
+            *io.dump_needs_redis_8 = true;
+            return Err("a value needs the format of Redis 8, in which the dump begins again");
+        }
         let len = out.bytes.len() as u64;
         let progress = if len > 0 { Progress::Advanced } else { Progress::Waiting };
         match &mut self.framing {
