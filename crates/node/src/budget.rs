@@ -35,15 +35,16 @@ use flotilla_kv::rare::Limit;
 
 /// The part of the limit that data may not fill, so that a full node still has its buffers.
 const BUDGET_OF_LIMIT: Fraction = Fraction(1, 16);
-/// The least budget, since chunks and packets have fixed sizes.
+/// The least budget, since chunks and packets have fixed sizes. Under a limit below 256 MiB, the
+/// data and the budget together can therefore exceed the limit.
 const BUDGET_BYTES_MIN: u64 = 16 << 20;
 /// A larger budget gains speed only with much data, so it then stays within [`BUDGET_OF_DATA`].
 const AMPLE_BUDGET_BYTES: u64 = 64 << 20;
 const BUDGET_OF_DATA: Fraction = Fraction(1, 8);
 /// The budget with which the simulator causes back pressure in short runs.
 const TINY_BUDGET_BYTES: u64 = 8 << 10;
-/// One short-lived need may exceed the limit by this much: about half of the 15 % that the resident
-/// size may exceed it by.
+/// One short-lived need may exceed the limit by this much. `docs/operations.md` lets the resident
+/// size exceed the limit by 15 %, and this is about half of that margin.
 const HEADROOM_OF_LIMIT: Fraction = Fraction(1, 12);
 
 /// Replies, arriving requests, tracked keys and feeds may each take this much at the same time.
@@ -150,7 +151,8 @@ impl Budget {
         LOG_READ_OF_STAGE.of(self.in_flight()).max(LOG_READ_BYTES_MIN)
     }
 
-    /// The old values (kept by copy on write) beyond which an unfinished snapshot hurries.
+    /// The old values (kept by copy on write) beyond which an unfinished snapshot *hurries*: the
+    /// node stops throttling the snapshot, and serializes several slices in each turn.
     pub(crate) fn old_values_soft_limit(&self) -> u64 {
         HURRY_OF_WRITES.of(self.writes_share)
     }

@@ -84,6 +84,7 @@ impl Raft {
             announcements.highest = announcements.highest.max(index);
             self.signal(follower.id, SignalKind::Announce, index, Stamp::default());
         }
+        // An entry up to `ready` is announced by now, or is left to the ordinary commit.
         announcements.waiting.retain(|follower| follower.entry > ready);
         if let Role::Leader(leader) = &mut self.role {
             leader.announcements = announcements;
@@ -114,7 +115,8 @@ impl Raft {
         self.commit_to(index, effects);
     }
 
-    /// Whether this leader and one follower are a quorum.
+    /// Whether this leader and one follower are a quorum of the latest configuration, in both
+    /// halves if that configuration is joint.
     pub(crate) fn is_quorum_with(&self, follower: ReplicaId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         // A replica that is being replaced may have lost its votes and entries.

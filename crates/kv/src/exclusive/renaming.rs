@@ -1,5 +1,9 @@
 //! `RENAME`, `COPY` and `MOVE` with a *remote* value: a large one, which stays in its shard.
 //!
+//! An exclusive *call* locks all data shards, and runs on one node in a temporary keyspace: a
+//! write-back cache of the shards. A *local* key is in that cache. The *write set* has the earlier
+//! hash of each local key that may have changed; the commit writes the keys whose hashes differ.
+//!
 //! These commands depend only on whether their keys exist. So the temporary keyspace runs them on
 //! *placeholders*: empty strings under the names of the remote values. That gives the reply, and
 //! makes listings show the new name. Later commands on the new name reach the value at its origin,
@@ -18,7 +22,8 @@ use crate::command::{Role, Spec};
 use crate::limits::MAX_REPLY_BYTES;
 use crate::state::ShardState;
 
-/// A smaller value takes so little of a call's limit that it is not worth a move of its key.
+/// A call that fetches too much fails, and the node may then *gather* both keys of a rename in one
+/// shard. A value below this size takes too little of the call's limit to be worth that move.
 const GATHERED_BYTES_MIN: u64 = MAX_REPLY_BYTES as u64 / 16;
 /// The length of `COPY from to DB n REPLACE`.
 const WORDS_MAX: usize = 6;
@@ -86,7 +91,7 @@ impl LockedKeys<'_> {
             }
             let target = self.database_mut(to.database);
             target.remote.insert(to.name.clone(), remote.renamed(&to.name));
-            // Only the placeholder shows the new name in listings, so it must not be dropped.
+            // Only the placeholder shows the new name in listings, so the cache must not evict it.
             let new_key = LocalKey { is_in_shard: false, may_drop: false };
             target.local.entry(to.name.clone()).or_insert(new_key).may_drop = false;
         }
@@ -106,6 +111,7 @@ impl LockedKeys<'_> {
         if !self.is_remote(to) {
             return Ok(Handling::RunLocally);
         }
+        // `RENAME` and `MOVE` delete the source, and the commit must write that deletion.
         self.add_to_write_set(state, from.clone())?;
         self.add_placeholder(state, to);
         let reply = self.run(state, args);

@@ -10,11 +10,15 @@
 //! |---|---|
 //! | lacks keys of other shards | keeps all locks, borrows these keys too, and calls again |
 //! | may not wait for a locked key | releases all locks, waits for the home, and begins again |
-//! | asks for `INFO` | releases all locks, gets the replies, and begins again |
+//! | needs replies from outside, as to `INFO` | releases all locks, gets them, and begins again |
 //! | needs all keys, or lacks keys again and again | [locks all shards](super::borrow) |
 //!
 //! The home is the primary of the [two-phase commit](super::first_phase). In each case of the
 //! table, the call has changed no data.
+//!
+//! `HOLD` is the prepare, and the call replaces `RUN`, the primary's usual commit. To prevent
+//! deadlocks, a call may wait in its home only if all secondaries have lower shard numbers. In a
+//! *batch*, the calls of several clients share one commit.
 //!
 //! Invariants: the home gets the call only while all lent values are locked; a call that may have
 //! committed never runs again; the error of one call in a batch reaches no other client.
@@ -38,7 +42,8 @@ use crate::limits::{BORROWED_BYTES_MAX, RESTARTS_MAX};
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply, errors};
 
 /// After this many refusals of its home, a call also locks the home's keys, in the order of shards.
-/// A call that did so at once would make all later calls do the same, for ever.
+/// Those locks make the home refuse other calls. If one refusal were enough, each call on a hot key
+/// would force the next call onto this slower path.
 const REFUSALS_MAX: u32 = 3;
 
 /// The outcomes of a call's earlier attempts.
@@ -101,6 +106,7 @@ impl CallAtHome {
             waits: attempt.may_primary_wait(),
             watch: commands.client.watch_in(loans.home),
             is_watched: !commands.client.watch.is_empty(),
+            // Only the home decides that a call must run off the event loop.
             is_long: false,
             dumps: dumps.iter().map(|(shard, dump)| (*shard, &dump[..])).collect(),
             commands: encoded.collect(),
@@ -117,6 +123,7 @@ fn with_script_input(args: Args<'_>, commands: &Commands) -> Option<ArgsBuf> {
     let call = ScriptCall::of(args)?;
     let input = &commands.scripts;
     let mut setting = ScriptSetting::of(args);
+    // `PUBLISH` replies with its number of receivers, and each new channel costs a restart.
     setting.may_ask_for_receivers = input.restarts < RESTARTS_FOR_RECEIVERS;
     // A client can kill a trial run (P34), which would also end the calls of the other clients.
     if commands.is_batch() {
@@ -149,6 +156,7 @@ impl Coordinator {
             return self.delay(io, shard, commands, Self::begin_computation);
         }
         // Without a position in the home's lock queue, a call on busy keys could starve.
+        // The simulator may force a `Branch`, to test a rare path.
         if Branch::HomeLocked.or(commands.home.refusals >= REFUSALS_MAX) {
             shards.push(home);
         }
@@ -307,6 +315,7 @@ impl Coordinator {
                     answer(io, member, &mut replies);
                 }
             }
+            // Recovery has aborted the attempt, so the lent values may no longer be locked.
             HomeReply::Aborted => self.retry_call(io, number),
             HomeReply::Busy(keys) => self.wait_for_home(io, number, keys),
             // Each of the remaining outcomes belongs to one call, and must not reach other clients.

@@ -100,7 +100,7 @@ impl SecondPhase {
         Self { next_at, ..self }
     }
 
-    /// Resolves a transaction for a single participant.
+    /// Resolves a transaction for a single participant, whose coordinator has left it prepared.
     pub(super) fn for_participant(id: TransactionId, primary: ShardId, shard: ShardId) -> Self {
         Self { is_for_participant: true, ..Self::new(id, primary, Decision::Unknown, vec![shard]) }
     }
@@ -126,6 +126,7 @@ impl SecondPhase {
     }
 
     /// The command that takes the place of a round's `FINISH` in a shard with changed values.
+    /// The primary lends no values, so this command never replaces `RESOLVE` or `CLOSE`.
     fn delivery(&self, shard: ShardId) -> Option<ArgsBuf> {
         let (_, dump) = self.results.iter().find(|(owner, _)| *owner == shard.0)?;
         Some(Finish { id: self.id, is_committed: true, results: Some(dump) }.encode())
@@ -204,7 +205,8 @@ impl Coordinator {
         for shard in shards {
             let args = second_phase.delivery(shard).unwrap_or_else(|| args.clone());
             let bytes = args.as_args().bytes().len();
-            // A shard with a full disk accepts only the requests of recovery.
+            // A shard with a full disk accepts only the requests of recovery. These use the log's
+            // reserved disk space, which long results must not exhaust.
             let purpose = if second_phase.is_for_participant && self.recovery.try_use_reserve(bytes)
             {
                 CoordinatorRequest::Recovery

@@ -7,6 +7,9 @@
 //! - Distance is no sickness. A link is compared with its own *baseline*, its normal round trip.
 //! - A round trip is only as slow as both ends of the link say.
 //! - A leader is replaced only for a large gain, so that noise moves no leadership.
+//!
+//! A node's *wait* is the mean time for which an event waits for the event loop. Its *pause* is the
+//! part of that wait which the node's own work does not explain.
 
 use flotilla_shard::NodeId;
 
@@ -152,7 +155,8 @@ fn slow_links(reports: &Reports<'_>) -> Vec<Finding> {
             continue;
         }
         for (peer, link) in slow {
-            // Each link is named once, at its lower end.
+            // Each link is named once, at its lower end. If the higher end is blamed, the
+            // assessment of health hides this finding.
             if node < peer {
                 of_links.push(Finding::of_link(node, peer, Cause::SlowLink, link.evidence()));
             }
@@ -205,6 +209,7 @@ impl Voters<'_> {
         }
         round_trips.sort_unstable();
         // The leader and its nearest followers are a majority; the farthest of them decides.
+        // If too few voters are neutral, the farthest of the compared ones stands in.
         let followers_needed = self.nodes.len() / 2;
         let majority_micros = round_trips.iter().take(followers_needed).next_back()?;
         let client_micros = round_trips.iter().sum::<u64>() / round_trips.len() as u64;

@@ -20,7 +20,7 @@ use super::raft_driver::ENTRY_PER_READ;
 use crate::context::Context;
 use crate::probe::{self, ReadId, Reply, Step};
 
-/// A replica's table in which no key is locked.
+/// A replica's table (its state machine) in which no key is locked.
 pub(crate) struct ReadGuard<'a> {
     shard: ShardId,
     machine: &'a Machine,
@@ -44,6 +44,7 @@ impl<'a> ReadGuard<'a> {
         if machine.lock_queue_end().is_some() {
             return Err(NeedsLeader::Locks);
         }
+        // The option limits a log entry, which may take `ENTRY_PER_READ` times as long as a read.
         let elements_max = cx.options.inline_elements_max(shard) / ENTRY_PER_READ;
         Ok(Self { shard, machine, may_wake_clients, elements_max })
     }

@@ -12,6 +12,9 @@
 //! A holder leaves the list when its lease has certainly ended: by time, by a return, or because
 //! the holder has seen a newer term or configuration. The leader counts that time in heartbeats, so
 //! that a pause of its host can't shorten the wait.
+//!
+//! In a *return*, a holder gives up its lease early, as when its node stops. Requests, receipts and
+//! returns carry a `Stamp`: `start` identifies the holder's process, and `at` is its clock.
 
 use alloc::vec::Vec;
 
@@ -112,6 +115,7 @@ impl Raft {
     /// are not in the log, so a new leader must assume that each voter has just got one.
     pub(crate) fn inherited_holders(&self, votes: &[ReplicaId]) -> Holders {
         let mut holders = Holders::default();
+        // In this mode, a configuration's `lease` means a leader lease, and no follower holds one.
         if !self.own_lease.is_enabled {
             return holders;
         }
@@ -172,6 +176,7 @@ impl Raft {
     }
 
     /// Grants a request, once a quorum has confirmed that no later leader existed at `stamp`.
+    /// No such confirmation comes before the first commit of the leader's term.
     pub(crate) fn grant(&mut self, id: ReplicaId, stamp: Stamp) {
         assert!(self.has_commit_of_term(), "only a leader that knows all commits grants leases");
         let lease_micros = self.read_lease_micros();

@@ -14,6 +14,11 @@
 //! the prepare on, so its part can move forward to any place after the prepare. Every shard
 //! prepares before the commit and finishes after it, so no cycle of shards waits for each other.
 //!
+//! A *reader*, such as a Redis replica, receives the stream. Each shard keeps its effects for the
+//! readers in a *backlog*. Shard 0 has the cluster's metadata and no keys, so its units wait for no
+//! other shard. Shard 0 also logs the *ticks*: a tick names an entry of each data shard, so that
+//! every node merges the same units in the same steps (P38).
+//!
 //! The caller *pushes* bytes as they arrive, *admits* the units up to a tick, and *drains* them.
 //!
 //! # Invariants
@@ -59,6 +64,7 @@ struct Queue {
     admitted: Range<usize>,
     place: Place,
     /// The number of each transaction's prepares among these units, before its finish.
+    /// A transaction prepares again when it locks further keys.
     prepares: BTreeMap<Id, usize>,
     /// This shard's parts of transactions that other shards have committed.
     finished: BTreeMap<Id, Range<usize>>,
@@ -180,7 +186,7 @@ impl Merge {
         for other in secondaries {
             let secondary = self.shards.entry(other).or_default();
             secondary.finished.remove(&id);
-            // The part stays in its queue and backlog, and must be skipped there.
+            // The part stays in its queue and backlog, so `early` lists it as one to skip.
             let is_new = secondary.place.early.insert(id.clone());
             assert!(is_new, "each part of a transaction enters the stream once");
         }
@@ -249,6 +255,7 @@ fn pass(place: &mut Place, len: usize, tag: Tag, words: Args<'_>) {
 }
 
 /// Whether a mark is the reader's own, or that of a later move into a shard that had no keys.
+/// Such a shard lacks the reader's own mark, and the move begins its backlog.
 fn is_start(words: Args<'_>, start: &ReaderStart) -> bool {
     if words.name() == Some(start.mark.as_bytes()) {
         return true;

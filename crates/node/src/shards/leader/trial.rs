@@ -1,7 +1,10 @@
 //! A leader's trials of suspended scripts, and their kills (P34).
 //!
-//! All replicas roll back and *suspend* a script that exceeds the budget of its entry. The leader
-//! then executes the script speculatively on another thread, where `SCRIPT KILL` can stop it: the
+//! A *long* script is too slow for the event loop. The script is *deferred* to the next entry, and
+//! runs in a *job*: work on another thread, which takes the shard's table (its state machine).
+//!
+//! All replicas roll back and *suspend* a long script that exceeds its budget of instructions. The
+//! leader then executes the script speculatively in a job, where `SCRIPT KILL` can stop it: the
 //! *trial*. The leader logs the result as a *verdict*: all replicas run the script, or all fail it.
 //!
 //! | phase | ends when | a kill |
@@ -12,9 +15,9 @@
 //! | `Decided` | the Raft core accepts the verdict | is too late |
 //! | `Proposed` | the verdict is applied | is too late |
 //!
-//! The leader proposes nothing between the suspension and the verdict, so the replicas repeat the
-//! script on the state of its trial. Until the trial ends, the leader refuses all requests: their
-//! nodes then know that no log has these requests, and may answer `BUSY`.
+//! Once a suspended script is the current one, the leader proposes nothing but its verdict. So the
+//! replicas repeat the script on the state of its trial. Until the trial ends, the leader refuses
+//! all requests: their nodes then know that no log has these requests, and may answer `BUSY`.
 //!
 //! Invariant: only the leader that has logged a script lets it run after a suspension. So a kill is
 //! final before its verdict commits, and neither an election nor a restart repeats a trial.
@@ -110,7 +113,8 @@ impl Trials {
     #[cold]
     fn update_current(&mut self, machine: &Machine) {
         match self.current.as_ref().map(|current| &current.phase) {
-            // The waiting commands get one entry before the next trial.
+            // Another script may be suspended already. That script becomes current only after the
+            // next entry, so that a series of trials can't starve the waiting commands.
             Some(Phase::Proposed(index)) if index.0 <= machine.applied_index() => {
                 self.current = None;
             }
