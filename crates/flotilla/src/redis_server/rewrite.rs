@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn a_rewrite_replaces_lines_in_place_and_keeps_the_flags() {
         let port = Directive { name: "port".to_owned(), words: vec![b"7".to_vec()], line: None };
-        let files = RedisFiles::new(None, None, &[port], Path::new("/"));
+        let files = RedisFiles::new(None, None, None, &[port], Path::new("/"));
         let settings = [("busy-reply-threshold", "9"), ("save", ""), ("timeout", "5")];
         let settings = settings.map(|(name, value)| (name, value.to_owned())).into();
         let lines = files.lines(&settings, b"user default on ~it's +@all\n");

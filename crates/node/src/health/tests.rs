@@ -244,7 +244,7 @@ fn cooldown_counts_from_recovery_and_grows() {
 }
 
 #[test]
-fn log_skips_a_transient_assess() {
+fn log_skips_a_transient_assessment() {
     let (well, _) = near().judge(Cause::Hung);
     let electing = Health { state: HealthState::Failing, ..well.clone() };
     let mut changes = Changes::default();

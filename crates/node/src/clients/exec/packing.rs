@@ -113,8 +113,6 @@ mod tests {
     #[test]
     fn a_client_cannot_send_a_pack() {
         let mut host = Host::with_shards(1, None, BTreeMap::new());
-        assert!(
-            executed(&mut host, "FLOTILLA compound k x\n").starts_with("-ERR unknown subcommand")
-        );
+        assert!(executed(&mut host, "FLOTILLA pack k x\n").starts_with("-ERR unknown subcommand"));
     }
 }

@@ -75,7 +75,7 @@ struct TransferIo<'a> {
     requests: &'a mut Requests,
     client: &'a mut Client,
     needs_redis_8_8: &'a mut bool,
-dump_needs_redis_8: &'a mut bool,
+    dump_needs_redis_8: &'a mut bool,
 }
 
 impl TransferIo<'_> {
@@ -117,7 +117,8 @@ impl RedisReplicas {
             handshakes: IdMap::default(),
             transfers: BTreeMap::new(),
             due_at: Time::NEVER,
-            needs_redis_8_8: false, dump_needs_redis_8: false,
+            needs_redis_8_8: false,
+            dump_needs_redis_8: false,
             ticker: Ticker::default(),
         }
     }
@@ -161,7 +162,7 @@ impl RedisReplicas {
         let told = self.handshakes.get(&conn).cloned().unwrap_or_default();
         let mut handshake = Handshake { uses_psync, ..told };
         if client.is_dump_writer() && self.dump_needs_redis_8 {
-        handshake.server = Server::Redis8;
+            handshake.server = Server::Redis8;
         }
         // A node of an earlier level does not know that format.
         if handshake.server == Server::Valkey90 && !cx.has(Gate::GuardedDumps) {
@@ -228,7 +229,14 @@ impl RedisReplicas {
         for (conn, transfer) in &mut self.transfers {
             let Some(caller) = connections.get_mut(*conn) else { continue };
             let client = &mut caller.client;
-            let io = &mut TransferIo { cx, shards, requests, client, needs_redis_8_8: &mut self.needs_redis_8_8, dump_needs_redis_8: &mut self.dump_needs_redis_8 };
+            let io = &mut TransferIo {
+                cx,
+                shards,
+                requests,
+                client,
+                needs_redis_8_8: &mut self.needs_redis_8_8,
+                dump_needs_redis_8: &mut self.dump_needs_redis_8,
+            };
             match transfer.advance(io, documents) {
                 Ok(due_at) => self.due_at = self.due_at.min(due_at),
                 Err(why) => {
