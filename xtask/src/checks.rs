@@ -13,15 +13,11 @@ const CLIPPY: &str = "clippy --workspace --all-targets --locked -- --deny warnin
 /// The tests of real processes, and the few of them that follow each edit.
 const END_TO_END: &str = "e2e";
 const END_TO_END_SAMPLE: [&str; 4] = ["failover::", "durability::", "interface::", "stopping::"];
-/// Long runs of the simulator, which take minutes without optimization.
-const SLOW: [&str; 3] = ["full_disks", "membership", "mutants"];
 
 /// Checks an edit.
 pub(crate) fn after_edit() -> anyhow::Result<()> {
     let mut tests = cargo("test --quiet --workspace --no-fail-fast --lib --bins");
-    let others = test_targets()?
-        .into_iter()
-        .filter(|name| name != END_TO_END && !SLOW.contains(&name.as_str()));
+    let others = test_targets()?.into_iter().filter(|name| name != END_TO_END);
     tests.args(others.map(|name| format!("--test={name}")));
     let sample =
         filtered_tests(&format!("--quiet --workspace --test {END_TO_END} --"), &END_TO_END_SAMPLE)?;

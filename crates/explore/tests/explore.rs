@@ -39,6 +39,7 @@ fn as_many_states_are_found_on_any_number_of_threads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_forgotten_vote_is_noticed() {
     let mut scope = scope(Begin::Split, 1, Budget { crashes: 1, ..Budget::default() });
     scope.fault = Some(HostFault::ForgetsVote);

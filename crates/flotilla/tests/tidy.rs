@@ -169,7 +169,7 @@ const COLUMNS_MAX: usize = 100;
 const PAGES: [&str; 5] = ["docs", "crates", "mutants", "spec", "fuzz"];
 
 /// The README's two commands, which somebody must have tried.
-const COMMANDS: [&str; 2] = ["cargo run --release -- up", "cargo test --workspace"];
+const COMMANDS: [&str; 2] = ["cargo run -- up", "cargo test --workspace"];
 
 #[test]
 fn crates_know_only_what_is_below_them() {

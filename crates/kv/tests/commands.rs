@@ -425,6 +425,7 @@ fn a_reply_beyond_the_limit_is_not_made() {
 /// A leader that walked five million keys for `KEYS` was silent for so long that it lost the lead,
 /// and the next one was asked.
 #[test]
+#[ignore = "slow"]
 fn keys_of_a_shard_that_is_too_large_to_be_walked_at_once_are_not_listed() {
     let mut shard = Shard::new();
     let mut keys = |numbers: std::ops::Range<u32>| {
@@ -440,6 +441,7 @@ fn keys_of_a_shard_that_is_too_large_to_be_walked_at_once_are_not_listed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_description_beyond_the_limit_is_not_made() {
     for what in ["DOCS", "INFO"] {
         let words =

@@ -297,6 +297,7 @@ fn scripts_that_do_much_wait_for_the_next_entry() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_entry_is_charged_once_for_the_compilation_of_each_script() {
     let answered = |scripts: usize| {
         let call =

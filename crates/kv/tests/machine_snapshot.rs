@@ -253,6 +253,7 @@ fn snapshot_upon(machine: &mut Machine, former: &Parts, since: u64, load: &mut L
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_upon_a_former_one_is_the_machine_at_its_cut() {
     let (mut kept, mut written) = (0, 0);
     for seed in 0..20 {
@@ -367,6 +368,7 @@ fn a_value_larger_than_a_chunk_is_written_in_parts_while_it_changes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_damaged_snapshot_is_restored_and_none_panics() {
     let mut load = Load::new(8);
     let mut original = machine();

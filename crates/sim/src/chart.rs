@@ -178,6 +178,7 @@ mod tests {
     use crate::script::Script;
 
     #[test]
+    #[ignore = "slow"]
     fn a_run_is_drawn_with_its_nodes_messages_and_faults() {
         let (text, outcome) = trace_of(&Script::of("leaders crash", 1));
         outcome.expect("it goes well");

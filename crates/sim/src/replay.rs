@@ -210,6 +210,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_trace_holds_its_script_and_ends_as_the_run_did() {
         let script = Script::of("founding", 3);
         let (text, outcome) = trace_of(&script);

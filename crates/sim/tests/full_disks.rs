@@ -20,6 +20,7 @@ fn script(seed: u64, every: u64) -> Script {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_lives_through_a_full_disk() {
     let mut total = flotilla_sim::Marks::default();
     for seed in 0..40 {

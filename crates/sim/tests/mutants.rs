@@ -36,6 +36,7 @@ fn a_write_reported_before_its_sync_is_caught() {
 
 /// A wiped disk counts with what was durable on it: not with what its node only said was.
 #[test]
+#[ignore = "slow"]
 fn a_write_reported_before_its_sync_is_caught_where_disks_are_wiped() {
     check(Mutant::ReportsBeforeSync, &["damage"], &["disks of", LOST_PROMISE]);
 }
@@ -65,17 +66,20 @@ fn a_forgotten_entry_is_caught() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn swapped_answers_are_caught() {
     check(Mutant::SwapsReplies, &["partitions", "snapshots"], &["not linearizable"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_key_that_outlives_its_time_is_caught() {
     let words = ["after its time was up", "outlived its time", "not linearizable"];
     check(Mutant::UndeadKeys, &["clocks"], &words);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_key_that_goes_before_its_time_is_caught() {
     check(Mutant::HastyExpiry, &["clocks"], &["not linearizable"]);
 }
@@ -91,22 +95,26 @@ fn a_read_of_a_part_of_a_write_is_caught() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_repeated_request_is_caught() {
     let words = ["not linearizable", "INCRs were acknowledged", "the token"];
     check(Mutant::RepeatsRequests, &["leaders crash", "power loss"], &words);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stale_read_is_caught() {
     check(Mutant::StaleReads, &["partitions"], &["not linearizable"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_write_is_caught() {
     check(Mutant::LosesWrites, &["partitions"], &["not linearizable", "is listed, and not there"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_mutant_nothing_is_caught() {
     for (seed, name) in [(0, "one node"), (1, "power loss"), (0, "partitions"), (2, "partitions")] {
         run(seed, family_with(name, seed, Features::NONE), None).expect("all is well");

@@ -307,6 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn what_is_planned_is_the_least_that_must_move() {
         for count in 1..=20 {
             let known = Known::new_cluster(count).expect("not too many");

@@ -133,7 +133,7 @@ impl Test {
     /// Runs the binary with one mutation. Also returns its CPU microseconds.
     fn run(&self, id: Option<usize>, cpu_micros_max: u64) -> (Outcome, u64) {
         let mut command = Command::new(&self.program);
-        command.args(&self.filters).args(["--test-threads", "1"]);
+        command.args(&self.filters).args(["--include-ignored", "--test-threads", "1"]);
         command.current_dir(&self.folder).stdout(Stdio::null()).stderr(Stdio::null());
         command.env(VARIABLE, id.map_or(0, |id| id + 1).to_string()).env("RAFT_SEEDS", SEEDS);
         // A failure is all that counts, so no property test shrinks or stores its case.

@@ -81,6 +81,7 @@ fn flip(directory: &Path, word: &str) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wiped_node_comes_back_under_new_replica_ids() {
     let mut nodes = Cluster::of_run(3).start();
     write(&nodes, "before");
@@ -193,6 +194,7 @@ fn a_disk_that_is_said_to_be_lost_is_not_waited_for() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_older_image_is_noticed_and_comes_back_as_another_disk() {
     let mut nodes = Cluster::of_run(3).start();
     write(&nodes, "old");

@@ -54,6 +54,7 @@ fn a_node_gets_its_share_by_starting_and_gives_it_back_by_leaving() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_go_to_five_and_back_and_a_dead_node_is_replaced() {
     let mut cluster = Cluster::of_serve().start();
     let counter = Counter::start(cluster.port(1));

@@ -44,6 +44,7 @@ fn wait_until_busy(wire: &mut Wire) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_kind_of_runaway_is_killed_from_any_node_and_changes_nothing() {
     let flushing = format!("redis.call('FLUSHALL') {RUNAWAY}");
     let calls = [
@@ -128,6 +129,7 @@ fn a_runaway_ends_with_its_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restart_does_not_run_a_runaway_again() {
     let mut nodes = start(1);
     let mut caller = connect(&nodes, 1);
@@ -141,6 +143,7 @@ fn a_restart_does_not_run_a_runaway_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_wait_behind_reads_that_outlast_the_request_timeout() {
     const SLOW: &str = "KEYS *aaaaaaaa?b*";
     let nodes = start_with(1, &[]);

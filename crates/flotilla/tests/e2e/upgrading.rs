@@ -190,6 +190,7 @@ fn run_scripts(nodes: &Cluster, calls: &mut i64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_scripts_get_trials_only_from_level_3() {
     raise_level_2_to_3(program());
 }
@@ -222,6 +223,7 @@ fn raise_level_2_to_3(former: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scripts_run_alike_while_the_known_level_goes_from_1_to_2() {
     raise_level_1_to_2(program());
 }

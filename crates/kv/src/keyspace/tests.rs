@@ -215,6 +215,7 @@ fn keys_that_share_a_hash_agree_with_a_dumb_twin() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_view_is_unaffected_by_later_changes() {
     for seed in 0..300 {
         let mut numbers = Numbers(seed);

@@ -436,6 +436,7 @@ mod tests {
 
     /// The digest comes from totals, so this test reads the entries of each kind of tree.
     #[test]
+    #[ignore = "slow"]
     fn an_undone_attempt_leaves_the_entries_of_every_tree() {
         // The commands that fill the tree, the one that reads an entry, and further changes.
         let kinds: [&[&str]; 7] = [

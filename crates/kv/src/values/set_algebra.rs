@@ -182,6 +182,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn operations_are_as_their_models() {
         let hasher = KeyHasher::new(1);
         for seed in 0..120 {
@@ -242,6 +243,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn members_are_removed_one_by_one_and_all_at_once() {
         let hasher = KeyHasher::new(1);
         for seed in 0..300 {

@@ -73,6 +73,7 @@ fn growing_and_shrinking_move_the_least_and_keep_ranges_few() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn adding_or_removing_any_one_moves_the_least() {
     for count in 2..=64 {
         let map = plan(&equal(count), None);

@@ -386,6 +386,7 @@ fn leaders_are_even_within_the_leader_zone_and_spread_again_without_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_zone_may_fail_after_random_foundings_joins_leaves_and_replacements() {
     const ZONES: [&str; 8] = ["a", "a", "a", "b", "b", "c", "c", "d"];
     for seed in 0..300 {

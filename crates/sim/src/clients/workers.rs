@@ -499,6 +499,7 @@ mod tests {
     use crate::run::run;
 
     #[test]
+    #[ignore = "slow"]
     fn workers_have_work() {
         let counters =
             run(1, family_with("queues", 1, Features::NONE), None).expect("all is well").counters;

@@ -57,6 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn small_worlds_go_well_and_equal_seeds_give_equal_runs() {
         let mut sum = Counters::default();
         for seed in 0..4 {

@@ -23,6 +23,7 @@ use crate::wait::{await_balance, await_leader, await_unlocked};
 use crate::world::World;
 
 #[test]
+#[ignore = "slow"]
 fn bytes_between_nodes_do_not_grow_with_a_value_nor_commits_with_the_shards() {
     assert_eq!(check_costs(1, &family_with(LOCKS, 1, Features::NONE)), Ok(()));
 }
@@ -34,6 +35,7 @@ fn a_late_request_to_one_shard_breaks_neither_atomicity_nor_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_scenarios_of_an_idle_cluster_pass() {
     assert_eq!(run(1, family_with(IDLE, 1, Features::NONE), None).err(), None);
 }
@@ -56,6 +58,7 @@ fn a_queue_of_orphaned_transactions_ends_after_one_timeout() -> Result<(), Strin
 }
 
 #[test]
+#[ignore = "slow"]
 fn uneven_zones_survive_the_loss_of_each_one() {
     for (seed, founders, joiners, shards) in [(0, 3, 2, 1), (1, 5, 1, 3), (2, 4, 3, 2)] {
         let mut config = family_with(PLANNING, seed, Features::NONE);

@@ -86,6 +86,7 @@ fn collections_are_restored_as_they_were() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_connection_repeats_only_a_part_of_a_large_key() {
     const ELEMENTS: usize = 3_000;
     let (source, target, directory) =

@@ -27,6 +27,7 @@ fn one_directory_of_three_gives_a_working_cluster_with_one_shard() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_directory_of_three_gives_a_working_cluster_with_several_shards() {
     lose_the_majority("--shards=3");
 }

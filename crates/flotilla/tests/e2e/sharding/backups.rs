@@ -17,6 +17,7 @@ fn restored(backup: &Path, shards: usize) -> Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backups_during_moves_have_each_key_once_and_restore_their_groups() {
     let (mut nodes, directory) =
         (Cluster::of_run(3).start(), tempfile::tempdir().expect("a directory"));

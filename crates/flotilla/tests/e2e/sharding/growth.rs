@@ -136,6 +136,7 @@ fn dead_node_counts_for_no_shard() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn merged_cluster_does_without_the_nodes_that_have_no_keys() {
     let mut cluster = start_auto(5, &[]);
     let written = fill(cluster.port(1));

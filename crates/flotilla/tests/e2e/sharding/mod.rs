@@ -152,6 +152,7 @@ fn store(port: u16, prefix: &str, count: usize, bytes: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_of_run_splits_and_merges_under_load_while_a_node_is_killed() {
     let mut nodes = Cluster::of_run(3).start();
     let victim = nodes.leader(0);

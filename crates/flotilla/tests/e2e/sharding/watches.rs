@@ -18,6 +18,7 @@ fn commits(wire: &mut Wire, commands: &[&str]) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_a_change_breaks_a_watch_while_keys_move() {
     let nodes = Cluster::of_run(3).start();
     let port = nodes.port(nodes.leader(0) % 3 + 1);

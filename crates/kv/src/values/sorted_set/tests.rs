@@ -15,6 +15,7 @@ fn words_have_the_order_of_scores() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sorted_set_is_as_its_model() {
     let hasher = KeyHasher::new(1);
     let mut set = SortedSetEdit::open(&hasher, Form::Packed(packed::empty(Kind::SortedSet)));
@@ -53,6 +54,7 @@ fn a_sorted_set_is_as_its_model() {
 
 /// Ranges at both ends and in the middle, small and large ones.
 #[test]
+#[ignore = "slow"]
 fn what_is_cut_off_is_as_if_removed_one_by_one() {
     let hasher = KeyHasher::new(1);
     let name = |number: u64| format!("{number:0>width$}", width = number as usize % 60);

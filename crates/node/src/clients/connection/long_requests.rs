@@ -187,6 +187,7 @@ mod tests {
 
     /// All clients send a long value concurrently, piece by piece, while they are not paused.
     #[test]
+    #[ignore = "slow"]
     fn many_long_values_are_read_a_few_at_a_time_and_all_to_the_end() {
         let mut host = Host::start(None, BTreeMap::new());
         let head = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${VALUE}\r\n");

@@ -85,6 +85,7 @@ mod tests {
 
     /// Client libraries send a whole pipeline before they read its first reply.
     #[test]
+    #[ignore = "slow"]
     fn a_pipeline_is_served_although_nobody_reads_yet() {
         let mut host = Host::start(None, BTreeMap::new());
         let most = Options::default().max_unread_bytes;

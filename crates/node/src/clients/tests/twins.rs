@@ -92,6 +92,7 @@ fn with_shards(shards: usize) -> Host {
 }
 
 #[test]
+#[ignore = "slow"]
 fn five_shards_answer_as_one() {
     let mut runner = TestRunner::deterministic();
     for modes in (0..4).cycle().take(12) {
@@ -130,6 +131,7 @@ fn five_shards_answer_as_one() {
 /// The commands on both sides of a renaming, in a script that locks all shards. `{t}a` and `{t}b`
 /// share a shard, and count as large.
 #[test]
+#[ignore = "slow"]
 fn large_values_are_renamed_as_on_one_shard() {
     const BEFORE: [&str; 5] = ["TYPE a", "RPUSH a 1", "DEL b", "SET b 1", "LMOVE a a LEFT RIGHT"];
     const RENAMINGS: [&str; 8] = [

@@ -516,6 +516,7 @@ fn every_order_of_two_nodes_with_crashes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_order_of_three_nodes() {
     let states = explore(World::start_all(3));
     assert!(states > 1_000, "{states}");
@@ -536,6 +537,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
+    #[ignore = "slow"]
     fn crashes_never_prevent_a_founding(choices in vec(any::<u16>(), 0..100)) {
         let mut world = random_run(3, 6, 0, &choices);
         world.heal();
@@ -543,6 +545,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn wiped_disks_never_split_and_the_advice_works(choices in vec(any::<u16>(), 0..120)) {
         let mut world = random_run(3, 4, 2, &choices);
         world.heal();

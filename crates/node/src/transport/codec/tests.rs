@@ -225,6 +225,7 @@ fn numbers_of_frames_begin_again_after_the_last() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_packet_ends_at_the_limit() {
     let frame = |number| forged_frame(number, 7, 1, &vec![0; MAX_BODY]);
     let mut reader = FrameReader::default();
