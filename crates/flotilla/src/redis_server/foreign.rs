@@ -5,7 +5,8 @@
 /// Families of directives that tune mechanisms which a node lacks, or those of Redis's modules.
 const PREFIXES: &str = "active-defrag- aof- array- bf- cf- cluster- commandlog- crash- hash-max- \
     io-threads lazyfree- list-max- max-new- oom-score- rdb- repl- replica- search- shutdown- \
-    slave- slowlog-entry- slot-migration- stream-idmp- syslog- tls-session- ts- vset-";
+    slave- slowlog-entry- slot-migration- stream-idmp- syslog- tls-session- ts- vset- \
+    bf. json. lua. search.";
 
 /// Single directives of that kind.
 const NAMES: &str = "always-show-logo aof_rewrite_cpulist bgsave-cpulist bgsave_cpulist \
@@ -45,10 +46,9 @@ pub(super) fn variables(has_password: bool) -> impl Iterator<Item = (String, &'s
         .flat_map(|(name, way)| ["REDIS", "VALKEY"].map(|image| (format!("{image}_{name}"), *way)))
 }
 
-/// Whether Redis or Valkey knows a directive. A name with a dot belongs to a module.
+/// Whether Redis or Valkey knows a directive.
 pub(super) fn is_known(name: &str) -> bool {
-    name.contains('.')
-        || NAMES.split(' ').any(|known| known == name)
+    NAMES.split(' ').any(|known| known == name)
         || PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
 }
 

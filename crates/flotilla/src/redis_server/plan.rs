@@ -47,6 +47,8 @@ pub(super) struct Plan {
     /// The last `user` directive for each user's name.
     users: BTreeMap<Vec<u8>, Directive>,
     renames: Renames,
+    /// The words of all `loadmodule` directives, in lower case.
+    modules: String,
     /// The names of the directives without effect.
     pub(super) ignored: BTreeSet<String>,
     flags: ServeFlags,
@@ -55,7 +57,10 @@ pub(super) struct Plan {
 impl Plan {
     /// Checks each directive.
     pub(super) fn new(configuration: Configuration) -> anyhow::Result<Self> {
+        let modules = configuration.directives.iter().filter(|it| it.name == "loadmodule");
+        let modules: String = modules.filter_map(|it| it.value().ok()).collect();
         let mut plan = Self {
+            modules: modules.to_ascii_lowercase(),
             directory: configuration.directory(),
             file: configuration.file,
             of_flags: Vec::new(),
@@ -92,7 +97,10 @@ impl Plan {
             Some(Setting { scope: SettingScope::Start, .. }) => {}
             _ if self.is_flag(directive) => return check_flag(directive),
             Some(setting) if setting.default == Some(&directive.value()?) => {}
-            None if !foreign::is_known(name) && name != "log-format" => {
+            None if !foreign::is_known(name)
+                && !self.is_of_module(name)
+                && name != "log-format" =>
+            {
                 let known = SETTINGS.iter().map(|it| it.name.to_owned()).chain(self.flags.keys());
                 let nearest = most_alike(known, name).map(|it| format!(", but there is '{it}'"));
                 bail!("there is no such directive{}", nearest.unwrap_or_default());
@@ -120,6 +128,13 @@ impl Plan {
         Ok(())
     }
 
+    /// Whether a name is `MODULE.setting` for a module that the configuration loads. Any other dot
+    /// is a slip, as in `bind127.0.0.1`.
+    fn is_of_module(&self, name: &str) -> bool {
+        let Some((module, _)) = name.split_once('.') else { return false };
+        !module.is_empty() && self.modules.contains(&format!("{module}.so"))
+    }
+
     fn add_rename(&mut self, directive: &Directive) -> anyhow::Result<()> {
         let [from, to] = &directive.words[..] else {
             bail!("the directive takes two values: a command, and its new name or \"\"");
@@ -129,9 +144,14 @@ impl Plan {
 
     fn add_user(&mut self, directive: &Directive) -> anyhow::Result<()> {
         let name = define_user(&mut Users::default(), directive)?;
-        // The second line would drop the restrictions of the first.
+        // The second line would drop the restrictions of the first. But `CONFIG REWRITE` repeats
+        // the users of flags and included files, and the next start must accept that.
         if let Some(earlier) = self.users.insert(name, directive.clone()) {
-            ensure!(earlier.file() != directive.file(), "the user is defined twice: keep one line");
+            let is_repeat = is_rewritten(&earlier) || is_rewritten(directive);
+            ensure!(
+                is_repeat && earlier.file() != directive.file(),
+                "the user is defined twice: keep one line"
+            );
         }
         Ok(())
     }
@@ -421,6 +441,14 @@ fn define_user(users: &mut Users, directive: &Directive) -> anyhow::Result<Vec<u
     Ok(name.to_vec())
 }
 
+/// Whether a `user` line has exactly the form in which `CONFIG REWRITE` writes it.
+fn is_rewritten(directive: &Directive) -> bool {
+    let mut users = Users::default();
+    let Ok(name) = define_user(&mut users, directive) else { return false };
+    let rules = directive.words[1..].join(&b' ');
+    directive.line.is_some() && users.find(&name).is_some_and(|user| user.rules() == rules)
+}
+
 /// Checks that a flag of `serve` has swallowed no word. A list may have spaces after its commas.
 fn check_flag(directive: &Directive) -> anyhow::Result<()> {
     if directive.words.iter().rev().skip(1).all(|word| word.ends_with(b",")) {
@@ -450,10 +478,12 @@ fn addresses(bind: &str) -> anyhow::Result<Vec<(IpAddr, bool)>> {
                 .ok()
                 .or_else(|| resolve(&format!("{host}:0")).iter().map(SocketAddr::ip).min()),
         };
-        match ip.filter(|ip| is_local(*ip)) {
-            Some(ip) if all.iter().any(|(known, _)| *known == ip) => {}
-            Some(ip) => all.push((ip, may_be_missing)),
-            None => ensure!(may_be_missing, "'{host}' is no address of this machine"),
+        // Only an address may be missing. A word that is none is a slip.
+        let ip = ip.with_context(|| format!("'{host}' is no address of this machine"))?;
+        if !is_local(ip) {
+            ensure!(may_be_missing, "'{host}' is no address of this machine");
+        } else if all.iter().all(|(known, _)| *known != ip) {
+            all.push((ip, may_be_missing));
         }
     }
     ensure!(all.len() <= BIND_ADDRESSES_MAX, "there are over {BIND_ADDRESSES_MAX} addresses");

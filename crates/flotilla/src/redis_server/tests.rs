@@ -121,6 +121,8 @@ fn a_restriction_that_cannot_be_honoured_is_refused() {
     for (file, expected) in [
         ("\nrename-command FLUSHAL \"\"", "line 2: rename-command: there is no such command"),
         ("replicaof db1 6379", "never a read-only replica"),
+        ("require.pass x", "no such directive"),
+        ("bind127.0.0.1 ::1", "no such directive"),
         ("min-replicas-to-write one", "min-replicas-to-write"),
         ("tls-protocols TLSv1.3", "always accepts TLS 1.2"),
         ("tls-port 1\ntls-cert-file c\ntls-key-file k", "needs tls-ca-cert-file"),

@@ -80,13 +80,17 @@ fn access_is_never_wider_than_in_redis_8_in_namespaces() {
 fn compare(redis: &Path, flotilla: &Path) {
     let mut findings = Vec::new();
     let mut started = 0;
+    let mut differing = 0;
     let mut equal = 0;
     for seed in seeds() {
         let start = Start::draw(seed);
-        let (of_redis, log) = grants(redis, &start);
-        let (of_flotilla, _) = grants(flotilla, &start);
-        if let Some(grant) = of_flotilla.difference(&of_redis).next() {
-            let last_words = log.lines().last().unwrap_or_default();
+        let (of_redis, log_of_redis) = grants(redis, &start);
+        let (of_flotilla, log) = grants(flotilla, &start);
+        let mut wider = of_flotilla.difference(&of_redis).peekable();
+        differing += usize::from(wider.peek().is_some());
+        if let Some(grant) = wider.find(|grant| !is_documented(grant, &start, &log_of_redis, &log))
+        {
+            let last_words = log_of_redis.lines().last().unwrap_or_default();
             findings.push(format!("seed {seed}: {grant}\n  {start:?}\n  Redis: {last_words}"));
         }
         if !of_redis.is_empty() {
@@ -96,9 +100,35 @@ fn compare(redis: &Path, flotilla: &Path) {
     }
     let all = seeds().count();
     eprintln!("Redis starts with {started} of {all} configurations, and {equal} grant the same");
+    eprintln!("{} differ as the manual says", differing - findings.len());
     assert!(findings.is_empty(), "only Flotilla grants:\n{}", findings.join("\n"));
     // A server that grants nothing must not pass.
     assert!(started >= all / 3 && equal >= started * 4 / 5);
+    assert!(differing <= all / 15, "the exceptions hide too much");
+}
+
+/// Whether `docs/redis-server.md` explains a grant that Redis lacks.
+fn is_documented(grant: &str, start: &Start, log_of_redis: &str, log: &str) -> bool {
+    if log_of_redis.contains(READY) {
+        // Beside an ACL file, Redis drops `requirepass`, and then has protected mode instead.
+        let text = format!("{start:?}").to_ascii_lowercase();
+        let has_dropped = log_of_redis.contains("does not require authentication");
+        let needs_login = LOGINS[1..].iter().any(|login| grant.contains(login));
+        return has_dropped
+            && needs_login
+            && text.contains("aclfile")
+            && text.contains("requirepass");
+    }
+    // Redis has refused to start because of a directive that has no effect here.
+    let ignored = log.lines().find_map(|line| line.split_once("every write is synced: "));
+    ignored.unwrap_or_default().1.split(", ").any(|name| match name {
+        "" => false,
+        "acl-pubsub-default" => log_of_redis.contains("'allchannels' flag"),
+        _ => log_of_redis
+            .to_ascii_lowercase()
+            .lines()
+            .any(|line| line.contains(">>>") && line.contains(name)),
+    })
 }
 
 fn seeds() -> Range<u64> {
