@@ -134,8 +134,8 @@ impl Client {
         let name = self.args().name().unwrap_or_default();
         let Some(original) = renames.original_name(name) else { return false };
         if !original.eq_ignore_ascii_case(name) {
-let mut words = vec![&original[..]];
-words.extend(self.args().iter().skip(1));
+            let mut words = vec![&original[..]];
+            words.extend(self.args().iter().skip(1));
             self.args = ArgsBuf::from_slices(&words);
         }
         true

@@ -18,10 +18,6 @@ const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
 const UNKNOWN_RIGHTS: &str = "UNAVAILABLE this node can't confirm the user's rights: shard 0 has \
     no majority within reach; the command was not applied";
 
-/// The user of the driver's client for `SAVE`. No ACL user can have a name with a tab.
-/// A space would split the field in `CLIENT LIST`.
-const DUMP_WRITER: &[u8] = b"dump\twriter";
-
 /// The most denials buffered per turn; more would not fit in the ACL log anyway.
 const DENIALS_MAX: usize = flotilla_access::ENTRIES_MAX;
 
@@ -41,6 +37,8 @@ pub(crate) struct Identity {
 enum Login {
     None,
     Confirmed,
+    /// The driver's client for `SAVE`, which no ACL user limits.
+    DumpWriter,
     /// The user `default` seemed to need no password.
     UnconfirmedDefault,
     /// This password seemed to be right.
@@ -155,14 +153,14 @@ impl Client {
 
     /// Logs the driver's client for `SAVE` in, with all rights.
     pub(crate) fn become_dump_writer(&mut self) {
-        let user = Arc::new(User::unlimited(DUMP_WRITER, None));
-        self.session.identity = Identity::new(user, Login::Confirmed);
+        let user = Arc::new(User::unlimited(b"(superuser)", None));
+        self.session.identity = Identity::new(user, Login::DumpWriter);
         self.limit_requests();
     }
 
     /// Whether this is the driver's client for `SAVE`.
     pub(crate) fn is_dump_writer(&self) -> bool {
-        self.is_user(DUMP_WRITER)
+        self.session.identity.login == Login::DumpWriter
     }
 
     /// Whether the client has logged in by current users.
@@ -172,7 +170,7 @@ impl Client {
 
     /// Whether the client has logged in by users that may have been stale.
     pub(crate) fn has_unconfirmed_login(&self) -> bool {
-        !matches!(self.session.identity.login, Login::None | Login::Confirmed)
+        !matches!(self.session.identity.login, Login::None | Login::Confirmed | Login::DumpWriter)
     }
 
     /// Records that a new client has connected while the users may have been stale.

@@ -31,7 +31,7 @@ use super::handshake::{Ack, Extent, Handshake, Resume};
 use super::losses::Losses;
 use super::output::{Output, Step};
 use super::pager::{PAUSE_MAX_MICROS, PAUSE_MIN_MICROS};
-use super::stream::{BacklogReplaced, Stream, progress_of};
+use super::stream::{Stream, progress_of};
 use super::{RedisReplicaStatus, TransferIo};
 use crate::clients::connection::Client;
 use crate::context::Context;
@@ -396,13 +396,11 @@ impl Transfer {
             let step = match &mut self.effects {
                 Effects::Backlogs(Some(stream)) => {
                     assert!(self.copy.is_none(), "the stream follows the whole file");
-                    match stream.step() {
-                        Ok(step) => step,
-                        Err(BacklogReplaced) => {
-                            self.phase = Phase::Lost(REPLACED.to_owned());
-                            return;
-                        }
-                    }
+                    let Ok(step) = stream.step() else {
+                        self.phase = Phase::Lost(REPLACED.to_owned());
+                        return;
+                    };
+                    step
                 }
                 Effects::Feeds(stream) => Some(stream.step(self.feed.server, documents, io.now())),
                 _ => None,
