@@ -54,10 +54,9 @@ pub(super) fn is_list(name: &str) -> bool {
 pub(super) fn check(directive: &Directive) -> anyhow::Result<()> {
     let name = directive.name.as_str();
     match (name, directive.words.len()) {
-        ("bind" | "rdma-bind", _)
-        | ("loadmodule", 1..)
-        | ("replicaof" | "slaveof", 2)
-        | ("replicaof" | "slaveof", 0) => Ok(()),
+        ("bind" | "rdma-bind", _) | ("loadmodule", 1..) | ("replicaof" | "slaveof", 0 | 2) => {
+            Ok(())
+        }
         ("replicaof" | "slaveof", _) => bail!("the directive takes two values"),
         _ if is_list(name) => directive.words.iter().try_for_each(|word| check_word(name, word)),
         _ => check_word(name, directive.word()?),

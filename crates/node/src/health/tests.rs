@@ -111,7 +111,7 @@ fn distance_and_load_raise_no_alarm() {
 #[test]
 fn leader_stays_where_all_are_slow_alike() {
     let starved = |it: &mut Vitals| {
-        (it.wait_micros, it.pause_micros) = (it.wait_micros + 20_000, it.pause_micros + 20_000)
+        (it.wait_micros, it.pause_micros) = (it.wait_micros + 20_000, it.pause_micros + 20_000);
     };
     near().with(&[0], starved).expect("degraded: node 1 is starved of CPU", &[2, 3]);
     assert_eq!(near().with(&[0, 0, 1, 2], starved).judge(Cause::Hung).1, [0; 0]);

@@ -118,7 +118,7 @@ impl Rig {
         let bytes = format!("{reply}\r\n");
         let reply = ShardReply::parse(ShardId(shard), bytes.as_bytes());
         self.drive(|coordinator, io, shards| {
-            coordinator.on_reply(io, shards, number, request, reply)
+            coordinator.on_reply(io, shards, number, request, reply);
         });
     }
 
