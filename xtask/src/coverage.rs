@@ -8,7 +8,7 @@ use crate::cargo;
 /// Prints the coverage of each file.
 pub(crate) fn run(is_of_simulator: bool) -> anyhow::Result<()> {
     if !is_of_simulator {
-        return llvm_cov("--summary-only --package flotilla-raft");
+        return llvm_cov("--summary-only --package flotilla-raft -- --include-ignored");
     }
     llvm_cov("clean --profraw-only")?;
     llvm_cov("run --no-report --profile quick -p xtask -- sim-worker 0 5046 1 3600 --shorts 10")?;

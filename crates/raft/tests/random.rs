@@ -7,6 +7,7 @@ use cluster::runs::run;
 
 /// `RAFT_SEED=n` runs one seed, `RAFT_SEEDS=n` the first n instead of 600.
 #[test]
+#[ignore = "slow"]
 fn groups_stay_safe_under_faults_and_live_after_them() {
     let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let seeds = match number("RAFT_SEED") {

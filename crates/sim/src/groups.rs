@@ -57,7 +57,8 @@ fn run_group(group: u64, counters: &mut Counters, digest: &mut u64) -> Result<Mi
     let world = catch_unwind(AssertUnwindSafe(|| runs::run(group)));
     let world = world.map_err(|panic| {
         let text = panic_text(panic.as_ref());
-        format!("{text} (RAFT_SEED={group} cargo test -p flotilla-raft --test random)")
+        let test = "cargo test -p flotilla-raft --test random -- --include-ignored";
+        format!("{text} (RAFT_SEED={group} {test})")
     })?;
     let judge = &world.cluster.judge;
     *digest = mixed(*digest ^ judge.committed.len() as u64 ^ world.cluster.now.0 << 20);

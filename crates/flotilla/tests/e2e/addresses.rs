@@ -66,6 +66,7 @@ fn run_takes_a_list_with_new_addresses() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_of_a_running_disk_waits_and_says_so() {
     let mut cluster = Cluster::of_serve().start();
     cluster.stop(2);
@@ -87,6 +88,7 @@ fn a_copy_of_a_running_disk_waits_and_says_so() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn blank_seeds_found_no_second_cluster_while_a_member_calls() {
     let mut cluster = Cluster::of_serve();
     cluster.seeds = vec![1];

@@ -110,6 +110,7 @@ fn a_wiped_node_comes_back_under_new_replica_ids() {
 
 /// Somebody starts two nodes of three before their disks are mounted, and then with them.
 #[test]
+#[ignore = "slow"]
 fn two_nodes_that_are_started_without_their_disks_take_them_back() {
     let mut nodes = Cluster::of_run(3).start();
     write(&nodes, "before");

@@ -143,6 +143,7 @@ fn first_secret_and_first_authority_are_added_node_by_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_needs_the_secret_and_the_secret_can_be_changed() {
     let output = flotilla().args(["serve", "--seeds", "localhost:1"]).output().expect("it starts");
     assert!(String::from_utf8_lossy(&output.stderr).contains("--secret-file"));

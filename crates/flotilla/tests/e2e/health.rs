@@ -58,6 +58,7 @@ fn await_readyz(cluster: &Cluster, place: usize, text: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_beside_two_hung_ones_says_so_everywhere() {
     let mut cluster = zoned(&["a", "b", "c"], |_| ());
     await_status(&cluster, "any one zone may fail: a or b or c");

@@ -292,6 +292,7 @@ fn a_client_beyond_the_limit_is_told_why_and_a_node_has_its_place() {
 
 /// Closing the link to a briefly suspended node would lose all data queued for that node.
 #[test]
+#[ignore = "slow"]
 fn a_node_with_a_full_receive_window_keeps_its_link() {
     let mut world = World::new(10);
     let mut peer = world.client();

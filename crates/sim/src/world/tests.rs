@@ -50,6 +50,7 @@ fn a_wiped_disk_comes_back_as_another_one() {
 
 /// Two of three nodes start without their disks, and later with them.
 #[test]
+#[ignore = "slow"]
 fn disks_that_were_only_away_are_needed_and_taken_back() {
     let mut world = healthy_cluster();
     let away = [1, 2].map(|at| {

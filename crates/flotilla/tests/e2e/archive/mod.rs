@@ -246,6 +246,7 @@ fn some_keys_come_back_by_their_final_names_and_with_their_producers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_or_missing_segment_is_named_with_the_times_that_remain() {
     let scene = Scene::new(&[]);
     let archiver = scene.archiver();

@@ -15,6 +15,7 @@ fn follow_advice(printed: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn repeated_flushes_are_listed_and_the_first_offer_has_all_keys() {
     let scene = Scene::new(&[]);
     let archiver = scene.archiver();

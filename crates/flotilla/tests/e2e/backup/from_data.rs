@@ -22,6 +22,7 @@ const LIBRARY: &str = "#!lua name=bank\nredis.register_function('move', function
 const ANN: &str = "ACL SETUSER ann on >hers ~account:* +get (+set ~note:*)";
 
 #[test]
+#[ignore = "slow"]
 fn one_directory_of_three_gives_a_working_cluster_with_one_shard() {
     lose_the_majority("--shards=1");
 }

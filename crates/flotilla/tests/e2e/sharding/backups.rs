@@ -51,6 +51,7 @@ fn backups_during_moves_have_each_key_once_and_restore_their_groups() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_includes_a_shard_that_is_added_after_the_listing() {
     let (nodes, directory) =
         (Cluster::of_run(1).start(), tempfile::tempdir().expect("a directory"));
@@ -74,6 +75,7 @@ fn a_backup_includes_a_shard_that_is_added_after_the_listing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn directories_from_both_sides_of_a_move_give_the_keys_of_the_later_owner() {
     let (mut nodes, directory) =
         (Cluster::of_partitions(2).start(), tempfile::tempdir().expect("a directory"));

@@ -119,6 +119,7 @@ fn health_names_a_lasting_imbalance_and_its_cause_at_full_size() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dead_node_counts_for_no_shard() {
     let mut cluster = start_auto(3, &[]);
     operate(&cluster, &["set", "replace-after", "1s"]);

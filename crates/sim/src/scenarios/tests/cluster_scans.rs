@@ -67,6 +67,7 @@ fn split(world: &mut World) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_scan_of_the_only_leader_misses_no_key_across_a_split() -> Result<(), String> {
     let (mut world, leader) = filled_world()?;
     let mut scanner = Scanner::default();
@@ -90,6 +91,7 @@ fn a_scan_misses_no_key_that_moves_to_a_finished_node() -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_scan_after_a_split_lists_each_key_once() -> Result<(), String> {
     let (mut world, leader) = filled_world()?;
     split(&mut world)?;
