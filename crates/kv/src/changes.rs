@@ -109,7 +109,7 @@ pub struct Poll {
 
 /// A reader's first unit in a shard that is not in its stream yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct ShardPosition {
     /// The unit's entry.
     pub index: u64,
     /// The bytes of that entry's effects before the unit.
@@ -130,7 +130,7 @@ pub struct Position {
     /// The id of the last change that the reader has passed on, as the reader has named it.
     pub last_change: Option<String>,
     /// A shard without a place is read from its start.
-    pub places: BTreeMap<u32, Place>,
+    pub places: BTreeMap<u32, ShardPosition>,
 }
 
 /// A reader as shard 0 stores it.
@@ -221,7 +221,7 @@ impl Readers {
         }
         // The marks lie after the last tick, so the search for them begins there.
         let starts = self.last.ends.iter().map(|(shard, end)| (*shard, end + 1));
-        let place = |(shard, index)| (shard, Place { index, ..Place::default() });
+        let place = |(shard, index)| (shard, ShardPosition { index, ..ShardPosition::default() });
         let places = starts.chain([(META.0, index)]).map(place).collect();
         // An archive orders its chains by these ids, also after a clock was ahead.
         self.last.id = self.last.id.max(reader.began);
@@ -495,7 +495,7 @@ mod tests {
     #[test]
     fn an_archivers_spool_counts_only_once_a_shard_has_dropped_effects() {
         let readers = &mut with(&[("archive", "a")]);
-        let places = [(1, Place { index: 25, ..Place::default() })].into();
+        let places = [(1, ShardPosition { index: 25, ..ShardPosition::default() })].into();
         let spooled = Some(Position { tick: 70, places, ..Position::default() });
         readers.report("archive", Report { spooled, archive: None });
         readers.tick(&poll(10, 30), at(20_000));

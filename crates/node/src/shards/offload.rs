@@ -44,14 +44,14 @@ enum Task {
 pub(crate) struct Offloaded {
     job: u64,
     /// The table's figures when the table left.
-    pub(crate) figures: TableFigures,
+    pub(crate) figures: TableStats,
     /// The changes to make when the table returns.
     deferred: Vec<TableChange>,
 }
 
 /// The sizes and counters of a table, for status reports and for planning.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct TableFigures {
+pub(crate) struct TableStats {
     pub(crate) keys: u64,
     pub(crate) expiring_keys: u64,
     /// Number, keys and expiring keys of each non-empty database above 0.
@@ -196,9 +196,9 @@ impl Replica {
     }
 
     /// The figures of the table; all 0 while the table is loading or halted.
-    pub(crate) fn table_figures(&self) -> TableFigures {
+    pub(crate) fn table_figures(&self) -> TableStats {
         match &self.state {
-            State::Serving(machine) => TableFigures {
+            State::Serving(machine) => TableStats {
                 keys: machine.key_count(),
                 expiring_keys: machine.expiring_count(),
                 databases: machine.other_databases(),
@@ -209,7 +209,7 @@ impl Replica {
                 ahead_ms: machine.ahead_ms(),
             },
             State::Offloaded(away) => away.figures.clone(),
-            State::Loading { .. } | State::Halted => TableFigures::default(),
+            State::Loading { .. } | State::Halted => TableStats::default(),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::Now;
 use crate::shards::Shards;
-use crate::shards::offload::TableFigures;
+use crate::shards::offload::TableStats;
 use crate::shards::replica::{Replica, State};
 use crate::shards::snapshots::Sending;
 use crate::small_map::SmallMap;
@@ -336,7 +336,7 @@ impl Overview<'_> {
             let behind = raft.last_index.0.saturating_sub(follower.matched.0);
             Some((replica.node_of(follower.id)?.0, behind))
         });
-        let TableFigures { keys, expiring_keys, databases, bytes, .. } = replica.table_figures();
+        let TableStats { keys, expiring_keys, databases, bytes, .. } = replica.table_figures();
         ReplicaStatus {
             shard: replica.shard.0,
             id: replica.id.0,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_kv::changes::Place;
+use flotilla_kv::changes::ShardPosition;
 use flotilla_kv::feed::{Cursor, FeedRequests, Page};
 use flotilla_kv::functions::library_codes;
 use flotilla_kv::{DocumentKind, Documents, Server};
@@ -36,7 +36,7 @@ pub(super) struct FeedStream {
 impl FeedStream {
     pub(super) fn new(cx: &Context) -> Self {
         let shards = cx.data_shards.iter().copied();
-        let place = |shard| (shard, Place { has_begun: true, ..Place::default() });
+        let place = |shard| (shard, ShardPosition { has_begun: true, ..ShardPosition::default() });
         Self {
             merge: Merge::new(ReaderStart::default(), shards.clone().map(place)),
             pagers: shards.map(|shard| (shard, Pager::new(Cursor::default()))).collect(),

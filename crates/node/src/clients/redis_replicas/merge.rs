@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use flotilla_kv::Args;
-use flotilla_kv::changes::{Indexes, Place, Tick, numbers_in};
+use flotilla_kv::changes::{Indexes, ShardPosition, Tick, numbers_in};
 use flotilla_kv::feed::{Tag, first_unit};
 use flotilla_shard::sharding::from_json;
 use flotilla_shard::{META, ShardId};
@@ -62,7 +62,7 @@ struct Queue {
     bytes: Vec<u8>,
     /// The units that may go into the stream; `place` is that of the first.
     admitted: Range<usize>,
-    place: Place,
+    place: ShardPosition,
     /// The number of each transaction's prepares among these units, before its finish.
     /// A transaction prepares again when it locks further keys.
     prepares: BTreeMap<Id, usize>,
@@ -72,7 +72,10 @@ struct Queue {
 
 #[expect(clippy::indexing_slicing, reason = "ranges cover units that `first_unit` has found whole")]
 impl Merge {
-    pub(super) fn new(start: ReaderStart, places: impl Iterator<Item = (ShardId, Place)>) -> Self {
+    pub(super) fn new(
+        start: ReaderStart,
+        places: impl Iterator<Item = (ShardId, ShardPosition)>,
+    ) -> Self {
         let queue = |(shard, place)| (shard, Queue { place, ..Queue::default() });
         Self { shards: places.map(queue).collect(), start }
     }
@@ -139,7 +142,7 @@ impl Merge {
     }
 
     /// Each shard's first unit that is not in the stream, after a drain up to these entries.
-    pub(super) fn places(&self, ends: &Indexes) -> BTreeMap<u32, Place> {
+    pub(super) fn places(&self, ends: &Indexes) -> BTreeMap<u32, ShardPosition> {
         let mut places = BTreeMap::new();
         for (shard, queue) in &self.shards {
             let mut place = queue.place.clone();
@@ -244,7 +247,7 @@ impl Queue {
 }
 
 /// Moves a place over a unit.
-fn pass(place: &mut Place, len: usize, tag: Tag, words: Args<'_>) {
+fn pass(place: &mut ShardPosition, len: usize, tag: Tag, words: Args<'_>) {
     if tag == Tag::Entry
         && let Some([index, _]) = numbers_in(words)
     {
@@ -281,7 +284,8 @@ mod tests {
 
     /// A merge of shards 1 and 2, whose copies have ended.
     fn merge() -> Merge {
-        let places = [1, 2].map(|it| (ShardId(it), Place { has_begun: true, ..Place::default() }));
+        let places = [1, 2]
+            .map(|it| (ShardId(it), ShardPosition { has_begun: true, ..ShardPosition::default() }));
         Merge::new(ReaderStart::default(), places.into_iter())
     }
 

@@ -96,7 +96,8 @@ impl Stream {
         let spooled = spooled.filter(|spooled| spooled.tick <= after);
         let start = spooled.as_ref().unwrap_or(&position);
         let places = start.places.iter().map(|(shard, place)| (ShardId(*shard), place.clone()));
-        let pager = |place: changes::Place| Pager::new(Cursor::in_entry(place.index, place.offset));
+        let pager =
+            |place: changes::ShardPosition| Pager::new(Cursor::in_entry(place.index, place.offset));
         Self {
             name: name.to_owned(),
             merge: Merge::new(ReaderStart { mark: mark.clone(), epoch }, places.clone()),

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_kv::Server;
-use flotilla_kv::changes::{Place, numbers_item};
+use flotilla_kv::changes::{ShardPosition, numbers_item};
 use flotilla_kv::feed::{Tag, push_item};
 use flotilla_shard::ShardId;
 
@@ -19,8 +19,8 @@ fn words(stream: &str) -> String {
 }
 
 /// A merge of shards 1 and 2 from these places, or else from their starts.
-fn merge_at(places: &BTreeMap<u32, Place>) -> Merge {
-    let begun = Place { has_begun: true, ..Place::default() };
+fn merge_at(places: &BTreeMap<u32, ShardPosition>) -> Merge {
+    let begun = ShardPosition { has_begun: true, ..ShardPosition::default() };
     let place = |shard| (ShardId(shard), places.get(&shard).unwrap_or(&begun).clone());
     Merge::new(ReaderStart { mark: "mine".to_owned(), epoch: 5 }, [1, 2].map(place).into_iter())
 }
@@ -96,7 +96,7 @@ fn a_late_copy_of_a_prepare_holds_nothing_back() {
 
 #[test]
 fn a_reader_begins_at_its_mark_or_at_a_later_move() {
-    let merge = &mut merge_at(&[1, 2].map(|shard| (shard, Place::default())).into());
+    let merge = &mut merge_at(&[1, 2].map(|shard| (shard, ShardPosition::default())).into());
     assert_eq!(merged(merge, 1, "a, commit 1, mark other, b, end, mark mine, c, end"), "c");
     assert_eq!(merged(merge, 2, "move 5, x, end, move 6, y, end"), "y");
 }
