@@ -59,7 +59,7 @@ impl Users {
             }
             HttpResource::Backup => user.may_with_all_keys(spec, request.as_args()),
         };
-        if may { Ok(()) } else { Err(HttpDenial::Forbidden) }
+        if may && !self.renames.has_renamed(spec) { Ok(()) } else { Err(HttpDenial::Forbidden) }
     }
 }
 
@@ -67,6 +67,16 @@ impl Users {
 mod tests {
     use super::*;
     use crate::PasswordHash;
+
+    #[test]
+    fn removed_command_closes_its_route() {
+        let mut renames = crate::Renames::default();
+        renames.rename(b"SLOWLOG", b"").expect("the command exists");
+        let mut users = Users::default();
+        users.set_renames(&renames);
+        assert_eq!(users.check_http(None, HttpResource::SlowLog), Err(HttpDenial::Forbidden));
+        assert_eq!(users.check_http(None, HttpResource::Status), Ok(()));
+    }
 
     #[test]
     fn data_is_for_those_who_may_have_it() {

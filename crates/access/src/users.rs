@@ -21,8 +21,8 @@ pub struct Users {
     by_name: BTreeMap<Vec<u8>, Arc<User>>,
     /// The built-in `default` user, in effect while `by_name` has no user of that name.
     first: Arc<User>,
-    /// The commands that no script of these users may call.
-    renames: Renames,
+    /// The commands that these users may use neither in scripts nor through HTTP.
+    pub(crate) renames: Renames,
 }
 
 impl Default for Users {

@@ -82,6 +82,11 @@ impl Plan {
                 bail!("{}: {reason}", directive.place());
             }
         }
+        // In Redis, this value turns the check off.
+        let lag = plan.text("min-replicas-max-lag").or_else(|| plan.text("min-slaves-max-lag"));
+        if lag.as_deref() == Some("0") {
+            plan.changeable.remove("min-replicas-to-write");
+        }
         let shown = plan.directory.display();
         ensure!(plan.directory.is_dir(), "dir: {shown} is no directory: create it");
         Ok(plan)

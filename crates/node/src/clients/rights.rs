@@ -45,6 +45,10 @@ impl Clients {
     /// Continues a client's `ACL LOAD` with the users of the file.
     pub(super) fn replace_users(&mut self, cx: &mut Context, client: WaitingClient, users: Users) {
         let Some(caller) = self.connections.get_mut(client.conn) else { return };
+        // The client may have lost the right while the driver read the file.
+        if let Err(error) = caller.client.recheck() {
+            return self.answer_waiting(cx, &client, &[error]);
+        }
         let change = UserChange::Replace(users);
         let finished = self.acl.change_for_waiting(cx, &mut self.requests, caller, client, change);
         self.answer_user_changes(cx, finished);
