@@ -3,5 +3,5 @@ name: flotilla
 description: A Redis-compatible store that loses no acknowledged write
 version: 0.3.0
 appVersion: 0.3.0
-# For the `sleep` action: the image has no shell.
+# For the `sleep` action.
 kubeVersion: ">=1.30.0-0"

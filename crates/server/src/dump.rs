@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, ErrorKind, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,13 +17,21 @@ use crate::console::{Level, log_line};
 use crate::network::Network;
 use crate::worker::Worker;
 
-/// An empty file in the data directory, whose time is not before that of the node's last dump.
-pub const LAST_SAVE: &str = "last-save";
+/// An empty file in the data directory, with the modification time of the node's last dump.
+const LAST_SAVE: &str = "last-save";
 
 /// The node ends a copy when a value needs a newer format. There are three formats to try.
 const ATTEMPTS_MAX: u32 = 3;
 /// The node sends line breaks while it waits for its shards, so this only ends a paused copy.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
+/// The log may share the disk, so a dump leaves this much free, or a tenth of a small disk.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// Whether a file is the last dump of the node with this data directory.
+pub fn is_own_dump(path: &Path, data: &Path) -> bool {
+    let modified = |file: &Path| file.metadata().and_then(|it| it.modified()).ok();
+    modified(path).is_some_and(|time| modified(&data.join(LAST_SAVE)) == Some(time))
+}
 
 /// The settings of a start, with the place of dumps: by default, the data directory.
 pub(crate) fn with_place(config: &Config) -> Startup {
@@ -46,9 +55,13 @@ impl DumpWriter {
     pub(crate) fn start(config: &Config, network: &Network) -> Result<Self, ServerError> {
         let settings = with_place(config).settings;
         let path = Path::new(&settings["dir"]).join(&settings["dbfilename"]);
+        // Servers may share `dir`. A node keeps its name, and so finds the file of a crash.
+        let owner = config.data.metadata().map_or(0, |directory| directory.ino());
+        let partial = path.with_file_name(format!("temp-{owner}.rdb"));
+        let _ = fs::remove_file(&partial);
         let file = path.clone();
         let data = config.data.clone();
-        let write = move |node| Some(save(node, &file, &data));
+        let write = move |node| Some(save(node, &partial, &file, &data));
         let thread = Worker::start("dump writer", network.waker(), write)?;
         Ok(Self { path, thread, attempts: 0 })
     }
@@ -101,25 +114,40 @@ impl DumpWriter {
     }
 }
 
-fn save(mut node: UnixStream, path: &Path, data: &Path) -> io::Result<()> {
+fn save(mut node: UnixStream, partial: &Path, path: &Path, data: &Path) -> io::Result<()> {
     node.set_read_timeout(Some(SILENCE_MAX))?;
-    // The name is fixed, so the next save reuses the file of a crash. Servers may share `dir`.
-    let owner = data.file_name().unwrap_or_default().display();
-    let partial = path.with_file_name(format!("temp-{owner}.rdb"));
-    let mut file = File::create(&partial)?;
+    let mut file = File::create(partial)?;
     let mut write = || {
         node.write_all(b"REPLCONF capa eof rdb-only 1\r\nSYNC\r\n")?;
-        receive(BufReader::with_capacity(1 << 16, &node), &mut file)?;
+        receive(BufReader::with_capacity(1 << 16, &node), |bytes| append(&mut file, bytes))?;
         file.sync_all()?;
+        // The node may never have imported that file.
+        if path.is_file() && !is_own_dump(path, data) {
+            fs::rename(path, path.with_added_extension("old"))?;
+        }
+        fs::rename(partial, path)?;
         File::create(data.join(LAST_SAVE))?.set_modified(file.metadata()?.modified()?)?;
-        fs::rename(&partial, path)?;
         File::open(path.with_file_name("."))?.sync_all()
     };
-    write().inspect_err(|_| _ = fs::remove_file(&partial))
+    write().inspect_err(|_| _ = fs::remove_file(partial))
+}
+
+fn append(file: &mut File, bytes: &[u8]) -> io::Result<()> {
+    let disk = rustix::fs::fstatvfs(&*file)?;
+    let reserve_bytes = FREE_BYTES_MIN.min(disk.f_blocks * disk.f_frsize / 10);
+    if disk.f_bavail * disk.f_frsize < reserve_bytes {
+        return Err(io::Error::other(
+            "the disk is nearly full: free space, or run `flotilla export`",
+        ));
+    }
+    file.write_all(bytes)
 }
 
 /// Copies the bytes between `$EOF:marker` and the marker.
-fn receive(mut node: impl BufRead, file: &mut impl io::Write) -> io::Result<()> {
+fn receive(
+    mut node: impl BufRead,
+    mut write: impl FnMut(&[u8]) -> io::Result<()>,
+) -> io::Result<()> {
     let marker = loop {
         let mut line = String::new();
         node.read_line(&mut line)?;
@@ -142,7 +170,7 @@ fn receive(mut node: impl BufRead, file: &mut impl io::Write) -> io::Result<()> 
         held.extend_from_slice(bytes);
         node.consume(count);
         let of_file = held.len().saturating_sub(marker.len());
-        file.write_all(held.drain(..of_file).as_slice())?;
+        write(held.drain(..of_file).as_slice())?;
     }
     Ok(())
 }
@@ -164,13 +192,14 @@ mod tests {
         let sent = b"+OK\r\n\n\n$EOF:mark\r\nREDISmarmark";
         for piece in 1..sent.len() {
             let mut file = Vec::new();
-            receive(BufReader::with_capacity(piece, &sent[..]), &mut file).expect("it is whole");
+            receive(BufReader::with_capacity(piece, &sent[..]), |bytes| file.write_all(bytes))
+                .expect("it is whole");
             assert_eq!(file, b"REDISmar");
         }
         for end in 0..sent.len() {
-            assert!(receive(&sent[..end], &mut Vec::new()).is_err_and(|it| is_cut_off(&it)));
+            assert!(receive(&sent[..end], |_| Ok(())).is_err_and(|it| is_cut_off(&it)));
         }
-        let refused = receive(&b"+OK\r\n-CLUSTERDOWN no\r\n"[..], &mut Vec::new());
+        let refused = receive(&b"+OK\r\n-CLUSTERDOWN no\r\n"[..], |_| Ok(()));
         assert_eq!(refused.expect_err("there is no file").to_string(), "CLUSTERDOWN no");
     }
 }

@@ -78,7 +78,7 @@ pub use clock::wall_ms;
 pub use config::{Config, ConfigFiles, Listening, PortSetting, ServerError};
 pub use console::{LogFormat, LogTarget, log_line, log_to, start_log, warn};
 pub use disk::create_durably;
-pub use dump::LAST_SAVE;
+pub use dump::is_own_dump;
 pub use flotilla_node::{
     Cause, FileOutcome, FileTask, FirstUsers, Health, HealthState, LinkSecrets, LogLevel,
     MoveStatus, NodeStatus, Options as NodeOptions, PasswordHash, REDIS_VERSION, Renames,

@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Parser as _;
@@ -56,6 +56,14 @@ pub(super) fn run(plan: &Plan, config: &Config) -> anyhow::Result<()> {
     clear()?;
     let outcome = source.filter(|_| is_sole_seed).map_or(Ok(()), |source| {
         log_line(LogLevel::Info, format_args!("importing {} into {}", shown(&source), shown(data)));
+        // A node writes dumps, but never continues the append-only files.
+        if modified(&plan.rdb_file()) > modified(&source) {
+            flotilla_server::warn(format_args!(
+                "{} is passed over. If Flotilla has saved it, the append-only files are stale: \
+                 move them and the data directory away, and start again",
+                shown(&plan.rdb_file())
+            ));
+        }
         import(&source, config).with_context(|| {
             format!(
                 "can't import {}. To start without it, move it away; `flotilla import` can then \
@@ -92,13 +100,15 @@ fn source(plan: &Plan) -> anyhow::Result<Option<PathBuf>> {
 /// Whether a file has changed since the creation of a data directory. Where the file system lacks
 /// that time, the directory's oldest file stands in.
 fn is_newer(source: &Path, data: &Path) -> bool {
-    let modified = |file: &Path| file.metadata().and_then(|it| it.modified()).ok();
-    if modified(source) <= modified(&data.join(flotilla_server::LAST_SAVE)) {
-        // The node has written the file itself.
+    if flotilla_server::is_own_dump(source, data) {
         return false;
     }
     let created = data.metadata().and_then(|it| it.created()).ok();
     modified(source) > own_files(data).iter().filter_map(|it| modified(it)).chain(created).min()
+}
+
+fn modified(file: &Path) -> Option<SystemTime> {
+    file.metadata().and_then(|it| it.modified()).ok()
 }
 
 /// The segments and snapshots in a directory.

@@ -217,7 +217,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Stops this node's process.",
         syntax: "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
         difference: "Acts like `SIGTERM`; `NOW` and `FORCE` skip the wait for other nodes. The \
-                     data stays, also with `NOSAVE`, and `SAVE` writes no `dump.rdb`. `ABORT` \
+                     data stays, also with `NOSAVE`, and `SHUTDOWN SAVE` writes no dump. `ABORT` \
                      always fails.",
         level: 3,
         route: Route::Local(Local::Shutdown),

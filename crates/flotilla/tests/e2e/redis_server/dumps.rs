@@ -1,6 +1,7 @@
 //! `SAVE` and `BGSAVE`.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 
 use super::{Machine, named};
 use crate::support::{Cluster, PortRange, RedisServer, wait_for};
@@ -26,15 +27,18 @@ fn dump_has_the_earlier_writes_and_starts_another_node() {
 fn failed_save_keeps_the_old_dump_and_says_so() {
     let machine = Machine::new();
     let (_node, mut wire) = machine.start("");
+    machine.write("dump.rdb", "of another server");
     assert_eq!(["SAVE", "SET k v"].map(|command| wire.say(command)), ["OK", "OK"]);
     let old = machine.read("dump.rdb");
-    let obstacle = machine.file("temp-dump.flotilla.rdb");
+    let owner = machine.file("dump.flotilla").metadata().expect("the node has data").ino();
+    let obstacle = machine.file(&format!("temp-{owner}.rdb"));
     fs::create_dir(&obstacle).expect("there is room");
     assert!(wire.say("SAVE").starts_with("ERR can't write"));
     assert!(wire.say("INFO persistence").contains("rdb_last_bgsave_status:err\r\nrdb_saves:1"));
     assert_eq!(machine.read("dump.rdb"), old);
     fs::remove_dir(obstacle).expect("it is empty");
     assert_eq!(wire.say("SAVE"), "OK");
+    assert_eq!(machine.read("dump.rdb.old"), b"of another server");
     assert_ne!(machine.read("dump.rdb"), old);
 }
 
