@@ -134,8 +134,12 @@ fn of_table(depth: Depth) -> Vec<(String, Deployment)> {
     let mut cases = Vec::new();
     let mut together = [Deployment::default(), Deployment::default()];
     for setting in SETTINGS.iter().filter(|it| it.is_changeable()) {
-        let values =
-            ends(&templates(setting.default.unwrap_or_default()), |it| setting.read(it).map(drop));
+        let values = if setting.name == "min-replicas-to-write" {
+            // Above this, three replicas must refuse all writes.
+            vec!["0".to_owned(), "1".to_owned()]
+        } else {
+            ends(&templates(setting.default.unwrap_or_default()), |it| setting.read(it).map(drop))
+        };
         let [first, .., last] = &values[..] else { panic!("{} has no two ends", setting.name) };
         set_row(&mut together[0], setting, first);
         set_row(&mut together[1], setting, last);
