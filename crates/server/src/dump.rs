@@ -8,7 +8,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use flotilla_node::{Node, Startup};
 
@@ -20,8 +20,12 @@ use crate::worker::Worker;
 /// An empty file in the data directory, with the modification time of the node's last dump.
 const LAST_SAVE: &str = "last-save";
 
-/// The node ends a copy when a value needs a newer format. There are three formats to try.
-const ATTEMPTS_MAX: u32 = 3;
+/// The node ends a copy when a value needs a newer format. There are two newer ones.
+const CUT_COPIES_MAX: u32 = 2;
+/// The shards refuse a copy during a failover, and while keys change their owner. A save then waits
+/// for this long, and pauses between its attempts.
+const SHARDS_WAIT_MAX: Duration = Duration::from_secs(8);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The node sends line breaks while it waits for its shards, so this only ends a paused copy.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// The log may share the disk, so a dump leaves this much free, or a tenth of a small disk.
@@ -47,8 +51,10 @@ pub(crate) fn with_place(config: &Config) -> Startup {
 pub(crate) struct DumpWriter {
     path: PathBuf,
     thread: Worker<UnixStream, io::Result<()>>,
-    /// The attempts of the running save; 0 if none runs.
-    attempts: u32,
+    /// The start of the running save.
+    began: Option<Instant>,
+    /// The copies of that save that the node has ended.
+    cut_copies: u32,
 }
 
 impl DumpWriter {
@@ -61,9 +67,15 @@ impl DumpWriter {
         let _ = fs::remove_file(&partial);
         let file = path.clone();
         let data = config.data.clone();
-        let write = move |node| Some(save(node, &partial, &file, &data));
+        let write = move |node| {
+            let outcome = save(node, &partial, &file, &data);
+            if outcome.as_ref().is_err_and(is_refused) {
+                std::thread::sleep(RETRY_PAUSE);
+            }
+            Some(outcome)
+        };
         let thread = Worker::start("dump writer", network.waker(), write)?;
-        Ok(Self { path, thread, attempts: 0 })
+        Ok(Self { path, thread, began: None, cut_copies: 0 })
     }
 
     /// Begins an attempt to save.
@@ -72,7 +84,7 @@ impl DumpWriter {
         node: &mut Node,
         network: &mut Network,
     ) -> Result<(), ServerError> {
-        self.attempts += 1;
+        self.began.get_or_insert_with(Instant::now);
         match network.connect_own_client() {
             Ok((conn, stream)) => {
                 node.connect_dump_writer(conn);
@@ -89,11 +101,13 @@ impl DumpWriter {
         node: &mut Node,
         network: &mut Network,
     ) -> Result<(), ServerError> {
-        if self.attempts == 0 {
-            return Ok(());
-        }
+        let Some(began) = self.began else { return Ok(()) };
         match self.thread.take()? {
-            Some(Err(error)) if is_cut_off(&error) && self.attempts < ATTEMPTS_MAX => {
+            Some(Err(error)) if is_cut_off(&error) && self.cut_copies < CUT_COPIES_MAX => {
+                self.cut_copies += 1;
+                self.begin(node, network)?;
+            }
+            Some(Err(error)) if is_refused(&error) && began.elapsed() < SHARDS_WAIT_MAX => {
                 self.begin(node, network)?;
             }
             Some(outcome) => self.finish(node, outcome),
@@ -103,9 +117,17 @@ impl DumpWriter {
     }
 
     fn finish(&mut self, node: &mut Node, outcome: io::Result<()>) {
-        self.attempts = 0;
+        self.began = None;
+        self.cut_copies = 0;
         let path = self.path.display();
-        let outcome = outcome.map_err(|error| format!("can't write {path}: {error}"));
+        let outcome = outcome.map_err(|error| {
+            // A refusal keeps its code, by which clients know that they may try again.
+            if is_refused(&error) {
+                format!("{error}; {path} is not written")
+            } else {
+                format!("ERR can't write {path}: {error}")
+            }
+        });
         match &outcome {
             Ok(()) => log_line(Level::Info, format_args!("DB saved on disk: {path}")),
             Err(reason) => log_line(Level::Warning, format_args!("{reason}")),
@@ -153,6 +175,8 @@ fn receive(
         node.read_line(&mut line)?;
         if !line.ends_with('\n') {
             return Err(cut_off());
+        } else if let Some(error) = line.strip_prefix("-NOMASTERLINK ") {
+            return Err(io::Error::new(ErrorKind::NotConnected, error.trim_end()));
         } else if let Some(error) = line.strip_prefix('-') {
             return Err(io::Error::other(error.trim_end()));
         } else if let Some(marker) = line.strip_prefix("$EOF:") {
@@ -179,6 +203,11 @@ fn cut_off() -> io::Error {
     io::Error::new(ErrorKind::UnexpectedEof, "the node has ended the copy, and its log says why")
 }
 
+/// Whether the shards have not opened the copy.
+fn is_refused(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::NotConnected
+}
+
 fn is_cut_off(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset)
 }
@@ -199,7 +228,8 @@ mod tests {
         for end in 0..sent.len() {
             assert!(receive(&sent[..end], |_| Ok(())).is_err_and(|it| is_cut_off(&it)));
         }
-        let refused = receive(&b"+OK\r\n-CLUSTERDOWN no\r\n"[..], |_| Ok(()));
+        let refused = receive(&b"+OK\r\n-NOMASTERLINK CLUSTERDOWN no\r\n"[..], |_| Ok(()));
+        assert!(refused.as_ref().is_err_and(is_refused));
         assert_eq!(refused.expect_err("there is no file").to_string(), "CLUSTERDOWN no");
     }
 }

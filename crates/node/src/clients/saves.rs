@@ -62,7 +62,7 @@ impl Clients {
         }
     }
 
-    /// Records the outcome of the running save, and answers a `SAVE`.
+    /// Records the outcome of the running save, and answers a `SAVE`. An error has its code.
     pub(crate) fn finish_save(&mut self, cx: &mut Context, outcome: Result<(), String>) {
         let status = &mut self.saves.status;
         assert!(status.is_running, "the driver reports each save once");
@@ -75,7 +75,7 @@ impl Clients {
                 status.last_success_seconds = cx.last_now.wall_ms / 1_000;
                 encode::ok(&mut reply);
             }
-            Err(reason) => encode::error(&mut reply, format!("ERR {reason}")),
+            Err(error) => encode::error(&mut reply, error),
         }
         if let Some(client) = self.saves.waiting.take() {
             self.answer_waiting(cx, &client, &[reply]);
