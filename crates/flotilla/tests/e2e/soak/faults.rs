@@ -12,7 +12,7 @@ use super::deployment::{Deployment, PLACES, RELEASED_LEVEL};
 use super::ledger::{Counts, Ledger};
 use super::plan::Plan;
 use super::roster::Duty;
-use super::session::{Session, text};
+use super::session::{Session, Setback, text};
 use super::{audit, strangers, workloads};
 use crate::archive::wait_until_archived;
 use crate::backup::{from_data, succeeded};
@@ -20,6 +20,7 @@ use crate::support::{Ailment, ClusterExt as _, Process, wait_for};
 
 /// So many values of 16 KiB are written while a node is away, which then has to catch up.
 const BALLAST_KEYS: usize = 100;
+const SAVE_ATTEMPTS_MAX: usize = 3;
 /// The choices for the keys of the operator's group.
 const GROUPS: [&str; 3] = [
     "--prefix events --prefix order:",
@@ -372,7 +373,9 @@ impl Operator<'_, '_> {
         let before = self.ledger.counts();
         let session = self.cluster.session(self.random.word());
         let mut session = session.with_node(self.cluster.nodes.address(place));
-        session.insist("SAVE", |session| session.run("SAVE").map(drop));
+        // Under load, a save can outlast a client's timeout, or find the shards locked.
+        let is_saved = (0..SAVE_ATTEMPTS_MAX).any(|_| save_in_background(&mut session));
+        assert!(is_saved, "no save succeeds");
 
         let second = self.cluster.found_second(1);
         let mut import = second.nodes.verb(&["import"]);
@@ -456,4 +459,15 @@ impl Operator<'_, '_> {
             audit::check(session, self.ledger, before)
         });
     }
+}
+
+/// Sends `BGSAVE` and waits for its end, as a backup script does. Returns whether it has succeeded.
+fn save_in_background(session: &mut Session) -> bool {
+    session.insist("BGSAVE", |session| session.run("BGSAVE").map(drop));
+    let mut info = String::new();
+    session.insist("the end of the save", |session| {
+        text(&session.run("INFO persistence")?).clone_into(&mut info);
+        if info.contains("rdb_bgsave_in_progress:0") { Ok(()) } else { Err(Setback::Idle) }
+    });
+    info.contains("rdb_last_bgsave_status:ok")
 }
