@@ -61,7 +61,7 @@ impl DumpWriter {
     pub(crate) fn start(config: &Config, network: &Network) -> Result<Self, ServerError> {
         let settings = with_place(config).settings;
         let path = Path::new(&settings["dir"]).join(&settings["dbfilename"]);
-        // Servers may share `dir`. A node keeps its name, and so finds the file of a crash.
+        // Servers may share `dir`. The inode is stable, so a start finds the file of a crash.
         let owner = config.data.metadata().map_or(0, |directory| directory.ino());
         let partial = path.with_file_name(format!("temp-{owner}.rdb"));
         let _ = fs::remove_file(&partial);

@@ -483,7 +483,7 @@ fn addresses(bind: &str) -> anyhow::Result<Vec<(IpAddr, bool)>> {
                 .ok()
                 .or_else(|| resolve(&format!("{host}:0")).iter().map(SocketAddr::ip).min()),
         };
-        // Only an address may be missing. A word that is none is a slip.
+        // A leading `-` excuses an address that this machine lacks, but not a malformed one.
         let ip = ip.with_context(|| format!("'{host}' is no address of this machine"))?;
         if !is_local(ip) {
             ensure!(may_be_missing, "'{host}' is no address of this machine");

@@ -7,9 +7,9 @@
 //! measured overhead = allocated bytes - tables - buffers
 //! ```
 //!
-//! That remainder also holds the short-lived copies of the driver and of jobs. So the estimate
-//! follows the measurements at a limited rate: quickly as far as a change of the tables explains
-//! the difference, and otherwise slowly.
+//! The measured overhead also includes the short-lived copies of the driver and of jobs. So the
+//! estimate follows the measurements at a limited rate: quickly as far as a change of the tables
+//! explains the difference, and otherwise slowly.
 
 use super::Fraction;
 use crate::event::MemoryUse;

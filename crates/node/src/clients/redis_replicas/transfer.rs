@@ -76,7 +76,7 @@ enum Phase {
     Opening,
     /// The reader's position must be read from shard 0.
     Opened,
-    /// That read awaits its reply.
+    /// The node waits for shard 0 to send the reader's position.
     Finding,
     /// The node sends the RDB file.
     Copying,
