@@ -68,7 +68,7 @@ pub fn run(bench: &Bench) -> anyhow::Result<ExitCode> {
         systems.push(System::look_at(&bench.vs, &bench.vs_pids, &login, bench.cluster)?);
     }
     system::tell_apart(&mut systems);
-    let mut session = Session::new(bench, &systems, login, interrupted);
+    let mut session = Session::new(bench, &systems, interrupted);
     session.fill()?;
     let (mut rows, mut runs) = (Vec::new(), Vec::new());
     for (number, mix) in mixes.iter().enumerate() {

@@ -9,7 +9,6 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use flotilla_cli::login::Login;
 use flotilla_cli::progress::Progress;
 
 use super::arrivals::{Arrivals, Rate};
@@ -36,8 +35,6 @@ const FILL_BYTES: usize = 256 << 10;
 pub(crate) struct Session<'a> {
     bench: &'a Bench,
     systems: &'a [System],
-    /// The credentials for the servers.
-    login: Login,
     interrupted: Arc<AtomicBool>,
     gate: Option<Gate>,
     progress: Progress,
@@ -57,11 +54,10 @@ impl<'a> Session<'a> {
     pub(crate) fn new(
         bench: &'a Bench,
         systems: &'a [System],
-        login: Login,
         interrupted: Arc<AtomicBool>,
     ) -> Self {
         let gate = bench.gate.then(|| Gate::new(&bench.redis_data));
-        Self { bench, systems, login, interrupted, gate, progress: Progress::new() }
+        Self { bench, systems, interrupted, gate, progress: Progress::new() }
     }
 
     /// Writes every key to every system once, unless `--filled` is given.
@@ -251,7 +247,7 @@ impl<'a> Session<'a> {
             pipeline,
             value_bytes_max: self.bench.value_bytes.most(),
             protocol: system.protocol,
-            login: &self.login,
+            login: &system.login,
             interrupted: &self.interrupted,
         })
     }
@@ -314,7 +310,7 @@ mod tests {
             Bench::augment_args(clap::Command::new("bench")).get_matches_from(args.split(' '));
         let bench = Bench::from_arg_matches(&flags).expect("the flags are valid");
         let system = System { targets: vec![server], ..System::unknown(Protocol::Redis) };
-        let mut session = Session::new(&bench, &[], Login::default(), Arc::default());
+        let mut session = Session::new(&bench, &[], Arc::default());
         let row = session.run(&system, &Mix::of_share(0.0), None, 0, "").expect("one replies");
         assert_eq!((row.broken_connections, row.errors), (1, 0));
         assert!(row.first_trouble.is_some_and(|trouble| trouble.contains("broke")));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use flotilla_cli::client::{Client, address, connect_plain};
+use flotilla_cli::client::{Client, address};
 use flotilla_cli::login::Login;
 use flotilla_resp::Value;
 use flotilla_server::Status;
@@ -31,6 +31,8 @@ pub(crate) struct System {
     pub(crate) protocol: Protocol,
     /// The addresses that clients connect to.
     pub(crate) targets: Vec<SocketAddr>,
+    /// The credentials and the TLS settings of the clients.
+    pub(crate) login: Login,
     /// The slot map, if each target receives only the keys that it owns.
     pub(crate) places: Option<Arc<Places>>,
     /// The process ids of all servers, including those without client connections; empty if
@@ -84,10 +86,11 @@ impl System {
         servers.sort_unstable();
         servers.dedup();
         let pids = pids.to_vec();
-        let mut system = Self { targets, places, pids, ..Self::unknown(Protocol::Redis) };
+        let mut system =
+            Self { targets, login: login.clone(), places, pids, ..Self::unknown(Protocol::Redis) };
         let mut said = Vec::new();
         for &server in &servers {
-            said.extend(system.ask(server, login)?);
+            said.extend(system.ask(server)?);
         }
         if system.pids.is_empty() {
             system.pids = processes::listeners(&servers, &said).unwrap_or_default();
@@ -107,8 +110,8 @@ impl System {
     }
 
     pub(crate) fn unknown(protocol: Protocol) -> Self {
-        let (name, targets, places, pids, caveats, eviction) = Default::default();
-        Self { name, protocol, targets, places, pids, caveats, eviction }
+        let (name, targets, login, places, pids, caveats, eviction) = Default::default();
+        Self { name, protocol, targets, login, places, pids, caveats, eviction }
     }
 
     /// Asks etcd for its version. Its writes are durable unless configured otherwise, which etcd
@@ -132,8 +135,8 @@ impl System {
 
     /// Asks one server for its version and whether its acknowledged writes are durable. Returns the
     /// process id that the server reports, if any.
-    fn ask(&mut self, server: SocketAddr, login: &Login) -> anyhow::Result<Option<u32>> {
-        let mut client = match connect(&server.to_string(), login) {
+    fn ask(&mut self, server: SocketAddr) -> anyhow::Result<Option<u32>> {
+        let mut client = match connect(&server.to_string(), &self.login) {
             Ok(client) => client,
             Err(_) if !self.targets.contains(&server) => {
                 self.caveats.push(format!("the node at {server} does not answer"));
@@ -187,7 +190,7 @@ pub(crate) fn tell_apart(systems: &mut [System]) {
 
 /// Connects and logs in.
 fn connect(address: &str, login: &Login) -> anyhow::Result<Client> {
-    let mut client = connect_plain(address, ANSWER_TIMEOUT)?;
+    let mut client = Client::over(login.reach(address, ANSWER_TIMEOUT)?);
     login.tell_any_server(&mut client).with_context(|| address.to_owned())?;
     Ok(client)
 }

@@ -91,6 +91,10 @@ fn nodes_and_clients_need_certificates_where_that_is_asked() {
     assert!(code == Some(1) && text.contains("TLS connections only"), "{text}");
     let (code, text) = covered.run("shell", &KNOWN[..2], &["GET", "a"]);
     assert!(code == Some(1) && text.contains("CertificateRequired"), "{text}");
+    let load = ["--json", "--keys", "10", "--connections", "1", "--warmup", "0", "--requests", "9"];
+    let (code, text) = covered.run("bench", &KNOWN, &load);
+    assert!(code == Some(0) && text.contains(r#""system": "flotilla "#), "{text}");
+
     let (code, text) = covered.run("shell", &["--tls-ca", "others-ca.pem"], &["GET", "a"]);
     assert!(code == Some(1) && text.contains("UnknownIssuer"), "{text}");
 
