@@ -1,11 +1,11 @@
-//! The flags for the log, the timeouts and the owner's way back, which every node takes.
+//! The flags for the log, the timeouts, the threads and the owner's way back, which every node takes.
 
 use std::ops::RangeInclusive;
 
 use anyhow::ensure;
 use clap::Args;
 use flotilla_cli::login::FirstPassword;
-use flotilla_server::{LogFormat, LogLevel, NodeOptions, Timeouts};
+use flotilla_server::{IO_THREADS_MAX, IoThreads, LogFormat, LogLevel, NodeOptions, Timeouts};
 use flotilla_tools::units;
 
 /// The flags that `up`, `serve` and `run` share
@@ -27,6 +27,14 @@ pub(crate) struct Operation {
     /// election timeouts [default: 4.5s, or five election timeouts if that is more]
     #[arg(long, value_name = "TIME", value_parser = |it: &str| time_in(it, Timeouts::REQUEST_MS))]
     request_timeout: Option<u64>,
+    /// Threads that serve the clients of a busy node, including its event loop; 1 uses only the
+    /// event loop [default: the cores for each node on this machine less one, from 1 to 6]
+    #[arg(long, value_name = "COUNT")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(IO_THREADS_MAX)))]
+    io_threads: Option<u16>,
+    /// Use the IO threads under any load, for tests
+    #[arg(long, hide = true)]
+    io_threads_always_active: bool,
     /// Give the user 'default' all rights and the password of --password-file again, in the whole
     /// cluster. If you are locked out, restart one node once with this flag
     #[arg(long)]
@@ -54,6 +62,11 @@ impl Operation {
         })
     }
 
+    /// The threads for a node's client sockets.
+    pub(crate) fn io_threads(&self) -> IoThreads {
+        IoThreads { count: self.io_threads, is_always_active: self.io_threads_always_active }
+    }
+
     /// These flags as arguments for another process.
     pub(crate) fn words(&self) -> impl Iterator<Item = String> {
         let words = [
@@ -61,6 +74,8 @@ impl Operation {
             (self.log_format == LogFormat::Json).then(|| "--log-format=json".to_owned()),
             self.election_timeout.map(|millis| format!("--election-timeout={millis}ms")),
             self.request_timeout.map(|millis| format!("--request-timeout={millis}ms")),
+            self.io_threads.map(|count| format!("--io-threads={count}")),
+            self.io_threads_always_active.then(|| "--io-threads-always-active".to_owned()),
             self.reset_default_user.then(|| "--reset-default-user".to_owned()),
             self.keep_slow_leaders.then(|| "--keep-slow-leaders".to_owned()),
         ];

@@ -254,6 +254,15 @@ pub struct MemoryShare {
     pub buffers: u64,
 }
 
+/// The buffers of a driver's IO threads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct IoBuffers {
+    /// For requests on their way to the node.
+    pub request_bytes: u64,
+    /// For replies on their way to the sockets.
+    pub reply_bytes: u64,
+}
+
 /// A node's memory use and limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUse {
@@ -267,6 +276,8 @@ pub struct MemoryUse {
     pub others: MemoryShare,
     /// The driver's buffers with frames of this node's log, bytes.
     pub frame_bytes: u64,
+    /// The buffers of this node's IO threads.
+    pub io: IoBuffers,
     /// The most that the process keeps for reuse, such as empty buffers and interpreters, bytes.
     pub kept_bytes_max: u64,
 }

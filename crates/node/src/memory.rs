@@ -58,6 +58,8 @@ impl Node {
         shards.count_buffers(&mut used);
         clients.count_buffers(&mut used, now.time);
         used[Buffer::Disk] += memory.frame_bytes;
+        used[Buffer::Requests] += memory.io.request_bytes;
+        used[Buffer::Replies] += memory.io.reply_bytes;
         used[Buffer::Pool] = cx.pool.capacity() as u64;
         let unsent: usize = cx.peers.map.values().map(|peer| peer.unsent).sum();
         used[Buffer::Links] = (unsent + cx.links.unfinished_bytes()) as u64;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use flotilla_node::{FileOutcome, FileTask};
 use flotilla_shard::{Layout, NodeId};
 
+use crate::io_threads::IoThreads;
 use crate::tls::TlsConfig;
 
 /// The setting of an optional port.
@@ -51,6 +52,8 @@ pub struct Config {
     /// The memory limit of the process with all its nodes, bytes; `None` for a share of the
     /// machine's or the container's memory.
     pub max_memory: Option<u64>,
+    /// The threads for client sockets; the same for all nodes of a process.
+    pub io_threads: IoThreads,
     /// The process that this one must not outlive.
     pub parent: Option<u32>,
     /// The ways in for clients, beyond the ports above.

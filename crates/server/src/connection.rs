@@ -2,6 +2,7 @@
 
 use std::io::{self, Write as _};
 use std::net::Shutdown;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_node::{ConnId, TcpState};
@@ -63,6 +64,24 @@ pub(crate) enum Encryption {
     Tls(Box<Session>),
 }
 
+impl Encryption {
+    /// Whether encrypted bytes wait to be written.
+    pub(crate) fn has_unsent(&self) -> bool {
+        matches!(self, Self::Tls(session) if session.has_unsent())
+    }
+}
+
+/// The thread that may use a socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loan {
+    /// The lane.
+    None,
+    /// The IO thread with this index.
+    Lent(usize),
+    /// An IO thread that has yet to return the socket.
+    Recalled,
+}
+
 /// One connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -72,9 +91,13 @@ pub(crate) struct Connection {
     pub(crate) name: Option<Box<str>>,
     /// The `host:port` to which the socket is relayed once the node has closed the connection.
     pub(crate) relay_to: Option<Box<str>>,
-    /// The socket.
-    pub(crate) socket: TcpStream,
-    /// The encryption between the socket and the node.
+    /// The socket, which is shared only during a loan.
+    pub(crate) socket: Arc<TcpStream>,
+    /// The thread that may use the socket.
+    pub(crate) loan: Loan,
+    /// The number of writes in a row that an IO thread could have made.
+    pub(crate) short_writes: u8,
+    /// The encryption between the socket and the node. During a loan, the IO thread has it.
     pub(crate) encryption: Encryption,
     /// The kind of the remote side.
     pub(crate) kind: Kind,
@@ -131,7 +154,9 @@ impl Connection {
             id,
             name: None,
             relay_to: None,
-            socket,
+            socket: Arc::new(socket),
+            loan: Loan::None,
+            short_writes: 0,
             encryption: Encryption::None,
             kind,
             preface_bytes: 0,
@@ -157,10 +182,11 @@ impl Connection {
     pub(crate) fn write(&mut self, spent: &mut Vec<Vec<u8>>) -> io::Result<bool> {
         let Encryption::Tls(session) = &mut self.encryption else {
             let before = self.outbox.len();
-            self.outbox.write_to(&mut self.socket, spent)?;
+            self.outbox.write_to(&mut &*self.socket, spent)?;
             return Ok(self.outbox.len() < before);
         };
-        let mut socket = session.over(&mut self.socket);
+        let mut plain = &*self.socket;
+        let mut socket = session.over(&mut plain);
         self.outbox.write_to(&mut socket, spent)?;
         match socket.flush() {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
@@ -168,10 +194,9 @@ impl Connection {
         }
     }
 
-    /// Whether any bytes are unsent.
+    /// Whether any bytes are unsent, or may be unsent at an IO thread.
     pub(crate) fn has_unsent(&self) -> bool {
-        !self.outbox.is_empty()
-            || matches!(&self.encryption, Encryption::Tls(tls) if tls.has_unsent())
+        !self.outbox.is_empty() || self.encryption.has_unsent() || self.loan != Loan::None
     }
 
     /// Whether a TLS handshake is in progress or may still begin.
@@ -234,7 +259,7 @@ impl Connection {
         if let Encryption::Tls(session) = &mut self.encryption {
             session.end();
             // All other bytes are sent, so the alert fits. If not, the shutdown still follows.
-            let _ = session.over(&mut self.socket).flush();
+            let _ = session.over(&mut &*self.socket).flush();
         }
         let _ = self.socket.shutdown(Shutdown::Write);
         self.phase = Phase::Lingering;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_node::{
-    Event, FileOutcome, FileTask, Freshness, Node, Notice, Now, Output, Unchanged, Users,
+    Event, FileOutcome, FileTask, Freshness, Node, Notice, Now, Output, Process, Unchanged, Users,
 };
 use flotilla_raft::{Index, SnapshotMeta, Time};
 use flotilla_shard::ShardId;
@@ -597,10 +597,12 @@ impl Lane {
         Ok(())
     }
 
-    /// Gives the node this thread's CPU time, and probes the disk if the node asks for that.
+    /// Reports this thread's CPU time, and probes the disk if the node asks for that.
     fn feed_meters(&mut self) -> Result<(), ServerError> {
         let now = self.clock.now();
-        self.node.note_cpu_time(now, usage::thread_micros());
+        let cpu_micros = usage::thread_micros();
+        self.node.note_cpu_time(now, cpu_micros);
+        self.network.judge_load(Instant::now(), Duration::from_micros(cpu_micros));
         if self.node.take_disk_probe(now) { self.disk_probe.enqueue(()) } else { Ok(()) }
     }
 
@@ -613,7 +615,8 @@ impl Lane {
         self.node.handle(now, Event::Disk(disk));
         self.node.note_connections(self.network.accepted_sockets(), self.network.accepted_max());
         if let Some(memory) = &self.memory {
-            let memory = memory.measure(&mut self.node, self.frames.bytes());
+            let memory =
+                memory.measure(&mut self.node, self.frames.bytes(), self.network.io_buffers());
             self.node.handle(now, Event::Memory(memory));
             self.compaction.on_measurement(&memory, Instant::now());
         }
@@ -684,7 +687,7 @@ impl Lane {
             return;
         }
         self.published = Some(now);
-        self.node.note_process(usage::process());
+        self.node.note_process(Process { io: self.network.io_activity(), ..usage::process() });
         log::logger().flush();
         if self.publishes {
             self.shared.set_protected(self.node.is_protected());

@@ -11,6 +11,7 @@
 //! | thread | does |
 //! |---|---|
 //! | lane (the first node's is the caller's) | sockets, the node, frames of the log while the disk is fast |
+//! | IO threads (`io-threads` less one) | reads, writes and encryption for clients, while the lane is busy |
 //! | log writer | frames of the log while the disk is slow |
 //! | file maker | new segments, for which the log may wait |
 //! | file remover | removing obsolete files |
@@ -34,6 +35,7 @@
 mod admin;
 mod allocator;
 mod backup;
+mod batch_channel;
 mod clock;
 mod compaction;
 mod config;
@@ -44,6 +46,7 @@ mod dump;
 mod frames;
 mod helper;
 mod http_log;
+mod io_threads;
 mod lane;
 mod limits;
 mod memory;
@@ -86,6 +89,8 @@ pub use flotilla_node::{
     Startup, Status, Timeouts, Tolerance, Users, Voter, memory_bytes, refusal_of_limit,
 };
 pub use flotilla_storage::Options as StorageOptions;
+pub use io_threads::IoThreads;
+pub use limits::IO_THREADS_MAX;
 pub use memory::default_limit as default_memory_limit;
 pub use own_address::{is_local, resolve};
 pub use ports::{

@@ -26,5 +26,15 @@ pub(crate) const HTTP_CONNECTIONS_MAX: usize = 32;
 /// The node closes further ones. Each takes two threads, and counts as two clients.
 pub(crate) const RELAYS_MAX: usize = 256;
 
+/// Threads for the sockets of a node (`--io-threads`).
+///
+/// The node does not start with more.
+pub const IO_THREADS_MAX: u16 = 256;
+
+/// Bytes between a node's event loop and its IO threads, in each direction.
+///
+/// Further requests stay in their sockets, and the event loop writes further replies itself.
+pub(crate) const IO_WINDOW_BYTES: usize = 2 << 20;
+
 // One long reply closes no connection.
 const _: () = assert!(FORWARDED_REPLY_BYTES_MAX < CLIENT_UNSENT_BYTES_MAX);

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
-use flotilla_node::{MemoryShare, MemoryUse, Node};
+use flotilla_node::{IoBuffers, MemoryShare, MemoryUse, Node};
 use flotilla_shard::Layout;
 use rustix::process::{Resource, getrlimit};
 
@@ -65,7 +65,7 @@ impl Memory {
 
     /// Measures the process for the node of this thread, and adopts a limit that its client has
     /// set.
-    pub(crate) fn measure(&self, node: &mut Node, frame_bytes: u64) -> MemoryUse {
+    pub(crate) fn measure(&self, node: &mut Node, frame_bytes: u64, io: IoBuffers) -> MemoryUse {
         let mut shared = self.shared.lock().expect("no thread panics with the lock");
         if let Some(bytes) = node.take_max_memory() {
             shared.changed = Some(bytes).filter(|bytes| *bytes > 0);
@@ -87,6 +87,7 @@ impl Memory {
             other_nodes: here as u32 - 1,
             others,
             frame_bytes,
+            io,
             kept_bytes_max: HEADROOM_BYTES_MIN / 4,
         }
     }
@@ -104,7 +105,7 @@ fn within_container(bytes: u64) -> u64 {
 }
 
 /// Counts the layout's nodes on this node's host.
-fn nodes_on_host(layout: &Layout, me: flotilla_shard::NodeId) -> usize {
+pub(crate) fn nodes_on_host(layout: &Layout, me: flotilla_shard::NodeId) -> usize {
     let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
     let own = layout.address(me).and_then(host);
     layout.nodes.iter().filter(|address| host(address) == own).count()

@@ -5,9 +5,14 @@
 //! a readable connection that is not blocked is in one of the two `ready` lists; a connection with
 //! unsent bytes is in one of the two `dirty` lists or waits for its socket to become writable.
 //! These lists may also name removed connections, so that a close walks no list.
+//!
+//! A busy lane leaves the reads and writes of its clients to IO threads ([`lending`]).
 
 mod encryption;
 mod inputs;
+mod io_thread;
+mod lending;
+mod load;
 mod outputs;
 mod readiness;
 mod relay;
@@ -29,6 +34,7 @@ use mio::{Token, Waker};
 use crate::connection::{Connection, HALF_CLOSED_TIMEOUT, Kind, Phase};
 use crate::tls::Tls;
 use crate::unix_socket::UnixSocket;
+use lending::Lending;
 use readiness::Readiness;
 use resolver::Resolver;
 pub(crate) use silence::{HOST_SILENCE, Silence};
@@ -59,6 +65,7 @@ pub(crate) struct Network {
     seen: mio::Events,
     waker: Arc<Waker>,
     resolver: Resolver,
+    lending: Lending,
     listeners: Vec<Listener>,
     connections: Vec<Option<Connection>>,
     free: Vec<usize>,
@@ -127,6 +134,7 @@ impl Network {
             seen: mio::Events::with_capacity(EVENTS),
             resolver: Resolver::new(Arc::clone(&waker)),
             waker,
+            lending: Lending::new(),
             listeners: Vec::new(),
             connections: Vec::new(),
             free: Vec::new(),
@@ -218,15 +226,15 @@ impl Network {
 
     fn listen_as(
         &mut self,
-        mut socket: ListeningSocket,
+        socket: ListeningSocket,
         port_kind: PortKind,
         only_tls: bool,
     ) -> io::Result<()> {
         let token = Token(FIRST_LISTENER + self.listeners.len());
         assert!(token.0 < FIRST_CONNECTION, "a lane has few listeners");
-        match &mut socket {
+        match &socket {
             ListeningSocket::Tcp(socket) => self.readiness.add(socket, token)?,
-            ListeningSocket::Unix(socket) => self.readiness.add(&mut socket.listener, token)?,
+            ListeningSocket::Unix(socket) => self.readiness.add(&socket.listener, token)?,
         }
         self.listeners.push(Listener { socket, port_kind, only_tls, ready: true, retry_at: None });
         Ok(())
@@ -237,6 +245,7 @@ impl Network {
         self.listeners.clear();
         self.ready_clients.clear();
         self.stopping = true;
+        self.recall_all();
     }
 
     /// Whether any client waits for a reply or has unsent bytes.
@@ -250,6 +259,11 @@ impl Network {
 
     /// Polls the sockets, waiting up to `timeout` for one to become ready.
     pub(crate) fn poll(&mut self, timeout: Duration) -> io::Result<()> {
+        if self.lending.has_lost_thread {
+            return Err(io::Error::other(
+                "an IO thread has exited unexpectedly, which is a bug: see the lines above",
+            ));
+        }
         let mut seen = std::mem::replace(&mut self.seen, mio::Events::with_capacity(0));
         self.readiness.wait(timeout, &mut seen)?;
         for event in &seen {
@@ -356,7 +370,8 @@ impl Network {
 
     /// Removes a connection from the table.
     fn take(&mut self, at: usize) -> Option<Connection> {
-        let connection = self.connections[at].take()?;
+        let mut connection = self.connections[at].take()?;
+        self.lending.recall(at, &mut connection);
         self.index_by_id.remove(&connection.id);
         if connection.id < ConnId::FIRST_DIALED {
             self.accepted_open -= 1;
@@ -366,9 +381,9 @@ impl Network {
         Some(connection)
     }
 
-    fn insert(&mut self, mut connection: Connection) -> io::Result<usize> {
+    fn insert(&mut self, connection: Connection) -> io::Result<usize> {
         let at = self.free.last().copied().unwrap_or(self.connections.len());
-        self.readiness.add(&mut connection.socket, token(at))?;
+        self.readiness.add(&*connection.socket, token(at))?;
         if at == self.connections.len() {
             self.connections.push(None);
         } else {

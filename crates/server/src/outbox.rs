@@ -50,6 +50,15 @@ impl Outbox {
         }
     }
 
+    /// Puts bytes in front of a queue whose first buffer is wholly unsent.
+    pub(crate) fn prepend(&mut self, bytes: &[u8]) {
+        if !bytes.is_empty() {
+            assert_eq!(self.sent, 0, "no later byte was sent");
+            self.unsent += bytes.len();
+            self.pieces.push_front(bytes.to_vec());
+        }
+    }
+
     /// Writes until the queue is empty or the socket would block; an error is fatal for the
     /// connection. Sent buffers go to `spent` for reuse.
     pub(crate) fn write_to(

@@ -21,7 +21,7 @@ use crate::network::Network;
 use crate::start::run_node;
 use crate::watch::SharedState;
 use crate::worker::{Wake, spawn};
-use crate::{console, process_setup};
+use crate::{console, io_threads, process_setup};
 
 /// Runs nodes until the process receives a stop request. Errors are fatal; the caller prints the
 /// error and exits with 1.
@@ -47,17 +47,20 @@ fn reexec() -> ServerError {
 
 fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
     crate::memory::fit_address_space(nodes.len())?;
-    let clients_max = process_setup::raise_descriptors(nodes.len());
+    let io_threads = nodes.first().map_or(1, |node| io_threads::count(node, nodes.len()));
+    let clients_max = process_setup::raise_descriptors(nodes.len(), io_threads - 1);
     process_setup::disable_huge_pages();
     process_setup::set_process_name();
     let parent = nodes.iter().find_map(|node| node.parent);
     let several = nodes.len() > 1;
     let memory = nodes.first().map(|node| Memory::of(node, nodes.len()));
     let (mut ready, mut lanes) = (Vec::new(), Lanes::default());
-    for node in nodes {
+    for mut node in nodes {
+        node.options.startup.settings.insert("io-threads".to_owned(), io_threads.to_string());
         let clients_max = node.listening.clients_max.map_or(clients_max, |it| it.min(clients_max));
         let mut network =
             Network::new(clients_max).map_err(ServerError::system("can't watch sockets"))?;
+        network.start_io_threads(io_threads - 1, node.io_threads.is_always_active)?;
         network.fit_timeouts(&node.options);
         network.number_clients_from(crate::start::random()?);
         let shared = Arc::new(SharedState::default());

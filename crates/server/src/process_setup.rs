@@ -22,6 +22,8 @@ use crate::worker::spawn;
 
 /// Descriptors that each node reserves for the log, snapshots, links and the HTTP port.
 const RESERVED_DESCRIPTORS: u64 = 128;
+/// An IO thread has a poller and a waker.
+const IO_THREAD_DESCRIPTORS: u64 = 2;
 
 /// The permission bits of the group and of other users.
 const NOT_OWNER: u32 = 0o077;
@@ -86,8 +88,8 @@ pub(crate) fn disable_huge_pages() {
 }
 
 /// Raises the limit of open files as far as allowed. Returns how many clients each of `nodes` nodes
-/// can then accept.
-pub(crate) fn raise_descriptors(nodes: usize) -> usize {
+/// can then accept, with `io_threads` threads beside each lane.
+pub(crate) fn raise_descriptors(nodes: usize, io_threads: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
     let allowed = match setrlimit(Resource::Nofile, raised) {
@@ -95,6 +97,7 @@ pub(crate) fn raise_descriptors(nodes: usize) -> usize {
         Err(_) => limit.current,
     };
     let each = allowed.unwrap_or(u64::MAX) / nodes.max(1) as u64;
-    let clients = each.saturating_sub(RESERVED_DESCRIPTORS);
+    let clients =
+        each.saturating_sub(RESERVED_DESCRIPTORS + IO_THREAD_DESCRIPTORS * io_threads as u64);
     usize::try_from(clients.clamp(16, CLIENTS_MAX)).expect("a million fits")
 }

@@ -1,10 +1,11 @@
-//! Concurrency tests of the lane with its workers, its senders and the watchdog, over thousands of
+//! Concurrency tests of the lane with its workers, IO threads and watchdog, over thousands of
 //! interleavings. Shuttle runs the product's code on one thread and picks the next thread at every
 //! step. A lane that sleeps with work pending is a deadlock, which Shuttle reports with the
 //! schedule that caused it. `cargo xtask threads` runs these tests.
 //!
 //! Shuttle does not model weak memory ordering. The code does not depend on it: all data passes
-//! through channels and mutexes, except a few counters and flags for which any value is valid.
+//! through channels and mutexes, except a few counters and flags for which any value is valid,
+//! and the windows of the IO threads, which are sequentially consistent.
 //!
 //! | injected bug | result |
 //! | the lane is woken before the message is in its channel | a deadlock, in two scenarios |
@@ -21,6 +22,7 @@ use shuttle::sync::mpsc::channel;
 use shuttle::sync::{Condvar, Mutex};
 use shuttle::{Config, Runner, thread};
 
+use crate::batch_channel::{End, WakeOnDrop, ends};
 use crate::disk::FileDisk;
 use crate::frames::Frames;
 use crate::probe::WriteMode;
@@ -79,15 +81,6 @@ impl Wake for TestWaker {
     }
 }
 
-/// A guard that wakes a test lane when dropped.
-struct WakeOnDrop(Arc<TestWaker>);
-
-impl Drop for WakeOnDrop {
-    fn drop(&mut self) {
-        self.0.wake();
-    }
-}
-
 #[test]
 fn a_lane_sees_every_answer_in_order() {
     run_many_schedules(|| {
@@ -112,7 +105,7 @@ fn a_lane_sees_every_answer_in_order() {
 fn a_worker_ends_with_its_lane() {
     run_many_schedules(|| {
         let (wakeup, ended) = (Arc::new(TestWaker::default()), Arc::new(TestWaker::default()));
-        let wake_on_drop = WakeOnDrop(Arc::clone(&ended));
+        let wake_on_drop = WakeOnDrop(ended.clone());
         let same = move |job: u64| {
             let _alive = &wake_on_drop;
             Some(job)
@@ -186,6 +179,66 @@ fn a_lane_that_turns_is_alive_and_one_that_does_not_is_stuck() {
         let stuck = (0..=STUCK_CHECKS).find(|_| watchdog.check_stuck());
         assert_eq!(stuck, Some(STUCK_CHECKS), "the lane has turned for the last time");
         assert!(!shared.is_alive());
+    });
+}
+
+/// The number of batches that each end of a channel sends.
+const BATCHES: u8 = 3;
+
+/// Sends and receives all batches, and sleeps without room as an IO thread does.
+fn exchange_batches(end: &mut End<u8, u8>, wakeup: &TestWaker) {
+    let mut sent = 0;
+    let mut received = 0;
+    loop {
+        for mut batch in end.receive().expect("the other end exists") {
+            assert!(batch.drain().eq([(received, &[received][..])]), "batches come in order");
+            received += 1;
+            end.release(batch);
+        }
+        while sent < BATCHES && end.has_room() {
+            end.push_with(sent, |bytes| bytes.push(sent));
+            end.flush();
+            sent += 1;
+        }
+        if sent == BATCHES && received == BATCHES {
+            return;
+        }
+        wakeup.sleep();
+    }
+}
+
+fn batches_cross(window_bytes: usize) {
+    let lane_wakeup = Arc::new(TestWaker::default());
+    let io_wakeup = Arc::new(TestWaker::default());
+    let (mut of_lane, mut of_thread) = ends(lane_wakeup.clone(), io_wakeup.clone(), window_bytes);
+    let io_thread = thread::spawn(move || {
+        exchange_batches(&mut of_thread, &io_wakeup);
+        of_thread
+    });
+    exchange_batches(&mut of_lane, &lane_wakeup);
+    io_thread.join().expect("no panic");
+    assert_eq!((of_lane.incoming_bytes(), of_lane.outgoing_bytes()), (0, 0));
+}
+
+#[test]
+fn lane_and_io_thread_miss_no_batch() {
+    run_many_schedules(|| batches_cross(usize::MAX));
+}
+
+#[test]
+fn freed_window_wakes_its_sender() {
+    run_many_schedules(|| batches_cross(1));
+}
+
+#[test]
+fn dropped_end_wakes_the_other_end() {
+    run_many_schedules(|| {
+        let wakeup = Arc::new(TestWaker::default());
+        let (kept, dropped) = ends::<u8, u8>(wakeup.clone(), Arc::new(TestWaker::default()), 1);
+        thread::spawn(move || drop(dropped));
+        while kept.receive().is_ok() {
+            wakeup.sleep();
+        }
     });
 }
 

@@ -15,10 +15,9 @@ pub(crate) fn process() -> Process {
     let (id, resident_bytes) = (std::process::id(), resident_memory());
     let unknown = Process { id, resident_bytes, ..Process::default() };
     getrusage(UsageWho::RUSAGE_SELF).map_or(unknown, |usage| Process {
-        id,
-        resident_bytes,
         user_micros: micros(usage.user_time()),
         system_micros: micros(usage.system_time()),
+        ..unknown
     })
 }
 

@@ -15,7 +15,7 @@ use crate::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use crate::sync::thread;
 
 /// A worker that has had no job for this long releases its unused memory.
-const IDLE_AFTER: Duration = Duration::from_secs(1);
+pub(crate) const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 /// Ends a lane's current sleep or, if the lane is awake, its next one.
 pub(crate) trait Wake: fmt::Debug + Send + Sync {

@@ -4,7 +4,7 @@
 
 /// Families of directives that tune mechanisms which a node lacks, or those of Redis's modules.
 const PREFIXES: &str = "active-defrag- aof- array- bf- cf- cluster- commandlog- crash- hash-max- \
-    io-threads lazyfree- list-max- max-new- oom-score- rdb- repl- replica- search- shutdown- \
+    io-threads- lazyfree- list-max- max-new- oom-score- rdb- repl- replica- search- shutdown- \
     slave- slowlog-entry- slot-migration- stream-idmp- syslog- tls-session- ts- vset- \
     bf. json. lua. search.";
 

@@ -23,6 +23,7 @@ mod health;
 mod hostile;
 mod inspect;
 mod interface;
+mod io_threads;
 mod jobs;
 mod lanes;
 mod logging;

@@ -265,6 +265,19 @@ pub struct Process {
     pub system_micros: u64,
     /// The resident memory, bytes; 0 if unknown.
     pub resident_bytes: u64,
+    /// The work of this node's IO threads.
+    pub io: IoActivity,
+}
+
+/// The work of a driver's IO threads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct IoActivity {
+    /// Whether the node is busy enough to use the threads.
+    pub is_active: bool,
+    /// The number of reads from clients.
+    pub reads: u64,
+    /// The number of writes to clients.
+    pub writes: u64,
 }
 
 /// A node as seen by another.

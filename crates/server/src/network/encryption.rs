@@ -63,7 +63,7 @@ impl Network {
             connection.encryption = Encryption::None;
             return self.receive(at, bytes, sink);
         }
-        let _ = connection.socket.write(ONLY_TLS);
+        let _ = connection.socket.as_ref().write(ONLY_TLS);
         self.refuse(at, "the connection does not use TLS, which this port requires");
         false
     }
@@ -107,7 +107,7 @@ impl Network {
         let Some(connection) = self.connections[at].as_mut() else { return false };
         let Encryption::Tls(session) = &mut connection.encryption else { return false };
         let was_open = session.is_open();
-        let stage = match session.decrypt(bytes, plaintext, &mut connection.socket) {
+        let stage = match session.decrypt(bytes, plaintext, &mut &*connection.socket) {
             Ok(stage) => stage,
             Err(reason) => {
                 self.refuse(at, &reason);
@@ -143,7 +143,7 @@ impl Network {
     pub(super) fn refuse_uncertified_node(&mut self, at: usize) {
         let Some(connection) = self.connections[at].as_mut() else { return };
         if matches!(connection.encryption, Encryption::None) {
-            let _ = connection.socket.write(b"-ERR links between nodes need TLS here\r\n");
+            let _ = connection.socket.as_ref().write(b"-ERR links between nodes need TLS here\r\n");
         }
         self.refuse(at, "nodes must present a certificate; see --tls-ca");
     }

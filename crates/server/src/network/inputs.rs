@@ -43,6 +43,9 @@ impl Network {
         if self.is_accepting {
             self.accept_all(sink);
         }
+        if self.lending.has_threads() {
+            self.collect_reports(sink);
+        }
         let ready = std::mem::take(&mut self.ready_clients);
         self.read_all(ready, sink);
         self.deliver_pending(sink);
@@ -77,7 +80,7 @@ impl Network {
         let mut left = READ_PER_TURN_BYTES;
         while left > 0 {
             let Some(connection) = self.connections[at].as_mut() else { return };
-            match connection.socket.read(buffer) {
+            match connection.socket.as_ref().read(buffer) {
                 Ok(0) => return self.on_end(at),
                 Ok(count) => {
                     left = left.saturating_sub(count);
@@ -164,6 +167,7 @@ impl Network {
     /// Rejects a client beyond the limit with an error reply.
     pub(super) fn reject_client(&mut self, at: usize) {
         if let Some(Connection { encryption, socket, .. }) = self.connections[at].as_mut() {
+            let socket = &mut &**socket;
             // Before the end of its handshake, TLS sends nothing.
             let _ = match encryption {
                 Encryption::Tls(session) => {

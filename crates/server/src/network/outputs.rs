@@ -8,7 +8,7 @@ use flotilla_node::{ConnId, Event};
 use mio::net::TcpStream;
 
 use super::{CLIENT_CONGESTED_BYTES, Network};
-use crate::connection::{Connection, FLUSH_TIMEOUT, Kind, Phase};
+use crate::connection::{Connection, FLUSH_TIMEOUT, Kind, Loan, Phase};
 use crate::console::{Level, log_line};
 use crate::limits::CLIENT_UNSENT_BYTES_MAX;
 use crate::ports::begin_to_connect;
@@ -46,7 +46,11 @@ impl Network {
     /// Writes the bytes queued for clients, until the sockets would block.
     pub(crate) fn flush_clients(&mut self) {
         let mut dirty = std::mem::take(&mut self.dirty_clients);
+        if self.lending.has_threads() {
+            self.lend_if_busy(&dirty);
+        }
         self.write_all(&mut dirty);
+        self.lending.flush();
         dirty.append(&mut self.dirty_clients);
         self.dirty_clients = dirty;
     }
@@ -67,12 +71,16 @@ impl Network {
         self.spent.pop()
     }
 
-    fn write(&mut self, at: usize) {
+    pub(super) fn write(&mut self, at: usize) {
         let Some(connection) = self.connections[at].as_mut() else { return };
         if connection.phase == Phase::Dialing {
             return;
         }
-        let result = connection.write(&mut self.spent);
+        let result = if connection.loan == Loan::None {
+            connection.write(&mut self.spent)
+        } else {
+            Ok(self.lending.send(at, connection, &mut self.spent))
+        };
         let unsent = connection.outbox.len();
         if matches!(result, Ok(true)) {
             // A client that is still reading its replies gets more time.
@@ -197,6 +205,9 @@ impl Network {
         let Some(&at) = self.index_by_id.get(&conn) else { return };
         if let Some(connection) = self.connections[at].as_mut() {
             connection.paused = paused;
+            if paused {
+                self.lending.recall(at, connection);
+            }
         }
         self.queue(at);
     }

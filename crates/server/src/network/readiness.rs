@@ -4,15 +4,16 @@
 //! 9.8 to 12.1.
 
 use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mio::event::Source;
+use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 use rustix::event::{PollFd, PollFlags};
 use rustix::time::Timespec;
 
-/// Watches all sockets of a lane.
+/// Watches all sockets of a lane or of an IO thread.
 #[derive(Debug)]
 pub(super) struct Readiness(Poll);
 
@@ -25,13 +26,19 @@ impl Readiness {
     }
 
     /// Registers a socket or a listener.
-    pub(super) fn add(&self, socket: &mut impl Source, token: Token) -> io::Result<()> {
-        self.0.registry().register(socket, token, Interest::READABLE | Interest::WRITABLE)
+    pub(super) fn add(&self, socket: &impl AsRawFd, token: Token) -> io::Result<()> {
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        self.0.registry().register(&mut SourceFd(&socket.as_raw_fd()), token, interest)
+    }
+
+    /// Registers a socket whose owner never waits for room to write.
+    pub(super) fn add_for_reading(&self, socket: &impl AsRawFd, token: Token) -> io::Result<()> {
+        self.0.registry().register(&mut SourceFd(&socket.as_raw_fd()), token, Interest::READABLE)
     }
 
     /// Stops watching a socket that stays open.
-    pub(super) fn remove(&self, socket: &mut impl Source) -> io::Result<()> {
-        self.0.registry().deregister(socket)
+    pub(super) fn remove(&self, socket: &impl AsRawFd) -> io::Result<()> {
+        self.0.registry().deregister(&mut SourceFd(&socket.as_raw_fd()))
     }
 
     /// Polls the sockets, waiting up to `timeout` for one to become ready.

@@ -33,14 +33,16 @@ impl Network {
 
     /// Hands a closed connection, whose replies are all sent, to a thread.
     pub(super) fn start_relay(&mut self, at: usize, address: String) {
-        let Some(mut connection) = self.take(at) else { return };
+        let Some(connection) = self.take(at) else { return };
         if self.relayed_sockets() >= 2 * RELAYS_MAX {
             return warn(&address, &format_args!("{RELAYS_MAX} relays are running"));
         }
-        if let Err(error) = self.readiness.remove(&mut connection.socket) {
+        if let Err(error) = self.readiness.remove(&*connection.socket) {
             return warn(&address, &error);
         }
-        let (client, place) = (TcpStream::from(connection.socket), Arc::clone(&self.relays));
+        let socket = Arc::into_inner(connection.socket).expect("a flushed socket is not lent");
+        let client = TcpStream::from(socket);
+        let place = Arc::clone(&self.relays);
         let target = address.clone();
         let started = spawn("relay", move || {
             if let Err(error) = relay(&client, &target) {

@@ -12,12 +12,12 @@ use super::*;
 
 /// The events delivered to the node, with the bytes of each connection joined.
 #[derive(Debug, Default)]
-struct Delivered {
+pub(super) struct Delivered {
     accepted: Vec<ConnId>,
-    received: HashMap<ConnId, Vec<u8>>,
-    closed: Vec<ConnId>,
-    ended: Vec<ConnId>,
-    congested: Vec<bool>,
+    pub(super) received: HashMap<ConnId, Vec<u8>>,
+    pub(super) closed: Vec<ConnId>,
+    pub(super) ended: Vec<ConnId>,
+    pub(super) congested: Vec<bool>,
     unsent: Vec<usize>,
     dialed: Vec<(ConnId, bool)>,
 }
@@ -39,20 +39,20 @@ impl Delivered {
         }
     }
 
-    fn bytes(&self, conn: ConnId) -> usize {
+    pub(super) fn bytes(&self, conn: ConnId) -> usize {
         self.received.get(&conn).map_or(0, Vec::len)
     }
 }
 
 /// A network with one port, and the events that the network has delivered.
-struct World {
-    network: Network,
-    delivered: Delivered,
+pub(super) struct World {
+    pub(super) network: Network,
+    pub(super) delivered: Delivered,
     port: u16,
 }
 
 impl World {
-    fn new(accepted_max: usize) -> Self {
+    pub(super) fn new(accepted_max: usize) -> Self {
         let mut network = Network::new(accepted_max).expect("sockets can be watched");
         let listener =
             crate::listen(IpAddr::V4(Ipv4Addr::LOCALHOST), 0).expect("some port is free");
@@ -61,11 +61,11 @@ impl World {
         Self { network, delivered: Delivered::default(), port }
     }
 
-    fn client(&self) -> Client {
+    pub(super) fn client(&self) -> Client {
         Client::connect(("127.0.0.1", self.port)).expect("the network listens")
     }
 
-    fn turn(&mut self) {
+    pub(super) fn turn(&mut self) {
         self.network.poll(Duration::from_millis(5)).expect("sockets can be watched");
         let delivered = &mut self.delivered;
         self.network.deliver(&mut |event| delivered.record(event));
@@ -74,7 +74,7 @@ impl World {
     }
 
     /// Runs turns until `done`; panics if that takes too long.
-    fn until(&mut self, mut done: impl FnMut(&Delivered) -> bool) {
+    pub(super) fn until(&mut self, mut done: impl FnMut(&Delivered) -> bool) {
         let end = Instant::now() + Duration::from_secs(20);
         while !done(&self.delivered) {
             assert!(Instant::now() < end, "timed out; closed: {:?}", self.delivered.closed);
@@ -83,12 +83,12 @@ impl World {
     }
 
     /// Runs enough turns for pending events to arrive.
-    fn rest(&mut self) {
+    pub(super) fn rest(&mut self) {
         (0..20).for_each(|_| self.turn());
     }
 }
 
-const FIRST: ConnId = ConnId(1);
+pub(super) const FIRST: ConnId = ConnId(1);
 
 #[test]
 fn what_is_queued_leaves_before_a_close_whatever_the_client_sends() {

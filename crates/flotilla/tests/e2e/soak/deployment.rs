@@ -12,6 +12,7 @@ use super::plan::Plan;
 use super::roster::{Duty, Roster};
 use super::session::Session;
 use crate::archive;
+use crate::io_threads::threaded_io;
 use crate::memory::resident_max;
 use crate::support::{
     Cluster, ClusterExt as _, PATIENCE, Process, Resident, is_running, program, released_program,
@@ -25,6 +26,8 @@ pub(super) const RELEASED_LEVEL: u8 = 3;
 /// The memory limit of each node, bytes.
 pub(super) const MEMORY_LIMIT: u64 = 32 << 20;
 
+/// The paced workloads never make a node busy, so the nodes use their IO threads under any load.
+const IO_THREADS: [&str; 2] = ["--io-threads=3", "--io-threads-always-active"];
 /// The password that replaces the one of the nodes' file.
 const LATER_PASSWORD: &str = "the-later-password";
 /// The time between two looks at the processes.
@@ -106,7 +109,9 @@ impl Deployment {
 
     /// Starts the node of a place with that place's program.
     pub(super) fn start_node(&mut self, place: usize) {
-        self.with_program(self.old_places.contains(&place), |nodes| nodes.start_node(place));
+        let is_old = self.old_places.contains(&place);
+        let flags: &[&str] = if is_old { &[] } else { &IO_THREADS };
+        self.with_program(is_old, |nodes| nodes.start_node_with(place, flags));
     }
 
     fn with_program<T>(&mut self, is_old: bool, act: impl FnOnce(&mut Cluster) -> T) -> T {
@@ -231,6 +236,16 @@ impl Deployment {
             let findings = status["health"]["findings"].to_string();
             findings.contains(&format!("node {} {claim}:", node["id"])).then_some(())
         });
+    }
+
+    /// Fails unless IO threads have read and written on each node of this version.
+    pub(super) fn check_io_threads(&self) {
+        for place in self.nodes.running().into_iter().filter(|it| !self.old_places.contains(it)) {
+            let mut session = self.session(0).with_node(self.nodes.address(place));
+            wait_for(&format!("the IO threads of node {place} have served"), || {
+                (threaded_io(&session.run("INFO stats").ok()?) > 0).then_some(())
+            });
+        }
     }
 
     /// Fails if the node at a place has logged a panic, which may have halted only one replica.

@@ -123,6 +123,7 @@ fn soak(plan: Plan, shards: u64) {
     session.insist("the last audit", |session| audit::check(session, ledger, &ledger.counts()));
     cluster.start_archiver();
     cluster.wait_until_well();
+    cluster.check_io_threads();
     eprintln!("{}", ledger.summary());
     for name in rare() {
         ledger.report(name, &format!("fewer than {least} successes"));

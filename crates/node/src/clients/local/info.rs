@@ -122,6 +122,7 @@ fn server(inputs: &Inputs<'_>, lines: &mut Lines) {
     if let Some(file) = &inputs.view.options().startup.config_file {
         lines.field("config_file", file);
     }
+    lines.field("io_threads_active", u8::from(inputs.view.process().io.is_active));
     lines.field("arch_bits", usize::BITS);
     lines.field("os", std::env::consts::OS);
     if let Some(node) = status.nodes.iter().find(|node| node.id == status.me) {
@@ -244,6 +245,9 @@ fn stats(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("tracking_total_prefixes", tracking.prefixes);
     lines.field("tracking_invalidations", tracking.invalidations);
     lines.field("tracking_losses", tracking.losses);
+    let io = inputs.view.process().io;
+    lines.field("io_threaded_reads_processed", io.reads);
+    lines.field("io_threaded_writes_processed", io.writes);
     lines.field("sentinel_switches", inputs.status.sentinel.switches);
     lines.field("longest_turn_usec", inputs.status.longest_turn_micros);
     lines.field("longest_turn_lately_usec", inputs.status.longest_turn_lately_micros);

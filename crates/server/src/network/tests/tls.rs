@@ -10,7 +10,7 @@ use crate::tls::{Tls, TlsClient, TlsConfig, TlsStream};
 
 impl World {
     /// Creates a network that accepts or requires TLS.
-    fn with_tls(config: TlsConfig) -> Self {
+    pub(crate) fn with_tls(config: TlsConfig) -> Self {
         let mut world = Self::new(10);
         let tls = Arc::new(Tls::read(config).expect("the files are right"));
         let only = tls.is_required();
@@ -20,7 +20,7 @@ impl World {
     }
 
     /// Runs turns until a client on its own thread has finished.
-    fn serve<T>(&mut self, client: JoinHandle<T>) -> T {
+    pub(crate) fn serve<T>(&mut self, client: JoinHandle<T>) -> T {
         while !client.is_finished() {
             self.turn();
         }
@@ -28,7 +28,11 @@ impl World {
     }
 
     /// Connects as a client that trusts the authority and has a certificate, if one is named.
-    fn tls_client(&self, files: &Files, certificate: Option<(&Files, &str)>) -> TlsStream {
+    pub(crate) fn tls_client(
+        &self,
+        files: &Files,
+        certificate: Option<(&Files, &str)>,
+    ) -> TlsStream {
         let own = certificate.map(|(files, name)| (files.path(name), files.key(name)));
         let own = own.as_ref().map(|(chain, key)| (chain, key));
         let client = TlsClient::read(&files.path("ca"), own).expect("valid TLS files");

@@ -390,6 +390,7 @@ fn info_has_redis_sections() {
         &format!(
             "# Server\r\nredis_version:7.4.0\r\nflotilla_version:{}\r\nredis_mode:standalone\r\n\
              process_id:77\r\n\
+             io_threads_active:1\r\n\
              arch_bits:{}\r\nos:{}\r\nnode_name:{}\r\nrun_id:{}00000002\r\ntcp_port:7001\r\n\
              server_time_usec:1700000000123000\r\nwall_clock_shift_ms:-3\r\n\
              shard_clock_ahead_ms:3600000\r\nuptime_in_seconds:90\r\nuptime_in_days:0\r\n\
@@ -423,6 +424,7 @@ fn info_has_redis_sections() {
          latest_fork_usec:0\r\ntotal_forks:0\r\npubsub_channels:2\r\npubsub_patterns:1\r\n\
          pubsubshard_channels:0\r\ntracking_total_keys:0\r\ntracking_total_items:0\r\n\
          tracking_total_prefixes:0\r\ntracking_invalidations:0\r\ntracking_losses:0\r\n\
+         io_threaded_reads_processed:5\r\nio_threaded_writes_processed:6\r\n\
          sentinel_switches:0\r\n\
          longest_turn_usec:900\r\nlongest_turn_lately_usec:80\r\n\r\n\
          # Replication\r\nrole:master\r\nconnected_slaves:0\r\n\

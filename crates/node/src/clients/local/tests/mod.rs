@@ -172,6 +172,7 @@ impl View for World {
             user_micros: 3_000_040,
             system_micros: 1_500_000,
             resident_bytes: 3 << 20,
+            io: crate::IoActivity { is_active: true, reads: 5, writes: 6 },
         }
     }
 }

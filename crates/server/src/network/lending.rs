@@ -1,0 +1,281 @@
+//! A busy lane lends the sockets of its clients to [IO threads](super::io_thread).
+//!
+//! A loan covers only the regular case: an open client that reads its replies. The lane keeps the
+//! [`Connection`], and treats the channel to the thread like the socket's buffer. For all else the
+//! lane *recalls* the socket: a full socket or window, a long reply, a pause, a close, a stop. So
+//! handshakes, back pressure, limits and deadlines have one implementation, on the lane.
+//!
+//! ```text
+//!               lend                   recall                  Report::Returned
+//! Loan::None ────────► Loan::Lent ────────────► Loan::Recalled ────────────────► Loan::None
+//! ```
+//!
+//! # Invariants
+//! - During a loan, the lane does not poll, read or write the socket.
+//! - While a socket is recalled, replies wait in the outbox, where the node's limits count them.
+//!   The thread's unsent bytes then go in front of those replies.
+//! - A loan counts as unsent bytes, so a close and a stop wait for the socket's return.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use flotilla_node::{ConnId, Event, IoActivity, IoBuffers};
+
+use super::io_thread::{self, Halt, LaneEnd, Order, Report};
+use super::load::Load;
+use super::{Network, READ_BUFFER_BYTES, token};
+use crate::config::ServerError;
+use crate::connection::{Connection, Encryption, Kind, Loan, Phase};
+use crate::limits::IO_WINDOW_BYTES;
+
+/// The lane writes longer replies itself: they would take a copy, and then fill the socket.
+const LENT_REPLY_BYTES_MAX: usize = 64 << 10;
+/// A loan costs four system calls, so a client must first have had this many short writes in a row.
+const WRITES_BEFORE_LOAN: u8 = 8;
+/// A thread gets this many clients before the next thread gets any, so that wake-ups are shared.
+const CLIENTS_PER_THREAD_MIN: usize = 8;
+
+/// A lane's side of its IO threads.
+#[derive(Debug)]
+pub(super) struct Lending {
+    threads: Vec<Borrower>,
+    load: Load,
+    /// Whether the lane lends sockets under any load.
+    is_always_active: bool,
+    /// Whether a thread has ended, which only a panic causes.
+    pub(super) has_lost_thread: bool,
+    reads: u64,
+    writes: u64,
+}
+
+#[derive(Debug)]
+struct Borrower {
+    channel: LaneEnd,
+    clients: usize,
+}
+
+impl Lending {
+    /// Creates the state of a lane without threads.
+    pub(super) fn new() -> Self {
+        Self {
+            threads: Vec::new(),
+            load: Load::new(Instant::now()),
+            is_always_active: false,
+            has_lost_thread: false,
+            reads: 0,
+            writes: 0,
+        }
+    }
+
+    /// Passes the outbox of a lent client to its thread, or else recalls the socket. Returns
+    /// whether the thread took the bytes.
+    pub(super) fn send(
+        &mut self,
+        at: usize,
+        connection: &mut Connection,
+        spent: &mut Vec<Vec<u8>>,
+    ) -> bool {
+        let Loan::Lent(thread) = connection.loan else { return false };
+        let channel = &mut self.threads[thread].channel;
+        let is_taken = connection.phase == Phase::Open
+            && connection.outbox.len() <= LENT_REPLY_BYTES_MAX
+            && channel.has_room();
+        if is_taken {
+            channel
+                .push_with((at, Order::Send), |bytes| connection.outbox.write_to(bytes, spent))
+                .expect("a vector takes all bytes");
+            self.writes += 1;
+        }
+        // A lane that has calmed down takes each client back at its next reply.
+        if !is_taken || !self.is_active() {
+            self.recall(at, connection);
+        }
+        is_taken
+    }
+
+    /// Asks for the return of a socket, if the socket is lent.
+    pub(super) fn recall(&mut self, at: usize, connection: &mut Connection) {
+        let Loan::Lent(thread) = connection.loan else { return };
+        connection.loan = Loan::Recalled;
+        self.threads[thread].clients -= 1;
+        self.threads[thread].channel.push((at, Order::Recall));
+    }
+
+    /// Sends each thread its batch.
+    pub(super) fn flush(&mut self) {
+        for thread in &mut self.threads {
+            thread.channel.flush();
+        }
+    }
+
+    fn lend(&mut self, at: usize, connection: &mut Connection) {
+        let fullness = |thread: &usize| self.threads[*thread].clients / CLIENTS_PER_THREAD_MIN;
+        let thread = (0..self.threads.len()).min_by_key(fullness).expect("the lane has threads");
+        connection.loan = Loan::Lent(thread);
+        connection.short_writes = 0;
+        connection.readable = false;
+        connection.queued = false;
+        let order = Order::Lend {
+            id: connection.id,
+            socket: Arc::clone(&connection.socket),
+            encryption: std::mem::replace(&mut connection.encryption, Encryption::None),
+        };
+        self.threads[thread].clients += 1;
+        self.threads[thread].channel.push((at, order));
+    }
+
+    pub(super) fn has_threads(&self) -> bool {
+        !self.threads.is_empty()
+    }
+
+    fn is_active(&self) -> bool {
+        self.has_threads() && (self.is_always_active || self.load.is_busy())
+    }
+}
+
+impl Network {
+    /// Starts `count` IO threads beside the lane.
+    pub(crate) fn start_io_threads(
+        &mut self,
+        count: usize,
+        is_always_active: bool,
+    ) -> Result<(), ServerError> {
+        for _ in 0..count {
+            let channel = io_thread::start(self.waker(), IO_WINDOW_BYTES / count)?;
+            self.lending.threads.push(Borrower { channel, clients: 0 });
+        }
+        self.lending.is_always_active = is_always_active;
+        Ok(())
+    }
+
+    /// Judges whether the lane is busy. `cpu_time` is the total of the lane's thread.
+    pub(crate) fn judge_load(&mut self, now: Instant, cpu_time: Duration) {
+        self.lending.load.judge(now, cpu_time);
+    }
+
+    /// The work of the IO threads, for `INFO`.
+    pub(crate) fn io_activity(&self) -> IoActivity {
+        let Lending { reads, writes, .. } = self.lending;
+        IoActivity { is_active: self.lending.is_active(), reads, writes }
+    }
+
+    /// The buffers of the IO threads, for the memory budget.
+    pub(crate) fn io_buffers(&self) -> IoBuffers {
+        let mut buffers = IoBuffers::default();
+        for Borrower { channel, .. } in &self.lending.threads {
+            buffers.request_bytes += (READ_BUFFER_BYTES + channel.incoming_bytes()) as u64;
+            buffers.reply_bytes += channel.outgoing_bytes() as u64;
+        }
+        buffers
+    }
+
+    /// Counts the clients that are about to get replies, and lends them if the lane is busy.
+    pub(super) fn lend_if_busy(&mut self, dirty: &[usize]) {
+        self.lending.load.count_turn(dirty.len());
+        if !self.lending.is_active() || self.stopping {
+            return;
+        }
+        for &at in dirty {
+            let Some(connection) = self.connections[at].as_mut() else { continue };
+            if !is_lendable(connection) {
+                connection.short_writes = 0;
+            } else if connection.short_writes < WRITES_BEFORE_LOAN && !self.lending.is_always_active
+            {
+                connection.short_writes += 1;
+            } else if self.readiness.remove(&*connection.socket).is_ok() {
+                self.lending.lend(at, connection);
+            }
+        }
+    }
+
+    /// Asks for the return of all sockets.
+    pub(super) fn recall_all(&mut self) {
+        for (at, connection) in self.connections.iter_mut().enumerate() {
+            if let Some(connection) = connection {
+                self.lending.recall(at, connection);
+            }
+        }
+        self.lending.flush();
+    }
+
+    /// Handles the reports of all threads, and delivers the received bytes to the node.
+    pub(super) fn collect_reports(&mut self, sink: &mut impl FnMut(Event<'_>)) {
+        for thread in 0..self.lending.threads.len() {
+            let Ok(batches) = self.lending.threads[thread].channel.receive() else {
+                self.lending.has_lost_thread = true;
+                return;
+            };
+            for mut batch in batches {
+                for ((at, id, report), bytes) in batch.drain() {
+                    if self.holds(at, id) {
+                        self.on_report(at, report, bytes, sink);
+                    }
+                }
+                self.lending.threads[thread].channel.release(batch);
+            }
+        }
+    }
+
+    fn holds(&self, at: usize, id: ConnId) -> bool {
+        self.connections[at].as_ref().is_some_and(|connection| connection.id == id)
+    }
+
+    fn on_report(
+        &mut self,
+        at: usize,
+        report: Report,
+        bytes: &[u8],
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
+        match report {
+            // The first part of a TLS record has no plaintext.
+            Report::Received if bytes.is_empty() => {}
+            Report::Received => {
+                self.lending.reads += 1;
+                self.receive(at, bytes, sink);
+            }
+            Report::Halted(halt) => self.on_halted(at, halt),
+            Report::Returned(encryption) => self.on_returned(at, encryption, bytes),
+        }
+    }
+
+    fn on_halted(&mut self, at: usize, halt: Halt) {
+        let Some(connection) = self.connections[at].as_mut() else { return };
+        self.lending.recall(at, connection);
+        match halt {
+            Halt::Blocked => {}
+            Halt::Ended => self.on_end(at),
+            Halt::Broken => self.on_broken(at),
+            Halt::Refused(reason) => self.refuse(at, &reason),
+        }
+    }
+
+    fn on_returned(&mut self, at: usize, encryption: Encryption, unsent: &[u8]) {
+        let Some(connection) = self.connections[at].as_mut() else { return };
+        assert_eq!(connection.loan, Loan::Recalled, "a thread returns only recalled sockets");
+        connection.loan = Loan::None;
+        connection.encryption = encryption;
+        connection.outbox.prepend(unsent);
+        // The next poll reports the bytes, or the end, that the thread has not read.
+        match self.readiness.add(&*connection.socket, token(at)) {
+            Ok(()) => self.write(at),
+            Err(_) => self.on_broken(at),
+        }
+    }
+}
+
+/// Whether a connection is the lane's, and is in the regular case that a thread can serve.
+fn is_lendable(connection: &Connection) -> bool {
+    connection.loan == Loan::None
+        && connection.kind == Kind::Client
+        && connection.phase == Phase::Open
+        && !connection.is_in_handshake()
+        && !connection.over_limit
+        && !connection.paused
+        && connection.reported_unsent == 0
+        && !connection.encryption.has_unsent()
+        && connection.outbox.len() <= LENT_REPLY_BYTES_MAX
+}
+
+#[cfg(test)]
+mod tests;
