@@ -122,6 +122,8 @@ gates! {
     CheckedArchives = 4,
     /// A write with a long reply waits until its node has fetched the earlier replies.
     PostponedWrites = 4,
+    /// A published message goes only to the nodes that have a subscriber.
+    MessageFilters = 4,
     /// Nodes report that cluster clients are scanning.
     ScanReports = 4,
 }

@@ -218,7 +218,7 @@ impl Clients {
                 self.reply_locally(conn, &reply)
             }
             Route::Subscribe(kind) => {
-                let reply = self.pubsub.subscribe(caller, kind);
+                let reply = self.pubsub.subscribe(caller, kind, now.time);
                 self.reply_locally(conn, &reply)
             }
             Route::Unsubscribe(kind) => {

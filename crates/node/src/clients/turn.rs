@@ -20,6 +20,7 @@ impl Clients {
         now: Now,
     ) {
         self.follow_documents(cx, shards, cluster, now.time);
+        self.pubsub.confirm_subscriptions(&mut self.connections, now.time);
         while let Some(conn) = self.connections.next_ready() {
             self.drain(cx, shards, cluster, conn, now);
             if self.connections.has_long_requests() {

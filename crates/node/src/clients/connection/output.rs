@@ -9,6 +9,8 @@ use crate::event::{ConnId, Output};
 /// No limit on a client's unread bytes applies below this many, which every socket takes.
 const SOCKET_BYTES: usize = 4 << 10;
 
+const OVER_HARD_LIMIT: Closing = Closing::Abort("see client-output-buffer-limit");
+
 /// The way in which a client's connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Closing {
@@ -74,10 +76,15 @@ impl Connections {
                 }
                 let unsent = caller.client.unsent() + bytes.len();
                 if unsent > SOCKET_BYTES && caller.exceeds_hard_limit(settings, unsent) {
-                    closing = Some(Closing::Abort("see client-output-buffer-limit"));
+                    closing = Some(OVER_HARD_LIMIT);
                 } else {
                     stats.activity.add_output(bytes.len());
                     cx.outputs.push(Output::Send { conn, bytes });
+                }
+            } else {
+                let barred = caller.client.replies.barred_bytes();
+                if barred > SOCKET_BYTES && caller.exceeds_hard_limit(settings, barred) {
+                    closing = Some(OVER_HARD_LIMIT);
                 }
             }
             let has_denials = caller.client.has_denials();

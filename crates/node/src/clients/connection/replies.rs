@@ -77,6 +77,8 @@ pub(super) struct Replies {
     commands: VecDeque<(u64, StartedCommand)>,
     /// Whether a [`Tail`] has some of the places.
     is_cut: bool,
+    /// Whether the front place is a barrier, which has no reply and also holds back pushes.
+    has_barrier: bool,
     /// The conversions that no job has taken yet.
     conversions: Vec<Conversion>,
 }
@@ -111,9 +113,32 @@ impl Replies {
         }
     }
 
-    /// Appends a push message, which does not wait for outstanding replies.
+    /// Appends a push message, which waits for a barrier, but not for outstanding replies.
     pub(super) fn push_out_of_band(&mut self, protocol: Protocol, resp3: &[u8]) {
-        write_as(protocol.into(), resp3, &mut self.ready);
+        if self.has_barrier {
+            self.push(protocol, resp3);
+        } else {
+            write_as(protocol.into(), resp3, &mut self.ready);
+        }
+    }
+
+    /// Holds back all further replies and pushes. No reply may be outstanding.
+    pub(super) fn set_barrier(&mut self) {
+        assert!(self.places.is_empty(), "a barrier is the front place");
+        self.defer(Encoding::Silent, TimedCommand::default());
+        self.has_barrier = true;
+    }
+
+    /// Releases the output behind the barrier.
+    pub(super) fn lift_barrier(&mut self) {
+        if std::mem::take(&mut self.has_barrier) {
+            self.fill(self.first, encode::OK);
+        }
+    }
+
+    /// The bytes behind the barrier, if there is one.
+    pub(super) fn barred_bytes(&self) -> usize {
+        if self.has_barrier { self.held_live } else { 0 }
     }
 
     /// Like `push_out_of_band`, for bytes that are identical in both protocols.

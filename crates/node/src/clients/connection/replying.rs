@@ -159,6 +159,19 @@ impl Client {
         self.expected_bytes = usual_bytes;
     }
 
+    /// Holds back the current command's reply, all pushes and the next command, until
+    /// [`Client::release_output`]. No reply may be outstanding.
+    pub(crate) fn hold_output(&mut self) {
+        self.replies.set_barrier();
+        self.pause_pipeline();
+    }
+
+    /// Ends [`Client::hold_output`].
+    pub(crate) fn release_output(&mut self) {
+        self.replies.lift_barrier();
+        self.resume_pipeline(EXPECTED_INITIAL_BYTES);
+    }
+
     /// The commands that were answered with an error since the last call.
     pub(crate) fn take_errors(&mut self) -> Errors {
         std::mem::take(&mut self.errors)

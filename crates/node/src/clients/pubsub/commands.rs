@@ -4,6 +4,7 @@ use flotilla_kv::Args;
 use flotilla_kv::command::{PubSubVerb, SubscriptionKind};
 use flotilla_kv::execute::Glob;
 use flotilla_kv::scripts::Message;
+use flotilla_raft::Time;
 use flotilla_resp::encode;
 
 use super::PubSub;
@@ -38,7 +39,14 @@ impl PubSub {
     }
 
     /// Executes a client's `SUBSCRIBE`, `PSUBSCRIBE` or `SSUBSCRIBE`, and returns the reply.
-    pub(crate) fn subscribe(&mut self, caller: &mut Caller, kind: SubscriptionKind) -> Vec<u8> {
+    /// The subscriptions count at once, but the client's output waits for the peers that filter.
+    pub(crate) fn subscribe(
+        &mut self,
+        caller: &mut Caller,
+        kind: SubscriptionKind,
+        now: Time,
+    ) -> Vec<u8> {
+        let mut has_added = false;
         let (conn, topic, mut reply) = (ConnId(caller.client.id()), topic_of(kind), Vec::new());
         for name in names_in(caller.client.args()) {
             if caller.subscriptions.all().len() >= SUBSCRIPTIONS_MAX {
@@ -51,8 +59,12 @@ impl PubSub {
                 && caller.client.port_kind() != PortKind::Sentinel
             {
                 self.add(conn, &subscription);
+                has_added = true;
             }
             reply.extend(confirm(caller, topic, "subscribe", Some(&subscription.1)));
+        }
+        if has_added && self.grants.begin_wait(conn, now) {
+            caller.client.hold_output();
         }
         reply
     }

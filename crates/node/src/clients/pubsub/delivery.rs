@@ -1,6 +1,7 @@
 //! Sends messages to local subscribers and to peers. A budget per turn keeps a flood of messages
 //! from delaying the node's other work.
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
 
 use flotilla_kv::rare::Limit;
@@ -103,6 +104,7 @@ impl PubSub {
     }
 
     /// Publishes a message on each node to the audience that `audience_of` names for that node.
+    /// Skips the peers that are known to have no subscriber.
     pub(super) fn broadcast(
         &mut self,
         cx: &mut Context,
@@ -112,12 +114,20 @@ impl PubSub {
     ) {
         self.deliver(connections, audience_of(cx.me), message);
         let Message { channel, message: payload, .. } = message;
+        let topic = channel_topic(message.is_sharded);
+        let subscribers = &self.subscribers;
+        let patterns = LazyCell::new(|| subscribers.patterns_for(topic, channel));
         for node in pubsub_peers(cx) {
+            let is_wanted = subscribers.has_remote(node, topic, channel)
+                || patterns.iter().any(|it| subscribers.has_remote(node, Topic::Pattern, it));
+            if !is_wanted && self.counts.try_skip(cx, node) {
+                continue;
+            }
             let update = match audience_of(node) {
                 Audience::All => ChannelUpdate::Message(payload),
                 Audience::PlainPort => ChannelUpdate::ForeignEvent(payload),
             };
-            send_to(cx, node, (channel_topic(message.is_sharded), channel, update));
+            send_to(cx, node, (topic, channel, update));
             if let Some(link) = cx.peers.link(node) {
                 connections.note_message(link, channel.len() + payload.len());
             }

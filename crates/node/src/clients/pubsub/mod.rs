@@ -1,14 +1,15 @@
 //! Pub/sub: delivers each message to the subscribers on all nodes (P18).
 //!
-//! A node broadcasts each message to all connected peers, and each peer delivers the message to its
-//! own subscribers. While the links stay up, a client misses no message published on any node after
-//! the reply to its `SUBSCRIBE`. One client's messages arrive in order and at most once. As in
-//! Redis, nothing is stored for absent clients.
+//! A node sends each message to the connected peers that may have a subscriber, and each peer
+//! delivers the message to its own subscribers. While the links stay up, a client misses no message
+//! published on any node after the reply to its `SUBSCRIBE`. One client's messages arrive in order
+//! and at most once. As in Redis, nothing is stored for absent clients.
 //!
 //! | file | job |
 //! |---|---|
 //! | [`commands`] | `PUBLISH`, `SUBSCRIBE`, `UNSUBSCRIBE` and `PUBSUB` |
 //! | [`delivery`] | sends messages to subscribers and peers, within a budget per turn |
+//! | [`filters`] | the leases under which a node skips the peers without a subscriber |
 //! | [`transactions`] | keeps a transaction's messages until its commit |
 //! | [`notifications`] | keyspace notifications |
 //! | [`peers`] | packets from other nodes, and the exchange of subscriber counts |
@@ -16,6 +17,7 @@
 
 mod commands;
 mod delivery;
+mod filters;
 mod notifications;
 mod patterns;
 mod peers;
@@ -29,15 +31,16 @@ use std::iter;
 
 use flotilla_raft::Time;
 
-use crate::clients::connection::{Subscription, Subscriptions};
+use crate::clients::connection::{Connections, Subscription, Subscriptions};
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::transport::codec::Topic;
 pub(crate) use commands::message_of;
 use delivery::Inbox;
 pub(crate) use delivery::encode_push;
+use filters::FilterGrants;
 use notifications::EventClasses;
-use peers::CountExchange;
+use peers::{CountExchange, signal};
 use subscribers::Subscribers;
 use transactions::TransactionMessages;
 
@@ -51,6 +54,7 @@ pub(crate) struct PubSub {
     /// The subscriptions of closed clients that are not removed yet.
     abandoned: Vec<(ConnId, BTreeSet<Subscription>)>,
     counts: CountExchange,
+    grants: FilterGrants,
     classes: EventClasses,
     /// Whether any subscriber may get a keyspace notification.
     wants_key_events: bool,
@@ -82,6 +86,20 @@ impl PubSub {
             self.update_wants_key_events();
             self.counts.send_changes(cx, &self.subscribers);
         }
+        if self.grants.has_work() && self.counts.are_all_sent() {
+            self.grants.send_updates(cx.last_now.time, |node, update| signal(cx, node, update));
+        }
+    }
+
+    /// Releases the replies to the `SUBSCRIBE`s that all filtering peers know.
+    #[inline]
+    pub(crate) fn confirm_subscriptions(&mut self, connections: &mut Connections, now: Time) {
+        while let Some(conn) = self.grants.next_confirmed(now) {
+            if let Some(mut caller) = connections.connection(conn) {
+                caller.client.release_output();
+                caller.on_reply();
+            }
+        }
     }
 
     fn add(&mut self, conn: ConnId, subscription: &Subscription) {
@@ -106,7 +124,7 @@ impl PubSub {
         let is_due = (may_deliver && !self.inbox.is_empty())
             || self.counts.has_news(cx)
             || !self.abandoned.is_empty();
-        if is_due { cx.last_now.time } else { Time::NEVER }
+        if is_due { cx.last_now.time } else { self.grants.deadline().max(cx.last_now.time) }
     }
 
     /// The number of clients on all nodes that receive a message to this channel.

@@ -1,8 +1,8 @@
 //! Pub/sub packets from other nodes, and the exchange of subscriber counts.
 //!
-//! The counts serve only the replies to `PUBLISH` and `PUBSUB`. A node requests the counts on each
-//! new link and repeats the request until the peer answers, because a newly founded peer ignores
-//! nodes that it does not yet know as members.
+//! The counts serve the replies to `PUBLISH` and `PUBSUB`, and the [filters](super::filters). A
+//! node requests the counts on each new link and repeats the request until the peer answers,
+//! because a newly founded peer ignores nodes that it does not yet know as members.
 
 use std::collections::BTreeSet;
 use std::iter;
@@ -13,6 +13,7 @@ use flotilla_raft::Time;
 use flotilla_shard::{Gate, NodeId};
 
 use super::delivery::Audience;
+use super::filters::FilterLease;
 use super::subscribers::Subscribers;
 use super::{NAMES_PER_TURN, PubSub};
 use crate::clients::connection::Subscription;
@@ -29,6 +30,8 @@ pub(super) struct CountExchange {
     requests: SmallMap<NodeId, CountRequest>,
     /// The subscriptions whose changed counts have not been sent yet.
     changed: BTreeSet<Subscription>,
+    /// The time of the last packet from any peer.
+    last_packet_at: Time,
 }
 
 /// The state of the request for another node's subscriber counts.
@@ -38,6 +41,8 @@ struct CountRequest {
     has_counts: bool,
     /// When this node last requested the counts.
     requested_at: Option<Time>,
+    /// The lease under which this node relies on the counts.
+    lease: FilterLease,
 }
 
 impl CountExchange {
@@ -59,6 +64,25 @@ impl CountExchange {
             let count = subscribers.local(topic).get(&name).map_or(0, |conns| conns.len() as u64);
             send_to_peers(cx, (topic, &name, ChannelUpdate::Subscribers(count)));
         }
+    }
+
+    pub(super) fn are_all_sent(&self) -> bool {
+        self.changed.is_empty()
+    }
+
+    /// Returns whether a peer need not get a message for which it has no known subscriber.
+    /// Requests a lease when one is due.
+    pub(super) fn try_skip(&mut self, cx: &mut Context, node: NodeId) -> bool {
+        // A script's messages come with a packet, which may be much later than the last turn.
+        let now = cx.last_now.time.max(self.last_packet_at);
+        let remote = self.request(node);
+        if !remote.has_counts || !cx.has(Gate::MessageFilters) {
+            return false;
+        }
+        if remote.lease.on_unwanted(now) {
+            signal(cx, node, ChannelUpdate::RequestFilter);
+        }
+        remote.lease.is_valid(now)
     }
 
     fn request(&mut self, node: NodeId) -> &mut CountRequest {
@@ -99,6 +123,10 @@ impl PubSub {
                 }
                 ChannelUpdate::EventClasses(version) => self.classes.adopt(settings, name, version),
                 ChannelUpdate::RequestCounts => self.send_all_counts(cx, node),
+                ChannelUpdate::RequestFilter => self.grants.on_request(node),
+                ChannelUpdate::GrantFilter => self.counts.request(node).lease.on_granted(),
+                ChannelUpdate::RequestAck(round) => signal(cx, node, ChannelUpdate::Ack(round)),
+                ChannelUpdate::Ack(round) => self.grants.on_ack(node, round),
             }
         }
         if !has_only_messages {
@@ -107,8 +135,9 @@ impl PubSub {
         Ok(())
     }
 
-    /// Drops the subscriber counts of a node whose link has closed.
+    /// Drops the subscriber counts and the leases of a node whose link has closed.
     pub(crate) fn on_peer_lost(&mut self, node: NodeId) {
+        self.grants.on_peer_lost(node);
         self.counts.requests.remove(&node);
         self.subscribers.forget(node);
         self.update_wants_key_events();
@@ -116,6 +145,7 @@ impl PubSub {
 
     /// Requests a node's subscriber counts until they arrive, at most once per election timeout.
     pub(crate) fn request_counts(&mut self, cx: &mut Context, node: NodeId, now: Time) {
+        self.counts.last_packet_at = now;
         let remote = self.counts.request(node);
         let pause = cx.options.election_timeout_ms * 1_000;
         if !cx.has(Gate::Channels)
@@ -125,11 +155,11 @@ impl PubSub {
             return;
         }
         remote.requested_at = Some(now);
-        send_to(cx, node, (Topic::Channel, b"", ChannelUpdate::RequestCounts));
+        signal(cx, node, ChannelUpdate::RequestCounts);
     }
 
     fn send_all_counts(&self, cx: &mut Context, node: NodeId) {
-        send_to(cx, node, (Topic::Channel, b"", ChannelUpdate::Reset));
+        signal(cx, node, ChannelUpdate::Reset);
         self.classes.item().inspect(|item| send_to(cx, node, *item));
         for (topic, name, count) in self.subscribers.local_counts() {
             send_to(cx, node, (topic, name, ChannelUpdate::Subscribers(count)));
@@ -146,6 +176,11 @@ pub(super) fn send_to_peers(cx: &mut Context, item: ChannelItem<'_>) {
     for node in pubsub_peers(cx) {
         send_to(cx, node, item);
     }
+}
+
+/// Sends an update that has no name.
+pub(super) fn signal(cx: &mut Context, node: NodeId, update: ChannelUpdate<'_>) {
+    send_to(cx, node, (Topic::Channel, b"", update));
 }
 
 pub(super) fn send_to(cx: &mut Context, node: NodeId, item: ChannelItem<'_>) {

@@ -84,6 +84,11 @@ impl Subscribers {
         self.totals[topic.index()].get(name).copied().unwrap_or(0)
     }
 
+    /// Whether another node has a subscriber of a name.
+    pub(super) fn has_remote(&self, node: NodeId, topic: Topic, name: &[u8]) -> bool {
+        self.remote.get(&node).is_some_and(|counts| counts[topic.index()].contains_key(name))
+    }
+
     /// The names that have a subscriber on any node, with their counts.
     pub(super) fn totals(&self, topic: Topic) -> &BTreeMap<Vec<u8>, u64> {
         &self.totals[topic.index()]

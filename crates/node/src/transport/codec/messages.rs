@@ -19,11 +19,12 @@ pub(crate) enum Topic {
 ///
 /// | field | |
 /// |---|---|
-/// | verb | u8: 1 message, 2 subscribers, 3 reset, 4 request counts, 5 event, 6 event classes |
+/// | verb | u8: 1 message, 2 subscribers, 3 reset, 4 request counts, 5 event, 6 event classes, |
+/// | | 7 request filter, 8 grant filter, 9 request ack, 10 ack |
 /// | topic | u8: 1 channel, 2 pattern, 3 shard channel |
 /// | name | bytes |
 /// | message | bytes, after 1 and 5 |
-/// | subscribers or version | number, after 2 and 6 |
+/// | subscribers, version or round | number, after 2, 6, 9 and 10 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChannelUpdate<'a> {
     /// A published message.
@@ -38,6 +39,14 @@ pub(crate) enum ChannelUpdate<'a> {
     ForeignEvent(&'a [u8]),
     /// The version of `notify-keyspace-events`; the name is the value. From feature level 2 on.
     EventClasses(u64),
+    /// Requests a filter lease. This and the following have no name, and need feature level 4.
+    RequestFilter,
+    /// Grants that lease.
+    GrantFilter,
+    /// Asks the holder of a lease to acknowledge the counts so far, under this round's number.
+    RequestAck(u64),
+    /// Acknowledges the counts of a round.
+    Ack(u64),
 }
 
 /// An update with its topic and name.
@@ -52,6 +61,10 @@ pub(crate) fn put_channel(out: &mut Vec<u8>, (topic, name, update): ChannelItem<
         ChannelUpdate::RequestCounts => 4,
         ChannelUpdate::ForeignEvent(_) => 5,
         ChannelUpdate::EventClasses(_) => 6,
+        ChannelUpdate::RequestFilter => 7,
+        ChannelUpdate::GrantFilter => 8,
+        ChannelUpdate::RequestAck(_) => 9,
+        ChannelUpdate::Ack(_) => 10,
     });
     out.push(topic as u8);
     put_bytes(out, name);
@@ -59,10 +72,16 @@ pub(crate) fn put_channel(out: &mut Vec<u8>, (topic, name, update): ChannelItem<
         ChannelUpdate::Message(message) | ChannelUpdate::ForeignEvent(message) => {
             put_bytes(out, message);
         }
-        ChannelUpdate::Subscribers(number) | ChannelUpdate::EventClasses(number) => {
+        ChannelUpdate::Subscribers(number)
+        | ChannelUpdate::EventClasses(number)
+        | ChannelUpdate::RequestAck(number)
+        | ChannelUpdate::Ack(number) => {
             put_number(out, number);
         }
-        ChannelUpdate::Reset | ChannelUpdate::RequestCounts => {}
+        ChannelUpdate::Reset
+        | ChannelUpdate::RequestCounts
+        | ChannelUpdate::RequestFilter
+        | ChannelUpdate::GrantFilter => {}
     }
 }
 
@@ -93,6 +112,10 @@ impl<'a> ChannelItems<'a> {
             4 => ChannelUpdate::RequestCounts,
             5 if topic == Topic::Channel => ChannelUpdate::ForeignEvent(reader.bytes("event")?),
             6 => ChannelUpdate::EventClasses(reader.number("version of a setting")?),
+            7 => ChannelUpdate::RequestFilter,
+            8 => ChannelUpdate::GrantFilter,
+            9 => ChannelUpdate::RequestAck(reader.number("round")?),
+            10 => ChannelUpdate::Ack(reader.number("round")?),
             _ => return Err(LinkError::Value { field: "verb about a channel" }),
         };
         Ok((topic, name, update))
@@ -113,7 +136,11 @@ mod tests {
 
     #[test]
     fn there_and_back() {
-        let all: [ChannelItem<'_>; 5] = [
+        let all: [ChannelItem<'_>; 9] = [
+            (Topic::Channel, b"", ChannelUpdate::RequestFilter),
+            (Topic::Channel, b"", ChannelUpdate::GrantFilter),
+            (Topic::Channel, b"", ChannelUpdate::RequestAck(300)),
+            (Topic::Channel, b"", ChannelUpdate::Ack(300)),
             (Topic::Channel, b"", ChannelUpdate::Reset),
             (Topic::Channel, b"", ChannelUpdate::RequestCounts),
             (Topic::Channel, b"news", ChannelUpdate::Message(b"")),

@@ -98,6 +98,10 @@ pub(in crate::soak) fn deliver_all(session: &mut Session) -> Outcome {
 /// Faults may lose messages, but the others arrive once and in order.
 fn publish(session: &mut Session, patience: Duration) -> Outcome<Vec<i64>> {
     let (mut subscriber, channel) = (session.another(), format!("news:{}", session.random.word()));
+    // Messages without a subscriber make the publisher's node filter (P18).
+    for _ in 0..session.random.below(6) {
+        session.run("PUBLISH news:unwanted 0")?;
+    }
     subscriber.run(&format!("SUBSCRIBE {channel}"))?;
     session.run(&format!("PUBLISH {channel} 1"))?;
     session.transaction(&["GET account:string", &format!("PUBLISH {channel} 2")])?;
