@@ -18,6 +18,8 @@
 use smallvec::SmallVec;
 
 use crate::args::{Args, ArgsBuf};
+use crate::command::{Route, entry_of};
+use crate::scope::SlotSet;
 
 macro_rules! commands {
     ($($(#[$doc:meta])+ $name:ident = $verb:literal,)+) => {
@@ -67,6 +69,12 @@ commands! {
     Mark = b"MARK",
     /// Key: reports the end of a stream.
     LastId = b"LASTID",
+    /// Slots: counts their keys.
+    DbSizeIn = b"dbsize_in",
+    /// Slots, pattern: lists their keys.
+    KeysIn = b"keys_in",
+    /// Slots: draws one of their keys.
+    RandomKeyIn = b"randomkey_in",
     /// A resolved call of a script.
     Eval = b"EVAL",
     /// Keys, each with a command: executes the commands.
@@ -162,6 +170,22 @@ impl Internal {
 /// Builds `LASTID`, which reports the end of a stream.
 pub fn last_id(database: u8, key: &[u8]) -> ArgsBuf {
     Internal::LastId.encode_with_key(database, key)
+}
+
+/// Limits `DBSIZE`, `KEYS`, `RANDOMKEY` or `SCAN` to some slots, of which there must be one.
+/// Returns `None` for any other command. Needs feature level 4.
+pub fn within_slots(args: Args<'_>, slots: &SlotSet) -> Option<ArgsBuf> {
+    let spec = entry_of(args)?;
+    let slots = slots.to_text();
+    if spec.route == Route::Scan {
+        let mut scan = ArgsBuf::from(args);
+        scan.push(b"SLOTS");
+        scan.push(slots.as_bytes());
+        return Some(scan);
+    }
+    let limited = Internal::decode(format!("{}_in", spec.name).as_bytes())?;
+    let arguments = [slots.as_bytes()].into_iter().chain(args.iter().skip(1));
+    Some(limited.encode(arguments).with_context_of(args))
 }
 
 /// Builds `VERSIONS`, which reports the versions of the cluster's documents.

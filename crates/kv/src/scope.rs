@@ -62,6 +62,34 @@ impl SlotSet {
         set
     }
 
+    /// Parses the result of [`Self::to_text`]; `None` unless the ranges are valid and ascend.
+    pub(crate) fn from_text(text: &[u8]) -> Option<Self> {
+        let mut ranges: Vec<(Slot, Slot)> = Vec::new();
+        for range in str::from_utf8(text).ok()?.split(',') {
+            let (first, last) = range.split_once('-')?;
+            let first = Slot(first.parse().ok()?);
+            let last = Slot(last.parse().ok()?);
+            let overlaps = ranges.last().is_some_and(|(_, end)| first <= *end);
+            if overlaps || first > last || last.0 >= SLOTS {
+                return None;
+            }
+            ranges.push((first, last));
+        }
+        Some(Self::from_ranges(&ranges))
+    }
+
+    /// A set that is not empty as an argument of a command, such as `0-99,200-200`.
+    pub(crate) fn to_text(&self) -> String {
+        let ranges = self.ranges().into_iter().map(|(first, last)| format!("{first}-{last}"));
+        ranges.collect::<Vec<_>>().join(",")
+    }
+
+    /// The slots that are not in the set.
+    #[must_use]
+    pub fn complement(&self) -> Self {
+        Self { words: Box::new(self.words.map(|word| !word)), pins: None }
+    }
+
     /// Adds a slot. Panics if there is no such slot.
     pub fn insert(&mut self, slot: Slot) {
         self.words[usize::from(slot.0) / 64] |= 1 << (slot.0 % 64);
@@ -206,6 +234,25 @@ mod tests {
         assert_eq!(set.ranges(), ranges);
         assert_eq!(set.len(), 4);
         assert!(!set.contains(Slot(1)) && !set.contains(Slot(0xFFFF)));
+    }
+
+    #[test]
+    fn only_valid_ascending_ranges_are_parsed() {
+        let ends = [0, 1, 64, 16_383, 16_384, 70_000];
+        let ranges = || ends.into_iter().flat_map(|first| ends.map(|last| (first, last)));
+        for (one, other) in ranges().flat_map(|one| ranges().map(move |other| (one, other))) {
+            let text = format!("{}-{},{}-{}", one.0, one.1, other.0, other.1);
+            let set = SlotSet::from_text(text.as_bytes());
+            let is_valid = [one.0, one.1, other.0 - 1, other.1 - 1, 16_382].is_sorted();
+            assert_eq!(set.is_some(), is_valid, "{text}");
+            assert_eq!(
+                set.as_ref().and_then(|it| SlotSet::from_text(it.to_text().as_bytes())),
+                set
+            );
+        }
+        for text in [&b""[..], b"5", b"1-2,", b"-1-2", b"\xff-1"] {
+            assert_eq!(SlotSet::from_text(text), None);
+        }
     }
 
     #[test]

@@ -79,6 +79,7 @@ impl Node {
         self.adopt_layout(&record.layout, now);
         let Self { cx, cluster, .. } = self;
         cx.map = Some(record.map.clone());
+        cx.divide_slots();
         cx.record = Some(record);
         cluster.begin_with_map(cx);
         self.clients.requests_mut().open_queues(&self.cx);

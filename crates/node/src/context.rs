@@ -12,6 +12,7 @@ mod grace_period;
 mod health;
 pub(crate) mod led_slots;
 mod quorum_checks;
+pub(crate) mod slot_shares;
 
 use std::collections::VecDeque;
 
@@ -27,6 +28,7 @@ use flotilla_shard::{
 use self::grace_period::GracePeriod;
 use self::led_slots::LedSlots;
 use self::quorum_checks::QuorumChecks;
+use self::slot_shares::Share;
 use crate::boot::{Boot, Durability};
 use crate::budget::Budget;
 use crate::buffer_pool::BufferPool;
@@ -96,6 +98,8 @@ pub(crate) struct Context {
     pub(crate) sentinel_name: String,
     /// Whether the setting `reads` is `lease`; `None` until shard 0 is loaded.
     pub(crate) has_read_leases: Option<bool>,
+    /// The shares of the shards whose slots are divided among their voters, ascending by slot.
+    pub(crate) slot_shares: Vec<Share>,
     /// The slots that the scans of cluster clients cover.
     pub(crate) led_slots: LedSlots,
     /// At the leader of shard 0: a shard that stays far above its share, with the cause.
@@ -197,6 +201,7 @@ impl Context {
             leader_zone: None,
             sentinel_name: crate::options::SENTINEL_MASTER_NAME.to_owned(),
             has_read_leases: None,
+            slot_shares: Vec::new(),
             led_slots: LedSlots::default(),
             heavy_shard: None,
             links: Links::default(),

@@ -124,6 +124,8 @@ gates! {
     PostponedWrites = 4,
     /// A published message goes only to the nodes that have a subscriber.
     MessageFilters = 4,
+    /// Followers announce shares of their shard's slots to cluster clients, and list only those.
+    SlotShares = 4,
     /// Nodes report that cluster clients are scanning.
     ScanReports = 4,
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::support::{Cluster, flotilla, status, wait_for};
+use crate::support::{Cluster, Wire, flotilla, wait_for};
 
 /// Runs `bench` with few keys, quickly; gives its JSON.
 pub(crate) fn bench(args: &[&str]) -> Value {
@@ -53,17 +53,17 @@ fn bench_measures_a_cluster_and_finds_its_processes() {
     assert_eq!(report["quotable"], !has_caveats);
 }
 
-/// Clients that follow the map ask each node for what it leads: nobody answers `MOVED`.
+/// Clients that follow the map ask each node for its slots: nobody answers `MOVED`.
 #[test]
 fn bench_follows_the_map_of_a_cluster() {
     let up = Cluster::of_lanes(6, 2).start();
     let at = format!("127.0.0.1:{}", up.port(2));
     let load = ["--cluster", "--connections", "6", "--seconds", "0.5"];
     // A busy machine can make another node lead meanwhile: such a run shows nothing.
-    let report = wait_for("a run from whose start to whose end the same nodes lead", || {
-        let led = leaders(&up);
+    let report = wait_for("a run from whose start to whose end the same nodes have slots", || {
+        let led = primaries(&up);
         let report = bench(&[&["--at", &at], &load[..]].concat());
-        (targets(&report["results"][0]) == led && leaders(&up) == led).then_some(report)
+        (targets(&report["results"][0]) == led && primaries(&up) == led).then_some(report)
     });
     assert_eq!(report["settings"]["cluster"], true);
     for row in report["results"].as_array().expect("a list") {
@@ -77,14 +77,11 @@ fn bench_follows_the_map_of_a_cluster() {
     assert!(!output.status.success() && error.contains("none of the 1 keys"), "{error}");
 }
 
-/// The addresses that the map of the cluster has for the nodes that lead a shard with keys.
-fn leaders(up: &Cluster) -> BTreeSet<String> {
-    let leads = |port: &u16| {
-        let replicas = status(*port).expect("it answers").replicas;
-        replicas.iter().any(|replica| replica.shard > 0 && replica.role == "leader")
-    };
-    let ports = (1..=6).map(|node| up.port(node)).filter(leads);
-    ports.map(|port| format!("127.0.0.1:{}", port + 1_000)).collect()
+/// The addresses of the nodes that have slots.
+fn primaries(up: &Cluster) -> BTreeSet<String> {
+    let nodes = Wire::connect(up.port(2) + 1_000).expect("the port is open").say("CLUSTER NODES");
+    let with_slots = nodes.lines().filter(|line| line.contains("connected "));
+    with_slots.filter_map(|line| line.split([' ', '@']).nth(1)).map(str::to_owned).collect()
 }
 
 /// The nodes that were asked.

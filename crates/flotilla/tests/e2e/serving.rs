@@ -55,7 +55,7 @@ fn a_replica_that_may_answer_reads_does() {
     assert!(moved.to_string().contains("Moved"), "{moved}");
     let () = redis::cmd("READONLY").query(&mut replica).expect("it is accepted");
     assert_eq!(get(&mut replica).expect("the leader is asked"), "value");
-    let set = replica.set::<_, _, ()>("key", "other").expect_err("a write is for the leader");
+    let set = replica.set::<_, _, ()>("key", "other").expect_err("a write is for the primary");
     assert!(set.to_string().contains("Moved"), "{set}");
 }
 

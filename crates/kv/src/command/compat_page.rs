@@ -58,7 +58,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
         "SCAN",
         "A cursor stays valid on every node and after a failover. A key that exists throughout the \
          scan is returned at least once. On the cluster port, this guarantee has \
-         [time limits](sharding.md#scans-of-cluster-clients) when slots or leaders move.",
+         [time limits](sharding.md#scans-of-cluster-clients) when slots change their node.",
     ),
     (
         "Expiration",
@@ -82,9 +82,9 @@ const PORTS: &str = "\
 | | plain port | cluster port |
 |---|---|---|
 | clients | any | cluster clients that follow `MOVED`, such as `RedisCluster` |
-| keys | all | keys in shards that the node leads or, after `READONLY`, replicates; other keys \
-return `MOVED` |
-| `KEYS`, `SCAN`, `DBSIZE` | the whole keyspace | the shards that the node leads |
+| keys | all | keys in [the node's slots](sharding.md#cluster-clients); after `READONLY`, also \
+reads of the shards that it replicates; other keys return `MOVED` |
+| `KEYS`, `SCAN`, `DBSIZE` | the whole keyspace | the node's slots |
 | `FLUSHALL`, `FLUSHDB` | the whole keyspace | the whole keyspace, also at a node whose `ROLE` is \
 `slave`, where Redis answers `READONLY` |
 | databases | 16 | 1 |

@@ -49,7 +49,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "readonly",
         summary: "Allows the connection to read from replicas.",
-        difference: "Reads stay linearizable, because the replica checks with the leader first.",
+        difference: "Reads stay linearizable, because the replica checks with the leader first, \
+                     or holds a lease.",
         route: Route::Local(Local::ReadOnly),
         ..MODE
     },
@@ -137,7 +138,7 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         summary: "Returns the ID of this node's shard.",
         since: "7.2.0",
         difference: "A node may hold replicas of several shards; the reply identifies the first \
-                     shard that the node leads.",
+                     shard, or share of a shard, whose slots the node has.",
         route: Route::Local(Local::Cluster(ClusterVerb::MyShardId)),
         ..CLUSTER
     },
@@ -147,7 +148,7 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         summary: "Describes the nodes, one per line.",
         since: "3.0.0",
         complexity: PER_NODE,
-        difference: "Every node that leads a shard is listed as a master. On the plain port, the \
+        difference: "Every node that has slots is listed as a master. On the plain port, the \
                      reply is the same as from a standalone Redis.",
         route: Route::Local(Local::Cluster(ClusterVerb::Nodes)),
         ..CLUSTER

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use flotilla_resp::encode;
 
+use super::generic::whole;
 use super::transactions::two_phase;
 use super::{NODE, backlog, documents, feeds};
 use crate::command::{Combine, Cost, Merge, Role, Route, Run, Spec, find};
@@ -138,12 +139,38 @@ const READ_LOCKED: Spec = Spec {
     ..FEED_CLOSE
 };
 
+const DBSIZE_IN: Spec = Spec {
+    name: "flotilla|dbsize_in",
+    arity: 3,
+    level: 4,
+    route: Route::EveryShard(Merge::Combine(Combine::Sum)),
+    run: Run::Read(whole::dbsize_in),
+    ..NODE
+};
+
+const RANDOMKEY_IN: Spec = Spec {
+    name: "flotilla|randomkey_in",
+    route: Route::EveryShard(Merge::Choose),
+    has_long_reply: Some(|_| true),
+    run: Run::Read(whole::randomkey_in),
+    ..DBSIZE_IN
+};
+
+const KEYS_IN: Spec = Spec {
+    name: "flotilla|keys_in",
+    arity: 4,
+    route: Route::EveryShard(Merge::Combine(Combine::Concat)),
+    cost: Cost::Shard,
+    run: Run::Read(whole::keys_in),
+    ..RANDOMKEY_IN
+};
+
 /// A row of the stream of changes. With the route of `FEED_OPEN`, a request waits for that lock.
 const fn of_backlog(name: &'static str, route: Route, run: Run) -> Spec {
     with_released_fields(&Spec { name, arity: -2, level: 3, route, run, ..NODE }, &Names::NONE)
 }
 
-static HIDDEN: [Spec; 26] = [
+static HIDDEN: [Spec; 29] = [
     of_backlog("flotilla|backlog_open", FEED_OPEN.route, Run::Write(backlog::open)),
     of_backlog("flotilla|backlog_tick", FEED_OPEN.route, Run::Write(backlog::tick)),
     of_backlog("flotilla|reader_get", FEED_OPEN.route, Run::Read(backlog::reader)),
@@ -172,6 +199,9 @@ static HIDDEN: [Spec; 26] = [
         &Spec { name: "flotilla|pack_ro", run: Run::Read(compound::read), ..COMPOUND },
         &Names::NONE,
     ),
+    with_released_fields(&DBSIZE_IN, &Names::NONE),
+    with_released_fields(&KEYS_IN, &Names::NONE),
+    with_released_fields(&RANDOMKEY_IN, &Names::NONE),
     with_released_fields(&MOVE, &Names::NONE),
     with_released_fields(&MOVE_READ, &Names::NONE),
     with_released_fields(&MOVE_LOCK, &Names::NONE),

@@ -7,8 +7,8 @@ const EVENTS: &str = "`notify-keyspace-events` configures keyspace notifications
     cluster; `keymiss` is never sent. While the setting is empty, all notifications are sent as \
     soon as any client subscribes to a channel or pattern that begins with `__key`, or to a \
     pattern such as `__*` (but not `*`). A user receives notifications only for keys that match \
-    the user's ACL key patterns. The cluster port delivers notifications only for the shards that \
-    its node leads.";
+    the user's ACL key patterns. The cluster port delivers notifications only for the keys in \
+    its node's slots.";
 
 const PUBSUB: Spec = Spec {
     flag_list: &[Flag::PubSub, Flag::NoScript, Flag::Loading, Flag::Stale],

@@ -110,7 +110,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.0.0",
         family: Family::Server,
         difference: "Not atomic across shards: each shard is counted separately. On the cluster \
-                     port, counts only the keys in the shards that this node leads.",
+                     port, counts only the keys in this node's slots.",
         run: Run::Read(whole::dbsize),
         route: Route::EveryShard(Merge::Combine(Combine::Sum)),
         ..NODE
@@ -190,7 +190,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Returns the node's role in the terms of Redis's replication.",
         since: "2.8.12",
         difference: "Agrees with `INFO replication`: a node is a master, except \
-                     on the cluster port of a node that leads no shard.",
+                     on the cluster port of a follower without slots.",
         route: Route::Local(Local::Role),
         ..ADMIN
     },

@@ -22,6 +22,7 @@ use super::item::ItemView;
 use super::slot_table::{PREFIX_BITS, PREFIX_TAIL, SlotTable};
 use super::sub_table::SubTable;
 use crate::hashing::KeyHasher;
+use crate::scope::SlotSet;
 use crate::values::Value;
 
 /// Upper limit on the `count` of one call of [`Keyspace::scan`].
@@ -81,8 +82,10 @@ impl ScanPosition {
 
 /// A request for a page of keys.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct KeyPage {
+pub(crate) struct KeyPage<'a> {
     pub(crate) database: u8,
+    /// The page skips all other slots.
+    pub(crate) slots: &'a SlotSet,
     pub(crate) cursor: u64,
     /// The number of keys to examine, at least 1.
     pub(crate) count: usize,
@@ -118,7 +121,8 @@ impl Keyspace {
         owned: impl Fn(Slot) -> bool,
         visit: &mut dyn FnMut(&[u8]),
     ) -> u64 {
-        let page = KeyPage { database: 0, cursor, count: count.clamp(1, COUNT_MAX), level: 0 };
+        let count = count.clamp(1, COUNT_MAX);
+        let page = KeyPage { database: 0, slots: SlotSet::all(), cursor, count, level: 0 };
         self.scan_page(page, now_ms, owned, &mut |key, _| {
             visit(key);
             true
@@ -129,7 +133,7 @@ impl Keyspace {
     /// whether the page has room for more keys.
     pub(crate) fn scan_page(
         &self,
-        KeyPage { database, cursor, count, level }: KeyPage,
+        KeyPage { database, slots, cursor, count, level }: KeyPage<'_>,
         now_ms: u64,
         owned: impl Fn(Slot) -> bool,
         visit: &mut dyn FnMut(&[u8], Value<'_>) -> bool,
@@ -138,7 +142,7 @@ impl Keyspace {
         let is_short = Gate::WideScans.is_open(level);
         let tail = if is_short { u64::MAX >> SHORT_PREFIX_BITS } else { PREFIX_TAIL };
         let mut walk = Walk { hasher: &self.hasher, left: count, tail, now_ms, visit };
-        for slot in (first.slot.0..SLOTS).map(Slot) {
+        for slot in (first.slot.0..SLOTS).map(Slot).filter(|slot| slots.contains(*slot)) {
             let hash = if slot == first.slot { first.hash } else { 0 };
             let table = self.slots.get(self.table(slot, database));
             let table = table.filter(|table| table.len() > 0);
@@ -166,6 +170,17 @@ impl Keyspace {
 
     /// Like `keys`, for any database.
     pub(crate) fn keys_of_database(&self, database: u8, now_ms: u64, visit: &mut dyn FnMut(&[u8])) {
+        self.keys_in(database, SlotSet::all(), now_ms, visit);
+    }
+
+    /// Like `keys_of_database`, for some slots.
+    pub(crate) fn keys_in(
+        &self,
+        database: u8,
+        slots: &SlotSet,
+        now_ms: u64,
+        visit: &mut dyn FnMut(&[u8]),
+    ) {
         let visit = &mut |key: &[u8], _: Value<'_>| {
             visit(key);
             true
@@ -173,8 +188,9 @@ impl Keyspace {
         let mut walk = Walk { hasher: &self.hasher, left: usize::MAX, tail: 0, now_ms, visit };
         let mut from = Slot(0).into();
         while let Some(at) = self.slots.next_used(from) {
-            if let Some(table) =
-                self.slots.get(at).filter(|_| at == self.table(at.slot(), database))
+            if slots.contains(at.slot())
+                && at == self.table(at.slot(), database)
+                && let Some(table) = self.slots.get(at)
             {
                 walk.slot(table, 0);
             }
@@ -184,9 +200,24 @@ impl Keyspace {
 }
 
 impl Keyspace {
+    /// Like `database_len`, for some slots.
+    pub(crate) fn len_in(&self, database: u8, slots: &SlotSet) -> (u64, u64) {
+        if slots.is_full() {
+            return self.database_len(database);
+        }
+        let totals = self.tables_of(database, slots).map(SlotTable::totals);
+        totals.fold((0, 0), |(keys, expiring), it| (keys + it.keys, expiring + it.expiring))
+    }
+
     /// The key at a position in the order of slot, hash, key, if it is not expired at `now_ms`.
-    pub(crate) fn key_at(&self, database: u8, mut position: usize, now_ms: u64) -> Option<&[u8]> {
-        let table = self.tables_of(database).find(|table| {
+    pub(crate) fn key_at(
+        &self,
+        database: u8,
+        slots: &SlotSet,
+        mut position: usize,
+        now_ms: u64,
+    ) -> Option<&[u8]> {
+        let table = self.tables_of(database, slots).find(|table| {
             let is_before = table.len() <= position;
             position -= if is_before { table.len() } else { 0 };
             !is_before
@@ -202,16 +233,20 @@ impl Keyspace {
     }
 
     /// Some key that is not expired at `now_ms`.
-    pub(crate) fn first_key(&self, database: u8, now_ms: u64) -> Option<&[u8]> {
-        self.tables_of(database).find_map(|table| {
+    pub(crate) fn first_key(&self, database: u8, slots: &SlotSet, now_ms: u64) -> Option<&[u8]> {
+        self.tables_of(database, slots).find_map(|table| {
             let parts = table.parts().flat_map(SubTable::iter);
             parts.filter(|item| !item.is_expired(now_ms)).map(|item| item.key()).min()
         })
     }
 
     /// The tables of a database that have keys, by slot.
-    fn tables_of(&self, database: u8) -> impl Iterator<Item = &SlotTable> {
-        let slots = (0..SLOTS).map(move |slot| self.table(Slot(slot), database));
+    fn tables_of<'a>(
+        &'a self,
+        database: u8,
+        slots: &SlotSet,
+    ) -> impl Iterator<Item = &'a SlotTable> {
+        let slots = slots.iter().map(move |slot| self.table(slot, database));
         slots.filter_map(|at| self.slots.get(at)).filter(|table| table.len() > 0)
     }
 }

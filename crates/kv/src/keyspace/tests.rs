@@ -429,8 +429,9 @@ fn each_key_has_a_position_of_its_own() {
         let slot = Slot(if number < 4_000 { 7 } else { 7 + number as u16 });
         keys.set(slot, &name(number), b"", (number % 10 == 0).then_some(5));
     }
-    let found: BTreeSet<_> = (0..5_000).filter_map(|at| keys.key_at(0, at, 5)).collect();
+    let all = crate::SlotSet::all();
+    let found: BTreeSet<_> = (0..5_000).filter_map(|at| keys.key_at(0, all, at, 5)).collect();
     assert_eq!(found.len(), 4_500, "expired keys are skipped");
-    assert_eq!((keys.key_at(0, 5_000, 5), keys.key_at(1, 0, 5)), (None, None));
-    assert!(keys.first_key(0, 5).is_some_and(|key| found.contains(key)));
+    assert_eq!((keys.key_at(0, all, 5_000, 5), keys.key_at(1, all, 0, 5)), (None, None));
+    assert!(keys.first_key(0, all, 5).is_some_and(|key| found.contains(key)));
 }

@@ -42,6 +42,7 @@ use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
 use crate::requests::errors::LEAVING;
+use crate::requests::plan::Planner;
 use crate::requests::queue::Submission;
 use crate::requests::{OpenRequests, ReplyTo, Requests};
 use crate::shards::Shards;
@@ -320,7 +321,7 @@ impl<'a> FastPath<'a> {
         caller: &mut Caller,
         spec: &Spec,
     ) -> Option<Start> {
-        let (key, map) = (routing_key(cx, caller, spec)?, cx.map.as_ref()?);
+        let (key, map) = (routing_key(cx, self.shards, caller, spec)?, cx.map.as_ref()?);
         if self.shards.growth.may_refuse(spec) {
             return None;
         }
@@ -373,7 +374,7 @@ fn read_by_lease(
     if caller.client.tracker.is_some() {
         return false;
     }
-    let Some(key) = routing_key(cx, caller, spec) else { return false };
+    let Some(key) = routing_key(cx, shards, caller, spec) else { return false };
     let slot = slot_of(key);
     let Some(shard) = cx.map.as_ref().and_then(|map| map.owner_in(slot, key)) else { return false };
     let client = &mut caller.client;
@@ -390,11 +391,17 @@ fn read_by_lease(
 
 /// Returns the first key of a command that is forwarded whole to its shard, not redirected.
 #[inline(always)]
-fn routing_key<'a>(cx: &Context, caller: &'a Caller, spec: &Spec) -> Option<&'a [u8]> {
+fn routing_key<'a>(
+    cx: &Context,
+    shards: &Shards,
+    caller: &'a Caller,
+    spec: &Spec,
+) -> Option<&'a [u8]> {
     let is_fast_path = matches!(spec.route, Route::Keyed)
         && (spec.has_one_key() || is_read_in_one_shard(cx, spec, caller.client.args()))
         && spec.role != Role::Sort
-        && caller.client.port_kind() == PortKind::Plain;
+        && (caller.client.port_kind() == PortKind::Plain
+            || Planner::of(cx, shards).is_well_routed(&caller.client, spec));
     if is_fast_path { caller.client.args().first() } else { None }
 }
 

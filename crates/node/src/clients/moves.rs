@@ -148,6 +148,7 @@ impl Clients {
             self.scripts.forget_history();
         }
         (cx.data_shards, cx.map) = (map.shards().into_iter().collect(), Some(map));
+        cx.divide_slots();
         self.requests.open_queues(cx);
         self.sharding.on_new_map();
         self.coordinate(cx, Coordinator::on_new_map);

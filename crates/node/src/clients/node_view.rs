@@ -1,14 +1,18 @@
 //! The node as its node-local commands see it.
 
+use std::collections::BTreeMap;
+
 use flotilla_access::{AccessLog, Secrets, Users};
+use flotilla_kv::SlotSet;
 use flotilla_resp::encode;
-use flotilla_shard::Slot;
+use flotilla_shard::{ShardId, Slot};
 
 use crate::clients::connection::{Census, Client};
 use crate::clients::local::View;
 use crate::clients::redis_replicas::RedisReplicaStatus;
 use crate::clients::settings::Settings;
 use crate::clients::stats::timing::Timing;
+use crate::context::slot_shares::Share;
 use crate::status::report::Overview;
 use crate::{CommandCount, ConnId, Durability, Now, Options, Process, Status, Traffic};
 
@@ -91,6 +95,26 @@ impl View for Overview<'_> {
         self.clients.blocked.clients().collect()
     }
 
+    fn primaries(&self) -> Vec<Share> {
+        self.shards.primaries(self.cx)
+    }
+
+    fn announced_keys(&self, status: &Status) -> BTreeMap<u8, (u64, u64)> {
+        let mut databases = BTreeMap::<u8, (u64, u64)>::new();
+        for (shard, slots) in self.shards.counted_slots(self.cx) {
+            let counts = match self.shards.replicas.get(shard).and_then(|it| it.machine()) {
+                Some(machine) => machine.key_counts_in(&slots),
+                None => self.estimate_keys(status, shard, &slots),
+            };
+            for (database, (keys, expiring)) in counts {
+                let sum = databases.entry(database).or_default();
+                *sum = (sum.0 + keys, sum.1 + expiring);
+            }
+        }
+        databases.retain(|_, (keys, _)| *keys > 0);
+        databases
+    }
+
     fn keys_in_slot(&self, slot: Slot) -> Option<u64> {
         let shard = self.cx.map.as_ref()?.owner(slot)?;
         Some(self.shards.replicas.get(shard)?.machine()?.slot_key_count(slot))
@@ -146,5 +170,24 @@ impl View for Overview<'_> {
 
     fn process(&self) -> Process {
         self.clients.stats.process
+    }
+}
+
+impl Overview<'_> {
+    /// The keys of some slots by their part of the shard's totals, while a job has the table.
+    fn estimate_keys(
+        &self,
+        status: &Status,
+        shard: ShardId,
+        slots: &SlotSet,
+    ) -> Vec<(u8, (u64, u64))> {
+        let ranges = self.cx.map.as_ref().map(|map| map.ranges_of(shard)).unwrap_or_default();
+        let owned = SlotSet::from_ranges(&ranges);
+        let counted = owned.iter().filter(|slot| slots.contains(*slot)).count() as u64;
+        let part = |total: u64| (total * counted).checked_div(owned.len() as u64).unwrap_or(total);
+        let totals = status.databases(|replica| replica.shard == shard.0).into_iter();
+        totals
+            .map(|(database, (keys, expiring))| (database, (part(keys), part(expiring))))
+            .collect()
     }
 }

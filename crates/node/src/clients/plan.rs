@@ -80,7 +80,7 @@ impl Planner<'_> {
                 Plan::Requests(smallvec![request], None)
             }
             Route::EveryShard(merge) => {
-                // Leaders change without notice to clients, so a write goes to every shard:
+                // Primaries change without notice to clients, so a write goes to every shard:
                 // flushing a shard twice is harmless, but missing one is not.
                 let port_kind = if spec.is_write() { PortKind::Plain } else { port_kind };
                 Plan::Requests(self.to_every_shard(args, port_kind), Some(merge))
@@ -110,10 +110,8 @@ impl Planner<'_> {
         }
         if let Some(slot) = one_slot {
             let Some(shard) = map.owner(slot) else { return Plan::Reply(NOT_SERVED.to_vec()) };
-            // A replica forwards a `READONLY` client's read to the leader, so it is never stale.
-            let may_stay = !spec.is_write()
-                && client.is_read_only()
-                && self.shards.replicas.get(shard).is_some();
+            // A replica serves a `READONLY` client as on the plain port, so no read is stale.
+            let may_stay = self.may_read_replica(client, spec, shard);
             if port_kind == PortKind::Cluster
                 && !may_stay
                 && let Some(moved) = self.moved(client, slot)
@@ -158,19 +156,45 @@ impl Planner<'_> {
             && may_leave_slot(args)
     }
 
-    /// The `MOVED` reply, if the shard's leader is known, remote and reachable. Otherwise this node
+    fn may_read_replica(self, client: &Client, spec: &Spec, shard: ShardId) -> bool {
+        !spec.is_write() && client.is_read_only() && self.shards.replicas.get(shard).is_some()
+    }
+
+    /// Whether a cluster client's command has one key, and has come to the right node.
+    #[inline(never)]
+    pub(super) fn is_well_routed(self, client: &Client, spec: &Spec) -> bool {
+        let Some(key) = client.args().first() else { return false };
+        let slot = slot_of(key);
+        let Some(shard) = self.cx.map.as_ref().and_then(|map| map.owner(slot)) else {
+            return false;
+        };
+        spec.has_one_key()
+            && (self.shards.primary_of(self.cx, slot) == Some(self.cx.me)
+                || self.may_read_replica(client, spec, shard))
+    }
+
+    /// The `MOVED` reply, if the slot's primary is known, remote and reachable. Otherwise this node
     /// queues the request. Cluster clients know only slots, so a node forwards their pinned keys.
     pub(crate) fn moved(self, client: &Client, slot: Slot) -> Option<Vec<u8>> {
-        let shard = self.cx.map.as_ref()?.owner(slot)?;
-        // The slot's old leader may have a newer map, and would send the client back.
-        if self.cx.next_map.as_ref().is_some_and(|next| next.owner(slot) != Some(shard)) {
+        let primary = self.shards.primary_of(self.cx, slot)?;
+        if !self.cx.peers.is_linked(primary) || self.may_have_new_primary(slot) {
             return None;
         }
-        let leader =
-            self.shards.leaders.get(shard).1.filter(|leader| self.cx.peers.is_linked(*leader))?;
-        let (ip, port) = self.cx.cluster_address(leader)?;
+        let (ip, port) = self.cx.cluster_address(primary)?;
         let ip = client.reachable_ip(&ip);
         Some(format!("-MOVED {slot} {ip}:{port}\r\n").into_bytes())
+    }
+
+    /// Whether a slot's primary may have a newer map, by which it would send a client back.
+    fn may_have_new_primary(self, slot: Slot) -> bool {
+        let Some(map) = &self.cx.map else { return false };
+        let next = self.cx.next_map.as_ref();
+        let Some(share) = self.cx.share_of(slot) else {
+            return next.is_some_and(|next| next.owner(slot) != map.owner(slot));
+        };
+        // A move of other slots, or of a replica, shifts the shares too.
+        next.is_some_and(|next| next.epoch() != map.epoch())
+            || self.cx.members.placement(share.shard).is_some_and(|it| it.goal.is_some())
     }
 }
 

@@ -86,7 +86,11 @@ impl Clients {
         }
         self.check_min_replicas(cx);
         self.follow_sharding(cx, shards);
-        cx.leader_zone = self.sharding.leader_zone();
+        let leader_zone = self.sharding.leader_zone();
+        if cx.leader_zone != leader_zone {
+            cx.leader_zone = leader_zone;
+            cx.divide_slots();
+        }
         if cx.sentinel_name != self.sharding.sentinel_name() {
             self.sharding.sentinel_name().clone_into(&mut cx.sentinel_name);
         }

@@ -43,7 +43,7 @@ impl Clients {
                 return Start::Done;
             }
         };
-        // On the cluster port of a node that leads no shard, a read of all keys asks no shard.
+        // On the cluster port of a node without slots, a read of all keys asks no shard.
         let Some(first) = requests.first() else {
             let mut reply = Vec::new();
             merge.unwrap_or(Merge::Combine(Combine::Concat)).replies(&[], &mut reply);

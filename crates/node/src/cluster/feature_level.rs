@@ -61,6 +61,7 @@ impl Cluster {
         cx.cluster_map = self.founding.cluster_map();
         cx.level = cx.cluster_map.as_ref().map_or(0, |map| map.level);
         cx.members = self.founding.members().unwrap_or_default();
+        cx.divide_slots();
         cx.is_draining = cx.has_no_voters_left();
         cx.notifications.map_may_change = true;
     }
@@ -236,6 +237,7 @@ impl Cluster {
         if let Some(members) = map.membership.clone() {
             self.adopt_members(cx, members);
         }
+        cx.divide_slots();
         cx.cluster_map = Some(map);
         cx.notifications.map_may_change = true;
     }

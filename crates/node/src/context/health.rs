@@ -137,6 +137,30 @@ impl Context {
         shares_host && zone(node) == zone(self.me)
     }
 
+    /// Whether a node has a cluster port, is not stopping, and has no hung disk.
+    pub(crate) fn takes_cluster_clients(&self, node: NodeId) -> bool {
+        let is_hung = |report: &Vitals| report.hung_sync_micros.is_some();
+        if node == self.me {
+            return self.ports.0 > 0 && !self.is_stopping && !is_hung(&self.health.own_report);
+        }
+        let Some(peer) = self.peers.map.get(&node) else { return false };
+        peer.hello.as_ref().is_none_or(|hello| hello.cluster_port > 0)
+            && peer.stop_ticket.is_none()
+            && !self.report_of(node).is_some_and(is_hung)
+    }
+
+    /// Whether a peer hears another voter of its shard; `None` if no report has the peer's links.
+    pub(crate) fn reports_hearing(&self, peer: NodeId, voter: NodeId) -> Option<bool> {
+        let report = self.report_of(peer).filter(|report| !report.links.is_empty())?;
+        Some(peer == voter || report.links.contains_key(&voter))
+    }
+
+    /// Whether a peer has reported that it leads a shard with keys.
+    pub(crate) fn has_reported_keys(&self, shard: ShardId) -> bool {
+        let reports = self.members.voters_of(shard).iter().filter_map(|node| self.report_of(*node));
+        reports.filter_map(|report| report.leads.get(&shard)).any(|lead| lead.keys > 0)
+    }
+
     /// Whether a node is slow, or has a slow or dead link.
     pub(crate) fn is_sick(&self, node: NodeId) -> bool {
         self.health.findings_about(node).next().is_some()

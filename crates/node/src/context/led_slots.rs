@@ -1,18 +1,18 @@
-//! The slots that this node has led lately, which the `SCAN` of a cluster client must cover.
+//! The slots whose primary this node was lately, which the `SCAN` of a cluster client must cover.
 //!
-//! A cluster client scans each leader that it knows, in any order. A slot may meanwhile go to a
+//! A cluster client scans each primary that it knows, in any order. A slot may meanwhile go to a
 //! node that the client has finished, or does not know. So a node also lists the slots that it has
-//! lost since the client may have read the map, and asks their new leaders for the keys.
+//! lost since the client may have read the map, and asks their shards for the keys.
 //!
 //! No cursor has room for that time, and the client may have begun at another node. So the time is
 //! the earlier of two: when the client connected, and since when any node has been scanned without
 //! a long pause. Too early a time only repeats keys, which `SCAN` may do.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use flotilla_kv::SlotSet;
 use flotilla_raft::Time;
-use flotilla_shard::{ShardId, SlotMap};
+use flotilla_shard::Slot;
 
 /// A lost slot is forgotten after this long, so that its keys don't repeat for ever.
 const KEPT_MICROS: u64 = 3_600_000_000;
@@ -26,11 +26,8 @@ const FORMER_MAX: usize = 64;
 /// This node's present and former slots, and the times of scans.
 #[derive(Debug, Default)]
 pub(crate) struct LedSlots {
-    /// The epoch of the map and the shards led here, at the last look.
-    epoch: u64,
-    shards: Vec<ShardId>,
-    /// The slots of those shards.
-    slots: SlotSet,
+    /// This node's ranges at the last look.
+    ranges: Vec<(Slot, Slot)>,
     /// The earlier sets of slots, each with the time of its end, oldest first.
     former: VecDeque<(Time, SlotSet)>,
     /// The last page that this node has served.
@@ -40,21 +37,18 @@ pub(crate) struct LedSlots {
 }
 
 impl LedSlots {
-    /// Records the shards that this node leads now.
-    pub(crate) fn update(&mut self, map: &SlotMap, shards: Vec<ShardId>, now: Time) {
-        if map.epoch() == self.epoch && shards == self.shards {
+    /// Records the ranges whose primary this node is now.
+    pub(crate) fn update(&mut self, ranges: Vec<(Slot, Slot)>, now: Time) {
+        if ranges == self.ranges {
             return;
         }
-        let ranges: Vec<_> = shards.iter().flat_map(|shard| map.ranges_of(*shard)).collect();
-        let before = std::mem::replace(&mut self.slots, SlotSet::from_ranges(&ranges));
-        self.former.push_back((now, before));
+        self.former.push_back((now, SlotSet::from_ranges(&self.ranges)));
         if self.former.len() > FORMER_MAX {
             let both = [self.former[0].1.ranges(), self.former[1].1.ranges()].concat();
             self.former[1].1 = SlotSet::from_ranges(&both);
             self.former.pop_front();
         }
-        self.epoch = map.epoch();
-        self.shards = shards;
+        self.ranges = ranges;
     }
 
     /// Records that a cluster client asks this node for a page.
@@ -73,18 +67,12 @@ impl LedSlots {
         self.scanned_at.is_some_and(|at| now.since(at) < REPORT_MICROS)
     }
 
-    /// The present owners of the slots that a client may expect at this node.
-    pub(crate) fn owners(&self, map: &SlotMap, connected_at: Time, now: Time) -> BTreeSet<ShardId> {
+    /// The ranges that a client may expect at this node. They may overlap.
+    pub(crate) fn expected(&self, connected_at: Time, now: Time) -> Vec<(Slot, Slot)> {
         let age_max = now.since(connected_at.min(self.scanned_since(now))) + REPORT_MICROS;
         let recent =
             self.former.iter().filter(|(end, _)| now.since(*end) < age_max.min(KEPT_MICROS));
-        let sets: Vec<&SlotSet> = recent.map(|(_, slots)| slots).chain([&self.slots]).collect();
-        let mut owners = map.shards();
-        owners.retain(|shard| {
-            let owned = SlotSet::from_ranges(&map.ranges_of(*shard));
-            sets.iter().any(|slots| slots.intersects(&owned))
-        });
-        owners
+        recent.flat_map(|(_, slots)| slots.ranges()).chain(self.ranges.iter().copied()).collect()
     }
 
     fn scanned_since(&self, now: Time) -> Time {
@@ -103,15 +91,15 @@ mod tests {
 
     #[test]
     fn a_lost_slot_is_listed_only_while_a_client_may_expect_it() {
-        let map = SlotMap::from_owners(1, |slot| Some(ShardId(1 + u32::from(slot.0 / 8_192))));
+        let [lost, other] = [0, 200].map(|first| (Slot(first), Slot(first + 99)));
         let mut led = LedSlots::default();
-        led.update(&map, vec![ShardId(1)], Time(0));
+        led.update(vec![lost], Time(0));
         led.on_any_scan(Time(MINUTE));
         for change in 0..2 * FORMER_MAX {
-            led.update(&map, vec![ShardId(2); change % 2], Time(2 * MINUTE));
+            led.update(vec![other; change % 2], Time(2 * MINUTE));
         }
         let is_listed = |connected: u64, now: u64| {
-            led.owners(&map, Time(connected * MINUTE), Time(now * MINUTE)).contains(&ShardId(1))
+            led.expected(Time(connected * MINUTE), Time(now * MINUTE)).contains(&lost)
         };
         assert!(is_listed(3, 3), "the scan may have begun at another node");
         assert!(!is_listed(3, 9), "that scan has ended");

@@ -1,13 +1,15 @@
 //! Turns a command without keys into requests to shards. On the cluster port, where clients ask
-//! every leader, a read goes only to the shards led here.
+//! every primary, a read covers only the slots that this node announces.
 
+use flotilla_kv::SlotSet;
 use flotilla_kv::args::{Args, ArgsBuf};
 use flotilla_kv::command::Merge;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::cursor as parse_cursor;
+use flotilla_kv::internal::within_slots;
 use flotilla_kv::keyspace::ScanPosition;
 use flotilla_raft::Time;
-use flotilla_shard::{SLOTS, ShardId, Slot, SlotMap};
+use flotilla_shard::{Gate, SLOTS, ShardId, Slot, SlotMap};
 use smallvec::smallvec;
 
 use super::{Request, RequestList};
@@ -46,22 +48,32 @@ impl<'a> Planner<'a> {
         Self { cx, shards }
     }
 
-    /// Sends a keyless command to every shard or, on the cluster port, to the shards led here.
+    /// Sends a keyless command to every shard or, on the cluster port, to this node's slots.
     pub(crate) fn to_every_shard(self, args: Args<'_>, port_kind: PortKind) -> RequestList {
-        let shards = match port_kind {
-            PortKind::Plain | PortKind::Sentinel => self.cx.data_shards.clone(),
-            PortKind::Cluster => self.shards.shards_led_here(),
-        };
-        to_each(shards, args)
+        if port_kind != PortKind::Cluster {
+            return to_each(self.cx.data_shards.clone(), args);
+        }
+        let request =
+            |(shard, slots)| Request::whole(shard, WHOLE_SHARD, self.limited(args, &slots));
+        self.shards.counted_slots(self.cx).into_iter().map(request).collect()
     }
 
-    fn shards_to_scan(self, scope: ScanScope) -> Vec<ShardId> {
-        let (ScanScope::OfNode { connected_at }, Some(map)) = (scope, &self.cx.map) else {
-            return self.cx.data_shards.clone();
-        };
-        let mut shards = self.cx.led_slots.owners(map, connected_at, self.cx.last_now.time);
-        shards.extend(self.shards.shards_led_here());
-        shards.into_iter().collect()
+    /// Limits a read of all keys to some slots. Below feature level 4, shards are read whole.
+    fn limited(self, args: Args<'_>, slots: &SlotSet) -> ArgsBuf {
+        if slots.len() < usize::from(SLOTS)
+            && self.cx.has(Gate::SlotShares)
+            && let Some(limited) = within_slots(args, slots)
+        {
+            return limited;
+        }
+        args.into()
+    }
+
+    fn slots_to_scan(self, scope: ScanScope) -> SlotSet {
+        let ScanScope::OfNode { connected_at } = scope else { return SlotSet::new().complement() };
+        let mut ranges = self.cx.led_slots.expected(connected_at, self.cx.last_now.time);
+        ranges.extend(self.shards.own_ranges(self.cx).map(|share| (share.first, share.last)));
+        SlotSet::from_ranges(&ranges)
     }
 
     /// Plans a `SCAN` that asks all shards in scope for `share` keys each, for a page of `count`
@@ -78,10 +90,13 @@ impl<'a> Planner<'a> {
         words.extend([b"COUNT", share.as_bytes(), b"SLOTS", b"all"]);
         let args = ArgsBuf::from_slices(&words).with_context_of(args);
         let count = u32::try_from(count).unwrap_or(u32::MAX);
-        Plan::Requests(
-            to_each(self.shards_to_scan(scope), args.as_args()),
-            Some(Merge::Pages { count }),
-        )
+        let slots = self.slots_to_scan(scope);
+        let mut shards = self.cx.data_shards.clone();
+        if let (ScanScope::OfNode { .. }, Some(map)) = (scope, &self.cx.map) {
+            shards.retain(|shard| slots.intersects(&SlotSet::from_ranges(&map.ranges_of(*shard))));
+        }
+        let args = self.limited(args.as_args(), &slots);
+        Plan::Requests(to_each(shards, args.as_args()), Some(Merge::Pages { count }))
     }
 
     /// Sends `SCAN` to the shard that owns the cursor's slot, or the next slot served here.
@@ -89,14 +104,16 @@ impl<'a> Planner<'a> {
         let cursor = args.get(1).and_then(parse_cursor);
         let position = cursor.and_then(|cursor| ScanPosition::of_cursor(cursor, self.cx.level));
         let from = position.map_or(Slot(0), ScanPosition::slot);
-        let shards = self.shards_to_scan(scope);
+        let slots = self.slots_to_scan(scope);
         let owner = |slot: u16| {
             let shard = map.owner(Slot(slot))?;
-            shards.contains(&shard).then_some((Slot(slot), shard))
+            slots.contains(Slot(slot)).then_some((Slot(slot), shard))
         };
         let Some((slot, shard)) = (from.0..SLOTS).find_map(owner) else {
             return Plan::Reply(b"*2\r\n$1\r\n0\r\n*0\r\n".to_vec());
         };
+        let limited = self.limited(args, &slots);
+        let args = limited.as_args();
         let mut request = Request::whole(shard, WHOLE_SHARD, args.into());
         // The shard rejects an invalid cursor.
         if slot != from && cursor.is_some() {

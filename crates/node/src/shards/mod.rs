@@ -12,6 +12,7 @@ pub(crate) mod leased_reads;
 pub(crate) mod max_memory;
 pub(crate) mod offload;
 pub(crate) mod peer_messages;
+mod primaries;
 mod progress;
 pub(crate) mod raft_driver;
 pub(crate) mod read_guard;
@@ -252,23 +253,6 @@ impl Shards {
     /// Whether the log has data of a shard whose replica has not started.
     pub(crate) fn has_recovered(&self, shard: ShardId) -> bool {
         self.recovered.contains_key(&shard)
-    }
-
-    /// The data shards that this node leads.
-    pub(crate) fn shards_led_here(&self) -> Vec<ShardId> {
-        let led = self.replicas.values().filter(|replica| replica.lead.is_some());
-        led.map(|replica| replica.shard).filter(|shard| *shard != META).collect()
-    }
-
-    /// Records the slots that this node leads.
-    pub(crate) fn note_led_slots(&self, cx: &mut Context) {
-        let Some(map) = &cx.map else { return };
-        let mut led = self.shards_led_here();
-        // A scan can miss nothing in an empty shard, unless keys of its slots are pinned elsewhere.
-        if !map.has_pins() {
-            led.retain(|shard| self.replicas.get(*shard).and_then(Replica::known_bytes) != Some(0));
-        }
-        cx.led_slots.update(map, led, cx.last_now.time);
     }
 
     /// Frees a slice of the memory that tables no longer use (P15).

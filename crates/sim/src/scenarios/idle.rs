@@ -33,7 +33,7 @@ type Scenario = fn(&mut World, &Stage) -> Result<(), String>;
 /// A run of the family `staged` has this many scenarios.
 const STAGED_SCENARIOS: usize = 2;
 
-const SCENARIOS: [Scenario; 25] = [
+const SCENARIOS: [Scenario; 26] = [
     channels::come_and_go,
     wakeups::pass_on_a_wakeup,
     wakeups::wake_after_an_isolation,
@@ -59,6 +59,7 @@ const SCENARIOS: [Scenario; 25] = [
     long_work::outlast_the_timeout,
     long_work::end_a_trial,
     clocks::carry_an_expiry,
+    moves::ask_every_primary,
 ];
 
 /// Runs all scenarios.

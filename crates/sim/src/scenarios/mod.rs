@@ -10,6 +10,7 @@ mod idle;
 mod locks;
 mod membership;
 mod planning;
+mod primaries;
 #[cfg(test)]
 mod round_trips;
 mod sickness;

@@ -2,6 +2,7 @@
 
 mod cluster_scans;
 mod dead_links;
+mod slot_shares;
 
 use flotilla_node::PortKind;
 use flotilla_resp::Value;
@@ -10,6 +11,7 @@ use flotilla_shard::ShardId;
 use super::conversation::{Conversation, key_in};
 use super::costs::{check_costs, quiet_world};
 use super::delays::run_delays;
+use super::steps::join_one;
 use crate::check::locks::locked;
 use crate::clock::{MILLI, SECOND};
 use crate::cluster::Loss;
@@ -69,11 +71,12 @@ fn uneven_zones_survive_the_loss_of_each_one() {
 }
 
 #[test]
-fn cluster_port_of_a_node_that_leads_no_shard_lists_no_keys() -> Result<(), String> {
-    let world = &mut quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 1)?;
-    let follower = (await_leader(world, ShardId(1))? + 1) % 3;
-    Conversation::open(world, follower)?.ask(world, &[&["SET", "key", "value"]])?;
-    let client = Conversation::open_port(world, follower, PortKind::Cluster)?;
+fn cluster_port_of_a_node_without_slots_lists_no_keys() -> Result<(), String> {
+    let world = &mut world_with_joiners(1)?;
+    let fourth = join_one(world)?;
+    await_balance(world)?;
+    Conversation::open(world, fourth)?.ask(world, &[&["SET", "key", "value"]])?;
+    let client = Conversation::open_port(world, fourth, PortKind::Cluster)?;
     let replies = client.ask(world, &[&["DBSIZE"], &["KEYS", "*"], &["RANDOMKEY"]])?;
     assert_eq!(replies, [Value::Integer(0), Value::Array(Vec::new()), Value::Null]);
     Ok(())
@@ -100,6 +103,12 @@ fn destination_behind_misleading_options_lands_in_its_shard() -> Result<(), Stri
         }
     }
     Ok(())
+}
+
+fn world_with_joiners(joiners: usize) -> Result<World, String> {
+    let mut config = family_with(LOCKS, 1, Features::NONE);
+    config.joiners = joiners;
+    quiet_world(1, &config, 1)
 }
 
 fn world_of_one_shard() -> Result<World, String> {

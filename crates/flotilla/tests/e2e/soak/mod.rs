@@ -119,6 +119,7 @@ fn soak(plan: Plan, shards: u64) {
         session.insist("messages arrive", workloads::deliver_all);
         session.insist("the sentinels agree", workloads::sentinels_agree);
     }
+    session.insist("the primaries list all keys", workloads::primaries_list_all_keys);
     session.insist("the cache fits its budget", workloads::fits_budget);
     session.insist("the last audit", |session| audit::check(session, ledger, &ledger.counts()));
     cluster.start_archiver();

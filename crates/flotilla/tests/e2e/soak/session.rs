@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use flotilla_cli::client::Client;
 use flotilla_cli::login::Login;
 use flotilla_resp::Value;
-use flotilla_server::SENTINEL_PORT_DISTANCE;
+use flotilla_server::{CLUSTER_PORT_DISTANCE, SENTINEL_PORT_DISTANCE};
 use flotilla_sim::Random;
 
 use super::roster::{Duty, Roster, WAIT_MAX};
@@ -111,12 +111,21 @@ impl Session {
 
     /// This session, on the Sentinel ports of its nodes.
     pub(super) fn with_sentinels(self) -> Self {
-        let sentinel = |address: &String| {
+        self.with_ports_at(SENTINEL_PORT_DISTANCE)
+    }
+
+    /// This session, on the cluster ports of its nodes.
+    pub(super) fn with_cluster_ports(self) -> Self {
+        self.with_ports_at(CLUSTER_PORT_DISTANCE)
+    }
+
+    fn with_ports_at(self, distance: u16) -> Self {
+        let shifted = |address: &String| {
             let (host, port) = address.rsplit_once(':')?;
-            Some(format!("{host}:{}", port.parse::<u16>().ok()? + SENTINEL_PORT_DISTANCE))
+            Some(format!("{host}:{}", port.parse::<u16>().ok()? + distance))
         };
         Self {
-            addresses: self.addresses.iter().filter_map(sentinel).collect(),
+            addresses: self.addresses.iter().filter_map(shifted).collect(),
             client: None,
             ..self
         }

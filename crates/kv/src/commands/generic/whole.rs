@@ -1,4 +1,7 @@
 //! Commands on a shard's whole keyspace: counting, listing and removing all keys.
+//!
+//! Each read also has a form for [some slots](crate::internal::within_slots), with which a node
+//! answers a cluster client for its share of a shard.
 
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
@@ -7,6 +10,7 @@ use crate::execute::{Failure, ReadCall, WriteCall, check_lowered_limit, check_wo
 use crate::keyspace::{DATABASES, KeyPage, Keyspace, cursor_at, cursor_slot};
 use crate::limits::LISTED_KEYS_MAX;
 use crate::parse::{Glob, until_nul};
+use crate::scope::SlotSet;
 use flotilla_resp::encode;
 use flotilla_shard::{Gate, Slot};
 
@@ -17,6 +21,17 @@ const SCAN_COUNT_DEFAULT: usize = 10;
 pub(crate) fn dbsize(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     encode::integer(out, call.keyspace.database_len(call.args.database()).0 as i64);
     Ok(())
+}
+
+/// `FLOTILLA dbsize_in slots`
+pub(crate) fn dbsize_in(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (keys, _) = call.keyspace.len_in(call.args.database(), &slots_in(call.arg(2))?);
+    encode::integer(out, keys as i64);
+    Ok(())
+}
+
+fn slots_in(text: &[u8]) -> Result<SlotSet, Failure> {
+    SlotSet::from_text(text).ok_or(Failure::Syntax)
 }
 
 /// `FLUSHALL [ASYNC | SYNC]`
@@ -67,7 +82,21 @@ fn check_flush(call: &WriteCall<'_>) -> Result<(), Failure> {
 
 /// `KEYS pattern`
 pub(crate) fn keys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let pattern = Glob::new(call.arg(1), usize::MAX).ok_or(Failure::PatternTooLong)?;
+    list_keys(call, SlotSet::all(), call.arg(1), out)
+}
+
+/// `FLOTILLA keys_in slots pattern`
+pub(crate) fn keys_in(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    list_keys(call, &slots_in(call.arg(2))?, call.arg(3), out)
+}
+
+fn list_keys(
+    call: &ReadCall<'_>,
+    slots: &SlotSet,
+    pattern: &[u8],
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let pattern = Glob::new(pattern, usize::MAX).ok_or(Failure::PatternTooLong)?;
     let is_limited =
         (call.is_logged && !call.context.is_in_script) || !Gate::LongCommands.is_open(call.level());
     if is_limited && call.keyspace.len() > LISTED_KEYS_MAX {
@@ -78,7 +107,7 @@ pub(crate) fn keys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
         check_work(call.keyspace.len() as usize)?;
     }
     let mut listed = KeyList::default();
-    call.keyspace.keys_of_database(call.args.database(), call.scope.now_ms, &mut |key| {
+    call.keyspace.keys_in(call.args.database(), slots, call.scope.now_ms, &mut |key| {
         if !listed.is_too_long() && pattern.matches(key) {
             listed.push(key);
         }
@@ -94,7 +123,8 @@ pub(crate) fn keys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
 ///
 /// A page ends at the first slot of another shard. A node that asks all shards at once adds
 /// `SLOTS all`: the page then skips such slots, and
-/// [`Merge::Pages`](crate::command::Merge::Pages) joins the replies.
+/// [`Merge::Pages`](crate::command::Merge::Pages) joins the replies. With `SLOTS ranges`, the page
+/// skips the slots outside of these ranges.
 pub(crate) fn scan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let page = Page::parse(call)?;
     let (database, level) = (call.args.database(), call.level());
@@ -102,7 +132,8 @@ pub(crate) fn scan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     size.check(call.keyspace.database_len(database).0 as usize)?;
     let mut listed = KeyList::default();
     let owned = |slot| page.skips_other_shards || call.scope.owned.contains(slot);
-    let asked = KeyPage { database, cursor: page.cursor, count: size.count, level };
+    let slots = page.slots.as_ref().unwrap_or(SlotSet::all());
+    let asked = KeyPage { database, slots, cursor: page.cursor, count: size.count, level };
     let next = call.keyspace.scan_page(asked, call.scope.now_ms, owned, &mut |key, value| {
         if page.kind.is_none_or(|kind| value.type_name().as_bytes().eq_ignore_ascii_case(kind))
             && !listed.is_too_long()
@@ -136,7 +167,7 @@ pub(crate) fn keys_in_slot(
         );
     }
     let (mut listed, cursor) = (KeyList::default(), cursor_at(slot));
-    let mut page = KeyPage { database: 0, cursor, count, level: 0 };
+    let mut page = KeyPage { database: 0, slots: SlotSet::all(), cursor, count, level: 0 };
     // Expired keys count against a page, so one page may be too short.
     while listed.count < count && !listed.is_too_long() {
         page.cursor = keyspace.scan_page(page, now_ms, |it| it == slot, &mut |key, _| {
@@ -158,21 +189,30 @@ const DRAWS_MAX: usize = 100;
 /// `RANDOMKEY`: replies with the shard's number of keys, a random number and a random key.
 /// [`Merge::Choose`](crate::command::Merge::Choose) uses these to choose among shards.
 pub(crate) fn randomkey(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    draw_key(call, SlotSet::all(), out);
+    Ok(())
+}
+
+/// `FLOTILLA randomkey_in slots`
+pub(crate) fn randomkey_in(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    draw_key(call, &slots_in(call.arg(2))?, out);
+    Ok(())
+}
+
+fn draw_key(call: &ReadCall<'_>, slots: &SlotSet, out: &mut Vec<u8>) {
     let (database, now_ms) = (call.args.database(), call.scope.now_ms);
-    let (keys, _) = call.keyspace.database_len(database);
+    let (keys, _) = call.keyspace.len_in(database, slots);
     let mut random = call.random();
     // If nearly all keys have expired, the first live key is good enough.
     let drawn = (0..DRAWS_MAX.min(keys as usize))
-        .find_map(|_| call.keyspace.key_at(database, random.below(keys as usize), now_ms));
-    let Some(key) = drawn.or_else(|| call.keyspace.first_key(database, now_ms)) else {
-        encode::null(out);
-        return Ok(());
+        .find_map(|_| call.keyspace.key_at(database, slots, random.below(keys as usize), now_ms));
+    let Some(key) = drawn.or_else(|| call.keyspace.first_key(database, slots, now_ms)) else {
+        return encode::null(out);
     };
     encode::array_header(out, 3);
     encode::integer(out, keys as i64);
     encode::integer(out, random.below(1 << 62) as i64);
     encode::bulk(out, key);
-    Ok(())
 }
 
 /// The parsed arguments of a SCAN.
@@ -184,13 +224,22 @@ struct Page<'a> {
     kind: Option<&'a [u8]>,
     /// Whether the page goes on behind slots of other shards.
     skips_other_shards: bool,
+    /// The slots to list, unless all are.
+    slots: Option<SlotSet>,
 }
 
 impl<'a> Page<'a> {
     fn parse(call: &ReadCall<'a>) -> Result<Self, Failure> {
         let cursor = cursor(call.arg(1)).ok_or(Failure::InvalidCursor)?;
         let count = SCAN_COUNT_DEFAULT;
-        let mut page = Self { cursor, pattern: None, count, kind: None, skips_other_shards: false };
+        let mut page = Self {
+            cursor,
+            pattern: None,
+            count,
+            kind: None,
+            skips_other_shards: false,
+            slots: None,
+        };
         let mut pattern = None;
         let mut words = call.args.iter().skip(2);
         while let Some(word) = words.next() {
@@ -207,6 +256,9 @@ impl<'a> Page<'a> {
                 b"type" => page.kind = Some(value),
                 b"slots" if value == b"all" && Gate::WideScans.is_open(call.level()) => {
                     page.skips_other_shards = true;
+                }
+                b"slots" if Gate::SlotShares.is_open(call.level()) => {
+                    page.slots = Some(slots_in(value)?);
                 }
                 _ => return Err(Failure::Syntax),
             }

@@ -1,10 +1,9 @@
 //! The `CLUSTER` commands: present the cluster as Redis Cluster clients expect it.
 //!
 //! A Flotilla node may lead several shards and follow in others, but Redis knows only masters and
-//! replicas. So a node that leads any shard is a master in every reply. Clients keep the first role
-//! they see, and would otherwise leave that node's shards out of `SCAN`, `DBSIZE` and `FLUSHALL`. A
-//! shard without a known leader shows its first voter as master, so every slot always has a master
-//! and no reply waits for an election.
+//! replicas. So the primary of any slot is a master in every reply, and is no replica of other
+//! slots. Many clients keep one role for each address, and would otherwise leave that node out of
+//! `SCAN` and `DBSIZE`. Every slot always has a primary, so no reply waits for an election.
 //!
 //! All ports in the replies are cluster ports. The plain port gives the same replies, so a cluster
 //! client may connect to either. The exceptions are the commands with which a library *detects* a
@@ -13,15 +12,16 @@
 //! Source: the shapes of Redis 7's replies, and the fields that its clients read.
 
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use flotilla_kv::command::ClusterVerb;
 use flotilla_resp::encode;
-use flotilla_shard::{META, SLOTS, Slot, slot_of};
+use flotilla_shard::{Gate, META, SLOTS, Slot, slot_of};
 
 use super::{View, error_about, integer, text};
 use crate::clients::connection::{Client, Protocol, reachable_ip};
+use crate::context::slot_shares::Share;
 use crate::small_map::SmallMap;
 use crate::{NodeStatus, PortKind, ShardStatus, Status};
 
@@ -32,12 +32,12 @@ pub(super) fn reply(client: &Client, verb: ClusterVerb, view: &dyn View, out: &m
     }
     let word = client.args().get(2).unwrap_or_default();
     let status = LazyCell::new(|| view.status());
-    let topology = || Topology::new(&status, client.local());
+    let topology = || Topology::new(&status, view.primaries(), client.local());
     match verb {
         ClusterVerb::KeySlot => encode::integer(out, slot_of(word).0.into()),
         ClusterVerb::CountKeysInSlot => count_keys_in_slot(client, view, out),
         ClusterVerb::GetKeysInSlot => list_keys_in_slot(client, view, out),
-        ClusterVerb::Slots => topology().slots(out),
+        ClusterVerb::Slots => topology().slots(accepts_two_roles(client, view), out),
         ClusterVerb::Shards => topology().shards(out),
         ClusterVerb::Nodes => text(out, &topology().nodes()),
         ClusterVerb::Info => text(out, &topology().info()),
@@ -63,6 +63,15 @@ fn detects_cluster(client: &Client, verb: ClusterVerb) -> bool {
         ClusterVerb::Info => library.starts_with(b"go-redis"),
         _ => false,
     }
+}
+
+/// Whether a client reads from replicas, and keeps the roles by range and not by address. Sources:
+/// `newClusterState` in go-redis, `JedisClusterInfoCache`, and `SlotMap` in redis-rs.
+fn accepts_two_roles(client: &Client, view: &dyn View) -> bool {
+    let library = &client.session().library_name;
+    Gate::SlotShares.is_open(view.level())
+        && client.is_read_only()
+        && ["go-redis", "jedis", "redis-rs"].iter().any(|it| library.starts_with(it.as_bytes()))
 }
 
 /// `CLUSTER COUNTKEYSINSLOT slot`: counts in the local replica, like Redis; 0 without one.
@@ -96,34 +105,27 @@ pub(super) struct Topology<'a> {
     /// The address that the client connected to, `ip:port`.
     dialled: &'a str,
     nodes: SmallMap<u32, &'a NodeStatus>,
-    /// The node shown as master, by shard.
-    masters: SmallMap<u32, u32>,
-    /// All nodes shown as the master of some shard.
-    leading: BTreeSet<u32>,
+    /// The ranges with their masters, ascending.
+    ranges: Vec<Share>,
+    /// All nodes shown as the master of some range.
+    masters: BTreeSet<u32>,
 }
 
 impl<'a> Topology<'a> {
     /// Builds the topology for a client that connected to `dialled` (`ip:port`).
-    pub(super) fn new(status: &'a Status, dialled: &'a str) -> Self {
-        let nodes: SmallMap<_, _> = status.nodes.iter().map(|node| (node.id, node)).collect();
-        let known = |node: &u32| nodes.contains_key(node);
-        let master = |shard: &ShardStatus| {
-            let fallback = || shard.voters.iter().chain(&shard.learners).copied().find(known);
-            shard.leader.filter(known).or_else(fallback)
-        };
-        let masters: SmallMap<_, _> = data_shards(status)
-            .filter_map(|shard| master(shard).map(|node| (shard.id, node)))
-            .collect();
-        let leading = masters.values().copied().collect();
-        Self { status, dialled, nodes, masters, leading }
+    pub(super) fn new(status: &'a Status, ranges: Vec<Share>, dialled: &'a str) -> Self {
+        let nodes = status.nodes.iter().map(|node| (node.id, node)).collect();
+        let masters = ranges.iter().map(|range| range.node.0).collect();
+        Self { status, dialled, nodes, ranges, masters }
     }
 
-    /// The shard's master, then its other nodes that are not the master of any shard.
-    fn members(&self, shard: &ShardStatus) -> Vec<&'a NodeStatus> {
-        let master = self.masters.get(&shard.id).copied();
-        let replicas: BTreeSet<u32> = shard.voters.iter().chain(&shard.learners).copied().collect();
-        let replicas = replicas.into_iter().filter(|node| !self.leading.contains(node));
-        let members = master.into_iter().chain(replicas);
+    /// A master, then the shard's other nodes. These include masters only `with_masters`.
+    fn members(&self, shard: u32, master: u32, with_masters: bool) -> Vec<&'a NodeStatus> {
+        let shard = self.status.shards.iter().filter(|it| it.id == shard);
+        let mut replicas: BTreeSet<u32> =
+            shard.flat_map(|it| it.voters.iter().chain(&it.learners)).copied().collect();
+        replicas.retain(|node| *node != master && (with_masters || !self.masters.contains(node)));
+        let members = [master].into_iter().chain(replicas);
         members.filter_map(|node| self.nodes.get(&node).copied()).collect()
     }
 
@@ -133,19 +135,14 @@ impl<'a> Topology<'a> {
     }
 
     /// `CLUSTER SLOTS`. Omits unreachable replicas, since clients connect to every listed node.
-    fn slots(&self, out: &mut Vec<u8>) {
-        let mut ranges: Vec<_> = data_shards(self.status)
-            .flat_map(|shard| shard.ranges.iter().map(move |range| (*range, shard)))
-            .collect();
-        ranges.sort_unstable_by_key(|(range, _)| *range);
-        encode::array_header(out, ranges.len());
-        for ((first, last), shard) in ranges {
-            let mut members = self.members(shard);
-            let master = self.masters.get(&shard.id);
-            members.retain(|node| node.linked || Some(&node.id) == master);
+    fn slots(&self, has_two_roles: bool, out: &mut Vec<u8>) {
+        encode::array_header(out, self.ranges.len());
+        for range in &self.ranges {
+            let mut members = self.members(range.shard.0, range.node.0, has_two_roles);
+            members.retain(|node| node.linked || node.id == range.node.0);
             encode::array_header(out, 2 + members.len());
-            encode::integer(out, first.into());
-            encode::integer(out, last.into());
+            encode::integer(out, range.first.0.into());
+            encode::integer(out, range.last.0.into());
             for node in members {
                 encode::array_header(out, 4);
                 encode::bulk(out, self.ip(node));
@@ -156,19 +153,22 @@ impl<'a> Topology<'a> {
         }
     }
 
-    /// `CLUSTER SHARDS`.
+    /// `CLUSTER SHARDS`: an entry for each master of each shard.
     fn shards(&self, out: &mut Vec<u8>) {
-        encode::array_header(out, data_shards(self.status).count());
-        for shard in data_shards(self.status) {
+        let mut entries = BTreeMap::<_, Vec<Slot>>::new();
+        for Share { first, last, shard, node } in &self.ranges {
+            entries.entry((shard.0, node.0)).or_default().extend([*first, *last]);
+        }
+        encode::array_header(out, entries.len());
+        for ((shard, master), ends) in entries {
             encode::map_header(out, 2);
             encode::bulk(out, b"slots");
-            encode::array_header(out, 2 * shard.ranges.len());
-            for (first, last) in &shard.ranges {
-                encode::integer(out, (*first).into());
-                encode::integer(out, (*last).into());
+            encode::array_header(out, ends.len());
+            for slot in ends {
+                encode::integer(out, slot.0.into());
             }
             encode::bulk(out, b"nodes");
-            let members = self.members(shard);
+            let members = self.members(shard, master, false);
             encode::array_header(out, members.len());
             for node in members {
                 self.shard_member(shard, node, out);
@@ -176,9 +176,9 @@ impl<'a> Topology<'a> {
         }
     }
 
-    fn shard_member(&self, shard: &ShardStatus, node: &'a NodeStatus, out: &mut Vec<u8>) {
-        let is_master = self.masters.get(&shard.id) == Some(&node.id);
-        let mine = self.status.replicas.iter().find(|replica| replica.shard == shard.id);
+    fn shard_member(&self, shard: u32, node: &'a NodeStatus, out: &mut Vec<u8>) {
+        let is_master = self.masters.contains(&node.id);
+        let mine = self.status.replicas.iter().find(|replica| replica.shard == shard);
         let offset = match mine {
             Some(replica) if node.id == self.status.me => replica.applied,
             _ => 0,
@@ -224,7 +224,7 @@ impl<'a> Topology<'a> {
             self.status.epoch,
             if node.linked { "connected" } else { "disconnected" },
         );
-        for (first, last) in self.slots_of(node.id) {
+        for Share { first, last, .. } in self.ranges.iter().filter(|it| it.node.0 == node.id) {
             _ = if first == last {
                 write!(line, " {first}")
             } else {
@@ -234,22 +234,20 @@ impl<'a> Topology<'a> {
         line
     }
 
-    /// The master shown for a node: the master of its first shard; `None` for a master.
+    /// The master shown for a node: the first master of its first shard; `None` for a master.
     pub(super) fn master_of(&self, node: u32) -> Option<&'a NodeStatus> {
-        if self.leading.contains(&node) {
-            return None;
-        }
-        let mut shards = data_shards(self.status);
-        let shard = shards.find(|s| s.voters.contains(&node) || s.learners.contains(&node))?;
-        self.nodes.get(self.masters.get(&shard.id)?).copied()
+        let master = self.first_range_of(node)?.node.0;
+        if master == node { None } else { self.nodes.get(&master).copied() }
     }
 
-    /// The slot ranges of all shards that show the node as master, ascending.
-    fn slots_of(&self, node: u32) -> Vec<(u16, u16)> {
-        let led = data_shards(self.status).filter(|s| self.masters.get(&s.id) == Some(&node));
-        let mut ranges: Vec<_> = led.flat_map(|shard| shard.ranges.iter().copied()).collect();
-        ranges.sort_unstable();
-        ranges
+    /// The first range in the lowest shard of which a node is a master, or else a replica.
+    fn first_range_of(&self, node: u32) -> Option<&Share> {
+        let own = self.ranges.iter().filter(|range| range.node.0 == node);
+        own.min_by_key(|range| range.shard).or_else(|| {
+            let mut held = data_shards(self.status)
+                .filter(|shard| shard.voters.contains(&node) || shard.learners.contains(&node));
+            held.find_map(|shard| self.ranges.iter().find(|range| range.shard.0 == shard.id))
+        })
     }
 
     /// `CLUSTER INFO`. The state is `ok` while every slot has an owner with a known leader.
@@ -261,7 +259,7 @@ impl<'a> Topology<'a> {
         let served: u32 =
             data_shards(self.status).filter(|shard| shard.leader.is_some()).map(slots).sum();
         let state = if served == u32::from(SLOTS) { "ok" } else { "fail" };
-        let masters = self.leading.iter().filter(|node| !self.slots_of(**node).is_empty()).count();
+        let masters = self.masters.len();
         let epoch = self.status.epoch;
         format!(
             "cluster_state:{state}\r\ncluster_slots_assigned:{assigned}\r\n\
@@ -311,15 +309,15 @@ impl<'a> Topology<'a> {
         self.nodes.get(&self.status.me).map_or("", |node| node.name.as_str())
     }
 
-    /// A 40-digit hex name for the shard that this node leads, or else follows. The name consists
-    /// of the cluster's id and the shard's number, so all nodes agree on it.
+    /// A 40-digit hex name for this node's first entry in `CLUSTER SHARDS`. The name consists of
+    /// the cluster's id, the number of the shard's masters before this one, and the shard's number.
     fn my_shard_name(&self) -> String {
-        let me = self.status.me;
-        let led = self.masters.iter().find(|(_, node)| **node == me).map(|(shard, _)| *shard);
-        let holds = |s: &&ShardStatus| s.voters.contains(&me) || s.learners.contains(&me);
-        let followed = || data_shards(self.status).find(holds).map(|shard| shard.id);
-        let shard = led.or_else(followed).unwrap_or(META.0);
-        format!("{:0<32.32}{shard:08x}", self.status.cluster)
+        let (share, shard) = self.first_range_of(self.status.me).map_or((0, META), |own| {
+            let before =
+                self.ranges.iter().filter(|it| it.shard == own.shard && it.first < own.first);
+            (before.map(|range| range.node).collect::<BTreeSet<_>>().len(), own.shard)
+        });
+        format!("{:0<32.32}{share:04x}{:04x}", self.status.cluster, shard.0)
     }
 }
 

@@ -1,7 +1,7 @@
 //! `INFO`: the node in Redis's `field:value` lines, for people, clients and monitors.
 //!
 //! The reply includes only the fields that the node can report truthfully. `# Keyspace` counts the
-//! keys of this node's own replicas. The cluster port counts only the shards led here, so the sum
+//! keys of this node's own replicas. The cluster port counts only this node's slots, so the sum
 //! over all leaders is the total; the plain port counts all local replicas.
 
 use std::fmt::Write;
@@ -294,7 +294,7 @@ fn latencystats(inputs: &Inputs<'_>, lines: &mut Lines) {
 }
 
 fn replication(inputs: &Inputs<'_>, lines: &mut Lines) {
-    let topology = Topology::new(inputs.status, inputs.client.local());
+    let topology = Topology::new(inputs.status, inputs.view.primaries(), inputs.client.local());
     let master =
         topology.master_of(inputs.status.me).filter(|_| inputs.port_kind == PortKind::Cluster);
     lines.field("role", if master.is_some() { "slave" } else { "master" });
@@ -328,7 +328,7 @@ fn replication_offset(status: &Status, replicas: &[RedisReplicaStatus]) -> u64 {
 /// `ROLE`: the facts of `INFO replication`.
 pub(super) fn role(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     let (status, replicas) = (view.status(), view.redis_replicas());
-    let topology = Topology::new(&status, client.local());
+    let topology = Topology::new(&status, view.primaries(), client.local());
     let offset = replication_offset(&status, &replicas);
     let master = topology.master_of(status.me).filter(|_| client.port_kind() == PortKind::Cluster);
     if let Some(master) = master {
@@ -367,7 +367,7 @@ fn sentinel(inputs: &Inputs<'_>, lines: &mut Lines) {
 fn keyspace(inputs: &Inputs<'_>, lines: &mut Lines) {
     let databases = match inputs.port_kind {
         PortKind::Plain => inputs.status.all_databases(),
-        _ => inputs.status.databases(|replica| replica.role == "leader"),
+        _ => inputs.view.announced_keys(inputs.status),
     };
     for (database, (keys, expires)) in databases {
         // Monitoring tools expect all three fields. Redis also reports 0 for an unknown average.

@@ -144,14 +144,12 @@ impl PubSub {
     ) {
         while self.has_budget() || cx.notifications.key_events.len() > WAITING_MAX {
             let Some(event) = cx.notifications.key_events.pop_front() else { return };
-            // A cluster client subscribes on each leader, so on the cluster port only the leader
-            // of the key's shard delivers the event.
-            let shard = cx.map.as_ref().and_then(|map| map.owner(slot_of(&event.key)));
-            let target = shard.and_then(|shard| shards.target_of(cx, shard));
-            let leader = target.map_or(cx.me, |(_, node)| node);
+            // A cluster client subscribes on each primary, so on the cluster port only the primary
+            // of the key's slot delivers the event.
+            let primary = shards.primary_of(cx, slot_of(&event.key)).unwrap_or(cx.me);
             let is_shared = !cx.has(Gate::SharedKeyEvents);
             let audience_of = |node| {
-                if is_shared || node == leader { Audience::All } else { Audience::PlainPort }
+                if is_shared || node == primary { Audience::All } else { Audience::PlainPort }
             };
             for message in self.classes.messages_of(event).into_iter().flatten() {
                 self.broadcast(cx, connections, &message, audience_of);

@@ -10,7 +10,7 @@
 use std::mem;
 
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::{Cost, Role, resolve};
+use flotilla_kv::command::{Cost, Role, entry_of, resolve};
 use flotilla_kv::entry::{Origin, WHOLE_SHARD};
 use flotilla_kv::execute::{MAX_REPLY_BYTES, reply_too_long, with_reply_limit};
 use flotilla_kv::machine::{LOOKED_AT, Machine, ReadOutcome};
@@ -433,9 +433,9 @@ fn work_of(read: &LeaderRead) -> usize {
     if read.slot != WHOLE_SHARD {
         return 0;
     }
-    match resolve(read.args.as_args()).map(|spec| spec.cost) {
-        Ok(Cost::Shard) => KEYS_BYTES,
-        Ok(Cost::Page) => SCAN_BYTES,
+    match entry_of(read.args.as_args()).map(|spec| spec.cost) {
+        Some(Cost::Shard) => KEYS_BYTES,
+        Some(Cost::Page) => SCAN_BYTES,
         _ => 0,
     }
 }

@@ -4,6 +4,8 @@ use flotilla_resp::Value;
 use flotilla_shard::sharding::{Edit, Group, GroupReason, Members};
 
 use super::{Conversation, LOWER, MOMENT, Stage, ask};
+use crate::clock::SECOND;
+use crate::scenarios::primaries::check_primaries;
 use crate::scenarios::steps::{await_placement, edit_sharding};
 use crate::world::World;
 
@@ -37,6 +39,13 @@ pub(super) fn overtake_requests(world: &mut World, stage: &Stage) -> Result<(), 
     super::wakeups::expect_element(world, worker)?;
     edit(world, &Edit::Remove(name))?;
     await_placement(world)
+}
+
+/// The node that leads no shard has a share of the slots, and answers for exactly those.
+pub(super) fn ask_every_primary(world: &mut World, stage: &Stage) -> Result<(), String> {
+    // The reports of an earlier fault must be outdated.
+    world.run_for(SECOND)?;
+    check_primaries(world, stage.third).map(drop)
 }
 
 /// Changes the placement, and leaves the time that a small move usually takes.

@@ -1,4 +1,4 @@
-//! A cluster client scans the leaders that it knows, while slots move between them.
+//! A cluster client scans the primaries that it knows, while slots move between them.
 
 use std::collections::BTreeSet;
 
@@ -68,13 +68,16 @@ fn split(world: &mut World) -> Result<(), String> {
 
 #[test]
 #[ignore = "slow"]
-fn a_scan_of_the_only_leader_misses_no_key_across_a_split() -> Result<(), String> {
+fn a_begun_scan_misses_no_key_across_a_split() -> Result<(), String> {
     let (mut world, leader) = filled_world()?;
     let mut scanner = Scanner::default();
     scanner.read_page(&mut world, leader)?;
     split(&mut world)?;
     scanner.finish(&mut world, leader)?;
-    assert_eq!((scanner.distinct_keys(), scanner.keys.len()), (KEYS, KEYS));
+    assert_eq!(scanner.distinct_keys(), scanner.keys.len(), "one node repeats no key");
+    scanner.finish(&mut world, (leader + 1) % 3)?;
+    scanner.finish(&mut world, (leader + 2) % 3)?;
+    assert_eq!(scanner.distinct_keys(), KEYS);
     Ok(())
 }
 
@@ -100,6 +103,21 @@ fn a_scan_after_a_split_lists_each_key_once() -> Result<(), String> {
     assert!(scanner.keys.len() < KEYS, "other nodes lead the new shards");
     scanner.finish(&mut world, (leader + 1) % 3)?;
     scanner.finish(&mut world, (leader + 2) % 3)?;
+    assert_eq!((scanner.distinct_keys(), scanner.keys.len()), (KEYS, KEYS));
+    Ok(())
+}
+
+#[test]
+fn a_scan_by_an_old_map_covers_the_share_of_a_returned_node() -> Result<(), String> {
+    let (mut world, leader) = filled_world()?;
+    let absent = (leader + 1) % 3;
+    world.cluster.power_off(absent);
+    world.run_for(2 * SECOND)?;
+    let mut scanner = Scanner::default();
+    scanner.finish(&mut world, (leader + 2) % 3)?;
+    world.cluster.power_on(absent);
+    world.run_for(3 * SECOND)?;
+    scanner.finish(&mut world, leader)?;
     assert_eq!((scanner.distinct_keys(), scanner.keys.len()), (KEYS, KEYS));
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 mod bank;
 mod caches;
+mod cluster_clients;
 mod cross_shard;
 mod keys;
 mod queues;
@@ -11,6 +12,7 @@ use super::ledger::Ledger;
 use super::session::{Outcome, Session};
 
 pub(super) use self::caches::{fits_budget, reads_by_lease, sentinels_agree};
+pub(super) use self::cluster_clients::primaries_list_all_keys;
 pub(super) use self::cross_shard::PLAYERS;
 pub(super) use self::keys::{TOKENS, deliver_all};
 pub(super) use self::queues::drain;
@@ -41,6 +43,7 @@ impl Workload {
 pub(super) fn all() -> Vec<Workload> {
     let mut all = never_refused();
     all.extend(cross_shard::workloads());
+    all.push(cluster_clients::workload());
     all.extend(caches::workloads());
     all.push(bank::long_scripts());
     all.push(Workload::new("ballast", 2, |session, _| write_ballast(session, session.step)));

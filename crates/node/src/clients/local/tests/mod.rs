@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use flotilla_access::{AccessLog, Secrets, Users};
 use flotilla_kv::command::{Route, find};
 use flotilla_raft::Time;
-use flotilla_shard::{FEATURE_LEVEL, Slot};
+use flotilla_shard::{FEATURE_LEVEL, NodeId, ShardId, Slot};
 
 use super::{View, answer};
 use crate::clients::connection::{Census, Client, Connected, Next};
@@ -19,6 +19,7 @@ use crate::clients::redis_replicas::RedisReplicaStatus;
 use crate::clients::settings::Settings;
 use crate::clients::stats::command_counts::{CommandCount, CommandCounts};
 use crate::clients::stats::timing::Timing;
+use crate::context::slot_shares::Share;
 use crate::{
     Durability, NodeStatus, Now, Options, PortKind, Process, ReplicaStatus, ShardStatus, Status,
     Traffic,
@@ -42,6 +43,22 @@ struct World {
 impl View for World {
     fn now(&self) -> Now {
         self.now
+    }
+
+    fn primaries(&self) -> Vec<Share> {
+        let mut primaries = Vec::new();
+        for status in &self.status.shards {
+            let shard = ShardId(status.id);
+            let node = NodeId(status.leader.unwrap_or(status.voters[0]));
+            for &(first, last) in &status.ranges {
+                primaries.push(Share { first: Slot(first), last: Slot(last), shard, node });
+            }
+        }
+        primaries
+    }
+
+    fn announced_keys(&self, status: &Status) -> BTreeMap<u8, (u64, u64)> {
+        status.databases(|replica| replica.role == "leader")
     }
 
     fn has_client(&self, id: u64) -> bool {

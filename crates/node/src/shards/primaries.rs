@@ -1,0 +1,111 @@
+//! The *primary* of each slot: the node to which cluster clients send the slot's keys (P10).
+//!
+//! The primary is the holder of the slot's [share](crate::context::slot_shares). The shard's leader
+//! has the slots without a share, and those whose holder can't serve. Any node can forward any
+//! command, so a wrong primary costs only a hop. But clients add up the primaries' keys, so all
+//! nodes should name the same ones: they judge a holder by whether the leader hears that node.
+
+use flotilla_kv::SlotSet;
+use flotilla_shard::{NodeId, ShardId, Slot, SlotMap};
+
+use super::Shards;
+use super::replica::Replica;
+use crate::context::Context;
+use crate::context::slot_shares::Share;
+
+impl Shards {
+    /// The primary of a slot; `None` if that is a leader which this node does not reach.
+    pub(crate) fn primary_of(&self, cx: &Context, slot: Slot) -> Option<NodeId> {
+        match cx.share_of(slot) {
+            Some(share) if self.is_served(cx, share) => Some(share.node),
+            _ => self.target_of(cx, cx.map.as_ref()?.owner(slot)?).map(|(_, leader)| leader),
+        }
+    }
+
+    /// All ranges of slots, ascending, each with the primary that this node announces.
+    pub(crate) fn primaries(&self, cx: &Context) -> Vec<Share> {
+        let mut primaries = Vec::new();
+        let mut shares = cx.slot_shares.iter().copied().peekable();
+        for &(first, last, shard) in cx.map.iter().flat_map(SlotMap::ranges) {
+            let Some(node) = self.announced_leader(cx, shard) else { continue };
+            if cx.share_of(first).is_none() {
+                primaries.push(Share { first, last, shard, node });
+            }
+            while let Some(share) = shares.next_if(|share| share.last <= last) {
+                primaries.push(if self.is_served(cx, share) {
+                    share
+                } else {
+                    Share { node, ..share }
+                });
+            }
+        }
+        primaries
+    }
+
+    /// The shards whose keys this node counts for cluster clients, with the slots that count. Keys
+    /// that are pinned to a shard have slots of other shards, and count at its first primary.
+    pub(crate) fn counted_slots(&self, cx: &Context) -> Vec<(ShardId, SlotSet)> {
+        let primaries = self.primaries(cx);
+        let mut counted = Vec::new();
+        for &shard in &cx.data_shards {
+            let ranges = || primaries.iter().copied().filter(|range| range.shard == shard);
+            let first = ranges().next().map(|it| it.node).or(self.announced_leader(cx, shard));
+            let slots = if first == Some(cx.me) {
+                slots_of(ranges().filter(|range| range.node != cx.me)).complement()
+            } else {
+                slots_of(ranges().filter(|range| range.node == cx.me))
+            };
+            if !slots.is_empty() {
+                counted.push((shard, slots));
+            }
+        }
+        counted
+    }
+
+    /// The ranges whose primary is this node.
+    pub(crate) fn own_ranges(&self, cx: &Context) -> impl Iterator<Item = Share> {
+        self.primaries(cx).into_iter().filter(|range| range.node == cx.me)
+    }
+
+    /// Records this node's ranges for later scans.
+    pub(crate) fn note_led_slots(&self, cx: &mut Context) {
+        let Some(map) = &cx.map else { return };
+        // A scan can miss nothing in an empty shard, unless keys of its slots are pinned elsewhere.
+        let is_empty = |shard: ShardId| {
+            !map.has_pins()
+                && self.replicas.get(shard).and_then(Replica::known_bytes) == Some(0)
+                && !cx.has_reported_keys(shard)
+        };
+        let own = self.own_ranges(cx).filter(|share| !is_empty(share.shard));
+        let ranges = own.map(|share| (share.first, share.last)).collect();
+        cx.led_slots.update(ranges, cx.last_now.time);
+    }
+
+    /// Whether the holder of a share serves it.
+    fn is_served(&self, cx: &Context, Share { shard, node, .. }: Share) -> bool {
+        if !cx.takes_cluster_clients(node) {
+            return false;
+        }
+        // The leader's report may be stale, and the leader would then send the client back.
+        if node == cx.me {
+            return true;
+        }
+        let by_leader = self.heard_leader(cx, shard).and_then(|it| cx.reports_hearing(it, node));
+        by_leader.unwrap_or_else(|| cx.hears(node, cx.last_now.time))
+    }
+
+    /// A shard's leader or else its first voter, so that no reply waits for an election.
+    fn announced_leader(&self, cx: &Context, shard: ShardId) -> Option<NodeId> {
+        self.heard_leader(cx, shard).or(cx.members.voters_of(shard).first().copied())
+    }
+
+    /// The leader of a shard, if this node hears it.
+    fn heard_leader(&self, cx: &Context, shard: ShardId) -> Option<NodeId> {
+        let (_, leader) = self.target_of(cx, shard)?;
+        cx.hears(leader, cx.last_now.time).then_some(leader)
+    }
+}
+
+fn slots_of(shares: impl Iterator<Item = Share>) -> SlotSet {
+    SlotSet::from_ranges(&shares.map(|share| (share.first, share.last)).collect::<Vec<_>>())
+}

@@ -1,0 +1,115 @@
+//! A cluster client that asks every primary gets each key and each event once (P10).
+
+use std::collections::BTreeMap;
+
+use flotilla_node::PortKind;
+use flotilla_resp::Value;
+use flotilla_shard::{SLOTS, slot_of};
+
+use super::conversation::Conversation;
+use crate::clock::MILLI;
+use crate::world::World;
+
+const KEYS: usize = 24;
+
+/// The keys that each primary should have, by machine.
+pub(super) type KeysByPrimary = BTreeMap<usize, Vec<String>>;
+
+/// Writes keys into an empty and calm cluster, by the map of one machine. Checks each primary's
+/// answers, and that one flush removes all keys.
+pub(super) fn check_primaries(world: &mut World, at: usize) -> Result<KeysByPrimary, String> {
+    let primaries = keys_by_primary(world, at)?;
+    let mut clients = Vec::new();
+    for (&primary, keys) in &primaries {
+        let listener = Conversation::open_port(world, primary, PortKind::Cluster)?;
+        listener.ask(world, &[&["HELLO", "3"], &["SUBSCRIBE", "__keyevent@0__:set"]])?;
+        clients.push((Conversation::open_port(world, primary, PortKind::Cluster)?, listener, keys));
+    }
+    world.run_for(200 * MILLI)?;
+    for (client, _, keys) in &clients {
+        for key in *keys {
+            client.ask(world, &[&["SET", key, "v"]])?;
+        }
+    }
+    world.run_for(200 * MILLI)?;
+    for (client, listener, keys) in &clients {
+        let events = listener.received(world);
+        listener.hang_up(world);
+        expect("the events", texts(events.iter().filter_map(|it| elements(it).last())), keys)?;
+        check_listings(world, *client, keys)?;
+    }
+    let (client, ..) = *world.cluster.random.pick(&clients);
+    let flushes: [&[&[&str]]; 3] = [
+        &[&["FLUSHDB"]],
+        &[&["MULTI"], &["FLUSHALL"], &["EXEC"]],
+        &[&["EVAL", "return redis.call('FLUSHALL')", "0"]],
+    ];
+    let flush = *world.cluster.random.pick(&flushes);
+    client.ask(world, flush)?;
+    let left = Conversation::open(world, at)?.ask(world, &[&["KEYS", "*"]])?;
+    expect("the keys after a flush", texts(elements(&left[0])), &[])?;
+    Ok(primaries)
+}
+
+/// Reads a machine's map, which must have each slot once.
+pub(super) fn keys_by_primary(world: &mut World, at: usize) -> Result<KeysByPrimary, String> {
+    let map = Conversation::open(world, at)?.ask(world, &[&["CLUSTER", "SLOTS"]])?.remove(0);
+    let malformed = || format!("CLUSTER SLOTS is {map:?}");
+    let mut primaries = KeysByPrimary::new();
+    let mut next = 0;
+    for range in elements(&map) {
+        let [Value::Integer(first), Value::Integer(last), primary, ..] = elements(range) else {
+            return Err(malformed());
+        };
+        if *first != next {
+            return Err(malformed());
+        }
+        next = last + 1;
+        let host = format!("{}:", texts(elements(primary).first()).concat());
+        let machine = world.cluster.hosts.addresses.iter().position(|it| it.starts_with(&host));
+        let keys = (0..KEYS).map(|number| format!("key{number}"));
+        let own = keys.filter(|key| (*first..next).contains(&slot_of(key.as_bytes()).0.into()));
+        primaries.entry(machine.ok_or_else(malformed)?).or_default().extend(own);
+    }
+    if next == i64::from(SLOTS) { Ok(primaries) } else { Err(malformed()) }
+}
+
+fn check_listings(world: &mut World, client: Conversation, keys: &[String]) -> Result<(), String> {
+    let reads: [&[&str]; 3] = [&["KEYS", "*"], &["DBSIZE"], &["RANDOMKEY"]];
+    let alone = client.ask(world, &reads)?;
+    let together = client.ask(world, &[&["MULTI"], reads[0], reads[1], reads[2], &["EXEC"]])?;
+    for replies in [&alone[..], elements(&together[4])] {
+        expect("the keys", texts(elements(&replies[0])), keys)?;
+        let drawn = texts([&replies[2]]).pop();
+        let is_own = drawn.map_or(keys.is_empty(), |key| keys.contains(&key));
+        if replies[1] != Value::Integer(keys.len() as i64) || !is_own {
+            return Err(format!("the primary of {keys:?} replies {replies:?}"));
+        }
+    }
+    let info = texts(&client.ask(world, &[&["INFO", "replication", "keyspace"]])?).concat();
+    let has_count = keys.is_empty() || info.contains(&format!("db0:keys={},", keys.len()));
+    if !has_count || !info.contains("role:master") {
+        return Err(format!("the primary of {keys:?} shows {info}"));
+    }
+    // A scan also lists the slots that the node had lately.
+    let page = client.ask(world, &[&["SCAN", "0", "COUNT", "1000"]])?.remove(0);
+    let mut scanned = texts(elements(&elements(&page)[1]));
+    scanned.retain(|key| keys.contains(key));
+    expect("the scanned keys", scanned, keys)
+}
+
+fn expect(what: &str, mut found: Vec<String>, keys: &[String]) -> Result<(), String> {
+    let mut keys = keys.to_vec();
+    keys.sort();
+    found.sort();
+    if found == keys { Ok(()) } else { Err(format!("{what} are {found:?}, and not {keys:?}")) }
+}
+
+pub(super) fn elements(value: &Value) -> &[Value] {
+    if let Value::Array(elements) | Value::Push(elements) = value { elements } else { &[] }
+}
+
+pub(super) fn texts<'a>(values: impl IntoIterator<Item = &'a Value>) -> Vec<String> {
+    let strings = values.into_iter().filter_map(Value::as_bytes);
+    strings.map(|bytes| String::from_utf8_lossy(bytes).into_owned()).collect()
+}
