@@ -110,7 +110,7 @@ pub(crate) struct Up {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=LANES_MAX.into()))]
     pub(crate) lanes: Option<u16>,
     /// Number of shards of a new cluster; `flotilla set shards` changes it later [default: 1, and
-    /// later one per node if there are more nodes than replicas]
+    /// more as further machines join]
     #[arg(long)]
     pub(crate) shards: Option<usize>,
     /// Replicas per shard, including the leader [default: 3, or the number of processes if fewer]
@@ -154,7 +154,7 @@ pub(crate) struct Serve {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) port: Option<u16>,
     /// Number of shards of a new cluster; `flotilla set shards` changes it later [default: 1, and
-    /// later one per node if there are more nodes than replicas]
+    /// more as further machines join]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) shards: Option<u16>,
     /// Replicas per shard of a new cluster, including the leader: 1, 3 or 5 [default: 3]

@@ -94,6 +94,8 @@ pub(crate) struct Context {
     pub(crate) level: u8,
     /// The setting `leader-zone`, which shard 0 stores with the placement of keys.
     pub(crate) leader_zone: Option<String>,
+    /// Whether the setting `shards` is `auto`.
+    pub(crate) has_auto_shards: bool,
     /// The setting `sentinel-name`, which shard 0 stores likewise.
     pub(crate) sentinel_name: String,
     /// Whether the setting `reads` is `lease`; `None` until shard 0 is loaded.
@@ -199,6 +201,7 @@ impl Context {
             members: Membership::default(),
             level: 0,
             leader_zone: None,
+            has_auto_shards: false,
             sentinel_name: crate::options::SENTINEL_MASTER_NAME.to_owned(),
             has_read_leases: None,
             slot_shares: Vec::new(),

@@ -47,5 +47,7 @@ pub use planner::{
     Applicant, Life, NodeFacts, Request, Setting, ShardFacts, Survey, Wishes, grant, is_outage,
     next_steps, next_steps_led_from, next_steps_without, outcome, voters_of_new_shard,
 };
+#[doc(hidden)]
+pub use planner::{Balancing, Growth, next_steps_with};
 pub use ring::{MAX_WEIGHT, Ring, RingError, TOKENS_PER_WEIGHT};
 pub use slot::{SLOTS, Slot, hashed_part, slot_of};

@@ -7,13 +7,14 @@
 //! | 3 | a voter is on a node that is down or leaving | a voter on a live node replaces it |
 //! | 4 | a shard's number of voters differs from the settings | one joint change |
 //! | 5 | two voters share a failure domain, or none is in the leader zone | one voter moves |
-//! | 6 | a node has two replicas more than another node | one replica moves; shards without keys don't count, and follow shard 1 |
+//! | 6 | a node has two replicas more than another node | one replica moves, unless a split is due; shards without keys don't count, and follow shard 1 |
 //! | 7 | a node is the preferred leader of two shards more than another node | a chain of transfers, within the leader zone |
 //!
 //! Invariants: a shard has one goal at a time; a voter is replaced, never just dropped, unless the
 //! number of voters changes; a target is active, up, and has room; no move puts two voters of a
 //! shard into one process.
 
+mod growth;
 mod leaders;
 mod requests;
 #[cfg(test)]
@@ -25,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Goal, META, META_VOTERS, MemberState, Membership, NodeId, Reason, ShardId, Site};
 
+pub use growth::Growth;
 pub use requests::{Applicant, Request, Setting, grant};
 
 /// A node is the target of at most this many moves at a time. The node receives one snapshot at a
@@ -85,13 +87,14 @@ pub struct ShardFacts {
 /// Returns the membership with the next steps planned; equal to `members` if there is nothing to
 /// do.
 pub fn next_steps(members: &Membership, survey: &Survey) -> Membership {
-    plan(members, survey, Wishes::default())
+    plan(members, survey, Wishes::default(), Balancing::Now)
 }
 
 fn plan(
     members: &Membership,
     survey: &Survey,
     Wishes { leader_zone, first_spare }: Wishes<'_>,
+    balancing: Balancing,
 ) -> Membership {
     let mut planner = Planner::new(members.clone(), survey);
     planner.follow_reports();
@@ -103,7 +106,9 @@ fn plan(
         planner.replace_voters();
         planner.resize();
         planner.spread();
-        while planner.balance() {}
+        if balancing == Balancing::Now {
+            while planner.balance() {}
+        }
         planner.park_spares();
     }
     planner.end_leaves();
@@ -132,11 +137,22 @@ pub fn next_steps_led_from(
     displaced: &[NodeId],
     wishes: Wishes<'_>,
 ) -> Membership {
+    next_steps_with(members, survey, displaced, wishes, Balancing::Now)
+}
+
+/// Like [`next_steps_led_from`], with a choice of when replicas move for balance.
+pub fn next_steps_with(
+    members: &Membership,
+    survey: &Survey,
+    displaced: &[NodeId],
+    wishes: Wishes<'_>,
+    balancing: Balancing,
+) -> Membership {
     let is_active = |node: &&NodeId| members.state_of(**node) == MemberState::Active;
     let displaced = || displaced.iter().filter(is_active).map(|node| position(*node));
     let mut next = members.clone();
     displaced().for_each(|at| next.nodes[at].state = MemberState::Leaving);
-    next = plan(&next, survey, wishes);
+    next = plan(&next, survey, wishes, balancing);
     for at in displaced() {
         if next.nodes[at].state == MemberState::Leaving {
             next.nodes[at].state = MemberState::Active;
@@ -175,7 +191,7 @@ pub fn voters_of_new_shard(members: &Membership, survey: &Survey) -> Option<Vec<
             |node: &NodeId| !voters.contains(node) && planner.crowding_with(&voters, *node)[0] == 0;
         let full =
             || planner.usable_nodes().filter(is_free).min_by_key(|it| planner.load(*it).replicas);
-        voters.push(planner.best_target(shard, &voters).or_else(full)?);
+        voters.push(planner.best_founder(shard, &voters).or_else(full)?);
     }
     voters
         .sort_by_key(|node| members.shards[1..].iter().filter(|it| it.voters[0] == *node).count());
@@ -241,6 +257,15 @@ pub struct Wishes<'a> {
     pub leader_zone: Option<&'a str>,
     /// This shard and all higher ones have no keys, and get none.
     pub first_spare: Option<ShardId>,
+}
+
+/// The time at which replicas move to even out the nodes. Moves for safety never wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Balancing {
+    /// At once.
+    Now,
+    /// After a split, which would move a part of a copied replica again.
+    AfterSplit,
 }
 
 /// A node's load once all goals are reached.
@@ -582,6 +607,18 @@ impl Planner<'_> {
     fn best_target(&self, shard: ShardId, rest: &[NodeId]) -> Option<NodeId> {
         let fitting = self.usable_nodes().filter(|node| self.fits(shard, rest, *node));
         fitting.min_by_key(|node| (self.crowding_with(rest, *node), self.load(*node).replicas))
+    }
+
+    /// Like `best_target`, for a new shard. An empty machine goes before an empty lane of another.
+    fn best_founder(&self, shard: ShardId, rest: &[NodeId]) -> Option<NodeId> {
+        let process_load = |node: NodeId| -> usize {
+            let is_lane = |other: &NodeId| shared(self.site(*other), self.site(node))[0] > 0;
+            self.members.node_ids().filter(is_lane).map(|lane| self.load(lane).replicas).sum()
+        };
+        let fitting = self.usable_nodes().filter(|node| self.fits(shard, rest, *node));
+        fitting.min_by_key(|it| {
+            (self.crowding_with(rest, *it), self.load(*it).replicas, process_load(*it))
+        })
     }
 
     /// The best voter to remove, in this order: a silent one, a leaving one, one that shares a

@@ -62,7 +62,7 @@ pub struct Sharding {
 /// The setting `shards`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShardCount {
-    /// One shard for each node, once there are more nodes than replicas.
+    /// As many shards as [the machines can use](crate::Growth).
     Auto,
     /// This many shards.
     Fixed(u32),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::bail;
 use flotilla_cli::login::Login;
 use flotilla_cli::progress::{Progress, mib};
-use flotilla_shard::SLOTS;
+use flotilla_shard::{Growth, SLOTS, Site};
 
 use crate::members::Cluster;
 use crate::sharding::{report, request, settle, store};
@@ -24,10 +24,12 @@ pub(crate) fn prepare(
 ) -> anyhow::Result<()> {
     let mut cluster = Cluster::new(at, login.clone())?;
     let view = &cluster.view;
-    let nodes = view.nodes.iter().filter(|it| it.up && view.is_active(it.id)).count();
-    let replicas = view.shards.get(1).map_or(nodes, |it| it.replicas.len());
-    let shards = shards.map_or(0, |it| it.max(nodes as u32));
-    if nodes > replicas
+    let running = view.nodes.iter().filter(|it| it.up && view.is_active(it.id));
+    let sites: Vec<Site> = running.map(site_of).collect();
+    let replicas = view.shards.get(1).map_or(sites.len(), |it| it.replicas.len());
+    let growth = Growth::of(&sites, replicas, None);
+    let shards = shards.map_or(0, |least| growth.even(least));
+    if growth.even(1) > 1
         && too_small(view, 4 * bytes).is_some()
         && report(view, login).is_ok_and(|it| it.sharding.is_auto && it.sharding.shards < shards)
     {
@@ -51,15 +53,21 @@ pub(crate) fn prepare(
     Ok(())
 }
 
+fn site_of(node: &NodeView) -> Site {
+    let (host, _) = node.address.rsplit_once(':').unwrap_or_default();
+    Site {
+        zone: node.zone.clone(),
+        machine: host.to_owned(),
+        process: format!("{host} {}", node.process),
+    }
+}
+
 /// A node whose share of `bytes` exceeds its room for data, and that share.
 fn too_small(view: &ClusterView, bytes: u64) -> Option<(&NodeView, u64)> {
-    let host = |node: &NodeView| node.address.rsplit_once(':').map(|it| it.0.to_owned());
     view.nodes.iter().filter(|node| node.max_memory > 0).find_map(|node| {
         // The lanes of a process share its limit.
         let is_here = |id| {
-            view.nodes
-                .iter()
-                .any(|it| it.id == id && it.process == node.process && host(it) == host(node))
+            view.nodes.iter().any(|it| it.id == id && site_of(it).process == site_of(node).process)
         };
         let copies = view.shards.iter().map(|it| {
             u64::from(it.slots)

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use flotilla_raft::{Term, Time};
 use flotilla_shard::{
-    Gate, Life, META, MemberState, Membership, NodeFacts, NodeId, Request, ShardFacts, ShardId,
-    Survey, Wishes, grant, is_outage, next_steps_led_from,
+    Balancing, Gate, Life, META, MemberState, Membership, NodeFacts, NodeId, Request, ShardFacts,
+    ShardId, Site, Survey, Wishes, grant, is_outage, next_steps_with,
 };
 
 use crate::cluster::Cluster;
@@ -44,6 +44,9 @@ pub(crate) struct Planning {
     requests: Vec<Request>,
     /// The number of data shards that the planner of keys needs.
     pub(super) wanted_shards: u32,
+    /// With `shards auto` and more running nodes than this, a split may be due, and no replica
+    /// moves for balance. So a new node gets no copy before the planner of keys has seen it.
+    pub(crate) balanced_nodes_max: usize,
 }
 
 impl Planning {
@@ -64,6 +67,13 @@ impl Planning {
     pub(crate) fn want_shards(&mut self, cx: &Context, shards: u32) {
         self.wanted_shards = shards;
         if shards as usize >= cx.members.shards.len() {
+            self.take_request(Request::Stay(Vec::new()));
+        }
+    }
+
+    /// Makes the nodes of `run` and `up` begin to report, by a request that changes nothing.
+    pub(crate) fn start_reports(&mut self, cx: &Context) {
+        if cx.cluster_map.as_ref().is_some_and(|map| map.membership.is_none()) {
             self.take_request(Request::Stay(Vec::new()));
         }
     }
@@ -218,8 +228,11 @@ impl Cluster {
         let last = cx.data_shards.iter().map(|it| it.0).fold(self.planning.wanted_shards, u32::max);
         let wishes =
             Wishes { leader_zone: cx.leader_zone.as_deref(), first_spare: Some(ShardId(last + 1)) };
+        let may_split = cx.has_auto_shards
+            && running_sites(&members, &known).count() > self.planning.balanced_nodes_max;
+        let balancing = if may_split { Balancing::AfterSplit } else { Balancing::Now };
         survey
-            .map(|survey| next_steps_led_from(&members, &survey, &displaced, wishes))
+            .map(|survey| next_steps_with(&members, &survey, &displaced, wishes, balancing))
             .unwrap_or(members)
     }
 
@@ -289,7 +302,10 @@ impl Cluster {
                 notes.push(format!(
                     "node {node} is down, and no other node can take its {votes} replicas: add one"
                 ));
-            } else if facts.life == Life::Up && votes == 0 && survey.nodes.len() > shards * replicas
+            } else if facts.life == Life::Up
+                && votes == 0
+                && survey.nodes.len() > shards * replicas
+                && !cx.has_auto_shards
             {
                 notes.push(format!(
                     "node {node} gets no data: {shards} shards with {replicas} replicas fill {} \
@@ -304,6 +320,17 @@ impl Cluster {
         }
         notes
     }
+}
+
+/// The sites of the nodes that are up and stay.
+pub(crate) fn running_sites<'a>(
+    members: &Membership,
+    survey: &'a Survey,
+) -> impl Iterator<Item = &'a Site> {
+    let staying =
+        survey.nodes.iter().filter(|(it, _)| members.state_of(**it) == MemberState::Active);
+    // Only a recent report names a site.
+    staying.filter_map(|(_, facts)| facts.site.as_ref())
 }
 
 /// Whether no data shard can act on an older map any more: its leader and a majority of its voters

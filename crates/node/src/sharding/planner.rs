@@ -71,6 +71,8 @@ pub(super) struct Planner {
     not_before: Time,
     /// The reason why no move is under way, although one is due.
     obstacle: Option<String>,
+    /// Whether the last planned move has found no room.
+    lacks_room: bool,
     /// The pairs of shards whose move lacks room, so that other moves go first.
     blocked: Vec<[ShardId; 2]>,
     /// Since when a shard is far above its share although no keys move.
@@ -138,7 +140,7 @@ impl Planner {
                 _ = next.apply(edit);
             }
         }
-        self.splitting.advance(env.cx, &mut next);
+        self.splitting.advance(env, &mut next);
         env.planning.want_shards(env.cx, next.shards);
         if self.measuring.advance(env, &next, &self.candidates) {
             let is_near = |shard: &ShardId| {
@@ -150,6 +152,7 @@ impl Planner {
             next.review_groups(self.measuring.sizes(), &near, today(env.cx));
         }
         let order = self.advance_move(env, &mut next);
+        env.planning.balanced_nodes_max = self.balanced_nodes_max(env.cx, &next);
         let (heavy, now) = (
             next.heavy_shard(self.measuring.sizes()).filter(|_| next.moving.is_none()),
             env.cx.last_now.time,
@@ -249,6 +252,16 @@ impl Planner {
             .collect()
     }
 
+    /// The most running nodes among which replicas may move for balance: split first, then balance.
+    fn balanced_nodes_max(&self, cx: &Context, sharding: &Sharding) -> usize {
+        // Moves of keys may wait for long, and for the very room that a replica's move frees.
+        let is_stuck = self.lacks_room || self.failures > DOUBLINGS_MAX || cx.importer > 0;
+        if sharding.is_auto && !sharding.is_settled() {
+            return if is_stuck { usize::MAX } else { 0 };
+        }
+        self.splitting.nodes_without_split(cx, sharding)
+    }
+
     fn advance_move(&mut self, env: &mut Env<'_>, next: &mut Sharding) -> Option<Order> {
         let replays = !self.has_differed;
         let (stage, order) = match (std::mem::take(&mut self.stage), next.moving.clone()) {
@@ -325,7 +338,9 @@ impl Planner {
                     .get(node)
                     .is_some_and(|it| it.life == Life::Up && it.room_bytes < 2 * bytes)
         };
-        if let Some(node) = members.voters_of(planned.to).iter().find(lacks_room) {
+        let full = members.voters_of(planned.to).iter().find(lacks_room);
+        self.lacks_room = full.is_some();
+        if let Some(node) = full {
             let mib = (2 * bytes).div_ceil(1 << 20);
             self.obstacle = Some(format!(
                 "moves of keys wait for {mib} MiB of free memory and disk on node {node}"

@@ -1,3 +1,5 @@
+mod growth;
+
 use super::*;
 use crate::{FoundingRecord, Layout, Placement, StorageId};
 

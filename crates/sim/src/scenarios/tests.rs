@@ -3,6 +3,7 @@
 mod cluster_scans;
 mod dead_links;
 mod slot_shares;
+mod splits;
 
 use flotilla_node::PortKind;
 use flotilla_resp::Value;

@@ -75,7 +75,7 @@ fn queues_and_a_cache_spread_over_five_nodes_and_then_stay_at_full_size() {
         wait_long("a group for each queue", || pins(port).len() >= queues.len());
         assert_eq!(pins(port), queues);
         let grown_at = Instant::now();
-        grow_to_five(&mut cluster);
+        grow_to_five(&mut cluster, "5");
         let mut last = (None, Instant::now());
         wait_long("the moves end", || {
             let status = cluster.status(1);
@@ -130,9 +130,17 @@ fn dead_node_counts_for_no_shard() {
     });
     let said = cluster.run(&["status"]).1;
     assert!(!said.contains("splitting into"), "{said}");
-    cluster.start_node(5);
-    wait_for("a shard for each living node", || {
-        cluster.run(&["status"]).1.contains("splitting into 4 shards in").then_some(())
+    (5..=6).for_each(|place| cluster.start_node(place));
+    wait_for("five living nodes are too few", || {
+        let said = cluster.run(&["status"]).1;
+        (said.contains(&cluster.address(5))
+            && said.contains(&cluster.address(6))
+            && said.contains("needs 1 more machine"))
+        .then_some(())
+    });
+    cluster.start_node(7);
+    wait_for("a shard for every three living nodes", || {
+        cluster.run(&["status"]).1.contains("splitting into 2 shards in").then_some(())
     });
 }
 

@@ -43,7 +43,7 @@ fn backup_restores_into_a_new_cluster_of_its_size_and_no_smaller_one_at_full_siz
     const KEYS: usize = 8_000;
     let mut source = start_auto(3, &[LIMIT]);
     let port = source.port(1);
-    grow_to_five(&mut source);
+    grow_to_five(&mut source, "5");
     store(port, "data:", KEYS, VALUE_BYTES);
     for setting in
         ["split-after 1h", "replace-after 77s", "leaders as-founded", "moves off", "reads lease"]
@@ -78,7 +78,7 @@ fn full_cache_keeps_its_keys_while_nodes_join_and_leave_at_full_size() {
     store(port, "cached:", 16_000, VALUE_BYTES);
     let full = key_count(port);
     assert!(full < 14_000, "the cache is full");
-    grow_to_five(&mut cluster);
+    grow_to_five(&mut cluster, "auto");
     let grown = key_count(port);
     assert_limit_held(&mut cluster, "five nodes");
     operate(&cluster, &["leave", &cluster.address(4), &cluster.address(5)]);

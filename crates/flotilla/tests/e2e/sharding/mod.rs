@@ -127,12 +127,15 @@ fn start_auto(nodes: usize, flags: &[&'static str]) -> Cluster {
     cluster
 }
 
-/// Adds a fourth and a fifth node, and waits until `shards auto` has given each a shard.
-fn grow_to_five(cluster: &mut Cluster) {
+/// Adds a fourth and a fifth node, and waits until each has a shard. With the setting `shards` at
+/// `auto`, that needs nodes that are short of room.
+fn grow_to_five(cluster: &mut Cluster, shards: &str) {
     (4..=5).for_each(|place| cluster.start_node(place));
     wait_for("both have joined", || (cluster.status(1).nodes.len() == 5).then_some(()));
     let port = cluster.port(1);
     verb(port, "set split-after 1s");
+    verb(port, &format!("set shards {shards} --no-wait"));
+    verb(port, "set shards auto --no-wait");
     wait_long("five shards have their keys", || {
         shards_with_slots(port) == 5 && json(port, "groups")["sharding"]["settled"] == true
     });
@@ -179,7 +182,7 @@ fn a_cluster_of_run_splits_and_merges_under_load_while_a_node_is_killed() {
 }
 
 #[test]
-fn a_fourth_node_gets_a_shard_and_a_cluster_client_follows() {
+fn a_second_trio_gets_a_shard_and_a_cluster_client_follows() {
     let mut cluster = start_auto(3, &[]);
     let port = cluster.port(1);
     let written = fill(port);
@@ -193,17 +196,21 @@ fn a_fourth_node_gets_a_shard_and_a_cluster_client_follows() {
     };
     during(port, "groups add pinned --prefix pinned:", &mut count);
     cluster.start_node(4);
+    wait_for("the missing machines are shown", || {
+        cluster.run(&["status"]).1.contains("needs 2 more machines").then_some(())
+    });
+    (5..=6).for_each(|place| cluster.start_node(place));
     wait_for("the wait is shown", || {
-        cluster.run(&["status"]).1.contains("splitting into 4 shards in").then_some(())
+        cluster.run(&["status"]).1.contains("splitting into 2 shards in").then_some(())
     });
     assert_eq!(shards_with_slots(port), 1);
     verb(port, "set split-after 1s");
-    wait_for("four shards", || {
+    wait_for("two shards", || {
         count();
-        (shards_with_slots(port) == 4).then_some(())
+        (shards_with_slots(port) == 2).then_some(())
     });
-    during(port, "groups move pinned 4", &mut count);
-    assert!(verb(port, "status --wait").contains("shards: auto (now 4); 1 group\n"));
+    during(port, "groups move pinned 2", &mut count);
+    assert!(verb(port, "status --wait").contains("shards: auto (now 2); 1 group\n"));
     assert_eq!(contents(cluster.port(4)), written);
 }
 

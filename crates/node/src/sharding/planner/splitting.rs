@@ -1,52 +1,146 @@
-//! The setting `shards auto`: one shard for each node, once there are more nodes than replicas.
+//! The setting `shards auto`: as many shards as [the machines can use](Growth).
+//!
+//! Growth is compact: a new shard waits for machines of its own. Only if the data then fills much
+//! of a machine do the shards overlap, so that every machine takes a part.
 //!
 //! The number rises only after the nodes have stayed the same for a while, so that the replacement
 //! of a machine splits nothing. The number never falls by itself.
 
 use flotilla_raft::Time;
 use flotilla_shard::sharding::Sharding;
-use flotilla_shard::{MemberState, NodeId, ShardId};
+use flotilla_shard::{Growth, Life, META, MemberState, Membership, NodeId, ShardId, Site, Survey};
 
+use crate::cluster::planning::running_sites;
 use crate::context::Context;
+use crate::sharding::Env;
 
-/// The nodes, each with whether it is linked, and the time since which they have been so.
+/// A node is short of room once its data fills this much of its capacity. A cache reports its
+/// evictable keys as room, so even a full cache stays below a half.
+const SHORT_PERCENT: u128 = 33;
+
+/// The state of the setting at the leader of shard 0.
 #[derive(Debug, Default)]
 pub(super) struct Splitting {
+    /// The nodes, each with whether it is linked, and the time since which they have been so.
     nodes: Vec<(NodeId, bool)>,
     since: Time,
+    /// The input of `growth`, which is too costly for every step.
+    machines: Machines,
+    growth: Growth,
+    /// The number of shards for the present nodes; `None` if they are too few, or unknown.
+    target: Option<u32>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Machines {
+    /// The sites of the nodes that are up and stay.
+    sites: Vec<Site>,
+    replicas: usize,
+    leader_zone: Option<String>,
 }
 
 impl Splitting {
     /// Raises the number of shards if that is due.
-    pub(super) fn advance(&mut self, cx: &Context, sharding: &mut Sharding) {
+    pub(super) fn advance(&mut self, env: &mut Env<'_>, sharding: &mut Sharding) {
+        let cx = &*env.cx;
         let nodes: Vec<_> =
             cx.members.node_ids().map(|it| (it, it == cx.me || cx.peers.is_linked(it))).collect();
         let is_leaving = cx.members.nodes.iter().any(|it| it.state == MemberState::Leaving);
         if nodes != self.nodes || is_leaving {
             (self.nodes, self.since) = (nodes, cx.last_now.time);
         }
-        if let Some((shards, 0)) = self.next_split(cx, sharding).filter(|_| !is_leaving) {
-            sharding.shards = shards;
+        self.target = self.choose_target(env, sharding);
+        if let Some(target) = self.target
+            && !is_leaving
+            && self.wait_ms(env.cx, sharding) == 0
+        {
+            sharding.shards = target;
         }
     }
 
-    pub(super) fn note(&self, cx: &Context, sharding: &Sharding) -> Option<String> {
-        let (shards, wait_ms) = self.next_split(cx, sharding)?;
-        Some(format!(
-            "splitting into {shards} shards in {} s, unless a node joins, leaves or fails; \
-             `flotilla set split-after` changes the wait",
-            wait_ms.div_ceil(1_000)
-        ))
+    /// The most running nodes with which no split is known to be due.
+    pub(super) fn nodes_without_split(&self, cx: &Context, sharding: &Sharding) -> usize {
+        match self.target {
+            None => replicas(cx).max(sharding.shards as usize),
+            Some(target) if target > sharding.shards => 0,
+            Some(_) => self.machines.sites.len(),
+        }
     }
 
-    /// The next number of shards, and the milliseconds until then.
-    fn next_split(&self, cx: &Context, sharding: &Sharding) -> Option<(u32, u64)> {
-        let founded = cx.members.voters_of(ShardId(1)).len();
-        let replicas = cx.members.settings.replicas.map_or(founded, usize::from);
-        let wait_ms =
-            sharding.split_after_ms.saturating_sub(cx.last_now.time.since(self.since) / 1_000);
-        let living = self.nodes.iter().filter(|(_, is_linked)| *is_linked).count();
-        let grows = sharding.is_auto && living > replicas.max(sharding.shards as usize);
-        grows.then_some((living as u32, wait_ms))
+    /// A line on the next split: its time, or the machines that it lacks.
+    pub(super) fn note(&self, cx: &Context, sharding: &Sharding) -> Option<String> {
+        let target = self.target?;
+        if target > sharding.shards {
+            return Some(format!(
+                "splitting into {target} shards in {} s, unless a node joins, leaves or fails; \
+                 `flotilla set split-after` changes the wait",
+                self.wait_ms(cx, sharding).div_ceil(1_000)
+            ));
+        }
+        if self.machines.sites.len() <= target as usize * self.machines.replicas {
+            return None;
+        }
+        let missing = describe_machines(self.growth.missing(target));
+        let remedy = match self.growth.even(target) {
+            even if even > target => format!(
+                "`flotilla set shards {even}` spreads the data now, as auto does once it fills a \
+                 third of a node"
+            ),
+            _ => "more shards would hardly relieve the fullest machine".to_owned(),
+        };
+        Some(format!("some nodes hold no data: the next shard needs {missing}; {remedy}"))
     }
+
+    fn choose_target(&mut self, env: &mut Env<'_>, sharding: &Sharding) -> Option<u32> {
+        let cx = &*env.cx;
+        let replicas = replicas(cx);
+        if !sharding.is_auto || self.nodes.len() <= replicas.max(sharding.shards as usize) {
+            return None;
+        }
+        env.planning.start_reports(cx);
+        let survey = env.planning.survey(cx, cx.last_now.time)?;
+        let sites = running_sites(&cx.members, &survey).cloned().collect();
+        let machines = Machines { sites, replicas, leader_zone: cx.leader_zone.clone() };
+        if machines != self.machines {
+            self.growth = Growth::of(&machines.sites, replicas, machines.leader_zone.as_deref());
+            self.machines = machines;
+        }
+        let compact = self.growth.compact(sharding.shards);
+        let bytes: u64 = cx.data_shards.iter().map(|shard| survey.bytes_of(*shard)).sum();
+        let fullest_bytes = bytes / u64::from(compact) * u64::from(self.growth.fullest(compact));
+        let is_short = is_short_of_room(&cx.members, &survey, fullest_bytes);
+        Some(if is_short { self.growth.even(compact) } else { compact })
+    }
+
+    fn wait_ms(&self, cx: &Context, sharding: &Sharding) -> u64 {
+        sharding.split_after_ms.saturating_sub(cx.last_now.time.since(self.since) / 1_000)
+    }
+}
+
+fn replicas(cx: &Context) -> usize {
+    let founded = cx.members.voters_of(ShardId(1)).len();
+    cx.members.settings.replicas.map_or(founded, usize::from)
+}
+
+/// Whether any node that has data would be short of room with `bytes` instead.
+fn is_short_of_room(members: &Membership, survey: &Survey, bytes: u64) -> bool {
+    survey.nodes.iter().filter(|(_, facts)| facts.life == Life::Up).any(|(node, facts)| {
+        let shards = members.votes_of(*node).filter(|shard| *shard != META);
+        let held: u64 = shards.map(|shard| survey.bytes_of(shard)).sum();
+        let capacity = u128::from(held) + u128::from(facts.room_bytes);
+        held > 0 && 100 * u128::from(bytes) > SHORT_PERCENT * capacity
+    })
+}
+
+/// Describes further machines in these zones.
+fn describe_machines(zones: &[String]) -> String {
+    let machines = match zones.len() {
+        0 => return "more machines".to_owned(),
+        1 => "1 more machine".to_owned(),
+        count => format!("{count} more machines"),
+    };
+    if zones.iter().any(String::is_empty) {
+        return machines;
+    }
+    format!("{machines}, in zone {}", zones.join(" and zone "))
 }

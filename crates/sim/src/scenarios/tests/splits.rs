@@ -1,0 +1,63 @@
+//! A cluster with `shards auto` grows.
+
+use flotilla_shard::sharding::{Edit, ShardCount};
+use flotilla_shard::{META, Membership, Request, Setting, ShardId};
+
+use super::world_with_joiners;
+use crate::clock::SECOND;
+use crate::scenarios::primaries::check_primaries;
+use crate::scenarios::steps::{await_placement, edit_sharding, join_one, operate, resize, watch};
+use crate::wait::{await_balance, await_leader};
+use crate::world::World;
+
+fn copies_a_replica(members: &Membership) -> bool {
+    members.shards[1..].iter().any(|placement| placement.goal.is_some())
+}
+
+fn notes(world: &mut World) -> Result<String, String> {
+    let at = await_leader(world, META)?;
+    let report = world.cluster.node_at(at).and_then(flotilla_node::Node::sharding);
+    Ok(report.ok_or("the planner has no report")?.notes.concat())
+}
+
+#[test]
+#[ignore = "slow"]
+fn nodes_that_join_one_by_one_form_a_trio_without_a_copy() -> Result<(), String> {
+    let world = &mut world_with_joiners(3)?;
+    edit_sharding(world, &Edit::Shards(ShardCount::Auto))?;
+    edit_sharding(world, &Edit::SplitAfter(100))?;
+    for missing in [Some("needs 2 more machines"), Some("needs 1 more machine"), None] {
+        join_one(world)?;
+        watch(world, 3 * SECOND, copies_a_replica, "growth copies a replica")?;
+        await_placement(world)?;
+        let notes = notes(world)?;
+        assert!(missing.map_or(notes.is_empty(), |text| notes.contains(text)), "{notes}");
+    }
+    let members = world.cluster.newest_members().ok_or("the cluster has no map")?;
+    assert!(members.voters_of(ShardId(2)).iter().all(|node| node.0 > 3));
+    assert_eq!(check_primaries(world, 0)?.len(), 6);
+    Ok(())
+}
+
+/// Four shards of one replica: five nodes need a split, and balance alone would move a replica.
+#[test]
+#[ignore = "slow"]
+fn replicas_wait_for_a_due_split() -> Result<(), String> {
+    let world = &mut world_with_joiners(2)?;
+    resize(world, 1)?;
+    edit_sharding(world, &Edit::Shards(ShardCount::Fixed(4)))?;
+    world.run_for(SECOND)?;
+    await_placement(world)?;
+    edit_sharding(world, &Edit::Shards(ShardCount::Auto))?;
+    operate(world, &Request::Set(Setting::Moves(false)))?;
+    join_one(world)?;
+    join_one(world)?;
+    world.run_for(SECOND)?;
+    operate(world, &Request::Set(Setting::Moves(true)))?;
+    watch(world, 2 * SECOND, copies_a_replica, "a replica moves before the split")?;
+    assert!(notes(world)?.contains("splitting into 5 shards"));
+    edit_sharding(world, &Edit::SplitAfter(100))?;
+    world.run_for(SECOND)?;
+    await_placement(world)?;
+    await_balance(world)
+}
