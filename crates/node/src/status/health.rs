@@ -107,8 +107,16 @@ impl Overview<'_> {
             vitals.stopped_readers.extend(readers.iter().filter_map(ReaderStatus::trouble));
         }
         shards.progress.describe(cx, &shards.replicas, &mut vitals);
-        let lost = self.cluster.pending_replicas(cx, shards).map(|(shard, _)| (shard, Unfit::Lost));
-        vitals.unfit.extend(lost);
+        for (shard, living) in self.cluster.pending_replicas(cx, shards) {
+            // After a restart, a sound replica learns only from a leader that it is still a member.
+            let voters = shards.replicas.get(shard).map(|it| &it.raft.configuration().voters);
+            let is_voter = living.zip(voters).is_some_and(|(id, voters)| voters.contains(&id));
+            if is_voter {
+                vitals.unfit.entry(shard).or_insert(Unfit::CatchingUp);
+            } else {
+                vitals.unfit.insert(shard, Unfit::Lost);
+            }
+        }
         vitals
     }
 }

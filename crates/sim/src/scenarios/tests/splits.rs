@@ -61,3 +61,19 @@ fn replicas_wait_for_a_due_split() -> Result<(), String> {
     await_placement(world)?;
     await_balance(world)
 }
+
+#[test]
+fn a_restarted_voter_of_an_added_shard_needs_no_new_replica() -> Result<(), String> {
+    let world = &mut world_with_joiners(0)?;
+    edit_sharding(world, &Edit::Shards(ShardCount::Fixed(2)))?;
+    world.run_for(SECOND)?;
+    await_placement(world)?;
+    for at in 0..3 {
+        world.cluster.power_off(at);
+    }
+    world.cluster.power_on(0);
+    world.run_for(SECOND)?;
+    let findings = world.view().status_of(0).ok_or("the node is down")?.health.findings;
+    assert!(findings.iter().all(|it| !it.text.contains("new replica")), "{findings:?}");
+    Ok(())
+}
