@@ -17,6 +17,7 @@ use std::collections::VecDeque;
 use flotilla_raft::Time;
 
 use super::Cause;
+use super::slowness::ALARMING_LOSS_PERMILLE;
 use super::vitals::LinkVitals;
 
 /// The number of periods that a meter remembers.
@@ -50,8 +51,9 @@ const CALM_FACTOR: u64 = 4;
 /// With even jitter each way, the mean round trip exceeds the shortest by this percentage of the
 /// median difference between successive round trips.
 const JITTER_EXCESS_PERCENT: u64 = 250;
-/// From this loss on, retransmissions may change most differences between round trips.
-const HEAVY_LOSS_PERMILLE: u64 = 50;
+/// From this loss on, no jitter counts as usual: a lost packet delays all packets behind it, and so
+/// most probes of a loaded link. Any loss that raises an alarm reaches this in one direction.
+const HEAVY_LOSS_PERMILLE: u64 = ALARMING_LOSS_PERMILLE.div_ceil(2);
 /// The TCP state of a silent peer's machine counts for this long.
 const TCP_STATE_AGE_MICROS_MAX: u64 = 5_000_000;
 

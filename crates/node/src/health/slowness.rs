@@ -33,6 +33,9 @@ const SLOW_LINK_EXCESS_MICROS: u64 = 5_000;
 const JITTER_MICROS: u64 = 10_000;
 /// A lost packet costs TCP's least retransmission timeout.
 const RETRANSMISSION_MICROS: u64 = 200_000;
+/// A short link is slow if this share of its round trips loses a packet.
+pub(super) const ALARMING_LOSS_PERMILLE: u64 =
+    SLOW_LINK_EXCESS_MICROS * 1_000 / RETRANSMISSION_MICROS;
 /// The round trip that stands for a dead link.
 const DEAD_LINK_ROUND_TRIP_MICROS: u64 = 1_000_000;
 /// A transfer interrupts writes, so a better leader must lower their latency by both of these.

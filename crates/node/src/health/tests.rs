@@ -7,7 +7,7 @@ use flotilla_shard::{FoundingRecord, Layout, Membership, ShardId, StorageId};
 use super::assessment::{Observations, Silence, dead_links};
 use super::changes::Changes;
 use super::handover::Handover;
-use super::meters::{LinkMeter, LoopMeter};
+use super::meters::{LinkMeter, LoopMeter, TcpState};
 use super::slowness::{Voters, find};
 use super::vitals::{LeadVitals, LinkVitals, Reports, Vitals};
 use super::*;
@@ -203,6 +203,27 @@ fn longer_delay_is_named_despite_jitter_and_never_becomes_usual() {
     for (before, after) in [(0..20, 40..60), (0..100, 40..41), (0..1, 4..5)] {
         let alarms = alarms(400, |period| if period < 100 { &before } else { &after }.clone());
         assert!(!alarms[104..].contains(&false), "{before:?}, then {after:?}");
+    }
+}
+
+/// Regression: retransmissions passed for jitter on the node's loaded link, which so seemed well.
+#[test]
+fn lossy_node_is_blamed_although_retransmissions_delay_most_probes() {
+    for lost in [13, 20, 49] {
+        let mut meter = LinkMeter::default();
+        let mut now = Time(0);
+        for _ in 0..20 {
+            for round_trip_micros in [1_000, 190_000, 60_000, 130_000] {
+                now = now + SECOND;
+                meter.on_echo(now, now + round_trip_micros);
+            }
+            meter.on_tcp(TcpState::Answers { sent: 1_000, lost }, true, now);
+            meter.end_period();
+        }
+        near()
+            .with_links(&[(0, 2)], |it| *it = meter.vitals())
+            .with_links(&[(1, 2)], |it| it.loss_permille = lost.into())
+            .expect("degraded: node 3 has a slow link", &[]);
     }
 }
 
