@@ -61,6 +61,7 @@ impl Node {
         self.cx.send_to_heard_peers(&Control::Probe(now.time.0));
         self.shards.note_led_slots(&mut self.cx);
         self.send_report(tick.ends_period, now);
+        self.shards.watch_lease_holders(&mut self.cx, tick, now.time);
         self.count_outages(tick, now);
         self.close_clients_if_cut_off();
         if tick.ends_period {

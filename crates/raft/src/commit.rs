@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use crate::Entry;
 use crate::log::Position;
 use crate::raft::Raft;
-use crate::role::Role;
+use crate::role::{Leader, Role};
 use crate::{Effect, Index, quorum};
 
 impl Raft {
@@ -18,14 +18,9 @@ impl Raft {
     /// not include it.
     pub(crate) fn advance_commit(&mut self, effects: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
-        let reached = quorum::reached(self.configurations.current(), |id| {
-            if id == self.config.id {
-                return self.log.durable_index().0;
-            }
-            leader.value_of(id, |progress| progress.matched.0)
-        });
+        let reached = self.quorum_durable_index(leader);
         // The holder of a read lease would serve stale reads if it lacked a committed entry.
-        let reached = leader.holders.limit(Index(reached));
+        let reached = leader.holders.limit(reached);
         let before = self.commit_index;
         let has_holders = !leader.holders.is_empty();
         let announces = leader.announcements.are_awaited();
@@ -41,6 +36,18 @@ impl Raft {
         if announces {
             self.announce();
         }
+    }
+
+    /// The highest index that is durable on a quorum.
+    #[inline]
+    pub(crate) fn quorum_durable_index(&self, leader: &Leader) -> Index {
+        let reached = quorum::reached(self.configurations.current(), |id| {
+            if id == self.config.id {
+                return self.log.durable_index().0;
+            }
+            leader.value_of(id, |progress| progress.matched.0)
+        });
+        Index(reached)
     }
 
     /// Commits and emits all entries up to `index`, if that advances the commit index.

@@ -166,6 +166,15 @@ impl Context {
         self.health.findings_about(node).next().is_some()
     }
 
+    /// Whether the commits of a `leader` would be slower if they waited for this node (P37).
+    pub(crate) fn would_delay(&self, leader: Option<NodeId>) -> bool {
+        // Only the link to the leader carries entries and receipts.
+        let remote_leader = leader.filter(|node| *node != self.me);
+        self.health.findings_about(self.me).any(|finding| {
+            finding.peer.is_none() || remote_leader.is_some_and(|node| finding.concerns(node))
+        })
+    }
+
     /// Whether this node may hand a shard to its preferred leader on `node`.
     pub(crate) fn may_hand_back(&self, shard: ShardId, node: NodeId, now: Time) -> bool {
         if self.is_in_cooldown(node) {

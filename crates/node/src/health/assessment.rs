@@ -144,15 +144,9 @@ impl Observations<'_> {
 
     /// Whether a finding follows from a wider one.
     fn is_explained(&self, finding: &Finding) -> bool {
-        let Some(peer) = finding.peer else {
-            // The former slowness of a node that is gone no longer matters.
-            return self.is_gone(NodeId(finding.node));
-        };
-        // A link is not at fault if one end is gone, or has the same trouble on most of its links.
-        [finding.node, peer].into_iter().any(|node| {
-            let of_whole_node = FindingKey { node, cause: finding.cause, peer: None };
-            self.is_gone(NodeId(node)) || self.is_lasting(of_whole_node)
-        })
+        // The former slowness of a node that is gone no longer matters, nor that of its links.
+        let mut ends = finding.peer.into_iter().chain([finding.node]);
+        ends.any(|node| self.is_gone(NodeId(node))) || finding.follows_from(self.lasting)
     }
 
     /// One finding for all voters on a node that are not up to date, if there are any.

@@ -141,8 +141,16 @@ impl Finding {
     }
 
     /// Whether the finding is about a node or one of its links.
-    fn concerns(&self, node: NodeId) -> bool {
+    pub(crate) fn concerns(&self, node: NodeId) -> bool {
         self.node == node.0 || self.peer == Some(node.0)
+    }
+
+    /// Whether this finding is about a link, and another one blames an end for the same trouble.
+    fn follows_from(&self, findings: &[Self]) -> bool {
+        let blames_an_end = |wider: &Self| {
+            wider.peer.is_none() && wider.cause == self.cause && self.concerns(NodeId(wider.node))
+        };
+        self.peer.is_some() && findings.iter().any(blames_an_end)
     }
 
     /// Identifies a finding while its evidence changes.

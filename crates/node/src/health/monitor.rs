@@ -101,9 +101,11 @@ impl Monitor {
         self.lasting = lasting.map(|seen| seen.finding.clone()).collect();
     }
 
-    /// The lasting findings about a node or one of its links.
+    /// The lasting findings about a node, or about a link of it whose other end is not to blame.
     pub(crate) fn findings_about(&self, node: NodeId) -> impl Iterator<Item = &Finding> {
-        self.lasting.iter().filter(move |finding| finding.concerns(node))
+        self.lasting
+            .iter()
+            .filter(move |finding| finding.concerns(node) && !finding.follows_from(&self.lasting))
     }
 }
 

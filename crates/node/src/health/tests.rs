@@ -8,6 +8,7 @@ use super::assessment::{Observations, Silence, dead_links};
 use super::changes::Changes;
 use super::handover::Handover;
 use super::meters::{LinkMeter, LoopMeter, TcpState};
+use super::monitor::Monitor;
 use super::slowness::{Voters, find};
 use super::vitals::{LeadVitals, LinkVitals, Reports, Vitals};
 use super::*;
@@ -97,6 +98,14 @@ fn slow_links_are_blamed_on_their_common_node() {
     near().with_links(OF_FIRST, |it| it.loss_permille = 30).expect(first, &[2, 3]);
     near().delayed(&[(2, 0), (2, 1)], 81_000).expect("degraded: node 3 has a slow link", &[]);
     near().delayed(&[(0, 1)], 81_000).expect("degraded: node 1 has a slow link to node 2", &[3]);
+}
+
+#[test]
+fn slow_node_does_not_make_the_other_ends_of_its_links_sick() {
+    let three = near().delayed(&[(2, 0), (2, 1)], 81_000);
+    let mut monitor = Monitor::new(1, Time(0));
+    monitor.note_findings(find(&NODES.into_iter().zip(&three.0).collect()), Time(0));
+    assert_eq!(NODES.map(|node| monitor.findings_about(node).count()), [0, 0, 1]);
 }
 
 #[test]

@@ -8,6 +8,7 @@ pub(crate) mod forwarded;
 pub(crate) mod growth;
 pub(crate) mod leader;
 pub(crate) mod leader_table;
+mod lease_backoff;
 pub(crate) mod leased_reads;
 pub(crate) mod max_memory;
 pub(crate) mod offload;

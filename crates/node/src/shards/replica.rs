@@ -18,6 +18,7 @@ use crate::event::SnapshotChunk;
 use crate::shards::buffers::LogShare;
 use crate::shards::leader::LeaderState;
 use crate::shards::leader::trial::Trials;
+use crate::shards::lease_backoff::LeaseBackoff;
 use crate::shards::leased_reads::Unapplied;
 use crate::shards::offload::{Offloaded, TableChange};
 use crate::shards::repair::Backoff;
@@ -140,6 +141,7 @@ pub(crate) struct Replica {
     /// Whether followers commit early, and read rounds overlap (P36).
     pub(crate) saves_round_trips: bool,
     pub(crate) unapplied: Unapplied,
+    pub(super) lease_backoff: LeaseBackoff,
     answers: Answers,
     hash_seed: u64,
     /// The key lookups of reads in previous tables: all, and the hits.
@@ -192,6 +194,7 @@ impl Replica {
             log_share: LogShare::default(),
             saves_round_trips: false,
             unapplied: Unapplied::default(),
+            lease_backoff: LeaseBackoff::default(),
             hash_seed,
             former_lookups: (0, 0),
             expired: 0,

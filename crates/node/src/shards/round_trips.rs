@@ -49,6 +49,7 @@ impl Shards {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         if !replica.is_halted() && replica.node_of(signal.from) == Some(sender) {
             let mut effects = self.effect_pool.pop().unwrap_or_default();
+            let signal = replica.lease_backoff.screen(signal, now.time);
             replica.raft.on_signal(now.time, signal, &mut effects);
             replica.send_signals(cx);
             self.execute_effects(cx, shard, effects, now);
@@ -64,7 +65,8 @@ impl Replica {
         self.saves_round_trips = reserve == 0 && self.shard != META && cx.has(Gate::Signals);
         self.raft.set_reserve_period(reserve);
         self.raft.set_open_rounds_max(if self.saves_round_trips { OPEN_ROUNDS_MAX } else { 1 });
-        self.raft.set_lease_wanted(!cx.is_stopping && !cx.is_sick(cx.me) && !self.is_halted());
+        let leader = self.raft.leader().and_then(|id| self.node_of(id));
+        self.raft.set_lease_wanted(!cx.is_stopping && !cx.would_delay(leader) && !self.is_halted());
         self.send_signals(cx);
         if let Some(machine) = self.machine_mut().filter(|_| has_leases) {
             machine.set_read_level(cx.level);

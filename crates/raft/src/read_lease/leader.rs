@@ -111,6 +111,20 @@ impl Holder {
 }
 
 impl Raft {
+    /// The lease holders that keep this leader from committing entries which a quorum has stored,
+    /// each with its last granted request. A host may deny a holder that does so for long further
+    /// leases, by passing its requests on as [`SignalKind::Receipt`].
+    #[must_use]
+    pub fn awaited_holders(&self) -> Vec<(ReplicaId, Stamp)> {
+        let Role::Leader(leader) = &self.role else { return Vec::new() };
+        if self.quorum_durable_index(leader) <= self.commit_index {
+            return Vec::new();
+        }
+        // A holder that lacks only later entries does not hold up the next commit.
+        let awaited = leader.holders.all.iter().filter(|it| it.received <= self.commit_index);
+        awaited.filter_map(|holder| Some((holder.id, holder.request?))).collect()
+    }
+
     /// The voters that may hold a lease of an earlier term, when `votes` elect this replica. Grants
     /// are not in the log, so a new leader must assume that each voter has just got one.
     pub(crate) fn inherited_holders(&self, votes: &[ReplicaId]) -> Holders {

@@ -16,7 +16,7 @@ const ONE_WAY: Micros = 10 * MILLI;
 const SHARD: ShardId = ShardId(1);
 
 /// Founds nodes with quick disks. Returns their machines too, the leader's first.
-fn distant_world(config: &Config, reads: &str) -> Result<(World, [usize; 3]), String> {
+pub(super) fn distant_world(config: &Config, reads: &str) -> Result<(World, [usize; 3]), String> {
     let node = Options { reserve_micros: 0, ..Options::default() };
     let config = Config { latency: ONE_WAY, disk_latency: 100, turn_delay: 10, ..config.clone() };
     let mut world = quiet_world_of(1, &config, 1, node)?;
