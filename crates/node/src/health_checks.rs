@@ -6,15 +6,23 @@
 //! | `Echo` | at once for a probe | that reading |
 //! | `Vitals` | after each period of four ticks, and when a replica's state changes | the report |
 //!
+//! Only a node's [neighbours](crate::health::neighbours) get packets for all of these. The other
+//! peers take turns for one probe a tick, and a regular report shares the next packet of the lease.
+//!
 //! The messages begin at feature level 3. Below that level a node sees only who is silent.
 //!
 //! A node acts only on itself: it hands over if it is a slow leader, and closes its clients if it
 //! is cut off. Neither affects safety. [`crate::health`] has the state and the pure functions.
 
+use std::sync::Arc;
+
+use flotilla_shard::{Gate, NodeId};
+
 use crate::clients::documents::Freshness;
 use crate::event::Now;
 use crate::health::assessment::dead_links;
 use crate::health::monitor::Tick;
+use crate::health::neighbours::neighbours;
 use crate::health::{HealthState, slowness};
 use crate::log_line::{LogLine, LogTopic};
 use crate::node::Node;
@@ -22,6 +30,13 @@ use crate::transport::codec::Control;
 
 /// A node that has heard no majority for this many election timeouts sends its clients away.
 const CUT_OFF_TIMEOUTS: u64 = 10;
+
+/// The peers that get probes and reports.
+#[derive(Default)]
+struct Audience {
+    neighbours: Vec<NodeId>,
+    others: Vec<NodeId>,
+}
 
 impl Node {
     /// Records the CPU time that the event loop's thread has used so far, microseconds. The driver
@@ -58,9 +73,10 @@ impl Node {
         if self.cx.map.is_none() {
             return;
         }
-        self.cx.send_to_heard_peers(&Control::Probe(now.time.0));
+        let audience = self.audience();
+        self.send_probes(&audience, now);
         self.shards.note_led_slots(&mut self.cx);
-        self.send_report(tick.ends_period, now);
+        self.send_report(&audience, tick.ends_period, now);
         self.shards.watch_lease_holders(&mut self.cx, tick, now.time);
         self.count_outages(tick, now);
         self.close_clients_if_cut_off();
@@ -82,13 +98,55 @@ impl Node {
         }
     }
 
-    /// Renews this node's report, and sends it if it is due or has news.
-    fn send_report(&mut self, is_due: bool, now: Now) {
-        let report = self.overview(now).vitals();
-        if is_due || report.has_news_since(&self.cx.health.own_report) {
-            self.cx.send_to_heard_peers(&Control::Vitals(Box::new(report.clone())));
+    fn audience(&self) -> Audience {
+        let cx = &self.cx;
+        // A node of an older release does not know these messages.
+        if !cx.has(Gate::HealthReports) {
+            return Audience::default();
         }
-        self.cx.health.own_report = report;
+        // Messages to a silent peer would only pile up.
+        let heard = cx.peers.map.keys().copied().filter(|node| cx.hears(*node, cx.last_now.time));
+        // A node of level 3 takes a link that a report leaves out for dead.
+        if !cx.has(Gate::Pulses) {
+            return Audience { neighbours: heard.collect(), others: Vec::new() };
+        }
+        let chosen = neighbours(&cx.members, cx.me);
+        let (neighbours, others) = heard.partition(|node| chosen.contains(node));
+        Audience { neighbours, others }
+    }
+
+    fn send_probes(&mut self, audience: &Audience, now: Now) {
+        // The status and the metrics show the round trip to every peer.
+        let other = self.cx.health.in_turn(&audience.others);
+        for node in audience.neighbours.iter().copied().chain(other) {
+            self.cx.queue_control(node, &Control::Probe(now.time.0));
+        }
+    }
+
+    /// Renews this node's report, and sends it if it is due or has news.
+    fn send_report(&mut self, audience: &Audience, is_due: bool, now: Now) {
+        let report = self.overview(now).vitals();
+        let cx = &mut self.cx;
+        let has_news = report.has_news_since(&cx.health.own_report);
+        cx.health.own_report = report;
+        if !is_due && !has_news {
+            return;
+        }
+        let mut shared = Box::new(cx.health.own_report.clone());
+        for node in &audience.others {
+            shared.links.remove(node);
+        }
+        let message = Arc::new(Control::Vitals(shared));
+        for &node in audience.neighbours.iter().chain(&audience.others) {
+            let Some(outbox) = cx.peers.outbox(node) else { continue };
+            if has_news || audience.neighbours.contains(&node) {
+                // An older report must not follow this one.
+                outbox.deferred.report = None;
+                cx.queue_control(node, &message);
+            } else {
+                outbox.deferred.report = Some(Arc::clone(&message));
+            }
+        }
     }
 
     /// Counts the time in which the node is of no use to its clients.

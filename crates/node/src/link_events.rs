@@ -8,7 +8,7 @@ use crate::event::{ConnId, Notice, Now, Output, PortKind};
 use crate::node::Node;
 use crate::transport::codec::{
     Announcement, AssignmentRequest, Control, Directory, Hello, LinkError, MapUpdate, PREFACE,
-    Packet, PacketKind, Purpose, ReplicaAssignment, Sniff, decode_raft, sniff,
+    Packet, PacketKind, Purpose, ReplicaAssignment, Sniff, decode_raft, pulse, sniff,
 };
 use crate::transport::links::{Link, NewConnection};
 
@@ -185,6 +185,12 @@ impl Node {
             return Ok(());
         }
         let (node, body) = (hello.from, &packet.body);
+        if packet.kind == PacketKind::Pulse {
+            for message in pulse::decode(body).map_err(to_text)? {
+                self.on_control(conn, Some(node), message, now);
+            }
+            return Ok(());
+        }
         shards.clock.record(node, packet.wall_ms, now);
         if let Some(peer) = cx.peers.map.get_mut(&node) {
             peer.heard_at = now.time;
@@ -194,6 +200,7 @@ impl Node {
             PacketKind::Hello
             | PacketKind::Founding
             | PacketKind::Control
+            | PacketKind::Pulse
             | PacketKind::Challenge => {}
             PacketKind::Announcement => {
                 shards.on_announcement(

@@ -126,6 +126,8 @@ gates! {
     MessageFilters = 4,
     /// Followers announce shares of their shard's slots to cluster clients, and list only those.
     SlotShares = 4,
+    /// Regular messages are binary and share packets, and nodes judge only links to neighbours.
+    Pulses = 4,
     /// Nodes report that cluster clients are scanning.
     ScanReports = 4,
 }

@@ -79,6 +79,8 @@ counters! {
     lost_names,
     /// Bytes that have arrived on links between nodes.
     link_bytes,
+    /// The pieces in which those bytes have arrived.
+    link_pieces,
     /// Messages that took many times as long as usual.
     late_pieces,
     /// Sends that arrived in several pieces.

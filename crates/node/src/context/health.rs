@@ -14,7 +14,6 @@ use crate::health::assessment::dead_link;
 use crate::health::meters::TcpState;
 use crate::health::slowness::Voters;
 use crate::health::vitals::{Reports, Vitals};
-use crate::transport::codec::Control;
 
 /// A report counts for this long. A peer sends about ten in that time.
 const REPORT_AGE_MICROS_MAX: u64 = 5_000_000;
@@ -49,20 +48,6 @@ impl Context {
         }
     }
 
-    /// Sends a probe or a report to the peers.
-    pub(crate) fn send_to_heard_peers(&mut self, message: &Control) {
-        // A node of an older release does not know these messages.
-        if !self.has(Gate::HealthReports) {
-            return;
-        }
-        for node in self.linked_nodes() {
-            // Messages to a silent peer would only pile up.
-            if self.hears(node, self.last_now.time) {
-                self.queue_control(node, message);
-            }
-        }
-    }
-
     /// Whether a node is this one, or has a link on which it has spoken lately.
     pub(crate) fn hears(&self, node: NodeId, now: Time) -> bool {
         let Some(peer) = self.peers.map.get(&node) else { return node == self.me };
@@ -74,7 +59,8 @@ impl Context {
 
     /// Whether a recent report says that its sender hears a node.
     pub(crate) fn is_heard_by_any(&self, node: NodeId) -> bool {
-        self.reports(self.last_now.time).values().any(|report| report.links.contains_key(&node))
+        let reports = self.reports(self.last_now.time);
+        reports.iter().any(|(sender, report)| *sender != node && report.hears(node))
     }
 
     /// Whether this node hears a majority of the voters of any shard.

@@ -9,13 +9,13 @@
 //!   cut off. An operator stops nodes by that value, so it must not be a guess.
 //! - A finding that follows from a wider one is left out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_shard::{Membership, NodeId, ShardId};
 
 use super::slowness::Link;
 use super::tolerance::{Tolerance, Voter};
-use super::vitals::{LeadVitals, Reports, Unfit, Vitals};
+use super::vitals::{LeadVitals, NodeSet, Reports, Unfit, Vitals};
 use super::{
     Cause, Finding, FindingKey, Health, HealthState, NodeHealth, ShardHealth, duration, joined,
     shard_names,
@@ -66,8 +66,12 @@ impl Observations<'_> {
         } else {
             HealthState::Unknown
         };
-        let nodes =
-            self.reports.iter().map(|(node, vitals)| self.node_health(*node, vitals)).collect();
+        let lags = self.lags();
+        let nodes = self
+            .reports
+            .iter()
+            .map(|(node, vitals)| self.node_health(*node, vitals, &lags))
+            .collect();
         let shards = shards().filter_map(|shard| self.shard_health(shard)).collect();
         Health { state, findings, tolerance, leaderless_shards, nodes, shards }
     }
@@ -114,6 +118,7 @@ impl Observations<'_> {
         for (&node, vitals) in &self.reports {
             self.add_reported(node, vitals, &mut findings);
         }
+        findings.extend(self.unfit_nodes().into_iter().map(|node| self.unfit_replicas(node)));
         findings.extend(self.lasting.iter().filter(|finding| !self.is_explained(finding)).cloned());
         // The sort is stable and the first duplicate stays, so a hung sync hides a slow one.
         findings.sort_by_key(Finding::key);
@@ -127,7 +132,6 @@ impl Observations<'_> {
             let evidence = format!("a sync has hung for {}", duration(age_micros));
             findings.push(Finding::new(node, Cause::SlowDisk, evidence));
         }
-        findings.extend(self.unfit_replicas(node));
         if let Some((shard, evidence)) = &vitals.heavy_shard {
             // The leader of shard 0 reports the shard, but the shard's own leader has the load.
             let leader = self.leaders.get(shard).copied().unwrap_or(node);
@@ -149,11 +153,17 @@ impl Observations<'_> {
         ends.any(|node| self.is_gone(NodeId(node))) || finding.follows_from(self.lasting)
     }
 
-    /// One finding for all voters on a node that are not up to date, if there are any.
-    fn unfit_replicas(&self, node: NodeId) -> Option<Finding> {
-        if self.members.votes_of(node).all(|shard| self.unfit(shard, node).is_none()) {
-            return None;
+    /// The nodes with a voter that is not up to date.
+    fn unfit_nodes(&self) -> BTreeSet<NodeId> {
+        let mut nodes = BTreeSet::new();
+        for (shard, placement) in self.members.placements() {
+            nodes.extend(placement.voters.iter().filter(|it| self.unfit(shard, **it).is_some()));
         }
+        nodes
+    }
+
+    /// One finding for all such voters on a node.
+    fn unfit_replicas(&self, node: NodeId) -> Finding {
         let kinds = [
             (Unfit::CatchingUp, "has to catch up in"),
             (Unfit::Lost, "needs a new replica of"),
@@ -171,7 +181,7 @@ impl Observations<'_> {
                 clauses.push(format!("it {words} {}", shard_names(&shards)));
             }
         }
-        Some(Finding::new(node, Cause::Behind, clauses.join("; ")))
+        Finding::new(node, Cause::Behind, clauses.join("; "))
     }
 
     /// The state of a voter that is not up to date, by its own report or its leader's.
@@ -213,12 +223,26 @@ impl Observations<'_> {
         }
     }
 
-    fn node_health(&self, node: NodeId, vitals: &Vitals) -> NodeHealth {
+    /// The most entries by which a replica of each node trails its leader.
+    fn lags(&self) -> BTreeMap<NodeId, u64> {
+        let mut lags = BTreeMap::new();
+        let leads = self.leaders.keys().filter_map(|shard| self.lead(*shard));
+        for (&node, &entries) in leads.flat_map(|lead| &lead.lag_entries) {
+            let most = lags.entry(node).or_default();
+            *most = entries.max(*most);
+        }
+        lags
+    }
+
+    fn node_health(
+        &self,
+        node: NodeId,
+        vitals: &Vitals,
+        lags: &BTreeMap<NodeId, u64>,
+    ) -> NodeHealth {
         let own_end = self.reports.get(&self.me).and_then(|own| own.links.get(&node));
         let measured_end = own_end.filter(|end| end.mean_micros > 0);
         let link = Link::between(&self.reports, self.me, node);
-        let lags =
-            self.leaders.keys().filter_map(|shard| self.lead(*shard)?.lag_entries.get(&node));
         NodeHealth {
             id: node.0,
             round_trip_micros: measured_end.map(|end| end.mean_micros),
@@ -226,7 +250,7 @@ impl Observations<'_> {
             loss_permille: link.map_or(0, |link| link.loss_permille),
             sync_micros: vitals.hung_sync_micros.unwrap_or(vitals.sync_micros),
             pause_micros: vitals.pause_micros,
-            lag_entries: lags.copied().max().unwrap_or(0),
+            lag_entries: lags.get(&node).copied().unwrap_or(0),
             used_memory: vitals.used_memory,
             max_memory: vitals.max_memory,
         }
@@ -235,7 +259,10 @@ impl Observations<'_> {
     fn shard_health(&self, shard: ShardId) -> Option<ShardHealth> {
         let lead = self.lead(shard)?;
         // Followers serve reads too.
-        let reads = self.reports.values().filter_map(|vitals| vitals.reads_per_second.get(&shard));
+        let placement = self.members.placement(shard)?;
+        let replicas = placement.voters.iter().copied().chain(placement.targets());
+        let reads =
+            replicas.filter_map(|node| self.reports.get(&node)?.reads_per_second.get(&shard));
         Some(ShardHealth {
             id: shard.0,
             keys: lead.keys,
@@ -263,15 +290,20 @@ impl Silence {
 
 /// Finds the links that are dead although each end is heard by some node.
 pub(crate) fn dead_links(reports: &Reports<'_>, members: &Membership) -> Vec<Finding> {
-    let is_heard = |node: &NodeId| reports.values().any(|vitals| vitals.links.contains_key(node));
-    let misses =
-        |one, other| reports.get(one).is_some_and(|vitals| !vitals.links.contains_key(other));
-    let heard: Vec<NodeId> = members.node_ids().filter(is_heard).collect();
-    let pairs = heard.iter().flat_map(|one| heard.iter().map(move |other| (one, other)));
-    pairs
-        .filter(|&(one, other)| one < other && (misses(one, other) || misses(other, one)))
-        .map(|(one, other)| dead_link(*one, *other))
-        .collect()
+    let is_heard =
+        |node: &NodeId| reports.iter().any(|(other, vitals)| other != node && vitals.hears(*node));
+    let running: BTreeSet<NodeId> = members.node_ids().filter(is_heard).collect();
+    let all = NodeSet::of(running.iter().copied());
+    let mut dead = BTreeSet::new();
+    for &node in &running {
+        // Nearly always a node hears all others, and then none of its links needs a look.
+        let Some(vitals) = reports.get(&node).filter(|vitals| vitals.heard != all) else {
+            continue;
+        };
+        let missed = running.iter().filter(|peer| **peer != node && !vitals.hears(**peer));
+        dead.extend(missed.map(|&peer| (node.min(peer), node.max(peer))));
+    }
+    dead.into_iter().map(|(one, other)| dead_link(one, other)).collect()
 }
 
 /// The finding that two nodes run, and at least one does not hear the other.

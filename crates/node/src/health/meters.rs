@@ -343,8 +343,11 @@ impl LinkMeter {
     }
 
     pub(crate) fn end_period(&mut self) {
+        // Most links of a large cluster have no new sample.
+        if self.round_trips.open.count > 0 {
+            self.jitter.end_period();
+        }
         self.round_trips.end_period();
-        self.jitter.end_period();
         self.was_busy.push(std::mem::take(&mut self.received_bytes) >= BUSY_LINK_BYTES);
     }
 

@@ -8,6 +8,7 @@
 //!
 //! | step | module | result |
 //! |---|---|---|
+//! | choose the links to judge | [`neighbours`] | a few peers |
 //! | measure the links, the disk and the event loop | [`meters`] | a report: [`vitals`] |
 //! | compare the reports | [`slowness`] | a [`Finding`] for each slow node or link; better leaders |
 //! | debounce the findings | [`monitor`] | the lasting findings |
@@ -22,6 +23,7 @@ pub(crate) mod changes;
 pub(crate) mod handover;
 pub(crate) mod meters;
 pub(crate) mod monitor;
+pub(crate) mod neighbours;
 pub(crate) mod slowness;
 #[cfg(test)]
 mod tests;

@@ -101,6 +101,12 @@ impl Monitor {
         self.lasting = lasting.map(|seen| seen.finding.clone()).collect();
     }
 
+    /// The node among these whose turn it is at this tick.
+    pub(crate) fn in_turn(&self, nodes: &[NodeId]) -> Option<NodeId> {
+        let place = self.ticks.checked_rem(nodes.len() as u64)?;
+        Some(nodes[place as usize])
+    }
+
     /// The lasting findings about a node, or about a link of it whose other end is not to blame.
     pub(crate) fn findings_about(&self, node: NodeId) -> impl Iterator<Item = &Finding> {
         self.lasting

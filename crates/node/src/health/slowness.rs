@@ -60,9 +60,9 @@ impl Link {
     /// Returns `None` unless the nodes hear each other, as far as they have reported.
     pub(super) fn between(reports: &Reports<'_>, one: NodeId, other: NodeId) -> Option<Self> {
         let near = reports.get(&one)?;
-        let there = near.links.get(&other)?;
+        let there = near.link(other)?;
         let (far, back) = match reports.get(&other) {
-            Some(far) => (far, far.links.get(&one)?),
+            Some(far) => (far, far.link(one)?),
             // Without a report from the far end, the near end stands for both.
             None => (near, there),
         };
@@ -85,7 +85,7 @@ impl Link {
 
         // A delay of all probes counts in full; a higher mean counts only beyond normal jitter.
         let measured =
-            |end: &LinkVitals| end.min_micros.max(end.mean_micros.saturating_sub(JITTER_MICROS));
+            |end: LinkVitals| end.min_micros.max(end.mean_micros.saturating_sub(JITTER_MICROS));
         let agreed_micros = measured(there).min(measured(back));
         let round_trip_micros = agreed_micros.saturating_sub(waits_micros).max(baseline_micros);
         // Each end counts the packets that it sends, and a round trip needs both directions.
@@ -147,9 +147,12 @@ fn disk_micros(vitals: &Vitals) -> u64 {
 fn slow_links(reports: &Reports<'_>) -> Vec<Finding> {
     let mut of_nodes = Vec::new();
     let mut of_links = Vec::new();
-    for &node in reports.keys() {
-        let links =
-            reports.keys().filter_map(|&peer| Some((peer, Link::between(reports, node, peer)?)));
+    for (&node, vitals) in reports {
+        // Only neighbours both report their link.
+        let is_mutual =
+            |peer: &NodeId| reports.get(peer).is_some_and(|far| far.links.contains_key(&node));
+        let neighbours = vitals.links.keys().copied().filter(is_mutual);
+        let links = neighbours.filter_map(|peer| Some((peer, Link::between(reports, node, peer)?)));
         let (slow, fast): (Vec<_>, Vec<_>) = links.partition(|(_, link)| link.is_slow());
         // One slow link does not show which of its ends is at fault.
         if slow.len() > 1 && slow.len() > fast.len() {

@@ -1,7 +1,8 @@
 //! The report in which a node tells its peers what it has measured.
 //!
-//! Reports travel as JSON, also between releases. So the names on the wire are fixed, and a missing
-//! field has its default. [`super::meters`] says how the times are measured and smoothed.
+//! At feature level 3 reports travel as JSON, also between releases. So the names on the wire are
+//! fixed, and a missing field has its default. From level 4 on a report is binary, and its size
+//! does not grow with the cluster. [`super::meters`] says how the times are measured and smoothed.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +47,10 @@ pub(crate) struct Vitals {
     /// Whether a cluster client has lately sent `SCAN` to the node.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_scanned: bool,
-    /// The peers that the node hears.
+    /// The node itself and the peers that it hears; empty in a report of level 3.
+    #[serde(skip)]
+    pub(crate) heard: NodeSet,
+    /// The links to those peers. Other nodes get only the links to the [`super::neighbours`].
     pub(crate) links: BTreeMap<NodeId, LinkVitals>,
     /// The replicas that should vote on the node, and are not up to date.
     pub(crate) unfit: BTreeMap<ShardId, Unfit>,
@@ -58,6 +62,16 @@ pub(crate) struct Vitals {
 }
 
 impl Vitals {
+    /// Whether the node hears a peer.
+    pub(crate) fn hears(&self, peer: NodeId) -> bool {
+        self.heard.contains(peer) || self.links.contains_key(&peer)
+    }
+
+    /// The node's end of the link to a peer that it hears; without measurements if none are known.
+    pub(super) fn link(&self, peer: NodeId) -> Option<LinkVitals> {
+        self.hears(peer).then(|| self.links.get(&peer).copied().unwrap_or_default())
+    }
+
     /// Whether a state has changed that peers should learn at once. Measured times and the numbers
     /// in texts change all the time, and wait for the regular report.
     pub(crate) fn has_news_since(&self, old: &Self) -> bool {
@@ -68,6 +82,30 @@ impl Vitals {
             || self.shortages.len() != old.shortages.len()
             || !self.links.keys().eq(old.links.keys())
             || !lagging_now.eq(lagging_before)
+    }
+}
+
+/// A set of nodes, whose size grows only with the gaps between their numbers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct NodeSet {
+    /// The first and the last node of each run of consecutive numbers.
+    pub(crate) runs: Vec<(NodeId, NodeId)>,
+}
+
+impl NodeSet {
+    pub(crate) fn of(ascending: impl IntoIterator<Item = NodeId>) -> Self {
+        let mut runs: Vec<(NodeId, NodeId)> = Vec::new();
+        for node in ascending {
+            match runs.last_mut() {
+                Some((_, last)) if last.0 + 1 == node.0 => *last = node,
+                _ => runs.push((node, node)),
+            }
+        }
+        Self { runs }
+    }
+
+    fn contains(&self, node: NodeId) -> bool {
+        self.runs.iter().any(|(first, last)| (*first..=*last).contains(&node))
     }
 }
 

@@ -104,6 +104,18 @@ fn a_new_link_gets_the_announcement_again() {
     assert!(peer.has_output(&announcement));
 }
 
+/// A restarted peer would take the time of its former clock for a recent one.
+#[test]
+fn a_deferred_grant_ends_with_its_link() {
+    let (mut host, conn) = with_leader();
+    let Host { node, now, .. } = &mut host;
+    let hello = node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), *now);
+    let peer = node.cx.peers.map.get_mut(&PEER).expect("the peer was added");
+    peer.outbox.deferred.grant = Some(7);
+    peer.on_up(conn, Hello { from: PEER, ..hello });
+    assert_eq!(peer.outbox.deferred.grant, None);
+}
+
 /// A peer ignores announcements until it is founded.
 #[test]
 fn a_peer_gets_the_announcement_again_after_a_step_of_its_founding() {

@@ -8,7 +8,7 @@ use flotilla_shard::{Gate, META, NodeId, ShardId};
 use crate::clients::documents::Freshness;
 use crate::health::Health;
 use crate::health::assessment::{Observations, Silence};
-use crate::health::vitals::{Unfit, Vitals};
+use crate::health::vitals::{NodeSet, Unfit, Vitals};
 use crate::status::readers::ReaderStatus;
 use crate::status::report::Overview;
 
@@ -91,6 +91,7 @@ impl Overview<'_> {
             heavy_shard: cx.heavy_shard.clone(),
             shortages: shards.shortages(cx, shards.growth.own),
             is_in_cooldown: cx.health.handover.is_in_cooldown(now),
+            heard: NodeSet::of(cx.node_ids().filter(|node| cx.hears(*node, now))),
             links: heard.map(|(node, peer)| (*node, peer.meter.vitals())).collect(),
             is_scanned: Gate::ScanReports.is_open(cx.level) && cx.led_slots.is_scanned(now),
             ..Vitals::default()

@@ -6,11 +6,11 @@ pub(crate) mod links;
 pub(crate) mod peers;
 
 use flotilla_raft::Time;
-use flotilla_shard::NodeId;
+use flotilla_shard::{Gate, NodeId};
 
 use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
-use crate::transport::codec::{Control, FrameWriter, PacketKind, Purpose};
+use crate::transport::codec::{Control, FrameWriter, LeaseMessage, PacketKind, Purpose, pulse};
 use crate::transport::links::Link;
 use crate::transport::peers::{DIAL_MICROS_MAX, Peer, SILENT_MICROS, UNHEARD_MICROS};
 
@@ -102,10 +102,25 @@ impl Context {
 
     /// Sends a control message to a peer at the end of the turn, if its link is up.
     pub(crate) fn queue_control(&mut self, node: NodeId, message: &Control) {
-        if let Some(outbox) = self.peers.outbox(node) {
+        let item = if self.has(Gate::Pulses) { pulse::encode(message) } else { None };
+        let Some(outbox) = self.peers.outbox(node) else { return };
+        if let Some(item) = item {
+            outbox.add(PacketKind::Pulse, |out| out.extend(item));
+        } else {
             let mut body = Vec::new();
             message.encode(&mut body);
             outbox.first.push((PacketKind::Control, body));
+        }
+    }
+
+    /// Sends a message of the lease on the documents, with everything that was deferred for it.
+    pub(crate) fn queue_lease(&mut self, node: NodeId, message: LeaseMessage) {
+        let Some(outbox) = self.peers.outbox(node) else { return };
+        let deferred = std::mem::take(&mut outbox.deferred);
+        let grants = message.grants.or(deferred.grant);
+        self.queue_control(node, &Control::Lease(LeaseMessage { grants, ..message }));
+        if let Some(report) = deferred.report {
+            self.queue_control(node, &report);
         }
     }
 

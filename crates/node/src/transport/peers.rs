@@ -6,6 +6,8 @@
 //! A turn's output for a peer is sent as one sequence of packets: leader announcement, Raft,
 //! replies, requests (P15), so that a heartbeat never waits behind a client's value.
 
+use std::sync::Arc;
+
 use flotilla_kv::entry::Origin;
 use flotilla_kv::rare::Limit;
 use flotilla_raft::{Message, Time};
@@ -16,8 +18,8 @@ use crate::health::meters::LinkMeter;
 use crate::health::vitals::Vitals;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{
-    Announcement, Capacities, FrameNumber, FrameWriter, Hello, MapUpdate, PacketKind, RaftEncoder,
-    begin_raft, length_of,
+    Announcement, Capacities, Control, FrameNumber, FrameWriter, Hello, MapUpdate, PacketKind,
+    RaftEncoder, begin_raft, length_of,
 };
 
 /// The first pause before a peer is dialled again, microseconds; doubles up to the longest.
@@ -50,6 +52,18 @@ pub(crate) struct Outbox {
     pub(crate) first: Vec<(PacketKind, Vec<u8>)>,
     /// Whether the output wakes a blocked client.
     pub(crate) has_wakeups: bool,
+    pub(crate) deferred: Deferred,
+}
+
+/// The messages that are not worth a packet of their own. They leave with the next message of the
+/// lease on the documents, which every peer gets once a tick (P19).
+#[derive(Debug, Default)]
+pub(crate) struct Deferred {
+    /// The time of the peer's last granted request. That time must not outlive the link, since the
+    /// peer's next process has another clock.
+    pub(crate) grant: Option<u64>,
+    /// This node's newest health report.
+    pub(crate) report: Option<Arc<Control>>,
 }
 
 impl Outbox {

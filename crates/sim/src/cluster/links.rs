@@ -123,6 +123,7 @@ impl Cluster {
             if let (Some(from), Piece::Bytes(bytes)) = (from, &piece) {
                 self.trace_message(from, party, bytes);
                 if from.machine().is_some() && party.machine().is_some() {
+                    self.counters.link_pieces += 1;
                     self.counters.link_bytes += bytes.len() as u64;
                 }
             }

@@ -11,6 +11,7 @@
 //! | `commands.rs` | sends each command to every port of every kind of node |
 //! | `ranges.rs` | finds the ends of a setting's range by asking its parser |
 //! | `settings.rs` | founds, grows and fails over a cluster with each of those values |
+//! | `sizes.rs` | checks the traffic and the health of large clusters, and grows one to the limit |
 //! | `deployment.rs` | starts machines as `serve` and `run` do |
 
 mod commands;
@@ -20,6 +21,7 @@ mod forms;
 mod keys;
 mod ranges;
 mod settings;
+mod sizes;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -58,9 +60,9 @@ impl Sweep {
         kinds.into_iter().flat_map(|sweeps| sweeps(depth)).collect()
     }
 
-    /// The clusters with the most shards and lanes.
+    /// The clusters with the most shards, lanes and nodes.
     pub fn largest() -> Vec<Self> {
-        settings::largest()
+        settings::largest().into_iter().chain(sizes::largest()).collect()
     }
 
     /// Runs the part, and returns the number of its cases. An error names the first that failed.

@@ -25,6 +25,8 @@ const LEASE_TICKS: u64 = 6;
 const GRANT_TICKS: u64 = 8;
 /// After this many ticks without a grant of meta's majority, a data shard's majority suffices.
 const FALLBACK_TICKS: u32 = 4;
+/// From this many ticks without such a grant on, the node prepares for that fallback.
+const DOUBT_TICKS: u32 = 2;
 /// After this many ticks without a renewal, the node counts as cut off.
 const CUT_OFF_TICKS: u32 = 10;
 
@@ -187,6 +189,13 @@ impl Lease {
             peer => peer.map_or(0, |peer| peer.settled),
         };
         majority_value(meta.iter().map(settled).collect()).min(self.settled)
+    }
+
+    /// Whether a peer's message repeats its versions, while meta's majority renews this lease.
+    pub(crate) fn is_routine(&self, from: NodeId, message: LeaseMessage, now: Time) -> bool {
+        let Some(peer) = self.peers.get(&from) else { return false };
+        let repeats = peer.version == message.version && peer.settled == message.settled;
+        repeats && self.is_valid(now) && self.ticks_without_meta < DOUBT_TICKS
     }
 
     /// The version in force on this node.

@@ -30,7 +30,7 @@ use crate::requests::{
     ReplyKind, ReplyTo, RequestKind, Requests, ShardReply, VersionRead, commands,
 };
 use crate::shards::Shards;
-use crate::transport::codec::{Control, LeaseMessage};
+use crate::transport::codec::LeaseMessage;
 
 use changes::Change;
 use lease::Lease;
@@ -114,9 +114,15 @@ impl DocumentState {
         message: LeaseMessage,
         now: Time,
     ) {
-        self.has_news = true;
-        if let Some(answer) = self.lease.on_message(from, message, now) {
-            cx.queue_control(from, &Control::Lease(answer));
+        // While meta's voters renew the leases, the grants of other nodes are only a reserve.
+        let is_routine = cx.has(Gate::Pulses) && self.lease.is_routine(from, message, now);
+        let meta = cx.members.voters_of(META);
+        self.has_news |= !is_routine || meta.contains(&from);
+        let Some(answer) = self.lease.on_message(from, message, now) else { return };
+        if !is_routine || meta.contains(&cx.me) {
+            cx.queue_lease(from, answer);
+        } else if let Some(outbox) = cx.peers.outbox(from) {
+            outbox.deferred.grant = answer.grants;
         }
     }
 
@@ -277,7 +283,7 @@ impl DocumentState {
                 !is_valid && cx.peers.link(node).is_some_and(|it| self.asked_on.insert(it));
             if asks || is_new || has_settled {
                 let message = self.lease.message((asks || is_new).then_some(now));
-                cx.queue_control(node, &Control::Lease(message));
+                cx.queue_lease(node, message);
             }
         }
     }

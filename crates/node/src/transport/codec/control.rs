@@ -1,6 +1,7 @@
 //! Messages about the cluster's nodes: addresses, joins, stops, leases, long reads, and reports.
 //!
 //! These messages are rare and small, so the body of a packet is the JSON of one [`Control`].
+//! From feature level 4 on, the regular ones travel in a [`super::pulse`] instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 

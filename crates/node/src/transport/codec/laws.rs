@@ -206,7 +206,10 @@ pub(crate) fn packets(input: &[u8]) {
         },
         PacketKind::Founding => return founding(body),
         PacketKind::Map => return map_update(body),
-        PacketKind::Control => return control(body),
+        PacketKind::Control | PacketKind::Pulse => {
+            control(body);
+            return pulses(body);
+        }
         PacketKind::Challenge | PacketKind::Options => return,
         PacketKind::Announcement => {
             Announcement::decode(body).map(|announcement| announcement.encode(&mut again))
@@ -281,6 +284,15 @@ fn map_update(body: &[u8]) {
         let mut again = Vec::new();
         update.encode(&mut again);
         assert_eq!(MapUpdate::decode(&again), Ok(update), "the round trip is equal");
+    }
+}
+
+/// Checks the round trip of a pulse by value, since a map's keys may arrive in any order.
+pub(super) fn pulses(body: &[u8]) {
+    if let Ok(messages) = super::pulse::decode(body) {
+        let items = messages.iter().filter_map(super::pulse::encode);
+        let again: Vec<u8> = items.flatten().collect();
+        assert_eq!(super::pulse::decode(&again), Ok(messages), "the round trip is equal");
     }
 }
 

@@ -46,6 +46,8 @@ pub(crate) enum PacketKind {
     Tracking = 16,
     /// The options that all nodes should share; only from feature level 3 on.
     Options = 17,
+    /// The regular messages of [`super::pulse`], any number; only from feature level 4 on.
+    Pulse = 20,
 }
 
 impl PacketKind {
@@ -69,6 +71,7 @@ impl PacketKind {
             15 => Self::Challenge,
             16 => Self::Tracking,
             17 => Self::Options,
+            20 => Self::Pulse,
             _ => return None,
         };
         Some(kind)
