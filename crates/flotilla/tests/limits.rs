@@ -8,7 +8,8 @@ use std::fs;
 use std::path::Path;
 
 /// The crates that have limits, each with its heading.
-const SECTIONS: [(&str, &str); 6] = [
+const SECTIONS: [(&str, &str); 7] = [
+    ("shard", "Clusters"),
     ("resp", "Requests"),
     ("kv", "Commands and shards"),
     ("node", "Clients"),

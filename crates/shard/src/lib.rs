@@ -21,6 +21,7 @@ mod founding;
 mod gates;
 mod ids;
 mod layout;
+mod limits;
 mod map;
 mod membership;
 mod plan;
@@ -38,10 +39,9 @@ pub use founding::{
 pub use gates::Gate;
 pub use ids::{ClusterId, IdError, META, NodeId, ShardId, StorageId};
 pub use layout::{Layout, LayoutError, MAX_SHARDS};
+pub use limits::MAX_NODES;
 pub use map::{SlotChange, SlotMap, SlotMapError};
-pub use membership::{
-    Goal, MAX_NODES, Member, MemberState, Membership, Placement, Reason, Settings, Site,
-};
+pub use membership::{Goal, Member, MemberState, Membership, Placement, Reason, Settings, Site};
 pub use plan::plan;
 pub use planner::{
     Applicant, Life, NodeFacts, Request, Setting, ShardFacts, Survey, Wishes, grant, is_outage,

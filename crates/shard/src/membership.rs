@@ -12,9 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{FoundingRecord, META, NodeId, ShardId, StorageId};
 
-/// The most nodes that a cluster has at once: every node has a link to every other node.
-pub const MAX_NODES: usize = 64;
-
 /// The default of [`Settings::replace_after_ms`].
 const REPLACE_AFTER_MS: u64 = 300_000;
 

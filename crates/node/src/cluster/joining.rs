@@ -7,7 +7,7 @@
 
 use flotilla_raft::Time;
 use flotilla_shard::{
-    Applicant, Gate, META, MemberState, Membership, NodeId, Request, Survey, grant,
+    Applicant, Gate, Life, META, MemberState, Membership, NodeFacts, NodeId, Request, Survey, grant,
 };
 
 use crate::cluster::{Cluster, move_log};
@@ -75,7 +75,7 @@ impl Cluster {
         } else if !cx.has(Gate::Membership) {
             Some("the cluster is at feature level 0: run `flotilla upgrade --finish`".to_owned())
         } else {
-            grant(&cx.members, &Survey::default(), &request).err()
+            grant(&cx.members, &cx.own_survey(now.time), &request).err()
         };
         if let Some(reason) = refusal {
             cx.send_control(conn, &Control::Refused(format!("join refused: {reason}")), now);
@@ -122,6 +122,23 @@ impl Cluster {
 }
 
 impl Context {
+    /// The lives of the members as this node sees them, by which it tells an applicant that the
+    /// cluster is full. Meta's leader decides a join by the reports of all nodes.
+    fn own_survey(&self, now: Time) -> Survey {
+        let facts = |node| {
+            let heard_at = self.peers.map.get(&node).map_or(now, |peer| peer.heard_at);
+            let life = if self.hears(node, now) {
+                Life::Up
+            } else if now.since(heard_at) / 1_000 < self.members.settings.replace_after_ms {
+                Life::Silent
+            } else {
+                Life::Down
+            };
+            (node, NodeFacts { life, ..NodeFacts::default() })
+        };
+        Survey { nodes: self.members.node_ids().map(facts).collect(), ..Survey::default() }
+    }
+
     /// Whether this node is leaving or has left, and votes in no shard.
     pub(crate) fn has_no_voters_left(&self) -> bool {
         self.members.state_of(self.me) != MemberState::Active

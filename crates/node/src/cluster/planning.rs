@@ -39,6 +39,8 @@ pub(crate) struct Planning {
     reports: SmallMap<NodeId, (Time, Report)>,
     /// The time at which a report last named each node as reachable.
     heard_at: SmallMap<NodeId, Time>,
+    /// The first plan of this term that knew each node. A node's silence counts from then at most.
+    known_since: SmallMap<NodeId, Time>,
     /// The silent members that had moved to an address before another node joined there.
     displaced: BTreeSet<NodeId>,
     requests: Vec<Request>,
@@ -103,7 +105,8 @@ impl Planning {
         let current = current.map(|(node, (_, report))| (*node, report)).collect();
         let leaders_are_current = are_all_shards_current(cx, &current);
         let facts = |node: NodeId| {
-            let heard_at = self.heard_at.get(&node).copied().unwrap_or(began);
+            let heard_at = self.heard_at.get(&node).or(self.known_since.get(&node));
+            let heard_at = heard_at.copied().unwrap_or(now);
             let report = self.reports.get(&node).filter(|(at, _)| is_recent(*at)).map(|it| &it.1);
             let is_down = now.since(heard_at) / 1_000 >= cx.members.settings.replace_after_ms;
             let life = match report {
@@ -199,6 +202,10 @@ impl Cluster {
             self.planning.began = Some((term, now.time));
             self.planning.reports.clear();
             self.planning.heard_at.clear();
+            self.planning.known_since.clear();
+        }
+        for node in cx.members.node_ids() {
+            self.planning.known_since.get_or_insert(node, || now.time);
         }
         self.planning.on_report(cx.me, report, now.time);
         let Some(map) = &cx.cluster_map else { return };

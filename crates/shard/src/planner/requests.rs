@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Survey, outcome, position, processes};
+use super::{Life, Survey, outcome, position, processes};
 use crate::{MAX_NODES, META, Member, MemberState, Membership, NodeId, Settings, Site, StorageId};
 
 /// Replica ids have 16 bits for the number of their node.
@@ -70,7 +70,7 @@ pub fn grant(
 ) -> Result<Membership, String> {
     let mut next = members.clone();
     match request {
-        Request::Join(applicant) => join(&mut next, applicant)?,
+        Request::Join(applicant) => join(&mut next, survey, applicant)?,
         Request::Leave(nodes) => leave(&mut next, survey, nodes)?,
         Request::Stay(nodes) => set_state(&mut next, nodes, MemberState::Active)?,
         Request::Set(setting) => set(&mut next, *setting)?,
@@ -78,12 +78,13 @@ pub fn grant(
     Ok(next)
 }
 
-fn join(members: &mut Membership, applicant: &Applicant) -> Result<(), String> {
+fn join(members: &mut Membership, survey: &Survey, applicant: &Applicant) -> Result<(), String> {
     let Applicant { storage_id, address, site } = applicant.clone();
     if members.node_of(storage_id).is_some() {
         return Ok(());
     }
-    if members.node_ids().count() >= MAX_NODES {
+    // A dead node may be unable to leave before its replacement has joined.
+    if members.node_ids().filter(|node| !is_dead(members, survey, *node)).count() >= MAX_NODES {
         return Err(format!(
             "the cluster has reached the limit of {MAX_NODES} nodes, and each lane counts as one: \
              start with fewer --lanes, or remove nodes with `flotilla leave`, first those without \
@@ -96,6 +97,23 @@ fn join(members: &mut Membership, applicant: &Applicant) -> Result<(), String> {
     members.nodes.push(Member { address, storage_id, state: MemberState::Active, site });
     members.settings.moves = true;
     Ok(())
+}
+
+/// Whether a node is down, or is silent together with a voter of its process. Silence alone proves
+/// nothing: a node that has just joined is silent too, but has no vote yet.
+fn is_dead(members: &Membership, survey: &Survey, node: NodeId) -> bool {
+    let process_of = |node| &members.nodes[position(node)].site.process;
+    let process = process_of(node);
+    let shares_process =
+        |other| other == node || (!process.is_empty() && process_of(other) == process);
+    match survey.nodes.get(&node).map(|facts| facts.life) {
+        None | Some(Life::Up) => false,
+        Some(Life::Down) => true,
+        Some(Life::Silent) => {
+            let mut voters = members.shards.iter().flat_map(|placement| &placement.voters);
+            voters.any(|voter| shares_process(*voter) && !survey.is_up(*voter))
+        }
+    }
 }
 
 fn set_state(members: &mut Membership, nodes: &[NodeId], state: MemberState) -> Result<(), String> {
@@ -176,4 +194,42 @@ fn set(members: &mut Membership, setting: Setting) -> Result<(), String> {
         Setting::SpreadLeaders(spreads) => settings.spreads_leaders = spreads,
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{FoundingRecord, Layout, NodeFacts};
+
+    /// The nodes that can join a full cluster in which one of 32 processes has this life.
+    fn free_places(process: usize, life: Life) -> usize {
+        let addresses: Vec<String> = (0..MAX_NODES).map(|at| format!("n{at}:1")).collect();
+        let layout = Layout::local(&addresses, 1, 3).expect("the layout is valid");
+        let disks = (1..=64).map(|byte| StorageId([byte; 16])).collect();
+        let mut members = Membership::founded(&FoundingRecord::build(layout, disks));
+        let mut survey = Survey::default();
+        for (at, member) in members.nodes.iter_mut().enumerate() {
+            member.site.process = (at % 32).to_string();
+            let life = if at % 32 == process { life } else { Life::Up };
+            survey.nodes.insert(NodeId::at(at), NodeFacts { life, ..NodeFacts::default() });
+        }
+        for byte in 100..110 {
+            let address = format!("n{byte}:1");
+            let applicant =
+                Applicant { storage_id: StorageId([byte; 16]), address, site: Site::default() };
+            let Ok(next) = grant(&members, &survey, &Request::Join(applicant)) else { break };
+            // A new node is silent at first.
+            survey.nodes.insert(NodeId::at(members.nodes.len()), NodeFacts::default());
+            members = next;
+        }
+        members.nodes.len() - MAX_NODES
+    }
+
+    #[test]
+    fn full_cluster_admits_one_node_for_each_lane_of_a_dead_process() {
+        assert_eq!(free_places(0, Life::Up), 0);
+        assert_eq!(free_places(0, Life::Silent), 2);
+        assert_eq!(free_places(20, Life::Silent), 0, "nodes without a vote may be starting");
+        assert_eq!(free_places(20, Life::Down), 2);
+    }
 }
