@@ -20,7 +20,7 @@ pub(crate) struct Options {
     /// Run only the parts whose names contain this text, such as commands/hash or settings
     #[arg(default_value = "")]
     filter: String,
-    /// Run the clusters with the most shards and lanes, which are otherwise left out
+    /// Run the clusters with the most shards, lanes and nodes, which are otherwise left out
     #[arg(long)]
     largest: bool,
     /// The number of threads

@@ -10,6 +10,9 @@ use crate::layout::PLAIN_PORT;
 /// The zones in the scenario `LostZones`.
 pub(crate) const ZONE_OF_MACHINE: [&str; 7] = ["a", "a", "a", "b", "c", "a", "b"];
 
+/// The zones in the scenario `Growth`, which the machines join in turn.
+pub(crate) const EVEN_ZONES: [&str; 3] = ["a", "b", "c"];
+
 /// The addresses of the machines, and their node ids.
 #[derive(Debug)]
 pub(crate) struct Hosts {

@@ -53,6 +53,8 @@ pub enum Scenario {
     ReplacedReturnsFirst,
     /// Each of three uneven zones is lost. No seed draws this scenario; a test runs it.
     LostZones,
+    /// A cluster grows, splits by itself, and loses a zone. No seed draws this scenario either.
+    Growth,
 }
 
 impl Scenario {

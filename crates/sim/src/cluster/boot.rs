@@ -11,7 +11,7 @@ use crate::config::Mutant;
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::family::LOST_SEED;
 use crate::fault::Fault;
-use crate::hosts::ZONE_OF_MACHINE;
+use crate::hosts::{EVEN_ZONES, ZONE_OF_MACHINE};
 use crate::layout::CLUSTER_PORT;
 use crate::machine::{DiskFault, Process};
 use crate::marks::Mark;
@@ -172,10 +172,10 @@ impl Cluster {
         } else {
             at
         };
-        let zone = if self.config.scenario == Some(Scenario::LostZones) {
-            ZONE_OF_MACHINE[at]
-        } else {
-            ""
+        let zone = match self.config.scenario {
+            Some(Scenario::LostZones) => ZONE_OF_MACHINE[at],
+            Some(Scenario::Growth) => EVEN_ZONES[at % EVEN_ZONES.len()],
+            _ => "",
         };
         let site = Site {
             process: format!("machine {process}"),

@@ -97,7 +97,11 @@ impl Conversation {
 
 /// A key in `shard` that begins with `name`.
 pub(super) fn key_in(world: &World, shard: ShardId, name: &str) -> String {
-    let ranges = &world.cluster.checkers.shard_clocks.owned()[&shard];
+    key_within(&world.cluster.checkers.shard_clocks.owned()[&shard], name)
+}
+
+/// A key in one of these ranges of slots that begins with `name`.
+pub(super) fn key_within(ranges: &[(u16, u16)], name: &str) -> String {
     let owns = |slot| ranges.iter().any(|(first, last)| (*first..=*last).contains(&slot));
     let mut keys = (0..1_000).map(|number| format!("{name}{number}"));
     keys.find(|key| owns(slot_of(key.as_bytes()).0)).expect("every shard has one of so many keys")

@@ -6,6 +6,7 @@ mod conversation;
 mod copies;
 mod costs;
 mod delays;
+mod growth;
 mod idle;
 mod locks;
 mod membership;

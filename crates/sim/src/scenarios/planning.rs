@@ -5,6 +5,7 @@ use flotilla_shard::{
     META, MemberState, Membership, NodeId, Placement, Reason, Request, Setting, ShardId,
 };
 
+use super::growth::grow_and_lose_a_zone;
 use super::membership::{
     assign_an_id_when_deposed, move_after_the_seed_left, replay_a_log_of_jobs,
     return_before_the_replacement_connects, return_while_displaced, shrink_right_after_a_wipe,
@@ -49,6 +50,7 @@ pub(super) fn run_planning(world: &mut World, scenario: Scenario) -> Result<(), 
         Scenario::DeposedAssigner => assign_an_id_when_deposed(balanced(world)?),
         Scenario::ReplacedReturnsFirst => return_before_the_replacement_connects(world),
         Scenario::LostZones => lose_each_zone(world),
+        Scenario::Growth => grow_and_lose_a_zone(world),
         Scenario::LongReplay => replay_a_log_of_jobs(world),
     }?;
     world.cluster.set_cut([]);

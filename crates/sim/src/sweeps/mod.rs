@@ -56,7 +56,7 @@ impl Sweep {
 
     /// All parts but the largest.
     pub fn all(depth: Depth) -> Vec<Self> {
-        let kinds = [settings::sweeps, commands::sweeps, keys::sweeps];
+        let kinds = [settings::sweeps, commands::sweeps, keys::sweeps, sizes::sweeps];
         kinds.into_iter().flat_map(|sweeps| sweeps(depth)).collect()
     }
 

@@ -1,11 +1,19 @@
 //! Large clusters: the traffic of idle nodes, their health, and growth to the limit of nodes.
 
 use flotilla_shard::MAX_NODES;
+use flotilla_shard::sharding::ShardCount;
 
-use super::Sweep;
 use super::deployment::Deployment;
+use super::{Depth, Sweep};
 use crate::check::verdict;
 use crate::clock::SECOND;
+use crate::families::family_with;
+use crate::family::PLANNING;
+use crate::features::Features;
+use crate::forcing::Forcing;
+use crate::layout::local;
+use crate::run::run;
+use crate::scenario::Scenario;
 use crate::wait::await_step;
 use crate::world::World;
 
@@ -13,14 +21,39 @@ use crate::world::World;
 const OVERHEAD_BYTES: u64 = 2 * 52;
 /// Numbers of nodes, each with the most bytes that an idle node sends in a second, on average.
 const IDLE_BYTES_MAX: [(usize, u64); 2] = [(30, 60_000), (MAX_NODES, 100_000)];
+/// The size to which the usual sweeps grow a cluster: three nodes in each zone.
+const GROWN_NODES: usize = 9;
+
+pub(super) fn sweeps(depth: Depth) -> Vec<Sweep> {
+    match depth {
+        Depth::Quick => Vec::new(),
+        Depth::Full => vec![growth("sizes", GROWN_NODES)],
+    }
+}
 
 pub(super) fn largest() -> Vec<Sweep> {
-    let mut sweeps = Vec::new();
+    let mut sweeps = vec![growth("largest/nodes", MAX_NODES)];
     for (nodes, bytes_max) in IDLE_BYTES_MAX {
         let check = move || check_idle_traffic(nodes, bytes_max).map(|()| 1);
         sweeps.push(Sweep::new(format!("largest/nodes/{nodes} idle"), check));
     }
     sweeps
+}
+
+fn growth(group: &str, nodes: usize) -> Sweep {
+    Sweep::new(format!("{group}/growth to {nodes}"), move || check_growth(nodes).map(|()| 1))
+}
+
+/// Runs [`Scenario::Growth`] from three nodes, with all phases and checkers of a seed's run.
+fn check_growth(nodes: usize) -> Result<(), String> {
+    let mut config = family_with(PLANNING, 1, Features::NONE);
+    config.scenario = Some(Scenario::Growth);
+    config.layout = local(3, 1, 3);
+    config.joiners = nodes - 3;
+    config.forcing = Forcing::default();
+    config.node = Deployment::default().options;
+    config.node.first_shards = Some(ShardCount::Auto);
+    run(1, config, None).map(drop).map_err(|failure| failure.reason)
 }
 
 /// Founds a cluster with a shard for every three nodes, and waits until all is well.
@@ -60,7 +93,7 @@ mod tests {
     use super::*;
     use crate::check::verdict::Sickness;
     use crate::clock::MILLI;
-    use crate::layout::{META_VOTERS, local};
+    use crate::layout::META_VOTERS;
     use crate::sweeps::deployment::{ask, found_listed};
 
     /// Nodes 1 to 5 vote in meta, and 1 to 3 in the data shard. Node 7 is no neighbour of node 3.
