@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 
 const PATCH: &str = include_str!("patch/flotilla.patch");
 const CHECKSUMS: &str = include_str!("patch/patched.sha256");
-const OWN_FILE: &str = "src/vm/constants.c";
+const OWN_FILE: &str = "src/vm/unreported.c";
 
 fn main() -> anyhow::Result<()> {
     // Only `find_sources` passes an argument.
@@ -22,6 +22,10 @@ fn main() -> anyhow::Result<()> {
         return Ok(());
     }
     println!("cargo:rerun-if-changed={OWN_FILE}");
+    println!("cargo:rustc-check-cfg=cfg(checks_restores)");
+    if env::var("PROFILE")? == "debug" || env::var_os("CARGO_FEATURE_SANITIZE").is_some() {
+        println!("cargo:rustc-cfg=checks_restores");
+    }
     let out = PathBuf::from(env::var_os("OUT_DIR").context("Cargo sets OUT_DIR")?);
     let sources = find_sources(&out.join("unpatched"))?;
     let files = copy_and_patch(&sources, &out)?;

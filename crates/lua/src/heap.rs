@@ -7,22 +7,24 @@
 //! - Allocations are rounded up to a size class, and each class has a free list.
 //! - [`Heap::image`] copies the used part, and [`Heap::restore`] writes such a copy back. After a
 //!   restore, the same allocations return the same addresses, whatever ran in between.
-//! - A restore skips the image's *constants*, such as byte code, if they are still in place. So
-//!   the repeated call of a script does not copy its code.
+//! - A restore copies only the [`cards`] that may differ. The allocator marks the blocks that it
+//!   hands out or takes back, and Lua's write barrier marks writes to older blocks.
 #![allow(unsafe_code, reason = "a region of raw memory that C code allocates from")]
 
+mod cards;
 mod poison;
 
 use std::alloc::{Layout, handle_alloc_error};
 use std::io;
 use std::ops::Range;
 use std::ptr::{self, NonNull};
-use std::sync::Arc;
 
 use rustix::mm::{
     Advice, MapFlags, MprotectFlags, ProtFlags, madvise, mmap_anonymous, mprotect, munmap,
 };
 use rustix::process::{Resource, getrlimit};
+
+use self::cards::{CARD_BYTES, CardTable, Snapshot};
 
 /// The alignment of a region's address.
 const ALIGNMENT: usize = 4 << 30;
@@ -77,8 +79,9 @@ pub(crate) struct Heap {
     high_bytes: usize,
     /// The bytes of the region that stay in memory after this run.
     kept_bytes: usize,
-    /// The constants of the last restored image, until one of them is freed.
-    resident: Option<Arc<[Range<usize>]>>,
+    /// The end of the image that was taken or restored last. Writes behind it need no mark.
+    watched_bytes: usize,
+    cards: CardTable,
 }
 
 /// The header of a free block: a pointer to the next free block of its class.
@@ -101,11 +104,7 @@ struct State {
 
 /// A snapshot of the used part of a region.
 pub(crate) struct Image {
-    /// The copied ranges of the region, each list ascending. `bytes` holds their content,
-    /// concatenated.
-    parts: Vec<Range<usize>>,
-    constants: Arc<[Range<usize>]>,
-    bytes: Vec<u8>,
+    snapshot: Snapshot,
     /// The ranges outside any block, which are poisoned for the address sanitizer.
     forbidden: Vec<Range<usize>>,
     state: State,
@@ -117,7 +116,7 @@ unsafe impl Send for Image {}
 impl Image {
     /// The image's size in bytes.
     pub(crate) fn len(&self) -> usize {
-        self.bytes.len()
+        self.snapshot.len()
     }
 }
 
@@ -145,7 +144,8 @@ impl Heap {
             state,
             high_bytes: 0,
             kept_bytes: KEPT_BYTES,
-            resident: None,
+            watched_bytes: 0,
+            cards: CardTable::default(),
         })
     }
 
@@ -168,6 +168,25 @@ impl Heap {
     /// The bytes of the region that were never used.
     pub(crate) fn untouched_bytes(&self) -> usize {
         self.region_bytes - self.state.end_bytes
+    }
+
+    /// The offset below which writes need [`Self::mark_dirty`].
+    pub(crate) fn watched_bytes(&self) -> usize {
+        self.watched_bytes
+    }
+
+    /// Records a write, so that the next restore undoes it.
+    #[inline]
+    pub(crate) fn mark_dirty(&mut self, start: *const u8, bytes: usize) {
+        let offset = start.addr().wrapping_sub(self.base.addr().get());
+        if offset < self.watched_bytes {
+            self.cards.mark(offset..offset + bytes);
+        }
+    }
+
+    /// Makes the next restore copy its whole image.
+    pub(crate) fn mark_all_dirty(&mut self) {
+        self.cards.mark_all();
     }
 
     /// Resizes a block, with the semantics of `lua_Alloc`. Returns null if a block can't grow
@@ -199,6 +218,7 @@ impl Heap {
     }
 
     fn resize_in_place(&mut self, block: *mut u8, old: usize, new: usize) -> *mut u8 {
+        self.mark_dirty(block, new);
         self.state.used_bytes = self.state.used_bytes - old + new;
         self.state.allocated_bytes += new.saturating_sub(old) as u64;
         block
@@ -212,14 +232,9 @@ impl Heap {
         poison::forbid(block, class_bytes(class));
         self.state.free[class] = block;
         self.state.used_bytes -= bytes;
-        let start = block.addr() - self.base.addr().get();
-        if bytes >= SKIPPED_BYTES_MIN {
-            self.resident.take_if(|all| {
-                all.get(all.partition_point(|it| it.start < start))
-                    .is_some_and(|it| it.start < start + bytes)
-            });
-        }
+        self.mark_dirty(block, bytes);
         if bytes >= HUGE_BYTES {
+            let start = block.addr() - self.base.addr().get();
             self.give_back(start + UNIT..start + bytes);
         }
     }
@@ -260,6 +275,7 @@ impl Heap {
         }
         poison::forbid(block, class_bytes(class));
         poison::allow(block, bytes);
+        self.mark_dirty(block, bytes);
         self.state.used_bytes += bytes;
         self.state.allocated_bytes += bytes as u64;
         self.state.allocated_blocks += 1;
@@ -308,30 +324,36 @@ impl Heap {
         }
     }
 
-    /// Copies the current heap for [`Self::restore`]. Each of the `constants` is a range of
-    /// addresses within one block, which nobody writes before the block is freed.
-    pub(crate) fn image(&self, constants: &[Range<usize>]) -> Image {
-        let (base, end) = (self.base.as_ptr(), self.state.end_bytes);
-        let forbidden = poison::forbidden(base, end);
-        poison::allow(base, end);
-        let large = constants.iter().filter(|it| it.len() >= SKIPPED_BYTES_MIN);
-        let mut constants: Vec<_> =
-            large.map(|it| it.start - base.addr()..it.end - base.addr()).collect();
-        constants.sort_unstable_by_key(|it| it.start);
-        let (parts, mut bytes) = (self.parts_in_use(constants.clone()), Vec::new());
-        // SAFETY: this part of the region is used, so it is mapped and was written.
-        let used = unsafe { std::slice::from_raw_parts(base, end) };
-        bytes.reserve_exact(parts.iter().chain(&constants).map(Range::len).sum());
-        for part in parts.iter().chain(&constants) {
-            bytes.extend_from_slice(&used[part.clone()]);
-        }
+    /// Copies the current heap for [`Self::restore`]. Writes to the `unreported` addresses need no
+    /// mark; `None` stands for all addresses.
+    pub(crate) fn image(&mut self, unreported: Option<&[Range<usize>]>) -> Image {
+        let base = self.base.as_ptr();
+        let forbidden = poison::forbidden(base, self.state.end_bytes);
+        poison::allow(base, self.state.end_bytes);
+        self.watch_used_part();
+        let unreported: Vec<_> = match unreported {
+            Some(all) => {
+                all.iter().map(|it| it.start - base.addr()..it.end - base.addr()).collect()
+            }
+            None => std::iter::once(0..self.watched_bytes).collect(),
+        };
+        let gaps = self.gaps();
+        // SAFETY: the used part of the region is mapped, up to the end of its last page.
+        let used = unsafe { std::slice::from_raw_parts(base, self.watched_bytes) };
+        let snapshot = self.cards.snapshot(used, &gaps, &unreported);
         poison::forbid_all(base, &forbidden);
-        Image { parts, constants: constants.into(), bytes, forbidden, state: self.state.clone() }
+        Image { snapshot, forbidden, state: self.state.clone() }
     }
 
-    /// The used ranges of the region, without `gaps` and the interior of large free blocks. The Lua
-    /// compiler leaves many such blocks, which every run would otherwise copy.
-    fn parts_in_use(&self, mut gaps: Vec<Range<usize>>) -> Vec<Range<usize>> {
+    /// Begins to mark writes to the used part, and keeps that part in memory.
+    fn watch_used_part(&mut self) {
+        self.watched_bytes = self.state.end_bytes.next_multiple_of(CARD_BYTES);
+        self.kept_bytes = KEPT_BYTES.max(self.watched_bytes.next_multiple_of(PAGE_BYTES));
+    }
+
+    /// The interior of large free blocks, of which the Lua compiler leaves many.
+    fn gaps(&self) -> Vec<Range<usize>> {
+        let mut gaps = Vec::new();
         for class in class(SKIPPED_BYTES_MIN)..CLASSES {
             let mut block = self.state.free[class];
             while !block.is_null() {
@@ -341,38 +363,27 @@ impl Heap {
                 block = unsafe { block.cast::<Next>().read() }.0;
             }
         }
-        gaps.sort_unstable_by_key(|gap| gap.start);
-        let starts = [0].into_iter().chain(gaps.iter().map(|gap| gap.end));
-        let ends = gaps.iter().map(|gap| gap.start).chain([self.state.end_bytes]);
-        starts.zip(ends).map(|(start, end)| start..end).collect()
+        gaps
     }
 
     /// Restores the heap from an image, which must have been taken of this heap.
     pub(crate) fn restore(&mut self, image: &Image) {
-        let Image { parts, constants, bytes, forbidden, state } = image;
+        let Image { snapshot, forbidden, state } = image;
         poison::allow(self.base.as_ptr(), self.state.end_bytes);
         self.state.clone_from(state);
         if state.end_bytes > self.writable_bytes {
             self.make_writable();
         }
-        let mut rest = &bytes[..];
-        let resident = self.resident.replace(Arc::clone(constants));
-        let missing = if resident.is_some_and(|it| Arc::ptr_eq(&it, constants)) {
-            &[]
-        } else {
-            &constants[..]
-        };
-        for part in parts.iter().chain(missing) {
-            let copy = rest.split_off(..part.len()).expect("the image has the bytes of its parts");
-            // SAFETY: the copy was taken from this range of the region.
-            unsafe { self.base.add(part.start).as_ptr().copy_from(copy.as_ptr(), copy.len()) };
-        }
+        self.watch_used_part();
+        // SAFETY: the used part is writable up to the end of its last page, and no Lua code runs.
+        let used =
+            unsafe { std::slice::from_raw_parts_mut(self.base.as_ptr(), self.watched_bytes) };
+        self.cards.restore(used, snapshot);
         poison::forbid_all(self.base.as_ptr(), forbidden);
         self.high_bytes = self.high_bytes.max(state.end_bytes);
-        self.kept_bytes = KEPT_BYTES.max(state.end_bytes.next_multiple_of(PAGE_BYTES));
     }
 
-    /// Returns the memory above the last restored image to the system. Blocks there become invalid.
+    /// Returns the memory above the last image to the system. Blocks there become invalid.
     pub(crate) fn release(&mut self) {
         if self.high_bytes > self.kept_bytes {
             self.give_back(self.kept_bytes..self.mapped_bytes());
@@ -449,13 +460,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_constant_is_copied_again_once_it_was_freed_or_replaced() {
+    fn a_block_is_copied_again_once_it_was_freed_or_replaced() {
         let mut heap = Heap::new(1 << 20).expect("there is memory");
-        let (empty, block) = (heap.image(&[]), heap.allocate(1_000));
+        let (empty, block) = (heap.image(Some(&[])), heap.allocate(1_000));
         // SAFETY: each restore of `image` makes `block` a live block of 1,000 bytes.
         unsafe {
             block.write_bytes(7, 1_000);
-            let image = heap.image(std::slice::from_ref(&(block.addr()..block.addr() + 1_000)));
+            let image = heap.image(Some(&[]));
             for is_freed in [true, false] {
                 heap.restore(&image);
                 if is_freed {
@@ -487,7 +498,7 @@ mod tests {
         unsafe {
             let first = heap.resize(ptr::null_mut(), 0, 100);
             first.write_bytes(7, 100);
-            let image = heap.image(&[]);
+            let image = heap.image(Some(&[]));
             let second = heap.resize(ptr::null_mut(), 0, 3 << 20);
             second.write_bytes(1, 3 << 20);
             first.write_bytes(8, 100);

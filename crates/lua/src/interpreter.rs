@@ -7,6 +7,7 @@
 
 use flotilla_resp::Value;
 use rustix::process::{Resource, getrlimit};
+use smallvec::SmallVec;
 
 use crate::convert::Replies;
 use crate::dialect::Dialect;
@@ -183,7 +184,7 @@ impl Interpreter {
             let flags = self.compile(run.script)?;
             let (sha1, library) = (sha1_hex(run.script), None);
             if !is_wanted {
-                let session = session_of(run, sha1, flags);
+                let session = session_of(run, &sha1, flags);
                 self.machine().settle();
                 *self.machine().lua().session() = session;
                 return Ok(());
@@ -246,15 +247,16 @@ impl Program {
         let (name, flags) = match (&self.library, run.function) {
             (Some(library), Some(name)) => {
                 let found = library.functions.iter().find(|function| function.name == name);
-                (name.to_owned(), found.ok_or("ERR Function not found")?.flags)
+                (name, found.ok_or("ERR Function not found")?.flags)
             }
-            _ => (self.sha1.clone(), self.flags),
+            _ => (self.sha1.as_str(), self.flags),
         };
         Ok(session_of(run, name, flags))
     }
 }
 
-fn session_of(run: &Run<'_>, name: String, flags: Flags) -> Session {
+fn session_of(run: &Run<'_>, name: &str, flags: Flags) -> Session {
+    let name = SmallVec::from_slice(name.as_bytes());
     let random = random::Generator::new(run.seed);
     Session { name, random, is_read_only: flags.no_writes, ..Session::default() }
 }
@@ -298,6 +300,51 @@ fn push_values(lua: &mut Lua, values: &[&[u8]]) -> Result<(), Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Each call writes to one kind of object that is part of the library's image.
+    #[test]
+    fn writes_to_a_librarys_objects_never_reach_the_next_call() {
+        let changes = [
+            "n = n + 1",
+            "list[30] = 0",
+            "table.insert(list, 1, 0)",
+            "map.k7 = 0",
+            "map[args[1]] = 0",
+            "for i = 1, 99 do map[i] = i end",
+            "setmetatable(list, map)",
+            "local _ = setmetatable({}, map).absent",
+            "letters()",
+            "for i = 1, 600 do local _ = 'new' .. i end",
+            "collectgarbage()",
+            "local function f(i) return i > 0 and 1 + f(i - 1) or 0 end f(150)",
+        ];
+        let mut interpreter = Interpreter::new(Dialect::Level2, 8 << 20).expect("there is memory");
+        for change in changes {
+            let library = format!(
+                "#!lua name=l
+                local padding = {{}} for i = 1, 200 do padding[i] = {{i}} end
+                local n, list, map, letters = 0, {{}}, {{}}, ('abc'):gmatch('.')
+                for i = 1, 50 do list[i], map['k' .. i] = i, i end
+                redis.register_function('write', function(_, args) {change} return 1 end)
+                redis.register_function('read', function()
+                    return cjson.encode {{n, list, map, letters(), not getmetatable(list), #padding}}
+                end)"
+            );
+            let mut call = |function, argument: u8| {
+                let script = library.as_bytes();
+                let args: &[&[u8]] = &[&[argument]];
+                let run = Run { script, function: Some(function), args, ..Run::default() };
+                let reply = interpreter.within(1_000_000, |it| it.run(&run, &mut |_| Value::Null));
+                (reply, interpreter.last_machine().spent())
+            };
+            let fresh = call("read", 0);
+            assert!(matches!(fresh.0, Value::Bulk(_)), "{fresh:?}");
+            for argument in b'a'..=b'z' {
+                assert_eq!(call("write", argument).0, Value::Integer(1), "{change}");
+                assert_eq!(call("read", 0), fresh, "{change}");
+            }
+        }
+    }
 
     #[test]
     fn long_scripts_get_states_of_their_own_and_notice_nothing() {

@@ -50,7 +50,7 @@ pub(crate) fn describe_error(lua: &mut Lua) -> Result<Answer, Fault> {
     let position = lua.position(1).filter(|found| !found.is_native).or_else(|| lua.position(2));
     if let Some(position) = position.filter(|_| !is_loading) {
         let (source, line_number) = (line(&position.source), position.line);
-        let name = &lua.session().name;
+        let name = String::from_utf8_lossy(&lua.session().name);
         text = format!("{text} script: {name}, on {source}:{line_number}.");
     }
     lua.push_bytes(text.as_bytes())?;

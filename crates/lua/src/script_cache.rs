@@ -46,6 +46,7 @@ impl ScriptCache {
         self.programs[..=at].rotate_right(1);
         let cached = &mut self.programs[0];
         if let Some(owner) = run.owner.filter(|owner| std::ptr::eq(Arc::as_ptr(owner), run.script))
+            && !Arc::ptr_eq(owner, &cached.text)
         {
             cached.text = Arc::clone(owner);
         }

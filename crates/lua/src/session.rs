@@ -1,5 +1,7 @@
 //! The state that a script can change outside the Lua heap. Every run starts with a new session.
 
+use smallvec::SmallVec;
+
 use crate::functions::Function;
 use crate::{json, random};
 
@@ -7,7 +9,7 @@ use crate::{json, random};
 #[derive(Default)]
 pub(crate) struct Session {
     /// The SHA-1 of the script in hexadecimal digits, or the name of the function.
-    pub(crate) name: String,
+    pub(crate) name: SmallVec<[u8; 64]>,
     /// Whether a function library is being loaded.
     pub(crate) is_loading: bool,
     /// The functions that the library has registered.

@@ -20,7 +20,7 @@ use std::ptr;
 
 use flotilla_resp::Value;
 
-use self::callbacks::{allocate, count, mark, protected_call, push_entry};
+use self::callbacks::{allocate, count, mark, protected_call, push_entry, report_write};
 use crate::dialect::Dialect;
 use crate::engine::{Error, Limit};
 use crate::heap::{Heap, Image};
@@ -127,7 +127,10 @@ pub(crate) struct Position {
 }
 
 /// The Rust data of a Lua state. Lua passes the host's address to the allocator.
+#[repr(C)]
 struct Host {
+    /// Lua expects this field first.
+    barrier: ffi::Barrier,
     heap: Heap,
     dialect: Dialect,
     memory_bytes: usize,
@@ -247,6 +250,7 @@ impl Machine {
     /// Creates a state that contains only Lua's own libraries.
     pub(crate) fn new(dialect: Dialect, memory_bytes: usize) -> Result<Self, Error> {
         let host = Box::into_raw(Box::new(Host {
+            barrier: ffi::Barrier { end: 0, report: report_write },
             heap: Heap::new(memory_bytes).map_err(Error::Memory)?,
             dialect,
             memory_bytes,
@@ -362,11 +366,15 @@ impl Machine {
             // SAFETY: `all` is the vector below, which nothing else uses meanwhile.
             unsafe { (*all.cast::<Vec<Range<usize>>>()).push(start.addr()..start.addr() + bytes) };
         }
-        let mut constants: Vec<Range<usize>> = Vec::new();
+        let mut unreported: Vec<Range<usize>> = Vec::new();
+        let context = (&raw mut unreported).cast();
         // SAFETY: no Lua code runs, and the function only reads the state.
-        unsafe { ffi::flotilla_visit_constants(self.lua.state, add, (&raw mut constants).cast()) };
+        let is_complete =
+            unsafe { ffi::flotilla_visit_unreported(self.lua.state, add, context) } != 0;
         let host = self.settled();
-        Moment { memory: host.heap.image(&constants), spent: host.spent, steps: host.steps }
+        let memory = host.heap.image(is_complete.then_some(&unreported));
+        host.barrier.end = host.heap.watched_bytes();
+        Moment { memory, spent: host.spent, steps: host.steps }
     }
 
     /// Charges all pending work and resets the other counters, without taking a snapshot.
@@ -386,6 +394,7 @@ impl Machine {
     pub(crate) fn restore(&mut self, moment: &Moment) {
         let host = self.host_mut();
         host.heap.restore(&moment.memory);
+        host.barrier.end = host.heap.watched_bytes();
         host.counted_work = host.heap.work();
         host.collected_bytes = host.heap.allocated_bytes();
         forget_work();

@@ -1,4 +1,5 @@
-//! Callbacks from Lua: the allocator, the counting hook, and the entry point of library functions.
+//! Callbacks from Lua: the allocator, the write barrier, the counting hook, and the entry point of
+//! library functions.
 
 use std::ffi::{c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -198,6 +199,21 @@ pub(super) unsafe fn collect_now(state: *mut ffi::State) {
         let work = (*host).heap.used_bytes() as u64 / BYTES_PER_COLLECTION_WORK;
         (*host).spent = (*host).spent.saturating_add(work);
         ffi::lua_gc(state, ffi::GC_COLLECT, 0);
+    }
+}
+
+/// The write barrier. A null `start` stands for the whole heap.
+pub(super) unsafe extern "C" fn report_write(
+    data: *mut c_void,
+    start: *const c_void,
+    bytes: usize,
+) {
+    // SAFETY: `data` is the host, which is never borrowed while Lua code runs.
+    let heap = unsafe { &mut (*data.cast::<Host>()).heap };
+    if start.is_null() {
+        heap.mark_all_dirty();
+    } else {
+        heap.mark_dirty(start.cast(), bytes);
     }
 }
 

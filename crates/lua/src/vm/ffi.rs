@@ -57,11 +57,11 @@ unsafe extern "C-unwind" {
     pub(super) fn lua_pushvalue(state: *mut State, index: c_int);
     pub(super) fn lua_remove(state: *mut State, index: c_int);
     pub(super) fn lua_insert(state: *mut State, index: c_int);
-    pub(super) fn flotilla_visit_constants(
+    pub(super) fn flotilla_visit_unreported(
         state: *mut State,
         visit: unsafe extern "C" fn(*mut c_void, *const c_void, usize),
         context: *mut c_void,
-    );
+    ) -> c_int;
     pub(super) fn lua_replace(state: *mut State, index: c_int);
     pub(super) fn lua_checkstack(state: *mut State, count: c_int) -> c_int;
     pub(super) fn lua_isnumber(state: *mut State, index: c_int) -> c_int;
@@ -162,4 +162,11 @@ pub(super) unsafe fn pop(state: *mut State, count: c_int) {
 pub(super) unsafe fn text(state: *mut State, index: c_int) -> *const c_char {
     // SAFETY: the caller has a valid state.
     unsafe { lua_tolstring(state, index, ptr::null_mut()) }
+}
+
+/// `lua_Barrier`: Lua reports its writes to objects below an offset in the heap.
+#[repr(C)]
+pub(super) struct Barrier {
+    pub(super) end: usize,
+    pub(super) report: unsafe extern "C" fn(*mut c_void, *const c_void, usize),
 }

@@ -79,9 +79,15 @@ impl Lua {
     }
 
     /// Fails if the script may not allocate `bytes` more bytes.
+    #[inline]
     pub(crate) fn room(&self, bytes: usize) -> Result<(), Fault> {
+        if self.has_room(bytes) { Ok(()) } else { self.make_room(bytes) }
+    }
+
+    #[cold]
+    fn make_room(&self, bytes: usize) -> Result<(), Fault> {
         // SAFETY: only unreachable objects are collected, so borrowed strings stay valid.
-        if self.has_room(bytes) || (unsafe { collect(self.state) } && self.has_room(bytes)) {
+        if unsafe { collect(self.state) } && self.has_room(bytes) {
             return Ok(());
         }
         // SAFETY: no Lua code runs, and nothing in the host is borrowed.

@@ -48,9 +48,16 @@ static int show(lua_State *L) {
   return 0;
 }
 
+static void *allocate(void *data, void *block, size_t old, size_t bytes) {
+  if (bytes > 0) return realloc(block, bytes);
+  free(block);
+  return NULL;
+}
+
 int main(int argc, char **argv) {
   for (int dialect = LUA_LEVEL1; dialect <= LUA_LEVEL2; dialect++) {
-    lua_State *L = luaL_newstate();
+    lua_Barrier unused = {0, NULL};
+    lua_State *L = lua_newstate(allocate, &unused);
     lua_setdialect(L, dialect);
     lua_CFunction libraries[] = {luaopen_base, luaopen_string, luaopen_table};
     for (int at = 0; at < 3; at++) lua_cpcall(L, libraries[at], NULL);

@@ -1,0 +1,245 @@
+//! Card marking: restores a region of memory by copying only the parts that may differ.
+//!
+//! The region is divided into *cards* of [`CARD_BYTES`]. Each write marks its cards as dirty. The
+//! region's first snapshot is the *base*, and each snapshot knows the cards in which it differs
+//! from the base.
+//!
+//! | a restore of | copies |
+//! |---|---|
+//! | the resident snapshot, which was taken or restored last | the dirty cards |
+//! | another snapshot | also the cards in which either snapshot differs from the base |
+//!
+//! Invariant: each clean card that the resident snapshot stores has the bytes of that snapshot.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Smaller cards copy fewer bytes, but in more pieces.
+pub(super) const CARD_BYTES: usize = 128;
+
+/// A group of cards has one bit for each card in a word.
+const GROUP_CARDS: usize = u64::BITS as usize;
+
+/// The differences between a region and its resident snapshot.
+#[derive(Default)]
+pub(super) struct CardTable {
+    /// A word for each group of the resident snapshot.
+    dirty: Vec<u64>,
+    resident: Arc<[Group]>,
+    base: Option<Snapshot>,
+}
+
+/// A copy of the cards at the start of a region.
+#[derive(Clone)]
+pub(super) struct Snapshot {
+    groups: Arc<[Group]>,
+    /// The stored cards, concatenated.
+    bytes: Vec<u8>,
+}
+
+/// Consecutive cards of a snapshot.
+#[derive(Clone, Copy)]
+struct Group {
+    /// The cards whose content matters.
+    stored: u64,
+    /// The cards that this snapshot and the base both store, with equal bytes.
+    as_in_base: u64,
+    /// The cards that count as dirty from the start.
+    unreported: u64,
+    /// The position of the first stored card in the snapshot's bytes.
+    start: usize,
+}
+
+impl CardTable {
+    /// Records a write, which must begin within the resident snapshot.
+    #[inline]
+    pub(super) fn mark(&mut self, bytes: Range<usize>) {
+        insert(&mut self.dirty, cards_touching(&bytes));
+    }
+
+    /// Records that any card may have changed.
+    pub(super) fn mark_all(&mut self) {
+        self.dirty.fill(u64::MAX);
+    }
+
+    /// Copies `region`, which consists of whole cards, without the cards that lie within `gaps`.
+    /// Writes to the `unreported` bytes need no mark.
+    pub(super) fn snapshot(
+        &mut self,
+        region: &[u8],
+        gaps: &[Range<usize>],
+        unreported: &[Range<usize>],
+    ) -> Snapshot {
+        let words = region.len().div_ceil(GROUP_CARDS * CARD_BYTES);
+        let mut skipped = vec![0; words];
+        for gap in gaps {
+            insert(&mut skipped, gap.start.div_ceil(CARD_BYTES)..gap.end / CARD_BYTES);
+        }
+        self.dirty = vec![0; words];
+        for bytes in unreported {
+            self.mark(bytes.clone());
+        }
+        let mut groups = Vec::with_capacity(words);
+        let mut bytes = Vec::with_capacity(region.len());
+        for (at, cards) in region.chunks(GROUP_CARDS * CARD_BYTES).enumerate() {
+            let mut group =
+                Group { stored: 0, as_in_base: 0, unreported: self.dirty[at], start: bytes.len() };
+            for (bit, card) in cards.chunks(CARD_BYTES).enumerate() {
+                if skipped[at] & (1 << bit) != 0 {
+                    continue;
+                }
+                bytes.extend_from_slice(card);
+                group.stored |= 1 << bit;
+                if self.base.as_ref().is_none_or(|base| base.card(at, bit) == Some(card)) {
+                    group.as_in_base |= 1 << bit;
+                }
+            }
+            groups.push(group);
+        }
+        bytes.shrink_to_fit();
+        self.resident = groups.into();
+        let snapshot = Snapshot { groups: Arc::clone(&self.resident), bytes };
+        self.base.get_or_insert_with(|| snapshot.clone());
+        snapshot
+    }
+
+    /// Restores a snapshot that this table has taken of `region`.
+    pub(super) fn restore(&mut self, region: &mut [u8], snapshot: &Snapshot) {
+        if !Arc::ptr_eq(&self.resident, &snapshot.groups) {
+            self.switch_to(snapshot);
+        }
+        for (at, (dirty, group)) in self.dirty.iter_mut().zip(&*snapshot.groups).enumerate() {
+            if *dirty == 0 {
+                continue;
+            }
+            for run in runs(*dirty & group.stored) {
+                let copy = &snapshot.bytes[group.position(run.start)..][..run.len() * CARD_BYTES];
+                let start = (at * GROUP_CARDS + run.start) * CARD_BYTES;
+                region[start..start + copy.len()].copy_from_slice(copy);
+            }
+            *dirty = group.unreported;
+        }
+        if cfg!(checks_restores) {
+            snapshot.assert_equals(region);
+        }
+    }
+
+    /// Makes another snapshot the resident one, and marks the cards in which the two may differ.
+    fn switch_to(&mut self, snapshot: &Snapshot) {
+        self.dirty.resize(snapshot.groups.len(), u64::MAX);
+        let pairs = self.resident.iter().zip(&*snapshot.groups);
+        for (dirty, (old, new)) in self.dirty.iter_mut().zip(pairs) {
+            *dirty |= !(old.as_in_base & new.as_in_base) | new.unreported;
+        }
+        self.resident = Arc::clone(&snapshot.groups);
+    }
+}
+
+impl Snapshot {
+    /// The size of the stored cards in bytes.
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// A card of a group, if the card is stored.
+    fn card(&self, group: usize, bit: usize) -> Option<&[u8]> {
+        let group = self.groups.get(group).filter(|group| group.stored & (1 << bit) != 0)?;
+        Some(&self.bytes[group.position(bit)..][..CARD_BYTES])
+    }
+
+    fn assert_equals(&self, region: &[u8]) {
+        for (at, group) in self.groups.iter().enumerate() {
+            for run in runs(group.stored) {
+                let copy = &self.bytes[group.position(run.start)..][..run.len() * CARD_BYTES];
+                let start = (at * GROUP_CARDS + run.start) * CARD_BYTES;
+                assert!(region[start..].starts_with(copy), "an unmarked write after byte {start}");
+            }
+        }
+    }
+}
+
+impl Group {
+    /// The position of a stored card in the snapshot's bytes.
+    fn position(&self, bit: usize) -> usize {
+        let before = self.stored & !(u64::MAX << bit);
+        self.start + before.count_ones() as usize * CARD_BYTES
+    }
+}
+
+#[inline]
+fn cards_touching(bytes: &Range<usize>) -> Range<usize> {
+    bytes.start / CARD_BYTES..bytes.end.div_ceil(CARD_BYTES)
+}
+
+/// Adds cards to a set, as far as the set reaches.
+#[inline]
+fn insert(set: &mut [u64], cards: Range<usize>) {
+    for card in cards {
+        let Some(word) = set.get_mut(card / GROUP_CARDS) else { return };
+        *word |= 1 << (card % GROUP_CARDS);
+    }
+}
+
+/// The runs of set bits in a word.
+fn runs(mut word: u64) -> impl Iterator<Item = Range<usize>> {
+    std::iter::from_fn(move || {
+        if word == 0 {
+            return None;
+        }
+        let start = word.trailing_zeros() as usize;
+        // The carry clears the lowest run, and sets the bit behind that run.
+        let carried = word.wrapping_add(1 << start);
+        word &= carried;
+        Some(start..carried.trailing_zeros() as usize)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::slice::from_ref;
+
+    use super::*;
+
+    #[test]
+    fn restore_equals_a_full_copy_after_any_writes_and_switches() {
+        const CARDS: usize = 200;
+        let mut random = 1_u64;
+        let mut below = |end: usize| {
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (random >> 33) as usize % end
+        };
+        let mut table = CardTable::default();
+        let mut region = vec![0; CARDS * CARD_BYTES];
+        let mut taken = Vec::new();
+        for step in 0..2_000 {
+            if step % 200 == 0 {
+                let copy = region[..(20 + below(CARDS - 20)) * CARD_BYTES].to_vec();
+                let gap = below(1_000)..1_000 + below(1_000);
+                let unreported = below(copy.len());
+                let snapshot =
+                    table.snapshot(&copy, from_ref(&gap), from_ref(&(unreported..unreported + 1)));
+                taken.push((snapshot, copy, gap, unreported));
+            }
+            let (snapshot, copy, gap, unreported) = &taken[below(taken.len())];
+            table.restore(&mut region, snapshot);
+            assert_eq!(region[..gap.start], copy[..gap.start], "step {step}");
+            assert_eq!(region[gap.end..copy.len()], copy[gap.end..], "step {step}");
+            region[*unreported] = step as u8;
+            let start = below(region.len() - 500);
+            let written = start..start + below(500);
+            region[written.clone()].fill(step as u8);
+            if start < copy.len() {
+                table.mark(written);
+            }
+        }
+    }
+
+    #[test]
+    #[cfg(checks_restores)]
+    #[should_panic = "an unmarked write"]
+    fn restore_detects_an_unmarked_write() {
+        let mut table = CardTable::default();
+        let snapshot = table.snapshot(&[0; CARD_BYTES], &[], &[]);
+        table.restore(&mut [1; CARD_BYTES], &snapshot);
+    }
+}
