@@ -95,6 +95,8 @@ pub struct Keyspace {
     snapshot_view: Option<Box<SnapshotView>>,
     /// The observers of changes, if there are any.
     observers: Option<Box<Observers>>,
+    /// The emptied undo log of the last attempt, whose buffers the next attempt uses.
+    spare_undo: Option<Box<undo::Undo>>,
     /// Index of the entry being applied; changed tables record this index.
     index: u64,
     /// Number of reads outside the log.
@@ -187,6 +189,7 @@ impl Keyspace {
             free_queue: FreeQueue::default(),
             snapshot_view: None,
             observers: None,
+            spare_undo: None,
             index: 0,
             has_had_tree: false,
             reads: Counter::default(),

@@ -133,18 +133,21 @@ impl Change<'_> {
     #[inline(never)]
     pub(super) fn preserve_old(&mut self, hash: u64, key: &[u8]) {
         let at = (self.at, hash);
-        if self.table.find(hash, key).is_none() {
+        let Some(item) = self.table.find(hash, key) else {
             if let Some(snapshot_view) = &mut self.snapshot_view {
                 snapshot_view.note_absent(self.at, hash, key);
             }
             if let Some(undo) = self.undo() {
                 undo.note_absent(at, key);
             }
-        } else if self
+            return;
+        };
+        let undo = self.observers.as_mut().and_then(|it| it.undo.as_mut());
+        if self
             .snapshot_view
             .as_ref()
             .is_some_and(|snapshot_view| snapshot_view.needs_item(self.at, hash, key))
-            || self.undo().is_some_and(|undo| undo.needs_item(at, key))
+            || undo.is_some_and(|undo| !undo.try_copy(at, item))
         {
             self.remove_item(hash, key);
         }

@@ -20,7 +20,7 @@ pub(super) struct Observers {
     awaited: BTreeSet<Watched>,
     changes: AwaitedChanges,
     /// The undo log, while commands may still be rolled back; other observers are notified later.
-    pub(super) undo: Option<Undo>,
+    pub(super) undo: Option<Box<Undo>>,
     /// Pending keyspace events, if any client has subscribed to them.
     pub(super) events: Option<Vec<KeyEvent>>,
     /// Whether the events include `new`, for each key that a command creates.

@@ -1,18 +1,16 @@
 //! The undo log: rolls back the changes of an attempt, as if its commands had never run.
 //!
-//! The first change of a key saves the key's old state: the old item, which leaves the table
-//! anyway, or a placeholder for a tree. For a string that is edited in place, only the
-//! overwritten parts are saved. So an attempt costs little beyond its commands, however long the
-//! values are.
+//! The first change of a key saves the key's old state: a copy of a short item, a long item itself,
+//! which leaves the table anyway, or a placeholder for a tree. For a string that is edited in
+//! place, only the overwritten parts are saved. So an attempt costs little beyond its commands,
+//! however long the values are.
 //!
 //! Observers are notified of the changes only when the attempt has succeeded.
 //!
 //! Invariant: the undo log can restore every key to its state at the start of the attempt.
 
-use std::collections::BTreeMap;
-
 use flotilla_shard::slot_of;
-use smallvec::SmallVec;
+use hashbrown::HashTable;
 
 use super::free_queue::FreeQueue;
 use super::item::{Flat, Item, ItemView};
@@ -23,10 +21,19 @@ use super::watches::{Watched, Watches};
 use super::{Change, ChangedKeys, Keyspace};
 use crate::values::{Large, Owned, Value};
 
-/// The old states of changed keys, by table and hash.
+/// The undo log copies an item up to this size, so that the table can overwrite the item in place.
+const COPIED_BYTES_MAX: usize = 512;
+
+/// The next attempt reuses an undo log that has room for at most this many keys.
+const REUSED_KEYS_MAX: usize = 64;
+
+/// The old states of changed keys.
 #[derive(Debug, Default)]
 pub(super) struct Undo {
-    kept: BTreeMap<Watched, SmallVec<[Kept; 1]>>,
+    /// Each state with the table and hash of its key, in the order of the first changes.
+    kept: Vec<(Watched, Kept)>,
+    /// The positions in `kept`, by the hash of the key.
+    positions: HashTable<usize>,
     touched: Vec<Watched>,
     /// Number of pending keyspace events when the attempt began.
     events: usize,
@@ -106,7 +113,20 @@ impl Edited {
 
 impl Undo {
     fn find(&mut self, at: Watched, key: &[u8]) -> Option<&mut Kept> {
-        self.kept.get_mut(&at)?.iter_mut().find(|kept| kept.key() == key)
+        let position = self.positions.find(at.1, |&position| {
+            let (known, kept) = &self.kept[position];
+            *known == at && kept.key() == key
+        })?;
+        Some(&mut self.kept[*position].1)
+    }
+
+    /// Saves the state of a key that has none here yet.
+    fn add(&mut self, at: Watched, kept: Kept) {
+        self.positions.insert_unique(at.1, self.kept.len(), |&position| {
+            let ((_, hash), _) = self.kept[position];
+            hash
+        });
+        self.kept.push((at, kept));
     }
 
     /// Whether a key's item must be saved before it is removed.
@@ -117,14 +137,14 @@ impl Undo {
     /// Records that a key was absent, before the key is inserted.
     pub(super) fn note_absent(&mut self, at: Watched, key: &[u8]) {
         if self.find(at, key).is_none() {
-            self.kept.entry(at).or_default().push(Kept::Absent(key.into()));
+            self.add(at, Kept::Absent(key.into()));
         }
     }
 
     /// Records an item's length and expiry, before the item gets a longer value or another expiry.
     pub(super) fn note_edit(&mut self, at: Watched, item: ItemView<'_>) {
         if self.find(at, item.key()).is_none() {
-            self.kept.entry(at).or_default().push(Kept::Edited(Edited::new(item)));
+            self.add(at, Kept::Edited(Edited::new(item)));
         }
     }
 
@@ -145,7 +165,7 @@ impl Undo {
     /// Keeps an item that is removed from the table and for which [`Undo::needs_item`] holds.
     pub(super) fn preserve_item(&mut self, at: Watched, item: Item) {
         match self.find(at, item.key()) {
-            None => self.kept.entry(at).or_default().push(Kept::Item(item)),
+            None => self.add(at, Kept::Item(item)),
             Some(kept) => {
                 if let Kept::Edited(edited) = kept {
                     *kept = Kept::Item(if edited.parts.is_empty() {
@@ -161,6 +181,18 @@ impl Undo {
         }
     }
 
+    /// Saves a short item before it is replaced. Returns false if the item must move here instead.
+    pub(super) fn try_copy(&mut self, at: Watched, item: ItemView<'_>) -> bool {
+        if !self.needs_item(at, item.key()) {
+            return true;
+        }
+        let is_short = item.large.is_none() && item.body.len() <= COPIED_BYTES_MAX;
+        if is_short {
+            self.preserve_item(at, Item::new(item.key(), item.flat(), item.expires_at_ms()));
+        }
+        is_short
+    }
+
     /// Records a key to report to the observers if the attempt succeeds.
     pub(super) fn touch(&mut self, key: Watched) {
         if self.touched.last() != Some(&key) {
@@ -168,8 +200,12 @@ impl Undo {
         }
     }
 
-    fn free_later(self, free_queue: &mut FreeQueue) {
-        for kept in self.kept.into_values().flatten() {
+    /// Forgets the old states, and keeps the buffers.
+    fn clear(&mut self, free_queue: &mut FreeQueue) {
+        self.positions.clear();
+        self.swaps = Vec::new();
+        self.watches = None;
+        for (_, kept) in self.kept.drain(..) {
             if let Kept::Item(item) = kept {
                 free_queue.push_former(item);
             }
@@ -181,13 +217,14 @@ impl Keyspace {
     /// Starts an attempt: the following changes can be rolled back. Flushes and swaps of databases
     /// can be rolled back only with `covers_flushes`.
     pub(crate) fn begin_attempt(&mut self, covers_flushes: bool) {
-        let check = RollbackCheck::begin(self);
+        let mut undo = self.spare_undo.take().unwrap_or_default();
+        undo.check = RollbackCheck::begin(self);
+        undo.covers_flushes = covers_flushes;
         let observers = self.observers.get_or_insert_default();
-        let events = observers.events.as_ref().map_or(0, Vec::len);
-        let changed_keys = observers.changed_keys.as_ref().map_or(0, ChangedKeys::len);
-        let effects = observers.feeds.as_ref().map_or(0, |feeds| feeds.len());
-        observers.undo =
-            Some(Undo { events, changed_keys, effects, covers_flushes, check, ..Undo::default() });
+        undo.events = observers.events.as_ref().map_or(0, Vec::len);
+        undo.changed_keys = observers.changed_keys.as_ref().map_or(0, ChangedKeys::len);
+        undo.effects = observers.feeds.as_ref().map_or(0, |feeds| feeds.len());
+        observers.undo = Some(undo);
     }
 
     /// Commits the changes of the current attempt and notifies the observers. Does nothing if no
@@ -195,10 +232,13 @@ impl Keyspace {
     pub(crate) fn keep_attempt(&mut self) {
         let Some(observers) = &mut self.observers else { return };
         let Some(mut undo) = observers.undo.take() else { return };
-        for key in std::mem::take(&mut undo.touched) {
+        for key in undo.touched.drain(..) {
             observers.touch(key);
         }
-        undo.free_later(&mut self.free_queue);
+        undo.clear(&mut self.free_queue);
+        if undo.kept.capacity().max(undo.touched.capacity()) <= REUSED_KEYS_MAX {
+            self.spare_undo = Some(undo);
+        }
         self.drop_idle_observers();
     }
 
@@ -208,7 +248,7 @@ impl Keyspace {
         let swaps = undo.map(|undo| std::mem::take(&mut undo.swaps)).unwrap_or_default();
         swaps.into_iter().rev().for_each(|(one, other)| self.swap_undoably(one, other));
         let Some(mut observers) = self.observers.take() else { return };
-        let undo = observers.undo.take().unwrap_or_default();
+        let mut undo = observers.undo.take().unwrap_or_default();
         if let Some(watches) = undo.watches {
             observers.watches = watches;
         }
@@ -221,10 +261,9 @@ impl Keyspace {
         if let Some(feeds) = &mut observers.feeds {
             feeds.truncate(undo.effects);
         }
+        undo.kept.sort_by_key(|(at, _)| *at);
         for ((at, hash), kept) in undo.kept {
-            for kept in kept {
-                self.restore_key(at, hash, kept);
-            }
+            self.restore_key(at, hash, kept);
         }
         self.observers = Some(observers);
         self.drop_idle_observers();
@@ -321,7 +360,7 @@ impl Change<'_> {
     /// The undo log, if an attempt is in progress.
     #[inline]
     pub(super) fn undo(&mut self) -> Option<&mut Undo> {
-        self.observers.as_mut()?.undo.as_mut()
+        self.observers.as_mut()?.undo.as_deref_mut()
     }
 
     /// Saves a part of a string before it is overwritten in place.
