@@ -26,13 +26,15 @@ pub struct Scope<'a> {
 #[derive(Clone, PartialEq, Eq)]
 pub struct SlotSet {
     words: Box<[u64; WORDS]>,
+    /// The number of words with all bits set. Each call of a script asks whether the set is full.
+    full_words: usize,
     /// For the slots of a shard: the shard and its map, if pins make exceptions (P32).
     pins: Option<Arc<(ShardId, SlotMap)>>,
 }
 
 impl Default for SlotSet {
     fn default() -> Self {
-        Self { words: Box::new([0; WORDS]), pins: None }
+        Self { words: Box::new([0; WORDS]), full_words: 0, pins: None }
     }
 }
 
@@ -56,7 +58,8 @@ impl SlotSet {
             for at in first.0 / 64..=last.0 / 64 {
                 let low = u32::from(first.0.saturating_sub(at * 64));
                 let high = u32::from((last.0 - at * 64).min(63));
-                set.words[usize::from(at)] |= u64::MAX >> (63 - high) & u64::MAX << low;
+                let bits = u64::MAX >> (63 - high) & u64::MAX << low;
+                set.change_word(at, |word| word | bits);
             }
         }
         set
@@ -87,17 +90,25 @@ impl SlotSet {
     /// The slots that are not in the set.
     #[must_use]
     pub fn complement(&self) -> Self {
-        Self { words: Box::new(self.words.map(|word| !word)), pins: None }
+        let full_words = self.words.iter().filter(|word| **word == 0).count();
+        Self { words: Box::new(self.words.map(|word| !word)), full_words, pins: None }
     }
 
     /// Adds a slot. Panics if there is no such slot.
     pub fn insert(&mut self, slot: Slot) {
-        self.words[usize::from(slot.0) / 64] |= 1 << (slot.0 % 64);
+        self.change_word(slot.0 / 64, |word| word | 1 << (slot.0 % 64));
     }
 
     /// Removes a slot. Panics if there is no such slot.
     pub fn remove(&mut self, slot: Slot) {
-        self.words[usize::from(slot.0) / 64] &= !(1 << (slot.0 % 64));
+        self.change_word(slot.0 / 64, |word| word & !(1 << (slot.0 % 64)));
+    }
+
+    fn change_word(&mut self, at: u16, change: impl FnOnce(u64) -> u64) {
+        let word = &mut self.words[usize::from(at)];
+        self.full_words -= usize::from(*word == u64::MAX);
+        *word = change(*word);
+        self.full_words += usize::from(*word == u64::MAX);
     }
 
     /// Whether the slot is in the set; `false` for an invalid slot number.
@@ -153,7 +164,7 @@ impl SlotSet {
 
     /// Whether every key belongs to the set.
     pub(crate) fn is_full(&self) -> bool {
-        self.pins.is_none() && self.words.iter().all(|&word| word == u64::MAX)
+        self.pins.is_none() && self.full_words == WORDS
     }
 
     /// Whether the two sets have a slot in common.
@@ -226,6 +237,17 @@ impl Ownership {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn set_is_full_only_with_every_slot() {
+        let mut set = SlotSet::from_ranges(&[(Slot(0), Slot(900)), (Slot(70), Slot(SLOTS - 1))]);
+        assert!(set.is_full());
+        set.remove(Slot(100));
+        set.insert(Slot(500));
+        assert!(!set.is_full());
+        set.insert(Slot(100));
+        assert!(set.is_full());
+    }
 
     #[test]
     fn a_set_is_the_ranges_it_was_made_from() {
