@@ -249,7 +249,7 @@ impl ArgsBuf {
 
     /// A command of these arguments, the name first.
     pub fn from_slices(args: &[&[u8]]) -> Self {
-        let length = 4 + args.iter().map(|arg| 4 + arg.len()).sum::<usize>();
+        let length = 4 + encoded_len(args);
         let mut buf = Self::with_capacity(length);
         buf.set(args.iter().copied());
         buf
@@ -414,6 +414,11 @@ impl<'a> Reader<'a> {
     pub(crate) fn end(&self, what: &'static str) -> Result<(), Malformed> {
         if self.is_empty() { Ok(()) } else { Err(Malformed::new(what)) }
     }
+}
+
+/// The bytes of these arguments with their lengths.
+pub(crate) fn encoded_len(args: &[&[u8]]) -> usize {
+    args.iter().map(|arg| 4 + arg.len()).sum()
 }
 
 /// Encodes a length.

@@ -398,7 +398,7 @@ pub fn entry_of(args: Args<'_>) -> Option<&'static Spec> {
 
 #[cold]
 fn subcommand_of(container: &Spec, args: Args<'_>) -> Option<&'static Spec> {
-    let verb = args.get(1)?;
+    let verb = args.first()?;
     let internal = Internal::decode(verb).filter(|_| container.name == "flotilla");
     internal.map(Internal::row).or_else(|| container.subcommand(verb))
 }

@@ -17,9 +17,11 @@
 
 use smallvec::SmallVec;
 
-use crate::args::{Args, ArgsBuf};
+use crate::args::{Args, ArgsBuf, encoded_len};
 use crate::command::{Route, entry_of};
 use crate::scope::SlotSet;
+
+const NAME: &[u8] = b"FLOTILLA";
 
 macro_rules! commands {
     ($($(#[$doc:meta])+ $name:ident = $verb:literal,)+) => {
@@ -138,16 +140,39 @@ commands! {
 impl Internal {
     /// Builds the command with these arguments.
     pub(crate) fn encode<'a>(self, arguments: impl IntoIterator<Item = &'a [u8]>) -> ArgsBuf {
-        let head = [b"FLOTILLA", Self::VERBS[self as usize]];
+        let head = [NAME, Self::VERBS[self as usize]];
         ArgsBuf::from_slices(&head.into_iter().chain(arguments).collect::<SmallVec<[_; 32]>>())
+    }
+
+    /// Like `encode`, for arguments that are in lists already.
+    pub(crate) fn encode_lists(self, lists: &[&[&[u8]]]) -> ArgsBuf {
+        let head = [NAME, Self::VERBS[self as usize]];
+        let bytes: usize = lists.iter().map(|list| encoded_len(list)).sum();
+        let mut args = ArgsBuf::with_capacity(size_of::<u32>() + encoded_len(&head) + bytes);
+        for word in head {
+            args.push(word);
+        }
+        for list in lists {
+            for word in *list {
+                args.push(word);
+            }
+        }
+        args
     }
 
     /// Whether `args` are this command, in any case.
     #[inline]
     pub(crate) fn matches(self, args: Args<'_>) -> bool {
-        let has =
-            |at, word| args.get(at).is_some_and(|found: &[u8]| found.eq_ignore_ascii_case(word));
-        has(0, b"flotilla") && has(1, Self::VERBS[self as usize])
+        let Some(name) = args.name().filter(|name| name.len() == NAME.len()) else { return false };
+        // The verb comes first, since it tells the internal commands apart.
+        args.first().is_some_and(|verb| verb.eq_ignore_ascii_case(Self::VERBS[self as usize]))
+            && name.eq_ignore_ascii_case(NAME)
+    }
+
+    /// Whether `args` are this command, spelled as nodes spell it.
+    #[inline]
+    pub(crate) fn matches_exactly(self, args: Args<'_>) -> bool {
+        args.name() == Some(NAME) && args.first() == Some(Self::VERBS[self as usize])
     }
 
     /// Builds the command for one key of a database.

@@ -215,8 +215,7 @@ impl ShardState {
     /// The next position in the lock queue.
     pub(crate) fn next_place(&self) -> u64 {
         let index = self.keyspace.index();
-        self.lock_queue()
-            .map_or_else(|| LockQueue::default().next(index), |queue| queue.next(index))
+        self.lock_queue().map_or_else(|| LockQueue::first_place(index), |queue| queue.next(index))
     }
 
     /// The time and the random seed that the next command will use.

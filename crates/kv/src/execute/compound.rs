@@ -21,6 +21,7 @@ use crate::args::{Args, ArgsBuf};
 use crate::command::{Cost, Role, Route, Run, Spec, entry_of};
 use crate::hashing::hash_words;
 use crate::internal::Internal;
+use crate::parse::parse_i64;
 use crate::scope::Scope;
 
 /// The key of a command that may go into a compound: a command that uses no other key.
@@ -61,7 +62,7 @@ pub fn next_reply<'a>(replies: &mut &'a [u8]) -> &'a [u8] {
 pub(crate) fn next_bulk<'a>(replies: &mut &'a [u8]) -> Option<&'a [u8]> {
     let all = replies.strip_prefix(b"$")?;
     let digits = all.iter().position(|byte| *byte == b'\r')?;
-    let length: usize = str::from_utf8(&all[..digits]).ok()?.parse().ok()?;
+    let length = usize::try_from(parse_i64(&all[..digits])?).ok()?;
     let (reply, rest) = all.get(digits + 2..)?.split_at_checked(length)?;
     *replies = rest.get(2..)?;
     Some(reply)

@@ -213,6 +213,10 @@ pub(crate) fn check_in(args: Args<'_>) -> Option<CheckedWatch> {
 
 /// The transaction that a `HOLD`, a `RUN` or a call at home begins in this shard.
 pub(crate) fn begun_by(args: Args<'_>) -> Option<TransactionId> {
+    // Scripts are the most frequent internal command.
+    if Internal::Eval.matches_exactly(args) {
+        return None;
+    }
     let begins = Internal::Hold.matches(args) || Internal::Run.matches(args) || is_home_call(args);
     if begins { id_in(args) } else { None }
 }

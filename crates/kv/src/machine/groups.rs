@@ -56,8 +56,8 @@ impl Execution<'_> {
         }
         let origin = sink.head.origin;
         if self.state.lock_queue().is_none()
-            && Hold::of(group[0].args).is_none()
             && !has_scripts(group)
+            && Hold::of(group[0].args).is_none()
             && !is_home_call(group[0].args)
             && !is_of_move(group)
         {

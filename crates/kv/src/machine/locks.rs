@@ -119,7 +119,7 @@ pub(super) fn locks_of(
     };
     let first =
         entry_of(group[0].args).filter(|_| Gate::Packs.is_open(level)).map(|spec| spec.role);
-    if !is_of_node(&group[0]) || is_script(group[0].args) || first == Some(Role::CheckWatch) {
+    if is_script(group[0].args) || !is_of_node(&group[0]) || first == Some(Role::CheckWatch) {
         keys.push((SENDERS, u64::from(node) << 8 | u64::from(sender)));
     }
     // The end of a watch must not overtake a `WATCH` that waits for a locked key.

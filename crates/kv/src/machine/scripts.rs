@@ -102,7 +102,7 @@ impl Execution<'_> {
             needs.keys.extend(others);
             self.refuse(group, |out| needs.write_to(out), sink);
         } else if let Some(notes) = questions {
-            self.refuse(group, |out| notes.write_around(encode::null, out), sink);
+            self.refuse(group, |out| notes.write_around(b"_\r\n", out), sink);
         } else if let Some((Stop::AtLimit, error)) = stop.filter(|_| !needs_trial) {
             self.refuse(group, |out| out.extend_from_slice(&error), sink);
         } else {

@@ -232,7 +232,7 @@ pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         } else {
             let used_undeclared_keys = !attempt.others.is_empty();
             let done = ScriptReply::Done(ScriptOutput { reply, to_publish, used_undeclared_keys });
-            run.notes.write_around(|out| done.write_to(out), out);
+            run.notes.write_around(&done.into_bytes(), out);
         }
     } else {
         attempt.needs.text = true;

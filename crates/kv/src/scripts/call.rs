@@ -14,7 +14,7 @@ use flotilla_shard::FEATURE_LEVEL;
 
 use super::{Named, ScriptSetting};
 use crate::args::{Args, ArgsBuf};
-use crate::command::{Role, entry_of};
+use crate::command::entry_of;
 use crate::internal::Internal;
 use crate::parse::parse_i64;
 
@@ -55,7 +55,8 @@ impl<'a> ScriptCall<'a> {
     /// Encodes the call with its setting, which needs feature level 2.
     #[doc(hidden)]
     pub fn to_args_with(&self, setting: &ScriptSetting<'_>) -> ArgsBuf {
-        let mut how = vec![self.mode()];
+        let mut how = Vec::with_capacity(2);
+        how.push(self.mode());
         setting.write_to(&mut how);
         self.encode(&how)
     }
@@ -74,7 +75,7 @@ impl<'a> ScriptCall<'a> {
         let function = self.function.unwrap_or_default();
         let head: [&[u8]; KEYS_AT - 2] =
             [how, &self.sha1, text, function.as_bytes(), count.as_bytes()];
-        Internal::Eval.encode(head.iter().chain(&self.keys).chain(&self.args).copied())
+        Internal::Eval.encode_lists(&[&head, &self.keys, &self.args])
     }
 
     /// Parses a script call; `None` for another command or a malformed call.
@@ -98,11 +99,15 @@ impl<'a> ScriptCall<'a> {
         if !is_script(args) {
             return None;
         }
-        let mut words = args.iter().skip(HOW_AT);
+        let mut words = args.iter();
+        words.nth(HOW_AT - 1)?;
         let is_read_only = words.next()?.starts_with(b"R");
         let sha1 = words.next()?.try_into().ok()?;
         let text = words.next().filter(|text| !text.is_empty());
-        let function = std::str::from_utf8(words.next()?).ok().filter(|name| !name.is_empty());
+        let function = match words.next()? {
+            [] => None,
+            name => std::str::from_utf8(name).ok(),
+        };
         let count = usize::try_from(parse_i64(words.next()?)?).ok()?;
         (args.len() - KEYS_AT).checked_sub(count)?;
         Some((Self { sha1, text, function, is_read_only, ..Self::default() }, count, words))
@@ -128,7 +133,12 @@ pub(crate) fn declared_keys_at(args: Args<'_>, level: u8) -> Vec<&[u8]> {
 #[inline]
 pub(crate) fn is_script(args: Args<'_>) -> bool {
     let is_ours = args.name().is_some_and(|name| name.len() == 8);
-    is_ours && args.len() >= KEYS_AT && entry_of(args).is_some_and(|it| it.role == Role::RunScript)
+    is_ours && args.len() >= KEYS_AT && names_script(args)
+}
+
+#[inline(never)]
+fn names_script(args: Args<'_>) -> bool {
+    Internal::Eval.matches_exactly(args) || Internal::Eval.matches(args)
 }
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ pub struct Message {
 impl ScriptNeeds {
     /// Whether nothing is missing.
     pub fn is_empty(&self) -> bool {
-        *self == Self::default()
+        !self.text && !self.all && self.keys.is_empty()
     }
 
     /// Appends the request as a reply.
@@ -81,16 +81,31 @@ impl ScriptNeeds {
     }
 }
 
+impl ScriptOutput {
+    /// Whether the reply alone is the answer.
+    fn is_bare(&self) -> bool {
+        self.to_publish.is_empty() && !self.used_undeclared_keys
+    }
+}
+
 impl ScriptReply {
+    /// The encoded answer. A bare reply is not copied.
+    pub(super) fn into_bytes(self) -> Vec<u8> {
+        match self {
+            Self::Done(output) if output.is_bare() => output.reply,
+            answer => {
+                let mut bytes = Vec::new();
+                answer.write_to(&mut bytes);
+                bytes
+            }
+        }
+    }
+
     /// Appends the encoded answer.
     pub fn write_to(&self, out: &mut Vec<u8>) {
         match self {
             Self::Needs(needs) => needs.write_to(out),
-            Self::Done(ScriptOutput { reply, to_publish, used_undeclared_keys: false })
-                if to_publish.is_empty() =>
-            {
-                out.extend_from_slice(reply);
-            }
+            Self::Done(output) if output.is_bare() => out.extend_from_slice(&output.reply),
             Self::Done(ScriptOutput { reply, to_publish, used_undeclared_keys }) => {
                 encode::push_header(out, 2 + 3 * to_publish.len());
                 encode::bulk(out, if *used_undeclared_keys { b"MORE" } else { b"SAID" });

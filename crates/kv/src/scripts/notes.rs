@@ -20,6 +20,9 @@ use crate::permissions::Denied;
 /// One run keeps at most this many questions, and as many denials.
 const NOTES_MAX: usize = 128;
 
+/// The first element of an answer with notes.
+const MARK: &[u8] = b"$4\r\nNOTE\r\n";
+
 const DENIALS: [(Denied, &[u8]); 3] =
     [(Denied::Command, b"C"), (Denied::Key(0), b"K"), (Denied::Channel(0), b"H")];
 
@@ -39,13 +42,18 @@ pub struct ScriptNotes {
 impl ScriptNotes {
     /// Splits a shard's answer into the notes and the rest; `None` if the answer has no notes.
     pub fn read(answer: &[u8]) -> Option<(Self, Vec<u8>)> {
-        let (header, mut rest) = answer.split_at(answer.iter().position(|byte| *byte == b'$')?);
-        if !header.starts_with(b">") || !rest.starts_with(b"$4\r\nNOTE") {
-            return None;
-        }
-        let mut words = std::iter::from_fn(|| next_bulk(&mut rest)).skip(1);
-        let (mut notes, inner) = (Self::default(), words.next()?.to_vec());
-        while let (Some(tag), Some(text)) = (words.next(), words.next()) {
+        Self::split(answer).map(|(notes, inner)| (notes, inner.to_vec()))
+    }
+
+    fn split(answer: &[u8]) -> Option<(Self, &[u8])> {
+        let push = answer.strip_prefix(b">")?;
+        let header_len = push.iter().position(|byte| *byte == b'$')?;
+        let mut rest = push[header_len..].strip_prefix(MARK)?;
+        let inner = next_bulk(&mut rest)?;
+        let mut notes = Self::default();
+        while let Some(tag) = next_bulk(&mut rest)
+            && let Some(text) = next_bulk(&mut rest)
+        {
             match DENIALS.iter().find(|(_, known)| *known == tag) {
                 Some((denied, _)) => notes.denials.push((*denied, text.to_vec())),
                 None if tag == b"Q" => notes.questions.push(Args::parse(text).ok()?.into()),
@@ -58,9 +66,13 @@ impl ScriptNotes {
     /// Adds the notes in a shard's answer to these, and decodes the rest of the answer.
     #[doc(hidden)]
     pub fn take_from(&mut self, answer: &[u8]) -> ScriptReply {
-        let Some((notes, rest)) = Self::read(answer) else { return ScriptReply::read(answer) };
-        self.extend(notes);
-        ScriptReply::read(&rest)
+        let Some((notes, rest)) = Self::split(answer) else { return ScriptReply::read(answer) };
+        if self.count() == 0 {
+            *self = notes;
+        } else {
+            self.extend(notes);
+        }
+        ScriptReply::read(rest)
     }
 
     /// Adds the notes of another run.
@@ -82,17 +94,20 @@ impl ScriptNotes {
         }
     }
 
-    /// Appends the answer that `write` gives, with the notes if there are any.
-    pub(crate) fn write_around(&self, write: impl FnOnce(&mut Vec<u8>), out: &mut Vec<u8>) {
-        let count = self.questions.len() + self.denials.len() + self.calls.note_count();
+    fn count(&self) -> usize {
+        self.questions.len() + self.denials.len() + self.calls.note_count()
+    }
+
+    /// Appends an answer, with the notes if there are any.
+    pub(crate) fn write_around(&self, answer: &[u8], out: &mut Vec<u8>) {
+        let count = self.count();
         if count == 0 {
-            return write(out);
+            return out.extend_from_slice(answer);
         }
-        let mut inner = Vec::new();
-        write(&mut inner);
         encode::push_header(out, 2 + 2 * count);
+        out.extend_from_slice(MARK);
+        encode::bulk(out, answer);
         let mut put = |words: [&[u8]; 2]| words.into_iter().for_each(|it| encode::bulk(out, it));
-        put([b"NOTE", &inner]);
         self.calls.write(&mut put);
         self.questions.iter().for_each(|question| put([b"Q", question.as_args().bytes()]));
         for (denied, object) in &self.denials {
@@ -111,7 +126,7 @@ mod tests {
     fn notes_are_read_as_they_were_written() {
         let written = |notes: &ScriptNotes| {
             let mut out = Vec::new();
-            notes.write_around(|out| encode::bulk(out, b"NOTE"), &mut out);
+            notes.write_around(MARK, &mut out);
             out
         };
         let mut notes = ScriptNotes::default();

@@ -55,7 +55,10 @@ const TOO_MUCH_GROWTH: &str = "ERR script stopped: it added more than 2 GiB of d
 const TOO_MUCH_PUBLISHED: &str = "ERR script stopped: it published more than 64 MiB";
 
 /// The initial size of the buffers for a script's commands and for their replies.
-const BUFFER_BYTES: usize = 1_024;
+const BUFFER_BYTES: usize = 512;
+
+/// The initial size of the buffer for the script's own reply.
+const REPLY_BYTES: usize = 64;
 
 const UNEXPECTED_REPLY: &str = "ERR a command gave a reply of an unexpected form";
 
@@ -218,6 +221,7 @@ pub fn run_script_with(
         }
     }
     run.notes.calls.end(&reply);
+    run.reply = Vec::with_capacity(REPLY_BYTES);
     encode::value(&mut run.reply, &reply);
     if setting.may_suspend && !is_short {
         let budget = &mut state.context.budget;

@@ -159,7 +159,12 @@ impl LockQueue {
     /// The number of the next place, in the entry at `index`.
     pub(crate) fn next(&self, index: u64) -> u64 {
         let last = self.places.last_key_value().map_or(0, |(last, _)| last + 1);
-        last.max(index * PLACES_PER_ENTRY)
+        last.max(Self::first_place(index))
+    }
+
+    /// The first place of the entry at `index` in an empty queue.
+    pub(crate) fn first_place(index: u64) -> u64 {
+        index * PLACES_PER_ENTRY
     }
 
     /// Adds a place to the queue.
