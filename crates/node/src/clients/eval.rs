@@ -80,7 +80,7 @@ impl Clients {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let place = caller.client.defer_with_command();
         if let Pipelining::Free { .. } = pipelining {
-            let job = Job::pipelined(conn, calls, Gather::of_request(place, true));
+            let job = Job::pipelined(conn, calls, place);
             self.submit_job(cx, shards, job);
             return Start::Done;
         }
@@ -129,7 +129,7 @@ impl Clients {
     }
 
     /// Sends commands with scripts to the one shard that has all their keys.
-    pub(super) fn submit_job(&mut self, cx: &mut Context, shards: &Shards, job: Job) {
+    pub(super) fn submit_job(&mut self, cx: &mut Context, shards: &Shards, job: Box<Job>) {
         self.drive_scripts(cx, shards, |scripts, env| scripts.submit(env, job));
     }
 
@@ -154,7 +154,7 @@ impl Clients {
                     self.begin_computation(cx, *commands);
                 }
                 Suspended::InShard(job) => {
-                    self.drive_scripts(cx, shards, |it, env| it.resume(env, *job, replies));
+                    self.drive_scripts(cx, shards, |it, env| it.resume(env, job, replies));
                 }
             }
         }

@@ -13,8 +13,7 @@ use flotilla_kv::rare::Limit;
 use flotilla_kv::scripts::ScriptCall;
 use flotilla_kv::{Args, DocumentKind, Documents};
 use flotilla_lua::{Flags, sha1};
-use flotilla_resp::encode;
-use hex::FromHex;
+use flotilla_resp::{encode, parse_i64};
 
 use crate::limits::SCRIPT_CACHE_BYTES_MAX;
 
@@ -29,6 +28,8 @@ type Sha1 = [u8; 20];
 pub(super) struct Catalog {
     /// The scripts that clients have sent.
     cache: BTreeMap<Sha1, Arc<[u8]>>,
+    /// Their SHA-1s by their texts. Comparing a text takes a fraction of the time of hashing it.
+    names: BTreeMap<Arc<[u8]>, Sha1>,
     /// Their SHA-1s, oldest first.
     order: VecDeque<Sha1>,
     bytes: usize,
@@ -75,11 +76,16 @@ impl Catalog {
             (_, Role::LoadScript) => args.get(2).unwrap_or_default(),
             _ => return None,
         };
+        if let Some(name) = self.names.get(text) {
+            return Some(*name);
+        }
         let name = sha1(text);
         self.cache.entry(name).or_insert_with(|| {
             self.order.push_back(name);
             self.bytes += text.len();
-            text.into()
+            let text: Arc<[u8]> = text.into();
+            self.names.insert(Arc::clone(&text), name);
+            text
         });
         self.shrink(Limit::NodeScripts.of(SCRIPT_CACHE_BYTES_MAX, 0));
         Some(name)
@@ -94,8 +100,10 @@ impl Catalog {
         while self.bytes > bytes_max
             && self.order.len() > 1
             && let Some(oldest) = self.order.pop_front()
+            && let Some(text) = self.cache.remove(&oldest)
         {
-            self.bytes -= self.cache.remove(&oldest).map_or(0, |text| text.len());
+            self.bytes -= text.len();
+            self.names.remove(&text);
         }
     }
 
@@ -106,6 +114,7 @@ impl Catalog {
         let flushes = script_flushes(documents);
         if self.flushes != flushes {
             self.flushes = flushes;
+            self.names.clear();
             (self.cache, self.order, self.bytes) = (BTreeMap::new(), VecDeque::new(), 0);
         }
     }
@@ -123,7 +132,7 @@ impl Catalog {
         let mut script = match spec.route {
             Route::Script(ScriptSource::Function) => self.function(documents, first)?,
             Route::Script(ScriptSource::Sha1) => {
-                let name = Sha1::from_hex(first).ok();
+                let name = parse_sha1(first);
                 let found = name.and_then(|name| Some((name, self.text(documents, name)?)));
                 let (name, text) = found.ok_or(ScriptError::Unknown(NO_SCRIPT))?;
                 Script::new(name, text)?
@@ -146,7 +155,7 @@ impl Catalog {
         let mut reply = Vec::new();
         encode::array_header(&mut reply, names.len());
         for name in names {
-            let text = Sha1::from_hex(name).ok().and_then(|name| self.text(documents, name));
+            let text = parse_sha1(name).and_then(|name| self.text(documents, name));
             encode::integer(&mut reply, i64::from(text.is_some()));
         }
         reply
@@ -155,8 +164,7 @@ impl Catalog {
     /// The number of scripts, functions and libraries.
     pub(super) fn counts(&self, documents: Option<&Documents>) -> [usize; 3] {
         let Some(documents) = documents else { return [self.cache.len(), 0, 0] };
-        let names =
-            documents.iter(DocumentKind::Scripts).filter_map(|it| Sha1::from_hex(it.0).ok());
+        let names = documents.iter(DocumentKind::Scripts).filter_map(|it| parse_sha1(it.0));
         let uncached = names.filter(|name| !self.cache.contains_key(name)).count();
         let libraries = documents.iter(DocumentKind::Functions).count();
         [self.cache.len() + uncached, self.functions.count(), libraries]
@@ -176,8 +184,11 @@ impl Catalog {
         if let Some(buffer) = self.cache.get(&name) {
             return Some(Text { buffer: Arc::clone(buffer), start: 0 });
         }
-        let (documents, name) = (documents?, hex::encode(name));
-        Text::in_document(documents, DocumentKind::Scripts, &name, loaded_script(documents, &name)?)
+        let documents = documents?;
+        let mut digits = [0; 2 * size_of::<Sha1>()];
+        hex::encode_to_slice(name, &mut digits).ok()?;
+        let name = str::from_utf8(&digits).ok()?;
+        Text::in_document(documents, DocumentKind::Scripts, name, loaded_script(documents, name)?)
     }
 }
 
@@ -189,8 +200,8 @@ impl Script {
 
     /// The call of this script with the keys and arguments of a client's command.
     pub(super) fn call<'a>(&'a self, command: Args<'a>) -> ScriptCall<'a> {
-        let count = command.get(2).and_then(|count| str::from_utf8(count).ok()?.parse().ok());
-        let mut words = command.iter().skip(3);
+        let mut words = command.iter();
+        let count = words.nth(2).and_then(|count| usize::try_from(parse_i64(count)?).ok());
         ScriptCall {
             sha1: self.sha1,
             text: self.text.as_ref().map(Text::bytes),
@@ -237,6 +248,19 @@ impl ScriptError {
     }
 }
 
+/// Parses 40 hexadecimal digits in any case. The loops have no branches, so they are vectorized.
+fn parse_sha1(text: &[u8]) -> Option<Sha1> {
+    let digits: &[u8; 40] = text.try_into().ok()?;
+    let is_valid = digits.iter().fold(true, |all, digit| all & digit.is_ascii_hexdigit());
+    // Only letters have bit 6, and their low bits count from 1.
+    let value = |digit: u8| (digit & 0xF) + 9 * (digit >> 6);
+    let mut name = Sha1::default();
+    for (byte, [high, low]) in name.iter_mut().zip(digits.as_chunks().0) {
+        *byte = value(*high) << 4 | value(*low);
+    }
+    is_valid.then_some(name)
+}
+
 #[cfg(test)]
 mod tests {
     use flotilla_kv::ArgsBuf;
@@ -254,6 +278,36 @@ mod tests {
         let (mut catalog, args) = (Catalog::default(), command.as_args());
         catalog.refresh(Some(documents));
         catalog.resolve(Some(documents), resolve(args).expect("a valid command"), args, None)
+    }
+
+    #[test]
+    fn sha1_is_parsed_as_the_hex_crate_parses_it() {
+        for byte in 0..=u8::MAX {
+            for at in [0, 17, 39] {
+                let mut text = hex::encode(sha1(&[byte])).into_bytes();
+                text.splice(at..=at, [byte]);
+                assert_eq!(parse_sha1(&text).map(Vec::from), hex::decode(&text).ok());
+            }
+        }
+        assert_eq!(parse_sha1(b"abcd"), None);
+    }
+
+    #[test]
+    fn evicted_or_flushed_script_is_cached_again() {
+        let cache = |catalog: &mut Catalog, text: &str| {
+            let call = command(&["EVAL", text, "0"]);
+            let name = sha1(text.as_bytes());
+            let spec = resolve(call.as_args()).expect("a valid command");
+            assert_eq!(catalog.cache(spec, call.as_args()), Some(name));
+            assert!(catalog.text(None, name).is_some(), "{text}");
+        };
+        let mut catalog = Catalog { flushes: 1, ..Catalog::default() };
+        for text in ["return 1", "return 2", "return 2", "return 1"] {
+            cache(&mut catalog, text);
+            catalog.shrink(0);
+        }
+        catalog.refresh(Some(&Documents::default()));
+        cache(&mut catalog, "return 1");
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! replies of each run, and decides whether and where its commands run again.
 
 use std::collections::VecDeque;
+use std::mem;
 
 use flotilla_access::User;
 use flotilla_kv::entry::WHOLE_SHARD;
@@ -12,6 +13,7 @@ use flotilla_kv::scripts::{Message, Named, ScriptNeeds, ScriptNotes, ScriptReply
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, ShardId, SlotMap};
+use smallvec::SmallVec;
 
 use super::catalog::Script;
 use super::environment::{CallEnvironment, NodeView};
@@ -40,7 +42,10 @@ pub(crate) struct Job {
     client: Option<WaitingClient>,
     commands: ScriptCommands,
     /// The replies of the present run. A transaction's first part says whether its commands ran.
-    gather: Gather,
+    /// A call that began as a pipelined one has only [`Run::reply`].
+    gather: Option<Box<Gather>>,
+    /// The place of the job's reply in the client's reply queue.
+    place: u64,
     /// This node's replies to the node-local commands of earlier runs.
     node_replies: FetchedReplies,
     restarts: u32,
@@ -55,7 +60,9 @@ pub(crate) struct Job {
 #[derive(Debug, Default)]
 struct Run {
     /// The SHA-1 of each script and of the user's permissions, and how each was sent.
-    texts: Vec<([u8; 20], Sending)>,
+    texts: SmallVec<[([u8; 20], Sending); 2]>,
+    /// The reply of a job that gathers none.
+    reply: Vec<u8>,
     sent_at: Time,
     /// Whether the shard has rolled back a batch, since one of its calls has reached a limit.
     is_at_limit: bool,
@@ -81,6 +88,8 @@ pub(super) enum Restart {
     Relocate(Keys),
 }
 
+type Replies = SmallVec<[Vec<u8>; 1]>;
+
 /// The result of a job.
 #[derive(Debug)]
 pub(crate) struct Finished {
@@ -90,31 +99,38 @@ pub(crate) struct Finished {
     /// The client, unless the call was pipelined.
     pub(crate) client: Option<WaitingClient>,
     /// One reply for each call of a batch, and otherwise one.
-    pub(crate) replies: Vec<Vec<u8>>,
+    pub(crate) replies: Replies,
     pub(crate) notes: ScriptNotes,
     pub(crate) messages: Vec<Message>,
 }
 
 impl Job {
     /// Creates a job whose client goes on with its next commands.
-    pub(crate) fn pipelined(conn: ConnId, commands: ScriptCommands, gather: Gather) -> Self {
-        Self {
+    pub(crate) fn pipelined(conn: ConnId, commands: ScriptCommands, place: u64) -> Box<Self> {
+        Box::new(Self {
             conn,
             client: None,
             commands,
-            gather,
+            gather: None,
+            place,
             node_replies: FetchedReplies::new(),
             restarts: 0,
             map_epoch: None,
             has_moved: false,
             run: Run::default(),
-        }
+        })
     }
 
     /// Creates a job whose client waits.
-    pub(crate) fn awaited(client: WaitingClient, commands: ScriptCommands, gather: Gather) -> Self {
-        let job = Self::pipelined(client.conn, commands, gather);
-        Self { client: Some(client), ..job }
+    pub(crate) fn awaited(
+        client: WaitingClient,
+        commands: ScriptCommands,
+        gather: Gather,
+    ) -> Box<Self> {
+        let mut job = Self::pipelined(client.conn, commands, gather.place);
+        job.client = Some(client);
+        job.gather = Some(Box::new(gather));
+        job
     }
 
     /// Begins a run, and returns the requests for the shard.
@@ -126,20 +142,24 @@ impl Job {
     ) -> RequestList {
         self.map_epoch = Some(view.cx.map_epoch());
         let (shard, mut requests) = (self.shard(), RequestList::new());
-        if self.gather.begins_with_check() || self.is_batch() {
+        if self.gather.as_deref().is_some_and(Gather::begins_with_check) || self.is_batch() {
             let watch = self.client.as_ref().map(|it| it.watch_in(shard)).unwrap_or_default();
             requests.push(Request::whole(shard, WHOLE_SHARD, commands::attempt(view.cx, watch)));
         }
         let mut run = Run { sent_at: view.cx.last_now.time, ..Run::default() };
         let mut encoder = Encoder { job: self, view, history, user, run: &mut run };
-        requests.extend(self.commands.iter().map(|(request, script)| match script {
-            Some(script) => {
-                Request::whole(shard, WHOLE_SHARD, encoder.encode(script, request.args()))
-            }
-            None => Request::whole(shard, request.slot, request.args().into()),
-        }));
+        for (request, script) in self.commands.iter() {
+            requests.push(match script {
+                Some(script) => {
+                    Request::whole(shard, WHOLE_SHARD, encoder.encode(script, request.args()))
+                }
+                None => Request::whole(shard, request.slot, request.args().into()),
+            });
+        }
         self.run = run;
-        self.gather.reset();
+        if let Some(gather) = &mut self.gather {
+            gather.reset();
+        }
         requests
     }
 
@@ -151,12 +171,20 @@ impl Job {
             self.run.is_at_limit = ReplyKind::of(reply) == ReplyKind::Error;
             return false;
         };
-        self.gather.answer(part, unwrapped.as_deref().unwrap_or(reply))
+        let Some(gather) = &mut self.gather else {
+            self.run.reply = unwrapped.unwrap_or_else(|| reply.to_vec());
+            return true;
+        };
+        gather.answer(part, unwrapped.as_deref().unwrap_or(reply))
     }
 
     /// Ends a job whose run needs no restart, and records that run in the history.
-    pub(super) fn finish(self, history: &mut History) -> Finished {
-        let (run, replies) = (&self.run, self.gather.answers());
+    pub(super) fn finish(&mut self, history: &mut History) -> Finished {
+        let replies: Replies = match &self.gather {
+            Some(gather) => gather.answers().into(),
+            None => [mem::take(&mut self.run.reply)].into(),
+        };
+        let run = &self.run;
         let kind = replies.first().map(|reply| ReplyKind::of(reply));
         if !matches!(kind, None | Some(ReplyKind::Refused | ReplyKind::Uncertain)) {
             for &(name, sending) in &run.texts {
@@ -187,7 +215,7 @@ impl Job {
 
     /// Decides how the job goes on after a run that needs a restart.
     pub(super) fn restart(&mut self, map: Option<&SlotMap>) -> Restart {
-        let Run { needs, notes, .. } = std::mem::take(&mut self.run);
+        let Run { needs, notes, .. } = mem::take(&mut self.run);
         self.restarts += 1;
         if self.is_pipelined() {
             Restart::Fail(BEHIND_OTHERS)
@@ -205,14 +233,13 @@ impl Job {
     }
 
     /// Splits a batch into one job for each call.
-    pub(super) fn into_calls(self) -> VecDeque<Self> {
+    pub(super) fn into_calls(self) -> VecDeque<Box<Self>> {
         let Some(client) = self.client else { return VecDeque::new() };
         let job = |(call, &place)| {
             let client = WaitingClient { places: vec![place], ..client.clone() };
-            Self {
-                map_epoch: self.map_epoch,
-                ..Self::awaited(client, call, Gather::of_request(place, true))
-            }
+            let mut job = Self::awaited(client, call, Gather::of_request(place, true));
+            job.map_epoch = self.map_epoch;
+            job
         };
         self.commands.into_calls().zip(&client.places).map(job).collect()
     }
@@ -231,10 +258,20 @@ impl Job {
         self.node_replies.extend(replies);
     }
 
-    /// Ends the job with these replies.
-    pub(super) fn end_with(self, replies: Vec<Vec<u8>>) -> Finished {
-        let Self { conn, client, gather, run: Run { notes, messages, .. }, .. } = self;
-        Finished { conn, place: gather.place, client, replies, notes, messages }
+    /// Ends the job with this error.
+    pub(super) fn fail(&mut self, error: &[u8]) -> Finished {
+        self.end_with([error.to_vec()].into())
+    }
+
+    fn end_with(&mut self, replies: Replies) -> Finished {
+        Finished {
+            conn: self.conn,
+            place: self.place,
+            client: self.client.take(),
+            replies,
+            notes: mem::take(&mut self.run.notes),
+            messages: mem::take(&mut self.run.messages),
+        }
     }
 
     /// Rewrites the job for the coordinator. A pipelined job never restarts, and gives `None`.
@@ -248,7 +285,7 @@ impl Job {
         mut extra_keys: Keys,
     ) -> Option<Commands> {
         let shard = self.shard();
-        let Self { client, commands, mut gather, .. } = self;
+        let Self { client, commands, gather, place, .. } = self;
         let client = client?;
         let is_own = |(_, key): &(u8, Vec<u8>)| {
             common_shard(view.cx.map.as_ref(), [&key[..]].into_iter()) == Some(shard)
@@ -259,6 +296,7 @@ impl Job {
             extra_keys.clear();
         }
         let requests = commands.for_node(view, history, &client.user);
+        let mut gather = gather.map_or_else(|| Gather::of_request(place, true), |it| *it);
         gather.remove_leading_check();
         let commands = Commands::new(view.cx, client, requests, gather);
         Some(commands.with_extra_keys(extra_keys))
@@ -298,7 +336,7 @@ impl Job {
 
     /// The place of the job's reply in the client's reply queue.
     pub(super) fn place(&self) -> u64 {
-        self.gather.place
+        self.place
     }
 
     fn shard(&self) -> ShardId {
@@ -396,7 +434,7 @@ mod tests {
             user: Arc::new(User::new(b"ann")),
         };
         let commands = TransactionScripts::default().into_commands(requests);
-        Job::awaited(client, commands, Gather::of_request(0, true))
+        *Job::awaited(client, commands, Gather::of_request(0, true))
     }
 
     /// Restarts a job whose script has used these keys. `far` is in shard 2, the rest in shard 3.

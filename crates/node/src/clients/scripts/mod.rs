@@ -43,7 +43,7 @@ use crate::clients::connection::Connections;
 use crate::clients::documents::documents;
 use crate::coordinator::{Commands, FetchedReplies};
 use crate::event::ConnId;
-use crate::id_map::IdMap;
+use crate::id_map::{IdHashMap, IdMap};
 use crate::requests::shard_reply::KEYS_MOVED;
 use crate::requests::{Intent, ReplyTo, Requests};
 use crate::shards::Shards;
@@ -62,11 +62,11 @@ pub(crate) struct Scripts {
     catalog: Catalog,
     history: History,
     /// The jobs that wait for their shard's replies, by the number of their run.
-    running: IdMap<u64, Job>,
+    running: IdHashMap<u64, Box<Job>>,
     last_run: u64,
     node_calls: Vec<NodeCalls>,
     /// The calls of batches that were split, each behind its client's running call.
-    behind: IdMap<ConnId, VecDeque<Job>>,
+    behind: IdMap<ConnId, VecDeque<Box<Job>>>,
 }
 
 /// The lower layers of the node, borrowed for one call.
@@ -116,9 +116,9 @@ impl Scripts {
 
     /// Sends a job to its shard. A client that has gone can't send requests, so this node itself
     /// runs the job of such a client.
-    pub(crate) fn submit(&mut self, env: &mut Env<'_>, mut job: Job) -> Option<Outcome> {
+    pub(crate) fn submit(&mut self, env: &mut Env<'_>, mut job: Box<Job>) -> Option<Outcome> {
         if job.is_outdated(&env.view) {
-            return Some(Outcome::Finished(job.end_with(vec![KEYS_MOVED.to_vec()])));
+            return Some(Outcome::Finished(job.fail(KEYS_MOVED)));
         }
         let conn = job.conn();
         let Some(caller) = env.connections.get_mut(conn) else {
@@ -150,7 +150,7 @@ impl Scripts {
         if !self.running.get_mut(&run)?.store_reply(part, reply) {
             return None;
         }
-        let job = self.running.remove(&run)?;
+        let mut job = self.running.remove(&run)?;
         if job.needs_restart() {
             self.restart(env, job)
         } else if job.is_outdated(&env.view) {
@@ -161,7 +161,7 @@ impl Scripts {
         }
     }
 
-    fn restart(&mut self, env: &mut Env<'_>, mut job: Job) -> Option<Outcome> {
+    fn restart(&mut self, env: &mut Env<'_>, mut job: Box<Job>) -> Option<Outcome> {
         let conn = job.conn();
         if job.is_batch() {
             let mut calls = job.into_calls();
@@ -178,10 +178,10 @@ impl Scripts {
             job.set_client(caller.client.wait_for(conn, vec![job.place()], true));
         }
         match job.restart(env.view.cx.map.as_ref()) {
-            Restart::Fail(error) => Some(Outcome::Finished(job.end_with(vec![error.to_vec()]))),
+            Restart::Fail(error) => Some(Outcome::Finished(job.fail(error))),
             Restart::Resend => self.submit(env, job),
             Restart::CallNode(commands) => {
-                let suspended = Suspended::InShard(Box::new(job));
+                let suspended = Suspended::InShard(job);
                 self.call_node(env.connections, NodeCalls { conn, commands, suspended });
                 None
             }
@@ -196,7 +196,7 @@ impl Scripts {
     pub(crate) fn resume(
         &mut self,
         env: &mut Env<'_>,
-        mut job: Job,
+        mut job: Box<Job>,
         replies: FetchedReplies,
     ) -> Option<Outcome> {
         job.add_node_replies(replies);
@@ -210,14 +210,14 @@ impl Scripts {
             self.behind.remove(&conn);
             return false;
         };
-        let suspended = Suspended::InShard(Box::new(job));
+        let suspended = Suspended::InShard(job);
         self.call_node(connections, NodeCalls { conn, commands: Vec::new(), suspended });
         true
     }
 
     /// Drops the calls of a client's split batch that have not run, and returns their places.
     pub(crate) fn cancel_batch(&mut self, conn: ConnId) -> Vec<u64> {
-        self.behind.remove(&conn).iter().flatten().map(Job::place).collect()
+        self.behind.remove(&conn).iter().flatten().map(|job| job.place()).collect()
     }
 
     /// Forgets the scripts' runs. Those in a cluster of one shard say nothing about their keys.

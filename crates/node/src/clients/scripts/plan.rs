@@ -77,7 +77,7 @@ impl Scripts {
             Some(_) if self.may_batch(view, &call) => Pipelining::Batched,
             _ => Pipelining::Alone,
         };
-        let requests = RequestList::from_iter([request_to(shard, args.into())]);
+        let requests = RequestList::from([request_to(shard, args.into())]);
         Ok((ScriptCommands { requests, scripts: [(0, script)].into() }, pipelining))
     }
 
