@@ -85,6 +85,9 @@ pub(crate) fn block_bytes(bytes: usize) -> usize {
     bytes.wrapping_add(step - 1) & !(step - 1)
 }
 
+/// Each block has this alignment. A request that names an alignment takes a slower path.
+const BLOCK_ALIGNMENT: usize = size_of::<usize>();
+
 static USED: AtomicUsize = AtomicUsize::new(0);
 static RETURNS_BLOCKS: AtomicBool = AtomicBool::new(false);
 
@@ -99,6 +102,9 @@ struct Counting;
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         USED.fetch_add(block_bytes(layout.size()), Relaxed);
+        if layout.align() <= BLOCK_ALIGNMENT {
+            return unsafe { libmimalloc_sys::mi_malloc(layout.size()) }.cast();
+        }
         unsafe { MiMalloc.alloc(layout) }
     }
 
