@@ -44,6 +44,12 @@ fn main() {
         let commands = cluster.run_crowded(name, &mut |at, turn| measured(at == leader, turn));
         return println!("commands {commands}");
     }
+    if let Some(name) = std::env::args().nth(1).as_ref().and_then(|it| it.strip_prefix("script-")) {
+        let mut cluster = ThreeNodes::new(Placement::Leader);
+        let leader = cluster.leader();
+        let commands = cluster.run_script(name, &mut |at, turn| measured(at == leader, turn));
+        return println!("commands {commands}");
+    }
     let placement = Placement::from_arguments();
     let mut cluster = ThreeNodes::new(placement);
     let keys = cluster.fill(placement);

@@ -17,12 +17,14 @@ use super::callgrind::Profile;
 use crate::target;
 
 /// The placements of the clients: the benchmark's name for each, and a description.
-const PLACINGS: [(&str, &str); 9] = [
+const PLACINGS: [(&str, &str); 11] = [
     ("leader", "32 connections on the leader"),
     ("spread", "32 connections over three nodes"),
     ("pipelined", "one connection, 32 at once"),
     ("alone", "one connection, one at a time"),
     ("reads", "GET, 32 on the leader"),
+    ("script-limiter", "EVALSHA of a rate limiter, 32 on the leader"),
+    ("script-queue", "EVALSHA of a job with 14 commands, 32 on the leader"),
     ("crowded-new-script", "EVAL of a new text, with a full cache"),
     ("crowded-script-load", "SCRIPT LOAD, with 2,000 scripts"),
     ("crowded-info", "INFO, with 9,000 clients"),

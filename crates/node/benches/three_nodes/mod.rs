@@ -12,6 +12,8 @@
 mod crowded;
 mod load;
 mod machine;
+#[allow(dead_code, reason = "not all benches use this")]
+mod scripts;
 
 use std::collections::BTreeMap;
 
