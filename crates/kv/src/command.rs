@@ -77,7 +77,7 @@ pub use route::SubscriptionKind;
 #[doc(hidden)]
 pub use route::{ReplicaVerb, Role, Route, ScriptSource};
 pub(crate) use shipping::{Shipping, id_position};
-pub use split::{Part, split, split_by};
+pub use split::{Part, split, split_by, split_read};
 pub use stream_reads::{StreamRead, StreamReads, awaits_idle_entries, stream_reads};
 
 use flotilla_shard::FEATURE_LEVEL;

@@ -83,8 +83,10 @@ commands! {
     Compound = b"pack",
     /// The same for reads.
     CompoundReadOnly = b"pack_ro",
-    /// Keys, each with a read: answers the reads, with marks.
-    ReadBatch = b"peek",
+    /// Reads with their keys: answers the reads, with the versions of their keys.
+    ReadBatch = b"reads",
+    /// The same below feature level 4, for reads of one key, with hashes as marks.
+    Peek = b"peek",
     /// Limit, keys: reports the values for a call in another shard.
     Lend = b"lend",
     /// A call with lent values: executes the call, and commits.

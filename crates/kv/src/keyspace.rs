@@ -113,6 +113,8 @@ pub struct Keyspace {
     pub(crate) has_had_tree: bool,
     /// Index of the last entry that changed all slots at once.
     all_changed_at: u64,
+    /// Index of the last entry that swapped databases. A swap changes keys, but no table.
+    swapped_at: u64,
     /// Milliseconds by which the shard's clock is ahead of the wall clock (P9). Expiries are stored
     /// in the shard's time.
     pub(crate) ahead_ms: u64,
@@ -198,6 +200,7 @@ impl Keyspace {
             evicted: 0,
             changes: 0,
             all_changed_at: 0,
+            swapped_at: 0,
             ahead_ms: 0,
             attachment: None,
         }
@@ -468,6 +471,18 @@ impl Keyspace {
     /// The index of the last entry that may have changed a table.
     pub(crate) fn changed_at(&self, at: TableId) -> u64 {
         self.slots.get(at).map_or(0, SlotTable::changed_at).max(self.all_changed_at)
+    }
+
+    /// A key's version: no later entry has changed what a read of the key returns. `now_ms` is the
+    /// applied clock. The keys of a slot share their version, and replicas may differ in it.
+    pub(crate) fn version_of(&self, at: TableId, key: &[u8], now_ms: u64) -> u64 {
+        let is_due = |due_ms: Option<u64>| due_ms.is_some_and(|due_ms| due_ms <= now_ms);
+        // Until its purge, an expired key or field leaves no trace of the entry that ended it.
+        if is_due(self.next_expiry_ms()) && is_due(self.find(at, key, 0).and_then(|it| it.due_ms()))
+        {
+            return self.index;
+        }
+        self.changed_at(at).max(self.swapped_at)
     }
 
     /// A number that changes whenever a key does, for the validation of cross-shard reads.

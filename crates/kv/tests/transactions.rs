@@ -8,6 +8,7 @@ use flotilla_kv::cache_settings::{CacheSettings, Policy};
 use flotilla_kv::command::{Spec, resolve};
 use flotilla_kv::eviction::{Choice, Evictor};
 use flotilla_kv::execute::home_call::HomeCall;
+use flotilla_kv::execute::read_batch;
 use flotilla_kv::scripts::ScriptCall;
 use flotilla_kv::{
     Answers, ArgsBuf, Audit, ChunkHead, ChunkWriter, EntryWriter, KeySums, Machine, Origin,
@@ -404,4 +405,53 @@ fn a_script_waits_behind_its_connections_write_to_a_locked_key() {
     let script = ScriptCall { keys: vec![b"b"], ..ScriptCall::new(b"return 7") };
     assert_eq!(shard.apply_args(2, &[script.to_args()]), []);
     assert_eq!(shard.replies(1, &[COMMIT]), ["+OK ", ":2 ", ":7 "]);
+}
+
+/// Reads `MGET a b` in a read batch. Returns the shard's index, and the mark unless it is skipped.
+fn read_versions(shard: &Shard) -> (u64, Option<read_batch::Mark>) {
+    let mut batch = read_batch::begin(0);
+    read_batch::add(&mut batch, [&b"a"[..], b"b"].into_iter(), Some(request("MGET a b").as_args()));
+    let mut reply = Vec::new();
+    shard.machine.read(batch.as_args(), slot_of(b"a").0, 0, shard.now_ms, &mut reply);
+    let mut reply = &reply[..];
+    let index = read_batch::take_index(&mut reply).expect("the shard serves the batch");
+    (index, read_batch::next_part(&mut reply).map(|(mark, _)| mark))
+}
+
+#[test]
+fn version_of_a_part_passes_the_known_index_with_any_change_of_its_keys() {
+    for line in ["SET a 2", "SET b 2", "DEL b", "PEXPIRE b 9", "FLUSHDB", "SWAPDB 0 1", "SET c 2"] {
+        let mut shard = Shard::new();
+        shard.apply(1, &["SET a 1", "SET b 1"]);
+        let (known, _) = read_versions(&shard);
+        shard.apply(1, &[line]);
+        let is_unchanged = |shard: &Shard| {
+            read_versions(shard).1.map(|it| read_batch::is_unchanged_since(it, known))
+        };
+        assert_eq!(is_unchanged(&shard), Some(line == "SET c 2"), "{line}");
+        assert_eq!(is_unchanged(&shard.restored()), Some(false), "a snapshot has no history");
+    }
+}
+
+#[test]
+fn version_of_a_part_shows_an_expiry_before_the_purge() {
+    let mut shard = Shard::new();
+    shard.apply(1, &["SET c 1 PX 5", "SET b 1 PX 9"]);
+    // The purge stops at a locked key.
+    shard.apply(1, &[HOLD, "INCR c"]);
+    let (known, _) = read_versions(&shard);
+    shard.now_ms += 9;
+    shard.apply(2, &["SET d 1"]);
+    assert_eq!(shard.machine.key_count(), 3);
+    let mark = read_versions(&shard).1.expect("no key of the part is locked");
+    assert!(!read_batch::is_unchanged_since(mark, known));
+}
+
+#[test]
+fn version_of_a_part_is_withheld_while_any_of_its_keys_is_locked() {
+    for line in ["INCR a", "INCR b"] {
+        let mut shard = Shard::new();
+        shard.apply(1, &[HOLD, line]);
+        assert_eq!(read_versions(&shard).1, None, "{line}");
+    }
 }

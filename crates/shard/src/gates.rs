@@ -120,6 +120,8 @@ gates! {
     OwnedWrites = 4,
     /// The stream of changes has the time of day, users and settings; archivers report to shard 0.
     CheckedArchives = 4,
+    /// A read over several shards has one part for each shard, and may end after one round.
+    VersionedReads = 4,
     /// A write with a long reply waits until its node has fetched the earlier replies.
     PostponedWrites = 4,
     /// A published message goes only to the nodes that have a subscriber.

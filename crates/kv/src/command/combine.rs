@@ -198,6 +198,7 @@ fn choose(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
 
 fn interleave(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
     let total = parts.iter().map(|part| part.positions.len()).sum();
+    out.reserve(parts.iter().map(|part| part.reply.len()).sum());
     let mut elements: Vec<&[u8]> = vec![&[]; total];
     for part in parts {
         let (count, mut rest) = parse_header(part.reply, b'*')?;

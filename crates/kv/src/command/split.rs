@@ -1,9 +1,15 @@
-//! Splitting a command with keys in several slots into one command per slot (P8).
+//! Splitting a command with keys in several slots into one command per slot, or a read into one
+//! per shard (P8).
 
 use super::{KeysError, Spec};
 use crate::args::{Args, ArgsBuf};
 use flotilla_shard::{Slot, slot_of};
 use smallvec::SmallVec;
+
+/// The most keys in one part of a read, so that a part is a short step of its shard.
+const READ_KEYS_MAX: usize = 255;
+/// A command of up to this many words is split without temporary allocations.
+const INLINE_WORDS: usize = 16;
 
 /// The part of a command whose keys are all in one slot.
 #[derive(Debug)]
@@ -31,23 +37,42 @@ pub fn split_by<T: Ord>(
     args: Args<'_>,
     owner: impl Fn(Slot, &[u8]) -> T,
 ) -> Result<Vec<Part>, KeysError> {
+    split_by_class(spec, args, usize::MAX, |slot, key| (slot, owner(slot, key)))
+}
+
+/// The parts of a read, by ascending `owner`. Such a part has keys of several slots, and
+/// [`Part::slot`] is that of its first key.
+#[doc(hidden)]
+pub fn split_read<T: Ord>(
+    spec: &Spec,
+    args: Args<'_>,
+    owner: impl Fn(Slot, &[u8]) -> T,
+) -> Result<Vec<Part>, KeysError> {
+    split_by_class(spec, args, READ_KEYS_MAX, owner)
+}
+
+/// Makes parts of up to `keys_max` keys of one class, by ascending class.
+fn split_by_class<T: Ord>(
+    spec: &Spec,
+    args: Args<'_>,
+    keys_max: usize,
+    class_of: impl Fn(Slot, &[u8]) -> T,
+) -> Result<Vec<Part>, KeysError> {
     if spec.combine.is_none() {
         return Ok(vec![whole(spec, args)?]);
     }
     spec.last_key_of(args.len())?;
-    let words: Vec<&[u8]> = args.iter().collect();
+    let words: SmallVec<[&[u8]; INLINE_WORDS]> = args.iter().collect();
     let (head, keyed) = words.split_at(spec.first_key as usize);
-    let mut groups: Vec<Group<'_>> = keyed
-        .chunks(spec.key_step as usize)
-        .enumerate()
-        .map(|(at, words)| Group { slot: slot_of(words[0]), position: at as u32, words })
-        .collect();
-    let owner = |group: &Group<'_>| owner(group.slot, group.words[0]);
-    let order =
-        |a: &Group<'_>, b: &Group<'_>| a.slot.cmp(&b.slot).then_with(|| owner(a).cmp(&owner(b)));
-    groups.sort_unstable_by(|a, b| order(a, b).then(a.position.cmp(&b.position)));
-    let of_one_slot = groups.chunk_by(|a, b| order(a, b).is_eq());
-    Ok(of_one_slot.map(|groups| part(args, head, groups)).collect())
+    let mut groups = SmallVec::<[Group<'_, T>; INLINE_WORDS]>::new();
+    for (words, position) in keyed.chunks(spec.key_step as usize).zip(0..) {
+        let slot = slot_of(words[0]);
+        groups.push(Group { slot, class: class_of(slot, words[0]), position, words });
+    }
+    groups.sort_unstable_by(|a, b| a.class.cmp(&b.class).then(a.position.cmp(&b.position)));
+    let classes = groups.chunk_by(|a, b| a.class == b.class);
+    let parts = classes.flat_map(|groups| groups.chunks(keys_max));
+    Ok(parts.map(|groups| part(args, head, groups)).collect())
 }
 
 /// The command as its only part, if its keys share a slot.
@@ -59,15 +84,16 @@ fn whole(spec: &Spec, args: Args<'_>) -> Result<Part, KeysError> {
 }
 
 /// One key and the arguments that follow it up to the next key.
-struct Group<'a> {
+struct Group<'a, T> {
     slot: Slot,
+    class: T,
     position: u32,
     words: &'a [&'a [u8]],
 }
 
-/// The command of one slot: the arguments before the first key, then the slot's groups.
-fn part(whole: Args<'_>, head: &[&[u8]], groups: &[Group<'_>]) -> Part {
-    let mut words: SmallVec<[&[u8]; 8]> = head.into();
+/// The command of one part: the arguments before the first key, then the part's groups.
+fn part<T>(whole: Args<'_>, head: &[&[u8]], groups: &[Group<'_, T>]) -> Part {
+    let mut words: SmallVec<[&[u8]; INLINE_WORDS]> = head.into();
     for group in groups {
         words.extend_from_slice(group.words);
     }

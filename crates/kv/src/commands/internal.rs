@@ -27,11 +27,19 @@ const COMPOUND: Spec = Spec {
 };
 
 const READ_BATCH: Spec = Spec {
-    name: "flotilla|peek",
+    name: "flotilla|reads",
+    level: 4,
     role: Role::Peek,
     has_long_reply: Some(|_| true),
     run: Run::Read(read_batch::serve),
     ..COMPOUND
+};
+
+const PEEK: Spec = Spec {
+    name: "flotilla|peek",
+    level: 2,
+    run: Run::Read(read_batch::compat::serve),
+    ..READ_BATCH
 };
 
 const LEND: Spec = Spec {
@@ -170,7 +178,7 @@ const fn of_backlog(name: &'static str, route: Route, run: Run) -> Spec {
     with_released_fields(&Spec { name, arity: -2, level: 3, route, run, ..NODE }, &Names::NONE)
 }
 
-static HIDDEN: [Spec; 29] = [
+static HIDDEN: [Spec; 30] = [
     of_backlog("flotilla|backlog_open", FEED_OPEN.route, Run::Write(backlog::open)),
     of_backlog("flotilla|backlog_tick", FEED_OPEN.route, Run::Write(backlog::tick)),
     of_backlog("flotilla|reader_get", FEED_OPEN.route, Run::Read(backlog::reader)),
@@ -182,6 +190,7 @@ static HIDDEN: [Spec; 29] = [
     of_backlog("flotilla|reader_drop", Route::Meta, Run::Write(backlog::drop_reader)),
     with_released_fields(&READ_LOCKED, &Names::NONE),
     with_released_fields(&READ_BATCH, &Names::NONE),
+    with_released_fields(&PEEK, &Names::NONE),
     with_released_fields(&LEND, &Names::NONE),
     with_released_fields(&COMPUTE_READ_ONLY, &Names::NONE),
     with_released_fields(&COMPUTE, &Names::NONE),

@@ -1,32 +1,57 @@
 //! Read batches: one request with many clients' parts of cross-shard reads (P16).
 //!
-//! A read batch is `FLOTILLA peek key command [key command ...]`, encoded like a
-//! [compound](super::compound). For each key, the reply has a bulk string: the key's mark, and then
-//! the command's reply. An empty command asks only for the mark.
+//! A read batch is `FLOTILLA reads key word [key word ...]`. Like a [compound], the batch lists all
+//! keys, so that the leader waits for their expiries and reservations. A *part* is a run of keys:
+//!
+//! | word after a key | meaning |
+//! |---|---|
+//! | `+` | the part has further keys |
+//! | an encoded command | the part ends, and this command reads its keys |
+//! | empty | the part ends, and asks only for its mark |
+//!
+//! The reply is a sequence of bulk strings. Numbers have 8 bytes, little-endian.
+//!
+//! | string | content |
+//! |---|---|
+//! | first | the index of the last entry that the shard's keys have seen |
+//! | one for each part | the mark, which is the highest version of the keys; the command's reply |
 //!
 //! The parts belong to different clients, so a read batch never waits for a lock or a job. A part
 //! that would have to wait gets an empty string, and its read is repeated alone.
 
+pub mod compat;
+
 use flotilla_resp::encode;
-use flotilla_shard::slot_of;
+use flotilla_shard::{Slot, slot_of};
 
 use super::{Failure, ReadCall, compound};
 use crate::args::{Args, ArgsBuf};
 use crate::internal::Internal;
-use crate::keyspace::LOOKED_AT;
+use crate::keyspace::{Keyspace, LOOKED_AT, TableId};
 use crate::scope::Scope;
 use crate::state::ShardView;
 use crate::transactions::LockQueue;
 
-/// The most parts of one read batch.
+/// The most parts of one read batch, and the most keys of these parts together.
 pub const PARTS_MAX: usize = 256;
-/// The most elements that one part may process.
-const ELEMENTS_MAX: usize = 100;
+/// The most elements that a part may process for each of its keys, and in all. The limit on the
+/// part's reply follows from these numbers.
+const KEY_ELEMENTS_MAX: usize = 100;
+const PART_ELEMENTS_MAX: usize = 10_000;
 /// No further command runs once the reply has this many bytes.
 const BYTES_MAX: usize = 1 << 20;
+/// The word after each key of a part but the last. No encoded command is this short.
+const FURTHER_KEYS: &[u8] = b"+";
 
-/// A value that changes whenever its key does.
+/// A value that changes whenever one of its keys does.
 pub type Mark = [u8; 8];
+
+/// A key of a read batch, with the word that follows the key.
+struct ListedKey<'a> {
+    slot: Slot,
+    name: &'a [u8],
+    word: &'a [u8],
+}
 
 /// Begins a read batch in one database.
 pub fn begin(database: u8) -> ArgsBuf {
@@ -35,10 +60,24 @@ pub fn begin(database: u8) -> ArgsBuf {
     batch
 }
 
-/// Adds a part: a key, and a command that reads only this key, if any.
-pub fn add(batch: &mut ArgsBuf, key: &[u8], command: Option<Args<'_>>) {
-    batch.push(key);
+/// Adds a part: its keys, and a command that reads only these keys, if any.
+pub fn add<'a>(
+    batch: &mut ArgsBuf,
+    keys: impl Iterator<Item = &'a [u8]>,
+    command: Option<Args<'_>>,
+) {
+    for (position, key) in keys.enumerate() {
+        if position > 0 {
+            batch.push(FURTHER_KEYS);
+        }
+        batch.push(key);
+    }
     batch.push(command.map_or(&[], |command| command.bytes()));
+}
+
+/// Takes the shard's index off the start of a reply. `None` if the whole read batch has failed.
+pub fn take_index(replies: &mut &[u8]) -> Option<u64> {
+    compound::next_bulk(replies)?.try_into().ok().map(u64::from_le_bytes)
 }
 
 /// Takes the next part's mark and reply off the reply of a read batch. `None` if the shard has
@@ -48,41 +87,76 @@ pub fn next_part<'a>(replies: &mut &'a [u8]) -> Option<(Mark, &'a [u8])> {
     Some((*mark, reply))
 }
 
-/// `FLOTILLA peek key command [key command ...]`
+/// Whether the keys of a part with this mark have not changed after the entry `index`.
+pub fn is_unchanged_since(mark: Mark, index: u64) -> bool {
+    u64::from_le_bytes(mark) <= index
+}
+
+/// `FLOTILLA reads key word [key word ...]`
 pub(crate) fn serve(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let ReadCall { keyspace, documents, context, lock_queue, .. } = *call;
-    let view = ShardView { keyspace, documents, context, lock_queue };
-    let (end, mut part) = (out.len() + BYTES_MAX, Vec::new());
-    let mut words = call.args.iter().skip(2);
-    let pairs = std::iter::from_fn(|| words.next().zip(words.next()));
-    let parts: Vec<_> = pairs.map(|(key, command)| (slot_of(key), key, command)).collect();
-    for (number, &(slot, key, command)) in parts.iter().enumerate() {
-        if number.is_multiple_of(LOOKED_AT) {
-            keyspace.prefetch(parts[number..].iter().map(|(slot, key, _)| (slot.0, Some(*key))));
+    encode::bulk(out, call.keyspace.index().to_le_bytes());
+    serve_parts(call, Keyspace::version_of, out)
+}
+
+/// Appends the string of each part. A part's mark is the highest `mark_of` its keys.
+fn serve_parts(
+    call: &ReadCall<'_>,
+    mark_of: impl Fn(&Keyspace, TableId, &[u8], u64) -> u64,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let ReadCall { keyspace, lock_queue, .. } = *call;
+    let mark_of = |key: &ListedKey<'_>| {
+        let at = keyspace.table(key.slot, call.args.database());
+        mark_of(keyspace, at, key.name, call.scope.now_ms)
+    };
+    let keys = listed_keys(call.args);
+    let end = out.len() + BYTES_MAX;
+    let mut string = Vec::new();
+    let mut reached = 0;
+    let mut prefetched = 0;
+    for part in keys.split_inclusive(|key| key.word != FURTHER_KEYS) {
+        reached += part.len();
+        while prefetched < reached {
+            keyspace.prefetch(keys[prefetched..].iter().map(|key| (key.slot.0, Some(key.name))));
+            prefetched += LOOKED_AT;
         }
-        let is_locked =
-            |queue: &LockQueue| queue.is_taken(keyspace.locked_key(slot.0, key), u64::MAX);
-        part.clear();
+        let is_locked = |queue: &LockQueue| {
+            part.iter()
+                .any(|key| queue.is_taken(keyspace.locked_key(key.slot.0, key.name), u64::MAX))
+        };
+        let command = part[part.len() - 1].word;
+        string.clear();
         if !lock_queue.is_some_and(is_locked) && (command.is_empty() || out.len() < end) {
-            let at = keyspace.table(slot, call.args.database());
-            part.extend(keyspace.mark_of(at, key, call.scope.now_ms).to_le_bytes());
-            let scope = Scope { slot: Some(slot), ..*call.scope };
-            if !command.is_empty() && !read(view, &scope, command, &mut part)? {
-                part.clear();
+            string.extend(part.iter().map(mark_of).fold(0, u64::max).to_le_bytes());
+            if !command.is_empty() && !read(call, part, command, &mut string)? {
+                string.clear();
             }
         }
-        encode::bulk(out, &part);
+        encode::bulk(out, &string);
     }
     Ok(())
 }
 
-/// Appends the reply of an encoded command. Returns false if the command is too heavy.
+fn listed_keys(batch: Args<'_>) -> Vec<ListedKey<'_>> {
+    let mut keys = Vec::with_capacity(batch.len() / 2);
+    let mut words = batch.iter().skip(2);
+    while let (Some(name), Some(word)) = (words.next(), words.next()) {
+        keys.push(ListedKey { slot: slot_of(name), name, word });
+    }
+    keys
+}
+
+/// Appends the reply of a part's encoded command. Returns false if the command is too heavy.
 fn read(
-    view: ShardView<'_>,
-    scope: &Scope<'_>,
+    call: &ReadCall<'_>,
+    part: &[ListedKey<'_>],
     command: &[u8],
     out: &mut Vec<u8>,
 ) -> Result<bool, Failure> {
     let args = Args::parse(command).map_err(|_| Failure::NotExecutableHere)?;
-    Ok(view.try_read(scope, args, ELEMENTS_MAX, out))
+    let ReadCall { keyspace, documents, context, lock_queue, .. } = *call;
+    let view = ShardView { keyspace, documents, context, lock_queue };
+    let scope = Scope { slot: Some(part[0].slot), ..*call.scope };
+    let elements_max = (part.len() * KEY_ELEMENTS_MAX).min(PART_ELEMENTS_MAX);
+    Ok(view.try_read(&scope, args, elements_max, out))
 }

@@ -109,6 +109,7 @@ impl Keyspace {
                 Some(entry)
             });
         }
+        self.swapped_at = self.index;
         self.databases.swap(one.into(), other.into());
     }
 

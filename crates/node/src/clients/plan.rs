@@ -1,10 +1,11 @@
 //! Plans a command: turns it into requests to shards.
 //!
 //! A command with one key becomes one request. A command over several slots is split by slot (P8);
-//! the parts for one shard are joined into one atomic entry, and the replies are combined.
+//! the parts for one shard are joined into one atomic entry, and the replies are combined. From
+//! feature level 4 on, a read is split only by shard.
 
 use flotilla_kv::args::{Args, ArgsBuf};
-use flotilla_kv::command::{Merge, Part, Route, Spec, split_by};
+use flotilla_kv::command::{Merge, Part, Route, Spec, split_by, split_read};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::may_leave_slot;
 use flotilla_shard::{Gate, META, ShardId, Slot, SlotMap, slot_of};
@@ -91,7 +92,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Plans a command with keys: one request if they share a slot, else one per slot.
+    /// Plans a command with keys: one request if they share a slot, else one per part.
     fn plan_keyed(
         self,
         spec: &'static Spec,
@@ -127,7 +128,7 @@ impl Planner<'_> {
             return Plan::Reply(SEVERAL_SLOTS.to_vec());
         }
         match spec.combine {
-            Some(combine) => plan_split(spec, args, map, Merge::Combine(combine)),
+            Some(combine) => plan_split(self.cx, spec, args, map, Merge::Combine(combine)),
             None => self.plan_whole(spec, args, map, pool),
         }
     }
@@ -198,9 +199,21 @@ impl Planner<'_> {
     }
 }
 
-/// Splits a command over several slots into one request per slot.
-fn plan_split(spec: &'static Spec, args: Args<'_>, map: &SlotMap, combine: Merge) -> Plan {
-    let parts = split_by(spec, args, |slot, key| map.owner_in(slot, key)).unwrap_or_default();
+/// Splits a command over several slots into one request per slot, or a read into one per shard.
+fn plan_split(
+    cx: &Context,
+    spec: &'static Spec,
+    args: Args<'_>,
+    map: &SlotMap,
+    combine: Merge,
+) -> Plan {
+    let owner = |slot, key: &[u8]| map.owner_in(slot, key);
+    let parts = if !spec.is_write() && cx.has(Gate::VersionedReads) {
+        split_read(spec, args, owner)
+    } else {
+        split_by(spec, args, owner)
+    };
+    let parts = parts.unwrap_or_default();
     let request = |part: Part| {
         let shard = map.owner_in(part.slot, part.args.as_args().get(spec.first_key as usize)?)?;
         let mut request = Request::whole(shard, part.slot.0, part.args);

@@ -10,7 +10,7 @@
 //!
 //! | commands | run as | module |
 //! |---|---|---|
-//! | reads | two rounds without locks | [`validated_read`] |
+//! | reads | one or two rounds without locks | [`validated_read`] |
 //! | writes that split by key, such as `MSET` | a two-phase commit | [`transaction`] |
 //! | scripts, and others such as `RENAME` | the same, in one shard, on lent values | [`home`] |
 //! | moves of one element, such as `LMOVE` | the same, planned by this node | [`borrow`] |

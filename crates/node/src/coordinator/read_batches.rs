@@ -1,36 +1,43 @@
 //! Batches the requests of small [validated reads](super::validated_read).
 //!
-//! An `MGET` of ten keys needs two rounds of requests to up to ten shards. So the node sends the
-//! parts of all such reads for one shard as one [request](read_batch), whose reply has a mark for
-//! each key. Under load, a batch also waits for the reply to the shard's previous batch, and grows
-//! meanwhile.
+//! An `MGET` of ten keys has a part in each of up to ten shards. So the node sends the parts of all
+//! such reads for one shard as one [request](read_batch), whose reply has a mark for each part.
+//! Under load, a batch also waits for the reply to the shard's previous batch, and grows meanwhile.
 //!
-//! Invariant: a part joins only an unsent batch. So a shard serves a read's second round after the
-//! whole first round, as validation requires.
+//! Each reply also names the index that its shard has reached. The node remembers that *known
+//! index* for the reads that begin later.
+//!
+//! Invariants:
+//! - A part joins only an unsent batch. So a shard serves a round after the round has begun.
+//! - All parts of a round take their known indexes at one moment, when the round begins.
 
 use std::collections::BTreeMap;
 
-use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::entry_of;
 use flotilla_kv::execute::{compound, read_batch};
+use flotilla_kv::{Args, ArgsBuf};
 use flotilla_raft::Time;
-use flotilla_shard::ShardId;
+use flotilla_shard::{Gate, ShardId};
 
 use super::{Commands, CoordinatorIo, Outgoing};
+use crate::context::Context;
 use crate::requests::{CoordinatorRequest, Request, RequestKind};
+use crate::small_map::SmallMap;
 
-/// A read with a longer request goes alone. This also limits the length of a read batch.
-const PART_BYTES_MAX: usize = 1 << 10;
+/// A read goes alone if a request has more bytes per key. This also limits the length of a batch.
+const KEY_BYTES_MAX: usize = 1 << 10;
 /// A new batch has memory for this many parts.
 const INITIAL_PARTS: usize = 16;
 
 /// The batches that are not answered yet.
 #[derive(Debug, Default)]
 pub(super) struct ReadBatches {
-    /// The unsent read batches, by the number of their shard.
-    unsent: Vec<Vec<ReadBatch>>,
-    /// The parts of each read batch that waits for its reply, by the read batch's shard and number.
-    sent: BTreeMap<(ShardId, u64), Vec<BatchedPart>>,
+    /// The unsent read batches of each shard.
+    unsent: SmallMap<ShardId, Vec<ReadBatch>>,
+    /// The read batches that wait for their replies, by shard and number.
+    sent: BTreeMap<(ShardId, u64), SentBatch>,
+    /// The index in each shard's latest reply.
+    known_indexes: SmallMap<ShardId, u64>,
     /// Whether an unsent read batch may have become ready since the last `send`.
     is_due: bool,
 }
@@ -41,20 +48,39 @@ struct ReadBatch {
     slot: u16,
     args: ArgsBuf,
     parts: Vec<BatchedPart>,
+    /// The number of keys in all parts.
+    keys: usize,
+    /// Whether the marks are versions, as from feature level 4 on.
+    has_versions: bool,
     /// The earliest deadline of the reads.
     deadline: Time,
 }
 
 impl ReadBatch {
     /// Begins an empty batch for the shard and the database of a request.
-    fn new(first: &Request, deadline: Time) -> Self {
-        let args = read_batch::begin(first.args().database());
-        Self { slot: first.slot, args, parts: Vec::with_capacity(INITIAL_PARTS), deadline }
+    fn new(first: &Request, has_versions: bool) -> Self {
+        let begin = if has_versions { read_batch::begin } else { read_batch::compat::begin };
+        Self {
+            slot: first.slot,
+            args: begin(first.args().database()),
+            parts: Vec::with_capacity(INITIAL_PARTS),
+            keys: 0,
+            has_versions,
+            deadline: Time::NEVER,
+        }
     }
 
-    fn accepts(&self, database: u8) -> bool {
-        self.args.as_args().database() == database && self.parts.len() < read_batch::PARTS_MAX
+    fn accepts(&self, request: &Request, keys: usize, has_versions: bool) -> bool {
+        self.args.as_args().database() == request.args().database()
+            && self.keys + keys <= read_batch::PARTS_MAX
+            && self.has_versions == has_versions
     }
+}
+
+#[derive(Debug)]
+struct SentBatch {
+    parts: Vec<BatchedPart>,
+    has_versions: bool,
 }
 
 /// One request of a read, as a member of a batch.
@@ -64,34 +90,41 @@ pub(super) struct BatchedPart {
     pub(super) number: u64,
     /// The index of the request in that read.
     pub(super) index: usize,
+    /// An entry that the shard had applied before the round began.
+    pub(super) known_index: Option<u64>,
 }
 
 impl ReadBatches {
     /// Adds the parts of a read's next round to the batches that are not sent yet.
-    pub(super) fn add(&mut self, number: u64, commands: &Commands, is_validating: bool) {
+    pub(super) fn add(
+        &mut self,
+        cx: &Context,
+        number: u64,
+        commands: &Commands,
+        is_validating: bool,
+    ) {
         self.is_due = true;
+        let has_versions = cx.has(Gate::VersionedReads);
         for (index, request) in commands.requests.iter().enumerate() {
             let args = request.args();
-            let key = args.get(1).expect("the command's only key comes first");
-            // The second round needs only the key's mark.
+            let keys = keys_of(args).count();
+            let known_index = self.known_indexes.get(&request.shard).copied();
+            // The second round needs only the mark.
             let command = if is_validating { None } else { Some(args) };
-            let batch = self.batch_for(request, commands.deadline);
-            read_batch::add(&mut batch.args, key, command);
-            batch.parts.push(BatchedPart { number, index });
+            let batch = self.batch_for(request, keys, has_versions);
+            read_batch::add(&mut batch.args, keys_of(args), command);
+            batch.keys += keys;
+            batch.parts.push(BatchedPart { number, index, known_index });
             batch.deadline = batch.deadline.min(commands.deadline);
         }
     }
 
-    /// The newest unsent batch that accepts a request, or else a new batch.
-    fn batch_for(&mut self, request: &Request, deadline: Time) -> &mut ReadBatch {
-        let shard = request.shard.0 as usize;
-        if self.unsent.len() <= shard {
-            self.unsent.resize_with(shard + 1, Vec::new);
-        }
-        let batches = &mut self.unsent[shard];
-        let database = request.args().database();
-        let at = batches.iter().rposition(|batch| batch.accepts(database)).unwrap_or_else(|| {
-            batches.push(ReadBatch::new(request, deadline));
+    /// The newest unsent batch that accepts a request of so many keys, or else a new batch.
+    fn batch_for(&mut self, request: &Request, keys: usize, has_versions: bool) -> &mut ReadBatch {
+        let batches = self.unsent.get_or_default(request.shard);
+        let accepting = batches.iter().rposition(|it| it.accepts(request, keys, has_versions));
+        let at = accepting.unwrap_or_else(|| {
+            batches.push(ReadBatch::new(request, has_versions));
             batches.len() - 1
         });
         &mut batches[at]
@@ -101,7 +134,7 @@ impl ReadBatches {
     pub(super) fn send(&mut self, io: &mut CoordinatorIo<'_>, open_reads: usize) {
         self.is_due = false;
         let is_busy = open_reads >= io.cx.options.busy_commands;
-        for (shard, batches) in (0..).map(ShardId).zip(&mut self.unsent) {
+        for (&shard, batches) in self.unsent.iter_mut() {
             if batches.is_empty() {
                 continue;
             }
@@ -109,19 +142,30 @@ impl ReadBatches {
             if is_busy && self.sent.range((shard, 0)..=(shard, u64::MAX)).next().is_some() {
                 continue;
             }
-            for ReadBatch { slot, args, parts, deadline } in batches.drain(..) {
+            for ReadBatch { slot, args, parts, has_versions, deadline, .. } in batches.drain(..) {
                 let number = io.requests.next_number();
                 let read = Outgoing { purpose: CoordinatorRequest::ReadBatch, slot, args };
                 io.submit(RequestKind::Read, shard, number, [read], deadline);
-                self.sent.insert((shard, number), parts);
+                self.sent.insert((shard, number), SentBatch { parts, has_versions });
             }
         }
     }
 
-    /// The parts of a batch that has its reply.
-    pub(super) fn take_parts(&mut self, shard: ShardId, number: u64) -> Vec<BatchedPart> {
+    /// Takes the shard's index off a batch's reply, and returns the parts that the rest answers.
+    pub(super) fn on_reply(
+        &mut self,
+        shard: ShardId,
+        number: u64,
+        reply: &mut &[u8],
+    ) -> Vec<BatchedPart> {
         self.is_due = true;
-        self.sent.remove(&(shard, number)).unwrap_or_default()
+        let Some(batch) = self.sent.remove(&(shard, number)) else { return Vec::new() };
+        if batch.has_versions
+            && let Some(index) = read_batch::take_index(reply)
+        {
+            self.known_indexes.insert(shard, index);
+        }
+        batch.parts
     }
 
     pub(super) fn is_due(&self) -> bool {
@@ -129,12 +173,25 @@ impl ReadBatches {
     }
 }
 
-/// Whether a read's requests are few and short, and each has a single key for its mark.
-pub(super) fn may_batch(requests: &[Request]) -> bool {
-    let fits = |request: &Request| {
-        let args = request.args();
-        args.bytes().len() <= PART_BYTES_MAX
-            && entry_of(args).is_some_and(|spec| compound::key_of(spec, args).is_some())
-    };
-    requests.len() <= read_batch::PARTS_MAX && requests.iter().all(fits)
+/// Whether a read's requests are short, have few keys, and use only the keys that they name.
+pub(super) fn may_batch(cx: &Context, requests: &[Request]) -> bool {
+    let mut all_keys = 0;
+    for args in requests.iter().map(Request::args) {
+        let Some(spec) = entry_of(args) else { return false };
+        let keys = if spec.combine.is_some() && cx.has(Gate::VersionedReads) {
+            keys_of(args).count()
+        } else {
+            usize::from(compound::key_of(spec, args).is_some())
+        };
+        if keys == 0 || args.bytes().len() > keys * KEY_BYTES_MAX {
+            return false;
+        }
+        all_keys += keys;
+    }
+    all_keys <= read_batch::PARTS_MAX
+}
+
+fn keys_of(args: Args<'_>) -> impl Iterator<Item = &[u8]> {
+    let keys = entry_of(args).and_then(|spec| spec.keys(args).ok());
+    keys.into_iter().flatten().map(|(_, key)| key)
 }

@@ -118,12 +118,29 @@ fn of_reads_that_share_their_rounds_only_the_one_with_unchanged_marks_is_answere
     let mut rig = Rig::new();
     rig.begin(7, "EXISTS a b");
     rig.begin(8, "EXISTS a c");
-    rig.answer_read_batch(1, &["mark-a-1:1\r\n", "mark-a-1:1\r\n"]);
-    rig.answer_read_batch(2, &["mark-b-1:0\r\n", "mark-c-1:1\r\n"]);
-    rig.answer_read_batch(1, &["mark-a-1", "mark-a-1"]);
+    rig.answer_read_batch(1, 9, &[(1, ":1\r\n"), (1, ":1\r\n")]);
+    rig.answer_read_batch(2, 9, &[(1, ":0\r\n"), (1, ":1\r\n")]);
+    rig.answer_read_batch(1, 9, &[(1, ""), (1, "")]);
     assert_eq!(rig.answers(), "");
-    rig.answer_read_batch(2, &["mark-b-2", "mark-c-1"]);
+    rig.answer_read_batch(2, 10, &[(10, ""), (1, "")]);
     assert_eq!(rig.answers(), "8 :2");
+}
+
+#[test]
+fn read_ends_after_one_round_only_if_no_mark_exceeds_the_index_known_at_its_start() {
+    for (marks, answer) in [([90, 40], "8 :2"), ([91, 40], ""), ([17, 41], "")] {
+        let mut rig = Rig::new();
+        rig.begin(7, "EXISTS a b");
+        for reply in [":0\r\n", ""] {
+            rig.answer_read_batch(1, 90, &[(1, reply)]);
+            rig.answer_read_batch(2, 40, &[(1, reply)]);
+        }
+        assert_eq!(rig.answers(), "7 :0");
+        rig.begin(8, "EXISTS a b c d");
+        rig.answer_read_batch(1, 99, &[(marks[0], ":1\r\n")]);
+        rig.answer_read_batch(2, 99, &[(marks[1], ":1\r\n")]);
+        assert_eq!(rig.answers(), answer, "{marks:?}");
+    }
 }
 
 #[test]

@@ -8,8 +8,25 @@
 //! A shard serves no mark of a key that an earlier transaction still locks. So a read can't see the
 //! primary's half of a transaction without the secondaries' half.
 //!
+//! # One round
+//!
+//! From feature level 4 on, the mark of a [batched](super::read_batches) part is a log index: no
+//! later entry has changed the part's keys. Earlier replies, to any client, have told the node an
+//! index that each shard had applied. If no mark exceeds that *known index*, the read ends after
+//! its first round, and takes effect at the moment *t* at which it began:
+//!
+//! - The read sees no write that commits after *t*. Such an entry follows the known index, and so
+//!   does a secondary's half, which is applied after the primary's commit.
+//! - The read misses no write that has committed before *t*, since each leader confirms its read
+//!   index after *t*. A secondary was prepared before *t*, and has its half or still has the lock.
+//!
+//! For example, the node knows the indexes 90 and 40 of two shards. The marks 17 and 40 end the
+//! read. The marks 17 and 41 need the second round: entry 41 may follow a write to the first shard
+//! that the read has missed.
+//!
 //! Invariants: a part and its mark come from one state of the shard; the second round begins after
-//! the last reply of the first; the client gets values only if all marks are equal in both rounds.
+//! the last reply of the first; the client gets values only if no mark exceeds its known index, or
+//! if all marks are equal in both rounds.
 
 use flotilla_kv::command::entry_of;
 use flotilla_kv::execute::lending::read_at_home;
@@ -39,6 +56,8 @@ pub(super) struct ValidatedRead {
     missing: usize,
     /// Whether the second round has begun.
     is_validating: bool,
+    /// The number of parts whose keys have not changed since before the read began.
+    stable_parts: usize,
 }
 
 /// The requests by which a read gets its parts.
@@ -72,7 +91,7 @@ impl ValidatedRead {
         assert_eq!(self.missing, 0, "the marks are fetched again only after all parts");
         let (ReadPath::Parts(loans) | ReadPath::Home(loans)) = &self.path else {
             self.missing = self.commands.requests.len();
-            return batches.add(number, &self.commands, self.is_validating);
+            return batches.add(io.cx, number, &self.commands, self.is_validating);
         };
         let mut reads = if self.is_validating { Vec::new() } else { self.reads_of_values() };
         for (index, group) in loans.lent() {
@@ -115,6 +134,11 @@ impl ValidatedRead {
         true
     }
 
+    /// Whether the first round alone proves that all parts were current at one moment.
+    fn is_stable(&self) -> bool {
+        matches!(self.path, ReadPath::Batched) && self.stable_parts == self.commands.requests.len()
+    }
+
     /// Counts a reply. After a round's last reply, sends the next requests, if there are any.
     fn advance(&mut self, io: &mut CoordinatorIo<'_>, batches: &mut ReadBatches, number: u64) {
         assert!(self.missing > 0, "each reply answers a request of this round");
@@ -132,7 +156,7 @@ impl ValidatedRead {
             let read = group.request(CoordinatorRequest::Read(0), args);
             io.submit(RequestKind::Read, group.shard, number, [read], self.commands.deadline);
             self.missing = 1;
-        } else if !self.is_validating {
+        } else if !self.is_validating && !self.is_stable() {
             self.is_validating = true;
             self.send_round(io, batches, number);
         }
@@ -145,7 +169,7 @@ impl Coordinator {
         // After a move of keys, the requests may address the former owners.
         if commands.are_outdated(io.cx) {
             io.fail(commands, KEYS_MOVED);
-        } else if io.cx.has(Gate::SharedReads) && may_batch(&commands.requests) {
+        } else if io.cx.has(Gate::SharedReads) && may_batch(io.cx, &commands.requests) {
             self.attempt_read(io, commands, ReadPath::Batched);
         } else {
             self.begin_read_alone(io, commands);
@@ -182,7 +206,14 @@ impl Coordinator {
         };
         let marks = vec![SmallVec::new(); mark_count];
         let number = io.requests.next_number();
-        let mut read = ValidatedRead { commands, path, marks, missing: 0, is_validating: false };
+        let mut read = ValidatedRead {
+            commands,
+            path,
+            marks,
+            missing: 0,
+            is_validating: false,
+            stable_parts: 0,
+        };
         read.send_round(io, &mut self.read_batches, number);
         self.work.insert(number, read);
     }
@@ -231,19 +262,22 @@ impl Coordinator {
         reply: ShardReply<'_>,
     ) {
         let mut replies = reply.bytes;
-        for BatchedPart { number, index } in self.read_batches.take_parts(reply.shard, batch_number)
-        {
+        let parts = self.read_batches.on_reply(reply.shard, batch_number, &mut replies);
+        for BatchedPart { number, index, known_index } in parts {
             // The part of a read that has ended must be consumed too.
             let part = read_batch::next_part(&mut replies);
             let Some(read) = self.work.get_mut::<ValidatedRead>(number) else { continue };
-            let valid_reply = match &part {
-                Some((mark, bytes)) if read.on_mark(index, mark) => Some(*bytes),
+            let valid_part = match &part {
+                Some((mark, bytes)) if read.on_mark(index, mark) => Some((*mark, *bytes)),
                 // The key has changed, the shard has skipped the part, or the batch has failed.
                 _ => None,
             };
-            if !Branch::SharedReadFails.or(valid_reply.is_none())
-                && let Some(bytes) = valid_reply
+            if !Branch::SharedReadFails.or(valid_part.is_none())
+                && let Some((mark, bytes)) = valid_part
             {
+                let is_stable =
+                    known_index.is_some_and(|it| read_batch::is_unchanged_since(mark, it));
+                read.stable_parts += usize::from(is_stable && !read.is_validating);
                 // The gather keeps the first round's reply, and ignores the empty one of the
                 // second.
                 read.commands.gather.answer(index, bytes);
@@ -267,7 +301,7 @@ impl Coordinator {
         if read.missing > 0 {
             return;
         }
-        assert!(read.is_validating, "a read is answered only after its second round");
+        assert!(read.is_validating || read.is_stable(), "only a stable read ends after one round");
         assert!(read.commands.gather.is_complete(), "a read is answered with all its parts");
         let replies = read.commands.gather.answers();
         io.answer(self.end_read(number), replies);

@@ -205,7 +205,7 @@ fn concurrent_reads_of_different_keys_share_their_requests() {
     // One number for each read, and for each read batch of two rounds.
     assert_eq!(numbers_taken(&read, &values), 40 + 2 * 3);
     // Long keys would make a read batch longer than a packet, so they take no part in one.
-    let long = |it: usize| format!("EXISTS {} {}", keys[it].join(" "), "k".repeat(2_000));
+    let long = |it: usize| format!("EXISTS {} {}", keys[it].join(" "), "k".repeat(2_200));
     assert_eq!(numbers_taken(&long, &|_| ":3".to_owned()), 40);
 }
 

@@ -103,13 +103,17 @@ impl Rig {
         }
     }
 
-    /// Asserts that a shard has got one read, and answers it with these parts of a read batch.
+    /// Asserts that a shard has got one read, and answers it as a read batch at this index.
+    /// Each part is a mark and a reply.
     #[track_caller]
-    pub(super) fn answer_read_batch(&mut self, shard: u32, parts: &[&str]) {
+    pub(super) fn answer_read_batch(&mut self, shard: u32, index: u8, parts: &[(u8, &str)]) {
         self.drive(|coordinator, io, _| coordinator.send_shared(io));
         let reads = self.requests.take_reads(ShardId(shard));
         assert_eq!(reads.len(), 1, "the reads of shard {shard}");
-        let bulks: Vec<_> = parts.iter().map(|part| format!("${}\r\n{part}", part.len())).collect();
+        let bulk = |&(number, reply): &(u8, &str)| {
+            format!("${}\r\n{:\0<8}{reply}", 8 + reply.len(), char::from(number))
+        };
+        let bulks: Vec<_> = [(index, "")].iter().chain(parts).map(bulk).collect();
         self.reply(shard, reads[0].reply_to, &bulks.join("\r\n"));
     }
 
