@@ -279,6 +279,12 @@ impl Node {
             }
             (Control::LongTurns(micros), Some(_)) => cx.grace_period.extend(micros, now.time),
             (Control::Waking(shard), Some(_)) => shards.on_waking(|it| it == shard, now.time),
+            (Control::WakingKeys(shard, buckets), Some(_)) => {
+                shards.on_waking_keys(shard, &buckets, now.time);
+            }
+            (Control::Uses(shard, database, hashes), Some(_)) => {
+                shards.on_uses(shard, database, &hashes);
+            }
             (Control::StopSeen, Some(node)) => cluster.on_stop_seen(node),
             (Control::Found(groups), Some(node)) => {
                 self.clients.sharding_mut().on_found(&self.cx, node, groups);

@@ -68,6 +68,7 @@ impl Node {
         shards.transfer_to_preferred(cx, now);
         shards.check_idle_shards(cx, now);
         shards.review_capacities(cx, now);
+        shards.report_uses(cx, now.time);
         shards.plan_memory(cx, now.time);
         cluster.report_waiting(cx, now);
         cluster.join_or_found(cx, now);

@@ -122,6 +122,8 @@ gates! {
     CheckedArchives = 4,
     /// A read over several shards has one part for each shard, and may end after one round.
     VersionedReads = 4,
+    /// Lease holders learn the keys of blocked clients, and report their reads for eviction.
+    LeaseReports = 4,
     /// A write with a long reply waits until its node has fetched the earlier replies.
     PostponedWrites = 4,
     /// A published message goes only to the nodes that have a subscriber.

@@ -233,6 +233,15 @@ impl Keyspace {
         self.usage().inspect(|usage| usage.note(at, self.hasher.hash(key)));
     }
 
+    /// Records that another replica has read the keys with these hashes.
+    pub(crate) fn note_uses(&self, database: u8, hashes: &[u64]) {
+        let Some(usage) = self.usage() else { return };
+        let Some(&tables) = self.databases.get(usize::from(database)) else { return };
+        for &hash in hashes {
+            usage.note(TableId::new(0, tables), hash);
+        }
+    }
+
     /// About how often a key was used lately; 0 if uses are not recorded.
     pub(crate) fn recent_uses(&self, key: &[u8]) -> u32 {
         self.usage().map_or(0, |usage| usage.count(self.hasher.hash(key)))

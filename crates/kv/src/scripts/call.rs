@@ -84,6 +84,12 @@ impl<'a> ScriptCall<'a> {
         Some(Self { keys: words.by_ref().take(count).collect(), args: words.collect(), ..head })
     }
 
+    /// Whether a command is a call of a script that may not write.
+    #[doc(hidden)]
+    pub fn forbids_writes(args: Args<'a>) -> bool {
+        Self::head_of(args).is_some_and(|(call, ..)| call.is_read_only)
+    }
+
     /// The script of an encoded call.
     pub(crate) fn named_by(args: Args<'a>) -> Option<Named<'a>> {
         Self::head_of(args).map(|(Self { sha1, text, .. }, ..)| Named { sha1, text })

@@ -6,14 +6,17 @@
 //! The shards share the memory for data evenly, and one that needs less leaves the rest to the
 //! others. Each leader gets the node's *allowance* for its shard, and evicts for the lowest one.
 
+mod leased_uses;
 pub(crate) mod tiny_sizes;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use flotilla_kv::cache_settings::CacheSettings;
 use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
 
+use self::leased_uses::LeasedUses;
 use crate::budget::Buffer;
 use crate::context::Context;
 use crate::event::MemoryUse;
@@ -43,6 +46,8 @@ pub(crate) struct Cache {
     room: Option<u64>,
     /// Until this time, a move may have its keys in two local tables.
     moves_until: Time,
+    /// Leased reads add their keys through a shared reference.
+    leased_uses: RefCell<LeasedUses>,
     /// The last known sizes of the local tables.
     tables: SmallMap<ShardId, TableSize>,
     /// While the process is above its limit: since when the data has not shrunk, and its size then.
@@ -58,9 +63,10 @@ struct TableSize {
 }
 
 impl Cache {
-    /// The time of the next plan or search.
+    /// The time of the next plan, search or report of uses.
     pub(crate) fn deadline(&self) -> Time {
-        self.plan_at.map_or(Time::NEVER, |at| at.min(self.search_at))
+        self.plan_at
+            .map_or(Time::NEVER, |at| at.min(self.search_at).min(self.leased_uses.borrow().due_at))
     }
 
     /// The memory of the local keys that may be evicted, bytes.

@@ -3,7 +3,8 @@
 //! While a replica holds a lease, its *log* has every committed entry. Its *table* may lack the
 //! last entries, and a follower can't tell which of those are committed. So the replica notes the
 //! keys that the unapplied entries name, and answers only reads of other keys. For example, with
-//! `SET a 1` unapplied, `GET b` is answered here, and `GET a` goes to the leader.
+//! `SET a 1` unapplied, `GET b` is answered here, and `GET a` goes to the leader. A read-only script
+//! changes no key, an eviction changes the keys that it lists, and any other script may change all.
 //!
 //! Invariant: a leased read has the reply that the table would give after all committed entries.
 //! [`ReadGuard`] adds the rules that leased reads share with follower reads.
@@ -12,24 +13,26 @@ use std::cell::RefCell;
 
 use flotilla_kv::command::{Family, Role, Route, Spec, resolve};
 use flotilla_kv::entry::EntryView;
+use flotilla_kv::eviction::{evicted_hashes, is_eviction};
+use flotilla_kv::scripts::ScriptCall;
 use flotilla_kv::{Args, Machine};
-use flotilla_raft::{Index, Term, Time};
+use flotilla_raft::{Index, Term};
 use flotilla_shard::ShardId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Shards;
 use super::read_guard::{LocalRead, NeedsLeader, ReadClock, ReadGuard};
 use super::replica::{Replica, payload_of};
+use super::wake_warnings::Warnings;
 use crate::context::Context;
 use crate::probe::ReadId;
 
-/// The leader's warning that blocked clients may be woken counts for this long.
-pub(super) const WAKING_MICROS: u64 = 2_000_000;
 /// The leader reads the keys that expire this soon: a holder only estimates its clock (P9).
 const EXPIRY_MARGIN_MS: u64 = 100;
 /// A replica with more unapplied entries leaves all reads to the leader.
 const UNAPPLIED_MAX: u64 = 256;
 /// Keys are tracked by hash, in fixed memory. A collision only sends a read to the leader.
+/// Warnings name these buckets, so all nodes must agree on the number and on [`bucket_of`].
 const BUCKETS: usize = 4_096;
 
 /// The changes that a replica's table still lacks.
@@ -37,8 +40,8 @@ const BUCKETS: usize = 4_096;
 pub(crate) struct Unapplied {
     /// Reads bring this up to date, so that writes pay nothing.
     changes: RefCell<Changes>,
-    /// Until this time, a blocked client's pop may be due that is not even in the log yet.
-    waking_until: Time,
+    /// The pops of blocked clients that are not even in the log yet.
+    pub(super) warnings: Warnings,
 }
 
 /// The keys that the entries of a log change. An index counts only while its entry is unapplied, so
@@ -53,15 +56,10 @@ struct Changes {
     buckets: Vec<Index>,
     /// The last entry that may change any key.
     any_key: Index,
+    /// The last eviction. An eviction knows its keys, and so their buckets, by the table's hash.
+    eviction: Index,
     /// The leader's latest timestamp in these entries.
     stamp_ms: u64,
-}
-
-impl Unapplied {
-    /// Records the leader's warning that blocked clients may be woken.
-    pub(super) fn on_waking(&mut self, now: Time) {
-        self.waking_until = now + WAKING_MICROS;
-    }
 }
 
 impl Changes {
@@ -78,8 +76,10 @@ impl Changes {
             // The entry may be damaged, or only on disk.
             let entry = replica.raft.entry(index).ok_or(NeedsLeader::Stale)?;
             let payload = payload_of(entry);
-            if !payload.is_empty() {
-                // An entry of another format, such as an eviction, may change any key.
+            if is_eviction(payload) {
+                self.add_eviction(index, payload);
+            } else if !payload.is_empty() {
+                // An entry of another format, such as a script's verdict, may change any key.
                 let commands = EntryView::parse(payload).map_err(|_| NeedsLeader::Stale)?;
                 self.add(index, commands);
             }
@@ -88,10 +88,17 @@ impl Changes {
         Ok(())
     }
 
+    fn add_eviction(&mut self, index: Index, entry: &[u8]) {
+        self.eviction = index;
+        for hash in evicted_hashes(entry) {
+            self.buckets[hash as usize % BUCKETS] = index;
+        }
+    }
+
     fn add(&mut self, index: Index, entry: EntryView<'_>) {
         self.stamp_ms = self.stamp_ms.max(entry.stamp_ms);
         for command in entry.chunks().flat_map(|chunk| chunk.commands()) {
-            match named_keys(command.args) {
+            match changed_keys(command.args) {
                 Some(keys) => keys.for_each(|key| self.buckets[bucket_of(key)] = index),
                 None => self.any_key = index,
             }
@@ -101,16 +108,16 @@ impl Changes {
             self.any_key = index;
         }
     }
+
+    /// Whether an entry after `applied` names this key, or another key of its bucket.
+    fn names(&self, machine: &Machine, key: &[u8], applied: Index) -> bool {
+        let is_evicted = self.eviction > applied
+            && self.buckets[machine.key_hash(key) as usize % BUCKETS] > applied;
+        is_evicted || self.buckets[bucket_of(key)] > applied
+    }
 }
 
 impl Shards {
-    /// Records that blocked clients of these shards may be woken, or that such a warning was lost.
-    pub(crate) fn on_waking(&mut self, concerns: impl Fn(ShardId) -> bool, now: Time) {
-        for replica in self.replicas.values_mut().filter(|replica| concerns(replica.shard)) {
-            replica.unapplied.on_waking(now);
-        }
-    }
-
     /// Writes the reply to a read into the empty `out`, if this node's lease allows that.
     pub(crate) fn read_by_lease(
         &self,
@@ -131,26 +138,32 @@ impl Shards {
         if end.0 > replica.applied.0 + UNAPPLIED_MAX {
             return Err(NeedsLeader::Stale);
         }
-        let may_wake_clients = now < replica.unapplied.waking_until;
+        let keys = || keys_of(spec, args).ok_or(NeedsLeader::UnsupportedCommand);
+        let warnings = &replica.unapplied.warnings;
+        let may_wake_clients =
+            warnings.is_active(now) && keys()?.any(|key| warnings.covers(key, now));
         let guard = ReadGuard::new(cx, shard, machine, may_wake_clients)?;
         guard.check_blocked_clients(args)?;
-        // The leader would evict a hot key whose reads it does not see.
-        if self.cache.settings.evicts_from(args.database()) {
-            return Err(NeedsLeader::Eviction);
-        }
         // Such a reply may depend on the leader's clock or on its access times.
         if spec.tips.contains(&"nondeterministic_output") {
             return Err(NeedsLeader::UnsupportedCommand);
         }
-        let mut keys = keys_of(spec, args).ok_or(NeedsLeader::UnsupportedCommand)?;
 
         let mut changes = replica.unapplied.changes.borrow_mut();
         changes.extend(replica, end)?;
         // An unapplied entry may be committed, and its client may have the reply already.
         if changes.any_key > replica.applied
-            || keys.any(|key| changes.buckets[bucket_of(key)] > replica.applied)
+            || keys()?.any(|key| changes.names(machine, key, replica.applied))
         {
             return Err(NeedsLeader::Stale);
+        }
+        // The leader would evict a hot key whose reads it does not see.
+        let database = args.database();
+        if self.cache.settings.counts_uses_in(database)
+            && replica.lead.is_none()
+            && spec.uses_keys()
+        {
+            self.note_leased_uses(cx, shard, machine, database, keys()?)?;
         }
 
         let now_ms = self.estimated_clock_ms(cx, replica, machine)?.max(changes.stamp_ms);
@@ -181,11 +194,15 @@ impl Shards {
     }
 }
 
-/// The keys of a command, unless the command may use others, or another database.
-pub(super) fn named_keys(args: Args<'_>) -> Option<impl Iterator<Item = &[u8]>> {
-    keys_of(resolve(args).ok()?, args)
+/// The keys that a command of the log may change; `None` if these may be any keys.
+pub(super) fn changed_keys(args: Args<'_>) -> Option<impl Iterator<Item = &[u8]>> {
+    // Every replica refuses the writes of such a script.
+    let is_read_only = ScriptCall::forbids_writes(args);
+    let keys = if is_read_only { None } else { Some(keys_of(resolve(args).ok()?, args)?) };
+    Some(keys.into_iter().flatten())
 }
 
+/// The keys of a command, unless the command may use others, or another database.
 fn keys_of<'a>(spec: &'a Spec, args: Args<'a>) -> Option<impl Iterator<Item = &'a [u8]>> {
     if spec.route != Route::Keyed || !spec.has_keys() {
         return None;
@@ -202,7 +219,7 @@ fn keys_of<'a>(spec: &'a Spec, args: Args<'a>) -> Option<impl Iterator<Item = &'
     Some(keys.map(|(_, key)| key))
 }
 
-fn bucket_of(key: &[u8]) -> usize {
+pub(super) fn bucket_of(key: &[u8]) -> usize {
     xxh3_64(key) as usize % BUCKETS
 }
 
@@ -241,6 +258,21 @@ mod tests {
         assert!(is_leased(&host));
         host.node.shards.on_waking(|shard| shard == SHARD, host.now.time);
         assert!(!is_leased(&host));
+    }
+
+    #[test]
+    fn an_unapplied_eviction_leaves_only_its_keys_to_the_leader() {
+        for (victim, is_served) in [("c", false), ("{c}other", true)] {
+            let mut host = holder();
+            host.ask(&format!("RPUSH {victim} {}", "x".repeat(20_000)));
+            let before = host.node.shards.replicas.get(SHARD).expect("it exists").applied;
+            host.ask("FLOTILLA CACHE DATABASE 0 10000");
+            host.wait(200_000);
+            let replica = host.node.shards.replicas.get_mut(SHARD).expect("it exists");
+            assert_eq!(replica.machine().map(Machine::evicted), Some(1));
+            replica.applied = before;
+            assert_eq!(is_leased(&host), is_served, "{victim}");
+        }
     }
 
     #[test]

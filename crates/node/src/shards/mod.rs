@@ -26,6 +26,7 @@ pub(crate) mod retired;
 mod round_trips;
 mod slow_leader;
 pub(crate) mod snapshots;
+mod wake_warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 

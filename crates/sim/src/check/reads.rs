@@ -76,6 +76,7 @@ impl Reads {
             let waiting = LeasedReply { args: args.into(), slot, clock_ms, bytes: bytes.to_vec() };
             self.leased.entry(self.committed.0).or_default().push(waiting);
         }
+        check_locks(reply)?;
         compare(reply)
     }
 
@@ -83,7 +84,7 @@ impl Reads {
     pub(super) fn on_applied(&mut self, table: &Machine) -> Result<u64, String> {
         let replies = self.leased.remove(&table.applied_index()).unwrap_or_default();
         for reply in &replies {
-            compare(Reply {
+            let reply = Reply {
                 read: ReadId::Leased,
                 args: reply.args.as_args(),
                 slot: reply.slot,
@@ -91,7 +92,12 @@ impl Reads {
                 table,
                 is_of_leader: false,
                 bytes: &reply.bytes,
-            })?;
+            };
+            // A long read-only script in the missing entries locks keys too, but changes none.
+            if table.queued_transactions().next().is_some() {
+                check_locks(reply)?;
+            }
+            compare(reply)?;
         }
         Ok(replies.len() as u64)
     }
@@ -105,19 +111,27 @@ impl Reads {
     }
 }
 
+fn failure(reply: Reply<'_>, wrong: &str) -> Result<(), String> {
+    let Reply { read, args, table, .. } = reply;
+    let words = args.iter().collect::<Vec<_>>().join(&b' ');
+    let index = table.applied_index();
+    Err(format!("{read:?} of {} after entry {index}: {wrong}", words.escape_ascii()))
+}
+
+/// Only the leader's queues may serve a read of a locked key.
+fn check_locks(reply: Reply<'_>) -> Result<(), String> {
+    let Reply { args, slot, table, is_of_leader, .. } = reply;
+    if !is_of_leader && table.has_lock_conflict((0, 0), args, slot, u64::MAX) {
+        return failure(reply, "the key is locked");
+    }
+    Ok(())
+}
+
 /// Compares a reply with a plain read of its table.
 fn compare(reply: Reply<'_>) -> Result<(), String> {
-    let Reply { read, args, slot, clock_ms, table, is_of_leader, bytes } = reply;
-    let failure = |wrong: &str| {
-        let words = args.iter().collect::<Vec<_>>().join(&b' ');
-        let index = table.applied_index();
-        Err(format!("{read:?} of {} after entry {index}: {wrong}", words.escape_ascii()))
-    };
-    if !is_of_leader && table.has_lock_conflict((0, 0), args, slot, u64::MAX) {
-        return failure("the key is locked");
-    }
+    let Reply { args, slot, clock_ms, table, is_of_leader, bytes, .. } = reply;
     if !is_of_leader && table.expiring_by(clock_ms).is_read_by(args) {
-        return failure("the key has expired");
+        return failure(reply, "the key has expired");
     }
     // A leader also refuses reads, for their size or for an old map.
     let is_refused = is_of_leader && bytes.first().is_none_or(|first| *first == b'-');
@@ -129,7 +143,10 @@ fn compare(reply: Reply<'_>) -> Result<(), String> {
     if bytes == expected {
         return Ok(());
     }
-    failure(&format!("the reply is {}, not {}", bytes.escape_ascii(), expected.escape_ascii()))
+    failure(
+        reply,
+        &format!("the reply is {}, not {}", bytes.escape_ascii(), expected.escape_ascii()),
+    )
 }
 
 /// Whether a second read must have the same reply. Internal reads, as of a move, take their pages.

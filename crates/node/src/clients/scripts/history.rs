@@ -13,6 +13,7 @@ use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
 use super::key_names::may_use_undeclared_keys;
+use super::read_only::only_reads;
 use crate::small_map::SmallMap;
 
 /// A text up to this many bytes is always sent.
@@ -42,6 +43,8 @@ struct TextHistory {
     /// Whether the text was searched for undeclared keys.
     is_searched: bool,
     habits: Habits,
+    /// Whether the text shows that the script can't write, once the text was searched for that.
+    only_reads: Option<bool>,
     /// The shard that has last run the script.
     last_shard: Option<ShardId>,
     /// When each shard last used the text, and whether it did so from its cache.
@@ -124,6 +127,11 @@ impl History {
         if !std::mem::replace(&mut known.is_searched, true) {
             known.uses_undeclared_keys |= call.text.is_some_and(may_use_undeclared_keys);
         }
+    }
+
+    /// Whether a script's text shows that the script can't write. Searches the text once.
+    pub(super) fn only_reads(&mut self, call: &ScriptCall<'_>) -> bool {
+        *self.entry(call.sha1).only_reads.get_or_insert_with(|| call.text.is_some_and(only_reads))
     }
 
     /// Records a run without a restart, which was sent at `at`.

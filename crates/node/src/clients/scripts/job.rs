@@ -378,6 +378,11 @@ impl Encoder<'_> {
         if self.view.cx.data_shards.len() > 1 {
             self.history.record_text(&call);
         }
+        // Lease holders go on reading beside a call that may not write (P37).
+        if self.view.cx.has_read_leases == Some(true) && !call.is_read_only {
+            call.is_read_only =
+                script.flags.is_some_and(|flags| flags.no_writes) || self.history.only_reads(&call);
+        }
         let mut environment =
             CallEnvironment::new(self.view, &call, habits, script.flags, &[shard]);
         if self.run.texts.is_empty() {

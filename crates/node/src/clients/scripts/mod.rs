@@ -31,6 +31,7 @@ mod job;
 mod key_names;
 mod kills;
 mod plan;
+mod read_only;
 #[cfg(test)]
 mod tests;
 

@@ -11,23 +11,21 @@
 use flotilla_kv::Args;
 use flotilla_kv::entry::Chunk;
 use flotilla_raft::{Index, ReplicaId, Time};
+use flotilla_shard::Gate;
 use smallvec::SmallVec;
 
 use crate::context::Context;
-use crate::shards::leased_reads::{WAKING_MICROS, named_keys};
+use crate::shards::leased_reads::changed_keys;
 use crate::shards::replica::{Replica, State};
 use crate::transport::codec::Control;
-
-/// The leader repeats its warning this often, so that a delayed repeat still arrives in time.
-const WARNING_INTERVAL_MICROS: u64 = WAKING_MICROS / 4;
 
 /// The entries of a term that may wake blocked clients.
 #[derive(Debug, Default)]
 pub(super) struct Waking {
     /// The last entry that may wake a blocked client.
     last: Index,
-    /// Lease holders need no further warning before this time.
-    warned_until: Time,
+    /// The replicas that have got the recent warnings.
+    warned: Vec<ReplicaId>,
     /// The last entry that a follower may commit early.
     pub(super) last_early: Index,
 }
@@ -71,7 +69,7 @@ impl Replica {
         }
         let may_wake = |args: Args<'_>| {
             // A script, for example, may push to any key.
-            let Some(keys) = named_keys(args) else { return true };
+            let Some(keys) = changed_keys(args) else { return true };
             let mut keys = keys.filter_map(|key| machine.awaited_key(args.database(), key));
             keys.any(|key| lead.wakeups.is_awaited(key))
         };
@@ -85,20 +83,33 @@ impl Replica {
         }
     }
 
-    /// Tells the lease holders to leave the reads of queues to the leader. A warning expires, so
-    /// the leader repeats it until the push is applied and no element is reserved.
+    /// Tells the lease holders to leave the keys of blocked clients to the leader. A warning
+    /// expires, so the leader repeats it until the push is applied and no element is reserved.
     pub(in crate::shards) fn warn_holders(&mut self, cx: &mut Context, now: Time) {
         let Some(lead) = &mut self.lead else { return };
         let is_waking = lead.waking.last > self.applied || !lead.wakeups.reservations.is_empty();
         let has_leases = self.raft.configuration().lease > 0;
-        if !is_waking || !has_leases || now < lead.waking.warned_until {
+        if !is_waking || !has_leases {
             return;
         }
-        lead.waking.warned_until = now + WARNING_INTERVAL_MICROS;
+        let members = self.raft.configuration().members();
+        if members != lead.waking.warned {
+            lead.waking.warned.clone_from(&members);
+            lead.wakeups.blocked_keys.forget_warnings();
+        }
+        let buckets = lead.wakeups.blocked_keys.take_unwarned(now);
+        if buckets.is_empty() {
+            return;
+        }
         // The leader's own leased reads bypass its reservations too.
-        self.unapplied.on_waking(now);
-        for node in cx.linked_nodes() {
-            cx.queue_control(node, &Control::Waking(self.shard));
+        self.unapplied.warnings.add(&buckets, now);
+        let warning = if cx.has(Gate::LeaseReports) {
+            Control::WakingKeys(self.shard, buckets)
+        } else {
+            Control::Waking(self.shard)
+        };
+        for node in members.into_iter().filter_map(|id| self.node_of(id)) {
+            cx.queue_control(node, &warning);
         }
     }
 }

@@ -32,6 +32,7 @@ use crate::event::Now;
 use crate::shards::Shards;
 use crate::shards::offload::TableChange;
 use crate::shards::replica::{Replica, State};
+use crate::shards::wake_warnings::BlockedKeys;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{
     BlockedId, LinkError, PacketKind, WakeupItem, WakeupItems, WakeupMessage, put_wakeup,
@@ -74,6 +75,8 @@ pub(crate) struct WakeupRegistry {
     after_early_commit: VecDeque<(Index, BlockedClient)>,
     /// The number of checks so far.
     checks: u64,
+    /// All keys of the registered commands, for the warnings to lease holders.
+    pub(super) blocked_keys: BlockedKeys,
     pub(crate) reservations: Reservations,
 }
 
@@ -158,6 +161,7 @@ impl WakeupRegistry {
         let (state, is_extended) = (Wait::Blocked, false);
         let registration = Registration { args, keys, claim, first_check, state, is_extended };
         let is_error = is_first && registration.meets_wrong_type(machine);
+        self.blocked_keys.add(registration.args.as_args());
         self.all.insert(client, registration);
         is_error
     }
@@ -175,6 +179,7 @@ impl WakeupRegistry {
     fn remove(&mut self, client: BlockedClient, mut unawait: impl FnMut(AwaitedKey)) {
         self.set_state(client, Wait::Over);
         let Some(registration) = self.all.remove(&client) else { return };
+        self.blocked_keys.remove(registration.args.as_args());
         self.claimers.remove(&client);
         for (key, _) in registration.keys {
             if let Some(consumers) = self.consumers.get_mut(&key) {

@@ -1,6 +1,6 @@
 //! Messages about the cluster's nodes: addresses, joins, stops, leases, long reads, and reports.
 //!
-//! These messages are rare and small, so the body of a packet is the JSON of one [`Control`].
+//! These messages are rare or batched, so the body of a packet is the JSON of one [`Control`].
 //! From feature level 4 on, the regular ones travel in a [`super::pulse`] instead.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,8 +35,13 @@ pub(crate) enum Control {
     LongRead(ShardId),
     /// A long value is on its way, and turns may take this many microseconds.
     LongTurns(u64),
-    /// The next entries of this shard may wake blocked clients; only with read leases.
+    /// The next entries of this shard may wake blocked clients; with read leases at level 3.
     Waking(ShardId),
+    /// The same from level 4 on, with the hash buckets of those clients' keys (P37).
+    WakingKeys(ShardId, Vec<u16>),
+    /// The hashes of the keys that the sender has read by its lease in a shard and a database, for
+    /// the leader's eviction; from level 4 on (P27).
+    Uses(ShardId, u8, Vec<u64>),
     /// The bytes of keys that the sender has room for in each of these shards, which the receiver
     /// leads; only while keys may be evicted (P27).
     Allowances(Vec<(ShardId, u64)>),

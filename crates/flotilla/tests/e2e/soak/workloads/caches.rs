@@ -69,6 +69,10 @@ fn read_elsewhere(session: &mut Session, ledger: &Ledger) -> Outcome {
     let mut reader = session.another();
     reader.connect()?;
     ledger.count("read", || session.run("HINCRBY counts read 1"))?;
+    // A lease holder reads beside a read-only script, and must still see the write before it.
+    if let Some(verb) = *session.random.pick(&[Some("EVAL"), Some("EVAL_RO"), None, None]) {
+        session.run_with(verb, "return redis.call('HLEN', KEYS[1])", "1 counts")?;
+    }
     let (written, read) =
         (ledger.counts()["read"].least, number(&reader.run("HGET counts read")?)?);
     claim!(read >= written, "{} reads {read} after a write of {written}", reader.address);

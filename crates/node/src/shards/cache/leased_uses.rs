@@ -1,0 +1,86 @@
+//! Tells the leaders which keys this node has read by its leases (P27, P37).
+//!
+//! A leader ranks keys by their uses, and would evict a hot key that only followers read. So a
+//! follower collects the hashes of those keys, and reports them in batches. No client waits for a
+//! report, and a lost report only makes its keys look colder.
+
+use std::collections::BTreeMap;
+
+use flotilla_kv::Machine;
+use flotilla_raft::Time;
+use flotilla_shard::{Gate, ShardId};
+
+use crate::context::Context;
+use crate::shards::Shards;
+use crate::shards::read_guard::NeedsLeader;
+use crate::shards::replica::Replica;
+use crate::transport::codec::Control;
+
+/// A use waits this long for further ones, unless [`BATCH_USES`] are there earlier.
+const DELAY_MICROS: u64 = 20_000;
+const BATCH_USES: usize = 1_024;
+/// With this many unreported uses, further reads go to their leaders.
+const USES_MAX: usize = 16 * BATCH_USES;
+
+/// The uses of keys that their leaders don't know yet.
+#[derive(Debug)]
+pub(super) struct LeasedUses {
+    /// The hashes of the keys, by shard and database.
+    hashes: BTreeMap<(ShardId, u8), Vec<u64>>,
+    count: usize,
+    /// The time of the next report.
+    pub(super) due_at: Time,
+}
+
+impl Default for LeasedUses {
+    fn default() -> Self {
+        Self { hashes: BTreeMap::new(), count: 0, due_at: Time::NEVER }
+    }
+}
+
+impl Shards {
+    /// Records a follower's leased read of these keys. Fails if the leader can't be told.
+    pub(in crate::shards) fn note_leased_uses<'a>(
+        &self,
+        cx: &Context,
+        shard: ShardId,
+        machine: &Machine,
+        database: u8,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<(), NeedsLeader> {
+        let mut uses = self.cache.leased_uses.borrow_mut();
+        if !cx.has(Gate::LeaseReports) || uses.count >= USES_MAX {
+            return Err(NeedsLeader::Eviction);
+        }
+        // A miss is no use, as at the leader.
+        for key in keys.filter(|key| machine.contains_key(database, key)) {
+            uses.hashes.entry((shard, database)).or_default().push(machine.key_hash(key));
+            uses.count += 1;
+            let delay = if uses.count < BATCH_USES { DELAY_MICROS } else { 0 };
+            uses.due_at = uses.due_at.min(cx.last_now.time + delay);
+        }
+        Ok(())
+    }
+
+    /// Sends the collected uses to the leaders, if a report is due.
+    pub(crate) fn report_uses(&mut self, cx: &mut Context, now: Time) {
+        if now < self.cache.leased_uses.get_mut().due_at {
+            return;
+        }
+        for ((shard, database), mut hashes) in self.cache.leased_uses.take().hashes {
+            // The leader, too, counts uses in quick succession once.
+            hashes.sort_unstable();
+            hashes.dedup();
+            if let Some((_, leader)) = self.target_of(cx, shard) {
+                cx.queue_control(leader, &Control::Uses(shard, database, hashes));
+            }
+        }
+    }
+
+    /// Counts the uses that a follower has reported.
+    pub(crate) fn on_uses(&self, shard: ShardId, database: u8, hashes: &[u64]) {
+        if let Some(machine) = self.replicas.get(shard).and_then(Replica::machine) {
+            machine.note_uses(database, hashes);
+        }
+    }
+}
