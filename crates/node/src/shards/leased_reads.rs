@@ -3,8 +3,10 @@
 //! While a replica holds a lease, its *log* has every committed entry. Its *table* may lack the
 //! last entries, and a follower can't tell which of those are committed. So the replica notes the
 //! keys that the unapplied entries name, and answers only reads of other keys. For example, with
-//! `SET a 1` unapplied, `GET b` is answered here, and `GET a` goes to the leader. A read-only script
-//! changes no key, an eviction changes the keys that it lists, and any other script may change all.
+//! `SET a 1` unapplied, `GET b` is answered here, and `GET a` goes to the leader.
+//!
+//! A read-only script changes no key, and any other script may change all keys. An eviction changes
+//! the keys that it lists.
 //!
 //! Invariant: a leased read has the reply that the table would give after all committed entries.
 //! [`ReadGuard`] adds the rules that leased reads share with follower reads.
