@@ -7,7 +7,7 @@ use super::Machine;
 use super::groups::Group;
 use crate::args::Args;
 use crate::command::{Role, Spec, entry_of};
-use crate::entry::{ChunkCommand, WHOLE_SHARD};
+use crate::entry::{Chunk, ChunkCommand, WHOLE_SHARD};
 use crate::execute::home_call::{ShardDumps, commands_of};
 use crate::execute::transaction_commands::{attempted_watch, begun_by, watcher_in};
 use crate::keyspace::Watcher;
@@ -71,6 +71,27 @@ impl Machine {
             }
         }
         keys > 1 && prepared < changed
+    }
+
+    /// Whether a queued command other than a read-only script may lock a key of this read.
+    #[doc(hidden)]
+    pub fn is_locked_for_change(&self, read: Args<'_>) -> bool {
+        let Some(lock_queue) = self.state.lock_queue() else { return false };
+        let Some(spec) = entry_of(read) else { return false };
+        let locked_key = |(_, key)| self.state.keyspace.locked_key(slot_of(key).0, key);
+        let keys: Vec<_> = spec.keys(read).into_iter().flatten().map(locked_key).collect();
+        lock_queue.groups().any(|group| {
+            let chunk = Chunk::validated(group);
+            let rest: Group<'_> =
+                chunk.commands().filter(|it| !ScriptCall::forbids_writes(it.args)).collect();
+            if rest.is_empty() {
+                return false;
+            }
+            let locks = locks_of(&self.state, &self.ownership.owned, (0, 0), &rest, self.clock_ms);
+            // A script can write keys that it does not declare.
+            let has_script = rest.iter().any(|command| is_script(command.args));
+            has_script || locks.whole || keys.iter().any(|key| locks.has(*key))
+        })
     }
 
     /// The position at the end of the lock queue; `None` if the queue is empty.

@@ -29,7 +29,7 @@ const OWN_BYTES_MAX: usize = 4 << 10;
 /// The kind and the keys of commands. Commands with equal values may share a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BatchKey {
-    /// Each shard executes its own commands, on keys of these slots.
+    /// Each shard executes its own commands, whose first keys have these slots.
     Split(Vec<u16>),
     /// The commands run in their home, on these declared keys.
     Call(Keys),

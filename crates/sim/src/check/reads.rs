@@ -94,7 +94,9 @@ impl Reads {
                 bytes: &reply.bytes,
             };
             // A long read-only script in the missing entries locks keys too, but changes none.
-            if table.queued_transactions().next().is_some() {
+            if table.queued_transactions().next().is_some()
+                || table.is_locked_for_change(reply.args)
+            {
                 check_locks(reply)?;
             }
             compare(reply)?;
