@@ -12,8 +12,8 @@
 //!
 //! # Invariants
 //! - During a loan, the lane does not poll, read or write the socket.
-//! - While a socket is recalled, replies wait in the outbox, where the node's limits count them.
-//!   The thread's unsent bytes then go in front of those replies.
+//! - While a socket is recalled, replies wait in the outbox. The thread's unsent bytes then go in
+//!   front of them, and the node's limits count what the socket refuses.
 //! - A loan counts as unsent bytes, so a close and a stop wait for the socket's return.
 
 use std::sync::Arc;
@@ -254,8 +254,11 @@ impl Network {
         let Some(connection) = self.connections[at].as_mut() else { return };
         assert_eq!(connection.loan, Loan::Recalled, "a thread returns only recalled sockets");
         connection.loan = Loan::None;
-        connection.encryption = encryption;
-        connection.outbox.prepend(unsent);
+        // A write to a socket that was shut down would fail, and end its linger.
+        if connection.phase != Phase::Lingering {
+            connection.encryption = encryption;
+            connection.outbox.prepend(unsent);
+        }
         // The next poll reports the bytes, or the end, that the thread has not read.
         match self.readiness.add(&*connection.socket, token(at)) {
             Ok(()) => self.write(at),

@@ -99,7 +99,8 @@ impl Network {
                 None => connection.shut_down(),
             }
         } else {
-            if unsent > 0 || connection.reported_unsent > 0 {
+            // Before the socket is back, no write has shown that its client is slow.
+            if connection.loan == Loan::None && (unsent > 0 || connection.reported_unsent > 0) {
                 self.notify_unsent(at, matches!(result, Ok(true)));
             }
             self.notify_congestion(at);

@@ -90,6 +90,17 @@ fn slow_reader_gets_back_pressure_and_all_replies_in_order() {
 }
 
 #[test]
+fn long_reply_does_not_count_as_unsent_before_the_lane_has_tried_it() {
+    let (mut world, client) = lent();
+    world.network.send(FIRST, vec![0; LENT_REPLY_BYTES_MAX + 1]);
+    world.network.flush_clients();
+    let connection = world.network.connections[0].as_ref().expect("the client is connected");
+    assert_eq!((connection.loan, connection.reported_unsent), (Loan::Recalled, 0));
+    world.network.close(FIRST);
+    assert_eq!(world.read_to_end(client).len(), LENT_REPLY_BYTES_MAX + 2);
+}
+
+#[test]
 fn half_closed_client_gets_its_reply() {
     let (mut world, mut client) = lent();
     client.write_all(b"GET").expect("the socket is open");
