@@ -49,7 +49,12 @@ impl Splitting {
         if nodes != self.nodes || is_leaving {
             (self.nodes, self.since) = (nodes, cx.last_now.time);
         }
-        self.target = self.choose_target(env, sharding);
+        let target = self.choose_target(env, sharding);
+        // A disk that is full for a moment must not split the cluster for good.
+        if self.target.is_some() && target > self.target {
+            self.since = env.cx.last_now.time;
+        }
+        self.target = target;
         if let Some(target) = self.target
             && !is_leaving
             && self.wait_ms(env.cx, sharding) == 0
