@@ -186,13 +186,17 @@ impl Planner<'_> {
         Some(format!("-MOVED {slot} {ip}:{port}\r\n").into_bytes())
     }
 
-    /// Whether a slot's primary may have a newer map, by which it would send a client back.
+    /// Whether a slot's primary may have another view, by which it would send a client back.
     fn may_have_new_primary(self, slot: Slot) -> bool {
         let Some(map) = &self.cx.map else { return false };
         let next = self.cx.next_map.as_ref();
         let Some(share) = self.cx.share_of(slot) else {
             return next.is_some_and(|next| next.owner(slot) != map.owner(slot));
         };
+        // The leader may not know yet that this node has given up its share.
+        if share.node == self.cx.me {
+            return true;
+        }
         // A move of other slots, or of a replica, shifts the shares too.
         next.is_some_and(|next| next.epoch() != map.epoch())
             || self.cx.members.placement(share.shard).is_some_and(|it| it.goal.is_some())

@@ -78,6 +78,7 @@ impl Vitals {
         let lagging_now = self.leads.values().map(|lead| &lead.behind);
         let lagging_before = old.leads.values().map(|lead| &lead.behind);
         self.unfit != old.unfit
+            || self.hung_sync_micros.is_some() != old.hung_sync_micros.is_some()
             || self.is_scanned != old.is_scanned
             || self.shortages.len() != old.shortages.len()
             || !self.links.keys().eq(old.links.keys())

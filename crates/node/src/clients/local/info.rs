@@ -2,7 +2,7 @@
 //!
 //! The reply includes only the fields that the node can report truthfully. `# Keyspace` counts the
 //! keys of this node's own replicas. The cluster port counts only this node's slots, so the sum
-//! over all leaders is the total; the plain port counts all local replicas.
+//! over all primaries is the total; the plain port counts all local replicas.
 
 use std::fmt::Write;
 
