@@ -18,8 +18,6 @@
 use smallvec::SmallVec;
 
 use crate::args::{Args, ArgsBuf, encoded_len};
-use crate::command::{Route, entry_of};
-use crate::scope::SlotSet;
 
 const NAME: &[u8] = b"FLOTILLA";
 
@@ -165,16 +163,21 @@ impl Internal {
     /// Whether `args` are this command, in any case.
     #[inline]
     pub(crate) fn matches(self, args: Args<'_>) -> bool {
-        let Some(name) = args.name().filter(|name| name.len() == NAME.len()) else { return false };
-        // The verb comes first, since it tells the internal commands apart.
-        args.first().is_some_and(|verb| verb.eq_ignore_ascii_case(Self::VERBS[self as usize]))
-            && name.eq_ignore_ascii_case(NAME)
+        self.matches_by(args, <[u8]>::eq_ignore_ascii_case)
     }
 
     /// Whether `args` are this command, spelled as nodes spell it.
     #[inline]
     pub(crate) fn matches_exactly(self, args: Args<'_>) -> bool {
-        args.name() == Some(NAME) && args.first() == Some(Self::VERBS[self as usize])
+        self.matches_by(args, <[u8]>::eq)
+    }
+
+    #[inline]
+    fn matches_by(self, args: Args<'_>, is_same: impl Fn(&[u8], &[u8]) -> bool) -> bool {
+        let Some(name) = args.name().filter(|name| name.len() == NAME.len()) else { return false };
+        // The verb comes first, since it tells the internal commands apart.
+        args.first().is_some_and(|verb| is_same(verb, Self::VERBS[self as usize]))
+            && is_same(name, NAME)
     }
 
     /// Builds the command for one key of a database.
@@ -197,22 +200,6 @@ impl Internal {
 /// Builds `LASTID`, which reports the end of a stream.
 pub fn last_id(database: u8, key: &[u8]) -> ArgsBuf {
     Internal::LastId.encode_with_key(database, key)
-}
-
-/// Limits `DBSIZE`, `KEYS`, `RANDOMKEY` or `SCAN` to some slots, of which there must be one.
-/// Returns `None` for any other command. Needs feature level 4.
-pub fn within_slots(args: Args<'_>, slots: &SlotSet) -> Option<ArgsBuf> {
-    let spec = entry_of(args)?;
-    let slots = slots.to_text();
-    if spec.route == Route::Scan {
-        let mut scan = ArgsBuf::from(args);
-        scan.push(b"SLOTS");
-        scan.push(slots.as_bytes());
-        return Some(scan);
-    }
-    let limited = Internal::decode(format!("{}_in", spec.name).as_bytes())?;
-    let arguments = [slots.as_bytes()].into_iter().chain(args.iter().skip(1));
-    Some(limited.encode(arguments).with_context_of(args))
 }
 
 /// Builds `VERSIONS`, which reports the versions of the cluster's documents.

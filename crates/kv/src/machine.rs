@@ -267,7 +267,7 @@ impl Machine {
 
     /// Each database that has keys, with its numbers of keys and of expiring keys in some slots.
     #[doc(hidden)]
-    pub fn key_counts_in(&self, slots: &crate::SlotSet) -> Vec<(u8, (u64, u64))> {
+    pub fn key_counts_in(&self, slots: &SlotSet) -> Vec<(u8, (u64, u64))> {
         let keyspace = &self.state.keyspace;
         keyspace.used_databases().map(|it| (it, keyspace.len_in(it, slots))).collect()
     }

@@ -327,7 +327,8 @@ mod tests {
                 for i = 1, 50 do list[i], map['k' .. i] = i, i end
                 redis.register_function('write', function(_, args) {change} return 1 end)
                 redis.register_function('read', function()
-                    return cjson.encode {{n, list, map, letters(), not getmetatable(list), #padding}}
+                    return cjson.encode {{n, list, map, letters(),
+                        not getmetatable(list), #padding}}
                 end)"
             );
             let mut call = |function, argument: u8| {

@@ -8,10 +8,12 @@ use flotilla_resp::encode;
 use super::generic::whole;
 use super::transactions::two_phase;
 use super::{NODE, backlog, documents, feeds};
+use crate::args::{Args, ArgsBuf};
 use crate::command::{Combine, Cost, Merge, Role, Route, Run, Spec, find};
 use crate::compat::{Names, with_released_fields};
 use crate::execute::{compound, home_call, lending, read_batch};
 use crate::internal::Internal;
+use crate::scope::SlotSet;
 
 const COMPOUND: Spec = Spec {
     arity: -4,
@@ -228,5 +230,23 @@ impl Internal {
             Internal::VERBS.iter().map(|verb| row(verb).expect("each verb has a row")).collect()
         });
         ROWS[self as usize]
+    }
+}
+
+impl Spec {
+    /// Limits `DBSIZE`, `KEYS`, `RANDOMKEY` or `SCAN` to some slots, of which there must be one.
+    /// Returns `None` for any other command. Needs feature level 4.
+    #[doc(hidden)]
+    pub fn within_slots(&self, args: Args<'_>, slots: &SlotSet) -> Option<ArgsBuf> {
+        let slots = slots.to_text();
+        if self.route == Route::Scan {
+            let mut scan = ArgsBuf::from(args);
+            scan.push(b"SLOTS");
+            scan.push(slots.as_bytes());
+            return Some(scan);
+        }
+        let limited = Internal::decode(format!("{}_in", self.name).as_bytes())?;
+        let arguments = [slots.as_bytes()].into_iter().chain(args.iter().skip(1));
+        Some(limited.encode(arguments).with_context_of(args))
     }
 }

@@ -3,10 +3,9 @@
 
 use flotilla_kv::SlotSet;
 use flotilla_kv::args::{Args, ArgsBuf};
-use flotilla_kv::command::Merge;
+use flotilla_kv::command::{Merge, entry_of};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::cursor as parse_cursor;
-use flotilla_kv::internal::within_slots;
 use flotilla_kv::keyspace::ScanPosition;
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, SLOTS, ShardId, Slot, SlotMap};
@@ -62,7 +61,7 @@ impl<'a> Planner<'a> {
     fn limited(self, args: Args<'_>, slots: &SlotSet) -> ArgsBuf {
         if slots.len() < usize::from(SLOTS)
             && self.cx.has(Gate::SlotShares)
-            && let Some(limited) = within_slots(args, slots)
+            && let Some(limited) = entry_of(args).and_then(|spec| spec.within_slots(args, slots))
         {
             return limited;
         }

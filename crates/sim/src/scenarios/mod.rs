@@ -8,8 +8,6 @@ mod costs;
 mod delays;
 mod growth;
 mod idle;
-#[cfg(test)]
-mod leased_mixes;
 mod locks;
 mod membership;
 mod planning;

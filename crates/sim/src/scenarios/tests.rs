@@ -2,6 +2,7 @@
 
 mod cluster_scans;
 mod dead_links;
+mod leased_mixes;
 mod sick_holders;
 mod slot_shares;
 mod splits;

@@ -1,7 +1,7 @@
 //! Commands on a shard's whole keyspace: counting, listing and removing all keys.
 //!
-//! Each read also has a form for [some slots](crate::internal::within_slots), with which a node
-//! answers a cluster client for its share of a shard.
+//! Each read also has a form for [some slots](crate::command::Spec::within_slots), with which a
+//! node answers a cluster client for its share of a shard.
 
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;

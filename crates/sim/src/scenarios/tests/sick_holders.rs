@@ -2,9 +2,9 @@
 
 use flotilla_shard::ShardId;
 
+use super::family_with;
 use crate::check::verdict;
 use crate::clock::{MILLI, Micros, SECOND};
-use crate::families::family_with;
 use crate::family::LOCKS;
 use crate::features::Features;
 use crate::scenarios::conversation::Conversation;

@@ -2,12 +2,12 @@
 
 use flotilla_resp::Value;
 
-use super::conversation::Conversation;
-use super::round_trips::distant_world;
+use super::family_with;
 use crate::clock::MILLI;
-use crate::families::family_with;
 use crate::family::LOCKS;
 use crate::features::Features;
+use crate::scenarios::conversation::Conversation;
+use crate::scenarios::round_trips::distant_world;
 use crate::world::World;
 
 const READS: [&[&str]; 3] = [&["GET", "page"], &["EXISTS", "page"], &["ZSCORE", "board", "ann"]];
