@@ -1,4 +1,4 @@
-//! The flags for the log, the timeouts, the threads and the owner's way back, which every node takes.
+//! Every node's flags for the log, the timeouts, the threads and the owner's way back.
 
 use std::ops::RangeInclusive;
 

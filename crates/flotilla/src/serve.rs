@@ -204,8 +204,10 @@ mod tests {
         let mut swept = 0;
         for arg in serve.get_arguments().filter(|it| !it.is_hide_set()) {
             let name = arg.get_long().context("serve has only flags")?;
-            // The table's rows have a sweep of their own. Ports and signals need real processes.
-            if Setting::find(name).is_some() || name.ends_with("port") || name == "stop-wait" {
+            // The table's rows have a sweep of their own.
+            let needs_processes =
+                name.ends_with("port") || ["stop-wait", "io-threads"].contains(&name);
+            if Setting::find(name).is_some() || needs_processes {
                 continue;
             }
             let mut parser = clap::Command::new("serve").arg(

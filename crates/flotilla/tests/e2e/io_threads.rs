@@ -18,6 +18,19 @@ fn threads_serve_many_tls_clients_and_no_single_one() {
     serve_crowd(true);
 }
 
+#[test]
+fn node_serves_with_the_fewest_and_the_most_threads() {
+    for flag in ["--io-threads=1", "--io-threads=256"] {
+        let mut cluster = Cluster::of_one(&[flag, "--io-threads-always-active"]).start();
+        let connect = |_| Login::default().connect(&cluster.address(1), PATIENCE).expect(flag);
+        let mut crowd: Vec<Client> = (0..CLIENTS).map(connect).collect();
+        for round in 1..=3 {
+            count_together(&mut crowd, round);
+        }
+        cluster.stop(1);
+    }
+}
+
 fn serve_crowd(has_tls: bool) {
     let mut cluster = Cluster::of_one(&["--io-threads=3"]);
     let login = if has_tls { cluster.secure() } else { Login::default() };
