@@ -71,6 +71,14 @@ impl Context {
         })
     }
 
+    /// Ends the time without a majority, if this node hears one. The health's ticks alone would
+    /// miss a link that lasts only for a moment.
+    pub(crate) fn note_contact(&mut self, now: Time) {
+        if self.health.without_majority.micros > Some(0) && self.hears_a_majority(now) {
+            self.health.without_majority.micros = Some(0);
+        }
+    }
+
     /// The links on which this node hears a peer, but the peer does not hear this node.
     pub(crate) fn one_way_links(&self, now: Time) -> Vec<Finding> {
         if !self.has(Gate::HealthReports) {

@@ -114,6 +114,7 @@ impl DocumentState {
         message: LeaseMessage,
         now: Time,
     ) {
+        cx.note_contact(now);
         // While meta's voters renew the leases, the grants of other nodes are only a reserve.
         let is_routine = cx.has(Gate::Pulses) && self.lease.is_routine(from, message, now);
         let meta = cx.members.voters_of(META);
