@@ -1,11 +1,10 @@
 """Measures the CPU time of a server's busiest thread, without and with IO threads.
 
 That time limits the rate on a machine with a core for each thread. The data lies in memory.
-Needs Linux and `openssl`.
+Needs Linux, `openssl` and redis-py.
 """
 
 import argparse
-import json
 import socket
 import subprocess
 import time
@@ -17,12 +16,15 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
+from redis import Redis
+
 HOST = "127.0.0.1"
+WARMUP_COMMANDS = 20_000
 
 
 def make_certificate(directory: str) -> None:
     """Writes a self-signed certificate and its key."""
-    words = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key -out certificate -subj /CN=node"
+    words = "openssl req -x509 -newkey ed25519 -nodes -keyout key -out certificate -subj /CN=node"
     words += f" -addext subjectAltName=IP:{HOST} -addext basicConstraints=CA:false"
     subprocess.check_call(words.split(), cwd=directory, stderr=subprocess.DEVNULL)
 
@@ -62,12 +64,27 @@ def micros_by_thread(process: int) -> dict[Path, float]:
     return {file: int(file.read_text().split()[0]) / 1000 for file in files}
 
 
-def busiest_micros(process: int, bench: str) -> float:
-    """Runs a load, and returns the busiest thread's CPU time for one operation."""
-    before = micros_by_thread(process)
-    result = json.loads(subprocess.check_output(bench.split()))["results"][0]
-    after = micros_by_thread(process)
-    return max(after[thread] - before.get(thread, 0) for thread in after) / result["operations"]
+def busiest_micros(process: int, witness: Redis, bench: str, seconds: float) -> float:
+    """Returns the busiest thread's CPU time for one operation, once all clients are connected."""
+
+    def commands() -> int:
+        return witness.info("stats")["total_commands_processed"]
+
+    warm = commands() + WARMUP_COMMANDS
+    quiet = subprocess.DEVNULL
+    with subprocess.Popen(bench.split(), stdout=quiet, stderr=quiet) as load:
+        try:
+            while (first := commands()) < warm:
+                if load.poll() is not None:
+                    raise SystemExit(f"this load has ended early: {bench}")
+                time.sleep(0.05)
+            before = micros_by_thread(process)
+            time.sleep(seconds)
+            count = commands() - first
+            after = micros_by_thread(process)
+        finally:
+            load.kill()
+    return max(after[thread] - before.get(thread, 0) for thread in after) / count
 
 
 def main() -> None:
@@ -87,13 +104,15 @@ def main() -> None:
         make_certificate(files)
         for _, tls, (system, threads) in product(range(flags.rounds), (None, files), columns):
             with server(f"{systems[system]} --io-threads {threads}", tls) as (process, port):
-                bench = f"{flags.program} bench --json --at {HOST}:{port} --keys 10000 --warmup 0"
+                bench = f"{flags.program} bench --at {HOST}:{port} --keys 10000 --warmup 0"
                 if tls:
                     bench += f" --tls-ca {tls}/certificate"
                 subprocess.check_output(f"{bench} --workload get --requests 1".split())
-                bench += f" --filled --connections {flags.connections} --seconds {flags.seconds}"
+                bench += f" --filled --connections {flags.connections} --seconds 600"
+                witness = Redis(HOST, port, ssl=bool(tls), ssl_ca_certs=f"{files}/certificate")
                 for command in ("GET", "SET"):
-                    micros = busiest_micros(process, f"{bench} --workload {command.lower()}")
+                    load = f"{bench} --workload {command.lower()}"
+                    micros = busiest_micros(process, witness, load, flags.seconds)
                     runs[f"{command}, TLS" if tls else command][system, threads].append(micros)
     print(f"| | {' | '.join(f'{system}, {threads}' for system, threads in columns)} |")
     print("|---" + "|--:" * len(columns) + "|")
