@@ -5,6 +5,7 @@ use flotilla_shard::{META, Membership, Request, Setting, ShardId};
 
 use super::world_with_joiners;
 use crate::clock::SECOND;
+use crate::family::PLANNING;
 use crate::scenarios::primaries::check_primaries;
 use crate::scenarios::steps::{await_placement, edit_sharding, join_one, operate, resize, watch};
 use crate::wait::{await_balance, await_leader};
@@ -44,6 +45,8 @@ fn nodes_that_join_one_by_one_form_a_trio_without_a_copy() -> Result<(), String>
 #[ignore = "slow"]
 fn replicas_wait_for_a_due_split() -> Result<(), String> {
     let world = &mut world_with_joiners(2)?;
+    // In this family, the checkers follow changes of the voters.
+    world.cluster.config.family = PLANNING;
     resize(world, 1)?;
     edit_sharding(world, &Edit::Shards(ShardCount::Fixed(4)))?;
     world.run_for(SECOND)?;
