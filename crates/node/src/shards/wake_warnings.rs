@@ -80,14 +80,14 @@ pub(super) struct Warnings {
     any_key_until: Time,
     buckets_until: BTreeMap<u16, Time>,
     /// The latest time in `buckets_until`.
-    last_until: Time,
+    latest: Time,
 }
 
 impl Warnings {
     /// Records a warning about these buckets.
     pub(super) fn add(&mut self, buckets: &[u16], now: Time) {
-        self.last_until = now + WARNING_MICROS;
-        self.buckets_until.extend(buckets.iter().map(|bucket| (*bucket, self.last_until)));
+        self.latest = now + WARNING_MICROS;
+        self.buckets_until.extend(buckets.iter().map(|bucket| (*bucket, self.latest)));
     }
 
     /// Whether a woken client may be about to change this key.
@@ -100,7 +100,7 @@ impl Warnings {
     /// Whether any warning counts.
     #[inline]
     pub(super) fn is_active(&self, now: Time) -> bool {
-        now < self.any_key_until.max(self.last_until)
+        now < self.any_key_until.max(self.latest)
     }
 }
 
