@@ -82,19 +82,19 @@ impl CardTable {
         let mut groups = Vec::with_capacity(words);
         let mut bytes = Vec::with_capacity(region.len());
         for (at, cards) in region.chunks(GROUP_CARDS * CARD_BYTES).enumerate() {
-            let mut group =
-                Group { stored: 0, as_in_base: 0, unreported: self.dirty[at], start: bytes.len() };
-            for (bit, card) in cards.chunks(CARD_BYTES).enumerate() {
-                if skipped[at] & (1 << bit) != 0 {
-                    continue;
-                }
-                bytes.extend_from_slice(card);
-                group.stored |= 1 << bit;
-                if self.base.as_ref().is_none_or(|base| base.card(at, bit) == Some(card)) {
-                    group.as_in_base |= 1 << bit;
-                }
+            let present = u64::MAX >> (GROUP_CARDS - cards.len() / CARD_BYTES);
+            let stored = present & !skipped[at];
+            let as_in_base =
+                self.base.as_ref().map_or(stored, |base| base.equal_cards(at, cards, stored));
+            groups.push(Group {
+                stored,
+                as_in_base,
+                unreported: self.dirty[at],
+                start: bytes.len(),
+            });
+            for run in runs(stored) {
+                bytes.extend_from_slice(&cards[run.start * CARD_BYTES..run.end * CARD_BYTES]);
             }
-            groups.push(group);
         }
         bytes.shrink_to_fit();
         self.resident = groups.into();
@@ -141,10 +141,18 @@ impl Snapshot {
         self.bytes.len()
     }
 
-    /// A card of a group, if the card is stored.
-    fn card(&self, group: usize, bit: usize) -> Option<&[u8]> {
-        let group = self.groups.get(group).filter(|group| group.stored & (1 << bit) != 0)?;
-        Some(&self.bytes[group.position(bit)..][..CARD_BYTES])
+    /// The cards `among` those of a group that this snapshot stores with the same bytes.
+    fn equal_cards(&self, group: usize, cards: &[u8], among: u64) -> u64 {
+        let Some(group) = self.groups.get(group) else { return 0 };
+        let (cards, _) = cards.as_chunks::<CARD_BYTES>();
+        let mut equal = 0;
+        for run in runs(group.stored & among) {
+            let (copies, _) = self.bytes[group.position(run.start)..].as_chunks::<CARD_BYTES>();
+            for (bit, copy) in run.zip(copies) {
+                equal |= u64::from(cards[bit] == *copy) << bit;
+            }
+        }
+        equal
     }
 
     fn assert_equals(&self, region: &[u8]) {
