@@ -1,0 +1,1 @@
+//! JSON documents as compact text: parsing, paths and edits.
