@@ -1,0 +1,192 @@
+//! Makes the compact text. `serde_json` parses, and this module prints each value as it arrives,
+//! so no tree is built and no library's version decides the stored bytes.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::Write;
+use std::ops::Range;
+
+use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+
+use crate::{BYTES_MAX, DEPTH_MAX, Error, Json, Number};
+
+/// An owned compact text within the limits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Document(Vec<u8>);
+
+impl Document {
+    /// Parses JSON. A repeated name keeps its first place and its last value.
+    pub fn parse(text: &[u8]) -> Result<Self, Error> {
+        let out = Vec::with_capacity(text.len().min(BYTES_MAX));
+        let mut printer = Printer { out, names: Vec::new() };
+        let mut parser = serde_json::Deserializer::from_slice(text);
+        match printer.deserialize(&mut parser).and_then(|()| parser.end()) {
+            Ok(()) => Ok(Self(printer.out)),
+            Err(_) if printer.out.len() > BYTES_MAX => Err(Error::TooLong),
+            Err(error) => Err(Error::Syntax(error.to_string())),
+        }
+    }
+
+    /// Checks the limits of a text that is made of compact values.
+    pub(crate) fn checked(text: Vec<u8>) -> Result<Self, Error> {
+        if text.len() > BYTES_MAX {
+            return Err(Error::TooLong);
+        }
+        if Json::new(&text).depth() > DEPTH_MAX {
+            return Err(Error::TooDeep);
+        }
+        Ok(Self(text))
+    }
+
+    /// The outermost value.
+    pub fn root(&self) -> Json<'_> {
+        Json::new(&self.0)
+    }
+
+    /// The compact text.
+    pub fn text(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+/// Appends a string in its one spelling: only quotes, backslashes and control bytes are escaped.
+pub(crate) fn write_string(string: &[u8], out: &mut Vec<u8>) {
+    let needs_escape = |byte: &u8| matches!(byte, b'"' | b'\\' | ..b' ');
+    let mut rest = string;
+    out.push(b'"');
+    while let Some(at) = rest.iter().position(needs_escape) {
+        out.extend_from_slice(&rest[..at]);
+        out.push(b'\\');
+        match rest[at] {
+            0x08 => out.push(b'b'),
+            0x0c => out.push(b'f'),
+            b'\n' => out.push(b'n'),
+            b'\r' => out.push(b'r'),
+            b'\t' => out.push(b't'),
+            byte @ (b'"' | b'\\') => out.push(byte),
+            byte => write!(out, "u{byte:04x}").expect("a vector takes all bytes"),
+        }
+        rest = &rest[at + 1..];
+    }
+    out.extend_from_slice(rest);
+    out.push(b'"');
+}
+
+/// Ends an array or object in which a comma follows each item.
+pub(crate) fn close(bracket: u8, out: &mut Vec<u8>) {
+    out.pop_if(|last| *last == b',');
+    out.push(bracket);
+}
+
+/// Prints the values that a parser finds.
+#[derive(Default)]
+struct Printer {
+    out: Vec<u8>,
+    /// The places of the names in the objects that are still open.
+    names: Vec<Range<usize>>,
+}
+
+impl Printer {
+    fn print<E: de::Error>(&mut self, scalar: impl fmt::Display) -> Result<(), E> {
+        write!(self.out, "{scalar}").map_err(E::custom)
+    }
+
+    /// Forgets the names from `first` on; returns whether two of them were equal.
+    fn pop_names(&mut self, first: usize) -> bool {
+        let name = |range: &Range<usize>| &self.out[range.clone()];
+        let names = &mut self.names[first..];
+        names.sort_unstable_by_key(|range| (range.len(), name(range)));
+        let has_repeats = names.windows(2).any(|pair| name(&pair[0]) == name(&pair[1]));
+        self.names.truncate(first);
+        has_repeats
+    }
+
+    /// Prints the last object again, which begins at `start`, with each name once.
+    fn remove_repeats(&mut self, start: usize) {
+        let object = self.out.split_off(start);
+        let members = Json::new(&object).members().map(|(name, value)| (name.text(), value.text()));
+        let mut last_values = BTreeMap::new();
+        last_values.extend(members.clone());
+        self.out.push(b'{');
+        for (name, _) in members {
+            if let Some(value) = last_values.remove(name) {
+                self.out.extend([name, b":", value, b","].concat());
+            }
+        }
+        close(b'}', &mut self.out);
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for &mut Printer {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {
+        parser.deserialize_any(&mut *self)?;
+        if self.out.len() > BYTES_MAX {
+            return Err(de::Error::custom(Error::TooLong));
+        }
+        Ok(())
+    }
+}
+
+impl<'de> Visitor<'de> for &mut Printer {
+    type Value = ();
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("a JSON value")
+    }
+
+    fn visit_unit<E: de::Error>(self) -> Result<(), E> {
+        self.print("null")
+    }
+
+    fn visit_bool<E: de::Error>(self, boolean: bool) -> Result<(), E> {
+        self.print(boolean)
+    }
+
+    fn visit_i64<E: de::Error>(self, integer: i64) -> Result<(), E> {
+        self.print(integer)
+    }
+
+    fn visit_u64<E: de::Error>(self, integer: u64) -> Result<(), E> {
+        self.print(integer)
+    }
+
+    fn visit_f64<E: de::Error>(self, double: f64) -> Result<(), E> {
+        self.print(Number::finite(double).ok_or_else(|| E::custom("number out of range"))?)
+    }
+
+    fn visit_str<E: de::Error>(self, string: &str) -> Result<(), E> {
+        // Escapes could make a huge string six times as long before the limit is checked.
+        write_string(&string.as_bytes()[..string.len().min(BYTES_MAX)], &mut self.out);
+        Ok(())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<(), A::Error> {
+        self.out.push(b'[');
+        while array.next_element_seed(&mut *self)?.is_some() {
+            self.out.push(b',');
+        }
+        close(b']', &mut self.out);
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
+        let start = self.out.len();
+        let first_name = self.names.len();
+        self.out.push(b'{');
+        let mut name_start = self.out.len();
+        while object.next_key_seed(&mut *self)?.is_some() {
+            self.names.push(name_start..self.out.len());
+            self.out.push(b':');
+            object.next_value_seed(&mut *self)?;
+            self.out.push(b',');
+            name_start = self.out.len();
+        }
+        close(b'}', &mut self.out);
+        if self.pop_names(first_name) {
+            self.remove_repeats(start);
+        }
+        Ok(())
+    }
+}

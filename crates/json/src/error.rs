@@ -1,0 +1,40 @@
+//! The errors of texts, paths and edits.
+
+use crate::{BYTES_MAX, DEPTH_MAX, FILTER_DEPTH_MAX, MATCHES_MAX, PATH_BYTES_MAX};
+
+/// The reason why a text, a path or an edit is refused. Each message is one line for a client.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The text is not JSON. The message names the cause and the place.
+    #[error("{0}")]
+    Syntax(String),
+    /// The document would exceed [`BYTES_MAX`].
+    #[error("a JSON document has at most {BYTES_MAX} bytes: split it over several keys")]
+    TooLong,
+    /// The document would exceed [`DEPTH_MAX`].
+    #[error("a JSON document has at most {DEPTH_MAX} levels of arrays and objects: flatten it")]
+    TooDeep,
+    /// The path is malformed.
+    #[error("JSON path error at position {position}: expected {expected}")]
+    PathSyntax {
+        /// The offset of the wrong byte in the path.
+        position: usize,
+        /// The tokens that may stand there.
+        expected: &'static str,
+    },
+    /// The path exceeds [`PATH_BYTES_MAX`] or [`FILTER_DEPTH_MAX`].
+    #[error(
+        "a JSON path has at most {PATH_BYTES_MAX} bytes and {FILTER_DEPTH_MAX} levels of filters \
+         and parentheses"
+    )]
+    PathTooLarge,
+    /// The path has the operator `=~`.
+    #[error("regular expressions (=~) are not supported in JSON paths: use ==, < or >")]
+    RegularExpression,
+    /// The path exceeds [`MATCHES_MAX`].
+    #[error("the JSON path selects more than {MATCHES_MAX} values: use a narrower path")]
+    TooManyMatches,
+    /// The path has used up its [`Budget`](crate::Budget).
+    #[error("the JSON path reads the document too many times: use fewer '..' and filters")]
+    TooMuchWork,
+}

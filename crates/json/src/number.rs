@@ -1,0 +1,64 @@
+//! Numbers, and their one spelling.
+//!
+//! An integer of 64 bits keeps its digits. Any other number is a double, and has the fewest digits
+//! that parse back to it. A double always shows a point or an exponent:
+//!
+//! | magnitude | form | examples |
+//! |---|---|---|
+//! | 0, and 1e-5 ≤ x < 1e16 | decimal | `100.0`, `1.1`, `0.00001` |
+//! | all others | exponent, without `+` | `1e16`, `1.5e-7` |
+
+use std::cmp::Ordering;
+use std::fmt;
+
+/// A finite number.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Number {
+    /// A number without point and exponent that fits 64 signed bits.
+    Integer(i64),
+    /// Any other number.
+    Double(f64),
+}
+
+impl Number {
+    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
+        let text = str::from_utf8(text).ok()?;
+        match text.parse() {
+            Ok(integer) => Some(Self::Integer(integer)),
+            Err(_) => Self::finite(text.parse().ok()?),
+        }
+    }
+
+    pub(crate) fn finite(double: f64) -> Option<Self> {
+        double.is_finite().then_some(Self::Double(double))
+    }
+
+    /// The nearest double.
+    pub fn to_f64(self) -> f64 {
+        match self {
+            Self::Integer(integer) => integer as f64,
+            Self::Double(double) => double,
+        }
+    }
+
+    /// Orders by value, so that `1` equals `1.0`.
+    pub(crate) fn compare(self, other: Self) -> Option<Ordering> {
+        match (self, other) {
+            (Self::Integer(left), Self::Integer(right)) => Some(left.cmp(&right)),
+            _ => self.to_f64().partial_cmp(&other.to_f64()),
+        }
+    }
+}
+
+impl fmt::Display for Number {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Integer(integer) => write!(out, "{integer}"),
+            Self::Double(double) if double != 0.0 && !(1e-5..1e16).contains(&double.abs()) => {
+                write!(out, "{double:e}")
+            }
+            Self::Double(double) if double.fract() == 0.0 => write!(out, "{double}.0"),
+            Self::Double(double) => write!(out, "{double}"),
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Paths, which select values of a document.
+//!
+//! A path is a list of steps, and each step maps the values selected so far to the next ones. A
+//! *legacy* path lacks the leading `$`. It selects the same values; only commands reply differently.
+//!
+//! | step | selects |
+//! |---|---|
+//! | `.a`, `['a',"b"]` | members by name |
+//! | `[0,-1]`, `[1:9:2]` | elements by position; a position before the start means the start |
+//! | `.*`, `[*]` | all members or elements |
+//! | `..` | the value and everything inside it, for the next step |
+//! | `[?(@.a>1 && $.b)]` | the members or elements that pass; a scalar is tested itself |
+
+mod budget;
+mod parse;
+mod select;
+
+pub use budget::Budget;
+
+use crate::{Error, Json};
+
+/// A parsed path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Path {
+    steps: Vec<Step>,
+    is_legacy: bool,
+}
+
+impl Path {
+    /// Parses a path of either kind.
+    pub fn parse(text: &[u8]) -> Result<Self, Error> {
+        let is_legacy = !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..]);
+        Ok(Self { steps: parse::steps(text, is_legacy)?, is_legacy })
+    }
+
+    /// Whether the path lacks the leading `$`.
+    pub fn is_legacy(&self) -> bool {
+        self.is_legacy
+    }
+
+    /// Whether the path is `$` or `.`.
+    pub fn is_root(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// Whether each step is one name or one position, so that at most one value matches.
+    pub fn is_singular(&self) -> bool {
+        self.steps.iter().all(|step| match step {
+            Step::Names(names) => names.len() == 1,
+            Step::Positions(positions) => positions.len() == 1,
+            _ => false,
+        })
+    }
+
+    /// The matches in a document, in order. Fails only at a limit.
+    pub fn select<'a>(&self, root: Json<'a>) -> Result<Vec<Json<'a>>, Error> {
+        self.select_within(root, &mut Budget::for_bytes(root.text().len()))
+    }
+
+    /// Like [`Path::select`], with a budget that several paths can share.
+    pub fn select_within<'a>(
+        &self,
+        root: Json<'a>,
+        budget: &mut Budget,
+    ) -> Result<Vec<Json<'a>>, Error> {
+        select::matches(&self.steps, root, budget)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Step {
+    /// Each name as its compact text, so that a search compares bytes.
+    Names(Vec<Vec<u8>>),
+    Positions(Vec<i64>),
+    Slice {
+        start: i64,
+        end: i64,
+        stride: usize,
+    },
+    Children,
+    Descendants,
+    Filter(Filter),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Filter {
+    Any(Vec<Filter>),
+    All(Vec<Filter>),
+    Exists(Operand),
+    Compare(Operand, Comparison, Operand),
+}
+
+/// A side of a comparison. A path has a value only if it has exactly one match.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Operand {
+    /// A compact text.
+    Literal(Vec<u8>),
+    /// A path from `@`, the value under test.
+    Relative(Vec<Step>),
+    /// A path from `$`. Its position in the whole path identifies it.
+    Absolute { position: usize, steps: Vec<Step> },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Comparison {
+    Equal,
+    NotEqual,
+    Less,
+    LessOrEqual,
+    Greater,
+    GreaterOrEqual,
+}

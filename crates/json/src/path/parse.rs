@@ -1,0 +1,246 @@
+//! The parser of paths, by recursive descent. Spaces may stand between tokens.
+//!
+//! ```text
+//! steps    = { ".." selector | "." selector | bracket }
+//! selector = name | "*" | bracket
+//! bracket  = "[" ( "*" | strings | integers | slice | "?" any ) "]"
+//! any      = all { "||" all }
+//! all      = test { "&&" test }
+//! test     = "(" any ")" | operand [ comparison operand ]
+//! operand  = "@" steps | "$" steps | string | number | "true" | "false" | "null"
+//! ```
+
+use super::{Comparison, Filter, Operand, Step};
+use crate::document::write_string;
+use crate::{Error, FILTER_DEPTH_MAX, Number, PATH_BYTES_MAX};
+
+/// The bytes that end a name without quotes.
+const DELIMITERS: &[u8] = b" .[]()*,?'\"=!<>&|";
+
+/// A token precedes its prefixes.
+const COMPARISONS: [(&str, Comparison); 6] = [
+    ("==", Comparison::Equal),
+    ("!=", Comparison::NotEqual),
+    ("<=", Comparison::LessOrEqual),
+    (">=", Comparison::GreaterOrEqual),
+    ("<", Comparison::Less),
+    (">", Comparison::Greater),
+];
+
+/// Parses a whole path.
+pub(super) fn steps(text: &[u8], is_legacy: bool) -> Result<Vec<Step>, Error> {
+    if text.len() > PATH_BYTES_MAX {
+        return Err(Error::PathTooLarge);
+    }
+    // A path's name can become a member's name.
+    if let Err(error) = str::from_utf8(text) {
+        return Err(Error::PathSyntax { position: error.valid_up_to(), expected: "UTF-8" });
+    }
+    let mut steps = Vec::new();
+    if text == b"." {
+        return Ok(steps);
+    }
+    let mut parser = Parser { text, at: usize::from(!is_legacy), depth: 0 };
+    if is_legacy && !text.starts_with(b".") {
+        steps.push(parser.selector()?);
+    }
+    steps.extend(parser.steps()?);
+    match parser.peek() {
+        None => Ok(steps),
+        Some(_) => Err(parser.expected("'.' or '['")),
+    }
+}
+
+struct Parser<'a> {
+    text: &'a [u8],
+    at: usize,
+    /// The filters and parentheses that are open.
+    depth: usize,
+}
+
+impl<'a> Parser<'a> {
+    fn steps(&mut self) -> Result<Vec<Step>, Error> {
+        let mut steps = Vec::new();
+        loop {
+            if self.eat("..") {
+                steps.push(Step::Descendants);
+            } else if !self.eat(".") && self.peek() != Some(b'[') {
+                return Ok(steps);
+            }
+            steps.push(self.selector()?);
+        }
+    }
+
+    fn selector(&mut self) -> Result<Step, Error> {
+        if self.eat("*") {
+            return Ok(Step::Children);
+        }
+        if self.eat("[") {
+            let step = self.inside_brackets()?;
+            return if self.eat("]") { Ok(step) } else { Err(self.expected("']'")) };
+        }
+        match self.take_while(|byte| !DELIMITERS.contains(&byte)) {
+            [] => Err(self.expected("a name, '*' or '['")),
+            name => Ok(Step::Names(vec![quoted(name)])),
+        }
+    }
+
+    fn inside_brackets(&mut self) -> Result<Step, Error> {
+        if self.eat("*") {
+            return Ok(Step::Children);
+        }
+        if self.eat("?") {
+            return self.any().map(Step::Filter);
+        }
+        if matches!(self.peek(), Some(b'"' | b'\'')) {
+            return self.list(",", Self::string).map(Step::Names);
+        }
+        let first = self.at;
+        let start = self.integer_or(0)?;
+        if self.eat(":") {
+            return self.slice_from(start);
+        }
+        self.at = first;
+        self.list(",", Self::integer).map(Step::Positions)
+    }
+
+    fn slice_from(&mut self, start: i64) -> Result<Step, Error> {
+        let end = self.integer_or(i64::MAX)?;
+        let stride = if self.eat(":") { self.integer_or(1)? } else { 1 };
+        match usize::try_from(stride) {
+            Ok(stride @ 1..) => Ok(Step::Slice { start, end, stride }),
+            _ => Err(self.expected("a positive step")),
+        }
+    }
+
+    fn any(&mut self) -> Result<Filter, Error> {
+        if self.depth == FILTER_DEPTH_MAX {
+            return Err(Error::PathTooLarge);
+        }
+        self.depth += 1;
+        let alternatives = self.list("||", Self::all)?;
+        self.depth -= 1;
+        Ok(Filter::Any(alternatives))
+    }
+
+    fn all(&mut self) -> Result<Filter, Error> {
+        self.list("&&", Self::test).map(Filter::All)
+    }
+
+    fn test(&mut self) -> Result<Filter, Error> {
+        if self.eat("(") {
+            let filter = self.any()?;
+            return if self.eat(")") { Ok(filter) } else { Err(self.expected("')'")) };
+        }
+        let left = self.operand()?;
+        if self.eat("=~") {
+            return Err(Error::RegularExpression);
+        }
+        match COMPARISONS.iter().find(|(token, _)| self.eat(token)) {
+            Some(&(_, comparison)) => Ok(Filter::Compare(left, comparison, self.operand()?)),
+            None => Ok(Filter::Exists(left)),
+        }
+    }
+
+    fn operand(&mut self) -> Result<Operand, Error> {
+        if self.eat("@") {
+            return self.steps().map(Operand::Relative);
+        }
+        if self.eat("$") {
+            return Ok(Operand::Absolute { position: self.at, steps: self.steps()? });
+        }
+        if matches!(self.peek(), Some(b'"' | b'\'')) {
+            return self.string().map(Operand::Literal);
+        }
+        let error = self.expected("'@', '$', a string, a number, true, false or null");
+        let word = self.take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
+        let word = word.to_ascii_lowercase();
+        if matches!(&word[..], b"true" | b"false" | b"null") {
+            return Ok(Operand::Literal(word));
+        }
+        Ok(Operand::Literal(Number::parse(&word).ok_or(error)?.to_string().into_bytes()))
+    }
+
+    /// Returns the string's compact text. A backslash escapes only a quote and itself.
+    fn string(&mut self) -> Result<Vec<u8>, Error> {
+        let Some(quote @ (b'"' | b'\'')) = self.peek() else {
+            return Err(self.expected("a string in quotes"));
+        };
+        let mut string = Vec::new();
+        loop {
+            self.at += 1;
+            match self.text[self.at..] {
+                [] => return Err(self.expected("a closing quote")),
+                [b'\\', escaped @ (b'\\' | b'"' | b'\''), ..] => {
+                    string.push(escaped);
+                    self.at += 1;
+                }
+                [byte, ..] if byte == quote => break,
+                [byte, ..] => string.push(byte),
+            }
+        }
+        self.at += 1;
+        Ok(quoted(&string))
+    }
+
+    fn integer_or(&mut self, default: i64) -> Result<i64, Error> {
+        if matches!(self.peek(), Some(b':' | b']')) { Ok(default) } else { self.integer() }
+    }
+
+    fn integer(&mut self) -> Result<i64, Error> {
+        self.skip_spaces();
+        let error = self.expected("an integer of 64 bits");
+        match Number::parse(self.take_while(|byte| matches!(byte, b'-' | b'+' | b'0'..=b'9'))) {
+            Some(Number::Integer(integer)) => Ok(integer),
+            _ => Err(error),
+        }
+    }
+
+    fn list<T>(
+        &mut self,
+        separator: &str,
+        item: fn(&mut Self) -> Result<T, Error>,
+    ) -> Result<Vec<T>, Error> {
+        let mut items = vec![item(self)?];
+        while self.eat(separator) {
+            items.push(item(self)?);
+        }
+        Ok(items)
+    }
+
+    /// Consumes the token if it is next.
+    fn eat(&mut self, token: &str) -> bool {
+        self.skip_spaces();
+        let is_next = self.text[self.at..].starts_with(token.as_bytes());
+        if is_next {
+            self.at += token.len();
+        }
+        is_next
+    }
+
+    fn peek(&mut self) -> Option<u8> {
+        self.skip_spaces();
+        self.text.get(self.at).copied()
+    }
+
+    fn skip_spaces(&mut self) {
+        self.take_while(|byte| byte == b' ');
+    }
+
+    fn take_while(&mut self, belongs: impl Fn(u8) -> bool) -> &'a [u8] {
+        let rest = &self.text[self.at..];
+        let len = rest.iter().take_while(|&&byte| belongs(byte)).count();
+        self.at += len;
+        &rest[..len]
+    }
+
+    fn expected(&self, expected: &'static str) -> Error {
+        Error::PathSyntax { position: self.at, expected }
+    }
+}
+
+fn quoted(string: &[u8]) -> Vec<u8> {
+    let mut text = Vec::with_capacity(string.len() + 2);
+    write_string(string, &mut text);
+    text
+}

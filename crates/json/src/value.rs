@@ -1,0 +1,186 @@
+//! A view of one value inside a compact text.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use crate::{Number, scan};
+
+/// A value inside a document: its bytes, and their place.
+#[derive(Clone, Copy, Debug)]
+pub struct Json<'a> {
+    text: &'a [u8],
+    start: usize,
+}
+
+/// The type of a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// `null`.
+    Null,
+    /// `true` or `false`.
+    Boolean,
+    /// An integer or a double.
+    Number,
+    /// A string.
+    String,
+    /// An array.
+    Array,
+    /// An object.
+    Object,
+}
+
+impl<'a> Json<'a> {
+    /// The root of a document. The text must be the compact text of a [`Document`](crate::Document).
+    pub const fn new(text: &'a [u8]) -> Self {
+        Self { text, start: 0 }
+    }
+
+    /// The value's compact text. A string has its quotes and escapes.
+    pub fn text(self) -> &'a [u8] {
+        self.text
+    }
+
+    /// The place of the value in its document's text.
+    pub fn range(self) -> Range<usize> {
+        self.start..self.start + self.text.len()
+    }
+
+    /// The value's type.
+    pub fn kind(self) -> Kind {
+        match self.text.first() {
+            Some(b'{') => Kind::Object,
+            Some(b'[') => Kind::Array,
+            Some(b'"') => Kind::String,
+            Some(b't' | b'f') => Kind::Boolean,
+            Some(b'n') | None => Kind::Null,
+            Some(_) => Kind::Number,
+        }
+    }
+
+    /// The value of a boolean.
+    pub fn as_bool(self) -> Option<bool> {
+        (self.kind() == Kind::Boolean).then(|| self.text == b"true")
+    }
+
+    /// The value of a number.
+    pub fn as_number(self) -> Option<Number> {
+        if self.kind() != Kind::Number {
+            return None;
+        }
+        Number::parse(self.text)
+    }
+
+    /// The value of a number, as the nearest double.
+    pub fn as_f64(self) -> Option<f64> {
+        self.as_number().map(Number::to_f64)
+    }
+
+    /// The characters of a string, without quotes and escapes.
+    pub fn as_str(self) -> Option<Cow<'a, str>> {
+        if self.kind() != Kind::String {
+            return None;
+        }
+        if self.text.contains(&b'\\') {
+            return serde_json::from_slice(self.text).ok().map(Cow::Owned);
+        }
+        str::from_utf8(self.inside()).ok().map(Cow::Borrowed)
+    }
+
+    /// The elements of an array. Any other value has none.
+    pub fn elements(self) -> Elements<'a> {
+        self.items_of(Kind::Array)
+    }
+
+    /// The names and values of an object, in order. Any other value has none.
+    pub fn members(self) -> Members<'a> {
+        Members(self.items_of(Kind::Object))
+    }
+
+    /// The elements of an array, or the values of an object.
+    pub fn children(self) -> impl Iterator<Item = Json<'a>> {
+        self.elements().chain(self.members().map(|(_, value)| value))
+    }
+
+    /// The most arrays and objects around each other; 0 for any other value.
+    pub fn depth(self) -> usize {
+        if self.is_container() { scan::container(self.text).depth } else { 0 }
+    }
+
+    /// Whether the value is an array or an object.
+    pub fn is_container(self) -> bool {
+        matches!(self.kind(), Kind::Array | Kind::Object)
+    }
+
+    /// Whether the values are equal but for the order of members. `1` differs from `1.0`.
+    pub fn equals(self, other: Json<'_>) -> bool {
+        // Each string and number has one spelling.
+        if self.text.len() != other.text.len() || self.text == other.text {
+            return self.text == other.text;
+        }
+        // With equal lengths, a container can't have more items after equal ones.
+        match (self.kind(), other.kind()) {
+            (Kind::Array, Kind::Array) => {
+                self.elements().zip(other.elements()).all(|(left, right)| left.equals(right))
+            }
+            (Kind::Object, Kind::Object) => {
+                let mut pairs = self.sorted_members().into_iter().zip(other.sorted_members());
+                pairs.all(|(left, right)| left.0.text == right.0.text && left.1.equals(right.1))
+            }
+            _ => false,
+        }
+    }
+
+    /// The text between the quotes or brackets.
+    pub(crate) fn inside(self) -> &'a [u8] {
+        match self.text {
+            [_, inside @ .., _] => inside,
+            _ => &[],
+        }
+    }
+
+    fn sorted_members(self) -> Vec<(Self, Self)> {
+        let mut members: Vec<_> = self.members().collect();
+        members.sort_unstable_by_key(|(name, _)| name.text);
+        members
+    }
+
+    fn items_of(self, kind: Kind) -> Elements<'a> {
+        let rest = if self.kind() == kind { self.inside() } else { &[] };
+        Elements { rest, start: self.start + 1 }
+    }
+}
+
+/// The elements of an array.
+#[derive(Clone, Debug)]
+pub struct Elements<'a> {
+    rest: &'a [u8],
+    start: usize,
+}
+
+impl<'a> Iterator for Elements<'a> {
+    type Item = Json<'a>;
+
+    fn next(&mut self) -> Option<Json<'a>> {
+        if self.rest.is_empty() {
+            return None;
+        }
+        let len = scan::value_len(self.rest);
+        let value = Json { text: &self.rest[..len], start: self.start };
+        // A comma or a colon follows, except after the last value.
+        self.rest = self.rest.get(len + 1..).unwrap_or_default();
+        self.start += len + 1;
+        Some(value)
+    }
+}
+
+/// The members of an object: a name, which is a string, and a value.
+#[derive(Clone, Debug)]
+pub struct Members<'a>(Elements<'a>);
+
+impl<'a> Iterator for Members<'a> {
+    type Item = (Json<'a>, Json<'a>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        Some((self.0.next()?, self.0.next()?))
+    }
+}
