@@ -21,7 +21,7 @@
 //! | 8 | 2 + 8 + 4 + 4 | key: slot, expiry or 0, length of key, of value; bodies follow |
 //! | 9 | 4 + … | body: length, next bytes of a reply or of key and value |
 //! | 10 | 8 + 8 | end: number of keys, hash of the whole snapshot state |
-//! | 11 | 2 + 8 + 4 + 4 | key with a packed collection: as kind 8; bodies follow |
+//! | 11 | 2 + 8 + 4 + 4 | key with a packed collection or a JSON document: as kind 8; bodies follow |
 //! | 12 | 2 + 8 + 4 + 1 + 8 | key with a tree: slot, expiry or 0, length of key, kind of the collection, number of entries; bodies follow: the key, then the entries |
 //! | 13 | 1 | table number of the next key's database, if above 0 |
 //! | 14 | 16 | table number of each database, if databases were swapped |

@@ -36,6 +36,7 @@ mod compact;
 mod error;
 mod file;
 mod input;
+mod json;
 mod payload;
 mod piece;
 mod stream;
@@ -45,6 +46,7 @@ pub use compact::Element;
 pub use error::{Error, Problem, shown};
 pub use file::{Key, Reader, Record, Writer, is_snapshot};
 pub use input::TEXT_BYTES_MAX;
+pub use json::JSON_TYPE;
 pub use payload::{Payload, append_footer};
 pub use piece::{Delivery, Kind, Omission, Piece, StreamHead, StreamId};
 

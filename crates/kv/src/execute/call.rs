@@ -3,6 +3,7 @@
 //! Functions read values through the methods of `Lookup`, one per value type, and change
 //! collections through `WriteCall::edit`. Both answer `WRONGTYPE` if the key holds another type.
 
+use flotilla_json::Json;
 use flotilla_resp::encode;
 use flotilla_shard::{Slot, slot_of};
 
@@ -135,6 +136,11 @@ pub(crate) trait Lookup {
     /// A stream.
     fn stream(&self, key: &[u8]) -> Result<Option<&StreamTree>, Failure> {
         self.collection(key, values::stream::stream_of)
+    }
+
+    /// The root of a JSON document.
+    fn json(&self, key: &[u8]) -> Result<Option<Json<'_>>, Failure> {
+        self.collection(key, values::json::json_of)
     }
 
     /// The key's value, converted to a collection by `of`.

@@ -13,7 +13,7 @@ use super::observers::Observers;
 use super::rollback_check::RollbackCheck;
 use super::slot_table::SlotTable;
 use super::{DATABASES, Keyspace, TableId};
-use crate::values::{Owned, Value};
+use crate::values::Owned;
 
 /// A key, by its slot and its hash.
 pub(crate) type LockedKey = (u16, u64);
@@ -68,12 +68,10 @@ impl Keyspace {
         KeyBackup { kept: Kept::All(Box::new(mem::replace(self, copy))), observers, check }
     }
 
-    /// Bytes of the strings that a dry run would copy.
+    /// Bytes of the strings and documents that a dry run would copy.
     pub(crate) fn dry_run_bytes(&self, locks: &[LockedKey]) -> usize {
         let items = locks.iter().flat_map(|key| self.items_at(*key));
-        items
-            .map(|(_, item)| if let Value::String(text) = item.content() { text.len() } else { 0 })
-            .sum()
+        items.map(|(_, item)| item.content().text_bytes()).sum()
     }
 
     /// Rolls back a dry run.

@@ -117,8 +117,8 @@ impl OpenTree {
         if entries == 0 {
             return Err(Malformed::new("snapshot: a collection without entries"));
         }
-        let (large, rest) = (Large::new(kind), Vec::new());
-        Ok(Self { slot, expires_at_ms, key_len, key: None, large, entries, rest })
+        let large = Large::new(kind).ok_or(Malformed::new("kind of a collection"))?;
+        Ok(Self { slot, expires_at_ms, key_len, key: None, large, entries, rest: Vec::new() })
     }
 
     /// Consumes the next bytes; returns key and collection once the tree is complete.
@@ -169,7 +169,7 @@ impl OpenTree {
 fn has_scores(kind: Kind) -> bool {
     match kind {
         Kind::SortedSet | Kind::ExpiringHash | Kind::Stream => true,
-        Kind::Hash | Kind::List | Kind::Set => false,
+        Kind::Hash | Kind::List | Kind::Set | Kind::Json => false,
     }
 }
 
@@ -181,7 +181,7 @@ fn read_entry<'a>(reader: &mut Reader<'a>, kind: Kind) -> Result<Option<Entry<'a
     let Some(word) = word else { return Ok(None) };
     let mut width = match kind {
         Kind::Hash | Kind::Stream => 2,
-        Kind::List | Kind::Set | Kind::SortedSet => 1,
+        Kind::List | Kind::Set | Kind::SortedSet | Kind::Json => 1,
         // Fields have no score.
         Kind::ExpiringHash => 1 + usize::from(word == 0),
     };

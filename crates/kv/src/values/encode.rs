@@ -30,8 +30,8 @@ pub struct Encoder<'a> {
 }
 
 impl<'a> Encoder<'a> {
-    /// Begins a value; `None` if no command creates its kind.
-    pub fn new(key: &'a [u8], kind: Kind) -> Option<Self> {
+    /// Begins a value. Of the values of [`Kind::Other`], only a JSON document has a piece.
+    pub fn new(key: &'a [u8], kind: Kind) -> Self {
         let command: &[u8] = match kind {
             Kind::String => b"SET",
             Kind::List => b"RPUSH",
@@ -39,16 +39,19 @@ impl<'a> Encoder<'a> {
             Kind::SortedSet => b"ZADD",
             Kind::Hash => b"HSET",
             Kind::Stream => b"XADD",
-            Kind::Other => return None,
+            Kind::Other => b"JSON.SET",
         };
         let (texts, ends, entries, expiries, stream) = Default::default();
-        Some(Self { key, command, texts, ends, entries, expiries, stream })
+        Self { key, command, texts, ends, entries, expiries, stream }
     }
 
     /// Takes the next piece, and emits the commands that are complete.
     pub fn push(&mut self, piece: Piece<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
         match piece {
             Piece::Text(text) if self.command == b"SET" => emit(&[self.command, self.key, text]),
+            Piece::Text(text) if self.command == b"JSON.SET" => {
+                self.push_entry(&[b"$", text], emit)
+            }
             Piece::Text(text) => self.push_entry(&[text], emit),
             Piece::Scored(member, score) => {
                 self.push_entry(&[score_text(score).as_bytes(), member], emit);

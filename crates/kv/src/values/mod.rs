@@ -1,4 +1,4 @@
-//! The values that are not strings: hashes, lists, sets, sorted sets and streams.
+//! The values that are not strings: hashes, lists, sets, sorted sets, streams and [JSON](json).
 //!
 //! A collection has two forms. A small collection is a [packed string](packed), which the tables
 //! store, digest, snapshot and free like any string. A collection that outgrows that form becomes a
@@ -10,6 +10,7 @@
 pub(crate) mod element;
 pub(crate) mod encode;
 pub(crate) mod hash;
+pub(crate) mod json;
 pub(crate) mod keyed;
 pub(crate) mod list;
 pub(crate) mod packed;
@@ -71,6 +72,8 @@ kinds! {
     ExpiringHash = 5,
     /// Entries with ids, and consumer groups. A stream has no packed form.
     Stream = 6,
+    /// A JSON document, from feature level 4 on. A document has no tree form.
+    Json = 7,
 }
 
 impl Kind {
@@ -78,7 +81,7 @@ impl Kind {
     pub(crate) fn width(self) -> usize {
         match self {
             Self::Hash | Self::SortedSet | Self::ExpiringHash | Self::Stream => 2,
-            Self::List | Self::Set => 1,
+            Self::List | Self::Set | Self::Json => 1,
         }
     }
 }
@@ -112,9 +115,20 @@ impl Value<'_> {
         }
     }
 
+    /// Bytes of a string or a document: the values that can be long, and that a copy can't share.
+    pub(crate) fn text_bytes(&self) -> usize {
+        match self {
+            Self::String(text) | Self::Packed(Kind::Json, text) => text.len(),
+            Self::Packed(..) | Self::Large(_) => 0,
+        }
+    }
+
     /// The type's name, as `TYPE` returns it.
     pub(crate) fn type_name(&self) -> &'static str {
-        self.redis_kind().name()
+        match self.kind() {
+            Some(Kind::Json) => flotilla_rdb::JSON_TYPE,
+            _ => self.redis_kind().name(),
+        }
     }
 
     /// The value's type in Redis's formats.
@@ -126,6 +140,7 @@ impl Value<'_> {
             Some(Kind::Set) => flotilla_rdb::Kind::Set,
             Some(Kind::SortedSet) => flotilla_rdb::Kind::SortedSet,
             Some(Kind::Stream) => flotilla_rdb::Kind::Stream,
+            Some(Kind::Json) => flotilla_rdb::Kind::Other,
         }
     }
 }
@@ -227,9 +242,9 @@ fn element_bytes(element: Element<'_>) -> u64 {
 }
 
 impl Large {
-    /// An empty collection of this kind, for loading a snapshot.
-    pub(crate) fn new(kind: Kind) -> Self {
-        match kind {
+    /// An empty collection of this kind, for loading a snapshot; `None` if the kind has no tree.
+    pub(crate) fn new(kind: Kind) -> Option<Self> {
+        Some(match kind {
             Kind::Hash => Self::Hash(HashTree::default()),
             Kind::ExpiringHash => {
                 Self::Hash(HashTree { expiries: Some(Box::default()), ..HashTree::default() })
@@ -238,7 +253,8 @@ impl Large {
             Kind::Set => Self::Set(KeyedTree::default()),
             Kind::SortedSet => Self::SortedSet(ScoredTree::default()),
             Kind::Stream => Self::Stream(Box::default()),
-        }
+            Kind::Json => return None,
+        })
     }
 
     /// Returns the collection's kind.

@@ -76,12 +76,15 @@ pub(crate) fn splice(packed: &mut Vec<u8>, index: usize, count: usize, new: &[El
 
 /// The collection's kind, if these bytes are a valid, non-empty packed string.
 pub(crate) fn kind_of(packed: &[u8]) -> Option<Kind> {
+    if let Some(text) = packed.strip_prefix(&[Kind::Json as u8]) {
+        return super::json::is_within_limits(text).then_some(Kind::Json);
+    }
     let (&[kind, low, high], rest) = packed.split_first_chunk()?;
     let count = usize::from(u16::from_le_bytes([low, high]));
     let (codes, payloads) = rest.split_at_checked(count)?;
     let kind = Kind::from_byte(kind)?;
     match kind {
-        Kind::Stream => return None,
+        Kind::Stream | Kind::Json => return None,
         Kind::ExpiringHash => return super::hash::is_expiring(packed).then_some(kind),
         Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet => {}
     }

@@ -5,6 +5,7 @@ mod stream;
 use flotilla_rdb::VALKEY_VERSION;
 use flotilla_rdb::write::{self, Type};
 
+use super::json::json_of;
 use super::stream::stream_of;
 use super::{Element, Hash, Kind, Set, SortedSet, Value, list};
 use crate::hashing::KeyHasher;
@@ -143,6 +144,7 @@ impl<'a> Serializer<'a> {
             Kind::Hash | Kind::ExpiringHash => {
                 return self.hash(Hash::of(self.hasher, value, self.now_ms).expect(OPENS), out);
             }
+            Kind::Json => write::json(json_of(value).expect(OPENS).text(), out),
             Kind::Stream => return self.stream(stream_of(value).expect(OPENS), out),
         }
         Ok(VERSION)

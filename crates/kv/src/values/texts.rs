@@ -14,7 +14,7 @@ impl Value<'_> {
     /// Passes to `emit` the commands that add this value to a new key, without any expiry. A stream
     /// has its own commands.
     pub(crate) fn adding_commands(&self, key: &[u8], emit: &mut dyn FnMut(&[&[u8]])) {
-        let mut encoder = Encoder::new(key, self.redis_kind()).expect("every value has commands");
+        let mut encoder = Encoder::new(key, self.redis_kind());
         if let Self::String(text) = *self {
             encoder.push(Piece::Text(text), emit);
         }
@@ -42,7 +42,7 @@ impl Value<'_> {
 
     /// Passes the texts of each entry of a collection to `visitor`, in the order in which commands
     /// take them: for a sorted set, the score first. Omits the expiry times of hash fields. Streams
-    /// produce commands instead.
+    /// produce commands instead. A document is one entry: the root path and the text.
     pub(crate) fn each_entry(&self, visitor: &mut dyn FnMut(&[&[u8]])) {
         let mut emit = |entry: &[Element<'_>], score: Option<f64>| {
             let mut buffers: [Digits; 2] = [[0; 20]; 2];
@@ -58,6 +58,7 @@ impl Value<'_> {
         };
         match *self {
             Self::String(_) | Self::Packed(Kind::Stream, _) | Self::Large(Large::Stream(_)) => {}
+            Self::Packed(Kind::Json, packed) => visitor(&[b"$", &packed[1..]]),
             Self::Packed(kind @ (Kind::Hash | Kind::ExpiringHash), bytes) => {
                 let is_plain = kind == Kind::Hash;
                 let fields = if is_plain { bytes } else { packed_fields(bytes) };

@@ -78,7 +78,7 @@ impl Serialized<'_, '_> {
     }
 
     fn encode(self, key: &Key, emit: Emit<'_>) -> anyhow::Result<Payloads> {
-        let mut encoder = Encoder::new(&key.name, key.kind).context("an unsupported type")?;
+        let mut encoder = Encoder::new(&key.name, key.kind);
         let mut outcome = Ok(());
         let emit = &mut |words: &[&[u8]]| {
             if outcome.is_ok() {
