@@ -30,8 +30,12 @@ const EDGES: &[(&str, &[&str])] = &[
     ("flotilla-golden", &[]),
     ("flotilla-histogram", &[]),
     ("flotilla-lua", &["flotilla-resp"]),
-    ("flotilla-rdb", &["flotilla-resp"]),
-    ("flotilla-kv", &["flotilla-lua", "flotilla-rdb", "flotilla-resp", "flotilla-shard"]),
+    ("flotilla-json", &[]),
+    ("flotilla-rdb", &["flotilla-json", "flotilla-resp"]),
+    (
+        "flotilla-kv",
+        &["flotilla-json", "flotilla-lua", "flotilla-rdb", "flotilla-resp", "flotilla-shard"],
+    ),
     ("flotilla-access", &["flotilla-kv"]),
     ("flotilla-archive", &["flotilla-kv", "flotilla-shard"]),
     ("flotilla-storage", &["flotilla-raft", "flotilla-shard"]),
@@ -92,6 +96,7 @@ const EDGES: &[(&str, &[&str])] = &[
         &[
             "flotilla-archive",
             "flotilla-cli",
+            "flotilla-json",
             "flotilla-kv",
             "flotilla-node",
             "flotilla-rdb",
@@ -123,18 +128,22 @@ const EDGES: &[(&str, &[&str])] = &[
 ];
 
 /// Crates in which everything is a function of the inputs.
-const PURE: [&str; 10] =
-    ["raft", "resp", "rdb", "shard", "kv", "access", "archive", "storage", "node", "sim"];
+const PURE: [&str; 11] =
+    ["raft", "resp", "json", "rdb", "shard", "kv", "access", "archive", "storage", "node", "sim"];
 
 /// The dependencies allowed in pure crates: data structures, hashes, checksums, codecs. None of
 /// these does IO, reads a clock or draws randomness.
-const PURE_DEPENDENCIES: [&str; 14] = [
+const PURE_DEPENDENCIES: [&str; 18] = [
+    "ciborium-ll",
     "crc-fast",
     "foldhash",
+    "half",
     "hashbrown",
     "hex",
     "hmac",
+    "libm",
     "lz4_flex",
+    "memchr",
     "rapidhash",
     "serde",
     "serde_json",

@@ -23,6 +23,7 @@ impl Document {
         match printer.deserialize(&mut parser).and_then(|()| parser.end()) {
             Ok(()) => Ok(Self(printer.out)),
             Err(_) if printer.out.len() > BYTES_MAX => Err(Error::TooLong),
+            Err(_) if Json::new(text.trim_ascii_start()).depth() > DEPTH_MAX => Err(Error::TooDeep),
             Err(error) => Err(Error::Syntax(error.to_string())),
         }
     }
@@ -50,7 +51,7 @@ impl Document {
 }
 
 /// Appends a string in its one spelling: only quotes, backslashes and control bytes are escaped.
-pub(crate) fn write_string(string: &[u8], out: &mut Vec<u8>) {
+pub fn write_string(string: &[u8], out: &mut Vec<u8>) {
     let needs_escape = |byte: &u8| matches!(byte, b'"' | b'\\' | ..b' ');
     let mut rest = string;
     out.push(b'"');
@@ -72,6 +73,16 @@ pub(crate) fn write_string(string: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
+/// Appends an array of compact texts.
+pub fn write_array(elements: impl Iterator<Item = impl AsRef<[u8]>>, out: &mut Vec<u8>) {
+    out.push(b'[');
+    for element in elements {
+        out.extend_from_slice(element.as_ref());
+        out.push(b',');
+    }
+    close(b']', out);
+}
+
 /// Ends an array or object in which a comma follows each item.
 pub(crate) fn close(bracket: u8, out: &mut Vec<u8>) {
     out.pop_if(|last| *last == b',');
@@ -79,7 +90,6 @@ pub(crate) fn close(bracket: u8, out: &mut Vec<u8>) {
 }
 
 /// Prints the values that a parser finds.
-#[derive(Default)]
 struct Printer {
     out: Vec<u8>,
     /// The places of the names in the objects that are still open.

@@ -8,6 +8,15 @@ pub enum Error {
     /// The text is not JSON. The message names the cause and the place.
     #[error("{0}")]
     Syntax(String),
+    /// The bytes are not CBOR, or have an item that JSON lacks.
+    #[error("the CBOR of a JSON document is damaged")]
+    Cbor,
+    /// The result for two integers does not fit 64 signed bits.
+    #[error("the integer result would overflow: for a double, write the operand with a point")]
+    Overflow,
+    /// The result is infinite or undefined.
+    #[error("result is not a number")]
+    NotFinite,
     /// The document would exceed [`BYTES_MAX`].
     #[error("a JSON document has at most {BYTES_MAX} bytes: split it over several keys")]
     TooLong,

@@ -2,7 +2,8 @@
 //!
 //! A document has no tree. [`Document::parse`] turns a client's text into the *compact text*, and
 //! everything else works on those bytes: a [`Json`] is a value inside them, and a [`Path`] selects
-//! such values. So a store keeps, hashes and copies a document like any string.
+//! such values. An [`Edit`] splices them into a new text. So a store keeps, hashes and copies a
+//! document like any string.
 //!
 //! # Invariants
 //! - The compact text is valid JSON without white space. Members keep their order, and the names
@@ -13,30 +14,23 @@
 //!
 //! Paths follow RedisJSON 2.8, which differs from RFC 9535. Regular expressions are left out.
 
+mod cbor;
 mod document;
+mod edit;
 mod error;
+mod layout;
+mod limits;
+mod merge;
 mod number;
 mod path;
 mod scan;
 mod value;
 
-pub use document::Document;
+pub use document::{Document, write_array, write_string};
+pub use edit::{Edit, outermost};
 pub use error::Error;
-pub use number::Number;
-pub use path::{Budget, Path};
+pub use layout::Layout;
+pub use limits::{BYTES_MAX, DEPTH_MAX, FILTER_DEPTH_MAX, MATCHES_MAX, PATH_BYTES_MAX};
+pub use number::{Number, Operation};
+pub use path::{Budget, Path, is_legacy};
 pub use value::{Elements, Json, Kind, Members};
-
-/// Maximum bytes of a document's compact text.
-pub const BYTES_MAX: usize = 16 << 20;
-
-/// Maximum number of arrays and objects around each other, as in RedisJSON's parser.
-pub const DEPTH_MAX: usize = 127;
-
-/// Maximum bytes of a path.
-pub const PATH_BYTES_MAX: usize = 64 << 10;
-
-/// Maximum number of filters and parentheses around each other in a path.
-pub const FILTER_DEPTH_MAX: usize = 16;
-
-/// Maximum number of values that one step of a path selects.
-pub const MATCHES_MAX: usize = 1_000_000;

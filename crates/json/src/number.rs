@@ -11,6 +11,8 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use crate::Error;
+
 /// A finite number.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Number {
@@ -60,5 +62,40 @@ impl fmt::Display for Number {
             Self::Double(double) if double.fract() == 0.0 => write!(out, "{double}.0"),
             Self::Double(double) => write!(out, "{double}"),
         }
+    }
+}
+
+/// Arithmetic that gives the same bits on all processors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// The sum.
+    Add,
+    /// The product.
+    Multiply,
+    /// The left number to the power of the right one.
+    Power,
+}
+
+impl Operation {
+    /// Two integers give an integer, unless an exponent is negative.
+    pub fn apply(self, left: Number, right: Number) -> Result<Number, Error> {
+        use Number::Integer;
+        let integer = match (self, left, right) {
+            (Self::Add, Integer(left), Integer(right)) => left.checked_add(right),
+            (Self::Multiply, Integer(left), Integer(right)) => left.checked_mul(right),
+            (Self::Power, Integer(base), Integer(exponent @ 0..)) => {
+                u32::try_from(exponent).ok().and_then(|exponent| base.checked_pow(exponent))
+            }
+            _ => return self.of_doubles(left.to_f64(), right.to_f64()).ok_or(Error::NotFinite),
+        };
+        integer.map(Integer).ok_or(Error::Overflow)
+    }
+
+    fn of_doubles(self, left: f64, right: f64) -> Option<Number> {
+        Number::finite(match self {
+            Self::Add => left + right,
+            Self::Multiply => left * right,
+            Self::Power => libm::pow(left, right),
+        })
     }
 }

@@ -1,7 +1,7 @@
 //! Paths, which select values of a document.
 //!
 //! A path is a list of steps, and each step maps the values selected so far to the next ones. A
-//! *legacy* path lacks the leading `$`. It selects the same values; only commands reply differently.
+//! *legacy* path lacks the leading `$`. Such a path selects the same values.
 //!
 //! | step | selects |
 //! |---|---|
@@ -29,8 +29,16 @@ pub struct Path {
 impl Path {
     /// Parses a path of either kind.
     pub fn parse(text: &[u8]) -> Result<Self, Error> {
-        let is_legacy = !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..]);
+        let is_legacy = is_legacy(text);
         Ok(Self { steps: parse::steps(text, is_legacy)?, is_legacy })
+    }
+
+    /// Removes the last step, and returns its name as a compact text if the step has one.
+    pub fn pop_name(&mut self) -> Option<Vec<u8>> {
+        match self.steps.pop()? {
+            Step::Names(mut names) => names.pop(),
+            _ => None,
+        }
     }
 
     /// Whether the path lacks the leading `$`.
@@ -109,4 +117,9 @@ enum Comparison {
     LessOrEqual,
     Greater,
     GreaterOrEqual,
+}
+
+/// Whether the text of a path lacks the leading `$`. In `$a`, the sign belongs to a name.
+pub fn is_legacy(path: &[u8]) -> bool {
+    !matches!(path, [b'$'] | [b'$', b'.' | b'[', ..])
 }

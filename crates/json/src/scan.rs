@@ -21,6 +21,13 @@ pub(crate) fn string_len(text: &[u8]) -> usize {
     text.len()
 }
 
+/// The offset of the string with which `text` ends.
+pub(crate) fn last_string_start(text: &[u8]) -> usize {
+    // A backslash precedes each quote inside a string, and never the opening one.
+    let mut quotes = memchr::memrchr_iter(b'"', text).skip(1);
+    quotes.find(|&at| !text[..at].ends_with(b"\\")).unwrap_or(0)
+}
+
 /// The size of an array or object.
 pub(crate) struct Extent {
     pub(crate) len: usize,

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use crate::{Number, scan};
+use crate::{Budget, Error, Number, scan};
 
 /// A value inside a document: its bytes, and their place.
 #[derive(Clone, Copy, Debug)]
@@ -29,8 +29,22 @@ pub enum Kind {
     Object,
 }
 
+impl Kind {
+    /// The name in lower case.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Null => "null",
+            Self::Boolean => "boolean",
+            Self::Number => "number",
+            Self::String => "string",
+            Self::Array => "array",
+            Self::Object => "object",
+        }
+    }
+}
+
 impl<'a> Json<'a> {
-    /// The root of a document. The text must be the compact text of a [`Document`](crate::Document).
+    /// The root of a compact text, such as that of a [`Document`](crate::Document).
     pub const fn new(text: &'a [u8]) -> Self {
         Self { text, start: 0 }
     }
@@ -112,22 +126,22 @@ impl<'a> Json<'a> {
     }
 
     /// Whether the values are equal but for the order of members. `1` differs from `1.0`.
-    pub fn equals(self, other: Json<'_>) -> bool {
+    pub fn equals(self, other: Json<'_>, budget: &mut Budget) -> Result<bool, Error> {
+        if self.text.len() != other.text.len() || self.kind() != other.kind() {
+            return Ok(false);
+        }
+        budget.spend(self.text.len())?;
         // Each string and number has one spelling.
-        if self.text.len() != other.text.len() || self.text == other.text {
-            return self.text == other.text;
+        if self.text == other.text || !self.is_container() {
+            return Ok(self.text == other.text);
         }
         // With equal lengths, a container can't have more items after equal ones.
-        match (self.kind(), other.kind()) {
-            (Kind::Array, Kind::Array) => {
-                self.elements().zip(other.elements()).all(|(left, right)| left.equals(right))
+        for (left, right) in self.sorted_items().zip(other.sorted_items()) {
+            if !left.equals(right, budget)? {
+                return Ok(false);
             }
-            (Kind::Object, Kind::Object) => {
-                let mut pairs = self.sorted_members().into_iter().zip(other.sorted_members());
-                pairs.all(|(left, right)| left.0.text == right.0.text && left.1.equals(right.1))
-            }
-            _ => false,
         }
+        Ok(true)
     }
 
     /// The text between the quotes or brackets.
@@ -138,10 +152,11 @@ impl<'a> Json<'a> {
         }
     }
 
-    fn sorted_members(self) -> Vec<(Self, Self)> {
+    /// The elements, or the names and values in the order of the names.
+    fn sorted_items(self) -> impl Iterator<Item = Self> {
         let mut members: Vec<_> = self.members().collect();
         members.sort_unstable_by_key(|(name, _)| name.text);
-        members
+        self.elements().chain(members.into_iter().flat_map(<[_; 2]>::from))
     }
 
     fn items_of(self, kind: Kind) -> Elements<'a> {

@@ -1,13 +1,10 @@
 //! The bound on the work of paths. A short path such as `$..*..*..*` can take exponential time.
 
-use crate::{DEPTH_MAX, Error};
+use crate::limits::{PASSES_MAX, WORK_BYTES_MAX};
+use crate::{Error, PATH_BYTES_MAX};
 
-/// `$..a` reads a byte twice for each level around it. This allows twice that at any depth.
-const PASSES_MAX: usize = 4 * DEPTH_MAX;
-
-/// The work that any document allows, about a millisecond, and the most, about a second.
-const WORK_MIN: usize = 1 << 20;
-const WORK_MAX: usize = 1 << 29;
+/// The work that even the shortest document allows.
+const WORK_BYTES_MIN: usize = PASSES_MAX * (2 << 10);
 
 /// Handling a value costs as much as reading this many bytes.
 const VALUE_WORK: usize = 8;
@@ -22,7 +19,27 @@ pub struct Budget {
 impl Budget {
     /// The budget for a text of this length.
     pub fn for_bytes(len: usize) -> Self {
-        Self { spent: 0, limit: len.saturating_mul(PASSES_MAX).clamp(WORK_MIN, WORK_MAX) }
+        Self {
+            spent: 0,
+            limit: len.saturating_mul(PASSES_MAX).clamp(WORK_BYTES_MIN, WORK_BYTES_MAX),
+        }
+    }
+
+    /// Estimates the work of a path on a text of this length, without parsing the path.
+    pub fn estimate(path: &[u8], len: usize) -> usize {
+        let path = &path[..path.len().min(PATH_BYTES_MAX)];
+        let limit = Self::for_bytes(len).limit;
+        // Only these steps select a byte more than once.
+        if path.contains(&b',') || path.windows(2).any(|pair| pair == b"..") {
+            return limit;
+        }
+        let passes = path.iter().filter(|byte| b".[&|".contains(byte)).count();
+        len.saturating_mul(passes).min(limit)
+    }
+
+    /// Lowers the limit.
+    pub fn at_most(self, bytes: usize) -> Self {
+        Self { limit: self.limit.min(bytes), ..self }
     }
 
     /// Accounts for one value, of which `bytes` are read.

@@ -125,7 +125,7 @@ impl<'a> Selector<'a, '_> {
                     return Ok(*comparison == Comparison::NotEqual);
                 };
                 self.budget.spend(left.text().len() + right.text().len())?;
-                Ok(comparison.holds(left, right))
+                comparison.holds(left, right, self.budget)
             }
         }
     }
@@ -174,17 +174,17 @@ impl<'a> Selector<'a, '_> {
 }
 
 impl Comparison {
-    fn holds(self, left: Json<'_>, right: Json<'_>) -> bool {
+    fn holds(self, left: Json<'_>, right: Json<'_>, budget: &mut Budget) -> Result<bool, Error> {
         let order = order_of(left, right);
-        let are_equal = || order.map_or_else(|| left.equals(right), Ordering::is_eq);
-        match self {
-            Self::Equal => are_equal(),
-            Self::NotEqual => !are_equal(),
+        Ok(match self {
+            Self::Equal if order.is_none() => left.equals(right, budget)?,
+            Self::Equal => order.is_some_and(Ordering::is_eq),
+            Self::NotEqual => !Self::Equal.holds(left, right, budget)?,
             Self::Less => order.is_some_and(Ordering::is_lt),
             Self::LessOrEqual => order.is_some_and(Ordering::is_le),
             Self::Greater => order.is_some_and(Ordering::is_gt),
             Self::GreaterOrEqual => order.is_some_and(Ordering::is_ge),
-        }
+        })
     }
 }
 

@@ -1,0 +1,39 @@
+//! The limits on documents and paths. They decide replies, so a change needs a new feature level.
+//!
+//! `cargo xtask update` generates `docs/limits.md` from the comments and values here.
+
+/// Size of a document without white space.
+///
+/// The command fails and changes nothing. Each edit copies the document.
+pub const BYTES_MAX: usize = 16 << 20;
+
+/// Arrays and objects around each other.
+///
+/// The command fails and changes nothing. RedisJSON parses no deeper text either.
+pub const DEPTH_MAX: usize = 127;
+
+/// Size of a path.
+///
+/// A longer path is an error. Every replica parses the path of a write.
+pub const PATH_BYTES_MAX: usize = 64 << 10;
+
+/// Filters and parentheses around each other in a path.
+///
+/// A deeper path is an error. Each level takes room on the stack.
+pub const FILTER_DEPTH_MAX: usize = 16;
+
+/// Values that one step of a path selects.
+///
+/// The command fails and changes nothing. Each value takes 24 bytes of memory.
+pub const MATCHES_MAX: usize = 1_000_000;
+
+/// Times that a path reads a document of over 2 KiB.
+///
+/// The command fails and changes nothing. `$..a` needs about two for each level of the document.
+pub(crate) const PASSES_MAX: usize = 512;
+
+/// Text that one path reads in all.
+///
+/// The command fails and changes nothing. A path such as `$..*..*..*` could stop its shard for
+/// hours.
+pub(crate) const WORK_BYTES_MAX: usize = 512 << 20;
