@@ -69,6 +69,13 @@ impl<'a> Reader<'a> {
         Ok(Self { parser, version, database: 0, key: vec![], unread: None, has_metadata: false })
     }
 
+    /// Makes a JSON document, which is of [`Kind::Other`], one [`Piece::Text`] without white space.
+    /// A document that is invalid, too large or of an unknown version stays an [`Omission`].
+    pub fn with_json(mut self) -> Self {
+        self.parser.reads_json = true;
+        self
+    }
+
     /// Reads the next record, after skipping an unread value. Returns `None` at the end, once the
     /// checksum is verified.
     pub fn next_record(&mut self) -> Result<Option<Record>, Error> {

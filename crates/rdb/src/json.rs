@@ -8,15 +8,21 @@
 //! | a string | in versions 2 and 3, the text; in version 4, of Redis 8.8, CBOR |
 //! | … | further items in version 2; then the tag 0 |
 
-use crate::write;
+use flotilla_json::Document;
+
+use crate::value::{Parser, Sink, module_name};
+use crate::{Omission, Piece, Problem, write};
 
 /// The name of the documents' type, in files and in the reply of `TYPE`.
 pub const JSON_TYPE: &str = "ReJSON-RL";
 
-const MODULE_TYPE: u8 = 7;
+/// The type of all modules' values.
+pub const MODULE_TYPE: u8 = 7;
 /// [`JSON_TYPE`] as the id of version 0.
 const ID: u64 = 0x45e2_5238_df91_2c00;
+const OLD_TEXT_VERSION: u64 = 2;
 const TEXT_VERSION: u64 = 3;
+const CBOR_VERSION: u64 = 4;
 const STRING_TAG: u64 = 5;
 const END_TAG: u64 = 0;
 
@@ -27,4 +33,60 @@ pub fn json(text: &[u8], out: &mut Vec<u8>) {
     write::length(STRING_TAG, out);
     write::text(text, out);
     write::length(END_TAG, out);
+}
+
+impl Parser<'_> {
+    /// Reads a module's value. Only a valid document within the limits has a piece.
+    pub(crate) fn module_value(&mut self, sink: Sink<'_>) -> Result<Option<Omission>, Problem> {
+        let id = self.input.length()?;
+        let parse = match id.wrapping_sub(ID) {
+            OLD_TEXT_VERSION | TEXT_VERSION if self.reads_json => Document::parse,
+            CBOR_VERSION if self.reads_json => Document::from_cbor,
+            _ => return self.skip_module_items().map(|()| Some(Omission::Module(module_name(id)))),
+        };
+        if self.input.length()? != STRING_TAG {
+            return Err(Problem::Damaged("JSON document"));
+        }
+        let document = parse(self.text()?);
+        self.skip_module_items()?;
+        let Ok(document) = document else { return Ok(Some(Omission::Module(JSON_TYPE.into()))) };
+        self.emit(Piece::Text(document.text()), sink);
+        Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Payload, append_footer};
+
+    /// The pieces and the omission of a value with this version and these items.
+    fn read(version: u8, items: &[u8], reads_json: bool) -> (Vec<u8>, Option<Omission>) {
+        let mut bytes = [b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c", &[version][..], items].concat();
+        append_footer(&mut bytes, 12);
+        let payload = Payload::open(&bytes).expect("the checksum is right");
+        let payload = if reads_json { payload.with_json() } else { payload };
+        let mut texts = Vec::new();
+        let read = payload.value(usize::MAX, &mut |piece| match piece {
+            Piece::Text(text) => texts.extend_from_slice(text),
+            other => panic!("a document has no {other:?}"),
+        });
+        (texts, read.expect("the items are whole").1)
+    }
+
+    #[test]
+    fn each_version_gives_the_compact_text() {
+        let expected = (b"[1]".to_vec(), None);
+        assert_eq!(read(2, b"\x05\x04[ 1]\x02\x01\x05\x01a\x05\x01b\x00", true), expected);
+        assert_eq!(read(3, b"\x05\x04[ 1]\x00", true), expected);
+        assert_eq!(read(4, b"\x05\x02\x81\x01\x00", true), expected);
+    }
+
+    #[test]
+    fn unwanted_invalid_and_unknown_documents_are_omitted() {
+        let expected = (Vec::new(), Some(Omission::Module(JSON_TYPE.into())));
+        assert_eq!(read(3, b"\x05\x03[1]\x00", false), expected);
+        assert_eq!(read(3, b"\x05\x02[1\x00", true), expected);
+        assert_eq!(read(5, b"\x05\x03[1]\x00", true), expected);
+    }
 }

@@ -18,6 +18,7 @@ pub struct Payload<'a> {
     /// The format version.
     pub version: u16,
     dialect: Dialect,
+    reads_json: bool,
 }
 
 impl<'a> Payload<'a> {
@@ -27,13 +28,18 @@ impl<'a> Payload<'a> {
         let (body, version) = summed.split_last_chunk()?;
         let version = u16::from_le_bytes(*version);
         let is_whole = crc_fast::checksum(CHECKSUM, summed) == u64::from_le_bytes(*sum);
-        is_whole.then_some(Self { body, version, dialect: Dialect::of(version) })
+        is_whole.then_some(Self { body, version, dialect: Dialect::of(version), reads_json: false })
     }
 
     /// Restricts the payload to a grammar that never changes, for replaying old logs: the types of
     /// Redis 5.0 to 7.4 without zipmaps and modules. `None` if the version is later.
     pub fn frozen(self) -> Option<Self> {
         (self.version <= 12).then_some(Self { dialect: Dialect::Frozen, ..self })
+    }
+
+    /// Reads a JSON document as [`Reader::with_json`](crate::Reader::with_json) does.
+    pub fn with_json(self) -> Self {
+        Self { reads_json: true, ..self }
     }
 
     /// Reads the value. The error is [`Problem::TooLong`] if its strings exceed `budget` bytes.
@@ -43,6 +49,7 @@ impl<'a> Payload<'a> {
         sink: &mut dyn FnMut(Piece<'_>),
     ) -> Result<(Kind, Option<Omission>), Problem> {
         let mut parser = Parser::new(Input::of_payload(self.body, budget), self.dialect);
+        parser.reads_json = self.reads_json;
         let mut read = || {
             let (mut code, mut metadata) = (parser.input.byte()?, None);
             if code == opcode::KEY_METADATA && self.dialect == Dialect::Redis {
@@ -80,7 +87,9 @@ mod tests {
     use super::*;
 
     fn is_read(body: &[u8]) -> bool {
-        Payload { body, version: 12, dialect: Dialect::Redis }.value(1 << 20, &mut |_| ()).is_ok()
+        Payload { body, version: 12, dialect: Dialect::Redis, reads_json: false }
+            .value(1 << 20, &mut |_| ())
+            .is_ok()
     }
 
     /// Values that Redis servers of several versions have dumped.
@@ -115,8 +124,12 @@ mod tests {
 
     #[test]
     fn the_strings_of_a_payload_share_a_budget() {
-        let payload =
-            Payload { body: b"\x01\x02\x02ab\x02cd", version: 9, dialect: Dialect::Frozen };
+        let payload = Payload {
+            body: b"\x01\x02\x02ab\x02cd",
+            version: 9,
+            dialect: Dialect::Frozen,
+            reads_json: false,
+        };
         assert!(payload.value(4, &mut |_| ()).is_ok());
         assert!(matches!(payload.value(3, &mut |_| ()), Err(Problem::TooLong)));
     }

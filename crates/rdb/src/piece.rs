@@ -17,7 +17,8 @@ pub enum Kind {
     Hash,
     /// The entries, the head, each group with its consumers and pending entries, and the producers.
     Stream,
-    /// A type without pieces: see [`Omission`].
+    /// A type without pieces: see [`Omission`]. On request, a [JSON
+    /// document](crate::Reader::with_json) has one.
     Other,
 }
 

@@ -30,13 +30,15 @@ pub(crate) type Sink<'a> = &'a mut dyn FnMut(Piece<'_>);
 pub(crate) struct Parser<'a> {
     pub(crate) input: Input<'a>,
     pub(crate) dialect: Dialect,
+    /// Whether a JSON document has a piece.
+    pub(crate) reads_json: bool,
     /// The strings that were read last.
     pub(crate) texts: [Vec<u8>; 2],
 }
 
 impl<'a> Parser<'a> {
     pub(crate) fn new(input: Input<'a>, dialect: Dialect) -> Self {
-        Self { input, dialect, texts: Default::default() }
+        Self { input, dialect, reads_json: false, texts: Default::default() }
     }
 
     /// Reads a value of a type that [`kind_of`] accepts.
@@ -49,7 +51,7 @@ impl<'a> Parser<'a> {
             3 => self.repeat(|parser| parser.member(Self::text_score, sink))?,
             4 => self.repeat(|parser| parser.field(|_| Ok(None), sink))?,
             5 => self.repeat(|parser| parser.member(Self::binary_score, sink))?,
-            7 => omission = Some(Omission::Module(self.skip_module()?)),
+            7 => omission = self.module_value(sink)?,
             9 => self.fields(Encoding::Zipmap, sink)?,
             10 => self.elements(Encoding::Ziplist, sink)?,
             11 => self.elements(Encoding::Intset, sink)?,
@@ -208,13 +210,11 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// Skips the data of a module, and returns the name of its type. The type's id has nine letters
-    /// of 6 bits, and a version of 10 bits.
+    /// Skips the data of a module, and returns the name of its type.
     pub(crate) fn skip_module(&mut self) -> Result<String, Problem> {
-        const LETTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
         let id = self.input.length()?;
         self.skip_module_items()?;
-        Ok((0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at) & 63) as usize])).collect())
+        Ok(module_name(id))
     }
 
     /// Skips the metadata of a key: per class, 4 bytes and the items of a module.
@@ -223,7 +223,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Each item has a tag: the end, two kinds of integer, a float, a double, or a string.
-    fn skip_module_items(&mut self) -> Result<(), Problem> {
+    pub(crate) fn skip_module_items(&mut self) -> Result<(), Problem> {
         loop {
             match self.input.length()? {
                 0 => return Ok(()),
@@ -253,6 +253,12 @@ impl<'a> Parser<'a> {
         }
         Ok(Omission::Array)
     }
+}
+
+/// The name of a module's type. The type's id has nine letters of 6 bits, and a version of 10 bits.
+pub(crate) fn module_name(id: u64) -> String {
+    const LETTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at) & 63) as usize])).collect()
 }
 
 fn number<T: FromStr>(text: &[u8]) -> Result<T, Problem> {

@@ -1,7 +1,7 @@
 //! The parts of a serialized value. The caller walks its own data, and appends the parts in order.
 
 use crate::compact::is_ambiguous;
-pub use crate::json::json;
+pub use crate::json::{MODULE_TYPE, json};
 use crate::stream::HAS_SAME_NAMES;
 use crate::{Element, StreamId, opcode};
 

@@ -16,7 +16,7 @@ impl Read for Trickle<'_> {
 
 /// A line for each record, piece and omission of a snapshot.
 pub(crate) fn lines(bytes: &[u8]) -> Result<Vec<String>, Error> {
-    let (mut reader, mut lines) = (Reader::open(Box::new(Trickle(bytes)))?, Vec::new());
+    let (mut reader, mut lines) = (Reader::open(Box::new(Trickle(bytes)))?.with_json(), Vec::new());
     while let Some(record) = reader.next_record()? {
         lines.push(format!("{record:?}"));
         let omission = reader.value(&mut |piece| lines.push(format!("{piece:?}")))?;
