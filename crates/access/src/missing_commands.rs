@@ -44,10 +44,10 @@ const MISSING_OF_LATER_SERVERS: &str = "arcount ardel ardelrange arget argetrang
     vsetattr vsim";
 
 /// The categories of Redis 8.8 and its modules that have no command here.
-const CATEGORIES: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk";
+const CATEGORIES: &str = "@array @bloom @cms @cuckoo @search @tdigest @timeseries @topk";
 
 /// The commands of the modules in Redis's image begin with one of these words and a dot.
-const MODULES: &str = "bf cf cms ft json tdigest topk ts";
+const MODULES: &str = "bf cf cms ft tdigest topk ts";
 
 /// Whether Redis accepts a rule with this lower-case name, for a command that Flotilla lacks.
 pub(crate) fn is_rule_of_redis(allows: bool, name: &[u8]) -> bool {
@@ -69,7 +69,7 @@ pub(crate) fn is_missing(name: &[u8]) -> bool {
 
 fn is_of_module(name: &[u8]) -> bool {
     let Some(dot) = name.iter().position(|byte| *byte == b'.') else { return false };
-    // Any other sign may join a second rule to this one, as in `-json.del,-flushall`.
+    // Any other sign may join a second rule to this one, as in `-ts.del,-flushall`.
     let is_word = name[dot + 1..].iter().all(|byte| byte.is_ascii_lowercase() || *byte == b'_');
     is_word && lists(MODULES, &name[..dot])
 }

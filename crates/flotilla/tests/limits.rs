@@ -8,10 +8,11 @@ use std::fs;
 use std::path::Path;
 
 /// The crates that have limits, each with its heading.
-const SECTIONS: [(&str, &str); 7] = [
+const SECTIONS: [(&str, &str); 8] = [
     ("shard", "Clusters"),
     ("resp", "Requests"),
     ("kv", "Commands and shards"),
+    ("json", "JSON documents"),
     ("node", "Clients"),
     ("server", "Connections"),
     ("lua", "Inside Lua"),

@@ -218,6 +218,8 @@ pub enum Cost {
     Page,
     /// All keys of the shard.
     Shard,
+    /// The length of its JSON documents, times the steps of its paths.
+    Paths,
 }
 
 /// The location of a command's keys, other than those at fixed positions.

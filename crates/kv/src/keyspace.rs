@@ -109,8 +109,8 @@ pub struct Keyspace {
     pub(crate) evicted: u64,
     /// Number of changes to keys since this replica began its last snapshot.
     pub(crate) changes: u64,
-    /// Whether a key has ever held a tree. Until then no command scans a large value.
-    pub(crate) has_had_tree: bool,
+    /// Whether a key has ever held a tree or a JSON document. Until then no command scans much.
+    pub(crate) has_had_large_value: bool,
     /// Index of the last entry that changed all slots at once.
     all_changed_at: u64,
     /// Index of the last entry that swapped databases. A swap changes keys, but no table.
@@ -193,7 +193,7 @@ impl Keyspace {
             observers: None,
             spare_undo: None,
             index: 0,
-            has_had_tree: false,
+            has_had_large_value: false,
             reads: Counter::default(),
             lookups: Default::default(),
             expired: 0,
@@ -337,7 +337,7 @@ impl Keyspace {
     ) {
         let (hash, expires_at_ms) = (self.hasher.hash(key), nonzero_expiry(expires_at_ms));
         let item = Item::tree(key, large, expires_at_ms);
-        self.has_had_tree = true;
+        self.has_had_large_value = true;
         self.change(at, |change| change.set_item(hash, key, item));
     }
 
@@ -351,7 +351,8 @@ impl Keyspace {
     ) {
         match value {
             Value::String(value) => self.set(at, key, value, expires_at_ms),
-            Value::Packed(_, value) => {
+            Value::Packed(kind, value) => {
+                self.has_had_large_value |= kind == Kind::Json;
                 self.set_flat(at, key, Flat::packed(value), expires_at_ms);
             }
             Value::Large(large) => self.set_large(at, key, large.clone(), expires_at_ms),

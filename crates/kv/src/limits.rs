@@ -82,11 +82,21 @@ pub(crate) const LCS_CELLS_MAX: usize = 512 << 18;
 /// The next call delivers the rest. A delivery costs as much as 16 reads.
 pub(crate) const DELIVERED_MAX: usize = 62_500;
 
-/// Strings that a cross-shard transaction changes in one shard.
+/// Strings and JSON documents that a cross-shard transaction changes in one shard.
 ///
 /// The transaction fails and changes nothing. The shard copies the strings to compute the replies
 /// before the commit.
 pub(crate) const DRY_RUN_BYTES_MAX: usize = 256 << 20;
+
+/// Total size of the documents that one `JSON.MSET` writes.
+///
+/// The command fails and changes nothing. It builds all documents before it stores the first.
+pub(crate) const JSON_MSET_BYTES_MAX: usize = 256 << 20;
+
+/// Levels of a value in `JSON.RESP`.
+///
+/// The command fails. Nodes wrap such a reply in further arrays, and parse at most 64 levels.
+pub(crate) const JSON_RESP_DEPTH_MAX: usize = 48;
 
 /// Watched keys per shard.
 ///

@@ -118,6 +118,8 @@ gates! {
 
     /// A shard refuses to write a key that it does not own.
     OwnedWrites = 4,
+    /// JSON documents, also in `RESTORE` and in scripts over several shards.
+    Json = 4,
     /// The stream of changes has the time of day, users and settings; archivers report to shard 0.
     CheckedArchives = 4,
     /// A read over several shards has one part for each shard, and may end after one round.

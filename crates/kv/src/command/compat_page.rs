@@ -66,6 +66,14 @@ const DIFFERENCES: &[(&str, &str)] = &[
          clocks. An expired key is never read or listed again, but `DBSIZE` may briefly count it.",
     ),
     (
+        "JSON",
+        "The `JSON.*` commands follow RedisJSON 2.8, from feature level 4 on. Paths have no \
+         regular expressions (`=~`). A deletion keeps the order of members. A write selects its \
+         matches first and changes each once, or none if it fails; a change inside a replaced or \
+         removed match is dropped. Surplus arguments, and text after a value, are errors. Errors \
+         begin with `ERR` or `WRONGTYPE`, and some have other words.",
+    ),
+    (
         "Errors of scripts",
         "In an error or a status reply of a script, bytes that are not UTF-8 become U+FFFD.",
     ),
@@ -134,6 +142,7 @@ const HEADINGS: &[(Family, &str)] = &[
     (Family::SortedSet, "Sorted sets"),
     (Family::Geo, "Geospatial indexes"),
     (Family::Stream, "Streams"),
+    (Family::Json, "JSON"),
     (Family::Generic, "Keys"),
     (Family::PubSub, "Pub/Sub"),
     (Family::Transactions, "Transactions"),

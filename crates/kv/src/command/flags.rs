@@ -128,11 +128,12 @@ pub enum Category {
     Connection,
     Transaction,
     Scripting,
+    Json,
 }
 
 impl Category {
     /// All categories, in the order of `ACL CAT`.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Keyspace,
         Self::Read,
         Self::Write,
@@ -154,6 +155,7 @@ impl Category {
         Self::Connection,
         Self::Transaction,
         Self::Scripting,
+        Self::Json,
     ];
 
     /// Looks up a category by its [name](Self::name), ignoring case.
@@ -190,6 +192,7 @@ impl Category {
             Self::Connection => "@connection",
             Self::Transaction => "@transaction",
             Self::Scripting => "@scripting",
+            Self::Json => "@json",
         }
     }
 }
@@ -206,6 +209,7 @@ pub enum Family {
     SortedSet,
     Geo,
     Stream,
+    Json,
     Generic,
     PubSub,
     Transactions,
@@ -228,6 +232,7 @@ impl Family {
             Self::SortedSet => "sorted-set",
             Self::Geo => "geo",
             Self::Stream => "stream",
+            Self::Json => "json",
             Self::Generic => "generic",
             Self::PubSub => "pubsub",
             Self::Transactions => "transactions",

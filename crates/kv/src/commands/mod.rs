@@ -11,6 +11,7 @@
 
 pub(crate) mod generic;
 pub(crate) mod internal;
+pub(crate) mod json;
 pub(crate) mod list;
 pub(crate) mod stream;
 pub(crate) mod string;
@@ -45,7 +46,7 @@ use crate::parse::parse_i64;
 use crate::values::Value;
 
 /// The rows of each family, in the order of the documentation.
-pub(crate) static FAMILIES: [&[Spec]; 19] = [
+pub(crate) static FAMILIES: [&[Spec]; 20] = [
     string::table::COMMANDS,
     bitmap::table::COMMANDS,
     hyperloglog::table::COMMANDS,
@@ -55,6 +56,7 @@ pub(crate) static FAMILIES: [&[Spec]; 19] = [
     sorted_set::table::COMMANDS,
     geo::table::COMMANDS,
     stream::table::COMMANDS,
+    json::table::COMMANDS,
     generic::table::COMMANDS,
     transactions::COMMANDS,
     pubsub::COMMANDS,

@@ -18,7 +18,7 @@ use crate::scope::Scope;
 use crate::state::{EntryContext, ShardState, ShardView};
 use crate::transactions::LockQueue;
 use crate::values::{
-    self, Collection, Element, Form, Hash, HashEdit, Rows, Set, SortedSet, StreamTree, Value,
+    self, Collection, Element, Form, Hash, HashEdit, Kind, Rows, Set, SortedSet, StreamTree, Value,
 };
 
 /// The context of a read command.
@@ -295,6 +295,19 @@ impl<'a> WriteCall<'a> {
         } else if self.check_writable(key).is_ok() {
             self.state.keyspace.set(self.table_of(key), key, value, expires_at_ms);
         }
+    }
+
+    /// Sets a JSON document. A key that exists keeps its expiry.
+    pub(crate) fn set_json(&mut self, key: &[u8], root: Json<'_>) {
+        if self.check_writable(key).is_err() {
+            return;
+        }
+        let at = self.table_of(key);
+        let old = self.state.keyspace.find(at, key, self.scope.now_ms);
+        let expires_at_ms = old.and_then(|entry| entry.expires_at_ms);
+        let packed = values::json::pack(root);
+        self.state.context.generated_bytes += packed.len();
+        self.state.keyspace.set_value(at, key, Value::Packed(Kind::Json, &packed), expires_at_ms);
     }
 
     /// A source of random choices that are the same on all replicas.

@@ -117,14 +117,19 @@ impl<'a> LentValue<'a> {
             return ArgsBuf::from_slices(&[b"DEL", self.key]);
         }
         let at = self.expires_at_ms.to_string();
-        ArgsBuf::from_slices(&[
+        let mut restore = ArgsBuf::from_slices(&[
             b"RESTORE",
             self.key,
             at.as_bytes(),
             self.payload,
             b"REPLACE",
             b"ABSTTL",
-        ])
+        ]);
+        // Only a quiet `RESTORE` takes a document whatever the level of its entry.
+        if dump::is_json_dump(self.payload) {
+            restore.set_quiet();
+        }
+        restore
     }
 
     /// The records of a dump.

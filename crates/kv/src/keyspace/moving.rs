@@ -166,7 +166,7 @@ impl Keyspace {
     }
 
     fn take_tables(&mut self, mut copy: Self, place: fn(&Self, TableId) -> TableId) {
-        self.has_had_tree |= copy.has_had_tree;
+        self.has_had_large_value |= copy.has_had_large_value;
         let mut from = Slot(0).into();
         while let Some(source) = copy.slots.next_used(from) {
             from = source.next();

@@ -7,13 +7,14 @@ use super::Machine;
 use super::trial::runs_script;
 use crate::args::Args;
 use crate::command::{Cost, Role, Spec, entry_of};
+use crate::commands;
 use crate::entry::{Chunk, EntryView};
 use crate::execute::ELEMENT_BYTES;
 use crate::execute::home_call::{commands_of, is_long_call};
 use crate::parse::parse_i64;
 use crate::scripts::{ScriptCall, is_long, level_of_call};
 use crate::transactions::LockQueue;
-use crate::values::Value;
+use crate::values::{Kind, Value, json};
 
 /// Two arguments of a compound are a whole command, which a dry run also saves and undoes.
 const PACKED_ARGUMENT_ELEMENTS: usize = 16;
@@ -29,7 +30,7 @@ impl Machine {
         let may_release_work = || {
             self.state.lock_queue().is_some_and(|it| it.has_deferred() || self.moves.is_active())
         };
-        (self.state.keyspace.has_had_tree
+        (self.state.keyspace.has_had_large_value
             || entry.len() / ELEMENT_BYTES > elements
             || may_release_work())
             && self.estimate(entry, elements) > elements
@@ -70,6 +71,7 @@ impl Machine {
                     values() + args.len() * PACKED_ARGUMENT_ELEMENTS
                 }
                 Cost::Values => values(),
+                Cost::Paths => commands::json::work::estimate(spec, args, values()),
                 Cost::Count => match args.iter().skip(2).filter_map(parse_i64).max() {
                     Some(count @ 2..) => values().min(count as usize),
                     _ => 0,
@@ -105,12 +107,13 @@ impl Machine {
         Some(spec.keys(args).ok()?.filter_map(|(_, key)| work_at(key)).sum())
     }
 
-    /// The number of elements in the large collections at these keys.
+    /// The number of elements in the large collections and documents at these keys.
     fn elements_in<'a>(&self, args: Args<'_>, keys: impl Iterator<Item = &'a [u8]>) -> usize {
         let elements = |key| {
             let at = self.state.keyspace.table(slot_of(key), args.database());
             match self.state.keyspace.find(at, key, self.clock_ms).map(|entry| entry.value) {
                 Some(Value::Large(large)) => large.len(),
+                Some(Value::Packed(Kind::Json, text)) => text.len() / json::ELEMENT_BYTES,
                 _ => 0,
             }
         };

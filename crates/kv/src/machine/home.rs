@@ -41,7 +41,7 @@ impl Execution<'_> {
         // A leader may not know yet that the cluster has reached the level of a call.
         self.state.context.level = self.state.context.level.max(Gate::HomeCalls.level());
         let reply = self.refusal(&group[0], call).or_else(|| {
-            let mut attempt = attempt_of(call, request);
+            let mut attempt = attempt_of(call, request, self.state.context.level);
             if call.is_bulky() && !call.is_long {
                 return self.end_without_commit(group, call, attempt, sink);
             }
@@ -68,7 +68,8 @@ impl Execution<'_> {
     /// Runs a call's commands in a trial, whose rollback also removes the lent values.
     pub(super) fn try_call(&mut self, call: &HomeCall<'_>, request: LockRequest) {
         if lent_to(call).all(|value| value.store(self.state, self.clock_ms)) {
-            self.state.context.attempt = Some(Box::new(attempt_of(call, request)));
+            self.state.context.attempt =
+                Some(Box::new(attempt_of(call, request, self.state.context.level)));
             self.run_commands(call);
         }
     }
@@ -284,9 +285,9 @@ impl Execution<'_> {
     }
 }
 
-fn attempt_of(call: &HomeCall<'_>, request: LockRequest) -> Attempt {
+fn attempt_of(call: &HomeCall<'_>, request: LockRequest, level: u8) -> Attempt {
     let keys = lent_to(call).map(|value| (value.database, value.key.to_vec())).collect();
-    Attempt::at_home(request.place, request.locks, keys, call.is_long)
+    Attempt::at_home(level, request.place, request.locks, keys, call.is_long)
 }
 
 fn lent_to<'a>(call: &HomeCall<'a>) -> impl Iterator<Item = LentValue<'a>> {

@@ -73,12 +73,16 @@ impl Attempt {
 
     /// Begins an attempt of a call over several shards, which may also use the `lent` keys.
     pub(crate) fn at_home(
+        entry_level: u8,
         place: u64,
         locks: LockSet,
         lent: BTreeSet<(u8, Vec<u8>)>,
         is_long: bool,
     ) -> Self {
-        Self { lent: Some(lent), is_long, ..Self::new(Gate::HomeCalls.level(), true, place, locks) }
+        // Entries of level 3 have run these scripts at level 2, and must replay so.
+        let level =
+            if Gate::Json.is_open(entry_level) { entry_level } else { Gate::HomeCalls.level() };
+        Self { lent: Some(lent), is_long, ..Self::new(level, true, place, locks) }
     }
 
     /// Whether the commands use keys of other shards that were not lent.
@@ -243,7 +247,15 @@ pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::command::{Flag, find};
+
+    #[test]
+    fn cross_shard_script_has_the_level_of_its_entry_from_level_4() {
+        let level_of =
+            |entry| Attempt::at_home(entry, 0, LockSet::default(), BTreeSet::new(), false).level;
+        assert_eq!([2, 3, 4].map(level_of), [2, 2, 4]);
+    }
 
     /// `eval` takes the transactions out of the state while a script runs.
     #[test]

@@ -461,7 +461,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         Some(format!("ERR {}", denied.error_of_script()))
     }
 
-    /// The level at which commands find their keys. A cross-shard script has a lower one itself.
+    /// The level at which commands find their keys. A cross-shard script may have a lower one.
     fn entry_level(&self) -> u8 {
         self.host.state.context.level
     }

@@ -2,8 +2,8 @@
 //!
 //! `DUMP` writes the oldest types, which every Redis since 5.0 reads. Only a hash with expiring
 //! fields needs a type of 7.4, and a stream needs a type of 7.0 or 7.2 if it has state that older
-//! types lack. `RESTORE` reads the types of Redis 5 to 8 and Valkey 7 to 9, except for modules and
-//! arrays; below feature level 2, only those of Redis 5.0 to 7.4.
+//! types lack. `RESTORE` reads the types of Redis 5 to 8 and Valkey 7 to 9, except for arrays and
+//! modules other than JSON; below feature level 2, only those of Redis 5.0 to 7.4.
 
 mod content;
 
@@ -41,6 +41,12 @@ pub(crate) fn dump(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
 #[doc(hidden)]
 pub fn has_expiring_fields(payload: &[u8]) -> bool {
     payload.first() == Some(&(Type::ExpiringHash as u8))
+}
+
+/// Whether a payload that `DUMP` has written is a JSON document.
+#[doc(hidden)]
+pub fn is_json_dump(payload: &[u8]) -> bool {
+    payload.first() == Some(&write::MODULE_TYPE)
 }
 
 /// Serializes a value.
@@ -121,7 +127,13 @@ pub(crate) fn restore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
     if ttl < 0 {
         return Err(NEGATIVE_TTL);
     }
-    let content = Content::read(open(call.arg(3), call.level()).ok_or(BAD_CHECKSUM)?)?;
+    let mut payload = open(call.arg(3), call.level()).ok_or(BAD_CHECKSUM)?;
+    // A quiet command carries a value of another shard. That shard may have committed already,
+    // while this entry's leader had yet to learn of the level.
+    if Gate::Json.is_open(call.level()) || call.args.is_quiet() {
+        payload = payload.with_json();
+    }
+    let content = Content::read(payload)?;
     let unit = if is_absolute { Unit::MillisecondsAt } else { Unit::Milliseconds };
     let expires_at_ms = match ttl {
         0 => None,
@@ -139,9 +151,9 @@ pub(crate) fn restore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
     Ok(())
 }
 
-/// Whether `RESTORE` accepts a payload from feature level 2 on.
+/// Whether `RESTORE` accepts a payload of another shard from feature level 2 on.
 pub(crate) fn is_readable(bytes: &[u8]) -> bool {
-    Payload::open(bytes).is_some_and(|payload| Content::read(payload).is_ok())
+    Payload::open(bytes).is_some_and(|payload| Content::read(payload.with_json()).is_ok())
 }
 
 #[cfg(test)]

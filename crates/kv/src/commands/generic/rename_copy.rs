@@ -6,7 +6,7 @@ use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::{BYTES_PER_ELEMENT, Failure, Lookup, WriteCall, keyed_slot, record_work};
 use crate::keyspace::{DATABASES, Entry, TableId};
-use crate::values::{Owned, Value};
+use crate::values::Owned;
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
 
@@ -105,9 +105,7 @@ fn database(text: &[u8]) -> Result<u8, Failure> {
 
 /// An owned copy of a value and its expiry.
 fn owned(entry: Entry<'_>) -> (Owned, Option<u64>) {
-    if let Value::String(value) = entry.value {
-        record_work(value.len() / BYTES_PER_ELEMENT);
-    }
+    record_work(entry.value.text_bytes() / BYTES_PER_ELEMENT);
     (Owned::of(entry.value), entry.expires_at_ms)
 }
 

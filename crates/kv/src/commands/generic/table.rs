@@ -376,8 +376,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.6.0",
         level: 1,
         complexity: "O(N) in the size of the value",
-        difference: "Reads the values of Redis 5 to 8 and of Valkey 7 to 9, except for modules and \
-                     arrays. `IDLETIME` and `FREQ` are validated but ignored.",
+        difference: "Reads the values of Redis 5 to 8 and of Valkey 7 to 9, except for arrays and \
+                     modules other than JSON. `IDLETIME` and `FREQ` are validated but ignored.",
         cost: Cost::Payload,
         effect: Effect::Value,
         run: Run::Write(dump::restore),

@@ -74,7 +74,7 @@ pub(crate) fn hincrby(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
         };
         let number = before.checked_add(increment).ok_or(Failure::CounterOverflow)?;
         hash.put_value(field, Element::Integer(number));
-        Ok(number)
+        Ok::<_, Failure>(number)
     })??;
     encode::integer(out, number);
     Ok(())

@@ -71,7 +71,7 @@ pub(crate) fn hincrbyfloat(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Resul
         let before = before.ok_or(NO_FLOAT_IN_HASH)?;
         let sum = before.and_then(|before| before.plus(increment)).map_err(|_| INFINITE)?.to_text();
         hash.put_value(field, Element::new(sum.as_bytes()));
-        Ok(sum)
+        Ok::<_, Failure>(sum)
     })??;
     encode::bulk(out, sum);
     Ok(())

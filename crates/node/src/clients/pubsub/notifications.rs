@@ -106,6 +106,7 @@ fn class_of(event: &str) -> char {
             Some(b's') => 's',
             Some(b'h') => 'h',
             Some(b'z' | b'g') => 'z',
+            Some(b'j') => 'd',
             Some(b'x') => 't',
             _ => 'g',
         },

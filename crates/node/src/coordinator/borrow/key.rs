@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_kv::{ArgsBuf, has_expiring_fields};
+use flotilla_kv::{ArgsBuf, has_expiring_fields, is_json_dump};
 use flotilla_shard::{Gate, ShardId, SlotMap, slot_of};
 
 use crate::coordinator::Commands;
@@ -92,7 +92,8 @@ impl BorrowedKey {
             }
             None => ArgsBuf::from_slices(&[b"DEL", &self.key]),
         };
-        self.request(args, is_quiet)
+        // Only a quiet `RESTORE` takes a document whatever the level of its entry.
+        self.request(args, is_quiet || bulk_in(value).is_some_and(is_json_dump))
     }
 }
 

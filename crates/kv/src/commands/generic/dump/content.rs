@@ -1,11 +1,14 @@
 //! A value of `RESTORE`, which is decoded completely before the key changes.
 
+use flotilla_json::Json;
 use flotilla_rdb::{Kind, Payload, Piece, Problem};
 use flotilla_shard::Gate;
 
-use crate::execute::{Failure, MAX_REPLY_BYTES, WriteCall, full_reply_max, value_max, work_max};
+use crate::execute::{
+    Failure, MAX_REPLY_BYTES, WriteCall, full_reply_max, record_work, value_max, work_max,
+};
 use crate::values::stream::StreamContent;
-use crate::values::{ListEdit, SetEdit, SortedSetEdit, StreamEdit};
+use crate::values::{ListEdit, SetEdit, SortedSetEdit, StreamEdit, json};
 
 const BAD_FORMAT: Failure = Failure::Text(b"ERR Bad data format");
 
@@ -13,7 +16,7 @@ const BAD_FORMAT: Failure = Failure::Text(b"ERR Bad data format");
 #[derive(Debug)]
 pub(super) struct Content {
     kind: Kind,
-    /// A string, the elements of a list, or the members of a set.
+    /// A string, a JSON document, the elements of a list, or the members of a set.
     texts: Vec<Vec<u8>>,
     scored: Vec<(Vec<u8>, f64)>,
     /// The names, values and expiry times of a hash's fields.
@@ -96,7 +99,11 @@ impl Content {
                     }
                 }
             }),
-            Kind::Other => Err(BAD_FORMAT),
+            Kind::Other => {
+                record_work(self.texts[0].len() / json::ELEMENT_BYTES);
+                call.set_json(key, Json::new(&self.texts[0]));
+                Ok(())
+            }
         }
     }
 }

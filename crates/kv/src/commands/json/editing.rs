@@ -1,0 +1,61 @@
+//! The steps that the writes inside a document share: select, edit, reply, store.
+
+use flotilla_json::{Edit, Json, Kind};
+use flotilla_resp::encode;
+
+use super::work::Work;
+use super::{NO_KEY, PathArgument, check_reply_len};
+use crate::execute::{Failure, Lookup, WriteCall};
+
+/// Lets `change` edit the matches in the command's document, and stores the result.
+pub(super) fn edit_matches<T>(
+    call: &mut WriteCall<'_>,
+    path: &PathArgument<'_>,
+    mut work: Work,
+    change: impl for<'a> FnOnce(&mut Edit<'a>, Vec<Json<'a>>) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let key = call.arg(1);
+    let root = call.json(key)?.ok_or(NO_KEY)?;
+    let mut edit = Edit::new(root);
+    let result = change(&mut edit, work.select(path, root)?)?;
+    if let Some(document) = edit.finish()? {
+        work.add(document.text().len())?;
+        call.set_json(key, document.root());
+    }
+    Ok(result)
+}
+
+/// Lets `change` edit each match of one type and write its result, and replies with those results.
+pub(super) fn edit_each(
+    call: &mut WriteCall<'_>,
+    path: &PathArgument<'_>,
+    work: Work,
+    kind: Kind,
+    out: &mut Vec<u8>,
+    change: impl for<'a> Fn(&mut Edit<'a>, Json<'a>, &mut Vec<u8>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    edit_matches(call, path, work, |edit, mut matches| {
+        let start = out.len();
+        if path.is_legacy() {
+            matches.retain(|value| value.kind() == kind);
+            if matches.is_empty() {
+                return Err(path.lacks(kind));
+            }
+        } else {
+            encode::array_header(out, matches.len());
+        }
+        for value in matches {
+            // A legacy path replies only with its last result.
+            if path.is_legacy() {
+                out.truncate(start);
+            }
+            if value.kind() == kind {
+                change(edit, value, out)?;
+            } else {
+                encode::null(out);
+            }
+            check_reply_len(out.len() - start)?;
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,195 @@
+//! The reads that describe each match: its type, size, names, or its contents in RESP.
+
+use flotilla_json::{Json, Kind, Number};
+use flotilla_resp::encode;
+
+use super::work::Work;
+use super::{
+    NO_KEY, PathArgument, ROOT, check_argument_count, check_reply_len, string_len, type_name,
+    wrong_type,
+};
+use crate::execute::{Failure, Lookup, ReadCall};
+use crate::limits::JSON_RESP_DEPTH_MAX;
+
+const TOO_DEEP: Failure = Failure::Text(b"ERR JSON.RESP shows at most 48 levels: use JSON.GET");
+
+/// `JSON.TYPE key [path]`
+pub(super) fn type_of(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    if !call.args.is_resp2() {
+        encode::array_header(out, 1);
+    }
+    match Selection::of(call)? {
+        Some(selection) if !selection.is_missing() => {
+            selection.reply(None, out, |value, _, out| {
+                encode::bulk(out, type_name(value));
+                Ok(())
+            })
+        }
+        _ => null(out),
+    }
+}
+
+/// `JSON.STRLEN key [path]`
+pub(super) fn strlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let Some(selection) = Selection::of(call)? else { return without_key(call, out) };
+    selection.reply(Some(Kind::String), out, |string, _, out| size(string_len(string), out))
+}
+
+/// `JSON.ARRLEN key [path]`
+pub(super) fn arrlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let Some(selection) = Selection::of(call)? else { return without_key(call, out) };
+    selection.require(Kind::Array)?;
+    selection.reply(Some(Kind::Array), out, |array, _, out| size(array.elements().count(), out))
+}
+
+/// `JSON.OBJLEN key [path]`
+pub(super) fn objlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let Some(selection) = Selection::of(call)? else { return without_key(call, out) };
+    if selection.is_missing() {
+        return null(out);
+    }
+    selection.reply(Some(Kind::Object), out, |object, _, out| size(object.members().count(), out))
+}
+
+/// `JSON.OBJKEYS key [path]`
+pub(super) fn objkeys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let Some(selection) = Selection::of(call)? else { return without_key(call, out) };
+    if selection.is_missing() {
+        return null(out);
+    }
+    selection.require(Kind::Object)?;
+    selection.reply(Some(Kind::Object), out, |object, work, out| {
+        encode::array_header(out, object.members().count());
+        object.members().try_for_each(|(name, _)| write_resp(name, work, out))
+    })
+}
+
+/// `JSON.RESP key [path]`
+pub(super) fn resp(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let Some(selection) = Selection::of(call)? else { return null(out) };
+    selection.reply(None, out, |value, work, out| {
+        if value.depth() > JSON_RESP_DEPTH_MAX {
+            return Err(TOO_DEEP);
+        }
+        write_resp(value, work, out)
+    })
+}
+
+/// `JSON.DEBUG MEMORY key [path]`
+pub(super) fn memory(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    check_argument_count(call.args, 4)?;
+    let path = PathArgument::parse(call.args.get(3).unwrap_or(ROOT))?;
+    match call.json(call.arg(2))? {
+        Some(root) => {
+            Selection::new(path, root, Work::default())?
+                .reply(None, out, |value, _, out| size(value.text().len(), out))?
+        }
+        None if path.is_legacy() => encode::integer(out, 0),
+        None => encode::array_header(out, 0),
+    }
+    Ok(())
+}
+
+/// The matches of a read's path.
+pub(super) struct Selection<'a> {
+    path: PathArgument<'a>,
+    matches: Vec<Json<'a>>,
+    work: Work,
+}
+
+impl<'a> Selection<'a> {
+    pub(super) fn new(
+        path: PathArgument<'a>,
+        root: Json<'a>,
+        mut work: Work,
+    ) -> Result<Self, Failure> {
+        Ok(Self { matches: work.select(&path, root)?, path, work })
+    }
+
+    /// Selects by the arguments `key [path]`; `None` if the key does not exist.
+    fn of(call: &'a ReadCall<'_>) -> Result<Option<Self>, Failure> {
+        check_argument_count(call.args, 3)?;
+        let path = PathArgument::after_key(call.args)?;
+        call.json(call.arg(1))?.map(|root| Self::new(path, root, Work::default())).transpose()
+    }
+
+    /// Replies with the results that `write` gives for the matches of one type, or of any.
+    pub(super) fn reply(
+        mut self,
+        kind: Option<Kind>,
+        out: &mut Vec<u8>,
+        write: impl Fn(Json<'_>, &mut Work, &mut Vec<u8>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let start = out.len();
+        if self.is_missing() {
+            return Err(self.path.missing());
+        } else if self.path.is_legacy() {
+            self.matches.truncate(1);
+        } else {
+            encode::array_header(out, self.matches.len());
+        }
+        for value in self.matches {
+            match kind.filter(|kind| *kind != value.kind()) {
+                Some(expected) if self.path.is_legacy() => return Err(wrong_type(expected, value)),
+                Some(_) => encode::null(out),
+                None => write(value, &mut self.work, out)?,
+            }
+            check_reply_len(out.len() - start)?;
+        }
+        Ok(())
+    }
+
+    /// Whether a legacy path has no match.
+    fn is_missing(&self) -> bool {
+        self.path.is_legacy() && self.matches.is_empty()
+    }
+
+    /// Fails with `ERR` where [`Selection::reply`] would with `WRONGTYPE`, as some commands do.
+    fn require(&self, kind: Kind) -> Result<(), Failure> {
+        if self.path.is_legacy() && self.matches.first().is_some_and(|first| first.kind() != kind) {
+            return Err(self.path.lacks(kind));
+        }
+        Ok(())
+    }
+}
+
+/// A missing key is null for a legacy path, and an error for a `$` path.
+fn without_key(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    if PathArgument::after_key(call.args)?.is_legacy() { null(out) } else { Err(NO_KEY) }
+}
+
+/// An array or object becomes an array that begins with its bracket.
+fn write_resp(value: Json<'_>, work: &mut Work, out: &mut Vec<u8>) -> Result<(), Failure> {
+    work.add(value.text().len())?;
+    match value.kind() {
+        Kind::Null => encode::null(out),
+        Kind::Boolean => encode::simple(out, value.text()),
+        Kind::Number => write_number(value.as_number(), out),
+        Kind::String => encode::bulk(out, value.as_str().unwrap_or_default().as_bytes()),
+        Kind::Array | Kind::Object => {
+            let mut items = value.elements().chain(value.members().flat_map(<[_; 2]>::from));
+            encode::array_header(out, 1 + items.clone().count());
+            encode::simple(out, &value.text()[..1]);
+            items.try_for_each(|item| write_resp(item, work, out))?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn write_number(number: Option<Number>, out: &mut Vec<u8>) {
+    match number {
+        Some(Number::Integer(integer)) => encode::integer(out, integer),
+        Some(Number::Double(double)) => encode::double(out, double),
+        None => encode::null(out),
+    }
+}
+
+fn size(size: usize, out: &mut Vec<u8>) -> Result<(), Failure> {
+    encode::integer(out, size as i64);
+    Ok(())
+}
+
+fn null(out: &mut Vec<u8>) -> Result<(), Failure> {
+    encode::null(out);
+    Ok(())
+}

@@ -1,0 +1,120 @@
+//! The `JSON.*` commands, as in RedisJSON 2.8.
+//!
+//! A command selects values by a path, and reads or edits those of one type. The kind of the path
+//! decides the reply:
+//!
+//! | path | reply | a match of another type |
+//! |---|---|---|
+//! | `$…` | an array with a result for each match | null |
+//! | legacy, in a read | the result for the first match | an error |
+//! | legacy, in a write | the result for the last edited match | skipped; an error if all are |
+//!
+//! A write builds the whole new document and its reply before it stores anything, so a failed
+//! command changes nothing. A key keeps its expiry through every write.
+
+pub(crate) mod table;
+pub(crate) mod work;
+
+mod arrays;
+mod editing;
+mod get;
+mod inspect;
+mod scalars;
+mod set;
+
+use flotilla_json::{Error, Json, Kind, Number, Path};
+
+use crate::args::Args;
+use crate::execute::{Failure, reply_max};
+
+const NO_KEY: Failure =
+    Failure::Text(b"ERR could not perform this operation on a key that doesn't exist");
+
+/// The path of a command that names none.
+const ROOT: &[u8] = b".";
+
+/// A path, and its text for replies.
+struct PathArgument<'a> {
+    path: Path,
+    text: &'a [u8],
+}
+
+impl<'a> PathArgument<'a> {
+    fn parse(text: &'a [u8]) -> Result<Self, Failure> {
+        Ok(Self { path: Path::parse(text)?, text })
+    }
+
+    /// The path that follows the key, or else the root.
+    fn after_key(args: Args<'a>) -> Result<Self, Failure> {
+        Self::parse(args.get(2).unwrap_or(ROOT))
+    }
+
+    fn is_legacy(&self) -> bool {
+        self.path.is_legacy()
+    }
+
+    /// The error of a legacy path without a match.
+    fn missing(&self) -> Failure {
+        self.error("")
+    }
+
+    /// The error of a legacy path without a match of this type.
+    fn lacks(&self, kind: Kind) -> Failure {
+        self.error(match kind {
+            Kind::Array => " or not an array",
+            Kind::Object => " or not an object",
+            Kind::String => " or not a string",
+            Kind::Boolean => " or not a bool",
+            Kind::Number => " or does not contains a number",
+            Kind::Null => " or not null",
+        })
+    }
+
+    fn error(&self, ending: &str) -> Failure {
+        const SHOWN_CHARS_MAX: usize = 128;
+        let steps = String::from_utf8_lossy(self.text.strip_prefix(ROOT).unwrap_or(self.text));
+        let start = if steps.is_empty() { "$" } else { "$." };
+        let text = format!("ERR Path '{start}{steps:.SHOWN_CHARS_MAX$}' does not exist{ending}");
+        Failure::Rejected(text.into_bytes())
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::Rejected(format!("ERR {error}").into_bytes())
+    }
+}
+
+/// The name that `JSON.TYPE` returns.
+fn type_name(value: Json<'_>) -> &'static str {
+    match value.as_number() {
+        Some(Number::Integer(_)) => "integer",
+        _ => value.kind().name(),
+    }
+}
+
+fn wrong_type(expected: Kind, found: Json<'_>) -> Failure {
+    let text = format!(
+        "WRONGTYPE wrong type of path value - expected {} but found {}",
+        expected.name(),
+        type_name(found)
+    );
+    Failure::Rejected(text.into_bytes())
+}
+
+/// The bytes of a string in UTF-8.
+fn string_len(string: Json<'_>) -> usize {
+    string.as_str().map_or(0, |string| string.len())
+}
+
+/// Refuses arguments beyond the last optional one, which the arity can't express.
+fn check_argument_count(args: Args<'_>, count_max: usize) -> Result<(), Failure> {
+    if args.len() > count_max { Err(Failure::Syntax) } else { Ok(()) }
+}
+
+fn check_reply_len(len: usize) -> Result<(), Failure> {
+    if len > reply_max() { Err(Failure::ReplyTooLong) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,91 @@
+//! The writes of numbers, strings and booleans.
+
+use flotilla_json::{Json, Kind, Number, Operation, write_array};
+use flotilla_resp::encode;
+
+use super::editing::{edit_each, edit_matches};
+use super::inspect::write_number;
+use super::work::Work;
+use super::{PathArgument, ROOT, check_argument_count, string_len, wrong_type};
+use crate::execute::{Failure, WriteCall};
+
+const NO_NUMBER: Failure = Failure::Text(b"ERR bad input number");
+
+/// `JSON.NUMINCRBY key path number`
+pub(super) fn numincrby(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    calculate(call, Operation::Add, out)
+}
+
+/// `JSON.NUMMULTBY key path number`
+pub(super) fn nummultby(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    calculate(call, Operation::Multiply, out)
+}
+
+/// `JSON.NUMPOWBY key path number`
+pub(super) fn numpowby(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    calculate(call, Operation::Power, out)
+}
+
+/// `JSON.STRAPPEND key [path] string`
+pub(super) fn strappend(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    check_argument_count(call.args, 4)?;
+    let path = PathArgument::parse(if call.args.len() == 4 { call.arg(2) } else { ROOT })?;
+    let mut work = Work::default();
+    let tail = work.parse(call.arg(call.args.len() - 1))?;
+    let tail = tail.root();
+    let tail_len = tail.as_str().ok_or_else(|| wrong_type(Kind::String, tail))?.len();
+    edit_each(call, &path, work, Kind::String, out, |edit, string, out| {
+        encode::integer(out, (string_len(string) + tail_len) as i64);
+        Ok(edit.append(string, tail)?)
+    })
+}
+
+/// `JSON.TOGGLE key path`
+pub(super) fn toggle(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let path = PathArgument::after_key(call.args)?;
+    edit_each(call, &path, Work::default(), Kind::Boolean, out, |edit, old, out| {
+        let new = old.as_bool() == Some(false);
+        let text = new.to_string();
+        if path.is_legacy() {
+            encode::bulk(out, &text);
+        } else {
+            encode::integer(out, new.into());
+        }
+        Ok(edit.replace(old, Json::new(text.as_bytes()))?)
+    })
+}
+
+/// Replies with JSON text in RESP2, and with an array of numbers for any path in RESP3.
+fn calculate(
+    call: &mut WriteCall<'_>,
+    operation: Operation,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let path = PathArgument::after_key(call.args)?;
+    let mut work = Work::default();
+    let operand = work.parse(call.arg(3))?.root().as_number().ok_or(NO_NUMBER)?;
+    let results: Vec<Option<Number>> = edit_matches(call, &path, work, |edit, matches| {
+        let results = matches.into_iter().map(|value| {
+            let Some(old) = value.as_number() else { return Ok(None) };
+            let new = operation.apply(old, operand)?;
+            edit.replace(value, Json::new(new.to_string().as_bytes()))?;
+            Ok(Some(new))
+        });
+        results.collect()
+    })?;
+    if !call.args.is_resp2() {
+        encode::array_header(out, results.len());
+        for result in results {
+            write_number(result, out);
+        }
+    } else if path.is_legacy() {
+        let last = results.iter().flatten().next_back().ok_or_else(|| path.lacks(Kind::Number))?;
+        encode::bulk(out, last.to_string());
+    } else {
+        let text_of = |result: Option<Number>| result.map_or("null".into(), |new| new.to_string());
+        let mut array = Vec::new();
+        write_array(results.into_iter().map(text_of), &mut array);
+        encode::bulk(out, array);
+    }
+    Ok(())
+}

@@ -1,0 +1,182 @@
+//! The writes that set, merge, clear or delete values of any type.
+
+use std::collections::BTreeMap;
+
+use flotilla_json::{Document, Edit, Json, Kind, outermost};
+use flotilla_resp::encode;
+
+use super::editing::edit_matches;
+use super::work::Work;
+use super::{PathArgument, check_argument_count};
+use crate::execute::options::Keyword;
+use crate::execute::{Failure, Lookup, WriteCall};
+use crate::limits::JSON_MSET_BYTES_MAX;
+
+const NOT_AT_ROOT: Failure = Failure::Text(b"ERR new objects must be created at the root");
+const NOT_SINGULAR: Failure = Failure::Text(
+    b"ERR wrong static path: to add a member, use a path of single names and positions",
+);
+const OUT_OF_RANGE: Failure = Failure::Text(b"ERR array index out of range");
+const TOO_MANY_BYTES: Failure =
+    Failure::Text(b"ERR JSON.MSET would write more than 256 MiB of documents: name fewer keys");
+
+/// The way in which a value is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Always,
+    IfAbsent,
+    IfPresent,
+    /// Like `Always`, but the value is a merge patch for each match.
+    Merge,
+}
+
+/// `JSON.SET key path value [NX | XX]`
+pub(super) fn set(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    check_argument_count(call.args, 5)?;
+    let mode = match call.args.get(4).map(Keyword::of).as_ref().map(Keyword::as_slice) {
+        None => Mode::Always,
+        Some(b"nx") => Mode::IfAbsent,
+        Some(b"xx") => Mode::IfPresent,
+        Some(_) => return Err(Failure::Syntax),
+    };
+    set_one(call, mode, out)
+}
+
+/// `JSON.MERGE key path value`
+pub(super) fn merge(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    set_one(call, Mode::Merge, out)
+}
+
+/// `JSON.MSET key path value [key path value ...]`: stores nothing until all triples have passed.
+pub(super) fn mset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let words: Vec<&[u8]> = call.args.iter().skip(1).collect();
+    let mut work = Work::default();
+    let mut staged = BTreeMap::<&[u8], Document>::new();
+    let mut staged_bytes = 0;
+    for &[key, path, value] in words.as_chunks().0 {
+        call.check_writable(key)?;
+        let old = staged.get(key).map(Document::root).or(call.json(key)?);
+        let Some(new) = written(old, path, value, Mode::Always, &mut work)? else { continue };
+        staged_bytes += new.text().len();
+        staged_bytes -= staged.insert(key, new).map_or(0, |earlier| earlier.text().len());
+        if staged_bytes > JSON_MSET_BYTES_MAX {
+            return Err(TOO_MANY_BYTES);
+        }
+    }
+    for (key, document) in staged {
+        call.set_json(key, document.root());
+    }
+    encode::ok(out);
+    Ok(())
+}
+
+/// `JSON.DEL key [path]`: the root takes its key along.
+pub(super) fn del(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    check_argument_count(call.args, 3)?;
+    let path = PathArgument::after_key(call.args)?;
+    let key = call.arg(1);
+    let count = match call.json(key)? {
+        None => 0,
+        Some(_) if path.path.is_root() => usize::from(call.remove(key)),
+        // A filter may select a scalar root, which has no parent to be removed from.
+        Some(root) if !root.is_container() => 0,
+        Some(_) => edit_matches(call, &path, Work::default(), |edit, matches| {
+            let removed = outermost(matches);
+            for &value in &removed {
+                edit.remove(value);
+            }
+            Ok(removed.len())
+        })?,
+    };
+    encode::integer(out, count as i64);
+    Ok(())
+}
+
+/// `JSON.CLEAR key [path]`: empties arrays and objects, and sets numbers to 0.
+pub(super) fn clear(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    check_argument_count(call.args, 3)?;
+    let path = PathArgument::after_key(call.args)?;
+    let count = edit_matches(call, &path, Work::default(), |edit, matches| {
+        let mut count = 0;
+        for value in outermost(matches) {
+            let cleared: &[u8] = match value.kind() {
+                Kind::Array if value.text() != b"[]" => b"[]",
+                Kind::Object if value.text() != b"{}" => b"{}",
+                Kind::Number if value.as_f64() != Some(0.0) => b"0",
+                _ => continue,
+            };
+            edit.replace(value, Json::new(cleared))?;
+            count += 1;
+        }
+        Ok(count)
+    })?;
+    encode::integer(out, count);
+    Ok(())
+}
+
+fn set_one(call: &mut WriteCall<'_>, mode: Mode, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let key = call.arg(1);
+    match written(call.json(key)?, call.arg(2), call.arg(3), mode, &mut Work::default())? {
+        Some(document) => {
+            call.set_json(key, document.root());
+            encode::ok(out);
+        }
+        None => encode::null(out),
+    }
+    Ok(())
+}
+
+/// The document after a write; `None` if the mode or a missing parent prevents the write.
+fn written(
+    old: Option<Json<'_>>,
+    path: &[u8],
+    value: &[u8],
+    mode: Mode,
+    work: &mut Work,
+) -> Result<Option<Document>, Failure> {
+    let path = PathArgument::parse(path)?;
+    let value = work.parse(value)?;
+    let is_root = path.path.is_root();
+    let root = match (old, mode) {
+        (None, Mode::IfPresent) => return Ok(None),
+        (None, _) | (_, Mode::Always | Mode::IfPresent) if is_root => return Ok(Some(value)),
+        (None, _) => return Err(NOT_AT_ROOT),
+        (Some(root), _) => root,
+    };
+    let value = value.root();
+    let matches = outermost(work.select(&path, root)?);
+    let mut edit = Edit::new(root);
+    match mode {
+        Mode::IfPresent if matches.is_empty() => {}
+        _ if matches.is_empty() => add_member(&mut edit, root, path, value, work)?,
+        Mode::IfAbsent if path.path.is_singular() => {}
+        Mode::IfAbsent => return Err(NOT_SINGULAR),
+        Mode::Merge => work.within(root.text().len() + value.text().len(), |budget| {
+            matches.iter().try_for_each(|&old| edit.replace(old, old.merged(value, budget)?.root()))
+        })?,
+        _ => matches.iter().try_for_each(|&old| edit.replace(old, value))?,
+    }
+    let new = edit.finish()?;
+    work.add(new.as_ref().map_or(0, |new| new.text().len()))?;
+    Ok(new)
+}
+
+/// Adds the member that a path without matches names, if its parent is an object.
+fn add_member<'a>(
+    edit: &mut Edit<'a>,
+    root: Json<'a>,
+    mut path: PathArgument<'_>,
+    value: Json<'_>,
+    work: &mut Work,
+) -> Result<(), Failure> {
+    if !path.path.is_singular() {
+        return Err(NOT_SINGULAR);
+    }
+    let name = path.path.pop_name().ok_or(OUT_OF_RANGE)?;
+    match work.select(&path, root)?[..] {
+        [parent] if parent.kind() == Kind::Object => {
+            Ok(edit.add(parent, Json::new(&name), value)?)
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,120 @@
+//! The rules for documents that a golden script can't show: levels, work, snapshots.
+
+use flotilla_shard::{Gate, SLOTS, Slot, slot_of};
+
+use crate::command::table_version;
+use crate::execute::lending::LentValue;
+use crate::{
+    ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Restorer, Scope, SlotSet,
+};
+
+const LEVEL: u8 = Gate::Json.level();
+
+fn machine_at(level: u8) -> Machine {
+    let mut machine = Machine::new(1, &[(Slot(0), Slot(SLOTS - 1))]);
+    machine.state.set_level(level);
+    machine
+}
+
+/// A command of a RESP2 client.
+fn command(line: &str) -> ArgsBuf {
+    let mut args = ArgsBuf::from_slices(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+    args.set_resp2();
+    args
+}
+
+/// The last line of the reply; `None` at the limit of so many elements.
+fn run_within(machine: &mut Machine, args: &ArgsBuf, elements: usize) -> Option<String> {
+    let args = args.as_args();
+    let slot = args.get(1).map(slot_of);
+    let scope = Scope { slot, now_ms: 1, ttl_clock_ms: 1, owned: SlotSet::all() };
+    let mut out = Vec::new();
+    if !machine.state.write_within(&scope, args, elements, &mut out) {
+        return None;
+    }
+    String::from_utf8_lossy(&out).lines().last().map(str::to_owned)
+}
+
+fn run(machine: &mut Machine, line: &str) -> String {
+    run_within(machine, &command(line), usize::MAX).expect("there is no limit")
+}
+
+#[test]
+fn resp2_clients_get_numbers_as_text() {
+    let machine = &mut machine_at(LEVEL);
+    run(machine, "JSON.SET k $ [1,0.5,true]");
+    assert_eq!(run(machine, "JSON.NUMMULTBY k $[*] 2"), "[2,1.0,null]");
+    assert_eq!(run(machine, "JSON.NUMINCRBY k [*] 2"), "3.0");
+    assert!(run(machine, "JSON.NUMINCRBY k [2] 2").starts_with("-ERR Path '$.[2]'"));
+}
+
+#[test]
+fn failed_json_write_changes_nothing() {
+    let machine = &mut machine_at(LEVEL);
+    run(machine, "JSON.SET k $ [[1,9223372036854775807],[]]");
+    for line in
+        ["JSON.MSET k $ 1 other $.a 1", "JSON.NUMINCRBY k $..* 1", "JSON.ARRINSERT k $.* 1 0"]
+    {
+        let digest = machine.state.keyspace.digest();
+        assert!(run(machine, line).starts_with("-ERR"), "{line}");
+        assert_eq!(machine.state.keyspace.digest(), digest, "{line}");
+    }
+}
+
+#[test]
+fn entry_of_level_3_restores_a_document_only_for_another_shard() {
+    let mut payload = Vec::new();
+    flotilla_rdb::write::json(b"[1]", &mut payload);
+    flotilla_rdb::append_footer(&mut payload, 9);
+    let of_client = ArgsBuf::from_slices(&[b"RESTORE", b"k", b"0", &payload]);
+    let lent = LentValue { database: 0, key: b"k", expires_at_ms: 0, payload: &payload };
+    assert!(lent.is_readable());
+    for (level, args, reply) in [
+        (LEVEL, &of_client, "+OK"),
+        (LEVEL - 1, &of_client, "-ERR Bad data format"),
+        (LEVEL - 1, &lent.to_write(), "+OK"),
+    ] {
+        assert_eq!(run_within(&mut machine_at(level), args, usize::MAX).as_deref(), Some(reply));
+    }
+}
+
+#[test]
+fn commands_on_a_long_document_leave_the_event_loop() {
+    const ELEMENTS: usize = 100;
+    let machine = &mut machine_at(LEVEL);
+    run(machine, &format!("JSON.MSET short $ [1] long $ [{}1]", "1,".repeat(10_000)));
+    for (key, is_long) in [("short", false), ("long", true)] {
+        for line in ["JSON.SET key $[0] 2", "JSON.DEL key $[?(@>5)]", "JSON.ARRLEN key"] {
+            let args = command(&line.replace("key", key));
+            let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
+            let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled: None };
+            let mut chunk = ChunkWriter::begin(&head);
+            chunk.push(1, slot_of(key.as_bytes()).0, 0, false, args.as_args());
+            let mut entry = EntryWriter::new(table_version(LEVEL), 1, None);
+            entry.push_chunk(&chunk.finish());
+            assert_eq!(machine.is_heavy(&entry.finish(), ELEMENTS), is_long, "{line}");
+            assert_eq!(run_within(machine, &args, ELEMENTS).is_none(), is_long, "{line}");
+        }
+    }
+    assert_eq!(run(machine, "JSON.GET long [0]"), "1");
+    let keyspace = &machine.state.keyspace;
+    assert!(keyspace.dry_run_bytes(&[keyspace.locked_key(slot_of(b"long").0, b"long")]) > 20_000);
+}
+
+#[test]
+fn snapshot_has_a_document_as_it_was_at_the_start() {
+    let machine = &mut machine_at(LEVEL);
+    run(machine, r#"JSON.SET k $ {"b":[1.50,"é"],"a":null}"#);
+    run(machine, "PEXPIREAT k 5000");
+    machine.start_snapshot();
+    run(machine, "JSON.SET k $.a true");
+    let mut snapshot = Vec::new();
+    while !machine.walk_snapshot(4_096, &mut snapshot).complete {}
+    for bytes in [&snapshot[..], include_bytes!("../../../tests/fixtures/json-of-level-4.snap")] {
+        let mut restorer = Restorer::new(1);
+        restorer.chunk(bytes).expect("a machine wrote the snapshot");
+        let restored = &mut restorer.finish().expect("the snapshot is complete");
+        assert_eq!(run(restored, "JSON.GET k"), r#"{"b":[1.5,"é"],"a":null}"#);
+        assert_eq!(run(restored, "PEXPIRETIME k"), ":5000");
+    }
+}

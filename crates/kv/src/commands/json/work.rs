@@ -1,0 +1,68 @@
+//! Converts the bytes that a command reads in documents into work (P15). So a command on a long
+//! document leaves the event loop, and counts against a script's budget.
+
+use flotilla_json::{Budget, Document, Error, Json};
+
+use super::PathArgument;
+use crate::args::Args;
+use crate::command::Spec;
+use crate::execute::{Failure, record_work, work_max};
+use crate::values::json::ELEMENT_BYTES;
+
+/// The work of one command so far, over all its keys and paths.
+#[derive(Default)]
+pub(super) struct Work {
+    elements: usize,
+}
+
+impl Work {
+    /// Counts bytes that the command is about to read.
+    pub(super) fn add(&mut self, bytes: usize) -> Result<(), Failure> {
+        let elements = bytes.div_ceil(ELEMENT_BYTES);
+        record_work(elements);
+        self.elements += elements;
+        if self.elements > work_max() { Err(Failure::TooMuchWork) } else { Ok(()) }
+    }
+
+    pub(super) fn parse(&mut self, text: &[u8]) -> Result<Document, Failure> {
+        self.add(text.len())?;
+        Ok(Document::parse(text)?)
+    }
+
+    /// The matches of a path. The work includes one reading of each.
+    pub(super) fn select<'a>(
+        &mut self,
+        argument: &PathArgument<'_>,
+        root: Json<'a>,
+    ) -> Result<Vec<Json<'a>>, Failure> {
+        self.add(argument.text.len())?;
+        self.within(root.text().len(), |budget| {
+            let matches = argument.path.select_within(root, budget)?;
+            matches.iter().try_for_each(|value| budget.spend(value.text().len()))?;
+            Ok(matches)
+        })
+    }
+
+    /// Runs a step on texts of `len` bytes, and stops the step at the command's limit.
+    pub(super) fn within<T>(
+        &mut self,
+        len: usize,
+        step: impl FnOnce(&mut Budget) -> Result<T, Error>,
+    ) -> Result<T, Failure> {
+        let bytes_left = work_max().saturating_sub(self.elements).saturating_mul(ELEMENT_BYTES);
+        let mut budget = Budget::for_bytes(len).at_most(bytes_left);
+        let result = step(&mut budget);
+        // This error comes first: at a lowered limit, the host must repeat the command as a job.
+        self.add(budget.spent())?;
+        Ok(result?)
+    }
+}
+
+/// Estimates the elements that a command processes, if its documents count as so many `elements`.
+pub(crate) fn estimate(spec: &Spec, args: Args<'_>, elements: usize) -> usize {
+    // Any argument of a read may be a path. In a write, one path follows each key.
+    let count = if spec.is_write() && spec.has_one_key() { 1 } else { usize::MAX };
+    let paths = args.iter().skip(2).step_by(spec.key_step as usize).take(count);
+    let read: usize = paths.map(|path| Budget::estimate(path, elements * ELEMENT_BYTES)).sum();
+    elements + (read + args.bytes().len()) / ELEMENT_BYTES
+}
