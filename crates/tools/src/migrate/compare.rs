@@ -10,6 +10,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use flotilla_cli::progress::Progress;
+use flotilla_json::Json;
 use flotilla_kv::ArgsBuf;
 use flotilla_rdb::{Key, Kind, Piece, Reader, Record, shown};
 use flotilla_server::wall_ms;
@@ -170,6 +171,7 @@ impl Fingerprint {
                 {
                     hash_of((&rest[..4], &rest[12..]))
                 }
+                Piece::Text(text) if key.kind == Kind::Other => hash_of_json(Json::new(text)),
                 Piece::Text(text) => hash_of((text, (key.kind == Kind::List).then_some(count))),
                 // Adding zero turns -0 into 0.
                 Piece::Scored(member, score) => hash_of((member, (score + 0.0).to_bits())),
@@ -200,4 +202,14 @@ impl Fingerprint {
         })?;
         Ok(Some(it).filter(|_| count > 0 && is_live(key.expires_at_ms)))
     }
+}
+
+/// Ignores the order of members, which Redis changes when it deletes one.
+fn hash_of_json(value: Json<'_>) -> u64 {
+    if !value.is_container() {
+        return hash_of(value.text());
+    }
+    let elements = value.elements().map(hash_of_json).enumerate().map(hash_of);
+    let members = value.members().map(|(name, value)| hash_of((name.text(), hash_of_json(value))));
+    elements.chain(members).fold(hash_of(value.kind().name()), u64::wrapping_add)
 }

@@ -9,7 +9,7 @@ use flotilla_kv::command::resolve;
 use flotilla_kv::keyspace::DATABASES;
 use flotilla_kv::limits::LARGE_VALUE_BYTES_MAX;
 use flotilla_kv::{ArgsBuf, FrameSize, Replay};
-use flotilla_rdb::{Key, Omission, Reader, Record};
+use flotilla_rdb::{JSON_TYPE, Key, Omission, Reader, Record};
 use flotilla_server::wall_ms;
 
 use super::buckets::Buckets;
@@ -195,6 +195,11 @@ impl Dataset {
 
 fn reason(omission: &Omission) -> String {
     match omission {
+        Omission::Module(name) if name == JSON_TYPE => {
+            "the JSON document is above 16 MiB or 127 levels, or in a format that is not that of \
+             RedisJSON 2.0 to 8.8"
+                .to_owned()
+        }
         Omission::Module(name) => format!("the value has the module type {name}"),
         Omission::Array => "the value is an array".to_owned(),
         Omission::LongText => "a string, element or entry is larger than 128 MiB".to_owned(),

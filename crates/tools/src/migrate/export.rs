@@ -124,6 +124,8 @@ impl Format {
 /// The contents of a file that was written.
 pub(super) struct Written {
     keys: u64,
+    /// The JSON documents among the keys.
+    documents: u64,
     libraries: usize,
     bytes: u64,
     warnings: Findings,
@@ -136,7 +138,7 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
     let mut write = |file: &File, at: &Path| {
         export.cluster.write(&login, export.format, (file, at), &mut progress)
     };
-    let Written { keys, libraries, bytes, warnings } = if is_piped {
+    let Written { keys, documents, libraries, bytes, mut warnings } = if is_piped {
         let out = std::io::stdout();
         ensure!(!out.is_terminal(), "standard output is a terminal: redirect it, or name a file");
         write(&out.as_fd().try_clone_to_owned()?.into(), &std::env::temp_dir())?
@@ -144,6 +146,10 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
         replace(&export.file, &mut write)?
     };
     progress.clear();
+    if documents > 0 {
+        let reason = "only a server with a JSON module loads the file";
+        warnings.add(None, &format!("{documents} keys are JSON documents: {reason}"));
+    }
     let summary = if export.json {
         serde_json::to_string_pretty(&json!({
             "keys": keys,
@@ -221,6 +227,7 @@ impl Cluster {
             writer.functions(code);
         }
         let (mut keys, mut warnings, mut body) = (0, Findings::new(Some("warning")), Vec::new());
+        let mut documents = 0;
         for shard in &manifest.shards {
             read_through(backup.path(), &shard.file, &mut |_, _| (), &mut |item| {
                 if item.key() == MARKER {
@@ -233,12 +240,13 @@ impl Cluster {
                 for reason in reasons.chain(format.refusal(&body)) {
                     warnings.add(Some((database, key)), &reason);
                 }
+                documents += u64::from(flotilla_kv::is_json_dump(&body));
                 keys += 1;
                 progress.show(|| format!("written: {keys} keys"));
                 writer.key(database, key, item.expires_at_ms(), &body).context(UNWRITABLE)
             })?;
         }
         let Counted(_, bytes) = writer.finish().context(UNWRITABLE)?;
-        Ok(Written { keys, libraries: codes.len(), bytes, warnings })
+        Ok(Written { keys, documents, libraries: codes.len(), bytes, warnings })
     }
 }

@@ -19,7 +19,7 @@ use super::filter::hash_of;
 use super::findings::Findings;
 use super::follow;
 use super::load::Loader;
-use super::serialized::Serialized;
+use super::serialized::{Serialized, type_name};
 use super::source::{Source, Sources};
 use crate::arguments::Contact;
 use crate::restore::{Pipe, key_count};
@@ -124,8 +124,12 @@ impl Import {
             dataset.unsupported.findings.count
         );
         if !self.check {
+            let totals = copy(&dataset, None, wall_ms(), progress)?;
+            if totals.kinds.contains_key(&Kind::Other) {
+                self.check_level_for_json()?;
+            }
             // The estimate may be a quarter too high.
-            let bytes = copy(&dataset, None, wall_ms(), progress)?.memory_bytes / 5 * 4;
+            let bytes = totals.memory_bytes / 5 * 4;
             crate::room::prepare(
                 &self.contact.at,
                 &self.login.read()?,
@@ -148,6 +152,17 @@ impl Import {
         let totals = copy(dataset, target, now_ms, progress);
         progress.clear();
         print(self, dataset, &totals?)
+    }
+
+    fn check_level_for_json(&self) -> anyhow::Result<()> {
+        let view = look_at_founded(&self.contact.at, &self.login.read()?)?;
+        ensure!(
+            Gate::Json.is_open(view.level),
+            "nothing was imported: JSON documents need feature level {}. Run `flotilla upgrade \
+             --finish` first",
+            Gate::Json.level()
+        );
+        Ok(())
     }
 
     fn accepts(&self, dataset: &Dataset) -> bool {
@@ -249,7 +264,7 @@ impl Totals {
 
 fn print(import: &Import, dataset: &Dataset, totals: &Totals) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
-    let kinds = totals.kinds.iter().map(|(kind, count)| (kind.name(), *count));
+    let kinds = totals.kinds.iter().map(|(kind, count)| (type_name(*kind), *count));
     let (keys, unsupported) = (totals.keys(), &dataset.unsupported.findings);
     if import.json {
         let summary = json!({

@@ -2,7 +2,7 @@
 
 use anyhow::Context as _;
 use flotilla_kv::{ArgsBuf, Encoder};
-use flotilla_rdb::{Key, Kind, Payload, Piece, Reader};
+use flotilla_rdb::{JSON_TYPE, Key, Kind, Payload, Piece, Reader};
 
 use super::buckets::Bucket;
 
@@ -47,7 +47,10 @@ impl Serialized<'_, '_> {
             Self::File(reader) if is_stream => reader.payload(SMALL_STREAM_BYTES, sink)?,
             Self::File(reader) => reader.value(sink).map(|_| None)?,
             Self::Dump(bytes) => {
-                Payload::open(bytes).context("a damaged dump")?.value(usize::MAX, sink)?;
+                Payload::open(bytes)
+                    .context("a damaged dump")?
+                    .with_json()
+                    .value(usize::MAX, sink)?;
                 (is_stream && bytes.len() <= SMALL_STREAM_BYTES).then(|| bytes.to_vec())
             }
         })
@@ -95,4 +98,9 @@ impl Serialized<'_, '_> {
 struct Payloads {
     whole: Option<Vec<u8>>,
     frame: Option<Vec<u8>>,
+}
+
+/// The name of a type that a cluster holds. JSON is the only such type of a module.
+pub(crate) fn type_name(kind: Kind) -> &'static str {
+    if kind == Kind::Other { JSON_TYPE } else { kind.name() }
 }

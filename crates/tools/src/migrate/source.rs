@@ -131,7 +131,7 @@ impl SourceFile {
             if !has_snapshot {
                 return Ok(Commands::new(bytes, 0));
             }
-            let mut reader = Reader::open(bytes)?;
+            let mut reader = Reader::open(bytes)?.with_json();
             while let Some(record) = reader.next_record()? {
                 visit(record, &mut reader)?;
             }

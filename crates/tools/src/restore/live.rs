@@ -21,7 +21,7 @@ use super::verify::compare;
 use crate::arguments::Restore;
 use crate::backup::RESTORE_MARK;
 use crate::migrate::load::Loader;
-use crate::migrate::serialized::Serialized;
+use crate::migrate::serialized::{Serialized, type_name};
 use crate::selection::Selection;
 use crate::status::look_at_founded;
 
@@ -171,7 +171,7 @@ impl Task<'_> {
 
     fn list(&self, key: &Key, action: &str) -> anyhow::Result<()> {
         if !self.restore.json {
-            let (name, kind) = (shown(&key.name), key.kind.name());
+            let (name, kind) = (shown(&key.name), type_name(key.kind));
             writeln!(
                 std::io::stdout().lock(),
                 "{action:<7} db {:<2} {kind:<6} {name}",

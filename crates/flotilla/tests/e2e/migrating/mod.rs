@@ -184,6 +184,27 @@ fn an_append_only_file_is_replayed_as_of_its_own_time() {
 }
 
 #[test]
+fn json_documents_come_in_compare_in_any_order_and_go_out() {
+    let scene = Scene::new(1, 2);
+    let log = [r#"JSON.MSET a $ {"x":[1],"y":2} b $ 3"#, "JSON.ARRAPPEND a $.x 2"];
+    scene.write("in.aof", &log.map(encoded).concat());
+    scene.run("import in.aof", true, &["ReJSON-RL"]);
+    assert_eq!(scene.ask(0, "JSON.MGET a b ."), r#"{"x":[1,2],"y":2} 3"#);
+    scene.run("export out.rdb", true, &["2 keys are JSON documents"]);
+    scene.ask(0, r#"JSON.SET a $ {"y":2,"x":[1,2]}"#);
+    scene.run("compare out.rdb", true, &["2 keys are equal"]);
+    scene.ask(0, "JSON.SET a $.x [2,1]");
+    scene.run("compare out.rdb", false, &["the values differ"]);
+
+    let mut body = Vec::new();
+    flotilla_rdb::write::json(("[".repeat(200) + &"]".repeat(200)).as_bytes(), &mut body);
+    let mut file = Writer::new(Vec::new(), 12);
+    file.key(0, b"deep", None, &body).expect("the file is in memory");
+    scene.write("deep.rdb", &file.finish().expect("the file is in memory"));
+    scene.run("import deep.rdb --replace", false, &["'deep'", "127 levels"]);
+}
+
+#[test]
 fn the_last_source_of_a_key_wins() {
     let scene = Scene::new(1, 1);
     scene.write("first.aof", &["SET a 1", "SADD b 1", "SET c 1"].map(encoded).concat());

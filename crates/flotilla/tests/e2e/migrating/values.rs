@@ -46,6 +46,9 @@ fn sample(kind: &str) -> Sample {
             "XRANGE key - +;XINFO STREAM key FULL COUNT 5",
             0,
         ),
+        "Json" => {
+            (r##"JSON.MERGE key $ {"m#":[#.10,"é\n"]}"##, "JSON.DEL key m1002", "JSON.GET key", 0)
+        }
         _ => panic!("the kind {kind} needs a sample"),
     };
     Sample { element, finish, reads, unordered }
