@@ -31,12 +31,23 @@ pub(crate) const TREE_ELEMENTS: u64 = 140;
 const TIMEOUTS_MS: [u64; 6] = [1, 10, 40, 40, 150, 600];
 /// The letters complete the names of keys, for the patterns of `SORT`.
 const MEMBERS: [&str; 5] = ["1", "2", "a", "c", "d"];
+/// Most of these paths match values of several types, so that any JSON command finds one.
+const JSON_PATHS: [&str; 10] =
+    ["$.*", "$.*", "$..*", ".*", "$..a", "$..n", ".a", "o.new", "$.a[-1]", "$.a[?(@>1)]"];
 /// The chance of a large value or member where those are wanted, percent.
 const LARGE_PERCENT: u64 = 20;
 
 /// Serialized values for `RESTORE`, each with its group in the command table.
-static PAYLOADS: LazyLock<[(&str, Vec<u8>); 6]> = LazyLock::new(|| {
-    let lines = ["SET k 7", "HSET k 1 2", "RPUSH k 1 2", "SADD k 1", "ZADD k 1 2", "XADD k 1 f v"];
+static PAYLOADS: LazyLock<[(&str, Vec<u8>); 7]> = LazyLock::new(|| {
+    let lines = [
+        "SET k 7",
+        "HSET k 1 2",
+        "RPUSH k 1 2",
+        "SADD k 1",
+        "ZADD k 1 2",
+        "XADD k 1 f v",
+        "JSON.SET k $ [1]",
+    ];
     lines.map(|line| {
         let step = Step::new(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         (step.spec.group, Model::last_reply(&[&step.words(), &[b"DUMP", b"k"]]))
@@ -179,6 +190,7 @@ impl Arguments {
         let (word, before) = (draft.words[at], draft.words[at.saturating_sub(1)]);
         let text = match word {
             _ if is_keyword(word) => word.to_owned(),
+            _ if draft.spec.group == "json" => self.of_json(draft, word),
             "serialized-value" => {
                 let fitting = PAYLOADS.iter().find(|(group, _)| *group == draft.group);
                 return fitting.unwrap_or(&PAYLOADS[0]).1.clone();
@@ -246,6 +258,22 @@ impl Arguments {
         format!("v{}{}", self.unique(), "x".repeat(padding))
     }
 
+    fn of_json(&mut self, draft: &Draft<'_>, word: &str) -> String {
+        let sets = is_among(draft.spec, "json.set json.mset json.merge");
+        match word {
+            "path" if sets && self.random.chance(70) => "$".to_owned(),
+            "path" => self.pick(&JSON_PATHS),
+            "value" if sets && self.random.chance(85) => {
+                let padding = if draft.is_large { SMALL_VALUE_BYTES_MAX as usize } else { 0 };
+                let text = self.value() + &"x".repeat(padding);
+                format!(r#"{{"a":[1,2],"n":1,"s":"{text}","b":true,"o":{{"a":[],"n":0.5}}}}"#)
+            }
+            "value" if self.random.chance(50) => self.pick(&["1", "2", r#"{"o":null}"#, "["]),
+            "value" | "string" => format!("\"{}\"", self.value()),
+            _ => self.pick(choices(draft, word)),
+        }
+    }
+
     fn of_stream(&mut self, draft: &Draft<'_>, word: &str) -> String {
         match (word, draft.spec.name) {
             ("id", "xadd") => {
@@ -305,7 +333,7 @@ fn choices(draft: &Draft<'_>, word: &str) -> &'static [&'static str] {
         "offset" => &["0", "0", "1", "9"],
         "cursor" => &["0"],
         "pattern" => &["*", "[a-c]*"],
-        "type" => &["string", "list", "hash", "zset"],
+        "type" => &["string", "list", "hash", "zset", "ReJSON-RL"],
         "encoding" => &["u4", "i8", "u16"],
         "digest" => &["0123456789abcdef"],
         "longitude" | "latitude" => &["10", "10.5", "11"],

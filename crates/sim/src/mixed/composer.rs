@@ -19,7 +19,8 @@ use crate::random::Random;
 /// other calls change nothing or hide an earlier change, and so can't show a wrong order.
 const TELLING: &str = "append get mget mset getdel copy rename exists pexpire psetex \
     lpop lmove llen blpop blmove sunion sunionstore smove srem smembers hincrby hgetall hpexpire \
-    zincrby zunion zunionstore zpopmin bzpopmin xlen xread xack publish flushdb swapdb move";
+    zincrby zunion zunionstore zpopmin bzpopmin xlen xread xack publish flushdb swapdb move \
+    json.arrappend json.numincrby json.get json.mget json.mset";
 /// The share of narrow themes in a short run, percent.
 const NARROW_PERCENT: u64 = 65;
 /// This share of the scripts has up to so many commands. A rollback or an exclusive call then meets
@@ -87,6 +88,7 @@ impl Theme {
             "hash" => "HGETALL",
             "list" => "LLEN",
             "set" => "SMEMBERS",
+            "json" => "JSON.GET",
             _ => "DUMP",
         }
     }
@@ -131,7 +133,12 @@ impl Composer {
     pub(crate) fn theme(&mut self, keys: Keys, level: u8) -> Theme {
         let features = self.features;
         let enabled = TYPES.iter().filter(|(_, it, _)| it.is_none_or(|it| features.has(it)));
-        let weight = |group| if matches!(group, "bitmap" | "hyperloglog" | "geo") { 1 } else { 4 };
+        let weight = |group| match group {
+            "bitmap" | "hyperloglog" | "geo" => 1,
+            "json" if Gate::Json.is_open(level) => 2,
+            "json" => 0,
+            _ => 4,
+        };
         let enabled = enabled.flat_map(|it| std::iter::repeat_n(it, weight(it.0)));
         // Level 0 has strings alone.
         let enabled: Vec<_> = enabled.filter(|it| level > 0 || it.0 == "string").collect();

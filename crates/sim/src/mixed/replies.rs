@@ -210,6 +210,7 @@ impl Model {
             b"set" => sorted(&ask(&[b"SMEMBERS", key]), 1),
             b"zset" => ask(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]),
             b"stream" => without_times(&ask(&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"])),
+            b"ReJSON-RL" => ask(&[b"JSON.GET", key]),
             b"string" | b"none" => ask(&[b"GET", key]),
             _ => panic!("the model can't read a value of the type {kind:?}"),
         };

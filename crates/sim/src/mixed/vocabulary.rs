@@ -45,7 +45,7 @@ const EXCLUDED_OPTIONS: [(&str, &str, &str); 2] = [
 
 /// The groups of the command table that have a type of value, each with the feature that enables
 /// it and the commands that create such values.
-pub(super) const TYPES: [(&str, Option<Feature>, &str); 9] = [
+pub(super) const TYPES: [(&str, Option<Feature>, &str); 10] = [
     ("string", None, "set"),
     ("bitmap", None, "setbit"),
     ("hyperloglog", Some(Feature::Collections), "pfadd"),
@@ -54,6 +54,7 @@ pub(super) const TYPES: [(&str, Option<Feature>, &str); 9] = [
     ("set", Some(Feature::Collections), "sadd"),
     ("sorted-set", Some(Feature::Collections), "zadd"),
     ("geo", Some(Feature::Collections), "geoadd"),
+    ("json", Some(Feature::Collections), "json.set"),
     ("stream", Some(Feature::Streams), "xadd xgroup|create xreadgroup"),
 ];
 

@@ -169,6 +169,7 @@ impl Form {
             "set" => &["SADD @ 1 2 a"],
             "sorted-set" => &["ZADD @ 1 1 2 2 3 a"],
             "geo" => &["GEOADD @ 10 10 1 10.5 10.5 2 11 11 a 10 11 c 11 10 d"],
+            "json" => &[r#"JSON.SET @ $ {"a":[1,2],"n":1,"s":"x","b":true,"o":{}}"#],
             "hyperloglog" => &["PFADD @ 1"],
             "stream" => {
                 &["XADD @ 0-1 f v", "XGROUP CREATE @ g 0", "XREADGROUP GROUP g c STREAMS @ >"]

@@ -37,6 +37,10 @@ const SUMS: [(&str, &[&str], Total); 9] = [
     ("the keys of other types", &["EXISTS places", "PFCOUNT visitors"], Total::Constant(2)),
 ];
 
+/// The sum of a workload that needs feature level 4, and so is not in every soak.
+const JOURNAL: (&str, &[&str], Total) =
+    ("the steps in the journal", &["JSON.GET journal .count"], Total::Count("documents"));
+
 enum Total {
     Constant(i64),
     /// A field of the hash `counts`.
@@ -45,7 +49,9 @@ enum Total {
 
 /// Checks data that has everything that was acknowledged when the ledger had the counts `before`.
 pub(super) fn check(session: &mut Session, ledger: &Ledger, before: &Counts) -> Outcome {
-    let terms = SUMS.iter().flat_map(|(_, commands, _)| commands.iter().copied());
+    let mut sums = Vec::from(SUMS);
+    sums.extend(before.contains_key("documents").then_some(JOURNAL));
+    let terms = sums.iter().flat_map(|(_, commands, _)| commands.iter().copied());
     let replies = session.transaction(&terms.chain(["HGETALL counts"]).collect::<Vec<_>>())?;
     let mut counts = BTreeMap::new();
     for pair in elements(replies.last().expect("each command has a reply")).chunks(2) {
@@ -57,7 +63,7 @@ pub(super) fn check(session: &mut Session, ledger: &Ledger, before: &Counts) -> 
         claim!(allowed.contains(&count(field)), "{field} counts {}, not {allowed:?}", count(field));
     }
     let mut replies = replies.iter();
-    for (name, commands, total) in SUMS {
+    for (name, commands, total) in sums {
         let terms: Vec<i64> =
             replies.by_ref().take(commands.len()).map(number).collect::<Outcome<_>>()?;
         let total = match total {

@@ -7,6 +7,7 @@ use flotilla_kv::command::Flag;
 use flotilla_resp::Value;
 use flotilla_shard::{FEATURE_LEVEL, Gate};
 
+use super::outcomes::may_be_unknown;
 use super::outcomes::runs_all_steps;
 use super::{Pending, Sessions};
 use crate::check::documents::{Document, Rights};
@@ -233,7 +234,7 @@ impl<'a> Judge<'a> {
         if reply.as_error().is_some() {
             // A script does not learn why a command is unknown. Level 2 has widened some commands.
             let is_widened = step.is_of_keyspace() && !Gate::WideScans.is_open(self.pending.level);
-            if is_in_script && (level > self.pending.level || is_widened) {
+            if is_in_script && (may_be_unknown(self.cluster, self.pending, level) || is_widened) {
                 return Ok(());
             }
         } else if self.cluster.level().is_some_and(|highest| highest < level) {

@@ -282,9 +282,16 @@ impl Sessions {
     }
 }
 
+/// Whether a script of this call may not know the commands of a level. A script runs at the level
+/// of its shard's leader, which may learn of an upgrade after the client's node.
+pub(super) fn may_be_unknown(cluster: &Cluster, pending: &Pending, level: u8) -> bool {
+    level > pending.level || (Gate::Json.is_open(level) && cluster.config.old_percent > 0)
+}
+
 /// Whether nothing can refuse single commands of a call.
 pub(super) fn runs_all_steps(cluster: &Cluster, role: Role, pending: &Pending) -> bool {
-    let exists = |step: &Step| step.spec.level_of(step.args.as_args()) <= pending.level;
+    let exists =
+        |step: &Step| !may_be_unknown(cluster, pending, step.spec.level_of(step.args.as_args()));
     role == Role::Default
         && !cluster.may_lack_disk()
         && !cluster.has_lacked_memory()

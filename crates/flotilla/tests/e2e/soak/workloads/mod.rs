@@ -4,6 +4,7 @@ mod bank;
 mod caches;
 mod cluster_clients;
 mod cross_shard;
+mod documents;
 mod keys;
 mod queues;
 
@@ -42,6 +43,7 @@ impl Workload {
 
 pub(super) fn all() -> Vec<Workload> {
     let mut all = never_refused();
+    all.extend(documents::workloads());
     all.extend(cross_shard::workloads());
     all.push(cluster_clients::workload());
     all.extend(caches::workloads());
