@@ -71,7 +71,9 @@ const DIFFERENCES: &[(&str, &str)] = &[
          regular expressions (`=~`). A deletion keeps the order of members. A write selects its \
          matches first and changes each once, or none if it fails; a change inside a replaced or \
          removed match is dropped. Surplus arguments, and text after a value, are errors. Errors \
-         begin with `ERR` or `WRONGTYPE`, and some have other words.",
+         begin with `ERR` or `WRONGTYPE`, and some have other words. A filter on an object's \
+         members also works in writes. Doubles are read exactly; RedisJSON may change the last \
+         digit.",
     ),
     (
         "Errors of scripts",

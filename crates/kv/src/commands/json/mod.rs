@@ -22,7 +22,7 @@ mod inspect;
 mod scalars;
 mod set;
 
-use flotilla_json::{Error, Json, Kind, Number, Path};
+use flotilla_json::{Error, Json, Kind, Path};
 
 use crate::args::Args;
 use crate::execute::{Failure, reply_max};
@@ -87,10 +87,8 @@ impl From<Error> for Failure {
 
 /// The name that `JSON.TYPE` returns.
 fn type_name(value: Json<'_>) -> &'static str {
-    match value.as_number() {
-        Some(Number::Integer(_)) => "integer",
-        _ => value.kind().name(),
-    }
+    let is_integer = value.text().iter().all(|byte| matches!(byte, b'-' | b'0'..=b'9'));
+    if is_integer { "integer" } else { value.kind().name() }
 }
 
 fn wrong_type(expected: Kind, found: Json<'_>) -> Failure {
