@@ -1,1 +1,52 @@
 //! Indexes on hashes and JSON documents: schemas, queries, scores and the merge of shards.
+//!
+//! The crate knows no keyspace and no node. The caller keeps one [`Index`] for each [`Definition`]
+//! on each shard, and reports every changed key to it. A [`Request`] then takes these steps:
+//!
+//! | step | where | needed |
+//! |---|---|---|
+//! | [`Index::statistics`], then [`merge_statistics`] | each shard, then the origin | to rank text on several shards |
+//! | [`Index::scan`], then [`Scan::run`] | each shard, then any thread | to keep a long vector search out of the shard |
+//! | [`Index::search`] | each shard | always |
+//! | [`Request::merge`] | the origin | always |
+//!
+//! # Invariants
+//!
+//! - A result depends only on the live documents: not on their shards, the order of earlier
+//!   writes, or the processor. Ties go by key. [`reply_without_index`] defines that result.
+//! - No limit shortens a result. Work is counted, not timed, and too much work is an error.
+//! - No input panics, whether from a client or from another node.
+//!
+//! Approximate vector search, highlights, phonetics, shapes, cursors, and scorers other than BM25
+//! are left out. The parsers refuse their options by name.
+
+pub mod limits;
+
+mod aggregate;
+mod content;
+mod definition;
+mod document;
+mod error;
+mod geo;
+mod index;
+mod info;
+mod matcher;
+mod part;
+mod pattern;
+mod query;
+mod request;
+mod score;
+mod text;
+mod value;
+mod vector;
+mod words;
+mod work;
+
+pub use definition::{Definition, KeyType};
+pub use document::{Document, Documents};
+pub use error::Error;
+pub use index::{Distances, Estimate, Index, Inputs, Scan};
+pub use matcher::{matches, reply_without_index};
+pub use part::Part;
+pub use request::{Request, Verb};
+pub use score::merge_statistics;

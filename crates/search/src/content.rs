@@ -1,0 +1,141 @@
+//! The searchable content of a document under a schema.
+//!
+//! One value of the wrong type fails the whole document, as in Redis. The index and the matcher
+//! both begin here, so they leave out the same documents.
+
+use std::borrow::Cow;
+
+use flotilla_json::Kind as JsonKind;
+
+use crate::definition::{Field, Kind, Schema};
+use crate::document::{Document, Item};
+use crate::error::{Error, Result, shown};
+use crate::geo::Place;
+use crate::text::folded;
+use crate::value::Value;
+use crate::vector::{Space, Vector};
+use crate::work::{BYTE, INDEXED_BYTE, LOOKUP, Work};
+
+#[derive(Debug)]
+pub(crate) struct Content<'a> {
+    /// The values of each field of the schema.
+    pub(crate) fields: Vec<Values<'a>>,
+    /// The factor of the document's score.
+    pub(crate) score: f64,
+}
+
+/// The values of one field. Only the list of the field's type has elements.
+#[derive(Debug, Default)]
+pub(crate) struct Values<'a> {
+    pub(crate) is_missing: bool,
+    pub(crate) texts: Vec<Cow<'a, [u8]>>,
+    pub(crate) tags: Vec<Vec<u8>>,
+    pub(crate) numbers: Vec<f64>,
+    pub(crate) places: Vec<Place>,
+    pub(crate) vectors: Vec<Vector>,
+    /// The value to sort by, if the field is `SORTABLE` or a number.
+    pub(crate) rank: Option<Value>,
+}
+
+impl<'a> Content<'a> {
+    /// Also counts the work of indexing the content.
+    pub(crate) fn of(schema: &Schema, document: Document<'a>, work: &mut Work) -> Result<Self> {
+        let mut fields = Vec::with_capacity(schema.fields.len());
+        for field in &schema.fields {
+            let named = |Error(cause)| Error(format!("field `{}`: {cause}", shown(&field.name)));
+            fields.push(Values::of(field, document, work).map_err(named)?);
+        }
+        let mut score = schema.score;
+        if let Some(source) = &schema.score_field {
+            let own = source.select(document, work)?.first().and_then(|item| item.number());
+            score = own.filter(|own| own.is_finite() && *own >= 0.0).unwrap_or(score);
+        }
+        Ok(Self { fields, score })
+    }
+}
+
+impl<'a> Values<'a> {
+    fn of(field: &Field, document: Document<'a>, work: &mut Work) -> Result<Self> {
+        let items = field.source.select(document, work)?;
+        let mut values = Self { is_missing: items.is_empty(), ..Self::default() };
+        if field.keeps_rank() {
+            let rank = field.rank(&items);
+            work.spend(1, rank.work())?;
+            values.rank = Some(rank).filter(|rank| !rank.is_null());
+        }
+        if field.flags.no_index {
+            return Ok(values);
+        }
+        for item in items.into_iter().filter(|item| !item.is(JsonKind::Null)) {
+            if let Kind::Vector { .. } = field.kind {
+                values.add(field, item, work)?;
+            } else {
+                item.scalars().try_for_each(|scalar| values.add(field, scalar, work))?;
+            }
+        }
+        Ok(values)
+    }
+
+    fn add(&mut self, field: &Field, item: Item<'a>, work: &mut Work) -> Result<()> {
+        /// The work of an insertion into a tree.
+        const INSERTION: u64 = 5 * LOOKUP;
+        let is_blob = matches!((field.kind, item), (Kind::Vector { .. }, Item::Bytes(_)));
+        work.spend(item.bytes().len(), if is_blob { BYTE } else { INDEXED_BYTE })?;
+        work.spend(1, INSERTION)?;
+        let invalid =
+            || Error(format!("Invalid {} value `{}`", field.kind.name(), shown(item.bytes())));
+        let is_indexed = |text: &[u8]| field.flags.index_empty || !text.is_empty();
+        match field.kind {
+            Kind::Text { .. } => {
+                let text = item.text().ok_or_else(invalid)?;
+                if is_indexed(&text) {
+                    self.texts.push(text);
+                }
+            }
+            Kind::Tag { .. } if item.is(JsonKind::Boolean) => self.tags.push(item.bytes().to_vec()),
+            Kind::Tag { separator } => {
+                for tag in item.text().ok_or_else(invalid)?.split(|&byte| Some(byte) == separator) {
+                    work.spend(1, INSERTION)?;
+                    let tag = if separator.is_some() { tag.trim_ascii() } else { tag };
+                    if is_indexed(tag) {
+                        self.tags.push(field.normalized(tag));
+                    }
+                }
+            }
+            Kind::Numeric => self.numbers.push(item.number().ok_or_else(invalid)?),
+            Kind::Geo => self.places.push(Place::parse(&item.text().ok_or_else(invalid)?)?),
+            Kind::Vector { space, .. } => self.vectors.push(vector(space, item)?),
+        }
+        Ok(())
+    }
+}
+
+impl Field {
+    /// Whether the index keeps the value to sort by. Otherwise `SORTBY` reads the documents.
+    pub(crate) fn keeps_rank(&self) -> bool {
+        self.flags.sortable || self.kind == Kind::Numeric
+    }
+
+    /// The value by which a document with these matches sorts: its first.
+    pub(crate) fn rank(&self, items: &[Item<'_>]) -> Value {
+        let Some(first) = items.iter().find_map(|item| item.scalars().next()) else {
+            return Value::Null;
+        };
+        if self.kind == Kind::Numeric {
+            return first.number().map_or(Value::Null, Value::Number);
+        }
+        let text = first.text().unwrap_or(first.bytes().into());
+        let folds = self.flags.sortable && !self.flags.unnormalized;
+        Value::Text(if folds { folded(&text) } else { text.into_owned() })
+    }
+}
+
+fn vector(space: Space, item: Item<'_>) -> Result<Vector> {
+    let Item::Json(array) = item else { return space.vector(item.bytes()) };
+    let invalid = || Error(format!("Invalid vector: use an array of {} numbers", space.dimensions));
+    let mut bytes = Vec::with_capacity(space.vector_bytes());
+    for element in array.elements().take(space.dimensions + 1) {
+        space.element.append(element.as_f64().ok_or_else(invalid)?, &mut bytes)?;
+    }
+    if bytes.len() == space.vector_bytes() { space.vector(&bytes) } else { Err(invalid()) }
+}

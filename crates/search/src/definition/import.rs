@@ -1,0 +1,87 @@
+//! Recovers a definition from a server's `FT.INFO`, since Redis has no command that prints one.
+
+use flotilla_resp::Value;
+
+use super::Definition;
+use crate::error::{Error, Result};
+
+/// The entries of `index_definition` with one value, and their options in `FT.CREATE`.
+const OPTIONS: [(&str, &str); 7] = [
+    ("key_type", "ON"),
+    ("filter", "FILTER"),
+    ("default_language", "LANGUAGE"),
+    ("language_field", "LANGUAGE_FIELD"),
+    ("default_score", "SCORE"),
+    ("score_field", "SCORE_FIELD"),
+    ("payload_field", "PAYLOAD_FIELD"),
+];
+
+impl Definition {
+    /// Reads a reply to `FT.INFO` in RESP2. Unsupported options fail as in [`Self::parse`].
+    pub fn from_info(info: &Value) -> Result<Self> {
+        let required = |pairs, name| entry(pairs, name).ok_or_else(unexpected);
+        let info = array(info)?;
+        let definition = array(required(info, "index_definition")?)?;
+        let mut words = texts(required(info, "index_options")?)?;
+        for (name, option) in OPTIONS {
+            if let Some(value) = entry(definition, name) {
+                words.extend([option.into(), text(value)?]);
+            }
+        }
+        words.extend(counted(b"PREFIX", texts(required(definition, "prefixes")?)?));
+        if let Some(stop_words) = entry(info, "stopwords_list") {
+            words.extend(counted(b"STOPWORDS", texts(stop_words)?));
+        }
+        words.push("SCHEMA".into());
+        for attribute in array(required(info, "attributes")?)? {
+            words.extend(field_words(&texts(attribute)?)?);
+        }
+        Self::parse(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())
+    }
+}
+
+fn field_words(attribute: &[Vec<u8>]) -> Result<Vec<Vec<u8>>> {
+    let [_, identifier, _, name, _, kind, rest @ ..] = attribute else { return Err(unexpected()) };
+    let mut words = vec![identifier.clone(), "AS".into(), name.clone(), kind.clone()];
+    match rest {
+        [option, none, flags @ ..] if option == b"SEPARATOR" && none.is_empty() => {
+            words.extend_from_slice(flags);
+        }
+        [_, algorithm, _, element, rest @ ..] if kind == b"VECTOR" => {
+            let (pairs, flag) = rest.as_chunks::<2>();
+            let mut options = vec!["TYPE".into(), element.clone()];
+            options.extend_from_slice(pairs.as_flattened());
+            words.extend(counted(algorithm, options));
+            words.extend_from_slice(flag);
+        }
+        _ => words.extend_from_slice(rest),
+    }
+    Ok(words)
+}
+
+fn counted(option: &[u8], list: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+    [vec![option.to_vec(), list.len().to_string().into()], list].concat()
+}
+
+fn entry<'a>(pairs: &'a [Value], name: &str) -> Option<&'a Value> {
+    pairs.chunks(2).find(|pair| pair[0].as_bytes() == Some(name.as_bytes()))?.get(1)
+}
+
+fn array(value: &Value) -> Result<&[Value]> {
+    if let Value::Array(values) = value { Ok(values) } else { Err(unexpected()) }
+}
+
+fn texts(value: &Value) -> Result<Vec<Vec<u8>>> {
+    array(value)?.iter().map(text).collect()
+}
+
+fn text(value: &Value) -> Result<Vec<u8>> {
+    match value {
+        Value::Integer(integer) => Ok(integer.to_string().into()),
+        _ => value.as_bytes().map(<[u8]>::to_vec).ok_or_else(unexpected),
+    }
+}
+
+fn unexpected() -> Error {
+    Error::new("the reply to FT.INFO has an unknown shape; create the index with FT.CREATE")
+}

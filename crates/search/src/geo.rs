@@ -1,0 +1,70 @@
+//! Places and circles on the sphere of Redis's `GEO` commands.
+
+use std::ops::RangeInclusive;
+
+use crate::error::{Error, Result, shown};
+use crate::words::{bad_arguments, keyword, magnitude, number};
+
+const EARTH_RADIUS_METERS: f64 = 6_372_797.560_856;
+
+/// A place, in degrees.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Place {
+    longitude: f64,
+    pub(crate) latitude: f64,
+}
+
+impl Place {
+    /// Parses a longitude and a latitude, with a comma or a space between them.
+    pub(crate) fn parse(text: &[u8]) -> Result<Self> {
+        let mut parts = text.trim_ascii().splitn(2, |byte| b", ".contains(byte)).map(number);
+        match (parts.next().flatten(), parts.next().flatten()) {
+            (Some(longitude @ -180.0..=180.0), Some(latitude @ -90.0..=90.0)) => {
+                Ok(Self { longitude, latitude })
+            }
+            _ => {
+                Err(Error(format!("Invalid geo string `{}`: use longitude,latitude", shown(text))))
+            }
+        }
+    }
+
+    /// The distance by the haversine formula.
+    pub(crate) fn meters_to(self, other: Self) -> f64 {
+        let north = libm::sin((other.latitude - self.latitude).to_radians() / 2.0);
+        let east = libm::sin((other.longitude - self.longitude).to_radians() / 2.0);
+        let scale = libm::cos(self.latitude.to_radians()) * libm::cos(other.latitude.to_radians());
+        let haversine = north * north + scale * east * east;
+        2.0 * EARTH_RADIUS_METERS * libm::asin(haversine.sqrt().min(1.0))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Circle {
+    center: Place,
+    radius_meters: f64,
+}
+
+impl Circle {
+    pub(crate) fn parse([longitude, latitude, radius, unit]: [&[u8]; 4]) -> Result<Self> {
+        let unit_meters = match keyword(unit).as_str() {
+            "M" => 1.0,
+            "KM" => 1000.0,
+            "MI" => 1609.34,
+            "FT" => 0.3048,
+            _ => return Err(bad_arguments("a geo filter", "the unit must be m, km, mi or ft")),
+        };
+        let center = Place::parse(&[longitude, latitude].join(&b','))?;
+        Ok(Self { center, radius_meters: magnitude(radius, "a geo filter")? * unit_meters })
+    }
+
+    pub(crate) fn contains(&self, place: Place) -> bool {
+        self.center.meters_to(place) <= self.radius_meters
+    }
+
+    /// A band of latitudes that covers the circle.
+    pub(crate) fn latitudes(&self) -> RangeInclusive<f64> {
+        const ROUNDING_DEGREES: f64 = 1e-5;
+        let degrees = (self.radius_meters / EARTH_RADIUS_METERS).to_degrees() + ROUNDING_DEGREES;
+        self.center.latitude - degrees..=self.center.latitude + degrees
+    }
+}

@@ -1,0 +1,226 @@
+//! The distinct words or tags of one field, each with its postings: the ids of its documents.
+//!
+//! A word exists as long as a document has that word. A word is stemmed once, when it first
+//! appears; a query's stem then expands to words, as a prefix does.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::BuildHasher;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use foldhash::fast::FixedState;
+use hashbrown::HashTable;
+use roaring::RoaringBitmap;
+use smallvec::SmallVec;
+
+use super::TREE_KEY_BYTES;
+use super::slab::Slab;
+use crate::error::Result;
+use crate::pattern::Pattern;
+use crate::text::Language;
+use crate::work::{LOOKUP, Work};
+
+/// Up to this length, a sorted list is smaller than a bitmap's containers.
+const FEW_MAX: usize = 256;
+/// The average bytes of an id in postings, with spare capacity.
+const POSTING_BYTES: usize = 4;
+
+#[derive(Clone, Debug)]
+pub(super) struct Dictionary {
+    words: Slab<Word>,
+    by_hash: HashTable<Hashed>,
+    hasher: FixedState,
+    by_text: BTreeMap<Arc<[u8]>, u32>,
+    /// The stems that differ from their words.
+    by_stem: BTreeSet<(Box<[u8]>, u32)>,
+    /// `None` for tags and under `NOSTEM`.
+    language: Option<Language>,
+    bytes: usize,
+}
+
+#[derive(Clone, Debug)]
+struct Word {
+    text: Arc<[u8]>,
+    postings: Postings,
+}
+
+/// A word with its hash, so that the table grows without reading any text.
+#[derive(Clone, Copy, Debug)]
+struct Hashed {
+    word: u32,
+    hash: u32,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Postings {
+    Few(SmallVec<[u32; 4]>),
+    Many(RoaringBitmap),
+}
+
+impl Dictionary {
+    pub(super) fn new(language: Option<Language>, seed: u64) -> Self {
+        Self {
+            words: Slab::default(),
+            by_hash: HashTable::new(),
+            hasher: FixedState::with_seed(seed),
+            by_text: BTreeMap::new(),
+            by_stem: BTreeSet::new(),
+            language,
+            bytes: 0,
+        }
+    }
+
+    /// Records that the document `id` has `text`, and returns the number of that word.
+    pub(super) fn insert(&mut self, text: &[u8], id: u32) -> u32 {
+        let word = self.find(text).unwrap_or_else(|| self.add_word(text));
+        if self.words[word].postings.insert(id) {
+            self.bytes += POSTING_BYTES;
+        }
+        word
+    }
+
+    /// Undoes [`Self::insert`]. A repetition has no effect.
+    pub(super) fn remove(&mut self, word: u32, id: u32) {
+        if self.words.get(word).is_none() || !self.words[word].postings.remove(id) {
+            return;
+        }
+        self.bytes -= POSTING_BYTES;
+        if self.words[word].postings.len() == 0 {
+            self.remove_word(word);
+        }
+    }
+
+    fn add_word(&mut self, text: &[u8]) -> u32 {
+        let shared: Arc<[u8]> = text.into();
+        let postings = Postings::Few(SmallVec::new());
+        let word = self.words.insert(Word { text: shared.clone(), postings });
+        let hash = self.hash(text);
+        self.by_hash.insert_unique(widened(hash), Hashed { word, hash }, |it| widened(it.hash));
+        self.by_text.insert(shared, word);
+        if let Some(stem) = self.other_stem(text) {
+            self.bytes += TREE_KEY_BYTES + stem.len();
+            self.by_stem.insert((stem, word));
+        }
+        self.bytes += word_bytes(text);
+        word
+    }
+
+    fn remove_word(&mut self, word: u32) {
+        let text = self.words.remove(word).text;
+        let hashed = self.by_hash.find_entry(widened(self.hash(&text)), |it| it.word == word);
+        hashed.expect("every word is in the table").remove();
+        self.by_text.remove(&text);
+        if let Some(stem) = self.other_stem(&text) {
+            self.bytes -= TREE_KEY_BYTES + stem.len();
+            self.by_stem.remove(&(stem, word));
+        }
+        self.bytes -= word_bytes(&text);
+    }
+
+    /// All words that match `pattern` or have `stem`, in ascending order.
+    pub(super) fn expand(
+        &self,
+        pattern: &Pattern,
+        stem: Option<&[u8]>,
+        work: &mut Work,
+    ) -> Result<Vec<u32>> {
+        let prefix = pattern.prefix();
+        work.spend(1, 2 * LOOKUP + prefix.len() as u64)?;
+        let mut words = Vec::new();
+        if let Pattern::Exact(text) = pattern {
+            words.extend(self.find(text));
+        } else {
+            let from = (Bound::Included(prefix.as_slice()), Bound::Unbounded);
+            let candidates = self.by_text.range::<[u8], _>(from);
+            for (text, &word) in candidates.take_while(|(text, _)| text.starts_with(&prefix)) {
+                work.spend(1, LOOKUP)?;
+                if pattern.matches(text, work)? {
+                    words.push(word);
+                }
+            }
+        }
+        if let (Some(stem), Some(_)) = (stem, self.language) {
+            work.spend(10, LOOKUP)?;
+            let forms = self.by_stem.range((stem.into(), 0)..=(stem.into(), u32::MAX));
+            words.extend(forms.map(|(_, word)| word));
+            if self.other_stem(stem).is_none() {
+                words.extend(self.find(stem));
+            }
+        }
+        words.sort_unstable();
+        words.dedup();
+        Ok(words)
+    }
+
+    pub(super) fn postings(&self, word: u32) -> &Postings {
+        &self.words[word].postings
+    }
+
+    pub(super) fn texts(&self) -> impl Iterator<Item = &[u8]> {
+        self.by_text.keys().map(|text| &**text)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn find(&self, text: &[u8]) -> Option<u32> {
+        let hash = self.hash(text);
+        let is_it = |it: &Hashed| it.hash == hash && *self.words[it.word].text == *text;
+        self.by_hash.find(widened(hash), is_it).map(|it| it.word)
+    }
+
+    fn hash(&self, text: &[u8]) -> u32 {
+        self.hasher.hash_one(text) as u32
+    }
+
+    fn other_stem(&self, text: &[u8]) -> Option<Box<[u8]>> {
+        let stem = self.language?.stem(text);
+        (stem != text).then(|| stem.into())
+    }
+}
+
+impl Postings {
+    fn insert(&mut self, id: u32) -> bool {
+        match self {
+            // A build appends, which needs no search.
+            Self::Many(ids) => {
+                ids.try_push(id).is_ok() || (ids.max() != Some(id) && ids.insert(id))
+            }
+            Self::Few(ids) => {
+                let is_last = ids.last().is_none_or(|&last| last < id);
+                let found = if is_last { Err(ids.len()) } else { ids.binary_search(&id) };
+                let Err(position) = found else { return false };
+                if ids.len() < FEW_MAX {
+                    ids.insert(position, id);
+                } else {
+                    *self = Self::Many(ids.iter().copied().chain([id]).collect());
+                }
+                true
+            }
+        }
+    }
+
+    fn remove(&mut self, id: u32) -> bool {
+        match self {
+            Self::Many(ids) => ids.remove(id),
+            Self::Few(ids) => ids.binary_search(&id).map(|position| ids.remove(position)).is_ok(),
+        }
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        match self {
+            Self::Many(ids) => ids.len(),
+            Self::Few(ids) => ids.len() as u64,
+        }
+    }
+}
+
+/// The table uses both the highest and the lowest bits of a hash.
+fn widened(hash: u32) -> u64 {
+    u64::from(hash) << 32 | u64::from(hash)
+}
+
+fn word_bytes(text: &[u8]) -> usize {
+    size_of::<Word>() + 2 * size_of::<Hashed>() + TREE_KEY_BYTES + text.len()
+}

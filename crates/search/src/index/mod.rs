@@ -1,0 +1,253 @@
+//! One index on one shard.
+//!
+//! Each covered key has an *entry* under a small local id. Each field has a *column*, which leads
+//! from values to ids. An entry has a *cell* for each of its fields, which leads back. So a removal
+//! needs no old document and leaves no garbage, and a search can test few candidates directly.
+//!
+//! Ids are reused, and so depend on history. No reply may depend on an id.
+
+mod column;
+mod dictionary;
+mod rank;
+mod scan;
+mod search;
+mod select;
+mod slab;
+mod vectors;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use column::{Cell, Column};
+use roaring::RoaringBitmap;
+pub use scan::{Distances, Estimate, Scan};
+pub use search::Inputs;
+use slab::Slab;
+
+use crate::content::Content;
+use crate::definition::Definition;
+use crate::document::Document;
+use crate::info::Summary;
+use crate::limits::WORK_MAX;
+use crate::part::Writer;
+use crate::value::Value;
+use crate::work::{INDEXED_BYTE, LOOKUP, STEP, Work};
+
+/// The bytes of a shared key in a B-tree, beyond its text: the counts, and a half-full node's share.
+const TREE_KEY_BYTES: usize = 64;
+/// The work of finding a key in a large B-tree.
+const KEY_WORK: u64 = 5 * LOOKUP;
+
+/// The index of one shard's keys under one definition.
+#[derive(Clone, Debug)]
+pub struct Index {
+    definition: Definition,
+    ids: BTreeMap<Arc<[u8]>, u32>,
+    entries: Slab<Entry>,
+    /// The ids of the entries that did not fail.
+    live: RoaringBitmap,
+    /// The error of each entry that failed.
+    failures: BTreeMap<Arc<[u8]>, String>,
+    columns: Vec<Column>,
+    /// For each field with `INDEXMISSING`, the documents without that field.
+    missing: BTreeMap<usize, RoaringBitmap>,
+    /// The number of words in all documents.
+    words: u64,
+    bytes: usize,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Entry {
+    key: Arc<[u8]>,
+    /// The cells of the fields that have values, in the order of the schema.
+    cells: Box<[(usize, Cell)]>,
+    /// The values to sort by, except those that are the first number of a cell.
+    ranks: Box<[(usize, Value)]>,
+    words: u32,
+    document_bytes: u32,
+    score: f64,
+}
+
+impl Index {
+    /// An empty index. `seed` seeds its hash tables, and no reply depends on that seed.
+    pub fn new(definition: Definition, seed: u64) -> Self {
+        let schema = &definition.schema;
+        let columns: Vec<_> =
+            schema.fields.iter().map(|it| Column::new(it, schema, seed)).collect();
+        let tracked = (0..columns.len()).filter(|&field| schema.fields[field].flags.index_missing);
+        Self {
+            ids: BTreeMap::new(),
+            entries: Slab::default(),
+            live: RoaringBitmap::new(),
+            failures: BTreeMap::new(),
+            missing: tracked.map(|field| (field, RoaringBitmap::new())).collect(),
+            words: 0,
+            bytes: size_of::<Self>() + size_of_val(columns.as_slice()),
+            columns,
+            definition,
+        }
+    }
+
+    /// Replaces the entry of `key`, and returns the work done.
+    ///
+    /// A key that the definition does not cover gets no entry. A document with a value of the wrong
+    /// type matches no search, and counts as a failure until its key changes.
+    pub fn put(&mut self, key: &[u8], document: Document<'_>) -> u64 {
+        let removal = self.remove(key);
+        if !self.definition.covers(key) || document.key_type() != self.definition.key_type() {
+            return removal;
+        }
+        let key: Arc<[u8]> = key.into();
+        let document_bytes = document.bytes().try_into().unwrap_or(u32::MAX);
+        let id =
+            self.entries.insert(Entry { key: key.clone(), document_bytes, ..Entry::default() });
+        self.ids.insert(key.clone(), id);
+        let mut work = Work::up_to(WORK_MAX);
+        match Content::of(&self.definition.schema, document, &mut work) {
+            Ok(content) => self.fill(id, content),
+            Err(error) => {
+                self.bytes += TREE_KEY_BYTES + error.0.len();
+                self.failures.insert(key, error.0);
+            }
+        }
+        self.bytes += self.entries[id].bytes();
+        removal + KEY_WORK + work.done().min(WORK_MAX)
+    }
+
+    fn fill(&mut self, id: u32, content: Content<'_>) {
+        let mut cells = Vec::new();
+        let mut ranks = Vec::new();
+        for (field, values) in content.fields.into_iter().enumerate() {
+            if values.is_missing {
+                if let Some(missing) = self.missing.get_mut(&field) {
+                    missing.insert(id);
+                }
+                continue;
+            }
+            let column = &mut self.columns[field];
+            self.bytes -= column.bytes();
+            cells.push((field, column.insert(id, &values, &self.definition.schema.stop_words)));
+            self.bytes += column.bytes();
+            if values.numbers.is_empty() {
+                ranks.extend(values.rank.map(|rank| (field, rank)));
+            }
+        }
+        let entry = &mut self.entries[id];
+        entry.words =
+            cells.iter().flat_map(|(_, cell)| cell.texts()).map(|it| it.len() as u32).sum();
+        entry.cells = cells.into();
+        entry.ranks = ranks.into();
+        entry.score = content.score;
+        self.words += u64::from(entry.words);
+        self.live.insert(id);
+    }
+
+    /// Removes the entry of `key`, if there is one, and returns the work done.
+    pub fn remove(&mut self, key: &[u8]) -> u64 {
+        let Some(id) = self.ids.remove(key) else { return KEY_WORK };
+        let entry = self.entries.remove(id);
+        if let Some(error) = self.failures.remove(key) {
+            self.bytes -= TREE_KEY_BYTES + error.len();
+        }
+        for (field, cell) in &entry.cells {
+            let column = &mut self.columns[*field];
+            self.bytes -= column.bytes();
+            column.remove(id, cell);
+            self.bytes += column.bytes();
+        }
+        for missing in self.missing.values_mut() {
+            missing.remove(id);
+        }
+        self.live.remove(id);
+        self.words -= u64::from(entry.words);
+        self.bytes -= entry.bytes();
+        KEY_WORK + entry.cells.iter().map(|(_, it)| it.bytes() as u64 * INDEXED_BYTE).sum::<u64>()
+    }
+
+    /// Removes the entries whose keys `keep` rejects, from `cursor` on, for about `work_max`.
+    ///
+    /// The first cursor is 0. Returns the next cursor, or `None` at the end. Entries never move, so
+    /// a pass visits each entry that exists throughout the pass.
+    pub fn retain(
+        &mut self,
+        mut cursor: u32,
+        work_max: u64,
+        keep: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> Option<u32> {
+        let mut work = 0;
+        while cursor < self.entries.end() {
+            if work > work_max {
+                return Some(cursor);
+            }
+            work += match self.entries.get(cursor) {
+                Some(entry) if keep(&entry.key) => LOOKUP,
+                Some(entry) => self.remove(&entry.key.clone()),
+                None => STEP,
+            };
+            cursor += 1;
+        }
+        None
+    }
+
+    /// The definition of the index.
+    pub fn definition(&self) -> &Definition {
+        &self.definition
+    }
+
+    /// Whether `key` has an entry, even a failed one.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.ids.contains_key(key)
+    }
+
+    /// The number of entries, with the failed ones.
+    pub fn len(&self) -> usize {
+        self.ids.len()
+    }
+
+    /// Whether the index has no entries.
+    pub fn is_empty(&self) -> bool {
+        self.ids.is_empty()
+    }
+
+    /// An estimate of the memory in use. The gaps that removals leave for reuse don't count.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The part of `FT.INFO` from a shard that has indexed only the share `done` of its keys.
+    pub fn info_while_building(&self, done: f64) -> Vec<u8> {
+        const UNREAD_MIN: f64 = 0.001;
+        let mut writer = Writer::default();
+        Summary { unread: (1.0 - done).clamp(UNREAD_MIN, 1.0), ..self.summary() }
+            .write(&mut writer);
+        writer.0
+    }
+
+    fn summary(&self) -> Summary<'_> {
+        let vectors = self.columns.iter().filter(|column| matches!(column, Column::Vectors(_)));
+        Summary {
+            documents: self.live.len(),
+            failures: self.failures.len() as u64,
+            bytes: self.bytes as u64,
+            vector_bytes: vectors.map(|column| column.bytes() as u64).sum(),
+            unread: 0.0,
+            failure: self.failures.first_key_value().map(|(key, error)| (&**key, error.as_bytes())),
+        }
+    }
+}
+
+impl Entry {
+    fn cell(&self, field: usize) -> &Cell {
+        match self.cells.binary_search_by_key(&field, |(field, _)| *field) {
+            Ok(position) => &self.cells[position].1,
+            Err(_) => &Cell::Empty,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        let cells: usize = self.cells.iter().map(|(_, cell)| cell.bytes()).sum();
+        let texts = self.ranks.iter().filter_map(|(_, rank)| rank.text());
+        let ranks = size_of_val(&*self.ranks) + texts.map(|text| text.len()).sum::<usize>();
+        size_of::<Self>() + TREE_KEY_BYTES + self.key.len() + cells + ranks
+    }
+}

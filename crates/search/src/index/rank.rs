@@ -1,0 +1,196 @@
+//! Chooses a shard's best matches: by distance, score, a field or the key.
+
+use std::borrow::Cow;
+
+use roaring::RoaringBitmap;
+
+use super::Entry;
+use super::search::read;
+use super::select::{CELL_WORK, Expansion, Selection, set_of};
+use crate::document::Documents;
+use crate::error::Result;
+use crate::query::Nearest;
+use crate::request::{Order, Search};
+use crate::score::Statistics;
+use crate::value::Value;
+use crate::work::{LOOKUP, STEP};
+
+/// The work of ranking a match, without its score.
+pub(super) const HIT_WORK: u64 = CELL_WORK;
+/// The work of one step through the keys in their order.
+const KEY_STEP_WORK: u64 = 4 * STEP;
+
+pub(super) struct Hit<'a> {
+    pub(super) id: u32,
+    pub(super) score: f64,
+    pub(super) rank: Cow<'a, Value>,
+}
+
+impl<'a> Selection<'a> {
+    /// The statistics of this shard alone.
+    pub(super) fn statistics(&mut self) -> Result<Statistics> {
+        let mut frequencies = Vec::new();
+        for (position, term) in self.query.terms.iter().enumerate() {
+            frequencies.push(match self.term_postings(position).as_slice() {
+                _ if term.weight == 0.0 => 0,
+                [only] => only.len(),
+                several => self.union(several, &self.index.live)?.len(),
+            });
+        }
+        Ok(Statistics { documents: self.index.live.len(), words: self.index.words, frequencies })
+    }
+
+    pub(super) fn nearest(
+        &mut self,
+        nearest: Nearest,
+        within: &RoaringBitmap,
+    ) -> Result<RoaringBitmap> {
+        self.check_scan(nearest.probe, within)?;
+        let entries = &self.index.entries;
+        // Keeps the nearest, and returns a distance beyond which no candidate can join them.
+        let prune = |found: &mut Vec<(f64, u32)>| {
+            let (_, &mut (bound, _), _) = found.select_nth_unstable_by(nearest.count, |a, b| {
+                a.0.total_cmp(&b.0).then_with(|| entries[a.1].key.cmp(&entries[b.1].key))
+            });
+            found.truncate(nearest.count);
+            bound
+        };
+        let mut found = Vec::new();
+        let mut bound = f64::INFINITY;
+        for id in within {
+            match self.distance(nearest.probe, id)? {
+                Some(distance) if distance <= bound => found.push((distance, id)),
+                _ => continue,
+            }
+            self.work.spend(1, LOOKUP)?;
+            if found.len() > 2 * nearest.count {
+                bound = prune(&mut found);
+            }
+        }
+        if found.len() > nearest.count {
+            prune(&mut found);
+        }
+        Ok(set_of(found.into_iter().map(|(_, id)| id).collect(), within))
+    }
+
+    /// Drops the matches that can't be among the shard's rows, if that is cheaper than ranking.
+    pub(super) fn contenders(
+        &mut self,
+        search: &Search,
+        matches: RoaringBitmap,
+    ) -> Result<RoaringBitmap> {
+        let wanted = search.rows_per_shard();
+        if wanted == 0 {
+            return Ok(RoaringBitmap::new());
+        }
+        let is_dense = self.index.len() as u64 * KEY_STEP_WORK < matches.len() * HIT_WORK;
+        if search.order != Order::Key || !is_dense || matches.len() <= wanted as u64 {
+            return Ok(matches);
+        }
+        let mut first = Vec::new();
+        for &id in self.index.ids.values() {
+            if first.len() == wanted {
+                break;
+            }
+            self.work.spend(1, KEY_STEP_WORK)?;
+            if matches.contains(id) {
+                first.push(id);
+            }
+        }
+        Ok(set_of(first, &matches))
+    }
+
+    /// The matches that the shard must send, in no order.
+    pub(super) fn best(
+        &mut self,
+        search: &Search,
+        matches: RoaringBitmap,
+        statistics: Option<&Statistics>,
+        documents: &dyn Documents,
+    ) -> Result<Vec<Hit<'a>>> {
+        let entries = &self.index.entries;
+        let ids = self.contenders(search, matches)?;
+        self.work.spend(ids.len() as usize, HIT_WORK)?;
+        let unranked = |id| Hit { id, score: 0.0, rank: Cow::Owned(Value::Null) };
+        let mut hits: Vec<_> = ids.iter().map(unranked).collect();
+        if let Some(statistics) = statistics {
+            self.score(&mut hits, &ids, statistics)?;
+        }
+        for hit in &mut hits {
+            hit.rank = match search.order {
+                Order::Key => break,
+                Order::Score => Cow::Owned(Value::Number(hit.score)),
+                Order::Field(field) => self.rank(&entries[hit.id], field, documents)?,
+                Order::Distance(probe) => {
+                    Cow::Owned(self.distance(probe, hit.id)?.map_or(Value::Null, Value::Number))
+                }
+            };
+        }
+        let wanted = search.rows_per_shard();
+        if hits.len() > wanted {
+            hits.select_nth_unstable_by(wanted, |a, b| {
+                let by_rank = a.rank.order(&b.rank, search.descending);
+                by_rank.then_with(|| entries[a.id].key.cmp(&entries[b.id].key))
+            });
+            hits.truncate(wanted);
+        }
+        Ok(hits)
+    }
+
+    /// Scores one term at a time, so that a term costs nothing for a document without that term.
+    fn score(
+        &mut self,
+        hits: &mut [Hit<'_>],
+        ids: &RoaringBitmap,
+        statistics: &Statistics,
+    ) -> Result<()> {
+        let entries = &self.index.entries;
+        for (position, term) in self.query.terms.iter().enumerate() {
+            if term.weight == 0.0 {
+                continue;
+            }
+            for id in self.union(&self.term_postings(position), ids)? {
+                let entry = &entries[id];
+                self.work.spend(1, CELL_WORK + u64::from(entry.words))?;
+                let occurrences = self.occurrences(position, entry);
+                let score = statistics.score(position, occurrences, entry.words as usize);
+                hits[hits.partition_point(|hit| hit.id < id)].score += term.weight * score;
+            }
+        }
+        for hit in hits {
+            hit.score *= entries[hit.id].score;
+        }
+        Ok(())
+    }
+
+    fn occurrences(&self, term: usize, entry: &Entry) -> f64 {
+        let mut weighted = 0.0;
+        for Expansion { field, words } in &self.terms[term] {
+            let text = entry.cell(*field).words().iter();
+            let count = text.filter(|word| words.binary_search(word).is_ok()).count();
+            weighted += count as f64 * self.index.definition.schema.fields[*field].weight();
+        }
+        weighted
+    }
+
+    fn rank(
+        &mut self,
+        entry: &'a Entry,
+        position: usize,
+        documents: &dyn Documents,
+    ) -> Result<Cow<'a, Value>> {
+        if let Some(&number) = entry.cell(position).numbers().first() {
+            return Ok(Cow::Owned(Value::Number(number)));
+        }
+        let field = &self.index.definition.schema.fields[position];
+        if field.keeps_rank() {
+            let kept = entry.ranks.iter().find(|(field, _)| *field == position);
+            return Ok(Cow::Borrowed(kept.map_or(&Value::Null, |(_, rank)| rank)));
+        }
+        let rank = read(documents, &entry.key, &mut |document| {
+            Ok(field.rank(&field.source.select(document, self.work)?))
+        })?;
+        self.work.spend(1, rank.work())?;
+        Ok(Cow::Owned(rank))
+    }
+}

@@ -1,0 +1,158 @@
+//! The plan of a search: its cost, and the vector scan that can run outside the shard.
+//!
+//! A plan is the search's own filter, evaluated without distances. A scan only fills a cache. The
+//! search then filters again, and measures each vector that the cache lacks. So the search reads
+//! one state of the shard, whatever was written during the scan, and never has to start over.
+
+use roaring::RoaringBitmap;
+
+use super::Index;
+use super::rank::HIT_WORK;
+use super::select::{CANDIDATE_WORK, CELL_WORK, Selection};
+use super::vectors::{Measured, Snapshot};
+use crate::error::Result;
+use crate::query::Probe;
+use crate::request::{Action, Order, Request, Search};
+use crate::work::{BYTE, LOOKUP, Work};
+
+/// An estimate gives up after this much work, and assumes that every document matches.
+const ESTIMATE_WORK_MAX: u64 = 300_000;
+/// The number of matches from which an estimate takes the size of documents.
+const SAMPLES: usize = 16;
+
+/// A guess of the work of a search.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Estimate {
+    /// The work that needs the index.
+    pub work: u64,
+    /// The further work that a [`Scan`] can do on another thread.
+    pub scan_work: u64,
+}
+
+/// The vectors that a search will compare. A scan does not borrow its index.
+#[derive(Debug)]
+pub struct Scan(Vec<(usize, Snapshot)>);
+
+/// The result of a [`Scan`], for [`super::Inputs::distances`].
+#[derive(Debug)]
+pub struct Distances(pub(super) Vec<(usize, Measured)>);
+
+impl Scan {
+    /// The work of [`Self::run`].
+    pub fn work(&self) -> u64 {
+        self.0.iter().map(|(_, snapshot)| snapshot.work()).sum()
+    }
+
+    /// Measures the distances.
+    pub fn run(self) -> Distances {
+        Distances(self.0.into_iter().map(|(probe, snapshot)| (probe, snapshot.measure())).collect())
+    }
+}
+
+struct Plan {
+    matches: RoaringBitmap,
+    /// Each probe with its candidates.
+    scans: Vec<(usize, RoaringBitmap)>,
+}
+
+impl Index {
+    /// Guesses the work of [`Self::search`], within about 0.3 ms.
+    pub fn estimate(&self, request: &Request) -> Estimate {
+        match &request.action {
+            _ if self.check_definition(request).is_err() => Estimate::default(),
+            Action::Search(search) => self.estimate_search(search),
+            Action::TagValues { field } => {
+                Estimate { work: self.columns[*field].bytes() as u64, scan_work: 0 }
+            }
+            Action::Info { .. } => Estimate { work: LOOKUP, scan_work: 0 },
+        }
+    }
+
+    /// Evaluates the filter, and shares the vectors of its matches.
+    ///
+    /// Returns `None` if the request compares no vectors, or if the work would pass the limit.
+    pub fn scan(&self, request: &Request) -> Option<Scan> {
+        self.check_definition(request).ok()?;
+        let search = request.search().filter(|search| !search.query.probes.is_empty())?;
+        let mut work = Work::up_to(request.work_max());
+        let plan = Selection::new(self, &search.query, &mut work).ok()?.plan().ok()?;
+        let mut snapshots = Vec::new();
+        for (position, candidates) in plan.scans {
+            let probe = &search.query.probes[position];
+            let snapshot = self.columns[probe.field].vectors().snapshot(&candidates, &probe.vector);
+            work.spend(1, snapshot.work()).ok()?;
+            snapshots.push((position, snapshot));
+        }
+        Some(Scan(snapshots))
+    }
+
+    fn estimate_search(&self, search: &Search) -> Estimate {
+        let probes = &search.query.probes;
+        let mut work = Work::up_to(ESTIMATE_WORK_MAX);
+        let plan = self.plan_with_ranking(search, &mut work);
+        let mut estimate = Estimate { work: work.done(), scan_work: 0 };
+        let plan = plan.unwrap_or_else(|_| {
+            // At worst, each clause reads all that the index holds beside its vectors.
+            let bytes = self.bytes as u64 - self.summary().vector_bytes;
+            estimate.work +=
+                bytes * search.query.filter.leaves().max(search.query.terms.len()) as u64;
+            let scans = (0..probes.len()).map(|probe| (probe, self.live.clone())).collect();
+            Plan { matches: self.live.clone(), scans }
+        });
+        for (probe, candidates) in &plan.scans {
+            estimate.work += candidates.len() * CANDIDATE_WORK;
+            estimate.scan_work += self.scan_work(&probes[*probe], candidates);
+        }
+        estimate.work = estimate.work.saturating_add(self.rows_work(search, &plan.matches));
+        estimate
+    }
+
+    /// Also takes the steps between filtering and ranking, to count their work.
+    fn plan_with_ranking(&self, search: &Search, work: &mut Work) -> Result<Plan> {
+        let mut selection = Selection::new(self, &search.query, work)?;
+        let mut plan = selection.plan()?;
+        if search.is_scored() {
+            selection.statistics()?;
+        }
+        plan.matches = selection.contenders(search, plan.matches)?;
+        Ok(plan)
+    }
+
+    /// The work of ranking `matches`, and of loading the best.
+    fn rows_work(&self, search: &Search, matches: &RoaringBitmap) -> u64 {
+        let samples = || matches.iter().take(SAMPLES).map(|id| &self.entries[id]);
+        let bytes = samples().map(|entry| entry.document_bytes).max().unwrap_or(0);
+        let words = samples().map(|entry| entry.words).max().unwrap_or(0);
+        let read_work = CELL_WORK + u64::from(bytes) * BYTE;
+        let mut hit_work = HIT_WORK;
+        if search.is_scored() {
+            hit_work += search.query.terms.len() as u64 * (CELL_WORK + u64::from(words));
+        }
+        if matches!(search.order, Order::Field(it) if !self.definition.schema.fields[it].keeps_rank())
+        {
+            hit_work += read_work;
+        }
+        let load_work = if search.loads.reads_documents() { read_work } else { LOOKUP };
+        let row_work = load_work * (1 + search.loads.named.len() as u64);
+        let hits = matches.len().min(search.query.nearest.map_or(u64::MAX, |it| it.count as u64));
+        let rows = hits.min(search.rows_per_shard() as u64);
+        hits.saturating_mul(hit_work).saturating_add(rows.saturating_mul(row_work))
+    }
+
+    /// The work of measuring `candidates` that have the average number of vectors.
+    pub(super) fn scan_work(&self, probe: &Probe, candidates: &RoaringBitmap) -> u64 {
+        let all = self.columns[probe.field].vectors().count() as u64;
+        let vectors = (all * candidates.len()).div_ceil(self.live.len().max(1));
+        vectors * probe.vector.space.distance_work()
+    }
+}
+
+impl Selection<'_> {
+    fn plan(&mut self) -> Result<Plan> {
+        self.planned = Some(Vec::new());
+        let matches = self.filtered()?;
+        let mut scans = self.planned.take().unwrap_or_default();
+        scans.extend(self.query.nearest.map(|nearest| (nearest.probe, matches.clone())));
+        Ok(Plan { matches, scans })
+    }
+}

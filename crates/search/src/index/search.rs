@@ -1,0 +1,132 @@
+//! A shard's answer to a request: filter, keep the nearest, rank, and load the best rows.
+
+use super::rank::Hit;
+use super::select::Selection;
+use super::{Distances, Index};
+use crate::document::{Document, Documents};
+use crate::error::{Error, Result, shown};
+use crate::part::{Part, Row, Writer, malformed};
+use crate::query::Query;
+use crate::request::{Action, Found, Request, Search};
+use crate::score::Statistics;
+use crate::work::{BYTE, LOOKUP, Work};
+
+/// The optional inputs of [`Index::search`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Inputs<'a> {
+    /// The result of [`crate::merge_statistics`]. Without that, the shard uses its own statistics.
+    pub statistics: Option<&'a [u8]>,
+    /// The result of a scan. Distances only save work: outdated or foreign ones are ignored.
+    pub distances: Option<&'a Distances>,
+    /// The size of the part beyond which the search fails.
+    pub bytes_max: Option<usize>,
+}
+
+impl Index {
+    /// This shard's input of [`crate::merge_statistics`].
+    pub fn statistics(&self, request: &Request) -> Result<Vec<u8>> {
+        self.check_definition(request)?;
+        let no_query = Query::default();
+        let query = request.search().map_or(&no_query, |search| &search.query);
+        let mut work = Work::up_to(request.work_max());
+        Ok(Selection::new(self, query, &mut work)?.statistics()?.encode())
+    }
+
+    /// This shard's part of the reply, for the present state of the index and its `documents`.
+    pub fn search(
+        &self,
+        request: &Request,
+        documents: &dyn Documents,
+        inputs: Inputs<'_>,
+    ) -> Result<Part> {
+        self.check_definition(request)?;
+        let mut work = Work::up_to(request.work_max());
+        let mut writer = Writer::default();
+        match &request.action {
+            Action::Search(search) => {
+                let mut selection = Selection::new(self, &search.query, &mut work)?;
+                selection.write_rows(search, documents, inputs, &mut writer)?;
+            }
+            Action::TagValues { field } => {
+                for tag in self.columns[*field].dictionary().texts() {
+                    work.spend(1, LOOKUP + tag.len() as u64 * BYTE)?;
+                    writer.text(tag);
+                    writer.check_size(inputs.bytes_max)?;
+                }
+            }
+            Action::Info { .. } => self.summary().write(&mut writer),
+        }
+        Ok(Part { bytes: writer.0, work: work.done() })
+    }
+
+    /// A request names fields by their positions, which only its own definition explains.
+    pub(super) fn check_definition(&self, request: &Request) -> Result<()> {
+        if request.definition != self.definition {
+            return Err(Error::new("the index was redefined during the search; try again"));
+        }
+        Ok(())
+    }
+}
+
+impl<'a> Selection<'a> {
+    fn write_rows(
+        &mut self,
+        search: &Search,
+        documents: &dyn Documents,
+        inputs: Inputs<'a>,
+        writer: &mut Writer,
+    ) -> Result<()> {
+        if let Some(distances) = inputs.distances {
+            self.reuse(distances);
+        }
+        let mut matches = self.filtered()?;
+        if let Some(nearest) = search.query.nearest {
+            matches = self.nearest(nearest, &matches)?;
+        }
+        search.check_total(matches.len() as usize)?;
+        writer.count(matches.len());
+        let statistics = match inputs.statistics {
+            _ if !search.is_scored() => None,
+            Some(merged) => Some(Statistics::decode(merged)?),
+            None => Some(self.statistics()?),
+        };
+        if statistics.as_ref().is_some_and(|it| it.frequencies.len() != self.terms.len()) {
+            return Err(malformed());
+        }
+        let hits = self.best(search, matches, statistics.as_ref(), documents)?;
+        for hit in hits {
+            writer.row(&self.row(search, hit, documents)?);
+            writer.check_size(inputs.bytes_max)?;
+        }
+        Ok(())
+    }
+
+    fn row(&mut self, search: &Search, hit: Hit<'_>, documents: &dyn Documents) -> Result<Row> {
+        let index = self.index;
+        let distances = (0..search.query.probes.len()).map(|probe| self.distance(probe, hit.id));
+        let found = Found {
+            key: &index.entries[hit.id].key,
+            score: hit.score,
+            distances: distances.collect::<Result<_>>()?,
+            rank: hit.rank.into_owned(),
+        };
+        let schema = &index.definition.schema;
+        if !search.loads.reads_documents() {
+            return search.row(schema, &found, Document::Hash(&[]), self.work);
+        }
+        read(documents, found.key, &mut |document| search.row(schema, &found, document, self.work))
+    }
+}
+
+/// Reads an indexed document. A missing document is the caller's bug, and must not shorten a reply.
+pub(super) fn read<T>(
+    documents: &dyn Documents,
+    key: &[u8],
+    reader: &mut dyn FnMut(Document<'_>) -> Result<T>,
+) -> Result<T> {
+    let mut result = None;
+    documents.read(key, &mut |document| result = Some(reader(document)));
+    result.ok_or_else(|| {
+        Error(format!("the indexed key `{}` is missing; report this bug", shown(key)))
+    })?
+}

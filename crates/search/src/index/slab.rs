@@ -1,0 +1,87 @@
+//! Values under small ids. The least free id is reused first, so sets of ids stay dense.
+
+use std::ops::{Index, IndexMut};
+
+use roaring::RoaringBitmap;
+
+/// The slots of a page. Growth copies at most one page, so a large index never pauses.
+const PAGE_SLOTS: u32 = 1024;
+
+#[derive(Clone, Debug)]
+pub(super) struct Slab<T> {
+    /// A page without values has no memory.
+    pages: Vec<Vec<Option<T>>>,
+    /// The unused ids below `end`.
+    free: RoaringBitmap,
+    end: u32,
+}
+
+impl<T> Slab<T> {
+    pub(super) fn insert(&mut self, value: T) -> u32 {
+        let id = self.free.min().unwrap_or(self.end);
+        if !self.free.remove(id) {
+            self.end += 1;
+        }
+        let (page, slot) = place(id);
+        if page == self.pages.len() {
+            self.pages.push(Vec::new());
+        }
+        let page = &mut self.pages[page];
+        if slot == page.len() {
+            page.push(None);
+        }
+        page[slot] = Some(value);
+        id
+    }
+
+    pub(super) fn remove(&mut self, id: u32) -> T {
+        let (page, slot) = place(id);
+        let value = self.pages[page][slot].take().expect("the id is in use");
+        self.free.insert(id);
+        if self.is_block_free(id, PAGE_SLOTS) {
+            self.pages[page] = Vec::new();
+        }
+        value
+    }
+
+    pub(super) fn get(&self, id: u32) -> Option<&T> {
+        let (page, slot) = place(id);
+        self.pages.get(page)?.get(slot)?.as_ref()
+    }
+
+    /// Whether the aligned block of `size` ids around `id` is unused.
+    pub(super) fn is_block_free(&self, id: u32, size: u32) -> bool {
+        let start = id - id % size;
+        self.free.contains_range(start..self.end.min(start + size))
+    }
+
+    /// A bound above all ids.
+    pub(super) fn end(&self) -> u32 {
+        self.end
+    }
+}
+
+impl<T> Default for Slab<T> {
+    fn default() -> Self {
+        Self { pages: Vec::new(), free: RoaringBitmap::new(), end: 0 }
+    }
+}
+
+impl<T> Index<u32> for Slab<T> {
+    type Output = T;
+
+    fn index(&self, id: u32) -> &T {
+        self.get(id).expect("the id is in use")
+    }
+}
+
+impl<T> IndexMut<u32> for Slab<T> {
+    fn index_mut(&mut self, id: u32) -> &mut T {
+        let (page, slot) = place(id);
+        self.pages[page][slot].as_mut().expect("the id is in use")
+    }
+}
+
+fn place(id: u32) -> (usize, usize) {
+    ((id / PAGE_SLOTS) as usize, (id % PAGE_SLOTS) as usize)
+}

@@ -1,0 +1,56 @@
+//! The fixed limits of indexes and searches.
+
+/// Indexes of a cluster.
+///
+/// `FT.CREATE` fails. A write compares its key with the prefixes of each index.
+pub const INDEXES_MAX: usize = 1_000;
+
+/// Prefixes of an index.
+///
+/// `FT.CREATE` fails, for the same reason.
+pub const PREFIXES_MAX: usize = 1_000;
+
+/// Fields of an index, fields that a search returns, and stages of an aggregation.
+///
+/// The command fails. Each of these costs time for every document.
+pub const FIELDS_MAX: usize = 1_000;
+
+/// The definition of an index.
+///
+/// `FT.CREATE` or `FT.ALTER` fails. Every node keeps all definitions.
+pub const DEFINITION_BYTES_MAX: usize = 256 << 10;
+
+/// Dimensions of a vector.
+///
+/// `FT.CREATE` fails. Embeddings have a few thousand.
+pub const DIMENSIONS_MAX: usize = 32_768;
+
+/// The arguments of a search, and its query with the parameters filled in.
+///
+/// The search fails. The origin and every shard parse the query.
+pub const QUERY_BYTES_MAX: usize = 1 << 20;
+
+/// Clauses of a query; a list of tags is one clause.
+///
+/// The search fails, for the same reason.
+pub const CLAUSES_MAX: usize = 10_000;
+
+/// Vectors in a query.
+///
+/// The search fails. A scan keeps a table of distances for each.
+pub const PROBES_MAX: usize = 32;
+
+/// Nesting of a query or an expression.
+///
+/// The search fails. The parsers are recursive.
+pub const QUERY_DEPTH_MAX: usize = 128;
+
+/// Offset plus count of a search, nearest neighbours, and rows that enter an aggregation.
+///
+/// The search fails. The origin holds all these rows at once.
+pub const ROWS_MAX: usize = 1_000_000;
+
+/// Work of a search on one shard, or of indexing one document, in units of about a nanosecond.
+///
+/// The search fails, or the document counts as an indexing failure. Other commands wait meanwhile.
+pub const WORK_MAX: u64 = 1_000_000_000;

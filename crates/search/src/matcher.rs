@@ -1,0 +1,209 @@
+//! Search without indexes: the slow twin that defines the right reply.
+//!
+//! The matcher asks each document on its own, and keeps every match until the page is cut. The
+//! matcher shares the parsers, the formulas and the origin's last step with the index, but no
+//! postings, ids, statistics or parts.
+
+use std::collections::BTreeSet;
+
+use crate::content::Content;
+use crate::definition::Schema;
+use crate::document::Document;
+use crate::error::Result;
+use crate::info::Summary;
+use crate::limits::WORK_MAX;
+use crate::part::Row;
+use crate::pattern::Pattern;
+use crate::query::{Filter, Probe, Query, Term};
+use crate::request::{Action, Found, Order, Request, Search, reply_tags};
+use crate::score::Statistics;
+use crate::text::{self, Proximity};
+use crate::value::Value;
+use crate::work::Work;
+
+/// Appends the reply that indexes of these keys give, except for the memory in `FT.INFO`.
+pub fn reply_without_index(
+    request: &Request,
+    documents: &[(&[u8], Document<'_>)],
+    resp3: bool,
+    out: &mut Vec<u8>,
+) -> Result<()> {
+    let mut candidates = Vec::new();
+    let mut failures = Vec::new();
+    for &(key, document) in documents {
+        match Candidate::new(request, key, document) {
+            Ok(candidate) => candidates.extend(candidate),
+            Err(error) => failures.push((key, error.0)),
+        }
+    }
+    match &request.action {
+        Action::Search(search) => {
+            let statistics = statistics(&search.query, &candidates);
+            let matching = candidates.iter().filter(|it| it.matches(&search.query));
+            let rows =
+                matching.map(|it| it.row(search, &statistics)).collect::<Result<Vec<_>>>()?;
+            search.check_total(rows.len())?;
+            search.reply(rows.len(), rows, resp3, out)?;
+        }
+        Action::TagValues { field } => {
+            let tags = candidates.iter().flat_map(|it| &it.content.fields[*field].tags);
+            reply_tags(&tags.map(Vec::as_slice).collect::<BTreeSet<_>>(), resp3, out);
+        }
+        Action::Info { name } => {
+            let summary = Summary {
+                documents: candidates.len() as u64,
+                failures: failures.len() as u64,
+                failure: failures.iter().map(|(key, error)| (*key, error.as_bytes())).min(),
+                ..Summary::default()
+            };
+            summary.reply(name, &request.definition.schema, resp3, out);
+        }
+    }
+    Ok(())
+}
+
+/// Whether the index covers a document, and the query matches that document if no other exists.
+pub fn matches(request: &Request, key: &[u8], document: Document<'_>) -> bool {
+    let Ok(Some(candidate)) = Candidate::new(request, key, document) else { return false };
+    request.search().is_none_or(|search| candidate.matches(&search.query))
+}
+
+/// A document that an index would hold.
+struct Candidate<'a> {
+    schema: &'a Schema,
+    key: &'a [u8],
+    document: Document<'a>,
+    content: Content<'a>,
+    /// The field and the words of each text.
+    texts: Vec<(usize, Vec<Vec<u8>>)>,
+}
+
+impl<'a> Candidate<'a> {
+    fn new(request: &'a Request, key: &'a [u8], document: Document<'a>) -> Result<Option<Self>> {
+        let schema = &request.definition.schema;
+        if !request.definition.covers(key) || document.key_type() != schema.key_type {
+            return Ok(None);
+        }
+        let content = Content::of(schema, document, &mut Work::up_to(WORK_MAX))?;
+        let mut texts = Vec::new();
+        for (field, values) in content.fields.iter().enumerate() {
+            for text in &values.texts {
+                let mut words = Vec::new();
+                text::split(text, &schema.stop_words, &mut |word| words.push(word.to_vec()));
+                texts.push((field, words));
+            }
+        }
+        Ok(Some(Self { schema, key, document, content, texts }))
+    }
+
+    fn matches(&self, query: &Query) -> bool {
+        self.passes(&query.filter, query)
+            && query.nearest.is_none_or(|it| self.distance(&query.probes[it.probe]).is_some())
+    }
+
+    fn passes(&self, filter: &Filter, query: &Query) -> bool {
+        let fields = &self.content.fields;
+        match filter {
+            Filter::Nothing => false,
+            Filter::All => true,
+            Filter::And(children) => children.iter().all(|child| self.passes(child, query)),
+            Filter::Or(children) => children.iter().any(|child| self.passes(child, query)),
+            Filter::Not(child) => !self.passes(child, query),
+            Filter::Term(term) => self.has(&query.terms[*term]),
+            Filter::Near { groups, proximity } => self.has_near(groups, *proximity, query),
+            Filter::Tags { field, patterns } => {
+                fields[*field].tags.iter().any(|tag| patterns.iter().any(|it| fits(it, tag)))
+            }
+            Filter::Numbers { field, range } => {
+                fields[*field].numbers.iter().any(|it| range.contains(it))
+            }
+            Filter::Places { field, circle } => {
+                fields[*field].places.iter().any(|it| circle.contains(*it))
+            }
+            Filter::VectorRange(probe) => self.distance(&query.probes[*probe]).is_some(),
+            Filter::Missing { field } => fields[*field].is_missing,
+            Filter::Keys(keys) => keys.iter().any(|key| key == self.key),
+        }
+    }
+
+    fn has(&self, term: &Term) -> bool {
+        term.fields.iter().any(|&field| self.occurrences(term, field) > 0)
+    }
+
+    fn has_near(&self, groups: &[Vec<usize>], proximity: Proximity, query: &Query) -> bool {
+        self.texts.iter().any(|(field, words)| {
+            let positions = |group: &Vec<usize>| {
+                let is_wanted =
+                    |word| group.iter().any(|&it| self.is(&query.terms[it], *field, word));
+                (0..words.len()).filter(|&position| is_wanted(&words[position])).collect()
+            };
+            proximity.holds(&groups.iter().map(positions).collect::<Vec<_>>())
+        })
+    }
+
+    fn occurrences(&self, term: &Term, field: usize) -> usize {
+        let words = self.texts.iter().filter(|(it, _)| *it == field).flat_map(|(_, words)| words);
+        words.filter(|word| self.is(term, field, word)).count()
+    }
+
+    fn is(&self, term: &Term, field: usize, word: &[u8]) -> bool {
+        if !term.fields.contains(&field) {
+            return false;
+        }
+        let stem = if self.schema.fields[field].flags.no_stem { None } else { term.stem.as_ref() };
+        fits(&term.pattern, word) || stem.is_some_and(|it| *it == self.schema.language.stem(word))
+    }
+
+    fn distance(&self, probe: &Probe) -> Option<f64> {
+        let vectors = self.content.fields[probe.field].vectors.iter();
+        let distances = vectors.map(|it| probe.vector.distance(&it.bytes, it.squared_norm));
+        distances.filter(|distance| *distance <= probe.radius).min_by(f64::total_cmp)
+    }
+
+    fn words(&self) -> usize {
+        self.texts.iter().map(|(_, words)| words.len()).sum()
+    }
+
+    fn score(&self, query: &Query, statistics: &Statistics) -> f64 {
+        let mut score = 0.0;
+        for (position, term) in query.terms.iter().enumerate() {
+            let mut occurrences = 0.0;
+            for &field in term.fields.iter() {
+                occurrences +=
+                    self.occurrences(term, field) as f64 * self.schema.fields[field].weight();
+            }
+            score += term.weight * statistics.score(position, occurrences, self.words());
+        }
+        score * self.content.score
+    }
+
+    fn row(&self, search: &Search, statistics: &Statistics) -> Result<Row> {
+        let work = &mut Work::up_to(u64::MAX);
+        let distances: Vec<_> = search.query.probes.iter().map(|it| self.distance(it)).collect();
+        let score = self.score(&search.query, statistics);
+        let rank = match search.order {
+            Order::Key => Value::Null,
+            Order::Score => Value::Number(score),
+            Order::Distance(probe) => distances[probe].map_or(Value::Null, Value::Number),
+            Order::Field(field) => {
+                let field = &self.schema.fields[field];
+                field.rank(&field.source.select(self.document, work)?)
+            }
+        };
+        let found = Found { key: self.key, score, rank, distances };
+        search.row(self.schema, &found, self.document, work)
+    }
+}
+
+fn statistics(query: &Query, candidates: &[Candidate<'_>]) -> Statistics {
+    let frequency = |term| candidates.iter().filter(|it| it.has(term)).count() as u64;
+    Statistics {
+        documents: candidates.len() as u64,
+        words: candidates.iter().map(|it| it.words() as u64).sum(),
+        frequencies: query.terms.iter().map(frequency).collect(),
+    }
+}
+
+fn fits(pattern: &Pattern, text: &[u8]) -> bool {
+    pattern.matches(text, &mut Work::up_to(u64::MAX)).expect("the work has no limit")
+}

@@ -1,0 +1,134 @@
+//! Patterns that match a word or a tag: exact, with wildcards, or within an edit distance.
+
+use crate::error::Result;
+use crate::text::unescaped;
+use crate::work::{STEP, Work};
+
+#[derive(Clone, Debug)]
+pub(crate) enum Pattern {
+    Exact(Vec<u8>),
+    /// A prefix, a suffix, an infix, or `w'…'`.
+    Glob(Vec<Piece>),
+    /// Words within a Levenshtein distance.
+    Fuzzy {
+        word: Vec<char>,
+        edits_max: usize,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Piece {
+    Byte(u8),
+    AnyCharacter,
+    AnyText,
+}
+
+impl Pattern {
+    /// Matches `text`, with any text before an open start and after an open end.
+    pub(crate) fn affix(text: Vec<u8>, open_start: bool, open_end: bool) -> Self {
+        if !open_start && !open_end {
+            return Self::Exact(text);
+        }
+        let mut pieces = Vec::new();
+        pieces.extend(open_start.then_some(Piece::AnyText));
+        pieces.extend(text.into_iter().map(Piece::Byte));
+        pieces.extend(open_end.then_some(Piece::AnyText));
+        Self::Glob(pieces)
+    }
+
+    /// Parses an escaped text in which these of `*` and `?` are wildcards.
+    pub(crate) fn glob(text: &[u8], wildcards: &[u8]) -> Self {
+        let mut pieces = Vec::new();
+        let mut bytes = text.iter().copied();
+        while let Some(byte) = bytes.next() {
+            pieces.push(match byte {
+                b'\\' => Piece::Byte(bytes.next().unwrap_or(byte)),
+                b'*' if wildcards.contains(&byte) => Piece::AnyText,
+                b'?' if wildcards.contains(&byte) => Piece::AnyCharacter,
+                _ => Piece::Byte(byte),
+            });
+        }
+        if pieces.iter().all(|piece| matches!(piece, Piece::Byte(_))) {
+            return Self::Exact(unescaped(text));
+        }
+        Self::Glob(pieces)
+    }
+
+    pub(crate) fn fuzzy(word: &[u8], edits_max: usize) -> Self {
+        Self::Fuzzy { word: String::from_utf8_lossy(word).chars().collect(), edits_max }
+    }
+
+    /// The bytes with which every match begins.
+    pub(crate) fn prefix(&self) -> Vec<u8> {
+        let literal = |piece: &Piece| match piece {
+            Piece::Byte(byte) => Some(*byte),
+            _ => None,
+        };
+        match self {
+            Self::Exact(text) => text.clone(),
+            Self::Glob(pieces) => pieces.iter().map_while(literal).collect(),
+            Self::Fuzzy { .. } => Vec::new(),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(self, Self::Exact(text) if text.is_empty())
+    }
+
+    pub(crate) fn matches(&self, text: &[u8], work: &mut Work) -> Result<bool> {
+        match self {
+            Self::Exact(exact) => Ok(exact == text),
+            Self::Glob(pieces) => glob_matches(pieces, text, work),
+            Self::Fuzzy { word, edits_max } => {
+                work.spend(text.len(), 1)?;
+                let text = String::from_utf8_lossy(text);
+                if text.is_empty() || text.chars().count().abs_diff(word.len()) > *edits_max {
+                    return Ok(false);
+                }
+                work.spend(text.len() * word.len(), STEP)?;
+                Ok(edit_distance(word, &text) <= *edits_max)
+            }
+        }
+    }
+}
+
+/// Backtracks only to the last `*`, so the time is at most quadratic.
+fn glob_matches(mut pieces: &[Piece], mut text: &[u8], work: &mut Work) -> Result<bool> {
+    let mut last_star = None;
+    loop {
+        work.spend(1, STEP)?;
+        match (pieces, text) {
+            ([], []) | ([Piece::AnyText], _) => return Ok(true),
+            ([Piece::AnyText, rest @ ..], _) => last_star = Some((rest, text)),
+            ([Piece::AnyCharacter, ..], [_, ..]) => text = after_character(text),
+            ([Piece::Byte(wanted), ..], [byte, rest @ ..]) if wanted == byte => text = rest,
+            _ => {
+                let Some((after_star, tried @ [_, ..])) = last_star else { return Ok(false) };
+                pieces = after_star;
+                text = after_character(tried);
+                last_star = Some((pieces, text));
+                continue;
+            }
+        }
+        pieces = &pieces[1..];
+    }
+}
+
+/// Skips one character of UTF-8, whose first byte gives its length.
+fn after_character(text: &[u8]) -> &[u8] {
+    &text[(text[0].leading_ones() as usize).clamp(1, text.len())..]
+}
+
+fn edit_distance(word: &[char], text: &str) -> usize {
+    let mut row: Vec<usize> = (0..=word.len()).collect();
+    for character in text.chars() {
+        let mut diagonal = row[0];
+        row[0] += 1;
+        for (column, &wanted) in word.iter().enumerate() {
+            let replaced = diagonal + usize::from(wanted != character);
+            diagonal = row[column + 1];
+            row[column + 1] = replaced.min(diagonal + 1).min(row[column] + 1);
+        }
+    }
+    row[word.len()]
+}

@@ -1,0 +1,186 @@
+//! The clauses that name a field: tags, ranges, comparisons, circles and `ismissing`.
+
+use std::sync::Arc;
+
+use super::Filter;
+use super::parser::{Clause, Parser};
+use crate::error::{Error, Result, shown};
+use crate::geo::Circle;
+use crate::pattern::Pattern;
+use crate::text::{folded, unescaped};
+use crate::words::{bad_arguments, number};
+
+impl Parser<'_> {
+    pub(super) fn field_clause(&mut self) -> Clause {
+        let mut names = vec![self.field_name()?];
+        while self.cursor.take("|") {
+            self.count_clause()?;
+            names.push(self.cursor.word()?);
+        }
+        let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
+        let has_colon = self.cursor.take(":");
+        match names[..] {
+            [name] if !has_colon => self.comparison(name).map(Some),
+            [name] if self.cursor.take("{") => self.tags(name).map(Some),
+            [name] if self.cursor.take("[") => self.brackets(name).map(Some),
+            _ if has_colon => self.scoped(self.text_fields(&names)?),
+            _ => Err(self.cursor.expected("`:`")),
+        }
+    }
+
+    pub(super) fn field_name(&mut self) -> Result<Vec<u8>> {
+        self.cursor.expect("@")?;
+        self.cursor.word()
+    }
+
+    /// Reads the rest of `ismissing(@name)`.
+    pub(super) fn missing(&mut self) -> Result<Filter> {
+        let name = self.field_name()?;
+        self.cursor.expect(")")?;
+        match self.schema.position(&name) {
+            Some(field) if self.schema.fields[field].flags.index_missing => {
+                Ok(Filter::Missing { field })
+            }
+            _ => Err(Error(format!(
+                "'ismissing' requires field '{}' to be defined with 'INDEXMISSING'",
+                shown(&name)
+            ))),
+        }
+    }
+
+    fn tags(&mut self, name: &[u8]) -> Result<Filter> {
+        let field = self.field(name, "TAG")?;
+        let keeps_case = field.is_some_and(|it| self.schema.fields[it].flags.case_sensitive);
+        let normalized = if keeps_case { <[u8]>::to_vec } else { folded };
+        let mut patterns = vec![self.tag(normalized)?];
+        while self.cursor.take("|") {
+            patterns.push(self.tag(normalized)?);
+        }
+        self.cursor.expect("}")?;
+        let Some(field) = field else { return Ok(Filter::Nothing) };
+        for pattern in &patterns {
+            self.check_empty(pattern, &[field])?;
+        }
+        Ok(Filter::Tags { field, patterns })
+    }
+
+    fn tag(&mut self, normalized: fn(&[u8]) -> Vec<u8>) -> Result<Pattern> {
+        self.cursor.peek();
+        let start = self.cursor;
+        let open_start = self.cursor.take_adjacent("*");
+        let text = match self.cursor.rest() {
+            [b'$', ..] => self.parameter()?.to_vec(),
+            [quote @ (b'"' | b'\''), ..] => unescaped(self.cursor.quoted(*quote)?),
+            [b'w', b'\'', ..] if !open_start => {
+                return Ok(Pattern::glob(&normalized(&self.wildcard()?), b"*?"));
+            }
+            _ => {
+                self.cursor = start;
+                return Ok(Pattern::glob(&normalized(&self.bare_tag()?), b"*"));
+            }
+        };
+        Ok(Pattern::affix(normalized(&text), open_start, self.cursor.take_adjacent("*")))
+    }
+
+    /// Reads the words of a tag without quotes, and joins them with single spaces.
+    fn bare_tag(&mut self) -> Result<Vec<u8>> {
+        let is_inside = |byte: u8| !byte.is_ascii_whitespace() && !b"|{}".contains(&byte);
+        let mut words = Vec::new();
+        while self.cursor.peek().is_some_and(is_inside) {
+            words.push(self.cursor.run(&is_inside));
+        }
+        if words.is_empty() { Err(self.cursor.expected("a tag")) } else { Ok(words.join(&b' ')) }
+    }
+
+    fn brackets(&mut self, name: &[u8]) -> Result<Filter> {
+        if self.cursor.take("VECTOR_RANGE") {
+            return self.vector_range(name);
+        }
+        let mut arguments = Vec::new();
+        while !self.cursor.take("]") {
+            let mut argument = Vec::from_iter(self.cursor.take("(").then_some(b'('));
+            argument.extend(self.signed_argument()?);
+            arguments.push(argument);
+            self.cursor.take(",");
+        }
+        self.range(name, &arguments.iter().map(Vec::as_slice).collect::<Vec<_>>())
+    }
+
+    /// Reads an argument that may be a parameter with a sign, such as `-$low`.
+    fn signed_argument(&mut self) -> Result<Vec<u8>> {
+        self.cursor.take("+");
+        if !self.cursor.take("-") {
+            return Ok(self.argument()?.to_vec());
+        }
+        Ok(match self.argument()? {
+            [b'-', digits @ ..] => digits.to_vec(),
+            [b'+', digits @ ..] | digits => [b"-", digits].concat(),
+        })
+    }
+
+    fn comparison(&mut self, name: &[u8]) -> Result<Filter> {
+        let operators = ["==", "!=", "<=", ">=", "<", ">"];
+        let Some(operator) = operators.into_iter().find(|it| self.cursor.take(it)) else {
+            return Err(self.cursor.expected("`:` or a comparison"));
+        };
+        let value = self.signed_argument()?;
+        let exclusive = [b"(", value.as_slice()].concat();
+        match operator {
+            "==" => self.range(name, &[&value]),
+            "!=" => Ok(Filter::Not(Box::new(self.range(name, &[&value])?))),
+            "<=" => self.range(name, &[b"-inf", &value]),
+            ">=" => self.range(name, &[&value, b"inf"]),
+            "<" => self.range(name, &[b"-inf", &exclusive]),
+            _ => self.range(name, &[&exclusive, b"inf"]),
+        }
+    }
+
+    /// The filter for one number, two bounds, or the four arguments of a circle.
+    pub(super) fn range(&self, name: &[u8], arguments: &[&[u8]]) -> Result<Filter> {
+        let filter = match *arguments {
+            [value] => return self.range(name, &[value, value]),
+            [low, high] => {
+                let range = bound(low, f64::next_up)?..=bound(high, f64::next_down)?;
+                self.field(name, "NUMERIC")?.map(|field| Filter::Numbers { field, range })
+            }
+            [longitude, latitude, radius, unit] => {
+                let circle = Circle::parse([longitude, latitude, radius, unit])?;
+                self.field(name, "GEO")?.map(|field| Filter::Places { field, circle })
+            }
+            _ => return Err(self.cursor.expected("[min max] or [longitude latitude radius unit]")),
+        };
+        Ok(filter.unwrap_or_default())
+    }
+
+    pub(super) fn text_fields(&self, names: &[&[u8]]) -> Result<Arc<[usize]>> {
+        let mut fields = Vec::new();
+        for name in names {
+            fields.extend(self.field(name, "TEXT")?);
+        }
+        fields.sort_unstable();
+        fields.dedup();
+        Ok(fields.into())
+    }
+
+    /// Finds a field of this type. In dialect 1 a wrong field is no error, and matches nothing.
+    fn field(&self, name: &[u8], kind: &str) -> Result<Option<usize>> {
+        match self.schema.position(name) {
+            Some(field) if self.schema.fields[field].kind.name() == kind => Ok(Some(field)),
+            _ if self.is_dialect_1() => Ok(None),
+            _ => Err(unknown_field(name, kind)),
+        }
+    }
+}
+
+pub(super) fn unknown_field(name: &[u8], kind: &str) -> Error {
+    Error(format!("Unknown field `{}`: the index has no {kind} field of that name", shown(name)))
+}
+
+/// Parses a bound. An exclusive bound becomes the next number `inward`.
+fn bound(text: &[u8], inward: fn(f64) -> f64) -> Result<f64> {
+    let bound = match text {
+        [b'(', text @ ..] => number(text).map(inward),
+        _ => number(text),
+    };
+    bound.ok_or_else(|| bad_arguments("a range", &format!("`{}` is not a number", shown(text))))
+}

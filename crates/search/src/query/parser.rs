@@ -1,0 +1,279 @@
+//! The operators of the query language, by recursive descent.
+//!
+//! The dialects differ in precedence:
+//!
+//! | query | dialect 1 | dialects 2 to 4 |
+//! |---|---|---|
+//! | `(a) (b) \| (c)` | `a (b \| c)` | `(a b) \| c` |
+//! | `-a b` | `-(a b)` | `(-a) b` |
+//! | `@f:a b \| c` | `@f:((a b) \| c)` | `(@f:(a) b) \| c` |
+//!
+//! Parameters, and so vectors, need dialect 2.
+
+use std::mem;
+use std::sync::Arc;
+
+use super::{Cursor, Filter, Options, Query};
+use crate::definition::{Kind, Schema};
+use crate::error::{Error, Result, shown};
+use crate::limits::{CLAUSES_MAX, QUERY_BYTES_MAX};
+use crate::text::{Proximity, is_word_byte};
+use crate::words::{bad_arguments, count, keyword, magnitude};
+
+/// A parsed clause. `None` stands for stop words, which the operators around them ignore.
+pub(super) type Clause = Result<Option<Filter>>;
+
+pub(super) struct Parser<'a> {
+    pub(super) cursor: Cursor<'a>,
+    pub(super) schema: &'a Schema,
+    pub(super) options: &'a Options<'a>,
+    pub(super) query: Query,
+    /// The fields in which a word at the cursor is searched.
+    pub(super) scope: Arc<[usize]>,
+    clauses: usize,
+    /// The size of the query with the parameters that were used so far.
+    bytes: usize,
+}
+
+impl Query {
+    pub(crate) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Result<Self> {
+        let is_text = |&field: &usize| matches!(schema.fields[field].kind, Kind::Text { .. });
+        let mut parser = Parser {
+            cursor: Cursor::new(text),
+            schema,
+            options,
+            query: Self::default(),
+            scope: (0..schema.fields.len()).filter(is_text).collect(),
+            clauses: 0,
+            bytes: text.len(),
+        };
+        if !options.in_fields.is_empty() {
+            parser.scope = parser.text_fields(options.in_fields)?;
+        }
+        let mut filters = vec![parser.whole()?];
+        for (name, arguments) in &options.ranges {
+            parser.count_clause()?;
+            filters.push(parser.range(name, arguments)?);
+        }
+        if let Some(keys) = options.in_keys {
+            filters.push(Filter::Keys(keys.iter().map(|key| key.to_vec()).collect()));
+        }
+        Ok(Self { filter: joined(filters, Filter::And).unwrap_or_default(), ..parser.query })
+    }
+}
+
+impl<'a> Parser<'a> {
+    fn whole(&mut self) -> Result<Filter> {
+        if self.peek().is_none() {
+            return Ok(Filter::Nothing);
+        }
+        let mut filter = self.expression()?.unwrap_or_default();
+        filter.require(self.options.proximity);
+        if self.cursor.take("=>") {
+            self.nearest()?;
+        }
+        if self.peek().is_some() {
+            return Err(self.cursor.expected("the end of the query"));
+        }
+        Ok(filter)
+    }
+
+    fn expression(&mut self) -> Clause {
+        if self.is_dialect_1() { self.intersection(b"") } else { self.union() }
+    }
+
+    fn union(&mut self) -> Clause {
+        let mut operands = Vec::new();
+        loop {
+            let operand = if self.is_dialect_1() { self.unary() } else { self.intersection(b"") };
+            operands.extend(operand?);
+            if self.peek() != Some(b'|') {
+                return Ok(joined(operands, Filter::Or));
+            }
+            self.cursor.advance(1);
+        }
+    }
+
+    /// Reads adjacent clauses, but no further one that begins with a byte of `ends`.
+    fn intersection(&mut self, ends: &[u8]) -> Clause {
+        let mut operands = Vec::new();
+        loop {
+            operands.extend(if self.is_dialect_1() { self.union()? } else { self.unary()? });
+            if self.peek().is_none_or(|next| b")|=".contains(&next) || ends.contains(&next)) {
+                return Ok(joined(operands, Filter::And));
+            }
+        }
+    }
+
+    /// Reads one clause with its attributes. Every recursion passes through this function.
+    fn unary(&mut self) -> Clause {
+        self.count_clause()?;
+        self.cursor.descend()?;
+        let first_term = self.query.terms.len();
+        let mut clause = match self.peek() {
+            Some(b'-') => {
+                let operand = self.operand()?;
+                self.weigh(first_term, 0.0);
+                operand.map(|filter| Filter::Not(Box::new(filter)))
+            }
+            // An optional clause excludes nothing, but its terms score.
+            Some(b'~') => self.operand()?.map(|_| Filter::All),
+            Some(b'(') => {
+                self.cursor.advance(1);
+                let inner = self.expression()?;
+                self.cursor.expect(")")?;
+                inner
+            }
+            Some(b'@') => self.field_clause()?,
+            _ if self.cursor.take("ismissing(") => Some(self.missing()?),
+            _ => self.text()?,
+        };
+        let attributes = self.attributes()?;
+        if let Some(filter) = &mut clause {
+            self.apply(&attributes, filter, first_term)?;
+        }
+        self.cursor.ascend();
+        Ok(clause)
+    }
+
+    /// Reads a `-` or a `~`, and returns its operand.
+    fn operand(&mut self) -> Clause {
+        self.cursor.advance(1);
+        if self.is_dialect_1() { self.intersection(b"-~\"") } else { self.unary() }
+    }
+
+    /// Reads the clause after `@name:`, whose words are searched in `fields`.
+    pub(super) fn scoped(&mut self, fields: Arc<[usize]>) -> Clause {
+        let outer = mem::replace(&mut self.scope, fields);
+        let clause = if self.is_dialect_1() { self.union() } else { self.unary() };
+        self.scope = outer;
+        clause
+    }
+
+    /// Reads `=>{$name: value; …}`, if that follows.
+    pub(super) fn attributes(&mut self) -> Result<Vec<(String, &'a [u8])>> {
+        let mut attributes = Vec::new();
+        self.cursor.peek();
+        let mut ahead = self.cursor;
+        if !(ahead.take("=>") && ahead.take("{")) {
+            return Ok(attributes);
+        }
+        self.cursor = ahead;
+        while !self.cursor.take("}") {
+            self.cursor.expect("$")?;
+            let name = keyword(&self.cursor.word()?);
+            self.cursor.expect(":")?;
+            attributes.push((name, self.argument()?));
+            self.cursor.take(";");
+        }
+        Ok(attributes)
+    }
+
+    fn apply(
+        &mut self,
+        attributes: &[(String, &[u8])],
+        filter: &mut Filter,
+        first_term: usize,
+    ) -> Result<()> {
+        let mut proximity = Proximity::ANY;
+        let mut weight = None;
+        for (name, value) in attributes {
+            match (name.as_str(), &*filter) {
+                ("WEIGHT", _) => weight = Some(magnitude(value, "$weight")?),
+                ("SLOP", _) => proximity.slop = count(value, "$slop")?,
+                ("INORDER", _) => proximity.in_order = boolean(value)?,
+                (_, Filter::VectorRange(probe)) => self.vector_option(*probe, name, value)?,
+                _ => return Err(Error::unsupported(&format!("the attribute ${name}"))),
+            }
+        }
+        if let Some(weight) = weight {
+            self.weigh(first_term, weight);
+        }
+        filter.require(proximity);
+        Ok(())
+    }
+
+    fn weigh(&mut self, first_term: usize, factor: f64) {
+        for term in &mut self.query.terms[first_term..] {
+            term.weight = (term.weight * factor).min(f64::MAX);
+        }
+    }
+
+    /// Reads a parameter, or a literal such as a number.
+    pub(super) fn argument(&mut self) -> Result<&'a [u8]> {
+        if self.cursor.peek() == Some(b'$') {
+            return self.parameter();
+        }
+        match self.cursor.run(&|byte| is_word_byte(byte) || b"+-.".contains(&byte)) {
+            [] => Err(self.cursor.expected("a value")),
+            literal => Ok(literal),
+        }
+    }
+
+    /// Reads `$name`, and returns the parameter's value, which is never parsed as a query.
+    pub(super) fn parameter(&mut self) -> Result<&'a [u8]> {
+        if self.is_dialect_1() {
+            return Err(self.cursor.expected("no parameter without DIALECT 2"));
+        }
+        self.cursor.expect("$")?;
+        let name = self.cursor.word()?;
+        let Some(&value) = self.options.parameters.get(name.as_slice()) else {
+            return Err(Error(format!("No such parameter `{}`", shown(&name))));
+        };
+        self.bytes += value.len();
+        if self.bytes > QUERY_BYTES_MAX {
+            return Err(Error::too_many("bytes in the query with its parameters", QUERY_BYTES_MAX));
+        }
+        Ok(value)
+    }
+
+    pub(super) fn count_clause(&mut self) -> Result<()> {
+        self.clauses += 1;
+        if self.clauses > CLAUSES_MAX {
+            return Err(Error::too_many("clauses in the query", CLAUSES_MAX));
+        }
+        Ok(())
+    }
+
+    /// Skips the punctuation that has no meaning between clauses, and returns the next byte.
+    pub(super) fn peek(&mut self) -> Option<u8> {
+        loop {
+            let next = self.cursor.peek()?;
+            let after = &self.cursor.rest()[1..];
+            let is_skipped = match next {
+                b'=' => !after.starts_with(b">"),
+                // The sign of a number is no negation.
+                b'-' => after.first().is_some_and(u8::is_ascii_digit),
+                // An apostrophe opens no phrase.
+                b'\'' => {
+                    self.is_dialect_1() || self.cursor.is_after_word() || !after.contains(&next)
+                }
+                _ => next.is_ascii_control() || b"!#&+,./<>?^`".contains(&next),
+            };
+            if !is_skipped {
+                return Some(next);
+            }
+            self.cursor.advance(1);
+        }
+    }
+
+    pub(super) fn is_dialect_1(&self) -> bool {
+        self.options.dialect == 1
+    }
+}
+
+/// Applies `operator` if there are several operands.
+pub(super) fn joined(
+    mut operands: Vec<Filter>,
+    operator: fn(Vec<Filter>) -> Filter,
+) -> Option<Filter> {
+    if operands.len() > 1 { Some(operator(operands)) } else { operands.pop() }
+}
+
+fn boolean(word: &[u8]) -> Result<bool> {
+    match keyword(word).as_str() {
+        "TRUE" | "1" => Ok(true),
+        "FALSE" | "0" => Ok(false),
+        _ => Err(bad_arguments("$inorder", "use true or false")),
+    }
+}

@@ -1,0 +1,71 @@
+//! The clauses that compare vectors: `KNN` and `VECTOR_RANGE`.
+
+use super::fields::unknown_field;
+use super::parser::Parser;
+use super::{Filter, Nearest, Probe};
+use crate::definition::Kind;
+use crate::error::{Error, Result};
+use crate::limits::{PROBES_MAX, ROWS_MAX};
+use crate::words::{bad_arguments, count, keyword, magnitude, unknown_argument};
+
+impl Parser<'_> {
+    /// Reads `[KNN count @field $vector option value …]` and its attributes.
+    pub(super) fn nearest(&mut self) -> Result<()> {
+        self.cursor.expect("[")?;
+        self.cursor.expect("KNN")?;
+        let count = count(self.argument()?, "KNN")?;
+        if count > ROWS_MAX {
+            return Err(Error::too_many("nearest neighbours", ROWS_MAX));
+        }
+        let name = self.field_name()?;
+        let probe = self.probe(&name, f64::INFINITY)?;
+        self.query.probes[probe].name = Some([b"__", name.as_slice(), b"_score"].concat());
+        while !self.cursor.take("]") {
+            let option = keyword(self.argument()?);
+            let value = self.argument()?;
+            self.vector_option(probe, &option, value)?;
+        }
+        for (option, value) in self.attributes()? {
+            self.vector_option(probe, &option, value)?;
+        }
+        self.query.nearest = Some(Nearest { probe, count });
+        Ok(())
+    }
+
+    /// Reads the rest of `@name:[VECTOR_RANGE radius $vector]`.
+    pub(super) fn vector_range(&mut self, name: &[u8]) -> Result<Filter> {
+        let radius = magnitude(self.argument()?, "VECTOR_RANGE")?;
+        let probe = self.probe(name, radius)?;
+        self.cursor.expect("]")?;
+        Ok(Filter::VectorRange(probe))
+    }
+
+    pub(super) fn vector_option(&mut self, probe: usize, option: &str, value: &[u8]) -> Result<()> {
+        match option {
+            "AS" | "YIELD_DISTANCE_AS" => self.query.probes[probe].name = Some(value.to_vec()),
+            // These options buy accuracy with time, and an exact search has all accuracy.
+            "EF_RUNTIME" | "EPSILON" | "BATCH_SIZE" | "SHARD_K_RATIO" => {
+                magnitude(value, option)?;
+            }
+            "HYBRID_POLICY" if ["BATCHES", "ADHOC_BF"].contains(&keyword(value).as_str()) => {}
+            "HYBRID_POLICY" => return Err(bad_arguments(option, "use BATCHES or ADHOC_BF")),
+            _ => return Err(unknown_argument(option.as_bytes())),
+        }
+        Ok(())
+    }
+
+    fn probe(&mut self, name: &[u8], radius: f64) -> Result<usize> {
+        let field = self.schema.position(name).ok_or_else(|| unknown_field(name, "VECTOR"))?;
+        let Kind::Vector { space, .. } = self.schema.fields[field].kind else {
+            return Err(unknown_field(name, "VECTOR"));
+        };
+        if self.query.probes.len() == PROBES_MAX {
+            return Err(Error::too_many("vectors in the query", PROBES_MAX));
+        }
+        let vector = space.vector(self.parameter()?).map_err(|Error(cause)| {
+            Error(format!("Error parsing vector similarity query: query {cause}"))
+        })?;
+        self.query.probes.push(Probe { field, vector, radius, name: None });
+        Ok(self.query.probes.len() - 1)
+    }
+}

@@ -1,0 +1,178 @@
+//! The arguments of `FT.SEARCH` and `FT.AGGREGATE`.
+
+use super::{Load, Loads, Order, Search};
+use crate::aggregate::{self, Stage, property};
+use crate::definition::Schema;
+use crate::error::{Error, Result, shown};
+use crate::limits::{FIELDS_MAX, ROWS_MAX, WORK_MAX};
+use crate::query::{Options, Query};
+use crate::text::Language;
+use crate::words::{Words, bad_arguments, keyword, unknown_argument};
+
+/// The rows of a search without `LIMIT`.
+const DEFAULT_COUNT: usize = 10;
+const WORK_PER_MS: u64 = 1_000_000;
+
+pub(super) fn search(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
+    let text = words.value("FT.SEARCH")?;
+    let mut search = Search { count: DEFAULT_COUNT, work_max: WORK_MAX, ..Search::default() };
+    let mut options = Options::new(schema.language);
+    let mut returned = None;
+    let mut sort_by = None;
+    while let Some(word) = words.next() {
+        let option = keyword(word);
+        match option.as_str() {
+            "NOCONTENT" => search.no_content = true,
+            "WITHSCORES" => search.with_scores = true,
+            "WITHSORTKEYS" => search.with_sort_keys = true,
+            "RETURN" => returned = Some(words.list(&option)?),
+            "SORTBY" => {
+                sort_by = Some(property(words.value(&option)?));
+                search.descending = !words.take("ASC") && words.take("DESC");
+            }
+            "LIMIT" => {
+                search.offset = words.count(&option)?;
+                search.count = words.count(&option)?;
+            }
+            "FILTER" | "GEOFILTER" => {
+                let field = words.value(&option)?;
+                let count = if option == "FILTER" { 2 } else { 4 };
+                let arguments = (0..count).map(|_| words.value(&option)).collect::<Result<_>>()?;
+                options.ranges.push((field, arguments));
+            }
+            _ => shared_option(word, words, &mut options, &mut search)?,
+        }
+    }
+    if search.offset.saturating_add(search.count) > ROWS_MAX {
+        return Err(Error(format!("LIMIT exceeds maximum of {ROWS_MAX} rows with its offset")));
+    }
+    search.query = Query::parse(text, schema, &options)?;
+    search.order = order(schema, &search.query, sort_by)?;
+    search.descending |= search.order == Order::Score;
+    search.no_content |= returned.is_some_and(<[_]>::is_empty);
+    if !search.no_content {
+        search.loads = returned_loads(schema, &search, options.dialect, returned)?;
+    }
+    Ok(search)
+}
+
+pub(super) fn aggregate(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
+    let text = words.value("FT.AGGREGATE")?;
+    let mut search = Search { count: ROWS_MAX, work_max: WORK_MAX, ..Search::default() };
+    let mut options = Options::new(schema.language);
+    let mut loaded = Vec::new();
+    let mut loads_all = false;
+    let mut stages = Vec::new();
+    while let Some(word) = words.next() {
+        match keyword(word).as_str() {
+            "ADDSCORES" => search.with_scores = true,
+            "LOAD" if stages.iter().any(|stage| matches!(stage, Stage::Group { .. })) => {
+                return Err(bad_arguments("LOAD", "a group has no document; LOAD before GROUPBY"));
+            }
+            "LOAD" if words.take("*") => loads_all = true,
+            "LOAD" => loaded.extend(words.list("LOAD")?.iter().map(|name| property(name))),
+            option => match Stage::parse(option, words)? {
+                Some(stage) => stages.push(stage),
+                None => shared_option(word, words, &mut options, &mut search)?,
+            },
+        }
+        if stages.len() > FIELDS_MAX {
+            return Err(Error::too_many("stages", FIELDS_MAX));
+        }
+    }
+    search.query = Query::parse(text, schema, &options)?;
+    search.loads = Loads::new(schema, options.dialect, loads_all);
+    search.loads.add_distances(&search.query);
+    if search.with_scores {
+        search.loads.named.push((b"__score".to_vec(), Load::Score));
+    }
+    search.loads.add_list(schema, &search.query, &loaded)?;
+    aggregate::resolve(&stages, schema, &mut search.loads)?;
+    search.stages = Some(stages);
+    Ok(search)
+}
+
+/// Reads an option that both commands have.
+fn shared_option<'a>(
+    word: &[u8],
+    words: &mut Words<'a>,
+    options: &mut Options<'a>,
+    search: &mut Search,
+) -> Result<()> {
+    let option = keyword(word);
+    match option.as_str() {
+        "VERBATIM" => options.verbatim = true,
+        "NOSTOPWORDS" => options.no_stop_words = true,
+        "INORDER" => options.proximity.in_order = true,
+        "SLOP" if words.take("-1") => options.proximity.slop = usize::MAX,
+        "SLOP" => options.proximity.slop = words.count(&option)?,
+        "LANGUAGE" => options.language = Language::parse(words.value(&option)?)?,
+        "INFIELDS" => options.in_fields = words.list(&option)?,
+        "INKEYS" => options.in_keys = Some(words.list(&option)?),
+        "DIALECT" => match words.count(&option)? {
+            dialect @ 1..=4 => options.dialect = dialect,
+            _ => return Err(bad_arguments(&option, "use 1, 2, 3 or 4")),
+        },
+        "PARAMS" => {
+            let mut pairs = Words(words.list(&option)?);
+            while let Some(name) = pairs.next() {
+                if options.parameters.insert(name, pairs.value(&option)?).is_some() {
+                    return Err(Error(format!("Duplicate parameter `{}`", shown(name))));
+                }
+            }
+        }
+        "TIMEOUT" => match words.count(&option)? as u64 {
+            0 => search.work_max = WORK_MAX,
+            ms => search.work_max = ms.saturating_mul(WORK_PER_MS).min(WORK_MAX),
+        },
+        // Both names select the standard formula. Redis's older `BM25` has other constants.
+        "SCORER" if words.take("BM25STD") || words.take("BM25") => {}
+        "FORMAT" if words.take("STRING") => {}
+        // Totals are always exact.
+        "WITHCOUNT" | "WITHOUTCOUNT" => {}
+        "SCORER" | "FORMAT" => {
+            return Err(Error::unsupported(&format!("{option} {}", shown(words.value(&option)?))));
+        }
+        "HIGHLIGHT" | "SUMMARIZE" | "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD" | "WITHPAYLOADS"
+        | "WITHCURSOR" | "WITHSCHEMA" => return Err(Error::unsupported(&option)),
+        _ => return Err(unknown_argument(word)),
+    }
+    Ok(())
+}
+
+fn order(schema: &Schema, query: &Query, sort_by: Option<&[u8]>) -> Result<Order> {
+    match (sort_by, query.nearest) {
+        (Some(name), _) => match (query.probe_named(name), schema.position(name)) {
+            (Some(probe), _) => Ok(Order::Distance(probe)),
+            (None, Some(field)) => Ok(Order::Field(field)),
+            (None, None) => Err(aggregate::unknown_property(name)),
+        },
+        (None, Some(nearest)) => Ok(Order::Distance(nearest.probe)),
+        (None, None) if query.has_weights() => Ok(Order::Score),
+        (None, None) => Ok(Order::Key),
+    }
+}
+
+/// As in Redis, distances come first, then the field of `SORTBY`, then the other properties.
+fn returned_loads(
+    schema: &Schema,
+    search: &Search,
+    dialect: usize,
+    returned: Option<&[&[u8]]>,
+) -> Result<Loads> {
+    let mut loads = Loads::new(schema, dialect, returned.is_none());
+    if let Some(list) = returned {
+        loads.add_list(schema, &search.query, list)?;
+        loads.named.sort_by_key(|(_, load)| match load {
+            Load::Distance(_) => 0,
+            Load::Field(field) if search.order == Order::Field(*field) => 1,
+            _ => 2,
+        });
+        return Ok(loads);
+    }
+    loads.add_distances(&search.query);
+    if let Order::Field(field) = search.order {
+        loads.named.push((schema.fields[field].name.clone(), Load::Field(field)));
+    }
+    Ok(loads)
+}

@@ -1,0 +1,173 @@
+//! The properties that a shard loads into each row: `RETURN` and `LOAD`.
+
+use super::Search;
+use crate::definition::{KeyType, Kind, Schema};
+use crate::document::{Document, Source};
+use crate::error::{Error, Result};
+use crate::limits::FIELDS_MAX;
+use crate::part::Row;
+use crate::query::Query;
+use crate::value::{Properties, Value};
+use crate::words::Words;
+use crate::work::{BYTE, LOOKUP, STEP, Work};
+
+#[derive(Debug, Default)]
+pub(crate) struct Loads {
+    pub(crate) named: Vec<(Vec<u8>, Load)>,
+    /// The whole document follows the named properties.
+    pub(crate) all: bool,
+    /// From dialect 3 on, a path gives the JSON array of its matches.
+    as_arrays: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum Load {
+    Key,
+    Score,
+    /// The distance from this probe.
+    Distance(usize),
+    Field(usize),
+    /// A value that the schema does not name.
+    Source(Source),
+}
+
+/// The facts that a search has found about a matching document.
+#[derive(Debug)]
+pub(crate) struct Found<'a> {
+    pub(crate) key: &'a [u8],
+    pub(crate) score: f64,
+    pub(crate) rank: Value,
+    /// The distance from each probe.
+    pub(crate) distances: Vec<Option<f64>>,
+}
+
+impl Loads {
+    pub(super) fn new(schema: &Schema, dialect: usize, all: bool) -> Self {
+        Self { named: Vec::new(), all, as_arrays: dialect >= 3 && schema.key_type == KeyType::Json }
+    }
+
+    pub(super) fn add_distances(&mut self, query: &Query) {
+        for (position, probe) in query.probes.iter().enumerate() {
+            self.named.extend(probe.name.clone().map(|name| (name, Load::Distance(position))));
+        }
+    }
+
+    /// Adds a list of identifiers, each with an optional `AS name`.
+    pub(super) fn add_list(
+        &mut self,
+        schema: &Schema,
+        query: &Query,
+        list: &[&[u8]],
+    ) -> Result<()> {
+        let mut words = Words(list);
+        for _ in 0..=FIELDS_MAX {
+            let Some(identifier) = words.next() else { return Ok(()) };
+            let name = if words.take("AS") { words.value("AS")? } else { identifier };
+            let load = if let Some(probe) = query.probe_named(identifier) {
+                Load::Distance(probe)
+            } else if let Some(field) = schema.position(identifier) {
+                Load::Field(field)
+            } else if identifier == b"__key" {
+                Load::Key
+            } else if schema.key_type == KeyType::Hash || identifier.starts_with(b"$") {
+                Load::Source(Source::parse(identifier, schema.key_type)?)
+            } else {
+                // Libraries ask for names such as `id` that no document has.
+                continue;
+            };
+            self.named.push((name.to_vec(), load));
+        }
+        Err(Error::too_many("fields to return", FIELDS_MAX))
+    }
+
+    pub(crate) fn reads_documents(&self) -> bool {
+        self.all || self.named.iter().any(|(_, it)| matches!(it, Load::Field(_) | Load::Source(_)))
+    }
+
+    fn value(
+        &self,
+        load: &Load,
+        schema: &Schema,
+        found: &Found<'_>,
+        document: Document<'_>,
+        work: &mut Work,
+    ) -> Result<Option<Value>> {
+        Ok(match load {
+            Load::Key => {
+                work.spend(found.key.len(), BYTE)?;
+                Some(Value::Text(found.key.to_vec()))
+            }
+            Load::Score => Some(Value::Number(found.score)),
+            Load::Distance(probe) => found.distances[*probe].map(Value::Number),
+            Load::Source(source) => source.load(document, self.as_arrays, work)?,
+            Load::Field(field) => {
+                let field = &schema.fields[*field];
+                let value = field.source.load(document, self.as_arrays, work)?;
+                if field.kind == Kind::Numeric { value.map(as_number) } else { value }
+            }
+        })
+    }
+
+    fn append_all(
+        &self,
+        document: Document<'_>,
+        to: &mut Properties,
+        work: &mut Work,
+    ) -> Result<()> {
+        work.spend(document.bytes(), BYTE)?;
+        match document {
+            Document::Json(text) if self.as_arrays => {
+                to.set(b"$", Value::Text([b"[", text, b"]"].concat()));
+            }
+            Document::Json(text) => to.set(b"$", Value::Text(text.to_vec())),
+            Document::Hash(pairs) => {
+                let named = to.0.len();
+                work.spend(pairs.len(), LOOKUP + named as u64 * STEP)?;
+                for (name, value) in pairs {
+                    if to.0[..named].iter().all(|(known, _)| known != name) {
+                        to.0.push((name.to_vec(), Value::Text(value.to_vec())));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Search {
+    pub(crate) fn row(
+        &self,
+        schema: &Schema,
+        found: &Found<'_>,
+        document: Document<'_>,
+        work: &mut Work,
+    ) -> Result<Row> {
+        let mut properties = Properties::default();
+        work.spend(1, found.rank.work() + found.key.len() as u64 * BYTE)?;
+        for (name, load) in &self.loads.named {
+            work.spend(properties.0.len() + name.len(), STEP)?;
+            if let Some(value) = self.loads.value(load, schema, found, document, work)? {
+                properties.set(name, value);
+            }
+        }
+        if self.loads.all {
+            self.loads.append_all(document, &mut properties, work)?;
+        }
+        let distance = self.query.nearest.and_then(|nearest| found.distances[nearest.probe]);
+        Ok(Row {
+            key: found.key.to_vec(),
+            score: found.score,
+            distance: distance.unwrap_or_default(),
+            rank: found.rank.clone(),
+            properties,
+        })
+    }
+}
+
+/// Lets the digits in a hash's numeric field sort and group as a number.
+fn as_number(value: Value) -> Value {
+    match (value.number(), value) {
+        (Some(number), Value::Text(digits)) => Value::Number(number).shown_as(digits),
+        (_, value) => value,
+    }
+}

@@ -1,0 +1,184 @@
+//! A parsed command that reads an index, and the merge of the shards' parts at its origin.
+
+mod arguments;
+mod load;
+mod reply;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+pub(crate) use load::{Found, Load, Loads};
+pub(crate) use reply::reply_tags;
+
+use crate::aggregate::Stage;
+use crate::definition::{Definition, Kind, Schema};
+use crate::error::{Error, Result, shown};
+use crate::info::Summary;
+use crate::limits::{QUERY_BYTES_MAX, ROWS_MAX, WORK_MAX};
+use crate::part::Reader;
+use crate::query::Query;
+use crate::words::{Words, unknown_argument};
+
+/// A command that reads an index on every shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verb {
+    /// `FT.SEARCH`.
+    Search,
+    /// `FT.AGGREGATE`.
+    Aggregate,
+    /// `FT.TAGVALS`.
+    TagValues,
+    /// `FT.INFO`.
+    Info,
+}
+
+/// A parsed command. The origin and each shard parse the same words with the same definition.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub(crate) definition: Definition,
+    pub(crate) action: Action,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Action {
+    Search(Arc<Search>),
+    TagValues { field: usize },
+    Info { name: Vec<u8> },
+}
+
+impl Request {
+    /// Parses the words after the command's name. The first word is the name of the index.
+    pub fn parse(verb: Verb, definition: &Definition, words: &[&[u8]]) -> Result<Self> {
+        if words.iter().map(|word| word.len() + 1).sum::<usize>() > QUERY_BYTES_MAX {
+            return Err(Error::too_many("bytes in the search", QUERY_BYTES_MAX));
+        }
+        let schema = &definition.schema;
+        let mut words = Words(words);
+        let name = words.value("the index")?;
+        let action = match verb {
+            Verb::Search => Action::Search(arguments::search(schema, &mut words)?.into()),
+            Verb::Aggregate => Action::Search(arguments::aggregate(schema, &mut words)?.into()),
+            Verb::TagValues => Action::TagValues { field: tag_field(schema, &mut words)? },
+            Verb::Info => Action::Info { name: name.to_vec() },
+        };
+        match words.next() {
+            Some(word) => Err(unknown_argument(word)),
+            None => Ok(Self { definition: definition.clone(), action }),
+        }
+    }
+
+    /// Whether the reply depends on scores, for which several shards must share their statistics.
+    pub fn needs_statistics(&self) -> bool {
+        self.search().is_some_and(Search::is_scored)
+    }
+
+    /// Appends the reply for the parts of all shards, or nothing after an error.
+    ///
+    /// `resp3` selects the reply's shape. Nulls are those of RESP3 in both shapes.
+    pub fn merge(&self, parts: &[&[u8]], resp3: bool, out: &mut Vec<u8>) -> Result<()> {
+        let readers = parts.iter().map(|part| Reader(part));
+        match &self.action {
+            Action::Search(search) => {
+                let mut total: usize = 0;
+                let mut rows = Vec::new();
+                for mut reader in readers {
+                    total = total.saturating_add(reader.count()? as usize);
+                    search.check_total(total)?;
+                    while !reader.is_empty() {
+                        rows.push(reader.row()?);
+                    }
+                }
+                search.reply(total, rows, resp3, out)?;
+            }
+            Action::TagValues { .. } => {
+                let mut tags = BTreeSet::new();
+                for mut reader in readers {
+                    while !reader.is_empty() {
+                        tags.insert(reader.text()?);
+                    }
+                }
+                reply_tags(&tags, resp3, out);
+            }
+            Action::Info { name } => {
+                Summary::merge(parts)?.reply(name, &self.definition.schema, resp3, out);
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn search(&self) -> Option<&Search> {
+        if let Action::Search(search) = &self.action { Some(search) } else { None }
+    }
+
+    pub(crate) fn work_max(&self) -> u64 {
+        self.search().map_or(WORK_MAX, |search| search.work_max)
+    }
+}
+
+/// `FT.SEARCH`, or `FT.AGGREGATE`: a search for all rows in the order of keys, with stages.
+#[derive(Debug, Default)]
+pub(crate) struct Search {
+    pub(crate) query: Query,
+    pub(crate) order: Order,
+    pub(crate) descending: bool,
+    pub(crate) loads: Loads,
+    offset: usize,
+    count: usize,
+    no_content: bool,
+    with_scores: bool,
+    with_sort_keys: bool,
+    stages: Option<Vec<Stage>>,
+    work_max: u64,
+}
+
+/// The value by which rows are ordered. Ties go by key.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Order {
+    #[default]
+    Key,
+    Score,
+    Field(usize),
+    /// The distance from this probe.
+    Distance(usize),
+}
+
+impl Search {
+    pub(crate) fn is_scored(&self) -> bool {
+        let uses_scores = self.with_scores || self.order == Order::Score;
+        uses_scores && self.count > 0 && self.query.has_weights()
+    }
+
+    /// The number of its best rows that a shard must send.
+    pub(crate) fn rows_per_shard(&self) -> usize {
+        if self.count == 0 {
+            return 0;
+        }
+        // All rows before the page may lie on one shard.
+        let page_end = self.offset + self.count;
+        match self.query.nearest {
+            None => page_end,
+            Some(nearest) if self.order == Order::Distance(nearest.probe) && !self.descending => {
+                page_end.min(nearest.count)
+            }
+            // Only the origin knows which rows are the nearest of all shards.
+            Some(nearest) => nearest.count,
+        }
+    }
+
+    /// Refuses an aggregation of more matches than the shards may send.
+    pub(crate) fn check_total(&self, total: usize) -> Result<()> {
+        if self.stages.is_some() && self.query.nearest.is_none() && total > ROWS_MAX {
+            return Err(Error::too_many("documents match the aggregation", ROWS_MAX));
+        }
+        Ok(())
+    }
+}
+
+fn tag_field(schema: &Schema, words: &mut Words<'_>) -> Result<usize> {
+    let name = words.value("FT.TAGVALS")?;
+    match schema.position(name) {
+        Some(field) if matches!(schema.fields[field].kind, Kind::Tag { .. }) => Ok(field),
+        Some(_) => Err(Error(format!("Not a tag field: `{}`", shown(name)))),
+        None => Err(Error(format!("No such field `{}`", shown(name)))),
+    }
+}

@@ -1,0 +1,137 @@
+//! The origin's last step: the page of all shards' rows, in the shape of RESP2 or RESP3.
+
+use std::collections::BTreeSet;
+
+use flotilla_resp::encode;
+
+use super::{Order, Search};
+use crate::aggregate;
+use crate::error::Result;
+use crate::part::Row;
+use crate::value::{Properties, Value};
+use crate::work::Work;
+
+impl Search {
+    /// Appends the reply for `total` matches. `rows` include those of the page, in any order.
+    pub(crate) fn reply(
+        &self,
+        mut total: usize,
+        mut rows: Vec<Row>,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) -> Result<()> {
+        if let Some(nearest) = self.query.nearest {
+            rows.sort_by(|a, b| a.distance.total_cmp(&b.distance).then_with(|| a.key.cmp(&b.key)));
+            rows.truncate(nearest.count);
+            total = total.min(nearest.count);
+        }
+        rows.sort_by(|a, b| a.rank.order(&b.rank, self.descending).then_with(|| a.key.cmp(&b.key)));
+        if let Some(stages) = &self.stages {
+            let mut rows = rows.into_iter().map(|row| row.properties).collect();
+            let total = aggregate::run(stages, &mut rows, &mut Work::up_to(self.work_max))?;
+            begin(total, rows.len(), resp3, out);
+            for properties in &rows {
+                aggregated_row(properties, resp3, out);
+            }
+        } else {
+            let page = rows.iter().skip(self.offset).take(self.count);
+            let elements = if resp3 { page.len() } else { page.len() * self.columns() };
+            begin(total, elements, resp3, out);
+            page.for_each(|row| self.found_row(row, resp3, out));
+        }
+        empty_entry("warning", resp3, out);
+        Ok(())
+    }
+
+    fn columns(&self) -> usize {
+        let optional = [self.with_scores, self.with_sort_keys, !self.no_content];
+        1 + optional.into_iter().map(usize::from).sum::<usize>()
+    }
+
+    fn found_row(&self, row: &Row, resp3: bool, out: &mut Vec<u8>) {
+        if resp3 {
+            encode::map_header(out, self.columns() + 1);
+        }
+        label("id", resp3, out);
+        encode::bulk(out, &row.key);
+        if self.with_scores {
+            label("score", resp3, out);
+            let double = if resp3 { encode::double } else { encode::double_bulk };
+            double(out, row.score);
+        }
+        if self.with_sort_keys {
+            label("sortkey", resp3, out);
+            match &row.rank {
+                Value::Number(number) if self.order != Order::Score => {
+                    encode::bulk(out, format!("#{number}"));
+                }
+                Value::Text(text) => encode::bulk(out, [b"$", text.as_slice()].concat()),
+                _ => encode::null(out),
+            }
+        }
+        if !self.no_content {
+            attributes(&row.properties, resp3, out);
+        }
+        empty_entry("values", resp3, out);
+    }
+}
+
+pub(crate) fn reply_tags(tags: &BTreeSet<&[u8]>, resp3: bool, out: &mut Vec<u8>) {
+    let header = if resp3 { encode::set_header } else { encode::array_header };
+    header(out, tags.len());
+    for tag in tags {
+        encode::bulk(out, tag);
+    }
+}
+
+fn begin(total: usize, elements: usize, resp3: bool, out: &mut Vec<u8>) {
+    if !resp3 {
+        encode::array_header(out, 1 + elements);
+        encode::integer(out, total as i64);
+        return;
+    }
+    encode::map_header(out, 5);
+    empty_entry("attributes", resp3, out);
+    encode::simple(out, "total_results");
+    encode::integer(out, total as i64);
+    encode::simple(out, "format");
+    encode::simple(out, "STRING");
+    encode::simple(out, "results");
+    encode::array_header(out, elements);
+}
+
+fn aggregated_row(properties: &Properties, resp3: bool, out: &mut Vec<u8>) {
+    if resp3 {
+        encode::map_header(out, 2);
+    }
+    attributes(properties, resp3, out);
+    empty_entry("values", resp3, out);
+}
+
+fn attributes(properties: &Properties, resp3: bool, out: &mut Vec<u8>) {
+    label("extra_attributes", resp3, out);
+    if resp3 {
+        encode::map_header(out, properties.0.len());
+    } else {
+        encode::array_header(out, 2 * properties.0.len());
+    }
+    for (name, value) in &properties.0 {
+        encode::bulk(out, name);
+        value.reply(out);
+    }
+}
+
+/// Appends the key of an entry, which only RESP3 has.
+fn label(name: &str, resp3: bool, out: &mut Vec<u8>) {
+    if resp3 {
+        encode::simple(out, name);
+    }
+}
+
+/// Appends an empty list that clients expect in RESP3.
+fn empty_entry(name: &str, resp3: bool, out: &mut Vec<u8>) {
+    if resp3 {
+        encode::simple(out, name);
+        encode::array_header(out, 0);
+    }
+}

@@ -1,0 +1,73 @@
+//! A cursor over a command's arguments, and the numbers in arguments.
+
+use crate::error::{Error, Result, shown};
+
+/// The arguments that are not yet read. `option` names the subject of an error.
+#[derive(Debug)]
+pub(crate) struct Words<'a>(pub(crate) &'a [&'a [u8]]);
+
+impl<'a> Words<'a> {
+    pub(crate) fn next(&mut self) -> Option<&'a [u8]> {
+        self.0.split_off_first().copied()
+    }
+
+    /// Skips the next word if that is `keyword`.
+    pub(crate) fn take(&mut self, keyword: &str) -> bool {
+        let found = self.0.first().is_some_and(|it| it.eq_ignore_ascii_case(keyword.as_bytes()));
+        if found {
+            self.next();
+        }
+        found
+    }
+
+    pub(crate) fn value(&mut self, option: &str) -> Result<&'a [u8]> {
+        self.next().ok_or_else(|| bad_arguments(option, "an argument is missing"))
+    }
+
+    pub(crate) fn count(&mut self, option: &str) -> Result<usize> {
+        count(self.value(option)?, option)
+    }
+
+    /// Reads a count, and then that many words.
+    pub(crate) fn list(&mut self, option: &str) -> Result<&'a [&'a [u8]]> {
+        let count = self.count(option)?;
+        let list = self.0.split_off(..count);
+        list.ok_or_else(|| bad_arguments(option, "fewer arguments follow than its count says"))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// A word in capitals, to match with keywords.
+pub(crate) fn keyword(word: &[u8]) -> String {
+    shown(word).to_ascii_uppercase()
+}
+
+pub(crate) fn bad_arguments(option: &str, cause: &str) -> Error {
+    Error(format!("Bad arguments for {option}: {cause}"))
+}
+
+pub(crate) fn unknown_argument(word: &[u8]) -> Error {
+    Error(format!("Unknown argument `{}`", shown(word)))
+}
+
+pub(crate) fn count(word: &[u8], option: &str) -> Result<usize> {
+    let count = str::from_utf8(word).ok().and_then(|text| text.parse().ok());
+    count.ok_or_else(|| bad_arguments(option, &format!("`{}` is not a count", shown(word))))
+}
+
+/// Parses a finite number that is not negative: a weight or a radius.
+pub(crate) fn magnitude(word: &[u8], option: &str) -> Result<f64> {
+    match number(word) {
+        Some(number) if number.is_finite() && number >= 0.0 => Ok(number),
+        _ => Err(bad_arguments(option, &format!("`{}` is not a number from 0 up", shown(word)))),
+    }
+}
+
+/// Parses a number or an infinity. The result is never NaN or a negative zero.
+pub(crate) fn number(word: &[u8]) -> Option<f64> {
+    let number: f64 = str::from_utf8(word.trim_ascii()).ok()?.parse().ok()?;
+    (!number.is_nan()).then_some(number + 0.0)
+}

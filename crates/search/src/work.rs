@@ -1,0 +1,49 @@
+//! Counted work. A unit is about a nanosecond of an optimized build, but no clock is read.
+
+use crate::error::{Error, Result};
+
+/// One step of a loop over adjacent memory.
+pub(crate) const STEP: u64 = 5;
+/// A lookup or an allocation, which may miss the processor's cache.
+pub(crate) const LOOKUP: u64 = 100;
+/// A byte that is parsed or copied into a row. The cost also bounds the memory of rows.
+pub(crate) const BYTE: u64 = 2;
+/// A byte that is split into words and indexed.
+pub(crate) const INDEXED_BYTE: u64 = 25;
+
+/// The work done so far, and its limit.
+#[derive(Debug)]
+pub(crate) struct Work {
+    done: u64,
+    max: u64,
+}
+
+impl Work {
+    pub(crate) fn up_to(max: u64) -> Self {
+        Self { done: 0, max }
+    }
+
+    /// Counts `count` operations of `cost` units each, and fails beyond the limit.
+    pub(crate) fn spend(&mut self, count: usize, cost: u64) -> Result<()> {
+        self.done = self.done.saturating_add(cost.saturating_mul(count as u64));
+        self.check_room(0)
+    }
+
+    /// Fails if `units` more would pass the limit.
+    pub(crate) fn check_room(&self, units: u64) -> Result<()> {
+        if self.done.saturating_add(units) > self.max { Err(self.exhausted()) } else { Ok(()) }
+    }
+
+    pub(crate) fn done(&self) -> u64 {
+        self.done
+    }
+
+    #[cold]
+    fn exhausted(&self) -> Error {
+        Error(format!(
+            "Timeout limit was reached: the work would take more than about {} ms; use a narrower \
+             filter, or fewer rows and fields",
+            self.max / 1_000_000
+        ))
+    }
+}
