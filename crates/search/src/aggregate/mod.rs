@@ -16,6 +16,7 @@ use reducer::Reducer;
 
 use crate::definition::Schema;
 use crate::error::{Error, Result, shown};
+use crate::limits::FIELDS_MAX;
 use crate::request::{Load, Loads};
 use crate::value::{Properties, Value};
 use crate::words::Words;
@@ -95,7 +96,13 @@ pub(crate) fn resolve(stages: &[Stage], schema: &Schema, loads: &mut Loads) -> R
     let mut known: BTreeSet<Vec<u8>> = loads.named.iter().map(|(name, _)| name.clone()).collect();
     let mut is_grouped = false;
     for stage in stages {
-        for name in stage.inputs().into_iter().filter(|name| known.insert(name.to_vec())) {
+        for name in stage.inputs() {
+            if !known.insert(name.to_vec()) {
+                continue;
+            }
+            if known.len() > FIELDS_MAX {
+                return Err(Error::too_many("properties in the aggregation", FIELDS_MAX));
+            }
             match schema.position(name) {
                 _ if is_grouped => return Err(unknown_property(name)),
                 Some(field) => loads.named.push((name.to_vec(), Load::Field(field))),

@@ -33,7 +33,7 @@ use crate::part::Writer;
 use crate::value::Value;
 use crate::work::{INDEXED_BYTE, LOOKUP, STEP, Work};
 
-/// The bytes of a shared key in a B-tree, beyond its text: the counts, and a half-full node's share.
+/// The bytes of a shared key in a B-tree, beyond its text: its counts and its slot in a node.
 const TREE_KEY_BYTES: usize = 64;
 /// The work of finding a key in a large B-tree.
 const KEY_WORK: u64 = 5 * LOOKUP;

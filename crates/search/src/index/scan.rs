@@ -128,7 +128,8 @@ impl Index {
         if search.is_scored() {
             hit_work += search.query.terms.len() as u64 * (CELL_WORK + u64::from(words));
         }
-        if matches!(search.order, Order::Field(it) if !self.definition.schema.fields[it].keeps_rank())
+        if let Order::Field(field) = search.order
+            && !self.definition.schema.fields[field].keeps_rank()
         {
             hit_work += read_work;
         }

@@ -6,6 +6,7 @@ use super::Filter;
 use super::parser::{Clause, Parser};
 use crate::error::{Error, Result, shown};
 use crate::geo::Circle;
+use crate::limits::FIELDS_MAX;
 use crate::pattern::Pattern;
 use crate::text::{folded, unescaped};
 use crate::words::{bad_arguments, number};
@@ -153,6 +154,9 @@ impl Parser<'_> {
     }
 
     pub(super) fn text_fields(&self, names: &[&[u8]]) -> Result<Arc<[usize]>> {
+        if names.len() > FIELDS_MAX {
+            return Err(Error::too_many("fields to search", FIELDS_MAX));
+        }
         let mut fields = Vec::new();
         for name in names {
             fields.extend(self.field(name, "TEXT")?);

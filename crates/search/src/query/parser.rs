@@ -213,7 +213,7 @@ impl<'a> Parser<'a> {
     /// Reads `$name`, and returns the parameter's value, which is never parsed as a query.
     pub(super) fn parameter(&mut self) -> Result<&'a [u8]> {
         if self.is_dialect_1() {
-            return Err(self.cursor.expected("no parameter without DIALECT 2"));
+            return Err(self.cursor.expected("DIALECT 2, which parameters need"));
         }
         self.cursor.expect("$")?;
         let name = self.cursor.word()?;

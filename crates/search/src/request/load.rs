@@ -102,8 +102,13 @@ impl Loads {
             Load::Source(source) => source.load(document, self.as_arrays, work)?,
             Load::Field(field) => {
                 let field = &schema.fields[*field];
-                let value = field.source.load(document, self.as_arrays, work)?;
-                if field.kind == Kind::Numeric { value.map(as_number) } else { value }
+                match field.source.load(document, self.as_arrays, work)? {
+                    // A hash's digits count as their number, and an array as its first number.
+                    Some(Value::Text(text)) if field.kind == Kind::Numeric => {
+                        Some(field.rank(&field.source.select(document, work)?).shown_as(text))
+                    }
+                    value => value,
+                }
             }
         })
     }
@@ -161,13 +166,5 @@ impl Search {
             rank: found.rank.clone(),
             properties,
         })
-    }
-}
-
-/// Lets the digits in a hash's numeric field sort and group as a number.
-fn as_number(value: Value) -> Value {
-    match (value.number(), value) {
-        (Some(number), Value::Text(digits)) => Value::Number(number).shown_as(digits),
-        (_, value) => value,
     }
 }
