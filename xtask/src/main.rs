@@ -156,7 +156,7 @@ fn threads() -> anyhow::Result<()> {
 /// Rewrites the expected outputs of tests. Review the changes with `git diff`.
 fn update() -> anyhow::Result<()> {
     for arguments in [
-        "test --package flotilla-raft --package flotilla-kv --tests",
+        "test --package flotilla-raft --package flotilla-kv --package flotilla-search --tests",
         "test --package flotilla --lib --test limits",
         "test --package flotilla-node --lib dialogues::",
     ] {

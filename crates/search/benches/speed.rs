@@ -1,0 +1,127 @@
+//! `cargo bench -p flotilla-search`: the CPU time of one index, without a node.
+//!
+//! `nearest_in_faiss.py` measures the same vector search in faiss's flat index.
+#![expect(clippy::print_stdout, reason = "the figures are the output")]
+
+use std::fs;
+use std::hint::black_box;
+use std::time::Duration;
+
+use fastrand::Rng;
+use flotilla_search::{Definition, Document, Documents, Index, Inputs, Request, Verb};
+
+fn main() {
+    let mut random = Rng::with_seed(1);
+    nearest(&mut random);
+    selective(10_000, &mut random);
+    selective(1_000_000, &mut random);
+    indexing(&mut random);
+}
+
+fn nearest(random: &mut Rng) {
+    let mut vector = || (0..768).flat_map(|_| random.f32().to_le_bytes()).collect::<Vec<_>>();
+    for metric in ["L2", "COSINE"] {
+        let mut index =
+            index(&format!("v VECTOR FLAT 6 TYPE FLOAT32 DIM 768 DISTANCE_METRIC {metric}"));
+        for n in 0..100_000 {
+            index.put(format!("doc:{n}").as_bytes(), Document::Hash(&[(b"v", &vector())]));
+        }
+        let request = request(&index, "*=>[KNN 10 @v $v]", &vector());
+        let scan = || index.scan(&request).expect("the query has a vector");
+        let finish = |distances: &_| {
+            search(&index, &request, Inputs { distances: Some(distances), ..Inputs::default() })
+        };
+        let whole = cpu_per_round(20, || finish(&scan().run()));
+        let distances = scan().run();
+        let inside = cpu_per_round(100, || {
+            black_box(scan());
+            finish(&distances);
+        });
+        println!("10 nearest of 100,000 x 768, {metric}: {whole:.1?}, {inside:.1?} in the shard");
+    }
+}
+
+/// Each search finds five of a random user's ten documents. Two of its clauses are unselective.
+fn selective(documents: usize, random: &mut Rng) {
+    let users = documents / 10;
+    let mut index = index("user TAG state TAG time NUMERIC");
+    for n in 0..documents {
+        let user = (n % users).to_string();
+        let state = ["open", "done"][n / users % 2];
+        let time = n.to_string();
+        let pairs = [("user", user.as_str()), ("state", state), ("time", &time)];
+        let pairs = pairs.map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+        index.put(format!("doc:{n}").as_bytes(), Document::Hash(&pairs));
+    }
+    let each = cpu_per_round(50_000, || {
+        let query = format!("@state:{{open}} @time:[0 inf] @user:{{{}}}", random.usize(..users));
+        search(&index, &request(&index, &query, b""), Inputs::default());
+    });
+    println!("selective search among {documents}: {each:.1?}, {} MiB", index.bytes() >> 20);
+}
+
+/// The texts draw from 50,000 words by Zipf's law.
+fn indexing(random: &mut Rng) {
+    let mut word = || (0..random.u8(3..10)).map(|_| random.lowercase()).collect::<String>() + " ";
+    let words: Vec<_> = (0..50_000).map(|_| word()).collect();
+    let mut texts = vec![String::new(); 100_000];
+    for text in &mut texts {
+        while text.len() < 1000 {
+            text.push_str(&words[(words.len() as f64).powf(random.f64()) as usize - 1]);
+        }
+    }
+    let mut index = index("body TEXT id TAG id AS number NUMERIC");
+    let mut work = 0;
+    let all = cpu_per_round(1, || {
+        for (n, text) in texts.iter().enumerate() {
+            let id = n.to_string().into_bytes();
+            work += index.put(&id, Document::Hash(&[(b"body", text.as_bytes()), (b"id", &id)]));
+        }
+    });
+    let counted = Duration::from_nanos(work);
+    println!(
+        "indexing 100,000 x 1 kB: {all:.1?}, {counted:.1?} counted, {} MiB",
+        index.bytes() >> 20
+    );
+}
+
+fn index(fields: &str) -> Index {
+    let words: Vec<_> =
+        ["SCHEMA"].into_iter().chain(fields.split(' ')).map(str::as_bytes).collect();
+    Index::new(Definition::parse(&words).expect("the schema is valid"), 1)
+}
+
+fn request(index: &Index, query: &str, vector: &[u8]) -> Request {
+    let words = ["i", query, "NOCONTENT", "DIALECT", "2", "PARAMS", "2", "v"].map(str::as_bytes);
+    let words = [&words[..], &[vector]].concat();
+    Request::parse(Verb::Search, index.definition(), &words).expect("the query is valid")
+}
+
+fn search(index: &Index, request: &Request, inputs: Inputs<'_>) {
+    black_box(index.estimate(request));
+    let part = index.search(request, &NoContent, inputs).expect("the search is within its limits");
+    let mut reply = Vec::new();
+    request.merge(&[&part.bytes], false, &mut reply).expect("the part is whole");
+    assert!(reply.starts_with(b"*6\r\n") || reply.starts_with(b"*11\r\n"), "five or ten rows");
+}
+
+struct NoContent;
+
+impl Documents for NoContent {
+    fn read(&self, _: &[u8], _: &mut dyn FnMut(Document<'_>)) {
+        unreachable!("the searches return only keys");
+    }
+}
+
+fn cpu_per_round(rounds: u32, mut round: impl FnMut()) -> Duration {
+    let start = cpu_time();
+    (0..rounds).for_each(|_| round());
+    cpu_time().saturating_sub(start) / rounds
+}
+
+/// The thread's time in user and kernel mode, which Linux reports in hundredths of a second.
+fn cpu_time() -> Duration {
+    let stat = fs::read_to_string("/proc/thread-self/stat").expect("the system is Linux");
+    let ticks = stat.split(' ').skip(13).take(2).map(|it| it.parse::<u64>().expect("a count"));
+    Duration::from_millis(10 * ticks.sum::<u64>())
+}

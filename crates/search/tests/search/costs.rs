@@ -1,0 +1,104 @@
+//! Counted work, and the limits.
+
+use std::panic::{RefUnwindSafe, UnwindSafe};
+
+use flotilla_search::limits::{CLAUSES_MAX, QUERY_BYTES_MAX, QUERY_DEPTH_MAX};
+use flotilla_search::{Distances, Document, Index, Inputs, Request, Scan, Verb, matches};
+
+use crate::laws::{Cluster, HASHES, Stored, definition, words};
+use crate::scripts::shown;
+
+const fn can_cross_threads<T: Send + Sync + UnwindSafe + RefUnwindSafe + 'static>() {}
+const _: () = can_cross_threads::<(Index, Request, Scan, Distances)>();
+
+#[test]
+fn selective_search_costs_no_more_in_a_larger_index() {
+    let [small, large] = [300, 3000].map(|documents| {
+        let cluster = numbered(documents);
+        let request = search(&cluster, "@n:[0,inf]@g:{all}@g:{7}");
+        let work =
+            cluster.shards[0].search(&request, &cluster, Inputs::default()).expect("a part").work;
+        assert!((work / 3..work * 3).contains(&cluster.shards[0].estimate(&request).work));
+        work
+    });
+    assert!(large < small * 5 / 4, "{small} and {large}");
+}
+
+#[test]
+fn limits_fail_a_search_instead_of_shortening_it() {
+    let cluster = numbered(3000);
+    let count = cluster.reply(&search(&cluster, "@g:{1*} LIMIT 0 0"), false);
+    assert_eq!(shown(&count.expect("a reply")), "[:1111]");
+    let error = |arguments, bytes_max| {
+        let inputs = Inputs { bytes_max, ..Inputs::default() };
+        let part = cluster.shards[0].search(&search(&cluster, arguments), &cluster, inputs);
+        part.expect_err("a limit is passed").to_string()
+    };
+    assert!(error("* LIMIT 0 3000 TIMEOUT 1", None).contains("more than about 1 ms"));
+    assert!(error("*", Some(100)).contains("larger than 100 bytes"));
+}
+
+#[test]
+fn scan_takes_the_distances_out_of_the_search() {
+    // Sixteen vectors need three chunks, and 5,001 elements leave a rest beside the lanes.
+    let schema = "SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 5001 DISTANCE_METRIC L2";
+    let vector = |n: u8| f32::from(n).to_le_bytes().repeat(5001);
+    let hash = |n| Stored::Hash(vec![b"v".to_vec(), vector(n)]);
+    let mut cluster = Cluster::new(&definition(schema), 1);
+    (0..16).for_each(|n| cluster.put(&[b'a' + n], hash(n)));
+    let query = vec!["i".into(), "*=>[KNN 2 @v $v AS d]".into()];
+    let arguments = [query, words("RETURN 1 d DIALECT 2 PARAMS 2 v"), vec![vector(0)]].concat();
+    let request = cluster.request(Verb::Search, &arguments).expect("valid");
+    let scan = cluster.shards[0].scan(&request).expect("a vector clause");
+    let scan_work = scan.work();
+    assert_eq!(cluster.shards[0].estimate(&request).scan_work, scan_work);
+
+    (0..7).for_each(|n| cluster.remove(&[b'a' + n]));
+    cluster.put(b"new", hash(2));
+    let distances = scan.run();
+    let inputs = Inputs { distances: Some(&distances), ..Inputs::default() };
+    let part = cluster.shards[0].search(&request, &cluster, inputs).expect("a part");
+    let mut reply = Vec::new();
+    request.merge(&[&part.bytes], false, &mut reply).expect("a reply");
+    assert_eq!(shown(&reply), "[:2 new [d 20004] h [d 245049]]");
+    assert!(part.work < scan_work / 3);
+}
+
+#[test]
+fn huge_requests_are_refused_by_their_limit() {
+    let cluster = numbered(1);
+    let value = "x".repeat(QUERY_BYTES_MAX / 4);
+    for (arguments, limit) in [
+        ("(".repeat(10_000), "levels of nesting"),
+        ("-@t:".repeat(10_000), "levels of nesting"),
+        (format!("* FILTER {}", "!(2^abs(".repeat(1000)), "levels of nesting"),
+        (format!("{}x VERBATIM", "x|".repeat(CLAUSES_MAX)), "clauses"),
+        (value.repeat(4), "bytes in the search"),
+        (format!("@c:{{$p|$p|$p|$p}} DIALECT 2 PARAMS 2 p {value}"), "bytes in the query"),
+    ] {
+        let request = cluster.request(Verb::Aggregate, &words(&format!("i {arguments}")));
+        assert!(request.expect_err(limit).to_string().contains(limit));
+    }
+}
+
+#[test]
+fn deepest_query_fits_the_stack() {
+    let cluster = numbered(1);
+    let depth = QUERY_DEPTH_MAX - 1;
+    let request = search(&cluster, &format!("{}@n:[0]{}", "(x|*".repeat(depth), ")".repeat(depth)));
+    assert_eq!(cluster.reply(&request, false), cluster.expected(&request, false));
+    assert!(matches(&request, b"a:0", Document::Hash(&[(b"n", b"0")])));
+    assert!(!matches(&request, b"a:0", Document::Hash(&[(b"n", b"1")])));
+}
+
+fn numbered(documents: usize) -> Cluster {
+    let mut cluster = Cluster::new(&definition(HASHES), 1);
+    for n in 0..documents {
+        cluster.put(format!("a:{n}").as_bytes(), Stored::Hash(words(&format!("g all,{n} n {n}"))));
+    }
+    cluster
+}
+
+fn search(cluster: &Cluster, arguments: &str) -> Request {
+    cluster.request(Verb::Search, &words(&format!("i {arguments} DIALECT 2"))).expect("valid")
+}

@@ -1,0 +1,153 @@
+//! Seeded documents and requests, from so few values that matches and ties are common.
+
+use flotilla_search::Verb;
+
+use crate::laws::{Cluster, HASHES, Stored, definition, word, words};
+
+const DOCUMENTS: &str = "ON JSON PREFIX 2 a: b: SCHEMA $.t AS t TEXT INDEXEMPTY \
+    $.u[*] AS u TEXT NOSTEM SORTABLE $.g AS g TAG INDEXMISSING INDEXEMPTY \
+    $.c AS c TAG SEPARATOR , CASESENSITIVE $..n AS n NUMERIC $.m AS m NUMERIC SORTABLE NOINDEX \
+    $.p AS p GEO $.v[*] AS v VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE";
+const WORDS: &str = "run;runs;Running;cat;cats;cut;the;Über;agreed;agre";
+const TAGS: &str = "x;X;xy;y z";
+const NUMBERS: &str = "-2;-0.0;0;1;1.5;3";
+const PLACES: &str = "1,1;1.1,1;1,1.5;-179.9,0;179.9,0";
+
+pub(crate) struct Generator {
+    pub(crate) random: fastrand::Rng,
+    is_json: bool,
+}
+
+impl Generator {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { random: fastrand::Rng::with_seed(seed), is_json: seed % 2 == 1 }
+    }
+
+    pub(crate) fn schema(&self) -> &'static str {
+        if self.is_json { DOCUMENTS } else { HASHES }
+    }
+
+    /// A cluster in which keys were written, overwritten and removed.
+    pub(crate) fn cluster(&mut self, shards: u64) -> Cluster {
+        let mut cluster = Cluster::new(&definition(self.schema()), shards);
+        self.write(&mut cluster, 60);
+        cluster
+    }
+
+    pub(crate) fn write(&mut self, cluster: &mut Cluster, writes: usize) {
+        for _ in 0..writes {
+            let key = format!("{}:{}", self.pick("a;a;a;b;b;b;c"), self.random.u8(..13));
+            match self.random.u8(..20) {
+                0..3 => cluster.remove(key.as_bytes()),
+                3 => cluster.put(key.as_bytes(), self.document(!self.is_json)),
+                _ => cluster.put(key.as_bytes(), self.document(self.is_json)),
+            }
+        }
+    }
+
+    pub(crate) fn document(&mut self, is_json: bool) -> Stored {
+        let mut hash = Vec::new();
+        let mut members = Vec::new();
+        for name in ["t", "u", "g", "c", "n", "m", "p", "v"] {
+            let values: Vec<_> = (0..self.random.u8(..4)).map(|_| self.value(name)).collect();
+            let Some(first) = values.first() else { continue };
+            hash.extend([word(name), word(first)]);
+            let elements = values.iter().map(|value| match value.strip_prefix("V:") {
+                Some(numbers) => format!("[{numbers}]"),
+                None if value.parse::<f64>().is_ok() => value.clone(),
+                None => format!("{value:?}"),
+            });
+            members.push(format!("{name:?}:[{}]", elements.collect::<Vec<_>>().join(",")));
+        }
+        if is_json {
+            Stored::Json(format!("{{{}}}", members.join(",")).into())
+        } else {
+            Stored::Hash(hash)
+        }
+    }
+
+    fn value(&mut self, field: &str) -> String {
+        match field {
+            _ if self.random.u8(..80) == 0 => "wrong".into(),
+            "t" | "u" => self.several(WORDS, 5).join(" "),
+            "g" | "c" => self.several(TAGS, 2).join(","),
+            "p" => self.pick(PLACES).into(),
+            "v" => self.vector(),
+            _ => self.pick(NUMBERS).into(),
+        }
+    }
+
+    pub(crate) fn request(&mut self) -> (Verb, Vec<Vec<u8>>) {
+        let mut query = self.filter(2);
+        if self.random.u8(..3) == 0 {
+            query = format!("({query})=>[KNN {} @v $v AS d]", self.random.u8(..7));
+        }
+        let (verb, options) = match self.random.u8(..20) {
+            0 => return (Verb::Info, words("i")),
+            1 => return (Verb::TagValues, words("i g")),
+            2..6 => (Verb::Aggregate, self.stages()),
+            _ => (Verb::Search, self.search_options()),
+        };
+        let shared = self.pick(";;;;;VERBATIM;SLOP 1;INORDER;INFIELDS 1 u;INKEYS 3 a:1 b:2 a:3");
+        let rest =
+            format!("{options} {shared} PARAMS 2 v {} DIALECT {}", self.vector(), self.pick("2;3"));
+        (verb, [vec![word("i"), query.into()], words(&rest)].concat())
+    }
+
+    fn vector(&mut self) -> String {
+        format!("V:{},{}", self.pick(NUMBERS), self.pick(NUMBERS))
+    }
+
+    fn search_options(&mut self) -> String {
+        let shape = self.pick(";NOCONTENT;WITHSCORES RETURN 3 d r n;WITHSORTKEYS RETURN 3 g AS x");
+        let order = format!("SORTBY {} {}", self.pick("t;u;g;c;n;m"), self.pick("ASC;DESC"));
+        let order = if self.random.bool() { &order } else { "" };
+        format!("{shape} {order} LIMIT {} {}", self.pick("0;0;1;3"), self.pick("0;1;2;3;30"))
+    }
+
+    fn stages(&mut self) -> String {
+        let first = self.pick(";ADDSCORES;LOAD 1 @__key;FILTER @n>0||!exists(@g);APPLY -@n/7 AS n");
+        let second = self.pick(
+            "LOAD * LIMIT 1 3;SORTBY 3 @c DESC @n MAX 4;GROUPBY 0 REDUCE TOLIST 1 c;\
+             GROUPBY 1 @g REDUCE SUM 1 n REDUCE COUNT 0 REDUCE FIRST_VALUE 1 t",
+        );
+        format!("{first} {second}")
+    }
+
+    fn filter(&mut self, depth: u8) -> String {
+        match self.random.u8(..8) {
+            _ if depth == 0 => self.leaf(),
+            0 | 1 => format!("({} {})", self.filter(depth - 1), self.filter(depth - 1)),
+            2 | 3 => format!("({} | {})", self.filter(depth - 1), self.filter(depth - 1)),
+            4 => format!("{}({})", self.pick("-;-;~"), self.filter(depth - 1)),
+            5 => format!("({})=>{{{}}}", self.filter(depth - 1), self.pick("$weight:3;$slop:0")),
+            _ => self.leaf(),
+        }
+    }
+
+    fn leaf(&mut self) -> String {
+        match self.random.u8(..11) {
+            0..3 => format!("{}{}", self.pick(";@t:;@u:;@t|u:"), self.pick(WORDS)),
+            3 => format!("\"{} {}\"", self.pick(WORDS), self.pick(WORDS)),
+            4 => self.pick("ru*;*ts;*un*;%cat%;w'?ber';@t:''").into(),
+            5 => {
+                format!("@{}:{{{} | {}}}", self.pick("g;c"), self.pick(TAGS), self.pick("q;x*;*z"))
+            }
+            6 => {
+                format!("@n:[{}{} {}]", self.pick(";("), self.pick(NUMBERS), self.pick("0;(3;inf"))
+            }
+            7 => format!("@p:[{} {} km]", self.pick(PLACES), self.pick("0;30;60")),
+            8 => format!("@v:[VECTOR_RANGE {} $v]=>{{$yield_distance_as:r}}", self.pick("0.5;1;5")),
+            _ => self.pick("*;*;ismissing(@g);@g:{''};@n!=1;@m>0").into(),
+        }
+    }
+
+    /// One of the choices between semicolons.
+    fn pick(&mut self, choices: &'static str) -> &'static str {
+        self.random.choice(choices.split(';').collect::<Vec<_>>()).expect("a choice exists")
+    }
+
+    fn several(&mut self, choices: &'static str, max: u8) -> Vec<&'static str> {
+        (0..self.random.u8(..=max)).map(|_| self.pick(choices)).collect()
+    }
+}

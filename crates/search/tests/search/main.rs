@@ -1,0 +1,9 @@
+//! Golden scripts, properties and limits, through the crate's public API.
+
+#[path = "../laws/mod.rs"]
+mod laws;
+
+mod costs;
+mod generate;
+mod properties;
+mod scripts;

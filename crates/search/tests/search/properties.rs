@@ -1,0 +1,169 @@
+//! Seeded properties. `SEARCH_SEEDS=1000` tries more seeds.
+
+use std::ops::Range;
+
+use flotilla_search::{Index, Inputs, Request, Verb, merge_statistics};
+
+use crate::generate::Generator;
+use crate::laws::{self, Cluster, HASHES, Stored, definition, words};
+use crate::scripts::shown;
+
+#[test]
+fn index_replies_as_the_matcher_does() {
+    for seed in seeds(4) {
+        let mut generator = Generator::new(seed);
+        let cluster = generator.cluster(1);
+        compare(&mut generator, &cluster, &|request| {
+            cluster.expected(request, true).expect("a reply")
+        });
+    }
+}
+
+#[test]
+fn five_shards_reply_as_one_does() {
+    for seed in seeds(8) {
+        let mut generator = Generator::new(seed);
+        let five = generator.cluster(5);
+        let one = five.rebuilt(five.shards[0].definition(), 1);
+        compare(&mut generator, &five, &|request| one.reply(request, true).expect("a reply"));
+    }
+}
+
+#[test]
+fn history_changes_no_reply() {
+    for seed in seeds(8) {
+        let mut generator = Generator::new(seed);
+        let old = generator.cluster(1);
+        let new = old.rebuilt(old.shards[0].definition(), 1);
+        compare(&mut generator, &old, &|request| new.reply(request, true).expect("a reply"));
+    }
+}
+
+/// Long postings are bitmaps, and ids span pages. Small shards have neither.
+#[test]
+fn large_index_replies_as_small_shards_do() {
+    let mut large = Cluster::new(&definition(HASHES), 1);
+    for round in [0..1100, 700..1000] {
+        for n in round {
+            let text = ["cat,run", "cats", "run,cut"][n % 3];
+            let hash = format!("t {text} g {} n {}", ["x", "xy"][n % 2], n % 400);
+            large.put(format!("a:{n}").as_bytes(), Stored::Hash(words(&hash)));
+        }
+        (1000..1100).chain(0..20).for_each(|n| large.remove(format!("a:{n}").as_bytes()));
+    }
+    let small = large.rebuilt(large.shards[0].definition(), 5);
+    for query in ["cat", "@n:[30]@g:{x}", "@n:[30]@n:[0,99]", "-run@g:{x*}", "'run,cut'@n>9"] {
+        let request = large.request(Verb::Search, &words(&format!("i {query} DIALECT 2")));
+        let request = request.expect("valid");
+        let reply = shown(&large.reply(&request, false).expect("a reply"));
+        assert!(reply.contains("a:"), "{query}");
+        assert_eq!(reply, shown(&small.reply(&request, false).expect("a reply")));
+    }
+}
+
+#[test]
+fn writes_during_a_scan_are_seen() {
+    for seed in seeds(4) {
+        let mut generator = Generator::new(seed);
+        let mut cluster = generator.cluster(1);
+        let mut foreign = Vec::new();
+        for _ in 0..40 {
+            let (request, text) = request(&mut generator, &cluster);
+            let Some(scan) = cluster.shards[0].scan(&request) else { continue };
+            let mut twin = cluster.clone();
+            generator.write(&mut twin, 4);
+            generator.write(&mut cluster, 4);
+            // The distances of a clone, and those of the request before.
+            foreign.push(twin.shards[0].scan(&request).expect("a vector clause").run());
+            let own = scan.run();
+            let part = |distances| {
+                let inputs = Inputs { distances, ..Inputs::default() };
+                cluster.shards[0].search(&request, &cluster, inputs).expect("a part").bytes
+            };
+            for distances in foreign.iter().chain([&own]) {
+                assert!(part(Some(distances)) == part(None), "seed {seed}: {text}");
+            }
+            foreign = vec![own];
+        }
+    }
+}
+
+#[test]
+fn removing_all_keys_in_steps_frees_all_bytes() {
+    for seed in seeds(8) {
+        let mut index = Generator::new(seed).cluster(1).shards.remove(0);
+        let empty = Index::new(index.definition().clone(), 0).bytes();
+        for kept in ["a:", "none"] {
+            assert!(index.bytes() > empty + 100 * index.len());
+            let mut cursor = Some(0);
+            while let Some(from) = cursor {
+                cursor = index.retain(from, 0, &mut |key| key.starts_with(kept.as_bytes()));
+            }
+        }
+        assert_eq!((index.len(), index.bytes()), (0, empty));
+    }
+}
+
+#[test]
+fn damaged_arguments_never_panic() {
+    const SYNTAX: &[u8] = b"\n\n ()[]{}|-~@$%*\\\"':;=>,.!^09w\xff";
+    for seed in seeds(10) {
+        let mut generator = Generator::new(seed);
+        for round in 0..50 {
+            let valid = if round < 8 { words(generator.schema()) } else { generator.request().1 };
+            let dialect = words(if round % 4 == 3 { "DIALECT 1" } else { "" });
+            let mut bytes = [valid, dialect].concat().join(&b'\n');
+            let random = &mut generator.random;
+            let reach = random.usize(1..=bytes.len());
+            let start = random.usize(..reach);
+            let end = bytes.len().min(start + random.usize(..3));
+            bytes.splice(
+                start..end,
+                (0..random.u8(..3)).map(|_| SYNTAX[random.usize(..SYNTAX.len())]),
+            );
+            laws::arguments(&bytes);
+        }
+    }
+}
+
+#[test]
+fn damaged_parts_never_panic() {
+    for seed in seeds(4) {
+        let mut generator = Generator::new(seed);
+        let cluster = generator.cluster(1);
+        for _ in 0..50 {
+            let (request, _) = request(&mut generator, &cluster);
+            let search = |inputs: Inputs<'_>| cluster.shards[0].search(&request, &cluster, inputs);
+            let mut part = search(Inputs::default()).expect("a part").bytes;
+            let position = generator.random.usize(..part.len());
+            part[position] = generator.random.u8(..);
+            for damaged in [&part[..], &part[..position]] {
+                let mut out = Vec::new();
+                assert_eq!(request.merge(&[damaged; 2], false, &mut out).is_err(), out.is_empty());
+                _ = merge_statistics(&[damaged, &part]);
+                _ = search(Inputs { statistics: Some(damaged), ..Inputs::default() });
+            }
+        }
+    }
+}
+
+fn compare(generator: &mut Generator, cluster: &Cluster, expected: &dyn Fn(&Request) -> Vec<u8>) {
+    let mut with_rows = 0;
+    for _ in 0..40 {
+        let (request, text) = request(generator, cluster);
+        let reply = shown(&cluster.reply(&request, true).expect(&text));
+        assert_eq!(reply, shown(&expected(&request)), "{text}");
+        with_rows += usize::from(reply.contains("values"));
+    }
+    assert!(with_rows >= 5, "too few requests find a document");
+}
+
+fn request(generator: &mut Generator, cluster: &Cluster) -> (Request, String) {
+    let (verb, words) = generator.request();
+    let text = format!("{verb:?} {}", words.join(&b' ').escape_ascii());
+    (cluster.request(verb, &words).expect(&text), text)
+}
+
+fn seeds(default: u64) -> Range<u64> {
+    0..std::env::var("SEARCH_SEEDS").map_or(default, |count| count.parse().expect("a count"))
+}
