@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 /// The crates that have limits, each with its heading.
-const SECTIONS: [(&str, &str); 8] = [
+const SECTIONS: [(&str, &str); 9] = [
     ("shard", "Clusters"),
     ("resp", "Requests"),
     ("kv", "Commands and shards"),
@@ -17,6 +17,7 @@ const SECTIONS: [(&str, &str); 8] = [
     ("server", "Connections"),
     ("lua", "Inside Lua"),
     ("access", "ACLs"),
+    ("search", "Indexes and searches"),
 ];
 
 const HEAD: &str = "# Limits

@@ -31,6 +31,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("flotilla-histogram", &[]),
     ("flotilla-lua", &["flotilla-resp"]),
     ("flotilla-json", &[]),
+    ("flotilla-search", &["flotilla-json", "flotilla-resp"]),
     ("flotilla-rdb", &["flotilla-json", "flotilla-resp"]),
     (
         "flotilla-kv",
@@ -128,12 +129,14 @@ const EDGES: &[(&str, &[&str])] = &[
 ];
 
 /// Crates in which everything is a function of the inputs.
-const PURE: [&str; 11] =
-    ["raft", "resp", "json", "rdb", "shard", "kv", "access", "archive", "storage", "node", "sim"];
+const PURE: [&str; 12] = [
+    "raft", "resp", "json", "search", "rdb", "shard", "kv", "access", "archive", "storage", "node",
+    "sim",
+];
 
 /// The dependencies allowed in pure crates: data structures, hashes, checksums, codecs. None of
 /// these does IO, reads a clock or draws randomness.
-const PURE_DEPENDENCIES: [&str; 18] = [
+const PURE_DEPENDENCIES: [&str; 20] = [
     "ciborium-ll",
     "crc-fast",
     "foldhash",
@@ -145,6 +148,8 @@ const PURE_DEPENDENCIES: [&str; 18] = [
     "lz4_flex",
     "memchr",
     "rapidhash",
+    "roaring",
+    "rust-stemmers",
     "serde",
     "serde_json",
     "sha2",
