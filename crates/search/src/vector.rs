@@ -3,6 +3,7 @@
 //! Sums run in 16 fixed lanes without fused multiply-add. The compiler can use SIMD of any width
 //! for the lanes, and every processor still gets the same bits.
 
+use std::array;
 use std::iter::Sum;
 use std::ops::{AddAssign, Mul, Sub};
 
@@ -11,6 +12,10 @@ use half::{bf16, f16};
 use crate::error::{Error, Result};
 
 const LANES: usize = 16;
+
+/// The vectors that a scan reads side by side. A processor prefetches several distant streams of
+/// memory faster than one.
+pub(crate) const STREAMS: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Element {
@@ -66,12 +71,12 @@ impl Element {
     /// The sum of squared differences for `L2`, and otherwise the dot product.
     fn sum(self, metric: Metric, a: &[u8], b: &[u8]) -> f64 {
         match self {
-            Self::Float32 => sum(metric, a, b, f32::from_le_bytes).into(),
-            Self::Float64 => sum(metric, a, b, f64::from_le_bytes),
-            Self::Float16 => sum(metric, a, b, |it| f16::from_le_bytes(it).to_f32()).into(),
-            Self::BFloat16 => sum(metric, a, b, |it| bf16::from_le_bytes(it).to_f32()).into(),
-            Self::Int8 => sum(metric, a, b, |it| f32::from(i8::from_le_bytes(it))).into(),
-            Self::Uint8 => sum(metric, a, b, |[it]| f32::from(it)).into(),
+            Self::Float32 => sum(metric, a, [b], f32::from_le_bytes)[0].into(),
+            Self::Float64 => sum(metric, a, [b], f64::from_le_bytes)[0],
+            Self::Float16 => sum(metric, a, [b], |it| f16::from_le_bytes(it).to_f32())[0].into(),
+            Self::BFloat16 => sum(metric, a, [b], |it| bf16::from_le_bytes(it).to_f32())[0].into(),
+            Self::Int8 => sum(metric, a, [b], |it| f32::from(i8::from_le_bytes(it)))[0].into(),
+            Self::Uint8 => sum(metric, a, [b], |[it]| f32::from(it))[0].into(),
         }
     }
 }
@@ -153,8 +158,22 @@ pub(crate) struct Vector {
 impl Vector {
     /// The distance to another vector of the same space; never NaN.
     pub(crate) fn distance(&self, bytes: &[u8], squared_norm: f64) -> f64 {
+        let sum = self.space.element.sum(self.space.metric, &self.bytes, bytes);
+        self.distance_from_sum(sum, squared_norm)
+    }
+
+    /// The same bits as [`Self::distance`] gives for each of `others`.
+    pub(crate) fn distances(&self, others: [(&[u8], f64); STREAMS]) -> [f64; STREAMS] {
+        if self.space.element != Element::Float32 {
+            return others.map(|(bytes, squared_norm)| self.distance(bytes, squared_norm));
+        }
+        let streams = others.map(|(bytes, _)| bytes);
+        let sums = sum(self.space.metric, &self.bytes, streams, f32::from_le_bytes);
+        array::from_fn(|stream| self.distance_from_sum(sums[stream].into(), others[stream].1))
+    }
+
+    fn distance_from_sum(&self, sum: f64, squared_norm: f64) -> f64 {
         let Space { element, metric, .. } = self.space;
-        let sum = element.sum(metric, &self.bytes, bytes);
         let distance = match metric {
             Metric::L2 => sum,
             Metric::InnerProduct => 1.0 - sum,
@@ -167,34 +186,49 @@ impl Vector {
     }
 }
 
-fn sum<const N: usize, F>(metric: Metric, a: &[u8], b: &[u8], decode: impl Fn([u8; N]) -> F) -> F
+/// Compares `a` with `S` vectors, whose elements have `N` bytes.
+fn sum<const N: usize, const S: usize, F>(
+    metric: Metric,
+    a: &[u8],
+    others: [&[u8]; S],
+    decode: impl Fn([u8; N]) -> F,
+) -> [F; S]
 where
     F: Copy + Default + AddAssign + Sum + Sub<Output = F> + Mul<Output = F>,
 {
     if metric == Metric::L2 {
-        sum_in_lanes(a, b, |a, b| {
+        sum_in_lanes(a, others, |a, b| {
             let difference = decode(a) - decode(b);
             difference * difference
         })
     } else {
-        sum_in_lanes(a, b, |a, b| decode(a) * decode(b))
+        sum_in_lanes(a, others, |a, b| decode(a) * decode(b))
     }
 }
 
-fn sum_in_lanes<const N: usize, F>(a: &[u8], b: &[u8], term: impl Fn([u8; N], [u8; N]) -> F) -> F
+fn sum_in_lanes<const N: usize, const S: usize, F>(
+    a: &[u8],
+    others: [&[u8]; S],
+    term: impl Fn([u8; N], [u8; N]) -> F,
+) -> [F; S]
 where
     F: Copy + Default + AddAssign + Sum,
 {
     let (a_blocks, a_rest) = a.as_chunks::<N>().0.as_chunks::<LANES>();
-    let (b_blocks, b_rest) = b.as_chunks::<N>().0.as_chunks::<LANES>();
-    let mut lanes = [F::default(); LANES];
-    for (a, b) in a_blocks.iter().zip(b_blocks) {
-        for lane in 0..LANES {
-            lanes[lane] += term(a[lane], b[lane]);
+    let others = others.map(|b| b[..a.len()].as_chunks::<N>().0.as_chunks::<LANES>());
+    let mut sums = [[F::default(); LANES]; S];
+    for (block, a) in a_blocks.iter().enumerate() {
+        for (lanes, (b_blocks, _)) in sums.iter_mut().zip(&others) {
+            let b = &b_blocks[block];
+            for lane in 0..LANES {
+                lanes[lane] += term(a[lane], b[lane]);
+            }
         }
     }
-    for ((lane, a), b) in lanes.iter_mut().zip(a_rest).zip(b_rest) {
-        *lane += term(*a, *b);
+    for (lanes, (_, b_rest)) in sums.iter_mut().zip(others) {
+        for ((lane, a), b) in lanes.iter_mut().zip(a_rest).zip(b_rest) {
+            *lane += term(*a, *b);
+        }
     }
-    lanes.into_iter().sum()
+    sums.map(|lanes| lanes.into_iter().sum())
 }

@@ -4,14 +4,14 @@
 //! Every write gets a new version. A measured distance is valid if the slot's version is not newer
 //! than the snapshot; the search computes all other distances itself.
 
-use std::iter;
 use std::sync::Arc;
+use std::{array, iter};
 
 use roaring::RoaringBitmap;
 
 use super::slab::Slab;
 use crate::error::Result;
-use crate::vector::{Space, Vector};
+use crate::vector::{STREAMS, Space, Vector};
 use crate::work::Work;
 
 /// A write during a scan copies one chunk, and a snapshot counts a reference to each.
@@ -173,10 +173,16 @@ impl Chunks {
     }
 
     fn distance(&self, slot: u32, from: &Vector) -> f64 {
+        let (elements, squared_norm) = self.read(slot);
+        from.distance(elements, squared_norm)
+    }
+
+    /// The elements and the squared norm in `slot`.
+    fn read(&self, slot: u32) -> (&[u8], f64) {
         let (chunk, start) = self.place(slot);
         let bytes = &self.chunks[chunk][start..start + self.slot_bytes];
         let (norm, elements) = bytes.split_first_chunk().expect("a slot begins with a norm");
-        from.distance(elements, f64::from_le_bytes(*norm))
+        (elements, f64::from_le_bytes(*norm))
     }
 
     /// The chunk of `slot`, and the slot's offset in that chunk.
@@ -205,7 +211,15 @@ impl Snapshot {
         result.distances = vec![f64::NAN; slots.last().map_or(0, |&last| last as usize + 1)];
         let per_chunk = chunks.slots_per_chunk;
         for neighbours in slots.chunk_by(|a, b| a / per_chunk == b / per_chunk) {
-            for &slot in neighbours {
+            let per_stream = neighbours.len() / STREAMS;
+            for step in 0..per_stream {
+                let batch = array::from_fn(|stream| neighbours[stream * per_stream + step]);
+                let distances = result.from.distances(batch.map(|slot| chunks.read(slot)));
+                for (slot, distance) in batch.into_iter().zip(distances) {
+                    result.distances[slot as usize] = distance;
+                }
+            }
+            for &slot in &neighbours[per_stream * STREAMS..] {
                 result.distances[slot as usize] = chunks.distance(slot, &result.from);
             }
             // Later writes to this chunk need no copy.
