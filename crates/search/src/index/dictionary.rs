@@ -3,6 +3,7 @@
 //! A word exists as long as a document has that word. A word is stemmed once, when it first
 //! appears; a query's stem then expands to words, as a prefix does.
 
+use std::array;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;
 use std::ops::Bound;
@@ -20,8 +21,10 @@ use crate::pattern::Pattern;
 use crate::text::Language;
 use crate::work::{LOOKUP, Work};
 
-/// Up to this length, a sorted list is smaller than a bitmap's containers.
-const FEW_MAX: usize = 256;
+/// Up to this length, postings are a sorted list, which a build extends without a cache miss.
+const FEW_MAX: usize = 2048;
+/// Most words are no longer than this.
+const HEAD_BYTES: usize = 16;
 /// The average bytes of an id in postings, with spare capacity.
 const POSTING_BYTES: usize = 4;
 
@@ -41,7 +44,20 @@ pub(super) struct Dictionary {
 #[derive(Clone, Debug)]
 struct Word {
     text: Arc<[u8]>,
+    /// The start of `text`, which saves a cache miss for a short word.
+    head: [u8; HEAD_BYTES],
     postings: Postings,
+}
+
+impl Word {
+    fn new(text: Arc<[u8]>) -> Self {
+        let head = array::from_fn(|position| text.get(position).copied().unwrap_or(0));
+        Self { text, head, postings: Postings::Few { ids: SmallVec::new(), end: 0 } }
+    }
+
+    fn is(&self, text: &[u8]) -> bool {
+        self.head.get(..self.text.len()).unwrap_or(&self.text) == text
+    }
 }
 
 /// A word with its hash, so that the table grows without reading any text.
@@ -53,7 +69,11 @@ struct Hashed {
 
 #[derive(Clone, Debug)]
 pub(super) enum Postings {
-    Few(SmallVec<[u32; 4]>),
+    /// Ascending ids, all below `end`.
+    Few {
+        ids: SmallVec<[u32; 4]>,
+        end: u32,
+    },
     Many(RoaringBitmap),
 }
 
@@ -92,8 +112,7 @@ impl Dictionary {
 
     fn add_word(&mut self, text: &[u8]) -> u32 {
         let shared: Arc<[u8]> = text.into();
-        let postings = Postings::Few(SmallVec::new());
-        let word = self.words.insert(Word { text: shared.clone(), postings });
+        let word = self.words.insert(Word::new(shared.clone()));
         let hash = self.hash(text);
         self.by_hash.insert_unique(widened(hash), Hashed { word, hash }, |it| widened(it.hash));
         self.by_text.insert(shared, word);
@@ -166,7 +185,7 @@ impl Dictionary {
 
     fn find(&self, text: &[u8]) -> Option<u32> {
         let hash = self.hash(text);
-        let is_it = |it: &Hashed| it.hash == hash && *self.words[it.word].text == *text;
+        let is_it = |it: &Hashed| it.hash == hash && self.words[it.word].is(text);
         self.by_hash.find(widened(hash), is_it).map(|it| it.word)
     }
 
@@ -183,14 +202,11 @@ impl Dictionary {
 impl Postings {
     fn insert(&mut self, id: u32) -> bool {
         match self {
-            // A build appends, which needs no search.
-            Self::Many(ids) => {
-                ids.try_push(id).is_ok() || (ids.max() != Some(id) && ids.insert(id))
-            }
-            Self::Few(ids) => {
-                let is_last = ids.last().is_none_or(|&last| last < id);
-                let found = if is_last { Err(ids.len()) } else { ids.binary_search(&id) };
+            Self::Many(ids) => ids.insert(id),
+            Self::Few { ids, end } => {
+                let found = if id >= *end { Err(ids.len()) } else { ids.binary_search(&id) };
                 let Err(position) = found else { return false };
+                *end = (*end).max(id + 1);
                 if ids.len() < FEW_MAX {
                     ids.insert(position, id);
                 } else {
@@ -204,14 +220,16 @@ impl Postings {
     fn remove(&mut self, id: u32) -> bool {
         match self {
             Self::Many(ids) => ids.remove(id),
-            Self::Few(ids) => ids.binary_search(&id).map(|position| ids.remove(position)).is_ok(),
+            Self::Few { ids, .. } => {
+                ids.binary_search(&id).map(|position| ids.remove(position)).is_ok()
+            }
         }
     }
 
     pub(super) fn len(&self) -> u64 {
         match self {
             Self::Many(ids) => ids.len(),
-            Self::Few(ids) => ids.len() as u64,
+            Self::Few { ids, .. } => ids.len() as u64,
         }
     }
 }

@@ -227,7 +227,11 @@ impl<'a> Selection<'a> {
         let mut union = RoaringBitmap::new();
         for ids in postings {
             match ids {
-                Postings::Few(ids) => {
+                Postings::Few { ids, .. } if within.len() * LOOKUP < ids.len() as u64 * ID_WORK => {
+                    self.work.spend(within.len() as usize, LOOKUP)?;
+                    listed.extend(within.iter().filter(|id| ids.binary_search(id).is_ok()));
+                }
+                Postings::Few { ids, .. } => {
                     self.work.spend(ids.len(), ID_WORK)?;
                     listed.extend_from_slice(ids);
                 }

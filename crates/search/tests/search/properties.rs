@@ -43,16 +43,23 @@ fn history_changes_no_reply() {
 #[test]
 fn large_index_replies_as_small_shards_do() {
     let mut large = Cluster::new(&definition(HASHES), 1);
-    for round in [0..1100, 700..1000] {
+    for round in [0..2100, 1900..2000] {
         for n in round {
             let text = ["cat,run", "cats", "run,cut"][n % 3];
-            let hash = format!("t {text} g {} n {}", ["x", "xy"][n % 2], n % 400);
+            let hash = format!("t {text} g all,{} n {}", ["x", "xy"][n % 2], n % 400);
             large.put(format!("a:{n}").as_bytes(), Stored::Hash(words(&hash)));
         }
-        (1000..1100).chain(0..20).for_each(|n| large.remove(format!("a:{n}").as_bytes()));
+        (2000..2100).chain(0..20).for_each(|n| large.remove(format!("a:{n}").as_bytes()));
     }
     let small = large.rebuilt(large.shards[0].definition(), 5);
-    for query in ["cat", "@n:[30]@g:{x}", "@n:[30]@n:[0,99]", "-run@g:{x*}", "'run,cut'@n>9"] {
+    for query in [
+        "cat",
+        "@n:[30]@g:{x}@g:{all}",
+        "@g:{all|x}",
+        "@n:[30]@n:[0,99]",
+        "-run@g:{x*}",
+        "'run,cut'@n>9",
+    ] {
         let request = large.request(Verb::Search, &words(&format!("i {query} DIALECT 2")));
         let request = request.expect("valid");
         let reply = shown(&large.reply(&request, false).expect("a reply"));
