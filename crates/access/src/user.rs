@@ -207,6 +207,17 @@ impl User {
         self.permissions.allows_with_all_keys(spec, args)
     }
 
+    /// Whether the user may run the request, and so use every key under each of these prefixes.
+    pub fn may_use_prefixes(
+        &self,
+        spec: &Spec,
+        args: Args<'_>,
+        prefixes: &[Vec<u8>],
+        wanted: KeyUse,
+    ) -> bool {
+        self.permissions.allows_with_prefixes(spec, args, prefixes, wanted)
+    }
+
     /// Whether the user may subscribe to a channel or a channel pattern.
     pub fn may_hear(&self, name: &[u8], is_pattern: bool) -> bool {
         self.permissions.allows_channel(name, is_pattern)

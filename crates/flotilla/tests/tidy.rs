@@ -35,7 +35,14 @@ const EDGES: &[(&str, &[&str])] = &[
     ("flotilla-rdb", &["flotilla-json", "flotilla-resp"]),
     (
         "flotilla-kv",
-        &["flotilla-json", "flotilla-lua", "flotilla-rdb", "flotilla-resp", "flotilla-shard"],
+        &[
+            "flotilla-search",
+            "flotilla-json",
+            "flotilla-lua",
+            "flotilla-rdb",
+            "flotilla-resp",
+            "flotilla-shard",
+        ],
     ),
     ("flotilla-access", &["flotilla-kv"]),
     ("flotilla-archive", &["flotilla-kv", "flotilla-shard"]),
@@ -43,6 +50,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "flotilla-node",
         &[
+            "flotilla-search",
             "flotilla-raft",
             "flotilla-kv",
             "flotilla-lua",
@@ -56,6 +64,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "flotilla-sim",
         &[
+            "flotilla-search",
             "flotilla-archive",
             "flotilla-rdb",
             "flotilla-node",
@@ -95,6 +104,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "flotilla-tools",
         &[
+            "flotilla-search",
             "flotilla-archive",
             "flotilla-cli",
             "flotilla-json",

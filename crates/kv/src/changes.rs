@@ -189,6 +189,9 @@ pub struct Recorded {
     pub users: u64,
     /// The version of the documents with caches and groups.
     pub documents: u64,
+    /// The version of the search indexes.
+    #[serde(default)]
+    pub indexes: u64,
     /// The settings in the cluster map.
     pub settings: Option<Settings>,
 }

@@ -38,6 +38,7 @@ mod flags;
 mod keys;
 #[doc(hidden)]
 mod local;
+mod missing_search;
 mod passwords;
 mod readiness;
 mod resolve;
@@ -70,12 +71,14 @@ pub use local::{
     LatencyVerb, Local, MemoryVerb, PubSubVerb, ScriptVerb, SlowLogVerb,
 };
 #[doc(hidden)]
+pub use missing_search::missing_search_error;
+#[doc(hidden)]
 pub use passwords::Passwords;
 pub use readiness::{Readiness, awaited_keys};
 pub use resolve::{Rejected, resolve};
 pub use route::SubscriptionKind;
 #[doc(hidden)]
-pub use route::{ReplicaVerb, Role, Route, ScriptSource};
+pub use route::{IndexChange, ReplicaVerb, Role, Route, ScriptSource};
 pub(crate) use shipping::{Shipping, id_position};
 pub use split::{Part, split, split_by, split_read};
 pub use stream_reads::{StreamRead, StreamReads, awaits_idle_entries, stream_reads};

@@ -1,4 +1,4 @@
-//! Cluster-wide documents: function libraries, scripts, users, and the settings of caches.
+//! Cluster-wide documents: function libraries, scripts, users, settings and search indexes.
 //!
 //! The meta shard (shard 0) stores the documents and has a replica on every node. So each node
 //! reads them locally, and detects changes by a version number.
@@ -15,7 +15,9 @@ use crate::args::{Args, ArgsBuf, Malformed};
 use crate::hashing::{chain, hash_words};
 use crate::internal::Internal;
 pub use crate::limits::NAME_BYTES_MAX;
-use crate::limits::{FUNCTIONS_BYTES_MAX, SCRIPTS_BYTES_MAX, USERS_BYTES_MAX};
+use crate::limits::{
+    FUNCTIONS_BYTES_MAX, INDEX_DEFINITIONS_BYTES_MAX, SCRIPTS_BYTES_MAX, USERS_BYTES_MAX,
+};
 
 /// A kind of documents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,7 +31,7 @@ pub enum DocumentKind {
     Users = 3,
 }
 
-/// A kind of documents by its number: a [`DocumentKind`], or the settings of caches. The public
+/// A kind of documents by its number: a [`DocumentKind`], the settings or the indexes. The public
 /// type is exhaustive, and can't get another variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Kind(pub(crate) u8);
@@ -38,17 +40,20 @@ pub(crate) struct Kind(pub(crate) u8);
 pub(crate) const SHARDING_BYTES_MAX: usize = 16 << 20;
 
 /// The kinds from 1 on, each with its name and the byte limit for its documents, names included.
-const KINDS: [(&str, usize); 4] = [
+const KINDS: [(&str, usize); 5] = [
     ("functions", FUNCTIONS_BYTES_MAX),
     ("scripts", SCRIPTS_BYTES_MAX),
     ("users", USERS_BYTES_MAX),
     ("settings", 2 * SHARDING_BYTES_MAX),
+    (crate::index_catalog::KIND_NAME, INDEX_DEFINITIONS_BYTES_MAX),
 ];
 
 impl Kind {
     /// The settings of [caches](crate::cache_settings) and of [an import](crate::following), and
     /// the [placement of keys](crate::moves).
     pub(crate) const SETTINGS: Self = Self(4);
+    /// The [definitions and aliases](crate::index_catalog) of search indexes.
+    pub(crate) const INDEXES: Self = Self(5);
 
     fn of_number(number: u8) -> Option<Self> {
         (1..=KINDS.len()).contains(&number.into()).then_some(Self(number))
@@ -153,7 +158,11 @@ impl Documents {
 
     /// The bytes of a document.
     pub fn get(&self, kind: DocumentKind, name: &[u8]) -> Option<&[u8]> {
-        self.kinds.get(&kind.into())?.documents.get(name).map(|whole| &whole[name.len()..])
+        self.bytes_of(kind.into(), name)
+    }
+
+    pub(crate) fn bytes_of(&self, kind: Kind, name: &[u8]) -> Option<&[u8]> {
+        self.kinds.get(&kind)?.documents.get(name).map(|whole| &whole[name.len()..])
     }
 
     /// The shared buffer that ends with a document's bytes.

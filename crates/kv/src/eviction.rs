@@ -149,9 +149,9 @@ impl CacheSettings {
 }
 
 impl Machine {
-    /// The memory of all keys, values and expiries, bytes.
+    /// The memory of all keys, values, expiries and search indexes, bytes.
     pub fn memory(&self) -> u64 {
-        self.state.keyspace.memory()
+        self.state.keyspace.memory() + self.index_bytes()
     }
 
     /// The memory of a database's keys, values and expiries, bytes.
@@ -237,7 +237,7 @@ impl Machine {
                 order,
             }),
         };
-        let of_all = at_limit.and_then(|it| Excess::of(it, keyspace.memory(), allowance));
+        let of_all = at_limit.and_then(|it| Excess::of(it, self.memory(), allowance));
         let of_caches = settings.budgets.iter().filter_map(|(&database, &budget)| {
             let share = self.owned().share_of(budget);
             let selection = settings.selection_of([database].into_iter().collect());

@@ -11,6 +11,7 @@
 //! | many commands in one request | `execute::compound`, `execute::read_batch` |
 //! | scripts, documents, moves of keys | `scripts`, `documents`, `moves` |
 //! | the stream of changes | `changes`, `feed` |
+//! | searches | `indexes` |
 //! | the rest | this module |
 //!
 //! A transaction, or a watch in first position, is three numbers: node, incarnation and number.
@@ -135,6 +136,10 @@ commands! {
     ReaderAck = b"reader_ack",
     /// Name, and perhaps mark and tick: removes a reader, or declares it lost.
     ReaderDrop = b"reader_drop",
+    /// Index, verb, round, statistics, the client's arguments: reads a shard's part of a search.
+    Search = b"search",
+    /// Deletes the definitions and aliases of all search indexes.
+    DropIndexes = b"drop_indexes",
 }
 
 impl Internal {
@@ -205,6 +210,11 @@ pub fn last_id(database: u8, key: &[u8]) -> ArgsBuf {
 /// Builds `VERSIONS`, which reports the versions of the cluster's documents.
 pub fn versions() -> ArgsBuf {
     Internal::Versions.encode([])
+}
+
+/// Builds `drop_indexes`, which follows a flush of database 0.
+pub fn drop_indexes() -> ArgsBuf {
+    Internal::DropIndexes.encode([])
 }
 
 /// Builds `CACHE POLICY`, which sets `maxmemory-policy`. Shard 0 checks the name.

@@ -16,6 +16,7 @@ mod change;
 mod changed_keys;
 mod databases;
 mod digest;
+mod dirty_keys;
 mod dry_run;
 mod expiry;
 mod feeds;
@@ -55,6 +56,7 @@ pub use self::scan::{COUNT_MAX, ScanPosition, cursor_at, cursor_slot};
 #[doc(hidden)]
 pub use relocation::Relocation;
 
+pub(crate) use self::dirty_keys::{BuildCursor, DirtyKeys};
 pub(crate) use self::dry_run::{KeyBackup, LockedKey};
 pub(crate) use self::feeds::{Backlog, CopyError, Feeds, Lease};
 pub(crate) use self::item::Flat;
@@ -274,7 +276,8 @@ impl Keyspace {
         value: &[u8],
         expires_at_ms: Option<u64>,
     ) {
-        self.set_string(at, (hash, key), (value, expires_at_ms), |it| it.is_none());
+        let is_unobserved = |it: Option<&Observers>| it.is_none_or(Observers::ignores_strings);
+        self.set_string(at, (hash, key), (value, expires_at_ms), is_unobserved);
     }
 
     /// Like `set_hashed` without an expiry, for a caller that adds the effect to the backlog.

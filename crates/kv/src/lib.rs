@@ -67,6 +67,10 @@ pub mod feed;
 pub mod following;
 pub mod functions;
 #[doc(hidden)]
+pub mod index_catalog;
+#[doc(hidden)]
+pub mod indexes;
+#[doc(hidden)]
 pub mod internal;
 pub mod keyspace;
 #[doc(hidden)]

@@ -57,6 +57,16 @@ pub(crate) const SMALL_WORK_MAX: usize = 1_000_000;
 /// timeout.
 pub(crate) const LISTED_KEYS_MAX: u64 = 1_000_000;
 
+/// Total size of the definitions and aliases of search indexes.
+///
+/// `FT.CREATE` fails. Every node keeps all definitions, and parses them at its start.
+pub(crate) const INDEX_DEFINITIONS_BYTES_MAX: usize = 4 << 20;
+
+/// Size of the name of a search index, or of an alias.
+///
+/// The command fails. Shard 0 stores the name like that of a user or a library.
+pub(crate) const INDEX_NAME_BYTES_MAX: usize = 512;
+
 /// Size of a glob pattern.
 ///
 /// A longer pattern is an error. Matching takes time in proportion to the pattern.

@@ -40,6 +40,8 @@ use crate::commands::generic::whole;
 use crate::documents::Documents;
 use crate::entry::{EntryView, Origin};
 use crate::eviction::is_eviction;
+use crate::index_catalog::Catalog;
+use crate::indexes::{Indexes, WORK_PER_ELEMENT};
 use crate::keyspace::DATABASES;
 use crate::rare::Limit;
 use crate::scope::{Ownership, SlotSet};
@@ -76,6 +78,8 @@ pub struct Machine {
     pub(crate) writer: Option<SnapshotWriter>,
     /// The cluster map; only in the meta shard, and only after the map's first change.
     pub(crate) cluster_map: Option<Box<ClusterMap>>,
+    /// The search indexes. Not replicated state.
+    pub(crate) indexes: Option<Box<Indexes>>,
 }
 
 impl Machine {
@@ -93,6 +97,7 @@ impl Machine {
             checkpoints: VecDeque::new(),
             writer: None,
             cluster_map: None,
+            indexes: None,
         }
     }
 
@@ -186,6 +191,9 @@ impl Machine {
     /// Removes all keys, for when another machine replaces this one. [`Machine::free`] frees them.
     pub fn clear(&mut self) {
         self.cancel_snapshot();
+        if let Some(indexes) = &mut self.indexes {
+            indexes.follow(&Catalog::default(), &mut self.state.keyspace);
+        }
         self.state.keyspace.clear_all();
     }
 
@@ -196,7 +204,8 @@ impl Machine {
 
     /// Frees about `at_most` removed keys; returns whether all are freed. Call this in idle turns.
     pub fn free(&mut self, at_most: usize) -> bool {
-        self.state.keyspace.free(at_most)
+        let work = (at_most as u64).saturating_mul(WORK_PER_ELEMENT);
+        self.state.keyspace.free(at_most) && self.indexes.as_mut().is_none_or(|it| it.free(work))
     }
 
     /// Returns and resets the bytes that entries generated beyond their payload: work that the

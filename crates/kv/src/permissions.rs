@@ -101,6 +101,19 @@ impl Permissions {
         self.grants.iter().any(|it| it.reads_all_keys() && it.check(spec, args, level).is_ok())
     }
 
+    /// Whether one grant allows both this request and this use of all keys under each prefix.
+    pub fn allows_with_prefixes(
+        &self,
+        spec: &Spec,
+        args: Args<'_>,
+        prefixes: &[Vec<u8>],
+        wanted: KeyUse,
+    ) -> bool {
+        let mut grants =
+            self.grants.iter().filter(|it| it.check(spec, args, FEATURE_LEVEL).is_ok());
+        grants.any(|grant| prefixes.iter().all(|prefix| grant.allows_all_under(prefix, wanted)))
+    }
+
     /// Whether a channel is allowed, or the channels of a pattern.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.grants.iter().any(|grant| grant.allows_channel(name, is_pattern))
@@ -147,6 +160,12 @@ impl Grant {
 
     fn allows_key(&self, key: &[u8], wanted: KeyUse) -> bool {
         self.has_all_keys || self.keys.iter().any(|known| known.allows(key, wanted))
+    }
+
+    fn allows_all_under(&self, prefix: &[u8], wanted: KeyUse) -> bool {
+        let allows =
+            |it: &KeyPattern| it.allows_use(wanted) && it.pattern.matches_all_under(prefix);
+        self.has_all_keys || self.keys.iter().any(allows)
     }
 
     fn reads_all_keys(&self) -> bool {

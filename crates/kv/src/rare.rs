@@ -140,6 +140,14 @@ points! {
         LongValueBytes,
         /// Bytes of a page of a move.
         MovePageBytes,
+        /// Bytes of dirty keys from which a replica builds its indexes anew.
+        DirtyBytes,
+        /// Work that one job spends on indexes.
+        IndexWork,
+        /// Scans of vectors that one node has under way.
+        VectorScans,
+        /// Keys that `FT.DROPINDEX DD` deletes in one round.
+        DroppedKeys,
     }
 }
 

@@ -203,8 +203,8 @@ fn flags_reach_and_keys_agree() {
         let is_script = spec.name.starts_with("eval") || spec.name.starts_with("fcall");
         // The node asks the shards of these keys, in words of its own.
         let goes_to_one_shard = matches!(spec.reach, Reach::Read | Reach::Write);
-        let is_shared =
-            ["function|", "script|", "flotilla|versions"].map(|it| spec.name.starts_with(it));
+        let is_shared = ["function|", "script|", "flotilla|versions", "ft."]
+            .map(|it| spec.name.starts_with(it));
         assert_eq!(
             spec.is_of_meta(),
             goes_to_one_shard && is_shared.contains(&true),
@@ -216,8 +216,9 @@ fn flags_reach_and_keys_agree() {
         assert_eq!(spec.has(Flag::Write), spec.is_write(), "{}", spec.name);
         let reads = matches!(spec.reach, Reach::Read | Reach::EveryShardRead(_) | Reach::Scan)
             && !spec.is_of_meta();
-        // A script reads no key by itself, and LOLWUT reads nothing.
-        let is_free = is_script || spec.name == "lolwut";
+        // A script or a search reads no key by itself, and LOLWUT reads nothing.
+        let is_search = matches!(spec.route, command::Route::Search(_));
+        let is_free = is_script || is_search || spec.name == "lolwut";
         assert!(is_free || spec.has(Flag::ReadOnly) == reads, "{}", spec.name);
         if spec.combine.is_some() {
             assert_eq!(spec.last_key, -1, "{} is cut by slot to its end", spec.name);

@@ -116,6 +116,8 @@ gates! {
     /// The setting `sentinel-name`.
     SentinelName = 3,
 
+    /// Nodes list the modules for JSON and search.
+    Modules = 4,
     /// A shard refuses to write a key that it does not own.
     OwnedWrites = 4,
     /// JSON documents, also in `RESTORE` and in scripts over several shards.

@@ -8,11 +8,11 @@ use super::{at, code_lines, none, root, rust_files};
 const KV: [&str; 7] = [
     "args hashing internal limits parse rare scope",
     "values",
-    "keyspace documents cache_settings changes feed following moves",
+    "keyspace documents cache_settings changes feed following index_catalog moves",
     "command commands compat entry exclusive execute functions permissions scripts state \
      transactions",
     "session",
-    "cluster eviction machine replay snapshot",
+    "cluster eviction indexes machine replay snapshot",
     "lib",
 ];
 

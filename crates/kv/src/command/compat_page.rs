@@ -1,5 +1,6 @@
 //! `docs/COMPAT.md`, generated from the table.
 
+use super::missing_search::MISSING_OF_SEARCH;
 use super::{Family, Spec, all};
 use std::fmt::Write;
 
@@ -76,6 +77,12 @@ const DIFFERENCES: &[(&str, &str)] = &[
          digit.",
     ),
     (
+        "Search",
+        "[A search](search.md) covers all shards on both ports, and waits until its index is \
+         built. Transactions and scripts refuse all `FT.` commands, and a flush in them leaves \
+         the indexes defined.",
+    ),
+    (
         "Errors of scripts",
         "In an error or a status reply of a script, bytes that are not UTF-8 become U+FFFD.",
     ),
@@ -116,7 +123,8 @@ const MISSING: &str = "Not implemented: `BGREWRITEAOF`, `CLUSTER ADDSLOTS`, \
 
 /// The text after the list of missing commands.
 const MISSING_NOTES: &str = "These commands return an error, but ACL rules may still name them. \
-    `DEBUG` has only the subcommands listed under [Server](#server). Modules are not supported.";
+    `DEBUG` has only the subcommands listed under [Server](#server). No module can be \
+    loaded; JSON and search are built in.";
 
 /// The features of later servers that Flotilla lacks.
 const MISSING_OF_LATER_SERVERS: &str = "\
@@ -146,6 +154,7 @@ const HEADINGS: &[(Family, &str)] = &[
     (Family::Stream, "Streams"),
     (Family::Json, "JSON"),
     (Family::Generic, "Keys"),
+    (Family::Search, "Search"),
     (Family::PubSub, "Pub/Sub"),
     (Family::Transactions, "Transactions"),
     (Family::Scripting, "Scripts"),
@@ -171,6 +180,11 @@ pub fn compat_markdown() -> String {
     line(&mut page, format_args!("\n{PORTS}\n{LIMITS}"));
     line(&mut page, format_args!("## Missing commands\n\n{MISSING}\n\n{MISSING_NOTES}\n"));
     line(&mut page, format_args!("{MISSING_OF_LATER_SERVERS}"));
+    line(&mut page, format_args!("| Redis's search also has | refused here |\n|---|---|"));
+    for (feature, commands) in MISSING_OF_SEARCH {
+        line(&mut page, format_args!("| {feature} | `{}` |", commands.join("`, `")));
+    }
+    page.push('\n');
     for (family, heading) in HEADINGS {
         let listed = all().filter(|spec| spec.family == *family).flat_map(listed);
         let (own, listed): (Vec<&Spec>, Vec<&Spec>) = listed.partition(|spec| spec.is_own());

@@ -129,11 +129,12 @@ pub enum Category {
     Transaction,
     Scripting,
     Json,
+    Search,
 }
 
 impl Category {
     /// All categories, in the order of `ACL CAT`.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Keyspace,
         Self::Read,
         Self::Write,
@@ -156,6 +157,7 @@ impl Category {
         Self::Transaction,
         Self::Scripting,
         Self::Json,
+        Self::Search,
     ];
 
     /// Looks up a category by its [name](Self::name), ignoring case.
@@ -193,6 +195,7 @@ impl Category {
             Self::Transaction => "@transaction",
             Self::Scripting => "@scripting",
             Self::Json => "@json",
+            Self::Search => "@search",
         }
     }
 }
@@ -217,6 +220,7 @@ pub enum Family {
     Connection,
     Server,
     Cluster,
+    Search,
 }
 
 impl Family {
@@ -240,6 +244,7 @@ impl Family {
             Self::Connection => "connection",
             Self::Server => "server",
             Self::Cluster => "cluster",
+            Self::Search => "search",
         }
     }
 }

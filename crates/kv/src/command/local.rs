@@ -24,6 +24,8 @@ pub enum Local {
     Reset,
     Role,
     Save,
+    /// `FT.CONFIG GET` and `SET`.
+    SearchConfig,
     Select,
     Sentinel,
     Shutdown,

@@ -1,5 +1,7 @@
 //! The columns that say where a command runs, and which special treatment the command gets.
 
+use flotilla_search::Verb;
+
 use super::{Local, Merge};
 
 /// The path of a command from the client's node to its reply.
@@ -33,6 +35,24 @@ pub enum Route {
     Unsubscribe(SubscriptionKind),
     /// The node serves a Redis that replicates the cluster.
     Replica(ReplicaVerb),
+    /// The node asks an index in every shard, and merges the parts.
+    Search(Verb),
+}
+
+/// A change of the search indexes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IndexChange {
+    /// `FT.CREATE`.
+    Create,
+    /// `FT.ALTER`.
+    Alter,
+    /// Changes the alias in the first argument; a second argument names the new index.
+    Alias,
+    /// Deletes the index.
+    Drop {
+        /// Whether the keys go too. The command's only option asks for the opposite.
+        deletes_by_default: bool,
+    },
 }
 
 /// A command that a Redis sends to its master.
@@ -118,6 +138,10 @@ pub enum Role {
     LoadScript,
     /// Stores the function library in its last argument.
     LoadLibrary,
+    /// Changes a search index, and needs the right to the keys of that index.
+    Index(IndexChange),
+    /// Between nodes: asks a shard for its part of a search.
+    Search,
     /// Between nodes: carries many single-key commands.
     Pack,
     /// Between nodes: carries a call of a script.

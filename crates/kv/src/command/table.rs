@@ -125,7 +125,7 @@ const fn is_identified_by_ends(name: &[u8]) -> bool {
     is_identified
 }
 
-/// A power of two at least four times the number of commands: most lookups take one probe, and an
+/// A power of two at least three times the number of commands: most lookups take one probe, and an
 /// empty bucket ends every search.
 const BUCKETS: usize = 1024;
 

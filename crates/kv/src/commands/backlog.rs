@@ -63,7 +63,7 @@ pub(super) fn tick(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     Ok(())
 }
 
-/// Adds the users and settings that have changed since the last tick to the stream.
+/// Adds the users, settings and indexes that have changed since the last tick to the stream.
 fn record_settings(call: &mut WriteCall<'_>, poll: &Poll) -> Result<(), Failure> {
     let mut recorded = readers_of(call)?.recorded.unwrap_or_default();
     let feeds = call.state.keyspace.feeds_mut().ok_or(NO_READER)?;
@@ -71,6 +71,7 @@ fn record_settings(call: &mut WriteCall<'_>, poll: &Poll) -> Result<(), Failure>
         for (kind, version) in [
             (DocumentKind::Users.into(), &mut recorded.users),
             (Kind::SETTINGS, &mut recorded.documents),
+            (Kind::INDEXES, &mut recorded.indexes),
         ] {
             if *version != documents.version_of(kind) {
                 *version = documents.version_of(kind);

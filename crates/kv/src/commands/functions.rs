@@ -256,13 +256,14 @@ pub(crate) fn stats(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     Ok(())
 }
 
-/// `FLOTILLA VERSIONS`: the versions of the functions, the scripts and the users, and that of the
-/// settings once they have changed.
+/// `FLOTILLA VERSIONS`: the versions of the functions, the scripts and the users, and those of the
+/// settings and the indexes once they have changed.
 pub(crate) fn versions(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let version = |kind| call.documents.map_or(0, |documents| documents.version(kind));
     let versions = [LIBRARIES, SCRIPTS, DocumentKind::Users].map(|kind| version(kind).to_string());
-    let of_settings = call.documents.map(|it| it.version_of(Kind::SETTINGS)).filter(|it| *it > 0);
-    let versions = versions.into_iter().chain(of_settings.map(|version| version.to_string()));
+    let later = [Kind::SETTINGS, Kind::INDEXES].into_iter();
+    let later = later.filter_map(|kind| Some(call.documents?.version_of(kind)));
+    let versions = versions.into_iter().chain(later.filter(|it| *it > 0).map(|it| it.to_string()));
     encode::simple(out, versions.collect::<Vec<_>>().join(" "));
     Ok(())
 }

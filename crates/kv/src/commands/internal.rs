@@ -7,11 +7,11 @@ use flotilla_resp::encode;
 
 use super::generic::whole;
 use super::transactions::two_phase;
-use super::{NODE, backlog, documents, feeds};
+use super::{NODE, backlog, documents, feeds, search};
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Combine, Cost, Merge, Role, Route, Run, Spec, find};
 use crate::compat::{Names, with_released_fields};
-use crate::execute::{compound, home_call, lending, read_batch};
+use crate::execute::{Failure, compound, home_call, lending, read_batch};
 use crate::internal::Internal;
 use crate::scope::SlotSet;
 
@@ -180,7 +180,31 @@ const fn of_backlog(name: &'static str, route: Route, run: Run) -> Spec {
     with_released_fields(&Spec { name, arity: -2, level: 3, route, run, ..NODE }, &Names::NONE)
 }
 
-static HIDDEN: [Spec; 30] = [
+/// The machine itself answers from its indexes, and only outside the log. By its route, the read
+/// waits for all earlier locks, and is refused after a move of keys.
+const SEARCH: Spec = Spec {
+    name: "flotilla|search",
+    arity: -7,
+    route: Route::EveryShard(Merge::Combine(Combine::Concat)),
+    role: Role::Search,
+    level: 4,
+    cost: Cost::Page,
+    run: Run::Read(|_, _| Err(Failure::NotExecutableHere)),
+    ..NODE
+};
+
+const DROP_INDEXES: Spec = Spec {
+    name: "flotilla|drop_indexes",
+    arity: 2,
+    route: Route::Meta,
+    level: 4,
+    run: Run::Write(search::drop_all),
+    ..NODE
+};
+
+static HIDDEN: [Spec; 32] = [
+    with_released_fields(&SEARCH, &Names::NONE),
+    with_released_fields(&DROP_INDEXES, &Names::NONE),
     of_backlog("flotilla|backlog_open", FEED_OPEN.route, Run::Write(backlog::open)),
     of_backlog("flotilla|backlog_tick", FEED_OPEN.route, Run::Write(backlog::tick)),
     of_backlog("flotilla|reader_get", FEED_OPEN.route, Run::Read(backlog::reader)),

@@ -33,6 +33,7 @@ mod monitoring;
 mod pubsub;
 mod replication;
 mod scripting;
+mod search;
 mod server;
 mod set;
 mod sorted_set;
@@ -46,7 +47,7 @@ use crate::parse::parse_i64;
 use crate::values::Value;
 
 /// The rows of each family, in the order of the documentation.
-pub(crate) static FAMILIES: [&[Spec]; 20] = [
+pub(crate) static FAMILIES: [&[Spec]; 21] = [
     string::table::COMMANDS,
     bitmap::table::COMMANDS,
     hyperloglog::table::COMMANDS,
@@ -58,6 +59,7 @@ pub(crate) static FAMILIES: [&[Spec]; 20] = [
     stream::table::COMMANDS,
     json::table::COMMANDS,
     generic::table::COMMANDS,
+    search::table::COMMANDS,
     transactions::COMMANDS,
     pubsub::COMMANDS,
     scripting::COMMANDS,

@@ -382,7 +382,7 @@ const MODULE_COMMANDS: &[Spec] = &[
         name: "module|list",
         arity: 2,
         tips: &["nondeterministic_output_order"],
-        summary: "Returns an empty list, since Flotilla has no modules.",
+        summary: "Lists the modules of Redis whose commands are built in.",
         since: "4.0.0",
         route: Route::Local(Local::ModuleList),
         ..ADMIN

@@ -34,6 +34,9 @@ impl Change<'_> {
             if let Some(changed) = &mut observers.changed_keys {
                 changed.push(key, ChangeKind::Applied);
             }
+            if let Some(dirty) = &mut observers.dirty_keys {
+                dirty.on_change(self.at, key);
+            }
             if let Some(feeds) = &mut observers.feeds {
                 feeds.touched.push((self.at, hash));
                 self.save_for_copies(hash, key);

@@ -38,10 +38,14 @@ impl Keyspace {
         }
     }
 
-    /// Replaces all keys of a table, without telling the observers.
+    /// Replaces all keys of a table. Of the observers, only the search indexes learn of that.
     pub(super) fn replace_table(&mut self, at: TableId, new: SlotTable) {
         self.change(at, |change| {
             let table = std::mem::replace(change.table, new);
+            if let Some(dirty) = change.observers.and_then(|it| it.dirty_keys.as_mut()) {
+                dirty.on_table_moved(at, &table);
+                dirty.on_table_moved(at, change.table);
+            }
             match change.snapshot_view {
                 Some(snapshot_view) => {
                     snapshot_view.keep_table(change.at, table, change.free_queue);
@@ -68,6 +72,9 @@ impl Keyspace {
         }
         self.touch_all_in(|at| at.database() == database, &[]);
         self.save_for_copies(database);
+        if let Some(dirty) = self.dirty_keys_mut() {
+            dirty.on_flush(database);
+        }
         for number in 0..PAGES {
             let Some(page) = self.slots.page_mut(database, number).take() else { continue };
             match &mut self.snapshot_view {
@@ -111,6 +118,10 @@ impl Keyspace {
         }
         self.swapped_at = self.index;
         self.databases.swap(one.into(), other.into());
+        let of_first = self.databases[0];
+        if let Some(dirty) = self.dirty_keys_mut() {
+            dirty.on_swap(of_first);
+        }
     }
 
     /// Restores the databases' table numbers from a snapshot; `None` if they are no permutation.

@@ -80,6 +80,27 @@ impl Keyspace {
         self.earliest.first().map(|&(at, _)| at)
     }
 
+    /// The table, hash and time of each key that is due after `from_ms` and not after `to_ms`.
+    pub(super) fn due_between(
+        &self,
+        from_ms: u64,
+        to_ms: u64,
+    ) -> impl Iterator<Item = (TableId, u64, u64)> {
+        let due = self.earliest.range(..=(to_ms, TableId::END));
+        due.filter_map(|&(_, at)| Some((at, self.slots.get(at)?))).flat_map(move |(at, table)| {
+            table.due_between(from_ms, to_ms).map(move |(due_ms, hash)| (at, hash, due_ms))
+        })
+    }
+
+    /// The same keys as the lock queue names them, each with its time.
+    pub(crate) fn locks_due_between(
+        &self,
+        from_ms: u64,
+        to_ms: u64,
+    ) -> impl Iterator<Item = (LockedKey, u64)> {
+        self.due_between(from_ms, to_ms).map(|(at, hash, due_ms)| ((at.slot().0, hash), due_ms))
+    }
+
     /// Whether some key expires after `from_ms` and not after `to_ms`.
     pub(crate) fn expires_between(&self, from_ms: u64, to_ms: u64) -> bool {
         let due = self.earliest.range(..=(to_ms, TableId::END));

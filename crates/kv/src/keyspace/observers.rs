@@ -1,11 +1,12 @@
 //! Observers of key changes: watches, blocked clients, keyspace notifications, clients that cache
-//! values, eviction, feeds, and the undo log.
+//! values, eviction, feeds, search indexes, and the undo log.
 
 use std::collections::BTreeSet;
 
 use flotilla_shard::Slot;
 
 use super::changed_keys::ChangedKeys;
+use super::dirty_keys::DirtyKeys;
 use super::feeds::Feeds;
 use super::slots::TableId;
 use super::undo::Undo;
@@ -34,6 +35,8 @@ pub(super) struct Observers {
     /// The uses of keys, on a leader that may evict keys.
     pub(super) usage: Option<Usage>,
     pub(super) feeds: Option<Box<Feeds>>,
+    /// The changed keys, while the replica has search indexes.
+    pub(super) dirty_keys: Option<Box<DirtyKeys>>,
 }
 
 /// A key event, as in Redis's keyspace notifications.
@@ -62,6 +65,12 @@ pub struct AwaitedKey(pub(super) TableId, pub(super) u64);
 
 impl Observers {
     pub(super) fn is_empty(&self) -> bool {
+        self.ignores_strings() && self.dirty_keys.is_none()
+    }
+
+    /// Whether no observer must learn that one string replaces another. No index holds a string.
+    #[inline(never)]
+    pub(super) fn ignores_strings(&self) -> bool {
         !self.tracks_keys()
             && self.changes == AwaitedChanges::default()
             && self.events.is_none()

@@ -405,8 +405,13 @@ impl SlotTable {
 
     /// Whether some item expires after `from_ms` and not after `to_ms`.
     pub(crate) fn expires_between(&self, from_ms: u64, to_ms: u64) -> bool {
-        let range = (from_ms.saturating_add(1), 0)..=(to_ms, u64::MAX);
-        from_ms < to_ms && self.expiries.range(range).next().is_some()
+        self.due_between(from_ms, to_ms).next().is_some()
+    }
+
+    /// The time and the hash of each such key.
+    pub(super) fn due_between(&self, from_ms: u64, to_ms: u64) -> impl Iterator<Item = (u64, u64)> {
+        let later = self.expiries.range((from_ms.saturating_add(1), 0)..);
+        later.copied().take_while(move |(due_ms, _)| *due_ms <= to_ms)
     }
 
     /// Removes one part of the table for freeing, without updating the totals.

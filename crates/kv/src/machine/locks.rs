@@ -56,6 +56,9 @@ impl Machine {
             if spec.role == Role::Mark {
                 return false;
             }
+            if spec.role == Role::Search && self.has_held_key_expired(lock_queue) {
+                return true;
+            }
             for (_, key) in spec.keys(args).into_iter().flatten() {
                 let slot = slot_of(key);
                 let table = keyspace.table(slot, args.database());
@@ -92,6 +95,13 @@ impl Machine {
             let has_script = rest.iter().any(|command| is_script(command.args));
             has_script || locks.whole || keys.iter().any(|key| locks.has(*key))
         })
+    }
+
+    /// Whether any key has expired since a transaction began to hold that key.
+    fn has_held_key_expired(&self, lock_queue: &LockQueue) -> bool {
+        let Some(first_ms) = lock_queue.held().map(|it| it.since_ms).min() else { return false };
+        let mut due = self.state.keyspace.locks_due_between(first_ms, self.clock_ms);
+        due.any(|(key, due_ms)| lock_queue.held_since(key).is_some_and(|(_, ms)| ms < due_ms))
     }
 
     /// The position at the end of the lock queue; `None` if the queue is empty.

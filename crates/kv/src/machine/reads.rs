@@ -4,6 +4,7 @@ use super::batch::scope_of;
 use super::{Expiring, Machine};
 use crate::args::Args;
 use crate::entry::WHOLE_SHARD;
+use crate::indexes::Query;
 use crate::scope::Scope;
 
 /// The outcome of a read.
@@ -63,10 +64,14 @@ impl Machine {
         elements: usize,
         out: &mut Vec<u8>,
     ) -> Option<ReadOutcome> {
-        if slot == WHOLE_SHARD
-            && let Some(outcome) = self.read_keyless(args, generation, out)
-        {
-            return Some(outcome);
+        if slot == WHOLE_SHARD {
+            if let Some(outcome) = self.read_keyless(args, generation, out) {
+                return Some(outcome);
+            }
+            if Query::is_in(args) {
+                out.append(&mut self.try_search(args, elements)?);
+                return Some(ReadOutcome::Done);
+            }
         }
         let Some(scope) = self.read_scope(slot, generation, now_ms) else {
             return Some(ReadOutcome::NotOwner);

@@ -44,6 +44,11 @@ impl Pattern {
         &self.text
     }
 
+    /// Whether the pattern evidently matches all names that begin with `prefix`.
+    pub(crate) fn matches_all_under(&self, prefix: &[u8]) -> bool {
+        matches!(self.form, Form::Prefix) && self.matches(prefix)
+    }
+
     pub(crate) fn matches(&self, name: &[u8]) -> bool {
         match &self.form {
             Form::Name => self.text == name,

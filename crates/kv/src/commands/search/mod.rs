@@ -1,0 +1,168 @@
+//! The commands that change and list the [search indexes](crate::index_catalog) in shard 0.
+//!
+//! The errors without a code are those of Redis's module: libraries compare their whole texts.
+
+pub(super) mod table;
+
+use flotilla_resp::encode;
+use flotilla_search::Definition;
+use flotilla_search::limits::INDEXES_MAX;
+
+use crate::args::Args;
+use crate::documents::{DocumentChange, Documents, Kind};
+use crate::execute::{Failure, ReadCall, WriteCall};
+use crate::index_catalog::{
+    IndexId, NamedIndex, UNKNOWN_ALIASED_INDEX, UNKNOWN_DROPPED_INDEX, UNKNOWN_INDEX,
+    document_of_alias, document_of_index,
+};
+use crate::limits::INDEX_NAME_BYTES_MAX;
+
+/// `FT.CREATE index … SCHEMA …`
+fn create(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let args = call.args();
+    if args.database() != 0 {
+        return Err(Failure::Text(b"Cannot create index on db != 0"));
+    }
+    let name = new_name(args)?;
+    if let Some(documents) = &call.state.documents {
+        if documents.index(name).is_some() {
+            return Err(Failure::Text(b"Index already exists"));
+        }
+        if documents.alias(name).is_some() {
+            return Err(Failure::Text(b"ERR an alias has this name: delete the alias first"));
+        }
+        if documents.indexes().count() >= INDEXES_MAX {
+            let text = format!("ERR a cluster has at most {INDEXES_MAX} indexes: drop one first");
+            return Err(rejected(text));
+        }
+    }
+    let definition = Definition::parse(&options_of(args)).map_err(rejected)?;
+    store(call, name, definition, out)
+}
+
+/// `FT.ALTER index SCHEMA ADD …`
+fn alter(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let index = named_index(call).ok_or(Failure::Text(UNKNOWN_INDEX.as_bytes()))?;
+    let definition = index.definition.alter(&options_of(call.args())).map_err(rejected)?;
+    store(call, &index.name, definition, out)
+}
+
+/// `FT.DROPINDEX index [DD]` and `FT.DROP index [KEEPDOCS]`. The client's node deletes the keys.
+fn drop_index(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let index = named_index(call).ok_or(Failure::Text(UNKNOWN_DROPPED_INDEX.as_bytes()))?;
+    let aliases = call.state.documents.iter().flat_map(|documents| documents.aliases());
+    let own = aliases.filter(|(_, name)| *name == index.name);
+    let mut names: Vec<Vec<u8>> = own.map(|(alias, _)| document_of_alias(alias)).collect();
+    names.push(document_of_index(&index.name));
+    let changes: Vec<_> = names.iter().map(|name| DocumentChange::Delete(name)).collect();
+    change(call, &changes, out)
+}
+
+/// `FLOTILLA drop_indexes`
+pub(super) fn drop_all(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    change(call, &[DocumentChange::Clear], out)
+}
+
+/// `FT.ALIASADD alias index`
+fn add_alias(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    if names_alias(call) {
+        return Err(Failure::Text(b"Alias already exists"));
+    }
+    update_alias(call, out)
+}
+
+/// `FT.ALIASUPDATE alias index`
+fn update_alias(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let alias = new_name(call.args())?;
+    let name = call.arg(2);
+    let is_index = |name| call.state.documents.as_ref().is_some_and(|it| it.index(name).is_some());
+    if !is_index(name) {
+        return Err(Failure::Text(UNKNOWN_ALIASED_INDEX.as_bytes()));
+    }
+    if is_index(alias) {
+        return Err(Failure::Text(b"Alias conflicts with an existing index name"));
+    }
+    change(call, &[DocumentChange::Set(&document_of_alias(alias), name)], out)
+}
+
+/// `FT.ALIASDEL alias`
+fn delete_alias(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    if !names_alias(call) {
+        return Err(Failure::Text(b"Alias does not exist"));
+    }
+    let document = document_of_alias(call.arg(1));
+    change(call, &[DocumentChange::Delete(&document)], out)
+}
+
+/// `FT._LIST`
+fn list(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let indexes = || call.documents.into_iter().flat_map(Documents::indexes);
+    encode::set_header(out, indexes().count());
+    for (name, _) in indexes() {
+        encode::bulk(out, name);
+    }
+    Ok(())
+}
+
+/// Stores a definition under a new number.
+fn store(
+    call: &mut WriteCall<'_>,
+    name: &[u8],
+    definition: Definition,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let version = call.state.documents.as_ref().map_or(0, |it| it.indexes_version());
+    let index = NamedIndex { name: name.to_vec(), id: IndexId(version + 1), definition };
+    change(call, &[DocumentChange::Set(&document_of_index(name), &index.encode())], out)
+}
+
+fn change(
+    call: &mut WriteCall<'_>,
+    changes: &[DocumentChange<'_>],
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let documents = call.state.documents.get_or_insert_default();
+    documents.change(Kind::INDEXES, changes).map_err(rejected)?;
+    encode::ok(out);
+    Ok(())
+}
+
+/// The index whose name or alias is the first argument.
+fn named_index(call: &WriteCall<'_>) -> Option<NamedIndex> {
+    let documents = call.state.documents.as_ref()?;
+    let name = call.arg(1);
+    documents.index(name).or_else(|| documents.index(documents.alias(name)?))
+}
+
+/// Whether the first argument is an alias.
+fn names_alias(call: &WriteCall<'_>) -> bool {
+    call.state.documents.as_ref().is_some_and(|it| it.alias(call.arg(1)).is_some())
+}
+
+/// The first argument, as the name of a new index or alias.
+fn new_name(args: Args<'_>) -> Result<&[u8], Failure> {
+    let name = args.get(1).unwrap_or_default();
+    if name.len() > INDEX_NAME_BYTES_MAX {
+        let most = INDEX_NAME_BYTES_MAX;
+        return Err(rejected(format!("ERR the name of an index has at most {most} bytes")));
+    }
+    Ok(name)
+}
+
+/// The arguments after the index's name.
+fn options_of(args: Args<'_>) -> Vec<&[u8]> {
+    args.iter().skip(2).collect()
+}
+
+/// The error for any option of a drop but this one. redis-py sends an empty word for no option.
+fn unknown_option(args: Args<'_>, option: &str) -> Option<Vec<u8>> {
+    match options_of(args)[..] {
+        [] | [b""] => None,
+        [word] if word.eq_ignore_ascii_case(option.as_bytes()) => None,
+        _ => Some(format!("ERR syntax error: the only option is {option}").into_bytes()),
+    }
+}
+
+fn rejected(error: impl std::fmt::Display) -> Failure {
+    Failure::Rejected(error.to_string().into_bytes())
+}

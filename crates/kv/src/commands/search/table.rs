@@ -1,0 +1,196 @@
+//! The rows of the search commands.
+
+use flotilla_search::Verb;
+
+use super::{
+    add_alias, alter, create, delete_alias, drop_index, list, unknown_option, update_alias,
+};
+use crate::command::{Category, Family, Flag, IndexChange, Local, Role, Route, Run, Spec};
+use crate::commands::NODE;
+
+/// No entry may depend on a replica's index, so no script may call a command of this family.
+const READ: Spec = Spec {
+    flag_list: &[Flag::ReadOnly, Flag::NoScript],
+    categories: &[Category::Read, Category::Search, Category::Slow],
+    family: Family::Search,
+    level: 4,
+    since: "1.0.0",
+    ..NODE
+};
+
+const CHANGE: Spec = Spec {
+    flag_list: &[Flag::Write, Flag::NoScript],
+    categories: &[Category::Write, Category::Search, Category::Slow],
+    route: Route::Meta,
+    ..READ
+};
+
+const DROP: Spec = Spec {
+    arity: -2,
+    categories: &[Category::Write, Category::Search, Category::Slow, Category::Dangerous],
+    complexity: "O(1), or O(N) in the number of deleted keys",
+    difference: "Deletes the keys in several steps, and the index last.",
+    run: Run::Write(drop_index),
+    ..CHANGE
+};
+
+const SET_ALIAS: Spec =
+    Spec { arity: 3, role: Role::Index(IndexChange::Alias), syntax: "alias index", ..CHANGE };
+
+const SOME_OPTIONS: &str = "Refuses [some options](search.md) by name.";
+
+const CONFIG: Spec =
+    Spec { flag_list: &[Flag::NoScript], categories: &[Category::Search, Category::Slow], ..READ };
+
+const CONFIG_SUBCOMMANDS: &[Spec] = &[
+    Spec {
+        name: "ft.config|get",
+        arity: 3,
+        summary: "Returns the settings of search.",
+        syntax: "option",
+        difference: "Has six settings, whose values are fixed.",
+        route: Route::Local(Local::SearchConfig),
+        ..CONFIG
+    },
+    Spec {
+        name: "ft.config|help",
+        arity: -2,
+        summary: "Lists the subcommands.",
+        route: Route::Local(Local::Help),
+        ..CONFIG
+    },
+    Spec {
+        name: "ft.config|set",
+        arity: 4,
+        summary: "Confirms that a setting of search has this value.",
+        syntax: "option value",
+        difference: "Has six settings, whose values are fixed.",
+        route: Route::Local(Local::SearchConfig),
+        ..CONFIG
+    },
+];
+
+pub(crate) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "ft._list",
+        summary: "Returns the names of all indexes.",
+        since: "2.0.0",
+        complexity: "O(N) in the number of indexes",
+        flag_list: &[Flag::NoScript],
+        route: Route::Meta,
+        run: Run::Read(list),
+        ..READ
+    },
+    Spec {
+        name: "ft.aggregate",
+        arity: -3,
+        summary: "Groups, sorts and transforms the documents that match a query.",
+        syntax: "index query [LOAD count field [field ...]] [GROUPBY count property \
+                 [property ...] [REDUCE function count [argument ...] [AS name]]] \
+                 [APPLY expression AS name] [FILTER expression] \
+                 [SORTBY count property [property ...]] [LIMIT offset count] \
+                 [PARAMS count name value [name value ...]] [DIALECT dialect]",
+        since: "1.1.0",
+        complexity: "O(N) in the number of matches",
+        difference: SOME_OPTIONS,
+        route: Route::Search(Verb::Aggregate),
+        ..READ
+    },
+    Spec {
+        name: "ft.aliasadd",
+        summary: "Gives an index another name.",
+        run: Run::Write(add_alias),
+        ..SET_ALIAS
+    },
+    Spec {
+        name: "ft.aliasdel",
+        arity: 2,
+        summary: "Deletes an alias.",
+        syntax: "alias",
+        run: Run::Write(delete_alias),
+        ..SET_ALIAS
+    },
+    Spec {
+        name: "ft.aliasupdate",
+        summary: "Creates an alias, or points it to another index.",
+        run: Run::Write(update_alias),
+        ..SET_ALIAS
+    },
+    Spec {
+        name: "ft.alter",
+        arity: -6,
+        role: Role::Index(IndexChange::Alter),
+        summary: "Adds fields to an index.",
+        syntax: "index SCHEMA ADD field [AS name] TEXT|TAG|NUMERIC|GEO|VECTOR [option ...]",
+        complexity: "O(N) in the number of keys, in the background",
+        difference: "Builds the index anew; searches wait for that.",
+        run: Run::Write(alter),
+        ..CHANGE
+    },
+    Spec {
+        name: "ft.config",
+        arity: -2,
+        summary: "A container for the settings of search.",
+        subcommands: CONFIG_SUBCOMMANDS,
+        ..CONFIG
+    },
+    Spec {
+        name: "ft.create",
+        arity: -5,
+        role: Role::Index(IndexChange::Create),
+        summary: "Creates an index of the hashes or JSON documents under some prefixes.",
+        syntax: "index [ON HASH|JSON] [PREFIX count prefix [prefix ...]] SCHEMA field [AS name] \
+                 TEXT|TAG|NUMERIC|GEO|VECTOR [option ...]",
+        complexity: "O(N) in the number of keys, in the background",
+        difference: SOME_OPTIONS,
+        run: Run::Write(create),
+        ..CHANGE
+    },
+    Spec {
+        name: "ft.drop",
+        role: Role::Index(IndexChange::Drop { deletes_by_default: true }),
+        summary: "Deletes an index, and by default its keys.",
+        syntax: "index [KEEPDOCS]",
+        argument_error: Some(|args| unknown_option(args, "KEEPDOCS")),
+        ..DROP
+    },
+    Spec {
+        name: "ft.dropindex",
+        role: Role::Index(IndexChange::Drop { deletes_by_default: false }),
+        summary: "Deletes an index, and with DD its keys.",
+        syntax: "index [DD]",
+        since: "2.0.0",
+        argument_error: Some(|args| unknown_option(args, "DD")),
+        ..DROP
+    },
+    Spec {
+        name: "ft.info",
+        arity: 2,
+        summary: "Returns the definition and the size of an index.",
+        syntax: "index",
+        tips: &["nondeterministic_output"],
+        route: Route::Search(Verb::Info),
+        ..READ
+    },
+    Spec {
+        name: "ft.search",
+        arity: -3,
+        summary: "Returns the documents that match a query.",
+        syntax: "index query [NOCONTENT] [VERBATIM] [WITHSCORES] [RETURN count field [field ...]] \
+                 [SORTBY field [ASC|DESC]] [LIMIT offset count] \
+                 [PARAMS count name value [name value ...]] [DIALECT dialect]",
+        complexity: "O(N) in the number of matches",
+        difference: SOME_OPTIONS,
+        route: Route::Search(Verb::Search),
+        ..READ
+    },
+    Spec {
+        name: "ft.tagvals",
+        arity: 3,
+        summary: "Returns the distinct values of a tag field.",
+        syntax: "index field",
+        complexity: "O(N) in the number of values",
+        route: Route::Search(Verb::TagValues),
+        ..READ
+    },
+];

@@ -1,0 +1,170 @@
+//! The definitions and aliases of the cluster's search indexes (P39).
+//!
+//! Shard 0 stores both as [documents](crate::documents) of one kind:
+//!
+//! | document | name | bytes |
+//! |---|---|---|
+//! | index | `i`, the index's name | its number in 8 bytes, little-endian; the definition's words |
+//! | alias | `a`, the alias | the index's name |
+//!
+//! An index's number is the kind's version after its `FT.CREATE` or `FT.ALTER`. So no number is
+//! used twice, and a replica never takes an index for its namesake.
+
+use std::collections::BTreeMap;
+
+use flotilla_search::Definition;
+
+use crate::args::{Args, ArgsBuf};
+use crate::documents::{Documents, Kind};
+
+/// The kind's name, which also begins its item in the stream of changes.
+pub const KIND_NAME: &str = "indexes";
+
+const INDEX: &[u8] = b"i";
+const ALIAS: &[u8] = b"a";
+
+/// The error for an unknown index. Libraries compare the whole text, so it has no code.
+pub const UNKNOWN_INDEX: &str = "Unknown index name";
+/// The same for a drop.
+pub const UNKNOWN_DROPPED_INDEX: &str = "Unknown Index name";
+/// The same for the target of an alias.
+pub const UNKNOWN_ALIASED_INDEX: &str = "Unknown index name (or name is an alias itself)";
+
+/// The number of one definition of an index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct IndexId(pub u64);
+
+/// An index of the cluster.
+#[derive(Clone, Debug)]
+pub struct NamedIndex {
+    /// The name in `FT.CREATE`.
+    pub name: Vec<u8>,
+    /// The number of the definition.
+    pub id: IndexId,
+    /// The keys and fields.
+    pub definition: Definition,
+}
+
+/// The parsed indexes and aliases of one version.
+#[derive(Clone, Debug, Default)]
+pub struct Catalog {
+    version: u64,
+    indexes: BTreeMap<Vec<u8>, NamedIndex>,
+    /// The name of each alias's index.
+    aliases: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+impl Catalog {
+    /// Takes over the indexes of these documents, if those are newer. Returns whether so.
+    pub fn update(&mut self, documents: &Documents) -> bool {
+        let version = documents.indexes_version();
+        if version <= self.version {
+            return false;
+        }
+        let mut earlier = std::mem::take(&mut self.indexes);
+        for (name, bytes) in documents.indexes() {
+            let known = earlier.remove(name).filter(|index| Some(index.id) == id_in(bytes));
+            if let Some(index) = known.or_else(|| NamedIndex::decode(name, bytes)) {
+                self.indexes.insert(name.to_vec(), index);
+            }
+        }
+        let aliases = documents.aliases();
+        self.aliases = aliases.map(|(alias, name)| (alias.to_vec(), name.to_vec())).collect();
+        self.version = version;
+        true
+    }
+
+    /// The number of changes to indexes and aliases so far.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Whether the cluster has no index.
+    pub fn is_empty(&self) -> bool {
+        self.indexes.is_empty()
+    }
+
+    /// The index with this name, or else with this alias.
+    pub fn find(&self, name: &[u8]) -> Option<&NamedIndex> {
+        self.indexes.get(name).or_else(|| self.find_by_alias(name))
+    }
+
+    /// The index with this alias.
+    pub fn find_by_alias(&self, alias: &[u8]) -> Option<&NamedIndex> {
+        self.indexes.get(self.aliases.get(alias)?)
+    }
+
+    /// The indexes, by name.
+    pub fn indexes(&self) -> impl Iterator<Item = &NamedIndex> {
+        self.indexes.values()
+    }
+
+    /// Each alias, with the name of its index.
+    pub fn aliases(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.aliases.iter().map(|(alias, name)| (&alias[..], &name[..]))
+    }
+}
+
+impl NamedIndex {
+    fn decode(name: &[u8], bytes: &[u8]) -> Option<Self> {
+        let id = id_in(bytes)?;
+        let words: Vec<&[u8]> = Args::parse(&bytes[size_of::<u64>()..]).ok()?.iter().collect();
+        Some(Self { name: name.to_vec(), id, definition: Definition::parse(&words).ok()? })
+    }
+
+    /// The bytes of the index's document.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut words = ArgsBuf::new();
+        for word in self.definition.words() {
+            words.push(&word);
+        }
+        [&self.id.0.to_le_bytes(), words.as_args().bytes()].concat()
+    }
+}
+
+impl Documents {
+    /// The number of changes to indexes and aliases so far.
+    #[doc(hidden)]
+    pub fn indexes_version(&self) -> u64 {
+        self.version_of(Kind::INDEXES)
+    }
+
+    /// The name and the stored bytes of each index.
+    pub(crate) fn indexes(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.tagged(INDEX)
+    }
+
+    /// Each alias, with the name of its index.
+    pub(crate) fn aliases(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.tagged(ALIAS)
+    }
+
+    /// The index with this name.
+    pub(crate) fn index(&self, name: &[u8]) -> Option<NamedIndex> {
+        NamedIndex::decode(name, self.bytes_of(Kind::INDEXES, &document_of_index(name))?)
+    }
+
+    /// The name of an alias's index.
+    pub(crate) fn alias(&self, alias: &[u8]) -> Option<&[u8]> {
+        self.bytes_of(Kind::INDEXES, &document_of_alias(alias))
+    }
+
+    fn tagged(&self, tag: &'static [u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let all = self.iter_of(Kind::INDEXES);
+        all.filter_map(move |(name, bytes)| Some((name.strip_prefix(tag)?, bytes)))
+    }
+}
+
+/// The name of an index's document.
+pub(crate) fn document_of_index(name: &[u8]) -> Vec<u8> {
+    [INDEX, name].concat()
+}
+
+/// The name of an alias's document.
+pub(crate) fn document_of_alias(alias: &[u8]) -> Vec<u8> {
+    [ALIAS, alias].concat()
+}
+
+fn id_in(bytes: &[u8]) -> Option<IndexId> {
+    Some(IndexId(u64::from_le_bytes(*bytes.first_chunk()?)))
+}

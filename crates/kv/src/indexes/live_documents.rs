@@ -1,0 +1,130 @@
+//! Shows the hashes and JSON documents of database 0 to an index, without all that has expired.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use flotilla_search::{Document, Documents, Index};
+use flotilla_shard::slot_of;
+
+use super::WORK_PER_ELEMENT;
+use crate::keyspace::{Entry, Keyspace};
+use crate::values::hash::each_expiry;
+use crate::values::{Element, Hash, Kind, json};
+
+/// The work of indexing one byte of text, which is the most expensive type of field.
+const INDEXING_WORK_PER_BYTE: u64 = 30;
+
+/// The keys of database 0 at one time of the shard's clock.
+pub(super) struct LiveDocuments<'a> {
+    pub(super) keyspace: &'a Keyspace,
+    now_ms: u64,
+    /// The bytes that a search may still read; `None` once the search has asked for more.
+    bytes_left: Cell<Option<u64>>,
+}
+
+/// The value of one key.
+pub(super) struct LiveValue<'a> {
+    keyspace: &'a Keyspace,
+    now_ms: u64,
+    key: &'a [u8],
+    /// `None` if the key is absent, or has a type that no index holds.
+    entry: Option<Entry<'a>>,
+}
+
+impl<'a> LiveDocuments<'a> {
+    pub(super) fn new(keyspace: &'a Keyspace, now_ms: u64) -> Self {
+        Self { keyspace, now_ms, bytes_left: Cell::new(Some(u64::MAX)) }
+    }
+
+    /// Hides all further keys once a search has read this many bytes.
+    pub(super) fn limited_to(self, bytes: u64) -> Self {
+        Self { bytes_left: Cell::new(Some(bytes)), ..self }
+    }
+
+    /// Whether keys were hidden, so that the search's result is worthless.
+    pub(super) fn has_hidden_keys(&self) -> bool {
+        self.bytes_left.get().is_none()
+    }
+
+    pub(super) fn value_of(&self, key: &'a [u8]) -> LiveValue<'a> {
+        let Self { keyspace, now_ms, .. } = *self;
+        let entry = keyspace.find(keyspace.table(slot_of(key), 0), key, now_ms).filter(|entry| {
+            matches!(entry.value.kind(), Some(Kind::Hash | Kind::ExpiringHash | Kind::Json))
+        });
+        LiveValue { keyspace, now_ms, key, entry }
+    }
+}
+
+impl Documents for LiveDocuments<'_> {
+    fn read(&self, key: &[u8], visit: &mut dyn FnMut(Document<'_>)) {
+        let value = self.value_of(key);
+        self.bytes_left.update(|left| left?.checked_sub(value.bytes()));
+        if !self.has_hidden_keys() {
+            value.with_document(|document| document.map(visit));
+        }
+    }
+}
+
+impl LiveValue<'_> {
+    /// The most work that one index takes for the value.
+    pub(super) fn indexing_work(&self) -> u64 {
+        self.bytes() * INDEXING_WORK_PER_BYTE
+    }
+
+    /// Replaces the key's document in those indexes that cover the key. Returns the work.
+    pub(super) fn put_into<'i>(
+        &self,
+        indexes: impl IntoIterator<Item = &'i mut Index>,
+        hidden_expiries: &mut BTreeMap<Vec<u8>, u64>,
+    ) -> u64 {
+        // A build reads for one index, so the others may still need an earlier time.
+        if let Some(due_ms) = self.hidden_expiry_ms() {
+            let known_ms = hidden_expiries.entry(self.key.to_vec()).or_insert(due_ms);
+            *known_ms = due_ms.min(*known_ms);
+        }
+        self.with_document(|document| {
+            let mut work = self.bytes();
+            for index in indexes {
+                work += WORK_PER_ELEMENT;
+                work += match document {
+                    _ if !index.definition().covers(self.key) => 0,
+                    Some(document) => index.put(self.key, document),
+                    None => index.remove(self.key),
+                };
+            }
+            work
+        })
+    }
+
+    fn with_document<R>(&self, visit: impl FnOnce(Option<Document<'_>>) -> R) -> R {
+        let Some(Entry { value, .. }) = self.entry else { return visit(None) };
+        let Some(hash) = Hash::of(self.keyspace.hasher(), value, self.now_ms) else {
+            return visit(json::json_of(value).map(|root| Document::Json(root.text())));
+        };
+        // A hash stores a decimal number as an integer, whose text needs a buffer.
+        let mut buffers = vec![[[0; 20]; 2]; hash.len()];
+        let mut fields = Vec::with_capacity(hash.len());
+        for ([name, text], [for_name, for_text]) in hash.entries().zip(&mut buffers) {
+            fields.push((Element::text(name, for_name), Element::text(text, for_text)));
+        }
+        visit(Some(Document::Hash(&fields)))
+    }
+
+    /// The next expiry of the key or a field, if a field has expired and is not yet purged.
+    fn hidden_expiry_ms(&self) -> Option<u64> {
+        let entry = self.entry?;
+        if entry.due_ms()? > self.now_ms {
+            return None;
+        }
+        let mut of_field = None;
+        each_expiry(entry.value, &mut |at_ms, _| {
+            of_field = (at_ms > self.now_ms).then_some(at_ms);
+            of_field.is_none()
+        });
+        of_field.into_iter().chain(entry.expires_at_ms).min()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.entry.map_or(0, |entry| entry.value.bytes())
+    }
+}
