@@ -105,6 +105,7 @@ impl Node {
             shards.apply_budget = APPLIED_PER_TURN;
             shards.watch_loading(cx, now);
             shards.watch_clocks(cx, now);
+            shards.update_indexes(cx);
             self.clients.resume_reads(&mut self.cx, &mut self.shards);
             self.run_passes(now);
             let Self { cx, shards, cluster, clients } = self;

@@ -9,10 +9,12 @@ use flotilla_lua::Interrupt;
 use flotilla_shard::ShardId;
 
 use crate::clients::connection::Conversion;
+use crate::clients::search::MergeJob;
 use crate::coordinator::ComputationJob;
 use crate::event::{ConnId, Now};
 use crate::node::Node;
 use crate::shards::offload::TableJob;
+use crate::shards::searches::ScanJob;
 
 /// Work that may take long. The driver calls [`Job::run`] on any thread, and then returns the job
 /// through [`Node::finish_job`].
@@ -25,6 +27,8 @@ enum Work {
     Load(ShardId, Box<DetachedPart>),
     Computation(Box<ComputationJob>),
     Conversion(ConnId, Conversion),
+    Scan(Box<ScanJob>),
+    Merge(Box<MergeJob>),
 }
 
 impl Job {
@@ -35,12 +39,20 @@ impl Job {
             Work::Load(_, part) => part.build(),
             Work::Computation(job) => job.run(),
             Work::Conversion(_, job) => job.run(),
+            Work::Scan(job) => job.run(),
+            Work::Merge(job) => job.run(),
         }
     }
 
     /// Whether the job may run until a client kills it. Other jobs should not wait for such a job.
     pub fn is_killable(&self) -> bool {
         self.interrupt().is_some()
+    }
+
+    /// Whether only one search waits for the job. A job for which a whole shard waits should not
+    /// queue behind such a job.
+    pub fn is_of_search(&self) -> bool {
+        matches!(self.0, Work::Scan(_) | Work::Merge(_))
     }
 
     /// Whether the job's script was told to stop.
@@ -52,7 +64,7 @@ impl Job {
         match &self.0 {
             Work::Table(job) => job.interrupt(),
             Work::Computation(job) => job.interrupt(),
-            Work::Load(..) | Work::Conversion(..) => None,
+            Work::Load(..) | Work::Conversion(..) | Work::Scan(_) | Work::Merge(_) => None,
         }
     }
 }
@@ -68,6 +80,12 @@ impl Node {
         if let Some((shard, part)) = shards.loading.detached.pop() {
             return Some(Job(Work::Load(shard, part.into())));
         }
+        if let Some(scan) = shards.scans.due.pop_front() {
+            return Some(Job(Work::Scan(scan)));
+        }
+        if let Some(merge) = clients.take_merge_job() {
+            return Some(Job(Work::Merge(merge)));
+        }
         let table = shards.take_job().map(Work::Table);
         table.or_else(|| clients.take_computation_job().map(Work::Computation)).map(Job)
     }
@@ -80,6 +98,8 @@ impl Node {
             Work::Table(job) => shards.finish_job(cx, *job, now),
             Work::Load(shard, part) => shards.attach_part(cx, shard, *part, now),
             Work::Computation(job) => clients.finish_computation_job(cx, *job),
+            Work::Scan(job) => shards.finish_scan(*job),
+            Work::Merge(job) => clients.finish_merge_job(cx, *job),
             Work::Conversion(conn, job) => clients.connections_mut().finish_conversion(conn, job),
         }
         cx.expect_long_turns(shards.replies.bytes.len(), now.time);

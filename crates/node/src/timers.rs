@@ -14,6 +14,7 @@ impl Node {
         }
         let replicas = shards.replicas.summary();
         let work = if shards.freeing
+            || shards.indexing.has_work
             || cx.grace_period.has_skipped_turn
             || self.has_work()
             || replicas.has_backlog

@@ -78,6 +78,8 @@ pub(crate) struct Lane {
     executor: Executor,
     disk_probe: Worker<(), ()>,
     script_executor: Executor,
+    /// Runs the jobs for which only one search waits.
+    search_executor: Executor,
     backups: LaneEnd,
     shared: Arc<SharedState>,
     console: Console,
@@ -136,6 +138,8 @@ pub(crate) struct Parts {
     pub(crate) disk_probe: Worker<(), ()>,
     /// The thread for scripts that may run until a client kills them.
     pub(crate) script_executor: Executor,
+    /// Runs the jobs for which only one search waits.
+    pub(crate) search_executor: Executor,
     /// The backup requests from the HTTP port.
     pub(crate) backups: LaneEnd,
     /// The state shared with other threads.
@@ -170,6 +174,7 @@ impl Lane {
             executor,
             disk_probe,
             script_executor,
+            search_executor,
             backups,
             shared,
             space,
@@ -192,6 +197,7 @@ impl Lane {
             executor,
             disk_probe,
             script_executor,
+            search_executor,
             backups,
             shared,
             outputs: Vec::new(),
@@ -244,7 +250,7 @@ impl Lane {
         self.shared.count_turn();
         let now = self.clock.now();
         self.collect_file_results(now)?;
-        for executor in [&mut self.executor, &mut self.script_executor] {
+        for executor in [&mut self.executor, &mut self.script_executor, &mut self.search_executor] {
             while let Some(job) = executor.take()? {
                 self.node.finish_job(now, job);
             }
@@ -353,8 +359,13 @@ impl Lane {
             self.outputs = outputs;
             carried_out?;
             while let Some(job) = self.node.take_job() {
-                let executor =
-                    if job.is_killable() { &self.script_executor } else { &self.executor };
+                let executor = if job.is_killable() {
+                    &self.script_executor
+                } else if job.is_of_search() {
+                    &self.search_executor
+                } else {
+                    &self.executor
+                };
                 executor.enqueue(job)?;
             }
             self.network.flush_peers();

@@ -124,6 +124,7 @@ pub(crate) fn run_node(
     };
     let executor = Worker::start("job thread", network.waker(), run)?;
     let script_executor = Worker::start("script thread", network.waker(), run)?;
+    let search_executor = Worker::start("search thread", network.waker(), run)?;
     let disk_probe = crate::probe::start_thread(&config.data, network.waker())?;
     let frames = Frames::new(log, disk.another(), probe.sync_micros, network.waker())?;
 
@@ -154,6 +155,7 @@ pub(crate) fn run_node(
         executor,
         disk_probe,
         script_executor,
+        search_executor,
         backups,
         shared,
         space,

@@ -97,6 +97,7 @@ impl Plan {
         match Setting::find(name) {
             _ if name == "user" => return self.add_user(directive),
             _ if name == "rename-command" => return self.add_rename(directive),
+            _ if name == "loadmodule" && is_built_in(directive) => {}
             _ if name == "requirepass" => {}
             Some(setting) if setting.is_changeable() => return self.change(setting, directive),
             Some(Setting { scope: SettingScope::Start, .. }) => {}
@@ -452,6 +453,13 @@ fn is_rewritten(directive: &Directive) -> bool {
     let Ok(name) = define_user(&mut users, directive) else { return false };
     let rules = directive.words[1..].join(&b' ');
     directive.line.is_some() && users.find(&name).is_some_and(|user| user.rules() == rules)
+}
+
+/// Whether a `loadmodule` names a module for JSON or search, without any setting for that module.
+fn is_built_in(directive: &Directive) -> bool {
+    let files = ["rejson.so", "librejson.so", "libjson.so", "redisearch.so", "libsearch.so"];
+    let path = directive.value().unwrap_or_default();
+    path.rsplit('/').next().is_some_and(|file| files.contains(&file))
 }
 
 /// Checks that a flag of `serve` has swallowed no word. A list may have spaces after its commas.

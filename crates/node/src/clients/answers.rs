@@ -3,6 +3,7 @@
 use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
+use crate::clients::indexes::drops_indexes;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::log_line::{LogLine, LogTopic};
@@ -287,6 +288,9 @@ impl Clients {
         {
             return self.connections.replan(conn, place, command);
         }
+        if self.searches.has_indexes && drops_indexes(command.as_ref(), reply) {
+            return self.drop_indexes(cx, conn, place);
+        }
         caller.end_document_change();
         caller.client.resolve_session_change(place, reply);
         if self.stats.timing.note(caller.fill(place, reply))
@@ -329,6 +333,10 @@ impl Clients {
             ReplyTo::Script { run, part, .. } => {
                 self.drive_scripts(cx, shards, |it, env| it.on_reply(env, run, part, reply));
             }
+            ReplyTo::Search { conn } => {
+                self.drive_search(cx, shards, conn, |it, env| it.on_reply(env, shard, reply));
+            }
+            ReplyTo::Flush { conn, place } => self.on_indexes_dropped(cx, conn, place, reply),
             ReplyTo::Documents { number, purpose } => {
                 let reply = ShardReply::parse(shard, reply);
                 self.documents.on_reply(cx, &mut self.connections, number, purpose, reply);

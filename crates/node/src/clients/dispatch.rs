@@ -22,7 +22,7 @@
 //! | blocked on a key | on arrival, and when the user changes | before it blocks |
 
 use flotilla_kv::args::Args;
-use flotilla_kv::command::{AclVerb, ConfigVerb, Local, Role, Route, ScriptVerb, Spec};
+use flotilla_kv::command::{AclVerb, ConfigVerb, Family, Local, Role, Route, ScriptVerb, Spec};
 use flotilla_kv::following::READ_ONLY;
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, slot_of};
@@ -189,6 +189,10 @@ impl Clients {
             return Start::Wait(Wait::Replies);
         }
         match spec.route {
+            Route::Search(verb) => self.start_search(cx, shards, conn, spec, verb),
+            Route::Meta if let Role::Index(change) = spec.role => {
+                self.start_index_change(cx, shards, conn, spec, change)
+            }
             Route::Meta | Route::EveryShard(_) if audit::is_administrative(spec) => {
                 let line = audit::requested(client, spec, client.args());
                 let start = self.start_in_shards(cx, shards, conn, spec, now);
@@ -423,6 +427,8 @@ fn runs_alone(spec: &Spec) -> bool {
         // A message must not overtake the reply to `SUBSCRIBE`, nor the earlier writes of its
         // publisher.
         Route::Publish(_) | Route::Subscribe(_) | Route::Unsubscribe(_) => true,
+        // A search has several rounds, and an earlier flush drops the indexes in its last step.
+        _ if spec.family == Family::Search => true,
         // These commands reply only when the whole cluster knows the change, or they must see the
         // outcome of the earlier commands.
         Route::Local(command) => matches!(

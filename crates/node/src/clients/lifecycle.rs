@@ -105,6 +105,7 @@ impl Clients {
             }
             self.requests.unwatch(cx, &caller.client.watch.end().checks(cx));
             self.tracking.set_mode(cx, shards, &mut caller.client, None);
+            self.searches.end(conn);
             self.sentinel.on_closed(conn);
             self.redis_replicas.on_closed(cx, &mut self.requests, conn);
             self.pubsub.on_closed(conn, caller.subscriptions);

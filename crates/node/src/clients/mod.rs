@@ -30,6 +30,7 @@ mod dispatch;
 pub(crate) mod documents;
 mod eval;
 mod exec;
+mod indexes;
 mod invalidations;
 mod lifecycle;
 mod local;
@@ -45,6 +46,7 @@ mod replication;
 mod rights;
 mod saves;
 mod scripts;
+pub(crate) mod search;
 pub(crate) mod sentinel;
 pub(crate) mod settings;
 pub(crate) mod stats;
@@ -72,6 +74,7 @@ use crate::clients::documents::DocumentState;
 use crate::clients::pubsub::PubSub;
 use crate::clients::redis_replicas::RedisReplicas;
 use crate::clients::scripts::{Kills, Scripts};
+use crate::clients::search::Searches;
 use crate::clients::sentinel::Sentinel;
 use crate::clients::settings::Settings;
 use crate::clients::stats::Stats;
@@ -99,6 +102,7 @@ pub(crate) struct Clients {
     sentinel: Sentinel,
     redis_replicas: RedisReplicas,
     scripts: Scripts,
+    searches: Searches,
     kills: Kills,
     busy_meter: BusyMeter,
     sharding: ShardingState,
@@ -128,6 +132,7 @@ impl Clients {
             sentinel: Sentinel::default(),
             redis_replicas: RedisReplicas::new(),
             scripts: Scripts::default(),
+            searches: Searches::default(),
             kills: Kills::default(),
             busy_meter: BusyMeter::default(),
             sharding: ShardingState::default(),

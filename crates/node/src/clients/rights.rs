@@ -80,6 +80,8 @@ impl Clients {
         now: Time,
     ) {
         if self.documents.is_behind_replica(shards) {
+            shards.follow_catalog(cx);
+            self.searches.has_indexes = !shards.indexing.catalog.is_empty();
             self.scripts.refresh(shards);
             self.apply_users(cx, shards, cluster);
             self.apply_reservation(cx, shards);

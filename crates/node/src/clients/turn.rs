@@ -117,6 +117,7 @@ impl Clients {
             .min(self.coordinator.next_recovery_at(shards))
             .min(self.busy_meter.deadline())
             .min(self.kills.deadline(cx))
+            .min(self.searches.deadline())
             .min(self.blocked.deadline())
             .min(self.pubsub.deadline(cx, self.documents.may_deliver_messages()))
             .min(self.connections.deadline())
@@ -142,6 +143,7 @@ impl Clients {
             self.advance_sharding(cx, shards, cluster);
         }
         self.run_coordinator_timers(cx, shards, now);
+        self.resume_searches(cx, shards, now);
         self.expire_blocked(cx, shards, now.time);
         self.serve_redis_replicas(cx, shards, now.time);
         self.close_timed_out(cx, shards, now.time);

@@ -15,6 +15,10 @@ pub(crate) enum ReplyTo {
     Blocked { number: u64, request: BlockedRequest },
     /// The part with this index of a run of a client's scripts in their shard.
     Script { conn: ConnId, run: u64, part: usize },
+    /// The present round of a client's search.
+    Search { conn: ConnId },
+    /// The drop of all indexes, which ends the client's flush at this place of its reply queue.
+    Flush { conn: ConnId, place: u64 },
     /// The read with this number of the version of users, functions and scripts.
     Documents { number: u64, purpose: VersionRead },
     /// The change of users with this number.
@@ -119,9 +123,11 @@ impl ReplyTo {
     #[inline]
     pub(crate) fn sender(self) -> u8 {
         let number = match self {
-            Self::Client { conn, .. } | Self::Part { conn, .. } | Self::Script { conn, .. } => {
-                conn.0
-            }
+            Self::Client { conn, .. }
+            | Self::Part { conn, .. }
+            | Self::Script { conn, .. }
+            | Self::Search { conn }
+            | Self::Flush { conn, .. } => conn.0,
             Self::Coordinator { number, .. }
             | Self::Blocked { number, .. }
             | Self::Documents { number, .. }
@@ -150,7 +156,11 @@ impl ReplyTo {
     #[inline]
     pub(crate) fn conn(self) -> ConnId {
         match self {
-            Self::Client { conn, .. } | Self::Part { conn, .. } | Self::Script { conn, .. } => conn,
+            Self::Client { conn, .. }
+            | Self::Part { conn, .. }
+            | Self::Script { conn, .. }
+            | Self::Search { conn }
+            | Self::Flush { conn, .. } => conn,
             _ => ConnId::NOBODY,
         }
     }

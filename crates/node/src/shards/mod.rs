@@ -6,6 +6,7 @@ pub(crate) mod disk_full;
 mod election_log;
 pub(crate) mod forwarded;
 pub(crate) mod growth;
+mod indexing;
 pub(crate) mod leader;
 pub(crate) mod leader_table;
 mod lease_backoff;
@@ -24,6 +25,7 @@ pub(crate) mod replicas;
 pub(crate) mod replies;
 pub(crate) mod retired;
 mod round_trips;
+pub(crate) mod searches;
 mod slow_leader;
 pub(crate) mod snapshots;
 mod wake_warnings;
@@ -44,6 +46,7 @@ use crate::shards::buffers::SnapshotPace;
 use crate::shards::cache::Cache;
 use crate::shards::election_log::ElectionLog;
 use crate::shards::growth::Growth;
+use crate::shards::indexing::Indexing;
 use crate::shards::leader::clock::Clock;
 use crate::shards::leader::idle_entry::next_idle_check;
 use crate::shards::leader::preferred::Handbacks;
@@ -53,6 +56,7 @@ use crate::shards::raft_driver::APPLIED_PER_TURN;
 use crate::shards::replica::{Member, Replica, node_in};
 use crate::shards::replicas::Replicas;
 use crate::shards::replies::Replies;
+use crate::shards::searches::Scans;
 use crate::shards::snapshots::Snapshots;
 use crate::shards::snapshots::catch_up::CatchUp;
 use crate::shards::snapshots::load::Loading;
@@ -106,6 +110,8 @@ pub(crate) struct Shards {
     pub(crate) effect_pool: Vec<Vec<Effect>>,
     /// The number of jobs that tables were lent to in this boot.
     jobs: u64,
+    pub(crate) indexing: Indexing,
+    pub(crate) scans: Scans,
 
     pub(crate) snapshots: Snapshots,
     pub(crate) catch_up: CatchUp,
@@ -157,6 +163,8 @@ impl Shards {
             freeing: false,
             effect_pool: Vec::new(),
             jobs: 0,
+            indexing: Indexing::default(),
+            scans: Scans::default(),
             snapshots: Snapshots::default(),
             catch_up: CatchUp::default(),
             snapshot_pace: SnapshotPace::default(),

@@ -1,4 +1,4 @@
-//! Lends a shard's table to a job for one heavy entry or read (P15).
+//! Lends a shard's table to a job for one heavy entry or read (P15), or for its indexes (P39).
 //!
 //! While the table is away, the replica applies, serves and proposes nothing; its Raft core keeps
 //! voting, acknowledging and sending heartbeats. A table leaves only after the end of a turn, so
@@ -16,9 +16,11 @@ use crate::context::Context;
 use crate::event::Now;
 use crate::shards::Shards;
 use crate::shards::disk_full::Shortage;
+use crate::shards::indexing::update_in_job;
 use crate::shards::leader::reads::HeavyReads;
 use crate::shards::leader::trial::TrialRun;
 use crate::shards::replica::{Applied, Halt, Replica, State, apply_entry};
+use crate::shards::searches::{HeavySearch, Scans};
 
 const HAS_RUN: &str = "the driver runs a job before it returns the job";
 
@@ -36,6 +38,8 @@ pub(crate) struct TableJob {
 enum Task {
     Apply { entry: Entry, answers: Answers, applied: Option<Applied> },
     Read(HeavyReads),
+    Search(Box<HeavySearch>),
+    Index,
     Trial(TrialRun, Option<Result<TrialVerdict, String>>),
 }
 
@@ -78,13 +82,19 @@ pub(crate) enum TableChange {
 }
 
 impl TableJob {
-    /// Applies the entry, executes the reads, or tries the script.
+    /// Applies the entry, executes the reads, updates the indexes, or tries the script.
     pub(crate) fn run(&mut self) {
         match &mut self.task {
             Task::Apply { entry, answers, applied } => {
                 *applied = Some(apply_entry(&mut self.machine, entry, |_| true, answers));
+                // A series of heavy entries leaves the indexes no job of their own.
+                if applied.as_ref().is_some_and(|applied| applied.failure.is_none()) {
+                    update_in_job(&mut self.machine);
+                }
             }
             Task::Read(reads) => reads.execute(&self.machine),
+            Task::Search(search) => search.execute(&mut self.machine),
+            Task::Index => update_in_job(&mut self.machine),
             Task::Trial(trial, result) => *result = Some(trial.execute(&mut self.machine)),
         }
     }
@@ -93,7 +103,7 @@ impl TableJob {
     pub(crate) fn interrupt(&self) -> Option<&Interrupt> {
         match &self.task {
             Task::Trial(trial, _) => Some(&trial.interrupt),
-            Task::Apply { .. } | Task::Read(_) => None,
+            Task::Apply { .. } | Task::Read(_) | Task::Search(_) | Task::Index => None,
         }
     }
 }
@@ -107,7 +117,7 @@ impl Shards {
         }
         let shard = *self.replicas.shards_of(|it| it.needs_job).first()?;
         self.jobs += 1;
-        self.replicas.get_mut(shard)?.lend_table(self.jobs)
+        self.replicas.get_mut(shard)?.lend_table(self.jobs, &mut self.scans)
     }
 
     /// Makes a change to a shard's table, if the shard has a replica here.
@@ -153,23 +163,29 @@ impl Shards {
                     self.on_applied(cx, shard, Err(halt), &mut Vec::new(), now);
                 }
             },
-            Task::Read(reads) => {
-                if let Some(table) = replica.machine() {
-                    reads.show_replies(shard, table);
-                }
-                if let Some(lead) = &mut replica.lead {
-                    lead.answer_heavy_reads(shard, reads, &mut self.replies);
-                }
-            }
+            Task::Read(reads) => self.finish_reads(shard, reads),
+            Task::Search(search) => self.finish_search(shard, *search),
+            Task::Index => {}
+        }
+    }
+
+    /// Delivers the replies of heavy reads.
+    pub(super) fn finish_reads(&mut self, shard: ShardId, reads: HeavyReads) {
+        let Some(replica) = self.replicas.get_mut(shard) else { return };
+        if let Some(table) = replica.machine() {
+            reads.show_replies(shard, table);
+        }
+        if let Some(lead) = &mut replica.lead {
+            lead.answer_heavy_reads(shard, reads, &mut self.replies);
         }
     }
 }
 
 impl Replica {
-    /// Whether the table is here, and a heavy read, a heavy entry or a trial waits for a job.
+    /// Whether the table is here, and a heavy read or entry, a trial or an index waits for a job.
     pub(crate) fn needs_job(&self) -> bool {
         let has_trial = self.lead.as_ref().is_some_and(|lead| lead.trials.needs_job());
-        (self.heavy_entry.is_some() || self.has_heavy_reads() || has_trial)
+        (self.heavy_entry.is_some() || self.has_heavy_reads() || has_trial || self.needs_index_job)
             && self.machine().is_some()
     }
 
@@ -214,14 +230,21 @@ impl Replica {
     }
 
     /// Reads go first. They can't starve the entry: later reads wait until it is applied.
-    fn lend_table(&mut self, number: u64) -> Option<Box<TableJob>> {
+    fn lend_table(&mut self, number: u64, scans: &mut Scans) -> Option<Box<TableJob>> {
         let reads = self.lead.as_ref().and_then(|lead| lead.heavy_reads.clone());
-        let task = reads.map(Task::Read).or_else(|| {
+        let task = reads.map(|reads| {
+            if reads.is_search() {
+                Task::Search(Box::new(scans.begin_search(self.shard, reads)))
+            } else {
+                Task::Read(reads)
+            }
+        });
+        let task = task.or_else(|| {
             let entry = self.heavy_entry.take()?;
             Some(Task::Apply { entry, answers: Answers::default(), applied: None })
         });
-        let task =
-            task.or_else(|| Some(Task::Trial(self.lead.as_mut()?.trials.take_run()?, None)))?;
+        let task = task.or_else(|| Some(Task::Trial(self.lead.as_mut()?.trials.take_run()?, None)));
+        let task = task.or(std::mem::take(&mut self.needs_index_job).then_some(Task::Index))?;
         let away = Offloaded { job: number, figures: self.table_figures(), deferred: Vec::new() };
         let State::Serving(mut machine) =
             std::mem::replace(&mut self.state, State::Offloaded(away))

@@ -320,6 +320,7 @@ impl Shards {
                 if let Some(heavy) = &mut lead.heavy_reads {
                     let origin = heavy.origin();
                     heavy.bytes_max = cx.reply_max();
+                    heavy.scan_work_max = cx.inline_search_work();
                     let is_full =
                         if origin == cx.me { !has_room(cx) } else { cx.is_saturated(origin) };
                     if is_full {

@@ -137,6 +137,8 @@ pub(crate) struct Replica {
     pub(crate) deferred_until: Option<Time>,
     /// The next entry, if it is too heavy for the event loop and waits for a job.
     pub(crate) heavy_entry: Option<Entry>,
+    /// Whether the search indexes have more work than the event loop may do.
+    pub(crate) needs_index_job: bool,
     pub(super) log_share: LogShare,
     /// Whether followers commit early, and read rounds overlap (P36).
     pub(crate) saves_round_trips: bool,
@@ -190,6 +192,7 @@ impl Replica {
             queue: VecDeque::new(),
             deferred_until: None,
             heavy_entry: None,
+            needs_index_job: false,
             answers: Answers::default(),
             log_share: LogShare::default(),
             saves_round_trips: false,

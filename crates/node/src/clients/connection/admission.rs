@@ -5,7 +5,8 @@
 
 use flotilla_access::Renames;
 use flotilla_kv::command::{
-    ClientVerb, FlotillaVerb, Local, Rejected, Role, Route, Spec, SubscriptionKind, resolve,
+    ClientVerb, FlotillaVerb, Local, Rejected, Role, Route, Spec, SubscriptionKind,
+    missing_search_error, resolve,
 };
 use flotilla_kv::execute::with_trimming_block;
 use flotilla_kv::keyspace::DATABASES;
@@ -120,7 +121,10 @@ impl Client {
         if let Some(spec) = known {
             self.errors.add_rejected(spec);
         }
-        rejected.write_to(out);
+        match args.get(0).and_then(missing_search_error) {
+            Some(text) => encode::error(out, text),
+            None => rejected.write_to(out),
+        }
         self.transaction.on_refused(known);
         None
     }

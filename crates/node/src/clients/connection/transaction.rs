@@ -1,7 +1,7 @@
 //! Queues the commands between `MULTI` and `EXEC`, after checking them.
 
 use flotilla_access::Place;
-use flotilla_kv::command::{AclVerb, FlotillaVerb, Local, Route, Spec};
+use flotilla_kv::command::{AclVerb, Family, FlotillaVerb, Local, Route, Spec};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{encode, parse_i64};
 
@@ -13,6 +13,10 @@ const COMMAND_BYTES: usize = 128;
 /// A subscription has several replies, but a transaction allows only one per command.
 const SUBSCRIBE_IN_TRANSACTION: &[u8] =
     b"ERR a transaction can't change subscriptions: send this command outside MULTI and EXEC";
+
+/// An entry must not depend on an index, which each replica builds at its own pace.
+const SEARCH_IN_TRANSACTION: &[u8] =
+    b"ERR a transaction can't use search indexes: send this command outside MULTI and EXEC";
 
 /// A client's transaction state.
 #[derive(Debug, Default)]
@@ -133,6 +137,10 @@ impl Transaction {
             Route::Subscribe(_) | Route::Unsubscribe(_) => {
                 queue.refused = true;
                 encode::error(out, SUBSCRIBE_IN_TRANSACTION);
+            }
+            _ if spec.family == Family::Search => {
+                queue.refused = true;
+                encode::error(out, SEARCH_IN_TRANSACTION);
             }
             Route::Local(Local::Multi) => encode::error(out, b"ERR MULTI calls can not be nested"),
             Route::Watch => encode::error(out, b"ERR WATCH inside MULTI is not allowed"),

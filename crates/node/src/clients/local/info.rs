@@ -26,7 +26,7 @@ const SECTIONS: [Section; 15] = [
     ("stats", "Stats", stats),
     ("replication", "Replication", replication),
     ("cpu", "CPU", cpu),
-    ("modules", "Modules", |_, _| ()),
+    ("modules", "Modules", modules),
     (COMMANDSTATS, "Commandstats", commandstats),
     ("errorstats", "Errorstats", errorstats),
     (LATENCYSTATS, "Latencystats", latencystats),
@@ -273,6 +273,13 @@ fn commandstats(inputs: &Inputs<'_>, lines: &mut Lines) {
              failed_calls={failed}"
         );
         lines.field(&format!("cmdstat_{}", spec.name), counted);
+    }
+}
+
+fn modules(inputs: &Inputs<'_>, lines: &mut Lines) {
+    for (name, version) in super::modules::at_level(inputs.view.level()) {
+        let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
+        lines.field("module", format_args!("name={name},ver={version},{rest}"));
     }
 }
 

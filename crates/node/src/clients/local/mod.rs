@@ -14,6 +14,7 @@ mod info;
 mod latency;
 mod listing;
 mod memory;
+mod modules;
 mod saving;
 mod sentinel;
 mod session;
@@ -83,7 +84,8 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::BgSave => return saving::start(client, SaveReply::AtStart, view, out),
         Local::Shutdown => return shutdown::reply(client, out),
         Local::LastSave => encode::integer(out, view.save_status().last_success_seconds as i64),
-        Local::ModuleList => encode::array_header(out, 0),
+        Local::ModuleList => modules::list(view.level(), out),
+        Local::SearchConfig => modules::search_config(client, out),
         Local::Acl(verb) => return acl::reply(client, verb, view, out),
         Local::Client(verb) => return client_command(client, verb, view, out),
         Local::Cluster(verb) => cluster::reply(client, verb, view, out),

@@ -155,7 +155,7 @@ pub(super) fn reset(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Chan
 pub(super) fn hello(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
     match hello_options(client, view) {
         Ok(session) => {
-            hello_map(client, session.protocol, &view.options().site.zone, out);
+            hello_map(client, session.protocol, view, out);
             Some(session).into()
         }
         Err(HelloError::WrongPassword(name)) => wrong_password(client, &name, view, out),
@@ -217,7 +217,8 @@ fn hello_options(client: &Client, view: &dyn View) -> Result<Session, HelloError
     Ok(session)
 }
 
-fn hello_map(client: &Client, protocol: Protocol, zone: &str, out: &mut Vec<u8>) {
+fn hello_map(client: &Client, protocol: Protocol, view: &dyn View, out: &mut Vec<u8>) {
+    let zone = &view.options().site.zone;
     encode::map_header(out, 7 + usize::from(!zone.is_empty()));
     let mode = client.port_kind().redis_mode();
     for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
@@ -233,7 +234,7 @@ fn hello_map(client: &Client, protocol: Protocol, zone: &str, out: &mut Vec<u8>)
         encode::bulk(out, value);
     }
     encode::bulk(out, b"modules");
-    encode::array_header(out, 0);
+    super::modules::list(view.level(), out);
     if !zone.is_empty() {
         encode::bulk(out, b"availability_zone");
         encode::bulk(out, zone);

@@ -234,6 +234,7 @@ fn has_unrecorded_documents(meta: &Machine, readers: &Readers) -> bool {
     meta.documents().zip(readers.recorded).is_some_and(|(documents, recorded)| {
         documents.version(DocumentKind::Users) != recorded.users
             || documents.sharding().0 != recorded.documents
+            || documents.indexes_version() != recorded.indexes
     })
 }
 

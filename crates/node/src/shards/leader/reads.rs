@@ -13,6 +13,7 @@ use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Cost, Role, entry_of, resolve};
 use flotilla_kv::entry::{Origin, WHOLE_SHARD};
 use flotilla_kv::execute::{MAX_REPLY_BYTES, reply_too_long, with_reply_limit};
+use flotilla_kv::indexes::Query;
 use flotilla_kv::machine::{LOOKED_AT, Machine, ReadOutcome};
 use flotilla_kv::rare::Limit;
 use flotilla_raft::{Index, RequestId};
@@ -31,7 +32,7 @@ use crate::transport::codec::ConfirmingTerm;
 
 /// The leader stops serving reads once the pending replies have this many bytes.
 pub(crate) const SERVED_BYTES: usize = 4 << 20;
-/// The cost of a `KEYS` and of a `SCAN`, in reply bytes.
+/// The cost of a `KEYS` and of a `SCAN` or a search, in reply bytes.
 const KEYS_BYTES: usize = SERVED_BYTES_PER_TURN;
 const SCAN_BYTES: usize = 256 << 10;
 
@@ -126,6 +127,8 @@ pub(crate) struct HeavyReads {
     now_ms: u64,
     /// The most bytes of all replies.
     pub(crate) bytes_max: usize,
+    /// The work above which a search scans its vectors outside the shard.
+    pub(crate) scan_work_max: u64,
     /// The outcome and the reply of each read that was executed.
     results: Vec<(ReadOutcome, Vec<u8>)>,
 }
@@ -134,6 +137,20 @@ impl HeavyReads {
     /// The node that has sent the reads.
     pub(crate) fn origin(&self) -> NodeId {
         NodeId(self.reads[0].origin.node)
+    }
+
+    pub(crate) fn first(&self) -> &LeaderRead {
+        &self.reads[0]
+    }
+
+    /// Whether the job is one search.
+    pub(crate) fn is_search(&self) -> bool {
+        self.reads.len() == 1 && Query::is_in(self.first().args.as_args())
+    }
+
+    /// Records the reply to the next read.
+    pub(crate) fn add_reply(&mut self, reply: Vec<u8>) {
+        self.results.push((ReadOutcome::Done, reply));
     }
 
     /// Shows the executed reads to a simulator, beside the table that their job has returned.
@@ -244,10 +261,12 @@ impl LeaderState {
 
     /// Confirms the reads of all open rounds and the pending ones by the leader's read lease, whose
     /// read index is `index`. A read of the whole shard may have to prove a living quorum (P4), so
-    /// no lease confirms that read or overtakes it.
+    /// no lease confirms that read or overtakes it. A search proves nothing.
     pub(crate) fn confirm_by_lease(&mut self, last: Index, index: Index) {
         let needs_quorum = |read: &LeaderRead| {
-            read.slot == WHOLE_SHARD && parse_request(read.args.as_args()).is_none()
+            read.slot == WHOLE_SHARD
+                && parse_request(read.args.as_args()).is_none()
+                && !Query::is_in(read.args.as_args())
         };
         let open = self.rounds.values().flat_map(|group| &group.reads);
         if !open.chain(&self.pending_reads).any(needs_quorum) {
@@ -362,6 +381,7 @@ impl LeaderState {
                         reads,
                         now_ms,
                         bytes_max: MAX_REPLY_BYTES,
+                        scan_work_max: u64::MAX,
                         results: Vec::new(),
                     });
                     break;
@@ -391,6 +411,11 @@ impl LeaderState {
             let place = self.ready.iter().take_while(|group| group.has_passed_locks).count();
             self.ready.insert(place, ReadGroup { has_passed_locks: true, ..group });
         }
+    }
+
+    /// Takes back a read that was confirmed in this term, and whose index is `applied` by now.
+    pub(crate) fn serve_again(&mut self, read: LeaderRead, applied: Index) {
+        self.ready.push_back(ReadGroup::new(vec![read], applied, applied));
     }
 
     /// Whether reads can be served now.

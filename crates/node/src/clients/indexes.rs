@@ -1,0 +1,154 @@
+//! Starts the commands that use search indexes, and drives their [searches](super::search) (P39).
+
+use flotilla_kv::command::{IndexChange, Role, Spec, entry_of};
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::internal;
+use flotilla_resp::encode;
+use flotilla_search::Verb;
+use flotilla_shard::META;
+use smallvec::smallvec;
+
+use crate::clients::Clients;
+use crate::clients::connection::{Start, StartedCommand};
+use crate::clients::search::{Env, MergeJob, Progress, Search, admit_change, admit_search};
+use crate::context::Context;
+use crate::event::{ConnId, Now};
+use crate::requests::{Intent, ReplyTo, Request};
+use crate::shards::Shards;
+
+const INDEXES_MAY_REMAIN: &[u8] =
+    b"-UNCERTAIN the keys are deleted, but shard 0 has not confirmed \
+    that the search indexes are dropped: repeat the command\r\n";
+
+impl Clients {
+    /// Starts a command that reads an index in every shard.
+    pub(super) fn start_search(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+        spec: &'static Spec,
+        verb: Verb,
+    ) -> Start {
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        match admit_search(&shards.indexing.catalog, &mut caller.client, spec, verb) {
+            Ok(search) => self.begin_search(cx, shards, conn, search),
+            Err(error) => self.reply_locally(conn, &error),
+        }
+    }
+
+    /// Starts a command that changes an index or an alias.
+    pub(super) fn start_index_change(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        conn: ConnId,
+        spec: &'static Spec,
+        change: IndexChange,
+    ) -> Start {
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        match admit_change(&shards.indexing.catalog, &mut caller.client, spec, change) {
+            Ok(None) => self.start_in_shards(cx, shards, conn, spec, cx.last_now),
+            Ok(Some(deletion)) => self.begin_search(cx, shards, conn, deletion),
+            Err(error) => self.reply_locally(conn, &error),
+        }
+    }
+
+    fn begin_search(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+        search: Search,
+    ) -> Start {
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        let places = vec![caller.client.defer_with_command()];
+        let client = caller.client.wait_for(conn, places, search.deletes_keys());
+        self.searches.insert(client, search);
+        self.drive_search(cx, shards, conn, Search::begin);
+        Start::Done
+    }
+
+    /// Lets a client's search take a step, and answers the client after the last one.
+    pub(super) fn drive_search(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+        step: impl FnOnce(&mut Search, &mut Env<'_>) -> Progress,
+    ) {
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        let catalog = &shards.indexing.catalog;
+        let mut env =
+            Env { cx, catalog, requests: &mut self.requests, conn, open: &mut caller.open };
+        if let Some(reply) = self.searches.drive(&mut env, step) {
+            self.answer_search(cx, conn, &reply);
+        } else {
+            // Another pass sends the requests of the next round.
+            self.connections.wake(conn);
+        }
+    }
+
+    /// Asks the shards again that were not ready for a search.
+    pub(super) fn resume_searches(&mut self, cx: &mut Context, shards: &Shards, now: Now) {
+        while let Some(conn) = self.searches.take_due(now.time) {
+            cx.last_now = now;
+            self.drive_search(cx, shards, conn, Search::resume);
+        }
+    }
+
+    /// Takes the next merge that is too long for the event loop.
+    #[inline]
+    pub(crate) fn take_merge_job(&mut self) -> Option<Box<MergeJob>> {
+        self.searches.take_merge_job()
+    }
+
+    /// Answers the search whose parts a job has merged.
+    pub(crate) fn finish_merge_job(&mut self, cx: &mut Context, job: MergeJob) {
+        self.answer_search(cx, job.conn(), &job.into_reply());
+    }
+
+    fn answer_search(&mut self, cx: &mut Context, conn: ConnId, reply: &[u8]) {
+        if let Some(client) = self.searches.end(conn) {
+            self.answer_waiting(cx, &client, &[reply]);
+        }
+    }
+
+    /// Drops all indexes as the second step of a client's flush, whose reply waits.
+    pub(super) fn drop_indexes(&mut self, cx: &Context, conn: ConnId, place: u64) {
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        let requests = smallvec![Request::whole(META, WHOLE_SHARD, internal::drop_indexes())];
+        let reply_to = |_| ReplyTo::Flush { conn, place };
+        self.requests.submit_for_client(cx, &mut caller.open, requests, Intent::Write, reply_to);
+        // Another pass sends the request.
+        self.connections.wake(conn);
+    }
+
+    /// Handles the reply of shard 0 to that step.
+    pub(super) fn on_indexes_dropped(
+        &mut self,
+        cx: &Context,
+        conn: ConnId,
+        place: u64,
+        reply: &[u8],
+    ) {
+        if reply == encode::OK {
+            self.documents.delay_reply(conn, place, reply);
+        } else {
+            self.answer_combined(cx, conn, place, INDEXES_MAY_REMAIN);
+        }
+    }
+}
+
+/// Whether a command outside a transaction has flushed database 0, which in Redis drops indexes.
+pub(super) fn drops_indexes(command: Option<&StartedCommand>, reply: &[u8]) -> bool {
+    let Some(command) = command else { return false };
+    if reply != encode::OK || command.is_transaction() {
+        return false;
+    }
+    command.commands().any(|args| match entry_of(args).map(|spec| spec.role) {
+        Some(Role::FlushAll) => true,
+        Some(Role::FlushDatabase) => args.database() == 0,
+        _ => false,
+    })
+}

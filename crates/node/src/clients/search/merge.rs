@@ -1,0 +1,61 @@
+//! Merges the shards' parts of a search into the client's reply.
+
+use flotilla_kv::execute::reply_too_long;
+use flotilla_search::Request;
+
+use super::{Env, Progress, error_reply};
+use crate::event::ConnId;
+
+/// The work of merging one byte of a part.
+const WORK_PER_BYTE: u64 = 20;
+
+/// A merge, with all that it needs.
+#[derive(Debug)]
+pub(crate) struct MergeJob {
+    conn: ConnId,
+    request: Request,
+    parts: Vec<Vec<u8>>,
+    is_resp3: bool,
+    reply_bytes_max: usize,
+    reply: Vec<u8>,
+}
+
+impl MergeJob {
+    pub(super) fn new(
+        env: &Env<'_>,
+        request: Request,
+        parts: Vec<Vec<u8>>,
+        is_resp3: bool,
+    ) -> Self {
+        let reply_bytes_max = env.cx.reply_max();
+        Self { conn: env.conn, request, parts, is_resp3, reply_bytes_max, reply: Vec::new() }
+    }
+
+    /// Merges at once, unless that takes more than `work_max`.
+    pub(super) fn start(mut self, work_max: u64) -> Progress {
+        let bytes: usize = self.parts.iter().map(Vec::len).sum();
+        if bytes as u64 * WORK_PER_BYTE > work_max {
+            return Progress::Merges(Box::new(self));
+        }
+        self.run();
+        Progress::Done(self.reply)
+    }
+
+    pub(crate) fn run(&mut self) {
+        let parts = std::mem::take(&mut self.parts);
+        let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
+        if let Err(error) = self.request.merge(&parts, self.is_resp3, &mut self.reply) {
+            self.reply = error_reply(error);
+        } else if self.reply.len() > self.reply_bytes_max {
+            self.reply = reply_too_long(self.reply_bytes_max);
+        }
+    }
+
+    pub(crate) fn conn(&self) -> ConnId {
+        self.conn
+    }
+
+    pub(crate) fn into_reply(self) -> Vec<u8> {
+        self.reply
+    }
+}

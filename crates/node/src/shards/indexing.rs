@@ -1,0 +1,125 @@
+//! Keeps the search indexes of all local replicas up to date, followers included (P39).
+//!
+//! Each turn spends a little work on dirty keys and builds. If dirty keys are left, the table goes
+//! to a job, and the replica applies nothing meanwhile. That is back pressure: writes can't outrun
+//! their indexes. A build goes on in the next turn instead, so that writes need not wait for it.
+
+use flotilla_kv::index_catalog::Catalog;
+use flotilla_kv::indexes::{Allowance, Upkeep, WORK_PER_ELEMENT};
+use flotilla_kv::rare::Limit;
+use flotilla_kv::{Documents, Machine};
+use flotilla_shard::{META, ShardId};
+
+use crate::context::Context;
+use crate::shards::Shards;
+use crate::shards::raft_driver::ENTRY_PER_READ;
+use crate::shards::replica::Replica;
+use crate::transport::codec::Capacity;
+
+/// The work of one job, about 100 ms: as much as the entries of one turn can cause.
+const JOB_WORK: u64 = 100_000_000;
+
+/// The cluster's indexes, and the state of their upkeep on this node.
+#[derive(Debug, Default)]
+pub(crate) struct Indexing {
+    pub(crate) catalog: Catalog,
+    /// Whether the catalog or a replica may have an index.
+    is_used: bool,
+    /// Whether the next turn should come at once.
+    pub(crate) has_work: bool,
+    /// The shard that gets the next turn's allowance first.
+    next: ShardId,
+}
+
+impl Indexing {
+    fn follow(&mut self, documents: &Documents) {
+        if self.catalog.update(documents) {
+            self.is_used = true;
+            self.has_work = true;
+        }
+    }
+}
+
+impl Shards {
+    /// Puts the indexes of the local replica of shard 0 in force.
+    pub(crate) fn follow_catalog(&mut self, cx: &Context) {
+        let meta = self.replicas.get(META).and_then(Replica::machine);
+        if let Some(documents) = meta.and_then(Machine::documents) {
+            self.indexing.follow(documents);
+            self.update_indexes(cx);
+        }
+    }
+
+    /// Does one turn's work on the indexes.
+    #[inline]
+    pub(crate) fn update_indexes(&mut self, cx: &Context) {
+        if self.indexing.is_used {
+            self.update_used_indexes(cx);
+        }
+    }
+
+    #[inline(never)]
+    fn update_used_indexes(&mut self, cx: &Context) {
+        let shards = self.shards_that_need_upkeep();
+        self.indexing.has_work = false;
+        let Some(first) = shards.first() else {
+            self.indexing.is_used = !self.indexing.catalog.is_empty()
+                || self.replicas.values().any(Replica::is_offloaded);
+            return;
+        };
+        self.indexing.next = ShardId(first.0.wrapping_add(1));
+        let has_room = self.has_room_for_builds();
+        let per_document = cx.inline_search_work().saturating_mul(ENTRY_PER_READ as u64);
+        // A build must advance under any option.
+        let mut allowance = Allowance { total: (per_document / 2).max(1), per_document };
+        for shard in shards {
+            let Some(replica) = self.replicas.get_mut(shard) else { continue };
+            let Some(machine) = replica.machine_mut() else { continue };
+            machine.follow_catalog(&self.indexing.catalog, has_room);
+            let upkeep = machine.update_indexes(&mut allowance);
+            replica.needs_index_job = upkeep == Upkeep::Behind;
+            self.indexing.has_work |= upkeep == Upkeep::Background;
+        }
+    }
+
+    /// The shards whose indexes have work, in the order in which they take turns.
+    fn shards_that_need_upkeep(&self) -> Vec<ShardId> {
+        let Indexing { catalog, next, .. } = &self.indexing;
+        let needs_upkeep = |replica: &&Replica| {
+            replica.shard != META && replica.machine().is_some_and(|it| it.needs_upkeep(catalog))
+        };
+        let replicas = self.replicas.values().filter(needs_upkeep);
+        let mut shards: Vec<ShardId> = replicas.map(|replica| replica.shard).collect();
+        let first = shards.partition_point(|shard| shard < next);
+        shards.rotate_left(first);
+        shards
+    }
+
+    /// Whether the data is below its limit. Otherwise one `FT.CREATE` could exhaust the memory of
+    /// all replicas, and again at each start.
+    fn has_room_for_builds(&self) -> bool {
+        let growth = &self.growth;
+        let Some((memory, measured)) = growth.memory.zip(growth.overhead) else { return true };
+        if growth.own.memory == Capacity::Full {
+            return false;
+        }
+        // A build of vectors grows by much between two measurements.
+        let tables = self.tables_memory() + memory.others.tables;
+        let data_bytes = (growth.data_bytes + tables).saturating_sub(measured.table_bytes);
+        // A cache stays at its limit, and evicts keys to make room.
+        data_bytes < if self.cache.settings.evicts() { memory.max_bytes } else { memory.data_max() }
+    }
+}
+
+impl Context {
+    /// The work that a search or a merge may take on the event loop.
+    pub(crate) fn inline_search_work(&self) -> u64 {
+        let elements = self.options.max_inline_elements / ENTRY_PER_READ;
+        (elements as u64).saturating_mul(WORK_PER_ELEMENT)
+    }
+}
+
+/// Does a job's work on the indexes of a table.
+pub(super) fn update_in_job(machine: &mut Machine) {
+    machine.update_indexes(&mut Allowance::of_job(Limit::IndexWork.of(JOB_WORK, 1)));
+}
