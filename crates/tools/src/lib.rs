@@ -20,6 +20,7 @@ pub mod upgrade;
 
 mod cache;
 mod confirm;
+mod indexes;
 mod room;
 mod selection;
 mod sharding;

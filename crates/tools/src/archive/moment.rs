@@ -13,6 +13,7 @@ use flotilla_cli::progress::Progress;
 use flotilla_kv::changes::CLUSTER_SETTINGS;
 use flotilla_kv::command::resolve;
 use flotilla_kv::feed::Tag;
+use flotilla_kv::index_catalog;
 use flotilla_kv::{Args, ArgsBuf, Audit, Replay, SnapshotItem};
 use flotilla_rdb::shown;
 use flotilla_server::wall_ms;
@@ -68,6 +69,10 @@ pub(crate) struct Moment {
     replayed: File,
 }
 
+/// The drop of the indexes that follows a flush may come this much earlier in the stream, which
+/// does not order shard 0 with the other shards. A tick's reads take up to that long.
+const DROP_LEAD_MS: u64 = 500;
+
 /// Returns `None` if the base has a change that must be left out, or may have one.
 pub(super) fn rebuild_from(
     archive: &mut Archive<'_>,
@@ -90,12 +95,23 @@ pub(super) fn rebuild_from(
     }
     let mut log = ChangeLog::new(base, &manifest);
     log.is_below_level_4 = archive.record.as_ref().is_some_and(|record| record.format == 1);
+    let of_indexes = index_catalog::KIND_NAME.as_bytes();
+    let mut early_indexes = None;
+    let mut ends_at_flush = false;
     archive.visit(base.start(), &path, progress, &mut |tick| {
         if tick.head.id <= end.last_tick() {
             log.is_below_level_4 = tick.head.wall_ms.is_none();
         }
+        ends_at_flush |= tick.changes().any(|change| change.id == end && is_flush(change));
+        if tick.head.id.saturating_add(DROP_LEAD_MS) > end.tick {
+            early_indexes.get_or_insert_with(|| log.settings.get(of_indexes).cloned());
+        }
         filter.read(tick, |change| log.add(change))
     })?;
+    if ends_at_flush && let Some(item) = early_indexes {
+        log.settings.remove(of_indexes);
+        log.settings.extend(item.map(|item| (of_indexes.to_vec(), item)));
+    }
     if filter.is_base_too_new || !filter.has_passed_base() {
         return Ok(None);
     }
@@ -105,6 +121,10 @@ pub(super) fn rebuild_from(
     }
     let moment = log.replay(&backup, &manifest, &filter, progress)?;
     Ok(Some(Rebuilt { backup, manifest, moment }))
+}
+
+fn is_flush(change: Change<'_>) -> bool {
+    change.items().any(|(_, words)| is_among(words, &[b"flushall", b"flushdb"]))
 }
 
 /// Collects the changes that a restore replays.

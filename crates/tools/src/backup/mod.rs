@@ -169,7 +169,7 @@ fn finish(folder: Folder, manifest: Manifest) -> anyhow::Result<Manifest> {
     folder.finish(&manifest.text()?).map(|()| manifest)
 }
 
-/// Copies the keys and functions of a running cluster into a directory, as a backup does.
+/// Copies the keys, functions and indexes of a running cluster into a directory, as a backup does.
 pub(crate) fn copy_data(
     at: &str,
     login: &Login,
@@ -182,6 +182,9 @@ pub(crate) fn copy_data(
     let task = Task::new(&view, at, login.clone(), &folder, mib_per_second);
     let mut manifest = task.copy_consistently(&view, progress)?;
     task.copy_functions(&mut manifest)?;
+    if Gate::Modules.is_open(view.level) {
+        manifest.users = Some(task.copy(META.0, &Cut::default(), progress)?.0);
+    }
     Ok(manifest)
 }
 

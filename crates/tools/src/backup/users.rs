@@ -1,10 +1,11 @@
-//! The users of a backup, its settings of eviction and its groups. They stay in a snapshot of shard
-//! 0, so that the manifest, which `--json` prints, has no password hashes.
+//! The users of a backup, its settings of eviction, its groups and its search indexes. They stay in
+//! a snapshot of shard 0, so that the manifest, which `--json` prints, has no password hashes.
 
 use std::path::Path;
 
 use anyhow::Context as _;
 use flotilla_kv::cache_settings::CacheSettings;
+use flotilla_kv::index_catalog::Catalog;
 use flotilla_kv::{ArgsBuf, DocumentKind, Restorer};
 use flotilla_shard::sharding::{Sharding, from_json};
 use flotilla_storage::SnapshotReader;
@@ -27,6 +28,7 @@ pub(crate) struct Documents {
     pub(crate) cache: CacheSettings,
     /// The placement of keys, if it has groups, forbidden prefixes or its own `split-after`.
     pub(crate) sharding: Option<Sharding>,
+    pub(crate) indexes: Catalog,
 }
 
 /// Adds the copy of shard 0 to the manifest, or removes its file if a restore needs none of it.
@@ -37,8 +39,9 @@ pub(super) fn keep_if_any(
 ) -> anyhow::Result<()> {
     let name = meta.file.clone();
     manifest.users = Some(meta);
-    let Documents { users, cache, sharding } = read_documents(folder.path(), manifest, &[])?;
-    if users.is_empty() && !cache.evicts() && sharding.is_none() {
+    let Documents { users, cache, sharding, indexes } =
+        read_documents(folder.path(), manifest, &[])?;
+    if users.is_empty() && !cache.evicts() && sharding.is_none() && indexes.is_empty() {
         manifest.users = None;
         folder.remove(&name)?;
     }
@@ -58,10 +61,13 @@ pub(crate) fn read_documents(
     let users = documents.iter(DocumentKind::Users);
     let users = users.map(|(name, rules)| User { name: name.to_vec(), rules: rules.to_vec() });
     let sharding = documents.sharding().1.map(|it| from_json(it).context("the groups are damaged"));
+    let mut indexes = Catalog::default();
+    indexes.update(&documents);
     Ok(Documents {
         users: users.collect(),
         cache: CacheSettings::of(&documents),
         sharding: sharding.transpose()?.filter(has_choices),
+        indexes,
     })
 }
 

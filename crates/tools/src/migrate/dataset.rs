@@ -18,6 +18,11 @@ use super::findings::{Findings, Unsupported};
 use super::replay::Log;
 use super::source::{Source, SourceFile, Visit};
 
+/// The type under which Redis's search module stores its definitions.
+const SEARCH_MODULE_TYPE: &str = "ft_index0";
+const INDEXES_LEFT_OUT: &str = "the search indexes in files are left out: only a running source \
+    that allows FT._LIST and FT.INFO passes them on";
+
 /// Verified snapshots.
 pub(super) struct Dataset {
     snapshots: Vec<Snapshot>,
@@ -107,6 +112,9 @@ impl Dataset {
                 self.warnings.add(None, &format!("{torn}, which is left out, as Redis does"));
             }
         }
+        if log.changes_indexes {
+            self.warnings.add(None, INDEXES_LEFT_OUT);
+        }
         let base = source[0].clone();
         if log.commands == 0 {
             self.snapshots.push(Snapshot { file: base, superseded: None });
@@ -132,6 +140,9 @@ impl Dataset {
                 if let Some(error) = Replay::new(wall_ms()).apply(spec, load.as_args()) {
                     self.unsupported.add_library(&code, &String::from_utf8_lossy(error));
                 }
+            }
+            Record::ModuleData(name) if name == SEARCH_MODULE_TYPE => {
+                self.warnings.add(None, INDEXES_LEFT_OUT);
             }
             Record::ModuleData(name) => {
                 self.warnings.add(None, &format!("the data of the module {name} is left out"));

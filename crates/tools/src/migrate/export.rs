@@ -18,7 +18,8 @@ use tempfile::Builder;
 use super::findings::Findings;
 use super::follow::marker::MARKER;
 use crate::arguments::Contact;
-use crate::backup::{copy_data, read_through};
+use crate::backup::{copy_data, read_documents, read_through};
+use crate::indexes::command_lines;
 
 /// The start of the names of temporary files and directories.
 const PREFIX: &str = ".flotilla-export-";
@@ -127,6 +128,8 @@ pub(super) struct Written {
     /// The JSON documents among the keys.
     documents: u64,
     libraries: usize,
+    /// The commands that create the search indexes, which the file lacks.
+    index_commands: Vec<String>,
     bytes: u64,
     warnings: Findings,
 }
@@ -138,7 +141,7 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
     let mut write = |file: &File, at: &Path| {
         export.cluster.write(&login, export.format, (file, at), &mut progress)
     };
-    let Written { keys, documents, libraries, bytes, mut warnings } = if is_piped {
+    let Written { keys, documents, libraries, index_commands, bytes, mut warnings } = if is_piped {
         let out = std::io::stdout();
         ensure!(!out.is_terminal(), "standard output is a terminal: redirect it, or name a file");
         write(&out.as_fd().try_clone_to_owned()?.into(), &std::env::temp_dir())?
@@ -154,6 +157,7 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
         serde_json::to_string_pretty(&json!({
             "keys": keys,
             "function_libraries": libraries,
+            "index_commands": index_commands,
             "file_bytes": bytes,
             "warnings": warnings,
         }))?
@@ -162,7 +166,7 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
         format!(
             "exported {keys} keys and {libraries} function libraries to {shown}, {size}; \
              {warnings} warnings"
-        )
+        ) + &advice_on_indexes(&index_commands)
     };
     if is_piped {
         writeln!(std::io::stderr().lock(), "{summary}")?;
@@ -170,6 +174,16 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
         writeln!(std::io::stdout().lock(), "{summary}")?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn advice_on_indexes(commands: &[String]) -> String {
+    if commands.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\nthe file has no search indexes; these commands create them:\n{}",
+        commands.join("\n")
+    )
 }
 
 /// Has `write` fill a temporary file in the directory of `file`, and renames it.
@@ -247,6 +261,7 @@ impl Cluster {
             })?;
         }
         let Counted(_, bytes) = writer.finish().context(UNWRITABLE)?;
-        Ok(Written { keys, documents, libraries: codes.len(), bytes, warnings })
+        let index_commands = command_lines(&read_documents(backup.path(), &manifest, &[])?.indexes);
+        Ok(Written { keys, documents, libraries: codes.len(), index_commands, bytes, warnings })
     }
 }

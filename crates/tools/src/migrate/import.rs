@@ -1,4 +1,4 @@
-//! `flotilla import`: copies the keys and functions of Redis or Valkey into a cluster.
+//! `flotilla import`: copies the keys, functions and indexes of Redis or Valkey into a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -105,8 +105,12 @@ impl Import {
         let target = || (!self.check).then(|| Target::connect(self)).transpose();
         target()?;
         let dataset = self.verify(&self.from.open(&mut progress)?, &mut progress)?;
+        let indexes = self.from.indexes(&mut progress);
         self.copy(&dataset, target()?, &mut progress)
             .context("the import is incomplete; repeat it with --replace")?;
+        if !self.check && !indexes.is_empty() {
+            crate::indexes::import(&indexes, &mut Target::reserved(self, 0)?.pipe, &mut progress);
+        }
         Ok(if self.accepts(&dataset) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 

@@ -30,6 +30,7 @@ use flotilla_shard::{SLOTS, partitions};
 use super::source::SourceFile;
 use super::{scan, temporary_file, temporary_trouble};
 use crate::address::{Url, host_and_port};
+use crate::indexes::{self, Definitions};
 use crate::print::for_people;
 
 /// The time limit for each answer, and for a server that is still loading.
@@ -178,6 +179,13 @@ impl Live {
         from: Option<(&str, u64)>,
     ) -> anyhow::Result<Answer> {
         self.at(address).psync(["capa", "psync2"], from).context(address.to_owned())
+    }
+
+    /// The search indexes. All masters of a cluster have the same.
+    pub(super) fn indexes(&self, progress: &mut Progress) -> anyhow::Result<Definitions> {
+        let known = self.known.borrow();
+        let address = known.first().unwrap_or(&self.address);
+        indexes::read(&mut self.at(address).connect(PATIENCE)?, progress)
     }
 
     pub(super) fn offsets(&self, address: &str) -> anyhow::Result<Offsets> {

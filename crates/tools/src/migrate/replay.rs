@@ -35,7 +35,26 @@ pub(crate) struct Log {
     /// The keys that a command names, and those that depend on another key, in any database.
     pub(crate) touched: KeyFilter,
     linked: KeyFilter,
+    /// Whether a command changes a search index.
+    pub(super) changes_indexes: bool,
 }
+
+/// The commands that change indexes. Redis's module logs the forms with an underscore.
+const INDEX_CHANGES: [&[u8]; 13] = [
+    b"ft.create",
+    b"ft._createifnx",
+    b"ft.alter",
+    b"ft._alterifnx",
+    b"ft.aliasadd",
+    b"ft._aliasaddifnx",
+    b"ft.aliasdel",
+    b"ft._aliasdelifx",
+    b"ft.aliasupdate",
+    b"ft.drop",
+    b"ft._dropifx",
+    b"ft.dropindex",
+    b"ft._dropindexifx",
+];
 
 /// The role of a command in a replay.
 pub(crate) enum Step<'a> {
@@ -45,6 +64,8 @@ pub(crate) enum Step<'a> {
     /// The command changes neither keys nor functions.
     Nothing,
     Functions,
+    /// The command changes a search index or an alias, and no key.
+    Indexes,
     AllKeys,
     /// The command treats each key separately, and has this many arguments per key.
     EachKey(usize),
@@ -62,6 +83,9 @@ impl<'a> Step<'a> {
             b"multi" => return Self::Begin,
             b"exec" => return Self::Commit,
             b"script" | b"ping" | b"publish" | b"spublish" | b"replconf" => return Self::Nothing,
+            _ if is_among(args, &INDEX_CHANGES) && !deletes_indexed_keys(args) => {
+                return Self::Indexes;
+            }
             b"xadd" if is_duplicate_message(args) => return Self::Nothing,
             _ => {}
         }
@@ -76,6 +100,15 @@ impl<'a> Step<'a> {
             _ => Self::Keys(keys),
         }
     }
+}
+
+/// Whether a command drops an index with its keys. Only the source knows those keys.
+pub(super) fn deletes_indexed_keys(args: Args<'_>) -> bool {
+    let has = |option: &[u8]| args.iter().skip(2).any(|word| word.eq_ignore_ascii_case(option));
+    if is_among(args, &[b"ft.drop", b"ft._dropifx"]) {
+        return !has(b"keepdocs") && !has(b"_forcekeepdocs");
+    }
+    is_among(args, &[b"ft.dropindex", b"ft._dropindexifx"]) && has(b"dd")
 }
 
 /// Whether an `XADD` has added nothing: Redis logs a duplicate of `IDMP` too, but without an id.
@@ -110,7 +143,7 @@ pub(crate) fn is_among(args: Args<'_>, names: &[&[u8]]) -> bool {
 impl Log {
     pub(crate) fn new() -> Self {
         let [touched, linked] = [FILTER_BYTES; 2].map(KeyFilter::new);
-        Self { commands: 0, counts: Vec::new(), bytes: 0, touched, linked }
+        Self { commands: 0, counts: Vec::new(), bytes: 0, touched, linked, changes_indexes: false }
     }
 
     /// Notes the keys of a command.
@@ -118,6 +151,7 @@ impl Log {
         let step = Step::of(args);
         match &step {
             Step::Begin | Step::Commit | Step::Select(_) | Step::Nothing | Step::Functions => {}
+            Step::Indexes => self.changes_indexes = true,
             Step::AllKeys => self.touched.fill(),
             Step::Patterns => {
                 self.touched.fill();
@@ -330,7 +364,7 @@ impl<'a> Partition<'a> {
 
     fn add_step(&mut self, args: Args<'_>, step: Step<'_>) -> anyhow::Result<()> {
         match step {
-            Step::Select(_) | Step::Begin | Step::Commit | Step::Nothing => Ok(()),
+            Step::Select(_) | Step::Begin | Step::Commit | Step::Nothing | Step::Indexes => Ok(()),
             Step::Functions | Step::Patterns => self.buckets.push(0, args),
             Step::AllKeys => {
                 (0..self.buckets.count()).try_for_each(|at| self.buckets.push(at, args))

@@ -16,6 +16,7 @@ use flotilla_rdb::{Reader, Record, is_snapshot};
 use super::live::{Live, SourceLogin};
 use super::{temporary_file, temporary_trouble};
 use crate::address::Url;
+use crate::indexes::Definitions;
 
 /// The first bytes of a gzip file.
 const GZIP: [u8; 2] = [0x1F, 0x8B];
@@ -81,6 +82,20 @@ impl Sources {
             }
         }
         Ok(sources)
+    }
+
+    /// The search indexes of the sources that are running servers.
+    pub(super) fn indexes(&self, progress: &mut Progress) -> Definitions {
+        let mut definitions = Definitions::new();
+        for mut url in self.sources.iter().filter_map(|path| Url::parse(path.to_str()?)) {
+            // The copy of the keys has already said that the number is ignored.
+            url.database.clear();
+            match Live::new(&url, &self.source_login).and_then(|live| live.indexes(progress)) {
+                Ok(more) => definitions.extend(more),
+                Err(error) => progress.say(&format!("warning: no indexes are copied: {error:#}")),
+            }
+        }
+        definitions
     }
 
     /// The source of `--follow`.

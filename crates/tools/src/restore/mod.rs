@@ -3,8 +3,8 @@
 //! The loader of imports sends the keys as ordinary commands, so the new cluster may have any
 //! number of nodes and shards. The restore verifies the backup, sets a marker key in the cluster,
 //! writes the keys, reads every key back for comparison, and only then deletes the marker. The
-//! settings and groups come before the keys, and eviction and the users after them. Some keys can
-//! also go into a cluster that is in use (`live`).
+//! settings and groups come before the keys, and indexes, eviction and users after them. Some keys
+//! can also go into a cluster that is in use (`live`).
 
 mod advice;
 mod batch;
@@ -65,7 +65,7 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
         return live::run(restore, (&contents, &selection), &mut progress)
             .map(|()| ExitCode::SUCCESS);
     }
-    let Documents { users, cache, sharding } = contents.documents()?;
+    let Documents { users, cache, sharding, indexes } = contents.documents()?;
     let (manifest, totals) = (&contents.manifest, contents.totals()?);
     progress.say(&format!("the backup is intact: {} keys", totals.keys));
     let login = restore.login.read()?;
@@ -105,6 +105,7 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
         bail!("verification failed: the restored data does not match the backup's digest");
     }
     contents.restore_functions(&mut pipe)?;
+    crate::indexes::restore(&indexes, &mut pipe)?;
     marker.check(&mut pipe)?;
     check_count(&mut pipe, found)?;
     crate::cache::restore(&cache, &mut pipe, &mut progress);

@@ -177,6 +177,23 @@ fn users_and_settings_are_those_of_the_moment() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn restore_before_a_flush_has_the_indexes_that_the_flush_has_dropped() {
+    let scene = Scene::new(&[]);
+    let _archiver = scene.archiver();
+    scene.write(&["HSET boat color red"]);
+    scene.write(&["FT.CREATE boats SCHEMA color TAG"]);
+    let created_ms = wall_ms();
+    wait_for("a second has passed", || (wall_ms() > created_ms + 1_000).then_some(()));
+    scene.write(&["FLUSHALL"]);
+    for (flags, reply) in [(&["--before-flush"][..], "OK"), (&[], "Unknown Index name")] {
+        let new = Scene { archive: scene.archive.clone(), ..Scene::new(&[]) };
+        new.restore(flags, 0, &[]);
+        assert_eq!(new.nodes.wire(1).say("FT.DROPINDEX boats"), reply);
+    }
+}
+
+#[test]
 fn the_check_and_the_drill_pass_only_with_a_recent_archive() {
     let scene = Scene::new(&[]);
     let check =

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod following;
+mod indexes;
 mod replicas;
 mod servers;
 mod values;

@@ -68,7 +68,7 @@ pub(super) struct Position {
 
 /// A cluster, and the marker as this process has last written it.
 pub(super) struct Standby {
-    pipe: Pipe,
+    pub(super) pipe: Pipe,
     token: u64,
     marker: Marker,
 }

@@ -25,6 +25,7 @@ use super::filter::hash_of;
 use super::findings::Unsupported;
 use super::import::{Import, Target};
 use super::live::{Answer, Connection, Live, Masters, Offsets, receive_file};
+use crate::indexes;
 
 /// The interval at which the importer measures its lag, and stores it.
 const CHECK_EVERY: Duration = Duration::from_millis(400);
@@ -107,6 +108,7 @@ impl Importer<'_> {
     fn follow_masters(&mut self, may_resume: bool) -> anyhow::Result<Infallible> {
         let masters = self.settled_masters(may_resume).context(Interrupted)?;
         let mut streams = self.connect(&masters, may_resume)?;
+        self.mirror_indexes()?;
         self.progress.say("following the source; `flotilla import --cut-over` ends the import");
         self.warned.clear();
         let (mut checked_at, mut failure) = (Instant::now(), None);
@@ -116,6 +118,12 @@ impl Importer<'_> {
                 let (units, is_full) = stream.next_units()?;
                 (is_idle, is_behind) = (is_idle && units.is_empty(), is_behind || is_full);
                 self.apply(number, &units)?;
+                if units.iter().any(|unit| unit.changes_indexes) {
+                    match self.mirror_indexes() {
+                        Err(error) if error.is::<Interrupted>() => failure = Some(error),
+                        other => other?,
+                    }
+                }
                 let offset = self.cluster.marker().sources[number].offset;
                 failure = failure.or(stream.link.acknowledge(offset).err());
             }
@@ -246,6 +254,14 @@ impl Importer<'_> {
         let copied = self.import.copy(dataset, Some(target), &mut self.progress);
         // If a cut-over or another importer has stopped the copy, the marker tells.
         self.cluster.commit(&[], |_| ()).and(copied)
+    }
+
+    /// Gives the cluster the source's present search indexes. An index depends only on the keys, so
+    /// the moment of its creation does not matter.
+    fn mirror_indexes(&mut self) -> anyhow::Result<()> {
+        let definitions = self.source.indexes(&mut self.progress).context(Interrupted)?;
+        indexes::import(&definitions, &mut self.cluster.pipe, &mut self.progress);
+        indexes::drop_others(&definitions, &mut self.cluster.pipe)
     }
 
     fn warn(&mut self, text: &str) {

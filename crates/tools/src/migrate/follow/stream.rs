@@ -12,7 +12,7 @@ use flotilla_resp::limits::ARGUMENTS_MAX;
 use super::link::Link;
 use super::marker::Position;
 use crate::migrate::live::{Connection, Offsets};
-use crate::migrate::replay::{Step, database_of, is_among};
+use crate::migrate::replay::{Step, database_of, deletes_indexed_keys, is_among};
 
 /// A transaction in the cluster ends at this many commands, or at this size in bytes.
 const BATCH_COMMANDS: usize = 8_192;
@@ -49,6 +49,8 @@ pub(super) struct Unit {
     pub(super) commands: Vec<ArgsBuf>,
     /// The commands that a cluster can't take, each with its database and the reason.
     pub(super) refused: Vec<(ArgsBuf, u64, String)>,
+    /// Whether the source may have other search indexes after the unit.
+    pub(super) changes_indexes: bool,
     bytes: usize,
     /// The stream's offset and its selected database after the unit.
     pub(super) end: u64,
@@ -141,11 +143,15 @@ impl Stream {
         let step = Step::of(args);
         self.has_pinged |= is_among(args, &[b"ping"]);
         self.has_written |= !matches!(step, Step::Nothing);
+        self.open.changes_indexes |= matches!(step, Step::Indexes | Step::AllKeys);
         match step {
             Step::Select(number) => self.open.database = number,
             Step::Begin => self.is_in_transaction = true,
             Step::Commit => self.is_in_transaction = false,
-            Step::Nothing => {}
+            Step::Nothing | Step::Indexes => {}
+            _ if deletes_indexed_keys(args) => {
+                bail!(NeedsCopy("an index was dropped with its keys"))
+            }
             Step::AllKeys if self.has_siblings => bail!(NeedsCopy("one master was flushed")),
             // The streams of two masters have no common order.
             _ if is_among(args, &MIGRATIONS) => bail!(NeedsCopy("a slot is migrating")),
