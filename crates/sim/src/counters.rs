@@ -177,6 +177,8 @@ counters! {
     cached_dropped,
     /// Keys that were evicted, as far as the last processes know.
     keys_evicted,
+    /// Replies to searches that their client has compared with its own documents.
+    searches_checked,
     /// Committed moves of keys between shards.
     moves_of_keys,
     /// Reads of entries that had left a leader's memory.

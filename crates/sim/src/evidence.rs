@@ -27,7 +27,7 @@ const STAGED: [(Fault, u64); 8] = [
 const UNDECIDED_ONE_OF: u64 = 10;
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 93] = [
+const FLOORS: [(&str, u64); 94] = [
     ("kills_checked", 900),
     ("trials_beside_watches", 1_300),
     ("read_indexes_checked", 800_000),
@@ -114,6 +114,7 @@ const FLOORS: [(&str, u64); 93] = [
     ("cached_checked", 20_000),
     ("cached_dropped", 10_000),
     ("keys_evicted", 1_000),
+    ("searches_checked", 1_000),
     ("entries_loaded", 100),
     ("masters_switched", 100),
     ("effects_applied", 1_000),

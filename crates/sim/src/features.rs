@@ -89,6 +89,8 @@ features! {
     Kills "kills" 40,
     /// Read leases, which an operator turns on and off.
     Leases "leases" 45,
+    /// Search indexes, on the keys of all clients.
+    Search "search" 40,
     /// Nodes that count as distant: followers commit early, and rounds and writes overlap.
     Zones "zones" 0,
 }
@@ -172,6 +174,7 @@ impl Features {
         }
         let needs = [
             (Blocking, Collections),
+            (Feature::Search, Collections),
             (Eviction, Databases),
             (Kills, Scripts),
             (Kills, Feature::Transactions),

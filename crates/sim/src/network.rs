@@ -51,6 +51,8 @@ pub(crate) enum Party {
     CacheOperator,
     /// The operator who kills scripts.
     Killer,
+    /// The client that searches.
+    Searcher,
     /// The archiver.
     Archiver,
     /// The Redis replica with this number.

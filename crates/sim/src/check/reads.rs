@@ -5,10 +5,12 @@
 //!   that table with all others of its index.
 //! - A lease holder's table may lack some. Its reply is compared with the next table that has
 //!   applied exactly these entries.
+//! - A search has the reply of a search without the index.
 
 use std::collections::BTreeMap;
 
 use flotilla_kv::command::entry_of;
+use flotilla_kv::indexes::Query;
 use flotilla_kv::{Args, ArgsBuf, Machine, Origin};
 use flotilla_node::probe::{ReadId, Reply};
 use flotilla_raft::Index;
@@ -134,6 +136,9 @@ fn compare(reply: Reply<'_>) -> Result<(), String> {
     let Reply { args, slot, clock_ms, table, is_of_leader, bytes, .. } = reply;
     if !is_of_leader && table.expiring_by(clock_ms).is_read_by(args) {
         return failure(reply, "the key has expired");
+    }
+    if Query::is_in(args) {
+        return table.audit_search(args, bytes).or_else(|wrong| failure(reply, &wrong));
     }
     // A leader also refuses reads, for their size or for an old map.
     let is_refused = is_of_leader && bytes.first().is_none_or(|first| *first == b'-');

@@ -12,6 +12,7 @@
 //! | [`moves`] | numbers of shards, and groups | all other clients; the end of all moves |
 //! | [`redis_replicas`] | `PSYNC` | a new copy |
 //! | [`archiver`] | `PSYNC` | restores from its [`archive`] |
+//! | [`searcher`] | `FT.*` | searches without an index |
 //! | [`scripted`] | the commands of a scenario | that scenario |
 
 mod archive;
@@ -27,6 +28,7 @@ pub(crate) mod moves;
 mod poller;
 pub(crate) mod redis_replicas;
 pub(crate) mod scripted;
+mod searcher;
 pub(crate) mod sessions;
 pub(crate) mod workers;
 
@@ -42,6 +44,7 @@ use listeners::Listeners;
 use logins::{Login, Logins};
 use redis_replicas::RedisReplicas;
 use scripted::ScriptedClients;
+use searcher::Searcher;
 use sessions::Sessions;
 use workers::Workers;
 
@@ -58,6 +61,7 @@ pub(crate) struct Clients {
     replicas: RedisReplicas,
     archiver: Option<ArchiverClient>,
     killer: Killer,
+    searcher: Searcher,
     logins: Logins,
 }
 
@@ -86,6 +90,7 @@ impl Clients {
             replicas,
             archiver: ArchiverClient::start(cluster),
             killer,
+            searcher: Searcher::start(cluster),
             logins,
         }
     }
@@ -119,6 +124,7 @@ impl Clients {
             ClientEvent::SetReads => leases::switch(cluster),
             ClientEvent::MoveKeys => moves::edit(cluster, sessions.present_keys()),
             ClientEvent::Poll { party: Party::Killer } => self.killer.poll(cluster),
+            ClientEvent::Poll { party: Party::Searcher } => self.searcher.poll(cluster),
             ClientEvent::Poll { .. } => self.operator.poll(cluster),
             ClientEvent::ReadsAgain { id } => {
                 cluster.network.pause(id, 0, false);
@@ -196,6 +202,7 @@ impl Clients {
                 }
             }
             (Party::Killer, piece) => self.killer.receive(cluster, id, piece),
+            (Party::Searcher, piece) => self.searcher.receive(cluster, id, piece),
             (Party::CacheOperator, piece) => self.operator.receive(cluster, id, piece),
         }
     }
@@ -211,6 +218,7 @@ impl Clients {
             Party::RedisReplica { at } => self.replicas.on_dialed(cluster, at, id),
             Party::Archiver => self.archiver.iter_mut().for_each(|it| it.on_dialed(cluster, id)),
             Party::Killer => self.killer.poller.on_dialed(id),
+            Party::Searcher => self.searcher.poller.on_dialed(id),
             Party::CacheOperator => self.operator.on_dialed(id),
             Party::Node { .. } => unreachable!("the cluster handles the dials of nodes"),
         }

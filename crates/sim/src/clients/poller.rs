@@ -56,10 +56,20 @@ impl<P> Poller<P> {
         cluster: &mut Cluster,
         commands: impl IntoIterator<Item = (String, P)>,
     ) {
+        let words_of = |line: String| line.split(' ').map(str::to_owned).collect();
+        self.send_words(cluster, commands.into_iter().map(|(line, it)| (words_of(line), it)));
+    }
+
+    /// Like `send`, for words that may have spaces.
+    pub(super) fn send_words(
+        &mut self,
+        cluster: &mut Cluster,
+        commands: impl IntoIterator<Item = (Vec<String>, P)>,
+    ) {
         let Link::Up(id) = self.link else { return };
         let mut bytes = Vec::new();
         for (command, purpose) in commands {
-            encode_command(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>(), &mut bytes);
+            encode_command(&command.iter().map(String::as_bytes).collect::<Vec<_>>(), &mut bytes);
             self.waiting.push_back(purpose);
         }
         cluster.send(id, 0, bytes);

@@ -253,6 +253,7 @@ impl Cluster {
             Party::Cacher { .. }
             | Party::Listener { .. }
             | Party::CacheOperator
+            | Party::Searcher
             | Party::Killer
             | Party::Archiver
             | Party::RedisReplica { .. } => {

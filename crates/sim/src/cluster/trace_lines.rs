@@ -98,6 +98,7 @@ impl Cluster {
                 Party::RedisReplica { at } => format!("redis-{at}"),
                 Party::CacheOperator => "operator".to_owned(),
                 Party::Archiver => "archiver".to_owned(),
+                Party::Searcher => "searcher".to_owned(),
                 Party::Killer => "killer".to_owned(),
                 Party::Scripted { at } => format!("scripted-{at}"),
             };

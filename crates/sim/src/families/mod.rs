@@ -215,6 +215,7 @@ fn undisturbed(features: Features) -> Features {
         .without(Feature::Eviction)
         .without(Feature::Moves)
         .without(Feature::Kills)
+        .without(Feature::Search)
 }
 
 /// For such families that also need their keys to stay.

@@ -14,7 +14,13 @@ const STAGED: &str = "auth hello select multi exec discard watch unwatch eval ev
     psubscribe ssubscribe monitor";
 
 /// Commands that sessions never send, with the reason.
-const EXCLUDED: [(&str, &str); 9] = [
+const EXCLUDED: [(&str, &str); 11] = [
+    (
+        "ft._list ft.aggregate ft.aliasadd ft.aliasdel ft.aliasupdate ft.alter ft.config|get \
+         ft.create ft.drop ft.dropindex ft.info ft.search ft.tagvals",
+        "the searcher sends these, also for the keys of the sessions",
+    ),
+    ("ft.config|help ft.config|set", "they have fixed replies, and abort a transaction"),
     ("config|rewrite shutdown", "they need the files and the process of a real driver"),
     (
         "client|tracking flotilla|cache sentinel psync replconf sync",

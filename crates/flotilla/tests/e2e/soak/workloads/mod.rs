@@ -7,6 +7,7 @@ mod cross_shard;
 mod documents;
 mod keys;
 mod queues;
+mod search;
 
 use super::audit;
 use super::ledger::Ledger;
@@ -55,7 +56,13 @@ pub(super) fn all() -> Vec<Workload> {
 /// The clients that get no error while only other nodes fail: all types, transactions and scripts
 /// over shards, and blocking commands.
 pub(super) fn never_refused() -> Vec<Workload> {
-    let lists = [bank::workloads(), queues::workloads(), keys::workloads(), vec![auditor(3)]];
+    let lists = [
+        bank::workloads(),
+        queues::workloads(),
+        keys::workloads(),
+        search::workloads(),
+        vec![auditor(3)],
+    ];
     lists.into_iter().flatten().collect()
 }
 
@@ -80,6 +87,7 @@ pub(super) fn prepare(session: &mut Session) -> Outcome {
     bank::prepare(session)?;
     queues::prepare(session)?;
     cross_shard::prepare(session)?;
+    search::prepare(session)?;
     caches::prepare(session)?;
     keys::prepare(session)
 }

@@ -1,0 +1,57 @@
+//! Searches: over the hashes that the other workloads change, and for a document just written.
+
+use super::Workload;
+use crate::soak::session::{Outcome, Session, Setback, claim, elements, number, text};
+
+/// So many notes exist at all times, in all shards.
+const NOTES: u64 = 12;
+
+pub(super) fn workloads() -> Vec<Workload> {
+    vec![Workload::new("searches", 3, |session, _| {
+        find_new_note(session)?;
+        find_counts(session)
+    })]
+}
+
+pub(super) fn prepare(session: &mut Session) -> Outcome {
+    for note in 0..NOTES {
+        session.run(&format!("HSET note:{note} edits 0 place aaa?aa{}@", note % 10))?;
+    }
+    for definition in [
+        "notes PREFIX 1 note: SCHEMA edits NUMERIC \
+         place VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2",
+        "bank PREFIX 3 account: counts leases SCHEMA balance NUMERIC transaction NUMERIC",
+    ] {
+        match session.run(&format!("FT.CREATE {definition}")) {
+            Err(Setback::Wrong(text)) if text.contains("Index already exists") => {}
+            other => _ = other?,
+        }
+    }
+    Ok(())
+}
+
+/// An acknowledged write is found at once, and no move of keys loses or doubles a note.
+fn find_new_note(session: &mut Session) -> Outcome {
+    let key = format!("note:{}", session.random.below(NOTES));
+    let edits = number(&session.run(&format!("HINCRBY {key} edits 1"))?)?;
+    let found = search(session, "notes", &format!("@edits:[{edits} +inf]"))?;
+    claim!(found.contains(&key), "{key} has {edits} edits, but a search finds only {found:?}");
+    let all = search(session, "notes", "*=>[KNN 99 @place $here]")?;
+    claim!(all.len() as u64 == NOTES, "the {NOTES} notes are not {all:?}");
+    Ok(())
+}
+
+/// The index has each transaction over shards that a read has seen.
+fn find_counts(session: &mut Session) -> Outcome {
+    let count = number(&session.run("HGET counts transaction")?)?;
+    let found = search(session, "bank", &format!("@transaction:[{count} +inf]"))?;
+    claim!(count == 0 || found == ["counts"], "the index lacks transaction {count}: {found:?}");
+    Ok(())
+}
+
+/// The keys that match a query.
+fn search(session: &mut Session, index: &str, query: &str) -> Outcome<Vec<String>> {
+    let options = "NOCONTENT LIMIT 0 99 PARAMS 2 here aaa?aaa@ DIALECT 2";
+    let reply = session.run_with(&format!("FT.SEARCH {index}"), query, options)?;
+    Ok(elements(&reply).iter().skip(1).map(|key| text(key).to_owned()).collect())
+}
