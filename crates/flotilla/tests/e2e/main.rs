@@ -38,6 +38,7 @@ mod ranges;
 mod redis_server;
 mod released;
 mod resending;
+mod search_manual;
 mod sentinel;
 mod serving;
 mod sharding;
