@@ -30,14 +30,19 @@ pub use searching::Searched;
 
 /// The work that equals one element of a collection.
 pub const WORK_PER_ELEMENT: u64 = 100;
+/// Entries wait for a job, so its builds get only this part of the work for dirty keys.
+const BUILD_PART_OF_JOB: u64 = 4;
 /// A dropped index with more memory is freed in steps.
 const FREED_AT_ONCE_BYTES: usize = 1 << 20;
 
 /// The work that one call of [`Machine::update_indexes`] may do.
 #[derive(Clone, Copy, Debug)]
 pub struct Allowance {
-    /// The call begins no step after this much work.
-    pub total: u64,
+    /// The call reads no further dirty key after this much work.
+    pub for_dirty_keys: u64,
+    /// The same for building and freeing indexes. With one sum for both, steady writes would
+    /// starve a build, and one shard's build would send another shard's dirty keys to a job.
+    pub for_builds: u64,
     /// The call stops before a document that would take more work.
     pub per_document: u64,
 }
@@ -121,11 +126,14 @@ impl Machine {
     fn do_upkeep(&mut self, allowance: &mut Allowance) -> Upkeep {
         let Some(indexes) = &mut self.indexes else { return Upkeep::Done };
         let keyspace = &mut self.state.keyspace;
-        if !indexes.read_dirty_keys(keyspace, self.clock_ms, allowance) {
+        let is_clean = indexes.read_dirty_keys(keyspace, self.clock_ms, allowance);
+        let freeing_work = if indexes.dropped.is_empty() { 0 } else { allowance.for_builds / 2 };
+        allowance.spend_on_builds(freeing_work);
+        let is_freed = indexes.free(freeing_work);
+        let upkeep = indexes.build(&LiveDocuments::new(keyspace, self.clock_ms), allowance);
+        if !is_clean {
             return Upkeep::Behind;
         }
-        let is_freed = indexes.free(allowance.total);
-        let upkeep = indexes.build(&LiveDocuments::new(keyspace, self.clock_ms), allowance);
         if upkeep == Upkeep::Done && !is_freed {
             return Upkeep::Background;
         }
@@ -219,12 +227,12 @@ impl Indexes {
             let value = LiveDocuments::new(keyspace, now_ms).value_of(key);
             let covering = self.all.values().filter(|it| it.index.definition().covers(key));
             let work = value.indexing_work() * covering.count() as u64;
-            if allowance.total == 0 || work > allowance.per_document {
+            if allowance.for_dirty_keys == 0 || work > allowance.per_document {
                 return false;
             }
             self.hidden_expiries.remove(key);
             let indexes = self.all.values_mut().map(|local| &mut local.index);
-            allowance.spend(value.put_into(indexes, &mut self.hidden_expiries));
+            allowance.spend_on_dirty_keys(value.put_into(indexes, &mut self.hidden_expiries));
             if let Some(dirty) = keyspace.dirty_keys_mut() {
                 dirty.remove_first();
             }
@@ -239,18 +247,19 @@ impl Indexes {
                 if !build.unread.is_empty() && !self.may_build {
                     break;
                 }
-                if allowance.total == 0 {
+                if allowance.for_builds == 0 {
                     return Upkeep::Background;
                 }
                 let Some(key) = build.unread.last() else {
-                    allowance.spend(local.list_next_keys(documents.keyspace));
+                    allowance.spend_on_builds(local.list_next_keys(documents.keyspace));
                     continue;
                 };
                 let value = documents.value_of(key);
                 if value.indexing_work() > allowance.per_document {
                     return Upkeep::Behind;
                 }
-                allowance.spend(value.put_into([&mut local.index], &mut self.hidden_expiries));
+                let work = value.put_into([&mut local.index], &mut self.hidden_expiries);
+                allowance.spend_on_builds(work);
                 build.unread.pop();
             }
         }
@@ -292,13 +301,18 @@ impl LocalIndex {
 }
 
 impl Allowance {
-    /// About this much work, on documents of any size.
-    pub fn of_job(total: u64) -> Self {
-        Self { total, per_document: u64::MAX }
+    /// About this much work on dirty keys and a part of that on builds, for documents of any size.
+    pub fn of_job(work: u64) -> Self {
+        let for_builds = work.div_ceil(BUILD_PART_OF_JOB);
+        Self { for_dirty_keys: work, for_builds, per_document: u64::MAX }
     }
 
-    fn spend(&mut self, work: u64) {
-        self.total = self.total.saturating_sub(work);
+    fn spend_on_dirty_keys(&mut self, work: u64) {
+        self.for_dirty_keys = self.for_dirty_keys.saturating_sub(work);
+    }
+
+    fn spend_on_builds(&mut self, work: u64) {
+        self.for_builds = self.for_builds.saturating_sub(work);
     }
 }
 

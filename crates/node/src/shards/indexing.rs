@@ -71,7 +71,8 @@ impl Shards {
         let has_room = self.has_room_for_builds();
         let per_document = cx.inline_search_work().saturating_mul(ENTRY_PER_READ as u64);
         // A build must advance under any option.
-        let mut allowance = Allowance { total: (per_document / 2).max(1), per_document };
+        let work = (per_document / 2).max(1);
+        let mut allowance = Allowance { for_dirty_keys: work, for_builds: work, per_document };
         for shard in shards {
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
             let Some(machine) = replica.machine_mut() else { continue };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_kv::index_catalog::IndexId;
-use flotilla_kv::indexes::{Query, Round};
+use flotilla_kv::indexes::{Query, Round, Searched};
 use flotilla_kv::rare::{Limit, simulate};
 use flotilla_kv::{ArgsBuf, ReadOutcome, WHOLE_SHARD};
 use flotilla_raft::Time;
@@ -161,6 +161,40 @@ fn search_waits_for_a_build_while_writes_go_on() {
     assert_eq!([host.take_answer_of(OTHER), replies(host)], [":1\r\n", ""]);
     host.holds_jobs = false;
     assert_eq!(after_ms(host, 30), ":39");
+}
+
+#[test]
+fn build_of_one_shard_holds_up_no_write_of_another() {
+    let host = &mut host(2, 600);
+    host.node.cx.options.max_inline_elements = 1_000;
+    host.holds_jobs = true;
+    let writes: Vec<_> = (0..8).map(|number| format!("HSET d{number} t y")).collect();
+    ask(host, &format!("FT.ALTER i SCHEMA ADD n NUMERIC;{}", writes.join(";")));
+    assert!(host.jobs.is_empty());
+}
+
+#[test]
+fn build_advances_while_dirty_keys_are_left() {
+    simulate(None, &[Limit::IndexWork]);
+    let host = &mut host(1, 2);
+    host.node.cx.options.max_inline_elements = 0;
+    host.holds_jobs = true;
+    // Each job reads one dirty key. The build skips those keys, and finds them in one table.
+    ask(host, "FT.CREATE j PREFIX 2 d0 d1 SCHEMA t TAG");
+    let writes: Vec<_> = (0..30).map(|number| format!("HSET d{{a}}{number} t x")).collect();
+    ask(host, &format!("MULTI;{};EXEC", writes.join(";")));
+    for _ in 0..10 {
+        run_job(host);
+    }
+    let mut job = host.jobs.remove(0);
+    job.run();
+    host.node.finish_job(host.now, job);
+    let round = Round::Part(None);
+    let query = Query { index: IndexId(2), verb: Verb::Search, round, words: vec![b"j", b"*"] };
+    let replica = host.node.shards.replicas.get_mut(ShardId(1)).expect("the shard exists");
+    let table = replica.machine_mut().expect("no job has the table");
+    let searched = table.search(query.encode().as_args(), None, u64::MAX, 1_000);
+    assert!(matches!(searched, Searched::Reply(part) if part.starts_with(b"$")));
 }
 
 #[test]
