@@ -151,6 +151,12 @@ impl Machine {
             || indexes.all.values().any(|local| local.build.is_some())
     }
 
+    /// Whether so many keys are dirty that the next entry should wait for the indexes.
+    #[doc(hidden)]
+    pub fn has_index_backlog(&self) -> bool {
+        self.state.keyspace.dirty_keys().is_some_and(DirtyKeys::has_backlog)
+    }
+
     /// The memory of the indexes, bytes.
     pub(crate) fn index_bytes(&self) -> u64 {
         let Some(indexes) = &self.indexes else { return 0 };

@@ -17,6 +17,8 @@ use crate::rare::Limit;
 
 /// With more bytes of marks, all keys count as dirty.
 const BYTES_MAX: usize = 32 << 20;
+/// Entries wait while the marks exceed this part of their limit. One step of a move has fewer.
+const BACKLOG_PART: usize = 8;
 /// The memory of a mark beyond its key, bytes.
 const MARK_BYTES: usize = 40;
 /// A larger table is not marked key by key, which would hold the event loop.
@@ -77,7 +79,7 @@ impl DirtyKeys {
             return;
         }
         self.bytes += key.len() + MARK_BYTES;
-        if self.bytes > Limit::DirtyBytes.of(BYTES_MAX, 4 * MARK_BYTES) {
+        if self.bytes > bytes_max() {
             self.mark_all();
         }
     }
@@ -106,6 +108,10 @@ impl DirtyKeys {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.keys.is_empty() && !self.are_all_dirty
+    }
+
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.bytes > bytes_max() / BACKLOG_PART
     }
 
     fn covers(&self, key: &[u8]) -> bool {
@@ -173,4 +179,8 @@ impl Keyspace {
         items.for_each(|item| visit(item.key()));
         Some(last.checked_add(1).map_or(next_slot, |hash| BuildCursor { slot, hash }))
     }
+}
+
+fn bytes_max() -> usize {
+    Limit::DirtyBytes.of(BYTES_MAX, 4 * MARK_BYTES)
 }

@@ -16,7 +16,7 @@ use crate::shards::raft_driver::ENTRY_PER_READ;
 use crate::shards::replica::Replica;
 use crate::transport::codec::Capacity;
 
-/// The work of one job, about 100 ms: as much as the entries of one turn can cause.
+/// The work of one job, about 100 ms: as much as the entries of one turn usually cause.
 const JOB_WORK: u64 = 100_000_000;
 
 /// The cluster's indexes, and the state of their upkeep on this node.
@@ -120,7 +120,14 @@ impl Context {
     }
 }
 
-/// Does a job's work on the indexes of a table.
+/// Does a job's work on the indexes of a table. The job goes on while the dirty keys have a
+/// backlog: each turn between two jobs may add more work, until the marks overflow.
 pub(super) fn update_in_job(machine: &mut Machine) {
-    machine.update_indexes(&mut Allowance::of_job(Limit::IndexWork.of(JOB_WORK, 1)));
+    loop {
+        let mut allowance = Allowance::of_job(Limit::IndexWork.of(JOB_WORK, 1));
+        if machine.update_indexes(&mut allowance) != Upkeep::Behind || !machine.has_index_backlog()
+        {
+            return;
+        }
+    }
 }

@@ -132,6 +132,18 @@ fn too_many_dirty_keys_make_a_new_build() {
 }
 
 #[test]
+fn one_job_reads_a_backlog_of_dirty_keys() {
+    simulate(None, &[Limit::DirtyBytes, Limit::IndexWork]);
+    let host = &mut host(1, 0);
+    host.node.cx.options.max_inline_elements = 0;
+    host.holds_jobs = true;
+    ask(host, "MULTI;HSET d0 t x;HSET d1 t x;HSET d2 t x;EXEC");
+    host.tell(Event::Wake);
+    run_job(host);
+    assert!(host.jobs.is_empty());
+}
+
+#[test]
 fn search_reads_the_dirty_keys_first() {
     simulate(None, &[Limit::IndexWork]);
     let host = &mut host(1, 0);
