@@ -3,8 +3,8 @@
 //! Replies are RESP3, with the maps and sets that Redis 7 returns; RESP2 clients get flat arrays.
 
 use super::{
-    Category, CommandVerb, Flag, FurtherKeys, KeyFlag, Local, Rejected, Route, Spec, all, entry_of,
-    find, resolve,
+    Category, CommandVerb, Family, Flag, FurtherKeys, KeyFlag, Local, Rejected, Route, Spec, all,
+    entry_of, find, resolve,
 };
 use crate::args::{Args, ArgsBuf};
 use crate::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
@@ -312,8 +312,8 @@ const NAME_BYTES_MAX: usize = 64;
 
 /// A filter of `COMMAND LIST FILTERBY`.
 enum Filter {
-    /// Commands of a module, of which there are none.
-    Module,
+    /// Commands of a module, if that module is built in.
+    Module(Option<Family>),
     /// Commands of an ACL category; `None` if the category is unknown.
     Category(Option<Category>),
     /// Commands whose name matches.
@@ -323,7 +323,11 @@ enum Filter {
 impl Filter {
     fn of(kind: &[u8], wanted: &[u8]) -> Option<Self> {
         match kind.to_ascii_lowercase().as_slice() {
-            b"module" => Some(Self::Module),
+            b"module" => Some(Self::Module(match wanted {
+                b"ReJSON" => Some(Family::Json),
+                b"search" => Some(Family::Search),
+                _ => None,
+            })),
             b"aclcat" => Some(Self::Category(Category::find(wanted))),
             b"pattern" => {
                 Some(Self::Pattern(Glob::new(&wanted.to_ascii_lowercase(), NAME_BYTES_MAX)))
@@ -334,7 +338,7 @@ impl Filter {
 
     fn admits(&self, spec: &Spec) -> bool {
         match self {
-            Self::Module => false,
+            Self::Module(family) => *family == Some(spec.family),
             Self::Category(wanted) => wanted.is_some_and(|it| spec.categories.contains(&it)),
             Self::Pattern(glob) => {
                 glob.as_ref().is_some_and(|glob| glob.matches(spec.name.as_bytes()))

@@ -359,6 +359,15 @@ fn user_needs_all_keys_under_each_prefix() {
 }
 
 #[test]
+fn command_list_names_the_commands_of_each_module() {
+    let host = &mut host(1, 0);
+    for (module, prefix) in [("search", "ft."), ("ReJSON", "json.")] {
+        let names = ask(host, &format!("COMMAND LIST FILTERBY MODULE {module}"));
+        assert_eq!(names, ask(host, &format!("COMMAND LIST FILTERBY PATTERN {prefix}*")));
+    }
+}
+
+#[test]
 fn wrong_uses_get_errors_that_name_the_cause() {
     let host = &mut host(1, 0);
     for (commands, error) in [
