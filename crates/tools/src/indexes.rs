@@ -15,11 +15,20 @@ use crate::restore::Pipe;
 /// The definitions of a server's indexes, by name.
 pub(crate) type Definitions = BTreeMap<Vec<u8>, Definition>;
 
-/// Asks a server for its indexes, and warns of each one that a cluster can't have.
-pub(crate) fn read(server: &mut Client, progress: &mut Progress) -> anyhow::Result<Definitions> {
+/// Asks a server for its indexes, and warns of each one that a cluster can't have. Returns `None`
+/// after a warning, if the server refuses to list its indexes.
+pub(crate) fn read(
+    server: &mut Client,
+    progress: &mut Progress,
+) -> anyhow::Result<Option<Definitions>> {
+    let list = server.command(&[b"FT._LIST"])?;
+    if let Some(error) = refusal_in(&list) {
+        progress.say(&format!("warning: no indexes are copied, since FT._LIST fails: {error}"));
+        return Ok(None);
+    }
     let mut definitions = Definitions::new();
-    for name in names_in(&server.command(&[b"FT._LIST"])?) {
-        match Definition::from_info(&server.command(&[b"FT.INFO", &name])?) {
+    for name in names_in(&list) {
+        match definition_in(&server.command(&[b"FT.INFO", &name])?) {
             Ok(definition) => _ = definitions.insert(name, definition),
             Err(error) => {
                 let name = name.escape_ascii();
@@ -27,7 +36,7 @@ pub(crate) fn read(server: &mut Client, progress: &mut Progress) -> anyhow::Resu
             }
         }
     }
-    Ok(definitions)
+    Ok(Some(definitions))
 }
 
 /// Creates a source's indexes. The keys matter more, so a refusal is only a warning.
@@ -101,6 +110,21 @@ fn creation(name: &[u8], definition: &Definition) -> Vec<Vec<u8>> {
     [vec![b"FT.CREATE".to_vec(), name.to_vec()], definition.words()].concat()
 }
 
+/// The error in a reply to `FT._LIST`, unless the error means that the server has no search.
+fn refusal_in(list: &Value) -> Option<&str> {
+    let error = list.as_error()?;
+    let lacks_search = error.contains("unknown command") || error.contains("feature level");
+    (!lacks_search).then_some(error)
+}
+
+/// The definition in a reply to `FT.INFO`.
+fn definition_in(info: &Value) -> Result<Definition, String> {
+    if let Some(error) = info.as_error() {
+        return Err(format!("FT.INFO fails: {error}"));
+    }
+    Definition::from_info(info).map_err(|error| error.to_string())
+}
+
 /// The names in a reply to `FT._LIST`. A server without search has none.
 fn names_in(reply: &Value) -> Vec<Vec<u8>> {
     let Value::Array(names) = reply else { return Vec::new() };
@@ -114,4 +138,17 @@ fn quoted(word: Vec<u8>) -> String {
         return word.escape_ascii().to_string();
     }
     for_people(&Value::Bulk(word)).trim_end().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_of_a_source_differs_from_a_source_without_search() {
+        let refusal = Value::Error("NOPERM no right".into());
+        assert_eq!(refusal_in(&refusal), Some("NOPERM no right"));
+        assert_eq!(definition_in(&refusal), Err("FT.INFO fails: NOPERM no right".to_owned()));
+        assert_eq!(refusal_in(&Value::Error("ERR unknown command 'FT._LIST'".into())), None);
+    }
 }

@@ -181,8 +181,8 @@ impl Live {
         self.at(address).psync(["capa", "psync2"], from).context(address.to_owned())
     }
 
-    /// The search indexes. All masters of a cluster have the same.
-    pub(super) fn indexes(&self, progress: &mut Progress) -> anyhow::Result<Definitions> {
+    /// The search indexes, if the source lists them. All masters of a cluster have the same.
+    pub(super) fn indexes(&self, progress: &mut Progress) -> anyhow::Result<Option<Definitions>> {
         let known = self.known.borrow();
         let address = known.first().unwrap_or(&self.address);
         indexes::read(&mut self.at(address).connect(PATIENCE)?, progress)

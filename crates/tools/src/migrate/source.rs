@@ -91,7 +91,7 @@ impl Sources {
             // The copy of the keys has already said that the number is ignored.
             url.database.clear();
             match Live::new(&url, &self.source_login).and_then(|live| live.indexes(progress)) {
-                Ok(more) => definitions.extend(more),
+                Ok(more) => definitions.extend(more.unwrap_or_default()),
                 Err(error) => progress.say(&format!("warning: no indexes are copied: {error:#}")),
             }
         }

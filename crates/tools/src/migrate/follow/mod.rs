@@ -260,6 +260,7 @@ impl Importer<'_> {
     /// the moment of its creation does not matter.
     fn mirror_indexes(&mut self) -> anyhow::Result<()> {
         let definitions = self.source.indexes(&mut self.progress).context(Interrupted)?;
+        let Some(definitions) = definitions else { return Ok(()) };
         indexes::import(&definitions, &mut self.cluster.pipe, &mut self.progress);
         indexes::drop_others(&definitions, &mut self.cluster.pipe)
     }
