@@ -9,7 +9,7 @@ use flotilla_shard::META;
 use smallvec::smallvec;
 
 use crate::clients::Clients;
-use crate::clients::connection::{Start, StartedCommand};
+use crate::clients::connection::{Start, StartedCommand, Wait};
 use crate::clients::search::{Env, MergeJob, Progress, Search, admit_change, admit_search};
 use crate::context::Context;
 use crate::event::{ConnId, Now};
@@ -61,6 +61,9 @@ impl Clients {
         conn: ConnId,
         search: Search,
     ) -> Start {
+        if cx.data_shards.iter().any(|shard| self.requests.is_full(cx, *shard)) {
+            return Start::Wait(Wait::Capacity);
+        }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let places = vec![caller.client.defer_with_command()];
         let client = caller.client.wait_for(conn, places, search.deletes_keys());
@@ -79,8 +82,15 @@ impl Clients {
     ) {
         let Some(caller) = self.connections.get_mut(conn) else { return };
         let catalog = &shards.indexing.catalog;
-        let mut env =
-            Env { cx, catalog, requests: &mut self.requests, conn, open: &mut caller.open };
+        let has_room = self.searches.has_room_for(cx, conn);
+        let mut env = Env {
+            cx,
+            catalog,
+            requests: &mut self.requests,
+            conn,
+            open: &mut caller.open,
+            has_room,
+        };
         if let Some(reply) = self.searches.drive(&mut env, step) {
             self.answer_search(cx, conn, &reply);
         } else {
@@ -105,6 +115,7 @@ impl Clients {
 
     /// Answers the search whose parts a job has merged.
     pub(crate) fn finish_merge_job(&mut self, cx: &mut Context, job: MergeJob) {
+        self.searches.on_merged(&job);
         self.answer_search(cx, job.conn(), &job.into_reply());
     }
 

@@ -15,6 +15,8 @@ pub(crate) struct MergeJob {
     conn: ConnId,
     request: Request,
     parts: Vec<Vec<u8>>,
+    /// The size of the parts before the merge.
+    pub(super) part_bytes: usize,
     is_resp3: bool,
     reply_bytes_max: usize,
     reply: Vec<u8>,
@@ -28,13 +30,21 @@ impl MergeJob {
         is_resp3: bool,
     ) -> Self {
         let reply_bytes_max = env.cx.reply_max();
-        Self { conn: env.conn, request, parts, is_resp3, reply_bytes_max, reply: Vec::new() }
+        let part_bytes = parts.iter().map(Vec::len).sum();
+        Self {
+            conn: env.conn,
+            request,
+            parts,
+            part_bytes,
+            is_resp3,
+            reply_bytes_max,
+            reply: Vec::new(),
+        }
     }
 
     /// Merges at once, unless that takes more than `work_max`.
     pub(super) fn start(mut self, work_max: u64) -> Progress {
-        let bytes: usize = self.parts.iter().map(Vec::len).sum();
-        if bytes as u64 * WORK_PER_BYTE > work_max {
+        if self.part_bytes as u64 * WORK_PER_BYTE > work_max {
             return Progress::Merges(Box::new(self));
         }
         self.run();

@@ -2,7 +2,8 @@
 //!
 //! A search is a read of every shard, on each port. The client's earlier commands have their
 //! replies before the search begins, and its later commands wait. So a client has at most one
-//! search, and the number of clients bounds all queues here.
+//! search, and the number of clients bounds all queues here. The parts of all searches share one
+//! limit on their memory (P35).
 //!
 //! | file | step |
 //! |---|---|
@@ -19,6 +20,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use flotilla_kv::index_catalog::Catalog;
+use flotilla_kv::rare::Limit;
 use flotilla_raft::Time;
 use flotilla_resp::encode;
 
@@ -40,6 +42,8 @@ pub(crate) struct Searches {
     /// The searches that wait before they ask a shard again, earliest first.
     paused: BTreeSet<(Time, ConnId)>,
     merges: VecDeque<Box<MergeJob>>,
+    /// The bytes of the parts in all searches and unfinished merges.
+    part_bytes: usize,
 }
 
 /// The parts of the node that a step of one client's search uses.
@@ -50,6 +54,8 @@ pub(crate) struct Env<'a> {
     pub(crate) conn: ConnId,
     /// The client's open requests.
     pub(crate) open: &'a mut OpenByShard,
+    /// Whether the other searches leave memory for long parts.
+    pub(crate) has_room: bool,
 }
 
 /// The state of a search after a step.
@@ -76,10 +82,16 @@ impl Searches {
         step: impl FnOnce(&mut Search, &mut Env<'_>) -> Progress,
     ) -> Option<Vec<u8>> {
         let (_, search) = self.running.get_mut(&env.conn)?;
-        match step(search, env) {
+        self.part_bytes -= search.part_bytes();
+        let progress = step(search, env);
+        self.part_bytes += search.part_bytes();
+        match progress {
             Progress::Waits => {}
             Progress::Pauses(until) => _ = self.paused.insert((until, env.conn)),
-            Progress::Merges(job) => self.merges.push_back(job),
+            Progress::Merges(job) => {
+                self.part_bytes += job.part_bytes;
+                self.merges.push_back(job);
+            }
             Progress::Done(reply) => return Some(reply),
         }
         None
@@ -87,7 +99,14 @@ impl Searches {
 
     /// Forgets a client's search, if any. Returns the place of its reply.
     pub(crate) fn end(&mut self, conn: ConnId) -> Option<WaitingClient> {
-        self.running.remove(&conn).map(|(client, _)| client)
+        let (client, search) = self.running.remove(&conn)?;
+        self.part_bytes -= search.part_bytes();
+        Some(client)
+    }
+
+    /// Stops counting the parts of a merge whose job has run.
+    pub(crate) fn on_merged(&mut self, job: &MergeJob) {
+        self.part_bytes -= job.part_bytes;
     }
 
     /// Takes a client whose search has paused long enough.
@@ -101,6 +120,14 @@ impl Searches {
     #[inline]
     pub(crate) fn take_merge_job(&mut self) -> Option<Box<MergeJob>> {
         self.merges.pop_front()
+    }
+
+    /// Whether a client's search may keep long parts. Its own parts don't count, so that one search
+    /// can always go on.
+    pub(crate) fn has_room_for(&self, cx: &Context, conn: ConnId) -> bool {
+        let own_bytes = self.running.get(&conn).map_or(0, |(_, search)| search.part_bytes());
+        let bytes_max = Limit::Budget.of(cx.budget.readers_share() as usize, 1);
+        self.part_bytes - own_bytes < bytes_max
     }
 
     /// The end of the next pause.

@@ -8,7 +8,8 @@
 //! | definition | `FT.DROPINDEX` in shard 0 | the reply |
 //!
 //! A shard that is not ready is asked again after a pause, so it holds up no other read of this
-//! node. Any error ends the search: no reply lacks a shard.
+//! node. A search whose long parts find no room drops all its parts, and repeats the stage after a
+//! pause. Any error ends the search: no reply lacks a shard.
 //!
 //! Invariant: all parts of one stage were routed by one slot map, so they cover each key once. With
 //! a new map or a new definition, the command starts again as a whole (P14).
@@ -28,6 +29,7 @@ use smallvec::smallvec;
 use super::{Env, MergeJob, Progress, error_reply};
 use crate::requests::shard_reply::{KEYS_MOVED, bulk_in, is_error, is_refusal};
 use crate::requests::{Intent, ReplyTo, Request, RequestList};
+use crate::shards::replies::is_long_or_postponed;
 
 /// The first pause before a shard is asked again. Each further one is twice as long.
 const PAUSE_MICROS_MIN: u64 = 1_000;
@@ -54,6 +56,8 @@ pub(crate) struct Search {
     map_epoch: u64,
     /// The parts that the stage has gathered.
     parts: Vec<Vec<u8>>,
+    /// Whether the round has dropped its parts for lack of memory.
+    has_dropped_parts: bool,
     /// The number of requests without a reply.
     open: usize,
     /// The shards to ask again.
@@ -97,6 +101,7 @@ impl Search {
             stage: Stage::Statistics,
             map_epoch: 0,
             parts: Vec::new(),
+            has_dropped_parts: false,
             open: 0,
             unready: Vec::new(),
             failure: None,
@@ -146,12 +151,20 @@ impl Search {
             let is_partial = self.deletes_keys() && error != KEYS_MOVED && is_refusal(&error);
             return Progress::Done(if is_partial { PARTLY_DELETED.to_vec() } else { error });
         }
+        if std::mem::take(&mut self.has_dropped_parts) {
+            self.unready.clear();
+            self.unready.extend_from_slice(&env.cx.data_shards);
+        }
         if self.unready.is_empty() {
             return self.end_stage(env);
         }
         let until = env.cx.last_now.time + self.pause_micros;
         self.pause_micros = (2 * self.pause_micros).min(PAUSE_MICROS_MAX);
         Progress::Pauses(until)
+    }
+
+    pub(super) fn part_bytes(&self) -> usize {
+        self.parts.iter().map(Vec::len).sum()
     }
 
     pub(crate) fn deletes_keys(&self) -> bool {
@@ -173,10 +186,16 @@ impl Search {
             self.unready.push(shard);
         } else if let Some(part) = bulk_in(reply) {
             let bytes_max = env.cx.reply_max();
-            if self.parts.iter().map(Vec::len).sum::<usize>() + part.len() > bytes_max {
+            let bytes = self.part_bytes() + part.len();
+            if bytes > bytes_max {
                 return Err(reply_too_long(bytes_max));
             }
-            self.parts.push(part.to_vec());
+            self.has_dropped_parts |= !env.has_room && is_long_or_postponed(bytes);
+            if self.has_dropped_parts {
+                self.parts.clear();
+            } else {
+                self.parts.push(part.to_vec());
+            }
         }
         Ok(())
     }

@@ -243,6 +243,35 @@ fn shard_takes_writes_during_a_scan_of_vectors() {
 }
 
 #[test]
+fn search_waits_while_a_merge_has_the_memory_for_parts() {
+    let host = &mut host(1, 3);
+    let reply = ask(host, "FT.SEARCH i *");
+    simulate(None, &[Limit::Budget, Limit::LongReplyBytes]);
+    host.node.cx.options.max_inline_elements = 0;
+    host.holds_jobs = true;
+    host.ask_as(OTHER, "FT.SEARCH i *");
+    assert!(!run_job(host));
+    let merge = host.jobs.pop().filter(crate::Job::is_of_search);
+    host.holds_jobs = false;
+    assert_eq!(ask(host, "FT.SEARCH i *"), "");
+    host.jobs.extend(merge);
+    assert_eq!(after_ms(host, 30), reply);
+}
+
+#[test]
+fn search_waits_for_room_in_the_request_queue() {
+    let host = &mut host(1, 1);
+    coordinate(host, "FLOTILLA HOLD 9 1 1 2 WAIT 0;HSET d1 t x");
+    host.ask_as(OTHER, COUNT);
+    host.node.cx.options.max_pending_commands = 1;
+    let next_reads: Vec<_> = host.node.clients.next_reads().collect();
+    ask(host, COUNT);
+    assert!(host.node.clients.next_reads().eq(next_reads));
+    coordinate(host, "FLOTILLA FINISH 9 1 1 COMMIT");
+    assert_eq!(after_ms(host, 1), ":2");
+}
+
+#[test]
 fn search_waits_for_a_transaction_that_may_have_committed() {
     let host = &mut host(1, 1);
     coordinate(host, "FLOTILLA HOLD 9 1 1 2 WAIT 0;HSET d1 t x");
