@@ -158,7 +158,8 @@ impl Machine {
     }
 
     /// The memory of the indexes, bytes.
-    pub(crate) fn index_bytes(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn index_bytes(&self) -> u64 {
         let Some(indexes) = &self.indexes else { return 0 };
         let present = indexes.all.values().map(|local| &local.index);
         let dropped = indexes.dropped.iter().map(|(index, _)| index);

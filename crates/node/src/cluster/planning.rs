@@ -362,7 +362,9 @@ fn report(cx: &Context, shards: &Shards, now: Time) -> Report {
         }
         let voters = configuration.voters.iter().map(|id| Some((id.0, replica.node_of(*id)?)));
         let (voters, index) = (voters.collect::<Option<_>>()?, replica.raft.commit_index().0);
-        let facts = ShardFacts { voters, index, bytes: replica.known_bytes()? };
+        // A new replica builds the same indexes.
+        let bytes = replica.known_bytes()? + replica.table_figures().index_bytes;
+        let facts = ShardFacts { voters, index, bytes };
         replica.raft.is_configuration_committed().then_some((replica.shard, facts))
     };
     let led = shards.replicas.values().filter(|it| it.shard != META && it.is_open());
@@ -399,4 +401,21 @@ fn describe_moves(before: &Membership, after: &Membership, survey: &Survey) -> V
         }
     };
     before.placements().skip(1).filter_map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Host;
+
+    #[test]
+    fn reported_size_of_a_shard_includes_its_indexes() {
+        let mut host = Host::with_shards(1, None, <_>::default());
+        let [without, with] = ["HSET d t x", "FT.CREATE i SCHEMA t TAG"].map(|command| {
+            host.ask(command);
+            let shards = report(&host.node.cx, &host.node.shards, host.now.time).shards;
+            shards.iter().find(|(shard, _)| *shard != META).expect("the node leads").1.bytes
+        });
+        assert!(without < with);
+    }
 }

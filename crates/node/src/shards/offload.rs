@@ -62,6 +62,8 @@ pub(crate) struct TableStats {
     pub(crate) databases: Vec<(u8, u64, u64)>,
     pub(crate) bytes: u64,
     pub(crate) memory: u64,
+    /// The part of `memory` that search indexes take.
+    pub(crate) index_bytes: u64,
     /// The key lookups by reads, and the hits.
     pub(crate) lookups: (u64, u64),
     /// The changes to keys since the last snapshot began.
@@ -220,6 +222,7 @@ impl Replica {
                 databases: machine.other_databases(),
                 bytes: machine.bytes(),
                 memory: machine.memory(),
+                index_bytes: machine.index_bytes(),
                 lookups: machine.lookups(),
                 changes: machine.changes_since_snapshot(),
                 ahead_ms: machine.ahead_ms(),
