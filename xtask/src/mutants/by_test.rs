@@ -10,6 +10,8 @@ use crate::joined::{VARIABLE, cargo_in};
 pub(super) fn is_caught(folder: &Path, number: usize, arguments: &str) -> anyhow::Result<bool> {
     let test = |on: usize| {
         let mut test = cargo_in(folder, &format!("test --quiet {arguments}"));
+        // End-to-end tests would run the program named there, which has no mutants.
+        test.env_remove("FLOTILLA");
         test.env(VARIABLE, on.to_string()).output().context("can't run cargo")
     };
     let plain = test(0)?;
