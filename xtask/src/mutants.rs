@@ -120,10 +120,10 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     for at in tested {
         let Mutant { id, is, test, .. } = mutants[at];
         let test = test.as_deref().unwrap_or_default();
-        if by_test::is_caught(&target().join(FOLDER), at, test)? {
-            println!("{id} is caught by `cargo test {test}`");
-        } else {
-            wrong.push(format!("{id} survives its test: {is}"));
+        match by_test::is_caught(&target().join(FOLDER), at, test) {
+            Ok(true) => println!("{id} is caught by `cargo test {test}`"),
+            Ok(false) => wrong.push(format!("{id} survives its test: {is}")),
+            Err(error) => wrong.push(format!("{id}: {error:#}")),
         }
     }
     none_failed(&wrong)
