@@ -45,6 +45,23 @@ fn the_scenarios_of_an_idle_cluster_pass() {
     assert_eq!(run(1, family_with(IDLE, 1, Features::NONE), None).err(), None);
 }
 
+#[test]
+fn borrowed_keys_expire_by_the_clusters_clock() -> Result<(), String> {
+    const COPY: &str = "return redis.call('SET', KEYS[2], redis.call('GET', KEYS[1]), 'PX', 20000)";
+    let world = &mut quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 2)?;
+    let source = key_in(world, ShardId(1), "source");
+    let copy = key_in(world, ShardId(2), "copy");
+    world.cluster.machines[0].clocks.set_wall(60_000);
+    let client = Conversation::open(world, 0)?;
+    client.ask(world, &[&["SET", &source, "x", "PX", "30000"]])?;
+    // With a command of the meta shard, the node borrows the keys and runs the script itself.
+    let script = ["EVAL", COPY, "2", source.as_str(), copy.as_str()];
+    let replies = client.ask(world, &[&["MULTI"], &["FUNCTION", "FLUSH"], &script, &["EXEC"]])?;
+    let left_ms = client.ask(world, &[&["PTTL", &copy]])?;
+    assert!(matches!(left_ms[0], Value::Integer(17_000..21_000)), "{left_ms:?} after {replies:?}");
+    Ok(())
+}
+
 /// The secondary's leader reaches neither the coordinator nor the primary, and no write advances
 /// the shard's clock.
 #[test]
