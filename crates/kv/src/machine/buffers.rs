@@ -31,8 +31,7 @@ impl Machine {
     /// this replica has not applied the entry `end` yet, or has dropped the effects.
     pub fn read_backlog(
         &self,
-        from: Cursor,
-        end: u64,
+        (from, end): (Cursor, u64),
         size: usize,
         take: &mut dyn FnMut(&[u8]),
     ) -> Option<Cursor> {

@@ -149,7 +149,7 @@ fn has_effects(piece: &Piece<'_>) -> bool {
 fn read_from(table: &Machine, index: u64) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     let take = &mut |piece: &[u8]| bytes.extend_from_slice(piece);
-    match table.read_backlog(Cursor::in_entry(index, 0), 0, usize::MAX, take) {
+    match table.read_backlog((Cursor::in_entry(index, 0), 0), usize::MAX, take) {
         Some(_) => Ok(bytes),
         None => Err(format!("its backlog can't be read from entry {index} on")),
     }

@@ -245,7 +245,7 @@ impl Stream {
             if !pager.is_reading()
                 && let Some(machine) = io.shards.replicas.get(shard).and_then(Replica::machine)
                 && let Some(next) =
-                    machine.read_backlog(pager.cursor, *end, page_bytes as usize, take)
+                    machine.read_backlog((pager.cursor, *end), page_bytes as usize, take)
             {
                 pager.cursor = next;
                 due_at = io.now();
