@@ -96,6 +96,11 @@ impl<'a> Edit<'a> {
         Document::checked(text).map(Some)
     }
 
+    /// The bytes that the changes so far and [`Edit::finish`] copy at most.
+    pub fn copied_bytes(&self) -> usize {
+        self.texts.len() + if self.splices.is_empty() { 0 } else { self.old.len() }
+    }
+
     /// Inserts before a value's closing quote or bracket.
     fn extend(&mut self, value: Json<'a>, parts: &[&[u8]]) -> Result<(), Error> {
         let at = value.range().end - 1;

@@ -16,10 +16,9 @@ pub(super) fn edit_matches<T>(
 ) -> Result<T, Failure> {
     let key = call.arg(1);
     let root = call.json(key)?.ok_or(NO_KEY)?;
-    let mut edit = Edit::new(root);
-    let result = change(&mut edit, work.select(path, root)?)?;
-    if let Some(document) = edit.finish()? {
-        work.add(document.text().len())?;
+    let matches = work.select(path, root)?;
+    let (result, new) = work.edit(root, |edit, _| change(edit, matches))?;
+    if let Some(document) = new {
         call.set_json(key, document.root());
     }
     Ok(result)

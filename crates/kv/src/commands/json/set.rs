@@ -145,19 +145,16 @@ fn written(
     };
     let value = value.root();
     let matches = outermost(work.select(&path, root)?);
-    let mut edit = Edit::new(root);
-    match mode {
-        Mode::IfPresent if matches.is_empty() => {}
-        _ if matches.is_empty() => add_member(&mut edit, root, path, value, work)?,
-        Mode::IfAbsent if path.path.is_singular() => {}
-        Mode::IfAbsent => return Err(NOT_SINGULAR),
+    let ((), new) = work.edit(root, |edit, work| match mode {
+        Mode::IfPresent if matches.is_empty() => Ok(()),
+        _ if matches.is_empty() => add_member(edit, root, path, value, work),
+        Mode::IfAbsent if path.path.is_singular() => Ok(()),
+        Mode::IfAbsent => Err(NOT_SINGULAR),
         Mode::Merge => work.within(root.text().len() + value.text().len(), |budget| {
             matches.iter().try_for_each(|&old| edit.replace(old, old.merged(value, budget)?.root()))
-        })?,
-        _ => matches.iter().try_for_each(|&old| edit.replace(old, value))?,
-    }
-    let new = edit.finish()?;
-    work.add(new.as_ref().map_or(0, |new| new.text().len()))?;
+        }),
+        _ => Ok(matches.iter().try_for_each(|&old| edit.replace(old, value))?),
+    })?;
     Ok(new)
 }
 

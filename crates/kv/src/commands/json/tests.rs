@@ -1,9 +1,12 @@
 //! The rules for documents that a golden script can't show: levels, work, snapshots.
 
+use flotilla_json::{BYTES_MAX, DEPTH_MAX};
 use flotilla_shard::{Gate, SLOTS, Slot, slot_of};
 
 use crate::command::table_version;
 use crate::execute::lending::LentValue;
+use crate::execute::take_work;
+use crate::values::json::ELEMENT_BYTES;
 use crate::{
     ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Restorer, Scope, SlotSet,
 };
@@ -58,6 +61,22 @@ fn failed_json_write_changes_nothing() {
         let digest = machine.state.keyspace.digest();
         assert!(run(machine, line).starts_with("-ERR"), "{line}");
         assert_eq!(machine.state.keyspace.digest(), digest, "{line}");
+    }
+}
+
+#[test]
+fn failed_edit_counts_its_copies_as_work() {
+    let machine = &mut machine_at(LEVEL);
+    let long = format!("\"{}\"", "x".repeat(100_000));
+    let deep = "[".repeat(DEPTH_MAX) + &"]".repeat(DEPTH_MAX);
+    run(machine, &format!("JSON.SET k $ [{}{long}]", "[],".repeat(200)));
+    for name in ["JSON.SET", "JSON.ARRAPPEND"] {
+        for (path, value, copied) in [("$[0]", &deep, long.len()), ("$[*]", &long, BYTES_MAX)] {
+            take_work();
+            let reply = run(machine, &format!("{name} k {path} {value}"));
+            assert!(reply.starts_with("-ERR a JSON document has at most"), "{reply}");
+            assert!(take_work() >= (copied / ELEMENT_BYTES) as u64, "{name} {path}");
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Converts the bytes that a command reads in documents into work (P15). So a command on a long
 //! document leaves the event loop, and counts against a script's budget.
 
-use flotilla_json::{Budget, Document, Error, Json};
+use flotilla_json::{Budget, Document, Edit, Error, Json};
 
 use super::PathArgument;
 use crate::args::Args;
@@ -41,6 +41,19 @@ impl Work {
             matches.iter().try_for_each(|value| budget.spend(value.text().len()))?;
             Ok(matches)
         })
+    }
+
+    /// Lets `change` edit a document. Returns its result, and the new document if there is one.
+    pub(super) fn edit<'a, T>(
+        &mut self,
+        root: Json<'a>,
+        change: impl FnOnce(&mut Edit<'a>, &mut Self) -> Result<T, Failure>,
+    ) -> Result<(T, Option<Document>), Failure> {
+        let mut edit = Edit::new(root);
+        let result = change(&mut edit, self);
+        // A failed edit counts too, or a script could repeat the edit for hours.
+        self.add(edit.copied_bytes())?;
+        Ok((result?, edit.finish()?))
     }
 
     /// Runs a step on texts of `len` bytes, and stops the step at the command's limit.
