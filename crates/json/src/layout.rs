@@ -15,35 +15,46 @@ pub struct Layout<'a> {
 
 impl Layout<'_> {
     /// Gives each item a line. Returns `None` if the result would exceed `bytes_max`.
-    pub fn apply(self, mut text: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
-        let mut out = Vec::new();
-        let mut push = |part: &[u8], times: usize| {
-            let fits = out.len() + part.len() * times <= bytes_max;
-            if fits && !part.is_empty() {
+    pub fn apply(self, text: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
+        // A long indent must fail before it fills the memory.
+        let mut len = 0_usize;
+        self.each_part(text, |part, times| len = len.saturating_add(part.len() * times));
+        if len > bytes_max {
+            return None;
+        }
+        let mut out = Vec::with_capacity(len);
+        self.each_part(text, |part, times| {
+            if !part.is_empty() {
                 (0..times).for_each(|_| out.extend_from_slice(part));
             }
-            fits
-        };
+        });
+        Some(out)
+    }
+
+    /// Passes the parts of the result to `emit`, each with the number of its repetitions.
+    fn each_part(self, mut text: &[u8], mut emit: impl FnMut(&[u8], usize)) {
         let mut depth = 0_usize;
-        while !text.is_empty() {
-            let token = text.split_off(..token_len(text))?;
-            let fits = match token {
+        while let Some(token) = text.split_off(..token_len(text)) {
+            match token {
                 b"[" | b"{" | b"," => {
                     depth += usize::from(token != b",");
-                    push(token, 1) && push(self.newline, 1) && push(self.indent, depth)
+                    emit(token, 1);
+                    emit(self.newline, 1);
+                    emit(self.indent, depth);
                 }
                 b"]" | b"}" => {
                     depth = depth.saturating_sub(1);
-                    push(self.newline, 1) && push(self.indent, depth) && push(token, 1)
+                    emit(self.newline, 1);
+                    emit(self.indent, depth);
+                    emit(token, 1);
                 }
-                b":" => push(token, 1) && push(self.space, 1),
-                _ => push(token, 1),
-            };
-            if !fits {
-                return None;
+                b":" => {
+                    emit(token, 1);
+                    emit(self.space, 1);
+                }
+                _ => emit(token, 1),
             }
         }
-        Some(out)
     }
 }
 

@@ -12,6 +12,8 @@ pub(crate) fn path_and_document(bytes: &[u8]) {
     let root = document.root();
     let layout = Layout { indent: b"\t", newline: b"\n", space: b" " };
     let spaced = layout.apply(root.text(), usize::MAX).expect("there is no limit");
+    assert_eq!(spaced.capacity(), spaced.len(), "the text is measured before it is built");
+    assert_eq!(layout.apply(root.text(), spaced.len() - 1), None);
     assert_eq!(Document::parse(&spaced).as_ref(), Ok(&document));
 
     let mut edit = Edit::new(root);
