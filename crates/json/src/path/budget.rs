@@ -33,7 +33,12 @@ impl Budget {
         if path.contains(&b',') || path.windows(2).any(|pair| pair == b"..") {
             return limit;
         }
-        let passes = path.iter().filter(|byte| b".[&|".contains(byte)).count();
+        let passes = match path.iter().position(|&byte| byte == b'?') {
+            // A filter reads its operands for each value, and an operand from `$` has any length.
+            Some(filter) if path[filter..].contains(&b'$') => return limit,
+            Some(_) => path.len(),
+            None => path.iter().filter(|byte| b".[".contains(byte)).count(),
+        };
         len.saturating_mul(passes).min(limit)
     }
 

@@ -123,7 +123,7 @@ fn run_each(
 }
 
 /// The commands of a compound with their slots; `None` for a malformed command.
-fn commands(compound: Args<'_>) -> impl Iterator<Item = Option<(Slot, Args<'_>)>> {
+pub(crate) fn commands(compound: Args<'_>) -> impl Iterator<Item = Option<(Slot, Args<'_>)>> {
     let mut words = compound.iter().skip(2);
     std::iter::from_fn(move || {
         let (key, command) = (words.next()?, words.next()?);

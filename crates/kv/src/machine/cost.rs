@@ -9,8 +9,8 @@ use crate::args::Args;
 use crate::command::{Cost, Role, Spec, entry_of};
 use crate::commands;
 use crate::entry::{Chunk, EntryView};
-use crate::execute::ELEMENT_BYTES;
 use crate::execute::home_call::{commands_of, is_long_call};
+use crate::execute::{ELEMENT_BYTES, compound};
 use crate::parse::parse_i64;
 use crate::scripts::{ScriptCall, is_long, level_of_call};
 use crate::transactions::LockQueue;
@@ -68,7 +68,9 @@ impl Machine {
                 Cost::Arguments | Cost::Page => self.cost_by_options(spec, args).unwrap_or(0),
                 Cost::Values if spec.reads_pattern_keys(args) => values() * args.len(),
                 Cost::Values if spec.role == Role::Pack => {
-                    values() + args.len() * PACKED_ARGUMENT_ELEMENTS
+                    let packed = compound::commands(args).flatten();
+                    let paths: usize = packed.map(|(_, it)| self.cost_of_paths(it)).sum();
+                    values() + args.len() * PACKED_ARGUMENT_ELEMENTS + paths
                 }
                 Cost::Values => values(),
                 Cost::Paths => commands::json::work::estimate(spec, args, values()),
@@ -91,6 +93,12 @@ impl Machine {
                     .map_or(0, |script| self.elements_in(args, script.keys.iter().copied())),
                 Cost::Shard => self.state.keyspace.len() as usize,
             }
+    }
+
+    /// The work of a JSON command, which may read its documents many times; 0 for other commands.
+    fn cost_of_paths(&self, args: Args<'_>) -> usize {
+        let has_paths = entry_of(args).is_some_and(|spec| spec.cost == Cost::Paths);
+        if has_paths { self.cost_of(args) } else { 0 }
     }
 
     /// The work of the commands that are nearly always cheap, and go through much of a large
@@ -125,7 +133,6 @@ impl Machine {
 mod tests {
     use super::*;
     use crate::args::ArgsBuf;
-    use crate::execute::compound;
 
     #[test]
     fn a_pack_costs_more_than_its_arguments() {

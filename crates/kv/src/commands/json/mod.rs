@@ -85,6 +85,11 @@ impl From<Error> for Failure {
     }
 }
 
+/// Whether a path may have a wildcard, a filter, a list, a slice or `..`.
+fn may_match_many(path: &[u8]) -> bool {
+    path.windows(2).any(|pair| pair == b"..") || path.iter().any(|byte| b"*?,:".contains(byte))
+}
+
 /// The name that `JSON.TYPE` returns.
 fn type_name(value: Json<'_>) -> &'static str {
     let is_integer = value.text().iter().all(|byte| matches!(byte, b'-' | b'0'..=b'9'));

@@ -2,8 +2,7 @@
 
 use flotilla_shard::Gate;
 
-use super::{arrays, get, inspect, scalars, set};
-use crate::args::Args;
+use super::{arrays, get, inspect, may_match_many, scalars, set};
 use crate::command::{
     Category, Cost, Effect, Event, Events, Family, Flag, KeyFlag, Local, Route, Run, Spec,
 };
@@ -27,7 +26,7 @@ const WRITE_JSON: Spec = Spec {
     // A filter lets any write reveal the document's contents.
     key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update],
     categories: &[Category::Write, Category::Json, Category::Slow],
-    has_long_reply: Some(may_match_many),
+    has_long_reply: Some(|args| args.get(2).is_some_and(may_match_many)),
     ..READ_JSON
 };
 
@@ -278,9 +277,3 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ..READ_JSON
     },
 ];
-
-/// Whether the path may have a wildcard, a filter, a list, a slice or `..`.
-fn may_match_many(args: Args<'_>) -> bool {
-    let path = args.get(2).unwrap_or_default();
-    path.windows(2).any(|pair| pair == b"..") || path.iter().any(|byte| b"*?,:".contains(byte))
-}

@@ -5,7 +5,7 @@ use flotilla_shard::{Gate, SLOTS, Slot, slot_of};
 
 use crate::command::table_version;
 use crate::execute::lending::LentValue;
-use crate::execute::take_work;
+use crate::execute::{compound, take_work};
 use crate::values::json::ELEMENT_BYTES;
 use crate::{
     ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Restorer, Scope, SlotSet,
@@ -40,6 +40,17 @@ fn run_within(machine: &mut Machine, args: &ArgsBuf, elements: usize) -> Option<
 
 fn run(machine: &mut Machine, line: &str) -> String {
     run_within(machine, &command(line), usize::MAX).expect("there is no limit")
+}
+
+/// Whether an entry with this command on `key` is estimated above so many elements.
+fn is_heavy(machine: &Machine, key: &str, args: &ArgsBuf, elements: usize) -> bool {
+    let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
+    let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled: None };
+    let mut chunk = ChunkWriter::begin(&head);
+    chunk.push(1, slot_of(key.as_bytes()).0, 0, false, args.as_args());
+    let mut entry = EntryWriter::new(table_version(LEVEL), 1, None);
+    entry.push_chunk(&chunk.finish());
+    machine.is_heavy(&entry.finish(), elements)
 }
 
 #[test]
@@ -105,19 +116,34 @@ fn commands_on_a_long_document_leave_the_event_loop() {
     for (key, is_long) in [("short", false), ("long", true)] {
         for line in ["JSON.SET key $[0] 2", "JSON.DEL key $[?(@>5)]", "JSON.ARRLEN key"] {
             let args = command(&line.replace("key", key));
-            let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
-            let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled: None };
-            let mut chunk = ChunkWriter::begin(&head);
-            chunk.push(1, slot_of(key.as_bytes()).0, 0, false, args.as_args());
-            let mut entry = EntryWriter::new(table_version(LEVEL), 1, None);
-            entry.push_chunk(&chunk.finish());
-            assert_eq!(machine.is_heavy(&entry.finish(), ELEMENTS), is_long, "{line}");
+            assert_eq!(is_heavy(machine, key, &args, ELEMENTS), is_long, "{line}");
             assert_eq!(run_within(machine, &args, ELEMENTS).is_none(), is_long, "{line}");
         }
     }
     assert_eq!(run(machine, "JSON.GET long [0]"), "1");
     let keyspace = &machine.state.keyspace;
     assert!(keyspace.dry_run_bytes(&[keyspace.locked_key(slot_of(b"long").0, b"long")]) > 20_000);
+}
+
+#[test]
+fn commands_that_multiply_their_work_leave_the_event_loop() {
+    const ELEMENTS: usize = 10_000;
+    let machine = &mut machine_at(LEVEL);
+    run(machine, &format!("JSON.SET k $ [{}1]", "1,".repeat(1_000)));
+    for (line, is_long) in [
+        (r#"JSON.MERGE k $[0] {"text":null}"#, false),
+        (r#"JSON.MERGE k $[*] {"text":null}"#, true),
+        ("JSON.DEL k $[?(@==2)]", false),
+        ("JSON.DEL k $[?(@==$)]", true),
+        ("JSON.TYPE k $[?(@=='text')]", true),
+    ] {
+        let alone = command(&line.replace("text", &"x".repeat(1_000)));
+        let mut packed = compound::begin(true, 0);
+        compound::add(&mut packed, b"k", alone.as_args());
+        for args in [alone, packed] {
+            assert_eq!(is_heavy(machine, "k", &args, ELEMENTS), is_long, "{line}");
+        }
+    }
 }
 
 #[test]

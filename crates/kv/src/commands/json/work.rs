@@ -1,13 +1,17 @@
 //! Converts the bytes that a command reads in documents into work (P15). So a command on a long
 //! document leaves the event loop, and counts against a script's budget.
 
-use flotilla_json::{Budget, Document, Edit, Error, Json};
+use flotilla_json::{Budget, Document, Edit, Error, Json, PATH_BYTES_MAX};
 
-use super::PathArgument;
+use super::{PathArgument, may_match_many};
 use crate::args::Args;
 use crate::command::Spec;
 use crate::execute::{Failure, record_work, work_max};
+use crate::limits::WORK_MAX;
 use crate::values::json::ELEMENT_BYTES;
+
+/// The shortest value of a document with its comma.
+const VALUE_BYTES_MIN: usize = 2;
 
 /// The work of one command so far, over all its keys and paths.
 #[derive(Default)]
@@ -76,6 +80,16 @@ pub(crate) fn estimate(spec: &Spec, args: Args<'_>, elements: usize) -> usize {
     // Any argument of a read may be a path. In a write, one path follows each key.
     let count = if spec.is_write() && spec.has_one_key() { 1 } else { usize::MAX };
     let paths = args.iter().skip(2).step_by(spec.key_step as usize).take(count);
-    let read: usize = paths.map(|path| Budget::estimate(path, elements * ELEMENT_BYTES)).sum();
-    elements + (read + args.bytes().len()) / ELEMENT_BYTES
+    let len = elements * ELEMENT_BYTES;
+    let mut read = 0;
+    let mut copies = 1;
+    for path in paths {
+        read += Budget::estimate(path, len);
+        // A write copies or merges its values once for each match.
+        if spec.is_write() && path.len() <= PATH_BYTES_MAX && may_match_many(path) {
+            copies = (len + ELEMENT_BYTES) / VALUE_BYTES_MIN;
+        }
+    }
+    let bytes = args.bytes().len().saturating_mul(copies).saturating_add(read);
+    elements + (bytes / ELEMENT_BYTES).min(WORK_MAX)
 }
