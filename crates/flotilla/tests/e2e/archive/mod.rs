@@ -150,9 +150,10 @@ fn an_archive_of_format_2_restores() {
 }
 
 #[test]
-fn users_and_settings_are_those_of_the_moment() {
+fn documents_users_and_settings_are_those_of_the_moment() {
     let scene = Scene::new(&[]);
     let mut wire = scene.nodes.wire(1);
+    wire.say("JSON.MSET kept $ [1] edited $ [2]");
     wire.say("ACL SETUSER ann on >old +@all");
     wire.say("ACL SETUSER bob on >old +@all");
     let rights = "+flotilla|status +dump %R~* +function|list +function|dump +psync +replconf";
@@ -163,15 +164,18 @@ fn users_and_settings_are_those_of_the_moment() {
     for setting in [["set", "replace-after", "77s"], ["set", "sentinel-name", "shop"]] {
         assert_eq!(scene.nodes.run(&setting).0, Some(0));
     }
+    wire.say("JSON.NUMPOWBY edited $[0] 3");
+    wire.say("JSON.ARRAPPEND edited $ 0.5");
     scene.write(&["ACL SETUSER ann resetpass >new", "ACL DELUSER bob"]);
     let moment = utc(wall_ms());
-    scene.write(&["ACL DELUSER ann"]);
+    scene.write(&["ACL DELUSER ann", "JSON.CLEAR edited"]);
     let new = Scene { archive: scene.archive.clone(), ..Scene::new(&[]) };
     new.restore(
         &["--time", &moment],
         0,
         &["setting replace-after: 77", "setting sentinel-name: shop"],
     );
+    assert_eq!(new.nodes.wire(1).say("JSON.MGET kept edited ."), "[1] [8,0.5]");
     let logins = ["AUTH ann old", "AUTH bob old", "AUTH ann new"];
     assert_eq!(logins.map(|line| new.nodes.wire(1).say(line) == "OK"), [false, false, true]);
 }

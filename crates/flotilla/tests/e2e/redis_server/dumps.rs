@@ -11,8 +11,12 @@ fn dump_has_the_earlier_writes_and_starts_another_node() {
     let machine = Machine::new();
     let flags = "--requirepass x --maxclients 1 --rename-command sync gone";
     let (node, mut wire) = machine.start(flags);
-    wire.send(b"AUTH x\r\nLASTSAVE\r\nSET k v\r\nBGSAVE\r\n").expect("the node reads");
-    assert_eq!([(); 4].map(|()| wire.next_words()), ["OK", "0", "OK", "Background saving started"]);
+    wire.send(b"AUTH x\r\nLASTSAVE\r\nSET k v\r\nJSON.SET j $ [1]\r\nBGSAVE\r\n")
+        .expect("the node reads");
+    assert_eq!(
+        [(); 5].map(|()| wire.next_words()),
+        ["OK", "0", "OK", "OK", "Background saving started"]
+    );
     wait_for("the save ends", || (wire.say("LASTSAVE") != "0").then_some(()));
     assert!(wire.say("INFO persistence").contains("rdb_last_bgsave_status:ok\r\nrdb_saves:1"));
     drop(node);
@@ -20,7 +24,8 @@ fn dump_has_the_earlier_writes_and_starts_another_node() {
 
     let other = Machine::new();
     other.write("dump.rdb", machine.read("dump.rdb"));
-    assert_eq!(other.start("").1.say("GET k"), "v");
+    let (_node, mut wire) = other.start("");
+    assert_eq!(["GET k", "JSON.GET j"].map(|command| wire.say(command)), ["v", "[1]"]);
 }
 
 #[test]

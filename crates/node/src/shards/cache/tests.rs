@@ -77,6 +77,19 @@ fn each_policy_keeps_the_data_below_the_limit() {
 }
 
 #[test]
+fn json_documents_are_evicted_like_strings() {
+    let mut host = host_at_limit("allkeys-lru");
+    for key in 0..400 {
+        host.ask(&format!("JSON.SET k{key} $ \"{}\"", "v".repeat(VALUE_BYTES)));
+        host.wait(1);
+    }
+    host.wait(1_000_000);
+    assert_eq!(host.take_answer(), "+OK\r\n".repeat(400));
+    let kept = count(&mut host);
+    assert!((150..200).contains(&kept), "{kept}");
+}
+
+#[test]
 fn a_volatile_policy_spares_keys_without_expiry() {
     let mut host = host_at_limit("volatile-lru");
     assert_eq!(ask(&mut host, "MSET a 1 b 2"), "+OK\r\n");

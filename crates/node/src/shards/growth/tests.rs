@@ -49,14 +49,25 @@ fn without_capacity_growth_is_refused_and_deletes_work() {
         for key in ["a", "b", "c", "d"] {
             assert_eq!(answer(&mut host, &format!("SET {key} 1")), "+OK\r\n");
         }
+        assert_eq!(answer(&mut host, "JSON.SET j $ [1,2]"), "+OK\r\n");
         host.tell(full);
-        for command in ["SET a 2", "MSET a 2 b 2 c 2", "INCR a", "APPEND new 1", "GETSET a 2"] {
+        for command in [
+            "SET a 2",
+            "MSET a 2 b 2 c 2",
+            "INCR a",
+            "APPEND new 1",
+            "GETSET a 2",
+            "JSON.SET j $ 1",
+            "JSON.ARRAPPEND j $ 3",
+        ] {
             let said = answer(&mut host, command);
             assert!(said.starts_with(error), "{command}: {said}");
         }
         assert_eq!(answer(&mut host, "MGET a b c"), "*3\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n1\r\n");
         for (command, reply) in [
             ("DEL a", ":1\r\n"),
+            ("JSON.DEL j $[0]", ":1\r\n"),
+            ("JSON.ARRPOP j", "$1\r\n2\r\n"),
             ("UNLINK b", ":1\r\n"),
             ("EXPIRE c 100", ":1\r\n"),
             ("GETDEL c", "$1\r\n1\r\n"),
