@@ -22,7 +22,7 @@ mod inspect;
 mod scalars;
 mod set;
 
-use flotilla_json::{Error, Json, Kind, Path};
+use flotilla_json::{Error, Json, Kind, PATH_BYTES_MAX, Path};
 
 use crate::args::Args;
 use crate::execute::{Failure, reply_max};
@@ -87,6 +87,7 @@ impl From<Error> for Failure {
 
 /// Whether a path may have a wildcard, a filter, a list, a slice or `..`.
 fn may_match_many(path: &[u8]) -> bool {
+    let path = &path[..path.len().min(PATH_BYTES_MAX)];
     path.windows(2).any(|pair| pair == b"..") || path.iter().any(|byte| b"*?,:".contains(byte))
 }
 

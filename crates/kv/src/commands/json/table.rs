@@ -2,7 +2,7 @@
 
 use flotilla_shard::Gate;
 
-use super::{arrays, get, inspect, may_match_many, scalars, set};
+use super::{arrays, get, inspect, may_match_many, scalars, set, work};
 use crate::command::{
     Category, Cost, Effect, Event, Events, Family, Flag, KeyFlag, Local, Route, Run, Spec,
 };
@@ -30,7 +30,8 @@ const WRITE_JSON: Spec = Spec {
     ..READ_JSON
 };
 
-const GROW_JSON: Spec = Spec { flag_list: &[Flag::Write, Flag::DenyOom], ..WRITE_JSON };
+const GROW_JSON: Spec =
+    Spec { flag_list: &[Flag::Write, Flag::DenyOom], padding: Some(work::padding), ..WRITE_JSON };
 
 const DELETE: Spec = Spec {
     has_long_reply: None,
@@ -187,6 +188,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         has_long_reply: None,
         difference: "A path sees the values that the same command has set before.",
         effect: Effect::Value,
+        padding: Some(work::padding_of_triples),
         run: Run::Write(set::mset),
         events: Events::Each(Event::Change("json.mset")),
         ..GROW_JSON

@@ -5,7 +5,7 @@ use flotilla_shard::{Gate, SLOTS, Slot, slot_of};
 
 use crate::command::table_version;
 use crate::execute::lending::LentValue;
-use crate::execute::{compound, take_work};
+use crate::execute::{compound, padding, take_work};
 use crate::values::json::ELEMENT_BYTES;
 use crate::{
     ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Restorer, Scope, SlotSet,
@@ -143,6 +143,18 @@ fn commands_that_multiply_their_work_leave_the_event_loop() {
         for args in [alone, packed] {
             assert_eq!(is_heavy(machine, "k", &args, ELEMENTS), is_long, "{line}");
         }
+    }
+}
+
+#[test]
+fn write_for_many_matches_counts_as_long_in_request_queues() {
+    for (line, is_long) in [
+        ("JSON.SET k $.a [1,2]", false),
+        ("JSON.SET k $[*] 1", true),
+        ("JSON.MSET a:1 $ [1,2] a:2 $.a 1", false),
+        ("JSON.MSET a:1 $ [1,2] a:2 $..a 1", true),
+    ] {
+        assert_eq!(padding(command(line).as_args()) > 0, is_long, "{line}");
     }
 }
 

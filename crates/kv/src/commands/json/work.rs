@@ -1,11 +1,12 @@
 //! Converts the bytes that a command reads in documents into work (P15). So a command on a long
 //! document leaves the event loop, and counts against a script's budget.
 
-use flotilla_json::{Budget, Document, Edit, Error, Json, PATH_BYTES_MAX};
+use flotilla_json::{Budget, Document, Edit, Error, Json};
 
 use super::{PathArgument, may_match_many};
 use crate::args::Args;
 use crate::command::Spec;
+use crate::commands::string::range::copy_padding;
 use crate::execute::{Failure, record_work, work_max};
 use crate::limits::WORK_MAX;
 use crate::values::json::ELEMENT_BYTES;
@@ -86,10 +87,20 @@ pub(crate) fn estimate(spec: &Spec, args: Args<'_>, elements: usize) -> usize {
     for path in paths {
         read += Budget::estimate(path, len);
         // A write copies or merges its values once for each match.
-        if spec.is_write() && path.len() <= PATH_BYTES_MAX && may_match_many(path) {
+        if spec.is_write() && may_match_many(path) {
             copies = (len + ELEMENT_BYTES) / VALUE_BYTES_MIN;
         }
     }
     let bytes = args.bytes().len().saturating_mul(copies).saturating_add(read);
     elements + (bytes / ELEMENT_BYTES).min(WORK_MAX)
+}
+
+/// The padding of a write with one path. A short value for many matches can make a long document.
+pub(super) fn padding(args: Args<'_>) -> usize {
+    if args.get(2).is_some_and(may_match_many) { copy_padding(args) } else { 0 }
+}
+
+/// The same for `JSON.MSET`, which has a path in each triple.
+pub(super) fn padding_of_triples(args: Args<'_>) -> usize {
+    if args.iter().skip(2).step_by(3).any(may_match_many) { copy_padding(args) } else { 0 }
 }
