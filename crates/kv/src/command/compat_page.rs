@@ -132,6 +132,9 @@ const MISSING_OF_LATER_SERVERS: &str = "\
 |---|---|
 | arrays | `ARSET` and the other `AR…` commands |
 | vector sets | `VADD` and the other `V…` commands |
+| time series | `TS.*` |
+| probabilistic types | `BF.*`, `CF.*`, `CMS.*`, `TDIGEST.*`, `TOPK.*` |
+| parts of JSON | `=~` in paths, `FORMAT` of `JSON.GET` and `JSON.SET`, `FPHA` of `JSON.SET` |
 | statistics | `HOTKEYS`, `CLUSTER SLOT-STATS`, `COMMANDLOG` |
 | migration of slots | `TRIMSLOTS`, and the `CLUSTER` subcommands `MIGRATION`, `SYNCSLOTS`, \
 `MIGRATESLOTS`, `GETSLOTMIGRATIONS`, `CANCELSLOTMIGRATIONS` and `FLUSHSLOT` |
@@ -139,6 +142,25 @@ const MISSING_OF_LATER_SERVERS: &str = "\
 | options | `BYPOLYGON` of `GEOSEARCH` |
 | classes of `notify-keyspace-events` | `S`, `T`, `I`, `V`, `a`, `c`, `o` |
 | eviction policies | `allkeys-lrm`, `volatile-lrm` |
+";
+
+/// The rows that follow the missing commands of search.
+const REFUSED_OPTIONS_OF_SEARCH: &str = "\
+| transactions and scripts | every `FT.*` command inside them |
+| options of an index | `FILTER`, `TEMPORARY`, `SKIPINITIALSCAN` (also of `FT.ALTER`), \
+`LANGUAGE_FIELD`, `PAYLOAD_FIELD`, `NOOFFSETS`, `NOFIELDS`, `NOFREQS`, `INDEXALL` |
+| fields | `GEOSHAPE`, `PHONETIC`; vector algorithms other than `FLAT` and `HNSW`, such as \
+`SVS-VAMANA` |
+| languages | all but Arabic, Danish, Dutch, English, Finnish, French, German, Greek, Hungarian, \
+Italian, Norwegian, Portuguese, Romanian, Russian, Spanish, Swedish, Tamil and Turkish |
+| options of a search or an aggregation | `HIGHLIGHT`, `SUMMARIZE`, `EXPANDER`, `EXPLAINSCORE`, \
+`PAYLOAD`, `WITHPAYLOADS`, `WITHCURSOR`, `WITHSCHEMA`; every `FORMAT` but `STRING`; every \
+`SCORER` but `BM25STD` and `BM25` |
+| attributes in a query | `$phonetic`, and all others but `$weight`, `$slop`, `$inorder` and \
+those of vectors |
+| reducers and functions | all but [these](search.md#aggregate); for example `RANDOM_SAMPLE`, \
+`format`, `split` and `timefmt` |
+| settings | every change by `FT.CONFIG SET` |
 ";
 
 /// The headings of the families.
@@ -184,7 +206,7 @@ pub fn compat_markdown() -> String {
     for (feature, commands) in MISSING_OF_SEARCH {
         line(&mut page, format_args!("| {feature} | `{}` |", commands.join("`, `")));
     }
-    page.push('\n');
+    line(&mut page, format_args!("{REFUSED_OPTIONS_OF_SEARCH}"));
     for (family, heading) in HEADINGS {
         let listed = all().filter(|spec| spec.family == *family).flat_map(listed);
         let (own, listed): (Vec<&Spec>, Vec<&Spec>) = listed.partition(|spec| spec.is_own());

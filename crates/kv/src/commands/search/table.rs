@@ -37,7 +37,8 @@ const DROP: Spec = Spec {
 const SET_ALIAS: Spec =
     Spec { arity: 3, role: Role::Index(IndexChange::Alias), syntax: "alias index", ..CHANGE };
 
-const SOME_OPTIONS: &str = "Refuses [some options](search.md) by name.";
+const SOME_OPTIONS: &str = "Refuses [some options](#missing-commands) by name. \
+    [Some results](search.md#differences-from-redis) differ.";
 
 const CONFIG: Spec =
     Spec { flag_list: &[Flag::NoScript], categories: &[Category::Search, Category::Slow], ..READ };
