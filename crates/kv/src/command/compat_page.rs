@@ -68,7 +68,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ),
     (
         "JSON",
-        "The `JSON.*` commands follow RedisJSON 2.8, from feature level 4 on. Paths have no \
+        "The `JSON.*` commands follow RedisJSON 2.8. Paths have no \
          regular expressions (`=~`). A deletion keeps the order of members. A write selects its \
          matches first and changes each once, or none if it fails; a change inside a replaced or \
          removed match is dropped. Surplus arguments, and text after a value, are errors. Errors \

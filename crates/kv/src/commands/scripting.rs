@@ -11,7 +11,7 @@ use crate::parse::parse_i64;
 const KILL_DIFFERENCE: &str = "Works on any node, for the busy scripts of all shards. Also ends a \
     script that has written: the script, or its whole transaction, changes nothing. Returns \
     `UNKILLABLE` only while the replicas repeat a script that has ended on the leader. Returns \
-    `NOTBUSY` inside `MULTI`, and below feature level 3. Returns `UNCERTAIN` if a node that may \
+    `NOTBUSY` inside `MULTI`. Returns `UNCERTAIN` if a node that may \
     run a script is out of reach.";
 
 /// The differences between these scripts and those of Redis.

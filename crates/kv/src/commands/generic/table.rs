@@ -193,8 +193,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: "Redis 5.0 and later can restore the output. A hash with expiring fields needs \
                      Redis 7.4, and a stream that uses newer features needs Redis 7.0, 7.2, 8.6 or \
                      8.8. A stream with a field or value of exactly 16,378 or 2,097,146 bytes \
-                     needs Redis 8.8. Below feature level 3, older servers accept such a stream, \
-                     and crash when they read it.",
+                     needs Redis 8.8.",
         cost: Cost::Values,
         run: Run::Read(dump::dump),
         ..READ_KEY

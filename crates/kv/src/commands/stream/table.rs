@@ -420,7 +420,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         options_level: Some(stream::level_of_xtrim),
         complexity: "O(N) in the entries removed, or in those left if they are fewer",
         difference: "With `~`, entries are trimmed in blocks of `stream-node-max-entries` \
-                     (100 in scripts) and, from feature level 3 on, of about 4 KiB. A block may \
+                     (100 in scripts) and of about 4 KiB. A block may \
                      end at another entry than in Redis. \
                      `ACKED` may remove more than Redis, which can stop at the end of a block.",
         cost: Cost::Values,
