@@ -1,7 +1,10 @@
 //! Generates `docs/limits.md` from each crate's `limits.rs`, and fails if the page is stale.
 //!
-//! The test reads the sources, so that no limit can be left out. A constant's comment has two
+//! The test reads the sources, so that no limit is forgotten. A constant's comment has two
 //! paragraphs: the subject of the limit, then the effect and the reason. The name gives the unit.
+//!
+//! The page describes the newest feature level. Older levels are frozen, and `docs/upgrades.md` has
+//! their limits. A third paragraph may describe those levels, and stays off the page.
 
 use std::fmt::Write;
 use std::fs;
@@ -10,8 +13,8 @@ use std::path::Path;
 /// The crates that have limits, each with its heading.
 const SECTIONS: [(&str, &str); 9] = [
     ("shard", "Clusters"),
-    ("resp", "Requests"),
     ("kv", "Commands and shards"),
+    ("resp", "Requests"),
     ("json", "JSON documents"),
     ("node", "Clients"),
     ("server", "Connections"),
@@ -20,10 +23,19 @@ const SECTIONS: [(&str, &str); 9] = [
     ("search", "Indexes and searches"),
 ];
 
+/// These constants only choose where a command runs, and refuse nothing.
+const THRESHOLDS: [&str; 4] = [
+    "UNTRIED_INSTRUCTIONS_MAX",
+    "SHORT_INSTRUCTIONS_MAX",
+    "SHORT_ELEMENTS_MAX",
+    "SMALL_VALUE_BYTES_MAX",
+];
+
 const HEAD: &str = "# Limits
 
 These limits are fixed. `cargo xtask update` generates this page from each crate's `limits.rs`.
 [Operations](operations.md) describes the memory and the disk space that a node needs.
+A cluster with an unfinished upgrade may have [lower limits](upgrades.md#feature-levels).
 ";
 
 #[test]
@@ -35,7 +47,7 @@ fn the_page_of_limits_matches_the_constants() {
         let source = source.expect("the crate has limits");
         _ = writeln!(page, "\n## {heading}\n\n| limit | maximum | beyond the limit, and why |");
         page.push_str("|---|--:|---|\n");
-        page.extend(source.split("\n\n").filter(|item| item.starts_with("///")).map(row));
+        page.extend(source.split("\n\n").filter(|item| is_current_limit(item)).map(row));
     }
     let path = root.join("docs/limits.md");
     if std::env::var_os("UPDATE_LIMITS").is_some() {
@@ -53,12 +65,20 @@ fn values_are_shown_in_their_units() {
     assert_eq!(shown("X_MAX", evaluate("1 << 20")), "1,048,576");
 }
 
+/// Whether an item of the source is a limit that a client can reach at the newest feature level.
+fn is_current_limit(item: &str) -> bool {
+    let subject = item.lines().next().unwrap_or_default();
+    let is_threshold = THRESHOLDS.iter().any(|name| item.contains(&format!("const {name}:")));
+    subject.starts_with("///") && !subject.contains("below feature level") && !is_threshold
+}
+
 /// Converts a constant with its comment to a row of the table.
 fn row(item: &str) -> String {
     let item = item.replace("#[doc(hidden)]\n", "");
     let (comment, constant) = item.trim_end().rsplit_once('\n').expect("a comment, a constant");
     let text = comment.replace("\n///\n///", "\n").replace("\n///", "").replace("/// ", "");
     let (subject, reason) = text.split_once(".\n ").expect("a limit's comment has two paragraphs");
+    let reason = reason.lines().next().expect("a limit has a reason");
     let (name, value) = constant.split_once(" = ").expect("a constant has one line");
     let (name, _) = name.split_once(':').expect("a constant has a type");
     format!("| {subject} | {} | {reason} |\n", shown(name, evaluate(value.trim_end_matches(';'))))

@@ -28,16 +28,20 @@ pub const LONG_REPLY_BYTES_MAX: usize = 576 << 20;
 /// The command fails and changes nothing. A client must be able to send the string back.
 pub const MAX_VALUE_BYTES: usize = 16 << 20;
 
-/// Size of a reply below feature level 3, and of one about the groups of a stream.
+/// Size of a reply about the groups of a stream.
 ///
 /// An error replaces a longer reply. A short command may name one long value many times.
+///
+/// Below feature level 3, every reply has this limit.
 pub const MAX_REPLY_BYTES: usize = 64 << 20;
 
 /// Replies to writes such as `GETDEL` that a node has yet to fetch from a shard.
 ///
-/// From half of this size on, further such writes wait (level 4). Beyond the limit, as within one
+/// From half of this size on, further such writes wait. Beyond the limit, as within one
 /// transaction, they fail and change nothing; a single reply may be longer. Every replica keeps
 /// these replies for retries.
+///
+/// Below feature level 4, no write waits.
 pub const UNSETTLED_REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// Elements that one command processes.
@@ -51,10 +55,12 @@ pub(crate) const WORK_MAX: usize = 100_000_000;
 /// The command fails and changes nothing, as it does on the older nodes of the cluster.
 pub(crate) const SMALL_WORK_MAX: usize = 1_000_000;
 
-/// Keys of a shard for `KEYS` in a transaction that writes, or below feature level 2.
+/// Keys of a shard for `KEYS` in a transaction that writes.
 ///
 /// `KEYS` fails. Such a command may run on the event loop, and would take longer than an election
 /// timeout.
+///
+/// Below feature level 2, every `KEYS` has this limit.
 pub(crate) const LISTED_KEYS_MAX: u64 = 1_000_000;
 
 /// Total size of the definitions and aliases of search indexes.
@@ -137,10 +143,12 @@ pub const LONG_INSTRUCTIONS_MAX: u64 = 10_000_000_000;
 #[doc(hidden)]
 pub const UNTRIED_INSTRUCTIONS_MAX: u64 = 100_000_000;
 
-/// Lua instructions of `FUNCTION LOAD`, and of a script below feature level 2.
+/// Lua instructions of `FUNCTION LOAD`.
 ///
 /// The command fails. Such code runs on the event loop: for 60 ms in an empty loop, and up to 300
 /// ms with the slowest instructions.
+///
+/// Below feature level 2, every script has this limit.
 pub const INSTRUCTIONS_MAX: u64 = 20_000_000;
 
 /// Lua instructions of a script on the event loop.

@@ -75,8 +75,9 @@ pub(crate) const BORROWED_BYTES_MAX: usize = 64 << 20;
 
 /// Restarts of a script for replies of its node, such as `INFO`.
 ///
-/// The script fails and changes nothing. Each restart runs the whole script again. Below
-/// feature level 3, restarts for undeclared keys count too.
+/// The script fails and changes nothing. Each restart runs the whole script again.
+///
+/// Below feature level 3, restarts for undeclared keys count too.
 pub(crate) const RESTARTS_MAX: u32 = 16;
 
 /// Restarts of a script for commands such as `KEYS` below feature level 3.

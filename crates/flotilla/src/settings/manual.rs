@@ -34,16 +34,37 @@ timeout = \"300\"
 ";
 
 const OF_CLUSTER: &str = "
-Below feature level 3, commands wait for a long script and get no `BUSY`. There a
-`busy-reply-threshold` below 5000 lowers the instruction limit of `EVAL` to 2 million per
-millisecond of the threshold, but not below 20 million.
-
 ## Settings of the cluster
 
 `CONFIG SET` changes all nodes. The policy and the password survive restarts without a file, and the
 classes of notifications last while any node runs. A node that starts with one of these settings
 sets it for the whole cluster. `serve` and `run` take the password from `--password-file` only.
-[`flotilla set`](deploy.md#add-and-remove-nodes) changes the shape of a cluster.
+";
+
+const OF_SET: &str = "
+## Settings of `flotilla set`
+
+`flotilla set` lists the settings, and `flotilla set NAME VALUE` changes one for the whole cluster:
+
+| setting | means | default |
+|---|---|---|
+| `shards` | the [number of shards](sharding.md), or `auto` | `auto` |
+| `split-after` | how long the nodes must stay the same before `auto` splits | `10m` |
+| `replicas` | voters of each shard: 1, 3 or 5 | 3 |
+| `replace-after` | how long a node may be silent before its replicas are replaced | `5m` |
+| `copy-rate` | bytes per second at which a node copies replicas; faster if a copy would fall \
+behind the writes | `64mb` |
+| `moves` | `off` starts no more moves of replicas; a join, a leave or `set replicas` turns them \
+on | `on` |
+| `leaders` | `spread` over the nodes, or `as-founded`: the preferred leaders of the cluster's \
+first start | `spread` |
+| `leader-zone` | the [zone](deploy.md#zones) whose nodes lead, or `off` | `off` |
+| `reads` | `quorum`, or `lease` for [reads without a hop](guarantees.md#read-leases) | `quorum` |
+| `sentinel-name` | the master name for [Sentinel clients](clients.md#failover-with-sentinel) | \
+`mymaster` |
+
+On a terminal, `set` asks before `replicas 1`, `replace-after 0` and more than 128 shards; `--yes`
+skips the question. [Caches](caches.md) describes `flotilla set cache`.
 ";
 
 const OF_START: &str = "
@@ -84,9 +105,17 @@ fn names(scope: SettingScope) -> String {
 #[test]
 fn the_page_of_settings_matches_the_table() {
     use SettingScope::{Cluster, Fixed, Node, Start, Stored};
-    let mut page =
-        [HEAD, &table(Node), OF_CLUSTER, &table(Cluster), OF_START, &table(Start), OF_SERVE]
-            .concat();
+    let mut page = [
+        HEAD,
+        &table(Node),
+        OF_CLUSTER,
+        &table(Cluster),
+        OF_SET,
+        OF_START,
+        &table(Start),
+        OF_SERVE,
+    ]
+    .concat();
     let flags = ServeFlags::new();
     for (key, arg) in keyed(&flags.0).filter(|(_, arg)| !arg.is_hide_set()) {
         if !Setting::find(&key).is_some_and(Setting::is_changeable) {
