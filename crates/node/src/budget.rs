@@ -307,7 +307,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// The example of P35 in `protocols.md`.
+    /// The example of P35.
     #[test]
     fn shares_follow_limit_and_data() {
         let budget = Budget::new(1_024 * MIB, 512 * MIB, Buffers::default());
