@@ -1,21 +1,34 @@
 //! `cargo bench -p flotilla-search`: the CPU time of one index, without a node.
 //!
-//! `nearest_in_faiss.py` measures the same vector search in faiss's flat index.
+//! `nearest_in_faiss.py` measures the same vector search in faiss's flat index. Arguments after
+//! `--` choose among `nearest`, `selective`, `indexing` and `work`.
 #![expect(clippy::print_stdout, reason = "the figures are the output")]
 
-use std::fs;
 use std::hint::black_box;
 use std::time::Duration;
+use std::{env, fs};
 
 use fastrand::Rng;
 use flotilla_search::{Definition, Document, Documents, Index, Inputs, Request, Verb};
 
 fn main() {
-    let mut random = Rng::with_seed(1);
-    nearest(&mut random);
-    selective(10_000, &mut random);
-    selective(1_000_000, &mut random);
-    indexing(&mut random);
+    let chosen: Vec<_> = env::args().skip(1).filter(|it| it != "--bench").collect();
+    let is_chosen = |name: &str| chosen.is_empty() || chosen.iter().any(|it| it == name);
+    let random = || Rng::with_seed(1);
+    if is_chosen("nearest") {
+        nearest(&mut random());
+    }
+    if is_chosen("selective") {
+        selective(10_000, &mut random());
+        selective(1_000_000, &mut random());
+    }
+    if is_chosen("indexing") {
+        indexing(&mut random());
+    }
+    if is_chosen("work") {
+        work_of_writes(&mut random());
+        work_of_searches(&mut random());
+    }
 }
 
 fn nearest(random: &mut Rng) {
@@ -60,16 +73,8 @@ fn selective(documents: usize, random: &mut Rng) {
     println!("selective search among {documents}: {each:.1?}, {} MiB", index.bytes() >> 20);
 }
 
-/// The texts draw from 50,000 words by Zipf's law.
 fn indexing(random: &mut Rng) {
-    let mut word = || (0..random.u8(3..10)).map(|_| random.lowercase()).collect::<String>() + " ";
-    let words: Vec<_> = (0..50_000).map(|_| word()).collect();
-    let mut texts = vec![String::new(); 100_000];
-    for text in &mut texts {
-        while text.len() < 1000 {
-            text.push_str(&words[(words.len() as f64).powf(random.f64()) as usize - 1]);
-        }
-    }
+    let texts = texts(100_000, random);
     let mut index = index("body TEXT id TAG id AS number NUMERIC");
     let mut work = 0;
     let all = cpu_per_round(1, || {
@@ -83,6 +88,77 @@ fn indexing(random: &mut Rng) {
         "indexing 100,000 x 1 kB: {all:.1?}, {counted:.1?} counted, {} MiB",
         index.bytes() >> 20
     );
+}
+
+/// Compares counted work with time, for one document whose words are all new.
+fn work_of_writes(random: &mut Rng) {
+    let words: Vec<_> = (0..150_000).map(|_| word(random) + "s").collect();
+    let text = words.join(",");
+    for field in ["f TEXT", "f TAG"] {
+        let mut index = index(field);
+        let document = Document::Hash(&[(b"f", text.as_bytes())]);
+        compare(&format!("put new words, {field}"), 1, || index.put(b"key", document));
+        compare(&format!("remove them, {field}"), 1, || index.remove(b"key"));
+    }
+}
+
+/// Compares counted work with time, for each kind of clause.
+fn work_of_searches(random: &mut Rng) {
+    let mut index = index(
+        "t TEXT g TAG SORTABLE n NUMERIC p GEO v VECTOR FLAT 6 TYPE INT8 DIM 4 DISTANCE_METRIC L2",
+    );
+    for text in texts(30_000, random) {
+        let tag = word(random);
+        let number = random.u32(1000..10_000).to_string();
+        let place = format!("{},{}", random.f32(), random.f32());
+        let pairs = [("t", &text), ("g", &tag), ("n", &number), ("p", &place), ("v", &number)];
+        let pairs = pairs.map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+        index.put(word(random).as_bytes(), Document::Hash(&pairs));
+    }
+    for arguments in [
+        "a*",
+        "*e*",
+        "*e*;LIMIT;0;0",
+        "%%%flotilla%%%",
+        "a* b*;SLOP;0;LIMIT;0;0",
+        "@g:{*e*}",
+        "@n:[0 inf]",
+        "@p:[0 0 100 km]",
+        "*;SORTBY;g",
+        "*;LIMIT;0;30000",
+        "*=>[KNN 10 @v $v];PARAMS;2;v;5555",
+    ] {
+        let line = format!("i;{arguments};NOCONTENT;DIALECT;2");
+        let words: Vec<_> = line.split(';').map(str::as_bytes).collect();
+        let request = Request::parse(Verb::Search, index.definition(), &words).expect("valid");
+        let part = || index.search(&request, &NoContent, Inputs::default());
+        let work = part().expect("the search is within its limits").work;
+        // Enough rounds for a clock that ticks every 10 ms.
+        let rounds = 100_000_000_u64.div_ceil(work) as u32;
+        compare(arguments, rounds, || part().expect("the search succeeded before").work);
+    }
+}
+
+fn compare(name: &str, rounds: u32, mut round: impl FnMut() -> u64) {
+    let mut work = 0;
+    let time = cpu_per_round(rounds, || work = round());
+    println!("{name}: {time:.1?}, {:.2} ns a unit", time.as_nanos() as f64 / work as f64);
+}
+
+/// Texts of 1 kB that draw from 50,000 words by Zipf's law.
+fn texts(count: usize, random: &mut Rng) -> Vec<String> {
+    let words: Vec<_> = (0..50_000).map(|_| word(random) + " ").collect();
+    let mut texts = vec![String::new(); count];
+    for text in &mut texts {
+        while text.len() < 1000 {
+            text.push_str(&words[(words.len() as f64).powf(random.f64()) as usize - 1]);
+        }
+    }
+    texts
+}
+
+fn word(random: &mut Rng) -> String {
+    (0..random.u8(3..10)).map(|_| random.lowercase()).collect()
 }
 
 fn index(fields: &str) -> Index {
