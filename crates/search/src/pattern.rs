@@ -114,9 +114,13 @@ fn glob_matches(mut pieces: &[Piece], mut text: &[u8], work: &mut Work) -> Resul
     }
 }
 
-/// Skips one character of UTF-8, whose first byte gives its length.
+/// Skips one character of UTF-8, or one byte that begins no character.
 fn after_character(text: &[u8]) -> &[u8] {
-    &text[(text[0].leading_ones() as usize).clamp(1, text.len())..]
+    let length = text[0].leading_ones() as usize;
+    match text.split_at_checked(length) {
+        Some((character, rest)) if length > 1 && str::from_utf8(character).is_ok() => rest,
+        _ => &text[1..],
+    }
 }
 
 fn edit_distance(word: &[char], text: &str) -> usize {

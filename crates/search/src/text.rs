@@ -101,13 +101,18 @@ pub(crate) fn is_word_byte(byte: u8) -> bool {
 
 /// The text in small letters. Each character folds alone, so a prefix stays a prefix.
 pub(crate) fn folded(text: &[u8]) -> Vec<u8> {
-    match str::from_utf8(text) {
-        Ok(text) if !text.is_ascii() => {
-            let small: String = text.chars().flat_map(char::to_lowercase).collect();
-            small.replace('ς', "σ").into_bytes()
-        }
-        _ => text.to_ascii_lowercase(),
+    if text.is_ascii() {
+        return text.to_ascii_lowercase();
     }
+    let mut folded = Vec::with_capacity(text.len());
+    for chunk in text.utf8_chunks() {
+        for small in chunk.valid().chars().flat_map(char::to_lowercase) {
+            let small = if small == 'ς' { 'σ' } else { small };
+            folded.extend(small.encode_utf8(&mut [0; 4]).bytes());
+        }
+        folded.extend_from_slice(chunk.invalid());
+    }
+    folded
 }
 
 /// The text without the backslashes that escape a byte.

@@ -178,12 +178,18 @@ impl Vector {
             Metric::L2 => sum,
             Metric::InnerProduct => 1.0 - sum,
             Metric::Cosine => {
-                let cosine = sum / (self.squared_norm * squared_norm).sqrt();
+                let cosine = sum / root_of_product(self.squared_norm, squared_norm);
                 if cosine.is_finite() { 1.0 - cosine.clamp(-1.0, 1.0) } else { 1.0 }
             }
         };
         if element == Element::Float64 { distance } else { f64::from(distance as f32) }
     }
+}
+
+/// One root is exact for equal factors, but the product can overflow or underflow.
+fn root_of_product(a: f64, b: f64) -> f64 {
+    let product = a * b;
+    if product.is_normal() { product.sqrt() } else { a.sqrt() * b.sqrt() }
 }
 
 /// Compares `a` with `S` vectors, whose elements have `N` bytes.

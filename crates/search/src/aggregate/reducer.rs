@@ -103,8 +103,9 @@ impl Kind {
                 _ => return Err(bad_arguments(function, "the quantile must be from 0 to 1")),
             },
             "SUM" => Self::Numeric(|all| all.iter().sum()),
-            "MIN" => Self::Numeric(|all| all.iter().copied().fold(f64::INFINITY, f64::min)),
-            "MAX" => Self::Numeric(|all| all.iter().copied().fold(f64::NEG_INFINITY, f64::max)),
+            // Not `f64::min` and `max`: their choice between 0 and -0 depends on the processor.
+            "MIN" => Self::Numeric(|all| all.iter().copied().min_by(f64::total_cmp).unwrap_or(0.0)),
+            "MAX" => Self::Numeric(|all| all.iter().copied().max_by(f64::total_cmp).unwrap_or(0.0)),
             "AVG" => Self::Numeric(mean),
             "STDDEV" => Self::Numeric(sample_deviation),
             _ => return Err(Error::unsupported(&format!("the reducer {function}"))),

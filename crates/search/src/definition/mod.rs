@@ -54,7 +54,8 @@ impl Definition {
         all.extend(added.0);
         let altered = Self::parse(&all)?;
         // The first added word must not become an option of the last old field.
-        let first = altered.schema.fields.get(self.schema.fields.len());
+        let new_fields = altered.schema.fields.strip_prefix(self.schema.fields.as_slice());
+        let first = new_fields.and_then(<[Field]>::first);
         if first.is_none_or(|field| field.source.identifier != added.0[0]) {
             return Err(bad_arguments("FT.ALTER", "a field and its type must follow SCHEMA ADD"));
         }

@@ -141,8 +141,14 @@ impl Parser<'_> {
         let filter = match *arguments {
             [value] => return self.range(name, &[value, value]),
             [low, high] => {
-                let range = bound(low, f64::next_up)?..=bound(high, f64::next_down)?;
-                self.field(name, "NUMERIC")?.map(|field| Filter::Numbers { field, range })
+                let low = bound(low, f64::next_up)?;
+                let high = bound(high, f64::next_down)?;
+                match (self.field(name, "NUMERIC")?, low, high) {
+                    (Some(field), Some(low), Some(high)) => {
+                        Some(Filter::Numbers { field, range: low..=high })
+                    }
+                    _ => None,
+                }
             }
             [longitude, latitude, radius, unit] => {
                 let circle = Circle::parse([longitude, latitude, radius, unit])?;
@@ -161,6 +167,7 @@ impl Parser<'_> {
         for name in names {
             fields.extend(self.field(name, "TEXT")?);
         }
+        fields.retain(|field| self.allowed.binary_search(field).is_ok());
         fields.sort_unstable();
         fields.dedup();
         Ok(fields.into())
@@ -180,11 +187,13 @@ pub(super) fn unknown_field(name: &[u8], kind: &str) -> Error {
     Error(format!("Unknown field `{}`: the index has no {kind} field of that name", shown(name)))
 }
 
-/// Parses a bound. An exclusive bound becomes the next number `inward`.
-fn bound(text: &[u8], inward: fn(f64) -> f64) -> Result<f64> {
-    let bound = match text {
-        [b'(', text @ ..] => number(text).map(inward),
-        _ => number(text),
+/// Parses a bound. An exclusive bound becomes the next number `inward`, if there is one.
+fn bound(text: &[u8], inward: fn(f64) -> f64) -> Result<Option<f64>> {
+    let invalid = || bad_arguments("a range", &format!("`{}` is not a number", shown(text)));
+    let Some(digits) = text.strip_prefix(b"(") else {
+        return number(text).map(Some).ok_or_else(invalid);
     };
-    bound.ok_or_else(|| bad_arguments("a range", &format!("`{}` is not a number", shown(text))))
+    let excluded = number(digits).ok_or_else(invalid)?;
+    let next = inward(excluded);
+    if excluded.is_infinite() && next.is_infinite() { Ok(None) } else { Ok(Some(next)) }
 }

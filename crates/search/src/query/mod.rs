@@ -140,10 +140,14 @@ impl Filter {
         if proximity == Proximity::ANY {
             return;
         }
-        if let Self::And(children) | Self::Or(children) = self {
-            for child in children {
-                child.require(proximity);
+        match self {
+            Self::And(children) | Self::Or(children) => {
+                for child in children {
+                    child.require(proximity);
+                }
             }
+            Self::Not(child) => child.require(proximity),
+            _ => {}
         }
         let Self::And(children) = self else { return };
         // A phrase or an inner attribute has precedence.

@@ -30,6 +30,8 @@ pub(super) struct Parser<'a> {
     pub(super) query: Query,
     /// The fields in which a word at the cursor is searched.
     pub(super) scope: Arc<[usize]>,
+    /// The text fields that `INFIELDS` allows, in ascending order.
+    pub(super) allowed: Arc<[usize]>,
     clauses: usize,
     /// The size of the query with the parameters that were used so far.
     bytes: usize,
@@ -38,17 +40,20 @@ pub(super) struct Parser<'a> {
 impl Query {
     pub(crate) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Result<Self> {
         let is_text = |&field: &usize| matches!(schema.fields[field].kind, Kind::Text { .. });
+        let text_fields: Arc<[usize]> = (0..schema.fields.len()).filter(is_text).collect();
         let mut parser = Parser {
             cursor: Cursor::new(text),
             schema,
             options,
             query: Self::default(),
-            scope: (0..schema.fields.len()).filter(is_text).collect(),
+            scope: text_fields.clone(),
+            allowed: text_fields,
             clauses: 0,
             bytes: text.len(),
         };
         if !options.in_fields.is_empty() {
-            parser.scope = parser.text_fields(options.in_fields)?;
+            parser.allowed = parser.text_fields(options.in_fields)?;
+            parser.scope = parser.allowed.clone();
         }
         let mut filters = vec![parser.whole()?];
         for (name, arguments) in &options.ranges {

@@ -96,8 +96,10 @@ impl Parser<'_> {
 
     /// Refuses to search for the empty string where no field indexes that string.
     pub(super) fn check_empty(&self, pattern: &Pattern, fields: &[usize]) -> Result<()> {
-        if pattern.is_empty() && !fields.iter().any(|&it| self.schema.fields[it].flags.index_empty)
-        {
+        if !pattern.is_empty() || fields.is_empty() {
+            return Ok(());
+        }
+        if !fields.iter().any(|&it| self.schema.fields[it].flags.index_empty) {
             return Err(Error::new(
                 "Use `INDEXEMPTY` in field creation in order to index and query for empty strings",
             ));

@@ -4,6 +4,7 @@
 mod laws;
 
 mod costs;
+mod edges;
 mod generate;
 mod properties;
 mod scripts;

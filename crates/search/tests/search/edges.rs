@@ -1,0 +1,63 @@
+//! Edge cases in the code that the matcher shares, where no comparison finds a mistake.
+
+use flotilla_search::Verb;
+
+use crate::laws::{Cluster, HASHES, Stored, definition, slices, words};
+use crate::scripts::shown;
+
+#[test]
+fn infields_restricts_a_clause_that_names_a_field() {
+    let cluster = holding(HASHES, "t", b"cat");
+    assert!(finds(&cluster, "@t|u:cat INFIELDS 1 t"));
+    assert!(!finds(&cluster, "@t|u:cat INFIELDS 1 u"));
+}
+
+#[test]
+fn slop_applies_under_a_negation() {
+    let cluster = holding(HASHES, "t", b"cats can run");
+    assert!(finds(&cluster, "-(cats,run) SLOP 0"));
+    assert!(!finds(&cluster, "-(cats,run) SLOP 1"));
+}
+
+#[test]
+fn exclusive_bound_excludes_an_infinity() {
+    let cluster = holding(HASHES, "n", b"inf");
+    assert!(finds(&cluster, "@n>=inf"));
+    assert!(!finds(&cluster, "@n>inf"));
+}
+
+#[test]
+fn invalid_byte_does_not_stop_case_folding() {
+    assert!(finds(&holding(HASHES, "t", b"\xc3\x9cber \xff"), "Über"));
+}
+
+#[test]
+fn suffix_is_found_after_an_invalid_byte() {
+    assert!(finds(&holding(HASHES, "g", b"caf\xe9xy"), "@g:{*xy}"));
+}
+
+#[test]
+fn huge_vector_has_no_cosine_distance_from_itself() {
+    // The bytes `TTTTTTTT` are a number near 1e98.
+    let schema = "SCHEMA v VECTOR FLAT 6 TYPE FLOAT64 DIM 1 DISTANCE_METRIC COSINE";
+    let cluster = holding(schema, "v", b"TTTTTTTT");
+    assert!(finds(&cluster, "@v:[VECTOR_RANGE0.1$v] PARAMS 2 v TTTTTTTT"));
+}
+
+#[test]
+fn alter_changes_no_old_field() {
+    let added = words("SCHEMA ADD WEIGHT 2 WEIGHT TEXT");
+    assert!(definition("SCHEMA t TEXT").alter(&slices(&added)).is_err());
+}
+
+fn holding(schema: &str, field: &str, value: &[u8]) -> Cluster {
+    let mut cluster = Cluster::new(&definition(schema), 1);
+    cluster.put(b"a:1", Stored::Hash(vec![field.into(), value.into()]));
+    cluster
+}
+
+fn finds(cluster: &Cluster, arguments: &str) -> bool {
+    let arguments = words(&format!("i {arguments} NOCONTENT DIALECT 2"));
+    let request = cluster.request(Verb::Search, &arguments).expect("valid");
+    shown(&cluster.reply(&request, false).expect("a reply")) == "[:1 a:1]"
+}
