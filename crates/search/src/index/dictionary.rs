@@ -11,18 +11,17 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
-use roaring::RoaringBitmap;
-use smallvec::SmallVec;
 
 use super::TREE_KEY_BYTES;
+use super::postings::Postings;
 use super::slab::Slab;
 use crate::error::Result;
 use crate::pattern::Pattern;
 use crate::text::Language;
 use crate::work::{LOOKUP, Work};
 
-/// Up to this length, postings are a sorted list, which a build extends without a cache miss.
-const FEW_MAX: usize = 2048;
+/// The table gives back memory when it has room for this many times its words.
+const SHRINK_FACTOR: usize = 4;
 /// Most words are no longer than this.
 const HEAD_BYTES: usize = 16;
 /// The average bytes of an id in postings, with spare capacity.
@@ -52,7 +51,7 @@ struct Word {
 impl Word {
     fn new(text: Arc<[u8]>) -> Self {
         let head = array::from_fn(|position| text.get(position).copied().unwrap_or(0));
-        Self { text, head, postings: Postings::Few { ids: SmallVec::new(), end: 0 } }
+        Self { text, head, postings: Postings::new() }
     }
 
     fn is(&self, text: &[u8]) -> bool {
@@ -65,16 +64,6 @@ impl Word {
 struct Hashed {
     word: u32,
     hash: u32,
-}
-
-#[derive(Clone, Debug)]
-pub(super) enum Postings {
-    /// Ascending ids, all below `end`.
-    Few {
-        ids: SmallVec<[u32; 4]>,
-        end: u32,
-    },
-    Many(RoaringBitmap),
 }
 
 impl Dictionary {
@@ -128,6 +117,9 @@ impl Dictionary {
         let text = self.words.remove(word).text;
         let hashed = self.by_hash.find_entry(widened(self.hash(&text)), |it| it.word == word);
         hashed.expect("every word is in the table").remove();
+        if self.by_hash.len() * SHRINK_FACTOR < self.by_hash.capacity() {
+            self.by_hash.shrink_to_fit(|it| widened(it.hash));
+        }
         self.by_text.remove(&text);
         if let Some(stem) = self.other_stem(&text) {
             self.bytes -= TREE_KEY_BYTES + stem.len();
@@ -196,41 +188,6 @@ impl Dictionary {
     fn other_stem(&self, text: &[u8]) -> Option<Box<[u8]>> {
         let stem = self.language?.stem(text);
         (stem != text).then(|| stem.into())
-    }
-}
-
-impl Postings {
-    fn insert(&mut self, id: u32) -> bool {
-        match self {
-            Self::Many(ids) => ids.insert(id),
-            Self::Few { ids, end } => {
-                let found = if id >= *end { Err(ids.len()) } else { ids.binary_search(&id) };
-                let Err(position) = found else { return false };
-                *end = (*end).max(id + 1);
-                if ids.len() < FEW_MAX {
-                    ids.insert(position, id);
-                } else {
-                    *self = Self::Many(ids.iter().copied().chain([id]).collect());
-                }
-                true
-            }
-        }
-    }
-
-    fn remove(&mut self, id: u32) -> bool {
-        match self {
-            Self::Many(ids) => ids.remove(id),
-            Self::Few { ids, .. } => {
-                ids.binary_search(&id).map(|position| ids.remove(position)).is_ok()
-            }
-        }
-    }
-
-    pub(super) fn len(&self) -> u64 {
-        match self {
-            Self::Many(ids) => ids.len(),
-            Self::Few { ids, .. } => ids.len() as u64,
-        }
     }
 }
 

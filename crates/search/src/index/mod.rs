@@ -8,6 +8,7 @@
 
 mod column;
 mod dictionary;
+mod postings;
 mod rank;
 mod scan;
 mod search;
@@ -35,6 +36,8 @@ use crate::work::{INDEXED_BYTE, LOOKUP, STEP, Work};
 
 /// The bytes of a shared key in a B-tree, beyond its text: its counts and its slot in a node.
 const TREE_KEY_BYTES: usize = 64;
+/// The most bytes of an id in a bitmap.
+const BITMAP_ID_BYTES: usize = 2;
 /// The work of finding a key in a large B-tree.
 const KEY_WORK: u64 = 5 * LOOKUP;
 
@@ -121,6 +124,7 @@ impl Index {
             if values.is_missing {
                 if let Some(missing) = self.missing.get_mut(&field) {
                     missing.insert(id);
+                    self.bytes += BITMAP_ID_BYTES;
                 }
                 continue;
             }
@@ -156,7 +160,9 @@ impl Index {
             self.bytes += column.bytes();
         }
         for missing in self.missing.values_mut() {
-            missing.remove(id);
+            if missing.remove(id) {
+                self.bytes -= BITMAP_ID_BYTES;
+            }
         }
         self.live.remove(id);
         self.words -= u64::from(entry.words);

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use roaring::RoaringBitmap;
 
 use super::column::Cell;
-use super::dictionary::Postings;
+use super::postings::Postings;
 use super::vectors::Measured;
 use super::{Distances, Entry, Index, KEY_WORK};
 use crate::error::Result;

@@ -91,6 +91,16 @@ fn deepest_query_fits_the_stack() {
     assert!(!matches(&request, b"a:0", Document::Hash(&[(b"n", b"1")])));
 }
 
+#[test]
+fn missing_fields_count_as_memory() {
+    let [plain, tracked] = ["SCHEMA g TAG", "SCHEMA g TAG INDEXMISSING"].map(|schema| {
+        let mut index = Index::new(definition(schema), 0);
+        index.put(b"a", Document::Hash(&[]));
+        index.bytes()
+    });
+    assert!(tracked > plain);
+}
+
 fn numbered(documents: usize) -> Cluster {
     let mut cluster = Cluster::new(&definition(HASHES), 1);
     for n in 0..documents {
