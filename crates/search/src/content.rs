@@ -6,15 +6,17 @@
 use std::borrow::Cow;
 
 use flotilla_json::Kind as JsonKind;
+use foldhash::fast::FixedState;
+use hashbrown::HashSet;
 
 use crate::definition::{Field, Kind, Schema};
 use crate::document::{Document, Item};
 use crate::error::{Error, Result, shown};
 use crate::geo::Place;
-use crate::text::folded;
+use crate::text::{self, StopWords, folded};
 use crate::value::Value;
 use crate::vector::{Space, Vector};
-use crate::work::{BYTE, INDEXED_BYTE, LOOKUP, Work};
+use crate::work::{BYTE, INDEXED_BYTE, INSERTION, NEW_WORD, STEP, Work};
 
 #[derive(Debug)]
 pub(crate) struct Content<'a> {
@@ -38,8 +40,26 @@ pub(crate) struct Values<'a> {
 }
 
 impl<'a> Content<'a> {
-    /// Also counts the work of indexing the content.
-    pub(crate) fn of(schema: &Schema, document: Document<'a>, work: &mut Work) -> Result<Self> {
+    /// Also counts the work of indexing the content. No result depends on `seed`.
+    pub(crate) fn of(
+        schema: &Schema,
+        document: Document<'a>,
+        seed: u64,
+        work: &mut Work,
+    ) -> Result<Self> {
+        match Self::read(schema, document, work) {
+            Ok(content) if content.has_room_for_words(&schema.stop_words, seed, work) => {
+                Ok(content)
+            }
+            Err(error) if work.left() > 0 => Err(error),
+            _ => Err(Error::new(
+                "the document has too many words or values to index; split the document, or index \
+                 fewer fields",
+            )),
+        }
+    }
+
+    fn read(schema: &Schema, document: Document<'a>, work: &mut Work) -> Result<Self> {
         let mut fields = Vec::with_capacity(schema.fields.len());
         for field in &schema.fields {
             let named = |Error(cause)| Error(format!("field `{}`: {cause}", shown(&field.name)));
@@ -52,6 +72,35 @@ impl<'a> Content<'a> {
         }
         Ok(Self { fields, score })
     }
+
+    /// Whether the work that is left suffices even if the index knows none of the words.
+    ///
+    /// The words that an index does know depend on its shard, so those must not decide.
+    fn has_room_for_words(&self, stop_words: &StopWords, seed: u64, work: &mut Work) -> bool {
+        let texts = self.fields.iter().flat_map(|values| &values.texts);
+        let bytes: usize = texts.map(|text| text.len() + 1).sum();
+        // A word with its separator has two bytes or more, so most documents need no count.
+        if bytes as u64 / 2 * NEW_WORD <= work.left() {
+            return true;
+        }
+        if work.spend(bytes, 2 * STEP).is_err() {
+            return false;
+        }
+        let words_max = work.left() / NEW_WORD;
+        let mut words = 0;
+        for values in &self.fields {
+            let mut seen: HashSet<Vec<u8>, _> = HashSet::with_hasher(FixedState::with_seed(seed));
+            for text in &values.texts {
+                text::split(text, stop_words, &mut |word| {
+                    if words <= words_max && !seen.contains(word) {
+                        seen.insert(word.to_vec());
+                        words += 1;
+                    }
+                });
+            }
+        }
+        words <= words_max
+    }
 }
 
 impl<'a> Values<'a> {
@@ -59,6 +108,8 @@ impl<'a> Values<'a> {
         let items = field.source.select(document, work)?;
         let mut values = Self { is_missing: items.is_empty(), ..Self::default() };
         if field.keeps_rank() {
+            // Folding a text or parsing a number is slower than a copy.
+            work.spend(items.iter().map(|item| item.bytes().len()).sum(), 2 * STEP)?;
             let rank = field.rank(&items);
             work.spend(1, rank.work())?;
             values.rank = Some(rank).filter(|rank| !rank.is_null());
@@ -77,8 +128,6 @@ impl<'a> Values<'a> {
     }
 
     fn add(&mut self, field: &Field, item: Item<'a>, work: &mut Work) -> Result<()> {
-        /// The work of an insertion into a tree.
-        const INSERTION: u64 = 5 * LOOKUP;
         let is_blob = matches!((field.kind, item), (Kind::Vector { .. }, Item::Bytes(_)));
         work.spend(item.bytes().len(), if is_blob { BYTE } else { INDEXED_BYTE })?;
         work.spend(1, INSERTION)?;
@@ -138,4 +187,21 @@ fn vector(space: Space, item: Item<'_>) -> Result<Vector> {
         space.element.append(element.as_f64().ok_or_else(invalid)?, &mut bytes)?;
     }
     if bytes.len() == space.vector_bytes() { space.vector(&bytes) } else { Err(invalid()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Content, Document, NEW_WORD, Work};
+    use crate::Definition;
+
+    #[test]
+    fn limit_counts_distinct_words() {
+        let definition = Definition::parse(&[b"SCHEMA", b"t", b"TEXT"]).expect("valid");
+        let index = |text: &[u8]| {
+            let work = &mut Work::up_to(4 * NEW_WORD);
+            Content::of(&definition.schema, Document::Hash(&[(b"t", text)]), 0, work).map(drop)
+        };
+        assert_eq!(index(b"1 2 1 2 1 2"), Ok(()));
+        assert!(index(b"1 2 3 4 5 6").is_err_and(|error| error.0.contains("too many words")));
+    }
 }

@@ -71,10 +71,13 @@ impl Source {
                 Ok(Vec::from_iter(pair.map(|(_, value)| Item::Bytes(value))))
             }
             (Document::Json(text), Some(path)) => {
-                let mut budget = Budget::for_bytes(text.len());
+                let mut budget = Budget::for_bytes(text.len()).at_most(work.left() as usize);
                 let matches = path.select_within(Json::new(text), &mut budget);
                 work.spend(budget.spent(), 1)?;
                 let matches = matches.map_err(|error| Error(error.to_string()))?;
+                // Callers walk through an array, even if all its elements are null.
+                let arrays = matches.iter().filter(|it| it.kind() == Kind::Array);
+                work.spend(arrays.map(|array| array.text().len()).sum(), BYTE)?;
                 Ok(matches.into_iter().map(Item::Json).collect())
             }
             (Document::Json(_), None) => Ok(Vec::new()),

@@ -84,7 +84,7 @@ impl<'a> Candidate<'a> {
         if !request.definition.covers(key) || document.key_type() != schema.key_type {
             return Ok(None);
         }
-        let content = Content::of(schema, document, &mut Work::up_to(WORK_MAX))?;
+        let content = Content::of(schema, document, 0, &mut Work::up_to(WORK_MAX))?;
         let mut texts = Vec::new();
         for (field, values) in content.fields.iter().enumerate() {
             for text in &values.texts {

@@ -10,6 +10,10 @@ pub(crate) const LOOKUP: u64 = 100;
 pub(crate) const BYTE: u64 = 2;
 /// A byte that is split into words and indexed.
 pub(crate) const INDEXED_BYTE: u64 = 25;
+/// An insertion into a large B-tree, or a removal.
+pub(crate) const INSERTION: u64 = 5 * LOOKUP;
+/// A word that enters or leaves a dictionary, with its stem. The cost also bounds the memory.
+pub(crate) const NEW_WORD: u64 = 25 * LOOKUP;
 
 /// The work done so far, and its limit.
 #[derive(Debug)]
@@ -36,6 +40,10 @@ impl Work {
 
     pub(crate) fn done(&self) -> u64 {
         self.done
+    }
+
+    pub(crate) fn left(&self) -> u64 {
+        self.max.saturating_sub(self.done)
     }
 
     #[cold]

@@ -12,6 +12,7 @@ use crate::content::Values;
 use crate::definition::{Field, Kind, Schema};
 use crate::geo::Place;
 use crate::text::{self, StopWords};
+use crate::work::{INSERTION, LOOKUP, NEW_WORD};
 
 /// Ends each text in a cell, so that no phrase spans two elements of an array.
 const END_OF_TEXT: u32 = u32::MAX;
@@ -101,6 +102,16 @@ impl Column {
             Self::Text(dictionary) | Self::Tags(dictionary) => dictionary.bytes(),
             Self::Sorted(sorted) => sorted.len() * NUMBER_BYTES,
             Self::Vectors(vectors) => vectors.bytes(),
+        }
+    }
+
+    /// The work of adding or removing all distinct values. A write costs the change of this sum.
+    pub(super) fn values_work(&self) -> u64 {
+        match self {
+            Self::Text(dictionary) => dictionary.len() as u64 * NEW_WORD,
+            Self::Tags(dictionary) => dictionary.len() as u64 * INSERTION,
+            Self::Sorted(sorted) => sorted.len() as u64 * LOOKUP,
+            Self::Vectors(vectors) => vectors.count() as u64 * LOOKUP,
         }
     }
 

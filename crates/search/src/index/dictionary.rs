@@ -171,6 +171,10 @@ impl Dictionary {
         self.by_text.keys().map(|text| &**text)
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.by_text.len()
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }

@@ -45,6 +45,7 @@ const KEY_WORK: u64 = 5 * LOOKUP;
 #[derive(Clone, Debug)]
 pub struct Index {
     definition: Definition,
+    seed: u64,
     ids: BTreeMap<Arc<[u8]>, u32>,
     entries: Slab<Entry>,
     /// The ids of the entries that did not fail.
@@ -88,6 +89,7 @@ impl Index {
             bytes: size_of::<Self>() + size_of_val(columns.as_slice()),
             columns,
             definition,
+            seed,
         }
     }
 
@@ -106,18 +108,21 @@ impl Index {
             self.entries.insert(Entry { key: key.clone(), document_bytes, ..Entry::default() });
         self.ids.insert(key.clone(), id);
         let mut work = Work::up_to(WORK_MAX);
-        match Content::of(&self.definition.schema, document, &mut work) {
+        let filling = match Content::of(&self.definition.schema, document, self.seed, &mut work) {
             Ok(content) => self.fill(id, content),
             Err(error) => {
                 self.bytes += TREE_KEY_BYTES + error.0.len();
                 self.failures.insert(key, error.0);
+                0
             }
-        }
+        };
         self.bytes += self.entries[id].bytes();
-        removal + KEY_WORK + work.done().min(WORK_MAX)
+        removal + KEY_WORK + work.done().min(WORK_MAX) + filling
     }
 
-    fn fill(&mut self, id: u32, content: Content<'_>) {
+    /// Returns the work for the values that are new to their columns.
+    fn fill(&mut self, id: u32, content: Content<'_>) -> u64 {
+        let mut work = 0;
         let mut cells = Vec::new();
         let mut ranks = Vec::new();
         for (field, values) in content.fields.into_iter().enumerate() {
@@ -129,9 +134,11 @@ impl Index {
                 continue;
             }
             let column = &mut self.columns[field];
+            let work_before = column.values_work();
             self.bytes -= column.bytes();
             cells.push((field, column.insert(id, &values, &self.definition.schema.stop_words)));
             self.bytes += column.bytes();
+            work += column.values_work() - work_before;
             if values.numbers.is_empty() {
                 ranks.extend(values.rank.map(|rank| (field, rank)));
             }
@@ -144,6 +151,7 @@ impl Index {
         entry.score = content.score;
         self.words += u64::from(entry.words);
         self.live.insert(id);
+        work
     }
 
     /// Removes the entry of `key`, if there is one, and returns the work done.
@@ -153,11 +161,15 @@ impl Index {
         if let Some(error) = self.failures.remove(key) {
             self.bytes -= TREE_KEY_BYTES + error.len();
         }
+        let mut work = KEY_WORK + self.missing.len() as u64 * LOOKUP;
         for (field, cell) in &entry.cells {
             let column = &mut self.columns[*field];
+            let work_before = column.values_work();
             self.bytes -= column.bytes();
             column.remove(id, cell);
             self.bytes += column.bytes();
+            work += work_before - column.values_work();
+            work += cell.bytes() as u64 * INDEXED_BYTE;
         }
         for missing in self.missing.values_mut() {
             if missing.remove(id) {
@@ -167,7 +179,7 @@ impl Index {
         self.live.remove(id);
         self.words -= u64::from(entry.words);
         self.bytes -= entry.bytes();
-        KEY_WORK + entry.cells.iter().map(|(_, it)| it.bytes() as u64 * INDEXED_BYTE).sum::<u64>()
+        work
     }
 
     /// Removes the entries whose keys `keep` rejects, from `cursor` on, for about `work_max`.

@@ -101,6 +101,21 @@ fn missing_fields_count_as_memory() {
     assert!(tracked > plain);
 }
 
+#[test]
+fn new_words_cost_more_than_known_words() {
+    let mut index = Index::new(definition("SCHEMA t TEXT"), 0);
+    let document = Document::Hash(&[(b"t", b"0 1 2 3 4 5 6 7 8 9")]);
+    assert!(index.put(b"first", document) > 3 * index.put(b"second", document));
+    assert!(3 * index.remove(b"second") < index.remove(b"first"));
+}
+
+#[test]
+fn nulls_count_as_work() {
+    let mut index = Index::new(definition("ON JSON SCHEMA $ TAG"), 0);
+    let text = format!("[{}null]", "null,".repeat(1000));
+    assert!(index.put(b"a", Document::Json(text.as_bytes())) > 2 * text.len() as u64);
+}
+
 fn numbered(documents: usize) -> Cluster {
     let mut cluster = Cluster::new(&definition(HASHES), 1);
     for n in 0..documents {
