@@ -61,14 +61,25 @@ impl Expression {
     }
 
     pub(super) fn inputs(&self) -> Vec<&[u8]> {
+        let mut inputs = Vec::new();
+        self.append_inputs(&mut inputs);
+        inputs
+    }
+
+    fn append_inputs<'a>(&'a self, inputs: &mut Vec<&'a [u8]>) {
         match self {
-            Self::Literal(_) => Vec::new(),
-            Self::Property(name) => vec![name],
-            Self::Call(_, arguments) => arguments.iter().flat_map(Self::inputs).collect(),
+            Self::Literal(_) => {}
+            Self::Property(name) => inputs.push(name),
+            Self::Call(_, arguments) => {
+                for argument in arguments {
+                    argument.append_inputs(inputs);
+                }
+            }
             Self::Chain(first, rest) => {
-                let mut inputs = first.inputs();
-                inputs.extend(rest.iter().flat_map(|(_, operand)| operand.inputs()));
-                inputs
+                first.append_inputs(inputs);
+                for (_, operand) in rest {
+                    operand.append_inputs(inputs);
+                }
             }
         }
     }

@@ -158,6 +158,7 @@ impl Dictionary {
                 words.extend(self.find(stem));
             }
         }
+        work.spend(words.len(), LOOKUP)?;
         words.sort_unstable();
         words.dedup();
         Ok(words)

@@ -6,7 +6,7 @@ use roaring::RoaringBitmap;
 
 use super::Entry;
 use super::search::read;
-use super::select::{CELL_WORK, Expansion, Selection, set_of};
+use super::select::{CELL_WORK, Selection, set_of};
 use crate::document::Documents;
 use crate::error::Result;
 use crate::query::Nearest;
@@ -17,6 +17,8 @@ use crate::work::{LOOKUP, STEP};
 
 /// The work of ranking a match, without its score.
 pub(super) const HIT_WORK: u64 = CELL_WORK;
+/// Comparing bytes is much faster than parsing or copying them.
+const COMPARED_BYTES_PER_UNIT: usize = 8;
 /// The work of one step through the keys in their order.
 const KEY_STEP_WORK: u64 = 4 * STEP;
 
@@ -151,8 +153,8 @@ impl<'a> Selection<'a> {
             }
             for id in self.union(&self.term_postings(position), ids)? {
                 let entry = &entries[id];
-                self.work.spend(1, CELL_WORK + u64::from(entry.words))?;
-                let occurrences = self.occurrences(position, entry);
+                self.work.spend(1, CELL_WORK)?;
+                let occurrences = self.occurrences(position, entry)?;
                 let score = statistics.score(position, occurrences, entry.words as usize);
                 hits[hits.partition_point(|hit| hit.id < id)].score += term.weight * score;
             }
@@ -163,14 +165,17 @@ impl<'a> Selection<'a> {
         Ok(())
     }
 
-    fn occurrences(&self, term: usize, entry: &Entry) -> f64 {
+    fn occurrences(&mut self, term: usize, entry: &Entry) -> Result<f64> {
+        let fields = &self.index.definition.schema.fields;
         let mut weighted = 0.0;
-        for Expansion { field, words } in &self.terms[term] {
-            let text = entry.cell(*field).words().iter();
-            let count = text.filter(|word| words.binary_search(word).is_ok()).count();
-            weighted += count as f64 * self.index.definition.schema.fields[*field].weight();
+        self.work.spend(self.terms[term].len(), 4 * STEP)?;
+        for expansion in &self.terms[term] {
+            let text = entry.cell(expansion.field).words();
+            self.work.spend(text.len(), expansion.lookup_work())?;
+            let count = text.iter().filter(|&&word| expansion.contains(word)).count();
+            weighted += count as f64 * fields[expansion.field].weight();
         }
-        weighted
+        Ok(weighted)
     }
 
     fn rank(
@@ -184,8 +189,15 @@ impl<'a> Selection<'a> {
         }
         let field = &self.index.definition.schema.fields[position];
         if field.keeps_rank() {
-            let kept = entry.ranks.iter().find(|(field, _)| *field == position);
-            return Ok(Cow::Borrowed(kept.map_or(&Value::Null, |(_, rank)| rank)));
+            let Ok(found) = entry.ranks.binary_search_by_key(&position, |(field, _)| *field) else {
+                return Ok(Cow::Owned(Value::Null));
+            };
+            let (_, rank) = &entry.ranks[found];
+            // Comparisons may read the whole text.
+            if let Value::Text(text) = rank {
+                self.work.spend(text.len() / COMPARED_BYTES_PER_UNIT, 1)?;
+            }
+            return Ok(Cow::Borrowed(rank));
         }
         let rank = read(documents, &entry.key, &mut |document| {
             Ok(field.rank(&field.source.select(document, self.work)?))

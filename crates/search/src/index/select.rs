@@ -20,16 +20,28 @@ use crate::work::{LOOKUP, STEP, Work};
 /// A range with this many values counts as unselective, since a B-tree can't count faster.
 const COUNTED_MAX: usize = 256;
 /// The work of reading an id from a tree or a list, and of sorting that id into a set.
-const ID_WORK: u64 = 5 * STEP;
+const ID_WORK: u64 = 8 * STEP;
 /// The work of finding a document's cell.
-pub(super) const CELL_WORK: u64 = 2 * LOOKUP;
+pub(super) const CELL_WORK: u64 = 3 * LOOKUP;
 /// The work for a candidate of a vector clause, beyond the distance.
-pub(super) const CANDIDATE_WORK: u64 = 4 * STEP;
+pub(super) const CANDIDATE_WORK: u64 = 6 * STEP;
 
-/// The words of one field that a term matches, in ascending order.
+/// The words of one field that a term matches: at least one, in ascending order.
 pub(super) struct Expansion {
     pub(super) field: usize,
     pub(super) words: Vec<u32>,
+}
+
+impl Expansion {
+    pub(super) fn contains(&self, word: u32) -> bool {
+        self.words.binary_search(&word).is_ok()
+    }
+
+    /// The work of [`Self::contains`].
+    pub(super) fn lookup_work(&self) -> u64 {
+        const HALVING: u64 = 2;
+        HALVING * u64::from(self.words.len().ilog2() + 1)
+    }
 }
 
 /// The evaluation of one query on one index.
@@ -37,7 +49,7 @@ pub(super) struct Selection<'a> {
     pub(super) index: &'a Index,
     pub(super) query: &'a Query,
     pub(super) work: &'a mut Work,
-    /// The expansions of each term.
+    /// The expansions of each term, in the order of their fields.
     pub(super) terms: Vec<Vec<Expansion>>,
     /// The distances that a scan has measured for each probe.
     measured: Vec<Option<&'a Measured>>,
@@ -104,8 +116,7 @@ impl<'a> Selection<'a> {
             }
             Filter::Not(child) => self.complement(child, within)?,
             Filter::Term(term) => self.union(&self.term_postings(*term), within)?,
-            Filter::Near { groups, proximity } => self
-                .those(within, &|this, id| this.has_near(&index.entries[id], groups, *proximity))?,
+            Filter::Near { groups, proximity } => self.near(groups, *proximity, within)?,
             Filter::Tags { field, patterns } => {
                 let postings = self.tag_postings(*field, patterns)?;
                 self.union(&postings, within)?
@@ -225,10 +236,12 @@ impl<'a> Selection<'a> {
     ) -> Result<RoaringBitmap> {
         let mut listed = Vec::new();
         let mut union = RoaringBitmap::new();
+        let candidates = within.len();
+        self.work.spend(postings.len(), LOOKUP)?;
         for ids in postings {
             match ids {
-                Postings::Few { ids, .. } if within.len() * LOOKUP < ids.len() as u64 * ID_WORK => {
-                    self.work.spend(within.len() as usize, LOOKUP)?;
+                Postings::Few { ids, .. } if candidates * LOOKUP < ids.len() as u64 * ID_WORK => {
+                    self.work.spend(candidates as usize, LOOKUP)?;
                     listed.extend(within.iter().filter(|id| ids.binary_search(id).is_ok()));
                 }
                 Postings::Few { ids, .. } => {
@@ -236,8 +249,8 @@ impl<'a> Selection<'a> {
                     listed.extend_from_slice(ids);
                 }
                 // An intersection of two sparse sets would read both in full.
-                Postings::Many(ids) if within.len() * ID_WORK < ids.len().min(set_work(ids)) => {
-                    self.work.spend(within.len() as usize, ID_WORK)?;
+                Postings::Many(ids) if candidates * ID_WORK < ids.len().min(set_work(ids)) => {
+                    self.work.spend(candidates as usize, ID_WORK)?;
                     listed.extend(within.iter().filter(|&id| ids.contains(id)));
                 }
                 Postings::Many(ids) => {
@@ -296,6 +309,16 @@ impl<'a> Selection<'a> {
         Ok(ids)
     }
 
+    fn near(
+        &mut self,
+        groups: &[Vec<usize>],
+        proximity: Proximity,
+        within: &RoaringBitmap,
+    ) -> Result<RoaringBitmap> {
+        let entries = &self.index.entries;
+        self.those(within, &|this, id| this.has_near(&entries[id], groups, proximity))
+    }
+
     fn has_near(
         &mut self,
         entry: &Entry,
@@ -304,11 +327,12 @@ impl<'a> Selection<'a> {
     ) -> Result<bool> {
         self.work.spend(1, CELL_WORK + entry.cells.len() as u64)?;
         for (field, cell) in &entry.cells {
+            self.work.spend(cell.words().len(), 1)?;
             for text in cell.texts() {
                 let positions = groups.iter().map(|group| self.positions(group, *field, text));
                 let positions = positions.collect::<Result<Vec<_>>>()?;
-                self.work
-                    .spend(positions.iter().map(Vec::len).sum::<usize>() * groups.len(), STEP)?;
+                let starts: usize = positions.iter().map(Vec::len).sum();
+                self.work.spend(starts * groups.len(), STEP)?;
                 if proximity.holds(&positions) {
                     return Ok(true);
                 }
@@ -319,11 +343,20 @@ impl<'a> Selection<'a> {
 
     /// The positions at which a text of `field` has one of `terms`.
     fn positions(&mut self, terms: &[usize], field: usize, text: &[u32]) -> Result<Vec<usize>> {
-        self.work.spend(terms.len(), LOOKUP + text.len() as u64 * STEP)?;
-        let expansions = terms.iter().flat_map(|&term| &self.terms[term]);
-        let expansions: Vec<_> = expansions.filter(|it| it.field == field).collect();
-        let is_wanted = |word| expansions.iter().any(|it| it.words.binary_search(word).is_ok());
-        Ok((0..text.len()).filter(|&position| is_wanted(&text[position])).collect())
+        self.work.spend(terms.len(), LOOKUP)?;
+        let mut expansions = Vec::new();
+        for &term in terms {
+            let of_term = &self.terms[term];
+            if let Ok(found) = of_term.binary_search_by_key(&field, |it| it.field) {
+                self.work.spend(text.len(), STEP + of_term[found].lookup_work())?;
+                expansions.push(&of_term[found]);
+            }
+        }
+        if expansions.is_empty() {
+            return Ok(Vec::new());
+        }
+        let is_wanted = |word| expansions.iter().any(|it| it.contains(word));
+        Ok((0..text.len()).filter(|&position| is_wanted(text[position])).collect())
     }
 
     fn in_radius(&mut self, probe: usize, within: &RoaringBitmap) -> Result<RoaringBitmap> {

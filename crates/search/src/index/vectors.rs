@@ -12,7 +12,7 @@ use roaring::RoaringBitmap;
 use super::slab::Slab;
 use crate::error::Result;
 use crate::vector::{STREAMS, Space, Vector};
-use crate::work::Work;
+use crate::work::{STEP, Work};
 
 /// A write during a scan copies one chunk, and a snapshot counts a reference to each.
 const CHUNK_BYTES: usize = 128 << 10;
@@ -105,7 +105,7 @@ impl Vectors {
         let mut least: Option<f64> = None;
         for slot in self.slots_of(id) {
             let known = measured.and_then(|it| it.distance(slot, self.slots[slot].version));
-            work.spend(1, if known.is_some() { 1 } else { from.space.distance_work() })?;
+            work.spend(1, if known.is_some() { 2 * STEP } else { from.space.distance_work() })?;
             let distance = known.unwrap_or_else(|| self.chunks.distance(slot, from));
             least = Some(least.map_or(distance, |least| least.min(distance)));
         }

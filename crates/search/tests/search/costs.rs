@@ -116,6 +116,19 @@ fn nulls_count_as_work() {
     assert!(index.put(b"a", Document::Json(text.as_bytes())) > 2 * text.len() as u64);
 }
 
+#[test]
+fn scoring_costs_more_for_a_pattern_with_many_words() {
+    let mut cluster = Cluster::new(&definition(HASHES), 1);
+    let forms: Vec<_> = (0..16).map(|n| format!("x{n}")).collect();
+    let text = "y ".repeat(5000) + &forms.join(" ");
+    cluster.put(b"a:1", Stored::Hash(vec!["t".into(), text.into()]));
+    let [one, many] = ["x0* NOCONTENT", "x* NOCONTENT"].map(|query| {
+        let request = search(&cluster, query);
+        cluster.shards[0].search(&request, &cluster, Inputs::default()).expect("a part").work
+    });
+    assert!(many > 3 * one, "{one} and {many}");
+}
+
 fn numbered(documents: usize) -> Cluster {
     let mut cluster = Cluster::new(&definition(HASHES), 1);
     for n in 0..documents {
