@@ -43,7 +43,7 @@ pub fn reply_without_index(
             let rows =
                 matching.map(|it| it.row(search, &statistics)).collect::<Result<Vec<_>>>()?;
             search.check_total(rows.len())?;
-            search.reply(rows.len(), rows, resp3, out)?;
+            search.reply(rows.len(), rows, request.work_max(), resp3, out)?;
         }
         Action::TagValues { field } => {
             let tags = candidates.iter().flat_map(|it| &it.content.fields[*field].tags);

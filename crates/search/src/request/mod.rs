@@ -37,6 +37,8 @@ pub enum Verb {
 pub struct Request {
     pub(crate) definition: Definition,
     pub(crate) action: Action,
+    /// The limit of the caller, beside the `TIMEOUT` of the client.
+    work_max: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -63,8 +65,17 @@ impl Request {
         };
         match words.next() {
             Some(word) => Err(unknown_argument(word)),
-            None => Ok(Self { definition: definition.clone(), action }),
+            None => Ok(Self { definition: definition.clone(), action, work_max: WORK_MAX }),
         }
+    }
+
+    /// The same request, of which each step fails beyond `work_max`.
+    ///
+    /// An estimate can be far too low. A caller that must stay responsive tries a step with a low
+    /// limit, and after any error repeats that step as a job with the original request.
+    #[must_use]
+    pub fn limited_to(&self, work_max: u64) -> Self {
+        Self { work_max: self.work_max.min(work_max), ..self.clone() }
     }
 
     /// Whether the reply depends on scores, for which several shards must share their statistics.
@@ -88,7 +99,7 @@ impl Request {
                         rows.push(reader.row()?);
                     }
                 }
-                search.reply(total, rows, resp3, out)?;
+                search.reply(total, rows, self.work_max(), resp3, out)?;
             }
             Action::TagValues { .. } => {
                 let mut tags = BTreeSet::new();
@@ -111,7 +122,7 @@ impl Request {
     }
 
     pub(crate) fn work_max(&self) -> u64 {
-        self.search().map_or(WORK_MAX, |search| search.work_max)
+        self.search().map_or(WORK_MAX, |search| search.work_max).min(self.work_max)
     }
 }
 

@@ -17,6 +17,7 @@ impl Search {
         &self,
         mut total: usize,
         mut rows: Vec<Row>,
+        work_max: u64,
         resp3: bool,
         out: &mut Vec<u8>,
     ) -> Result<()> {
@@ -28,7 +29,7 @@ impl Search {
         rows.sort_by(|a, b| a.rank.order(&b.rank, self.descending).then_with(|| a.key.cmp(&b.key)));
         if let Some(stages) = &self.stages {
             let mut rows = rows.into_iter().map(|row| row.properties).collect();
-            let total = aggregate::run(stages, &mut rows, &mut Work::up_to(self.work_max))?;
+            let total = aggregate::run(stages, &mut rows, &mut Work::up_to(work_max))?;
             begin(total, rows.len(), resp3, out);
             for properties in &rows {
                 aggregated_row(properties, resp3, out);

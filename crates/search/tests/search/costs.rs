@@ -129,6 +129,18 @@ fn scoring_costs_more_for_a_pattern_with_many_words() {
     assert!(many > 3 * one, "{one} and {many}");
 }
 
+#[test]
+fn lowered_limit_stops_a_search_and_a_merge() {
+    let cluster = numbered(10);
+    let arguments = words(&format!("i * FILTER {}1", "1+".repeat(1000)));
+    let request = cluster.request(Verb::Aggregate, &arguments).expect("valid");
+    let search = |request| cluster.shards[0].search(&request, &cluster, Inputs::default());
+    assert!(search(request.limited_to(1000)).is_err());
+    let part = search(request.limited_to(100_000)).expect("a part").bytes;
+    assert!(request.limited_to(100_000).merge(&[&part], false, &mut Vec::new()).is_err());
+    assert!(request.merge(&[&part], false, &mut Vec::new()).is_ok());
+}
+
 fn numbered(documents: usize) -> Cluster {
     let mut cluster = Cluster::new(&definition(HASHES), 1);
     for n in 0..documents {
