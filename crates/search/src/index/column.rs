@@ -11,7 +11,7 @@ use super::vectors::Vectors;
 use crate::content::Values;
 use crate::definition::{Field, Kind, Schema};
 use crate::geo::Place;
-use crate::text::{self, StopWords};
+use crate::text::StopWords;
 use crate::work::{INSERTION, LOOKUP, NEW_WORD};
 
 /// Ends each text in a cell, so that no phrase spans two elements of an array.
@@ -54,9 +54,7 @@ impl Column {
             Self::Text(dictionary) => {
                 let mut words = Vec::new();
                 for text in &values.texts {
-                    text::split(text, stop_words, &mut |word| {
-                        words.push(dictionary.insert(word, id))
-                    });
+                    dictionary.insert_words(text, stop_words, id, &mut words);
                     words.push(END_OF_TEXT);
                 }
                 Cell::Text(words.as_slice().into())

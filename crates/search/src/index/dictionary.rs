@@ -6,24 +6,28 @@
 use std::array;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;
-use std::ops::Bound;
+use std::hint::black_box;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
+use smallvec::SmallVec;
 
 use super::TREE_KEY_BYTES;
 use super::postings::Postings;
 use super::slab::Slab;
 use crate::error::Result;
 use crate::pattern::Pattern;
-use crate::text::Language;
+use crate::text::{self, Language, StopWords};
 use crate::work::{LOOKUP, Work};
 
 /// The table gives back memory when it has room for this many times its words.
 const SHRINK_FACTOR: usize = 4;
 /// Most words are no longer than this.
 const HEAD_BYTES: usize = 16;
+/// The words that are looked up together. Their memory fits the first cache of a processor.
+const BATCH_WORDS: usize = 64;
 /// The average bytes of an id in postings, with spare capacity.
 const POSTING_BYTES: usize = 4;
 
@@ -66,6 +70,14 @@ struct Hashed {
     hash: u32,
 }
 
+/// Words that wait for their insertion.
+#[derive(Default)]
+struct Batch {
+    bytes: SmallVec<[u8; BATCH_WORDS * HEAD_BYTES]>,
+    /// The place in `bytes` and the hash of each word.
+    words: SmallVec<[(Range<usize>, u32); BATCH_WORDS]>,
+}
+
 impl Dictionary {
     pub(super) fn new(language: Option<Language>, seed: u64) -> Self {
         Self {
@@ -81,7 +93,57 @@ impl Dictionary {
 
     /// Records that the document `id` has `text`, and returns the number of that word.
     pub(super) fn insert(&mut self, text: &[u8], id: u32) -> u32 {
-        let word = self.find(text).unwrap_or_else(|| self.add_word(text));
+        self.insert_hashed(text, self.hash(text), id)
+    }
+
+    /// Inserts each word of `text`, and appends the numbers of these words.
+    pub(super) fn insert_words(
+        &mut self,
+        text: &[u8],
+        stop_words: &StopWords,
+        id: u32,
+        numbers: &mut Vec<u32>,
+    ) {
+        let mut batch = Batch::default();
+        text::split(text, stop_words, &mut |word| {
+            let start = batch.bytes.len();
+            batch.bytes.extend_from_slice(word);
+            batch.words.push((start..batch.bytes.len(), self.hash(word)));
+            if batch.words.len() == BATCH_WORDS {
+                self.insert_batch(&mut batch, id, numbers);
+            }
+        });
+        self.insert_batch(&mut batch, id, numbers);
+    }
+
+    fn insert_batch(&mut self, batch: &mut Batch, id: u32, numbers: &mut Vec<u32>) {
+        self.prefetch(batch);
+        for (place, hash) in batch.words.drain(..) {
+            numbers.push(self.insert_hashed(&batch.bytes[place], hash, id));
+        }
+        batch.bytes.clear();
+    }
+
+    /// Reads the memory that insertions will need. In these short loops the cache misses overlap.
+    fn prefetch(&self, batch: &Batch) {
+        let mut known = SmallVec::<[u32; BATCH_WORDS]>::new();
+        for &(_, hash) in &batch.words {
+            if let Some(found) = self.by_hash.find(widened(hash), |it| it.hash == hash) {
+                known.push(found.word);
+            }
+        }
+        for &word in &known {
+            black_box(self.words[word].head);
+        }
+        for &word in &known {
+            if let Postings::Few { ids, .. } = self.postings(word) {
+                black_box(ids.last().copied());
+            }
+        }
+    }
+
+    fn insert_hashed(&mut self, text: &[u8], hash: u32, id: u32) -> u32 {
+        let word = self.find_hashed(text, hash).unwrap_or_else(|| self.add_word(text));
         if self.words[word].postings.insert(id) {
             self.bytes += POSTING_BYTES;
         }
@@ -181,7 +243,10 @@ impl Dictionary {
     }
 
     fn find(&self, text: &[u8]) -> Option<u32> {
-        let hash = self.hash(text);
+        self.find_hashed(text, self.hash(text))
+    }
+
+    fn find_hashed(&self, text: &[u8], hash: u32) -> Option<u32> {
         let is_it = |it: &Hashed| it.hash == hash && self.words[it.word].is(text);
         self.by_hash.find(widened(hash), is_it).map(|it| it.word)
     }

@@ -50,6 +50,12 @@ fn alter_changes_no_old_field() {
     assert!(definition("SCHEMA t TEXT").alter(&slices(&added)).is_err());
 }
 
+#[test]
+fn long_text_keeps_the_order_of_its_words() {
+    let text = (0..150).map(|n| n.to_string()).collect::<Vec<_>>().join(",");
+    assert!(finds(&holding(HASHES, "t", text.as_bytes()), &format!("'{text}'")));
+}
+
 fn holding(schema: &str, field: &str, value: &[u8]) -> Cluster {
     let mut cluster = Cluster::new(&definition(schema), 1);
     cluster.put(b"a:1", Stored::Hash(vec![field.into(), value.into()]));
