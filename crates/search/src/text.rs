@@ -3,6 +3,8 @@
 //! ASCII characters other than letters, digits and `_` separate words, unless a backslash escapes
 //! them. Stop words are dropped, and take no position.
 
+use std::panic::catch_unwind;
+
 use rust_stemmers::{Algorithm, Stemmer};
 
 use crate::error::{Error, Result, shown};
@@ -55,7 +57,9 @@ impl Language {
     pub(crate) fn stem(self, word: &[u8]) -> Vec<u8> {
         match str::from_utf8(word) {
             Ok(word) if word.len() <= STEMMED_BYTES_MAX => {
-                Stemmer::create(self.algorithm).stem(word).into_owned().into_bytes()
+                // The library panics on a few Greek words. Such a word is its own stem.
+                let stem = catch_unwind(|| Stemmer::create(self.algorithm).stem(word));
+                stem.unwrap_or(word.into()).into_owned().into_bytes()
             }
             _ => word.to_vec(),
         }

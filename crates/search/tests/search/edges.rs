@@ -56,6 +56,16 @@ fn long_text_keeps_the_order_of_its_words() {
     assert!(finds(&holding(HASHES, "t", text.as_bytes()), &format!("'{text}'")));
 }
 
+#[test]
+fn word_on_which_the_stemmer_panics_is_indexed_and_found() {
+    for word in ["αντίθετε", "ίσαίσα"] {
+        let mut cluster = holding("LANGUAGE greek SCHEMA t TEXT", "t", word.as_bytes());
+        assert!(finds(&cluster, word));
+        cluster.remove(b"a:1");
+        assert!(!finds(&cluster, word));
+    }
+}
+
 fn holding(schema: &str, field: &str, value: &[u8]) -> Cluster {
     let mut cluster = Cluster::new(&definition(schema), 1);
     cluster.put(b"a:1", Stored::Hash(vec![field.into(), value.into()]));
