@@ -30,9 +30,13 @@ impl Pattern {
             return Self::Exact(text);
         }
         let mut pieces = Vec::new();
-        pieces.extend(open_start.then_some(Piece::AnyText));
+        if open_start {
+            pieces.push(Piece::AnyText);
+        }
         pieces.extend(text.into_iter().map(Piece::Byte));
-        pieces.extend(open_end.then_some(Piece::AnyText));
+        if open_end {
+            pieces.push(Piece::AnyText);
+        }
         Self::Glob(pieces)
     }
 

@@ -136,14 +136,21 @@ fn chain(cursor: &mut Cursor<'_>, precedence_min: u8) -> Result<Expression> {
     cursor.descend()?;
     let first = operand(cursor)?;
     let mut rest = Vec::new();
-    while let Some(&(_, precedence, operator)) = OPERATORS
-        .iter()
-        .find(|(token, precedence, _)| *precedence >= precedence_min && cursor.take(token))
-    {
+    while let Some((precedence, operator)) = next_operator(cursor, precedence_min) {
         rest.push((operator, chain(cursor, POWER.min(precedence + 1))?));
     }
     cursor.ascend();
     Ok(if rest.is_empty() { first } else { Expression::Chain(Box::new(first), rest) })
+}
+
+/// Reads an operator of at least this precedence, if one follows.
+fn next_operator(cursor: &mut Cursor<'_>, precedence_min: u8) -> Option<(u8, Operator)> {
+    for (token, precedence, operator) in OPERATORS {
+        if precedence >= precedence_min && cursor.take(token) {
+            return Some((precedence, operator));
+        }
+    }
+    None
 }
 
 fn operand(cursor: &mut Cursor<'_>) -> Result<Expression> {

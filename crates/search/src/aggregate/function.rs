@@ -6,7 +6,7 @@ use crate::error::{Error, Result, shown};
 use crate::geo::Place;
 use crate::value::Value;
 use crate::words::bad_arguments;
-use crate::work::{STEP, Work};
+use crate::work::Work;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Function {
@@ -60,7 +60,8 @@ impl Function {
     }
 
     pub(super) fn call(self, arguments: &[Value], work: &mut Work) -> Result<Value> {
-        work.spend(arguments.iter().map(Value::work).sum::<u64>() as usize, STEP / 2)?;
+        // A function converts its arguments, and then computes.
+        work.spend(2, arguments.iter().map(Value::work).sum())?;
         let first = &arguments[0];
         Ok(match self {
             Self::Not => Value::boolean(!first.is_true()),
@@ -95,7 +96,8 @@ fn string(value: &Value) -> Result<String> {
 /// A negative offset counts from the end, and a negative length leaves out the last bytes.
 fn substring(text: &[u8], offset: f64, length: f64) -> Value {
     let position = |text: &[u8], at: f64| {
-        text.len().min(if at < 0.0 { text.len() as f64 + at } else { at } as usize)
+        let from_start = if at < 0.0 { text.len() as f64 + at } else { at };
+        text.len().min(from_start as usize)
     };
     let rest = &text[position(text, offset)..];
     Value::Text(rest[..position(rest, length)].to_vec())

@@ -104,8 +104,8 @@ impl Index {
         }
         let key: Arc<[u8]> = key.into();
         let document_bytes = document.bytes().try_into().unwrap_or(u32::MAX);
-        let id =
-            self.entries.insert(Entry { key: key.clone(), document_bytes, ..Entry::default() });
+        let entry = Entry { key: key.clone(), document_bytes, ..Entry::default() };
+        let id = self.entries.insert(entry);
         self.ids.insert(key.clone(), id);
         let mut work = Work::up_to(WORK_MAX);
         let filling = match Content::of(&self.definition.schema, document, self.seed, &mut work) {
@@ -144,8 +144,8 @@ impl Index {
             }
         }
         let entry = &mut self.entries[id];
-        entry.words =
-            cells.iter().flat_map(|(_, cell)| cell.texts()).map(|it| it.len() as u32).sum();
+        let texts = cells.iter().flat_map(|(_, cell)| cell.texts());
+        entry.words = texts.map(|text| text.len() as u32).sum();
         entry.cells = cells.into();
         entry.ranks = ranks.into();
         entry.score = content.score;
@@ -236,8 +236,8 @@ impl Index {
     pub fn info_while_building(&self, done: f64) -> Vec<u8> {
         const UNREAD_MIN: f64 = 0.001;
         let mut writer = Writer::default();
-        Summary { unread: (1.0 - done).clamp(UNREAD_MIN, 1.0), ..self.summary() }
-            .write(&mut writer);
+        let unread = (1.0 - done).clamp(UNREAD_MIN, 1.0);
+        Summary { unread, ..self.summary() }.write(&mut writer);
         writer.0
     }
 

@@ -94,8 +94,8 @@ impl Index {
         let plan = plan.unwrap_or_else(|_| {
             // At worst, each clause reads all that the index holds beside its vectors.
             let bytes = self.bytes as u64 - self.summary().vector_bytes;
-            estimate.work +=
-                bytes * search.query.filter.leaves().max(search.query.terms.len()) as u64;
+            let clauses = search.query.filter.leaves().max(search.query.terms.len());
+            estimate.work += bytes * clauses as u64;
             let scans = (0..probes.len()).map(|probe| (probe, self.live.clone())).collect();
             Plan { matches: self.live.clone(), scans }
         });

@@ -99,7 +99,10 @@ impl Parser<'_> {
         }
         let mut arguments = Vec::new();
         while !self.cursor.take("]") {
-            let mut argument = Vec::from_iter(self.cursor.take("(").then_some(b'('));
+            let mut argument = Vec::new();
+            if self.cursor.take("(") {
+                argument.push(b'(');
+            }
             argument.extend(self.signed_argument()?);
             arguments.push(argument);
             self.cursor.take(",");

@@ -48,7 +48,9 @@ impl Loads {
 
     pub(super) fn add_distances(&mut self, query: &Query) {
         for (position, probe) in query.probes.iter().enumerate() {
-            self.named.extend(probe.name.clone().map(|name| (name, Load::Distance(position))));
+            if let Some(name) = &probe.name {
+                self.named.push((name.clone(), Load::Distance(position)));
+            }
         }
     }
 
