@@ -222,19 +222,37 @@ where
 {
     let (a_blocks, a_rest) = a.as_chunks::<N>().0.as_chunks::<LANES>();
     let others = others.map(|b| b[..a.len()].as_chunks::<N>().0.as_chunks::<LANES>());
-    let mut sums = [[F::default(); LANES]; S];
-    for (block, a) in a_blocks.iter().enumerate() {
-        for (lanes, (b_blocks, _)) in sums.iter_mut().zip(&others) {
-            let b = &b_blocks[block];
-            for lane in 0..LANES {
-                lanes[lane] += term(a[lane], b[lane]);
-            }
-        }
-    }
+    let mut sums = sum_blocks(a_blocks, others.map(|(blocks, _)| blocks), &term);
     for (lanes, (_, b_rest)) in sums.iter_mut().zip(others) {
         for ((lane, a), b) in lanes.iter_mut().zip(a_rest).zip(b_rest) {
             *lane += term(*a, *b);
         }
     }
     sums.map(|lanes| lanes.into_iter().sum())
+}
+
+/// The hot loop. If this function is inlined, the code around the call decides whether the
+/// compiler uses SIMD, and a scan without SIMD takes twice as long.
+#[inline(never)]
+fn sum_blocks<const N: usize, const S: usize, F>(
+    a_blocks: &[[[u8; N]; LANES]],
+    others: [&[[[u8; N]; LANES]]; S],
+    term: &impl Fn([u8; N], [u8; N]) -> F,
+) -> [[F; LANES]; S]
+where
+    F: Copy + Default + AddAssign,
+{
+    let mut sums = [[F::default(); LANES]; S];
+    for (block, a) in a_blocks.iter().enumerate() {
+        for stream in 0..S {
+            let b = &others[stream][block];
+            // A copy can overlap no input, so the compiler may reorder its lanes.
+            let mut lanes = sums[stream];
+            for lane in 0..LANES {
+                lanes[lane] += term(a[lane], b[lane]);
+            }
+            sums[stream] = lanes;
+        }
+    }
+    sums
 }
