@@ -190,7 +190,7 @@ pub struct Recorded {
     /// The version of the documents with caches and groups.
     pub documents: u64,
     /// The version of the search indexes.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub indexes: u64,
     /// The settings in the cluster map.
     pub settings: Option<Settings>,
@@ -450,6 +450,12 @@ pub fn lose(name: &str, mark: &str, tick: u64) -> ArgsBuf {
 /// The write that removes a reader.
 pub fn remove(name: &str) -> ArgsBuf {
     Internal::ReaderDrop.encode([name.as_bytes()])
+}
+
+/// A snapshot's hash covers the encoded state, so a state must encode as it was stored.
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes fields so")]
+fn is_zero(version: &u64) -> bool {
+    *version == 0
 }
 
 #[cfg(test)]
