@@ -9,6 +9,9 @@ use crate::clients::connection::{Client, Protocol};
 /// The names and versions in Redis Stack 7.4, by which libraries choose their commands.
 const MODULES: &[(&str, i64)] = &[("search", 21_005), ("ReJSON", 20_803)];
 
+/// The only pattern that `FT.CONFIG GET` takes.
+const ALL_OPTIONS: &[u8] = b"*";
+
 /// The work of a search that takes about a millisecond.
 const WORK_PER_MS: u64 = 1_000_000;
 
@@ -39,7 +42,8 @@ pub(super) fn search_config(client: &Client, out: &mut Vec<u8>) {
     let is_resp3 = client.protocol() == Protocol::Resp3;
     let option = args.get(2).unwrap_or_default();
     let mut settings = search_settings();
-    settings.retain(|(name, _)| option == b"*" || option.eq_ignore_ascii_case(name.as_bytes()));
+    settings
+        .retain(|(name, _)| option == ALL_OPTIONS || option.eq_ignore_ascii_case(name.as_bytes()));
     let Some(wanted) = args.get(3) else { return list_settings(&settings, is_resp3, out) };
     match &settings[..] {
         [(_, value)] if wanted.eq_ignore_ascii_case(value.as_bytes()) => encode::ok(out),
