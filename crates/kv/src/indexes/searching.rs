@@ -81,7 +81,7 @@ impl Machine {
     #[cold]
     pub(crate) fn try_search(&self, args: Args<'_>, elements: usize) -> Option<Vec<u8>> {
         let keyspace = &self.state.keyspace;
-        let open = match self.open_query(args) {
+        let mut open = match self.open_query(args) {
             Ok(open) => open,
             Err(reply) => return Some(reply),
         };
@@ -95,6 +95,7 @@ impl Machine {
         }
         let bytes_max = work_max / LOADING_WORK_PER_BYTE;
         let documents = LiveDocuments::new(keyspace, self.clock_ms).limited_to(bytes_max);
+        open.request = open.request.limited_to(work_max);
         // An error may be that of the lower limit; the job finds out.
         let reply = open.reply(&documents, None, bytes_max as usize).ok()?;
         if documents.has_hidden_keys() {

@@ -1,7 +1,7 @@
 //! Merges the shards' parts of a search into the client's reply.
 
 use flotilla_kv::execute::reply_too_long;
-use flotilla_search::Request;
+use flotilla_search::{Error, Request};
 
 use super::{Env, Progress, error_reply};
 use crate::event::ConnId;
@@ -43,22 +43,29 @@ impl MergeJob {
     }
 
     /// Merges at once, unless that takes more than `work_max`.
-    pub(super) fn start(mut self, work_max: u64) -> Progress {
-        if self.part_bytes as u64 * WORK_PER_BYTE > work_max {
-            return Progress::Merges(Box::new(self));
+    pub(super) fn start(self, work_max: u64) -> Progress {
+        // An error may be that of the lower limit; the job finds out.
+        if self.part_bytes as u64 * WORK_PER_BYTE <= work_max
+            && let Ok(reply) = self.merge(&self.request.limited_to(work_max))
+        {
+            return Progress::Done(reply);
         }
-        self.run();
-        Progress::Done(self.reply)
+        Progress::Merges(Box::new(self))
     }
 
     pub(crate) fn run(&mut self) {
-        let parts = std::mem::take(&mut self.parts);
-        let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
-        if let Err(error) = self.request.merge(&parts, self.is_resp3, &mut self.reply) {
-            self.reply = error_reply(error);
-        } else if self.reply.len() > self.reply_bytes_max {
-            self.reply = reply_too_long(self.reply_bytes_max);
+        self.reply = self.merge(&self.request).unwrap_or_else(error_reply);
+        self.parts.clear();
+    }
+
+    fn merge(&self, request: &Request) -> Result<Vec<u8>, Error> {
+        let parts: Vec<&[u8]> = self.parts.iter().map(Vec::as_slice).collect();
+        let mut reply = Vec::new();
+        request.merge(&parts, self.is_resp3, &mut reply)?;
+        if reply.len() > self.reply_bytes_max {
+            return Ok(reply_too_long(self.reply_bytes_max));
         }
+        Ok(reply)
     }
 
     pub(crate) fn conn(&self) -> ConnId {
