@@ -42,7 +42,7 @@ pub use crate::limits::{MAX_REPLY_BYTES, MAX_VALUE_BYTES};
 pub use crate::parse::Glob;
 pub(crate) use work::{full_reply_max, value_max};
 #[doc(hidden)]
-pub use work::{reply_too_long, with_reply_limit};
+pub use work::{reply_too_long, take_work, with_reply_limit};
 
 use crate::args::Args;
 use crate::command::{Family, Rejected, Role, Run, Spec, entry_of, find};
@@ -60,7 +60,7 @@ use ownership::WritableKeys;
 pub use work::ELEMENT_BYTES;
 pub(crate) use work::{
     BYTES_PER_ELEMENT, check_lowered_limit, check_work, has_large_limit, lowered_limit,
-    record_work, reply_max, set_level, take_work, with_limit, work_max,
+    record_work, reply_max, set_level, with_limit, work_max,
 };
 
 /// The RESP error that replaces a reply above the limit.

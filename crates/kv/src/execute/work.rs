@@ -118,7 +118,9 @@ pub(crate) fn record_work(elements: usize) {
 }
 
 /// Returns and resets the number of elements that commands have examined on this thread.
-pub(crate) fn take_work() -> u64 {
+#[doc(hidden)]
+#[inline]
+pub fn take_work() -> u64 {
     WORK.take()
 }
 

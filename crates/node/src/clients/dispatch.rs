@@ -46,6 +46,7 @@ use crate::requests::plan::Planner;
 use crate::requests::queue::Submission;
 use crate::requests::{OpenRequests, ReplyTo, Requests};
 use crate::shards::Shards;
+use crate::shards::replies::count_work;
 
 impl Clients {
     /// Executes the commands a client has sent, until none is left or the client must wait.
@@ -382,10 +383,12 @@ fn read_by_lease(
     let slot = slot_of(key);
     let Some(shard) = cx.map.as_ref().and_then(|map| map.owner_in(slot, key)) else { return false };
     let client = &mut caller.client;
-    let reply_bytes =
-        client.try_reply(|args, out| shards.read_by_lease(cx, shard, slot.0, spec, args, out).ok());
+    let mut work = 0;
+    let reply_bytes = count_work(&mut work, || {
+        client.try_reply(|args, out| shards.read_by_lease(cx, shard, slot.0, spec, args, out).ok())
+    });
     let Some(bytes) = reply_bytes else { return false };
-    caller.on_local_read(bytes);
+    caller.on_local_read(bytes + work);
     stats.leased_reads += 1;
     if stats.timing.note(caller.client.timed_command()) {
         stats.timing.set_example(ConnId(caller.client.id()), caller.client.args().into());

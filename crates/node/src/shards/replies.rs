@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use flotilla_kv::entry::Origin;
+use flotilla_kv::execute::take_work;
 use flotilla_kv::rare::Limit;
 use flotilla_shard::ShardId;
 
@@ -11,6 +12,18 @@ use crate::transport::codec::RefusalReason;
 
 /// A reply of this size may be postponed (P35).
 const LONG_BYTES: usize = 32 << 10;
+/// Examining an element takes about as long as replying with this many bytes.
+const EXAMINED_ELEMENT_BYTES: usize = 16;
+
+/// Runs a read, and adds the elements that it examines to `work`, in reply bytes. Otherwise many
+/// short replies, as of paths in a long document, could hold the event loop for seconds.
+#[inline]
+pub(crate) fn count_work<T>(work: &mut usize, read: impl FnOnce() -> T) -> T {
+    take_work();
+    let outcome = read();
+    *work += take_work() as usize * EXAMINED_ELEMENT_BYTES;
+    outcome
+}
 
 /// Whether a reply to a read is long, or empty because its leader has postponed the read.
 #[inline]
@@ -114,5 +127,28 @@ impl Replies {
         self.bytes.shrink_to(KEPT_BYTES);
         self.items.clear();
         (self.work, self.have_room) = (0, false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::event::Event;
+    use crate::testing::{CLIENT, Host};
+
+    #[test]
+    fn long_reads_with_short_replies_take_several_turns() {
+        const READS: usize = 500;
+        let mut host = Host::start(None, <_>::default());
+        let document = format!(r#"{{"long":"{}","last":true}}"#, "x".repeat(100_000));
+        host.ask_args(&["JSON.SET", "k", "$", &document]);
+        let commands = b"JSON.GET k .last\r\n".repeat(READS);
+        host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: &commands });
+        let mut outputs = Vec::new();
+        let write = host.node.end_turn(host.now, &mut outputs);
+        host.carry_out_all(outputs, write);
+        let in_first_turn = host.take_answer().matches("true").count();
+        assert!((1..READS).contains(&in_first_turn), "{in_first_turn}");
+        host.tell(Event::Wake);
+        assert_eq!(in_first_turn + host.take_answer().matches("true").count(), READS);
     }
 }

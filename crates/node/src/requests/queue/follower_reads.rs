@@ -34,7 +34,7 @@ use crate::shards::leader::reads::SERVED_BYTES;
 use crate::shards::read_guard::{LocalRead, NeedsLeader, ReadClock, ReadGuard};
 use crate::shards::read_index::{self, ReadIndex};
 use crate::shards::replica::Replica;
-use crate::shards::replies::{Replies, ShardAnswer};
+use crate::shards::replies::{Replies, ShardAnswer, count_work};
 
 /// The cost of forwarding a read, in bytes of its reply.
 const READ_BYTES: usize = 256;
@@ -269,12 +269,16 @@ impl RequestQueue {
             let start = replies.bytes.len();
             // A full turn is no failure, unless not even the first command fits.
             let is_within_first_command = number > 0 && served_below == 0;
-            if start >= Limit::ServedBytes.of(SERVED_BYTES, 16) && !is_within_first_command {
+            if start + replies.work >= Limit::ServedBytes.of(SERVED_BYTES, 16)
+                && !is_within_first_command
+            {
                 break;
             }
             let args = read.args.as_args();
             let local = LocalRead { args, slot: read.slot, generation: read.generation };
-            let result = serve_one(&guard, local, &mut clock, &mut replies.bytes);
+            let result = count_work(&mut replies.work, || {
+                serve_one(&guard, local, &mut clock, &mut replies.bytes)
+            });
             if Branch::FollowerRefuses.or(result.is_err()) {
                 outcome = Err(result.err().unwrap_or(NeedsLeader::Forced));
                 break;

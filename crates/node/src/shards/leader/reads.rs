@@ -27,7 +27,7 @@ use super::{LeaderState, PENDING_CLOCK_ENTRY, refuse};
 use crate::options::SERVED_BYTES_PER_TURN;
 use crate::probe::{self, Probe, ReadId, Reply, Step};
 use crate::shards::read_index::{ReadIndex, parse_request};
-use crate::shards::replies::{Replies, ShardAnswer};
+use crate::shards::replies::{Replies, ShardAnswer, count_work};
 use crate::transport::codec::ConfirmingTerm;
 
 /// The leader stops serving reads once the pending replies have this many bytes.
@@ -372,7 +372,12 @@ impl LeaderState {
                     continue;
                 }
 
-                let read_now = || machine.try_read(args, place, now_ms, elements_max, out);
+                let mut more = work_of(read);
+                let read_now = || {
+                    count_work(&mut more, || {
+                        machine.try_read(args, place, now_ms, elements_max, out)
+                    })
+                };
                 let Some(outcome) = (!is_over || shard == META).then(read_now).flatten() else {
                     let rest = group.reads[served..].iter().take_while(|read| read.joined).count();
                     let end = group.reads.len().min(served + rest + 1);
@@ -392,7 +397,6 @@ impl LeaderState {
                 let uses = (&mut self.hot_keys, &mut self.access_times, now_ms);
                 answer(shard, read, (outcome, start), uses, Some(machine), replies);
                 (served, joined) = (served + 1, read.joined);
-                let more = work_of(read);
                 (work, replies.work) = (work + more, replies.work + more);
             }
             group.reads.drain(..served);
