@@ -179,7 +179,8 @@ fn cbor_gives_the_shortest_digits_of_each_type() {
     for (cbor, text) in cases {
         assert_eq!(Document::from_cbor(cbor), Document::parse(text.as_bytes()), "{text}");
     }
-    for wrong in [&b"\xa1\x01\x01"[..], b"\xf9\x7c\x00", b"\xd8\x45\x41\x00", &[0x81; 100_000]] {
+    for wrong in [&b"\xa1\x01\x01"[..], b"\xf9\x7c\x00", b"\xd8\x45\x41\x00", &vec![0x81; 100_000]]
+    {
         assert!(Document::from_cbor(wrong).is_err());
     }
 }

@@ -42,7 +42,7 @@ fn nearest(random: &mut Rng) {
         let request = request(&index, "*=>[KNN 10 @v $v]", &vector());
         let scan = || index.scan(&request).expect("the query has a vector");
         let finish = |distances: &_| {
-            search(&index, &request, Inputs { distances: Some(distances), ..Inputs::default() })
+            search(&index, &request, Inputs { distances: Some(distances), ..Inputs::default() });
         };
         let whole = cpu_per_round(20, || finish(&scan().run()));
         let distances = scan().run();

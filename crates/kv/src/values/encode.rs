@@ -50,7 +50,7 @@ impl<'a> Encoder<'a> {
         match piece {
             Piece::Text(text) if self.command == b"SET" => emit(&[self.command, self.key, text]),
             Piece::Text(text) if self.command == b"JSON.SET" => {
-                self.push_entry(&[b"$", text], emit)
+                self.push_entry(&[b"$", text], emit);
             }
             Piece::Text(text) => self.push_entry(&[text], emit),
             Piece::Scored(member, score) => {

@@ -86,7 +86,7 @@ impl Field {
             // The next field is called `weight`, for example.
             ("WEIGHT" | "SEPARATOR" | "PHONETIC", _) if is_before_type => return Ok(false),
             ("WEIGHT", Kind::Text { weight }) => {
-                *weight = magnitude(rest.value(&option)?, &option)?
+                *weight = magnitude(rest.value(&option)?, &option)?;
             }
             ("SEPARATOR", Kind::Tag { separator }) => match rest.value(&option)? {
                 [byte] => *separator = Some(*byte),
@@ -96,7 +96,7 @@ impl Field {
             ("NOSTEM", Kind::Text { .. }) => flags.no_stem = true,
             ("CASESENSITIVE", Kind::Tag { .. }) => flags.case_sensitive = true,
             ("WITHSUFFIXTRIE", Kind::Text { .. } | Kind::Tag { .. }) => {
-                flags.with_suffix_trie = true
+                flags.with_suffix_trie = true;
             }
             ("INDEXEMPTY", Kind::Text { .. } | Kind::Tag { .. }) => flags.index_empty = true,
             ("INDEXMISSING", _) => flags.index_missing = true,

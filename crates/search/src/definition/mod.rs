@@ -128,7 +128,7 @@ impl Schema {
                 "ON" if words.take("JSON") => schema.key_type = KeyType::Json,
                 "ON" => return Err(bad_arguments("ON", "use HASH or JSON")),
                 "PREFIX" => {
-                    schema.prefixes.extend(words.list(&option)?.iter().map(|it| it.to_vec()))
+                    schema.prefixes.extend(words.list(&option)?.iter().map(|it| it.to_vec()));
                 }
                 "LANGUAGE" => schema.language = Language::parse(words.value(&option)?)?,
                 "STOPWORDS" => schema.stop_words = StopWords::new(words.list(&option)?),

@@ -21,7 +21,7 @@ const NORM_BYTES: usize = size_of::<f64>();
 
 #[derive(Clone, Debug)]
 pub(super) struct Vectors {
-    chunks: Chunks,
+    chunks: Store,
     slots: Slab<Slot>,
     /// The first slot of each document, by id.
     first: Vec<Option<u32>>,
@@ -38,7 +38,7 @@ struct Slot {
 }
 
 #[derive(Clone, Debug)]
-struct Chunks {
+struct Store {
     chunks: Vec<Arc<Vec<u8>>>,
     slot_bytes: usize,
     slots_per_chunk: u32,
@@ -59,7 +59,7 @@ impl Vectors {
         let slot_bytes = NORM_BYTES + space.vector_bytes();
         let slots_per_chunk = (CHUNK_BYTES / slot_bytes).max(1) as u32;
         Self {
-            chunks: Chunks { chunks: Vec::new(), slot_bytes, slots_per_chunk },
+            chunks: Store { chunks: Vec::new(), slot_bytes, slots_per_chunk },
             slots: Slab::default(),
             first: Vec::new(),
             count: 0,
@@ -146,7 +146,7 @@ impl Vectors {
     }
 }
 
-impl Chunks {
+impl Store {
     fn write(&mut self, slot: u32, vector: &Vector) {
         let (chunk, start) = self.place(slot);
         if chunk == self.chunks.len() {
@@ -195,7 +195,7 @@ impl Chunks {
 /// Some vectors of a column, as they were at one version.
 #[derive(Debug)]
 pub(super) struct Snapshot {
-    chunks: Chunks,
+    chunks: Store,
     slots: Vec<u32>,
     result: Measured,
 }

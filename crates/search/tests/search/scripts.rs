@@ -34,7 +34,7 @@ impl Session {
             "JSON.SET" => self.cluster.put(first, Stored::Json(rest[1].clone())),
             "FT.CREATE" => self.define(&Definition::parse(&slices(rest))?)?,
             "FT.ALTER" => {
-                self.define(&self.cluster.shards[0].definition().alter(&slices(rest))?)?
+                self.define(&self.cluster.shards[0].definition().alter(&slices(rest))?)?;
             }
             "FT.SEARCH" => return self.ask(Verb::Search, &all),
             "FT.AGGREGATE" => return self.ask(Verb::Aggregate, &all),

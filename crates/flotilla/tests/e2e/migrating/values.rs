@@ -47,7 +47,7 @@ fn sample(kind: &str) -> Sample {
             0,
         ),
         "Json" => {
-            (r##"JSON.MERGE key $ {"m#":[#.10,"é\n"]}"##, "JSON.DEL key m1002", "JSON.GET key", 0)
+            (r#"JSON.MERGE key $ {"m#":[#.10,"é\n"]}"#, "JSON.DEL key m1002", "JSON.GET key", 0)
         }
         _ => panic!("the kind {kind} needs a sample"),
     };

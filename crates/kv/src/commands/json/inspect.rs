@@ -82,7 +82,7 @@ pub(super) fn memory(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
     match call.json(call.arg(2))? {
         Some(root) => {
             Selection::new(path, root, Work::default())?
-                .reply(None, out, |value, _, out| size(value.text().len(), out))?
+                .reply(None, out, |value, _, out| size(value.text().len(), out))?;
         }
         None if path.is_legacy() => encode::integer(out, 0),
         None => encode::array_header(out, 0),
