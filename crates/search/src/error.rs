@@ -14,7 +14,7 @@ impl Error {
 
     /// Refuses a feature of Redis by its name.
     pub(crate) fn unsupported(feature: &str) -> Self {
-        Self(format!("{feature} is not supported; docs/search.md lists what search supports"))
+        Self(format!("{feature} is not supported; docs/COMPAT.md lists what search lacks"))
     }
 
     pub(crate) fn too_many(things: &str, max: usize) -> Self {

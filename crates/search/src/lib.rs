@@ -17,7 +17,7 @@
 //! - No limit shortens a result. Work is counted, not timed, and too much work is an error.
 //! - No input panics, whether from a client or from another node.
 //!
-//! Approximate vector search, highlights, phonetics, shapes, cursors, and scorers other than BM25
+//! Approximate vector search, highlights, phonetics, shapes, and some scorers
 //! are left out. The parsers refuse their options by name.
 
 pub mod limits;

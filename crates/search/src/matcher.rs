@@ -164,15 +164,16 @@ impl<'a> Candidate<'a> {
         self.texts.iter().map(|(_, words)| words.len()).sum()
     }
 
-    fn score(&self, query: &Query, statistics: &Statistics) -> f64 {
+    fn score(&self, search: &Search, statistics: &Statistics) -> f64 {
         let mut score = 0.0;
-        for (position, term) in query.terms.iter().enumerate() {
+        for (position, term) in search.query.terms.iter().enumerate() {
             let mut occurrences = 0.0;
             for &field in term.fields.iter() {
                 occurrences +=
                     self.occurrences(term, field) as f64 * self.schema.fields[field].weight();
             }
-            score += term.weight * statistics.score(position, occurrences, self.words());
+            score +=
+                term.weight * statistics.score(search.scorer, position, occurrences, self.words());
         }
         score * self.content.score
     }
@@ -180,7 +181,7 @@ impl<'a> Candidate<'a> {
     fn row(&self, search: &Search, statistics: &Statistics) -> Result<Row> {
         let work = &mut Work::up_to(u64::MAX);
         let distances: Vec<_> = search.query.probes.iter().map(|it| self.distance(it)).collect();
-        let score = self.score(&search.query, statistics);
+        let score = self.score(search, statistics);
         let rank = match search.order {
             Order::Key => Value::Null,
             Order::Score => Value::Number(score),

@@ -1,4 +1,4 @@
-//! BM25 with Lucene's constants, which Redis calls `BM25STD`.
+//! Scores: BM25 with Lucene's constants, which Redis calls `BM25STD`, and TF-IDF.
 //!
 //! A document's score is the sum over the query's terms that are not negated. A word with its
 //! stem, or a pattern with all its expansions, is one term. The statistics are integers, so their
@@ -11,6 +11,15 @@ use crate::part::{Reader, Writer, malformed};
 const K1: f64 = 1.2;
 /// How much a long document is penalized.
 const B: f64 = 0.75;
+
+/// The formula for the score of one term.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Scorer {
+    #[default]
+    Bm25,
+    /// The term's share of the document's words, times log2(1 + documents / those with the term).
+    TfIdf,
+}
 
 #[derive(Debug)]
 pub(crate) struct Statistics {
@@ -41,8 +50,12 @@ impl Statistics {
     }
 
     /// The score of a term with these weighted `occurrences` among a document's `words`.
-    pub(crate) fn score(&self, term: usize, occurrences: f64, words: usize) -> f64 {
+    pub(crate) fn score(&self, scorer: Scorer, term: usize, occurrences: f64, words: usize) -> f64 {
         let having = self.frequencies[term];
+        if scorer == Scorer::TfIdf {
+            let rarity = libm::log2(1.0 + self.documents as f64 / having.max(1) as f64);
+            return rarity * occurrences / words.max(1) as f64;
+        }
         let lacking = self.documents.saturating_sub(having);
         let rarity = libm::log(1.0 + (lacking as f64 + 0.5) / (having as f64 + 0.5));
         // The statistics may be older than the first document.

@@ -140,14 +140,17 @@ impl Space {
             )));
         }
         let squared_norm = self.element.sum(Metric::InnerProduct, bytes, bytes);
-        if !squared_norm.is_finite() {
+        // `L2` needs no norm, and only finite elements have the distance 0 from themselves.
+        let needs_no_norm =
+            || self.metric == Metric::L2 && self.element.sum(Metric::L2, bytes, bytes) == 0.0;
+        if !squared_norm.is_finite() && !needs_no_norm() {
             return Err(Error::new("vector has an element that is NaN, infinite or too large"));
         }
         Ok(Vector { space: self, bytes: bytes.to_vec(), squared_norm })
     }
 }
 
-/// A vector of the right size with a finite norm.
+/// A vector of the right size with finite elements, and a finite norm if its metric needs that.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Vector {
     pub(crate) space: Space,

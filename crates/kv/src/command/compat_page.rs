@@ -154,8 +154,8 @@ const REFUSED_OPTIONS_OF_SEARCH: &str = "\
 | languages | all but Arabic, Danish, Dutch, English, Finnish, French, German, Greek, Hungarian, \
 Italian, Norwegian, Portuguese, Romanian, Russian, Spanish, Swedish, Tamil and Turkish |
 | options of a search or an aggregation | `HIGHLIGHT`, `SUMMARIZE`, `EXPANDER`, `EXPLAINSCORE`, \
-`PAYLOAD`, `WITHPAYLOADS`, `WITHCURSOR`, `WITHSCHEMA`; every `FORMAT` but `STRING`; every \
-`SCORER` but `BM25STD` and `BM25` |
+`PAYLOAD`, `WITHPAYLOADS`, `WITHSCHEMA`; every `FORMAT` but `STRING`; every \
+`SCORER` but `BM25STD`, `BM25`, `TFIDF` and `TFIDF.DOCNORM` |
 | attributes in a query | `$phonetic`, and all others but `$weight`, `$slop`, `$inorder` and \
 those of vectors |
 | reducers and functions | all but [these](search.md#aggregate); for example `RANDOM_SAMPLE`, \

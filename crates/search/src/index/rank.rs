@@ -11,7 +11,7 @@ use crate::document::Documents;
 use crate::error::Result;
 use crate::query::Nearest;
 use crate::request::{Order, Search};
-use crate::score::Statistics;
+use crate::score::{Scorer, Statistics};
 use crate::value::Value;
 use crate::work::{LOOKUP, STEP};
 
@@ -116,7 +116,7 @@ impl<'a> Selection<'a> {
         let unranked = |id| Hit { id, score: 0.0, rank: Cow::Owned(Value::Null) };
         let mut hits: Vec<_> = ids.iter().map(unranked).collect();
         if let Some(statistics) = statistics {
-            self.score(&mut hits, &ids, statistics)?;
+            self.score(&mut hits, &ids, search.scorer, statistics)?;
         }
         for hit in &mut hits {
             hit.rank = match search.order {
@@ -144,6 +144,7 @@ impl<'a> Selection<'a> {
         &mut self,
         hits: &mut [Hit<'_>],
         ids: &RoaringBitmap,
+        scorer: Scorer,
         statistics: &Statistics,
     ) -> Result<()> {
         let entries = &self.index.entries;
@@ -155,7 +156,7 @@ impl<'a> Selection<'a> {
                 let entry = &entries[id];
                 self.work.spend(1, CELL_WORK)?;
                 let occurrences = self.occurrences(position, entry)?;
-                let score = statistics.score(position, occurrences, entry.words as usize);
+                let score = statistics.score(scorer, position, occurrences, entry.words as usize);
                 hits[hits.partition_point(|hit| hit.id < id)].score += term.weight * score;
             }
         }

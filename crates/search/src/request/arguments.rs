@@ -6,6 +6,7 @@ use crate::definition::Schema;
 use crate::error::{Error, Result, shown};
 use crate::limits::{FIELDS_MAX, ROWS_MAX, WORK_MAX};
 use crate::query::{Options, Query};
+use crate::score::Scorer;
 use crate::text::Language;
 use crate::words::{Words, bad_arguments, keyword, unknown_argument};
 
@@ -66,6 +67,12 @@ pub(super) fn aggregate(schema: &Schema, words: &mut Words<'_>) -> Result<Search
     while let Some(word) = words.next() {
         match keyword(word).as_str() {
             "ADDSCORES" => search.with_scores = true,
+            "WITHCURSOR" => {
+                search.with_cursor = true;
+                while words.take("COUNT") || words.take("MAXIDLE") {
+                    words.count("WITHCURSOR")?;
+                }
+            }
             "LOAD" if stages.iter().any(|stage| matches!(stage, Stage::Group { .. })) => {
                 return Err(bad_arguments("LOAD", "a group has no document; LOAD before GROUPBY"));
             }
@@ -126,7 +133,11 @@ fn shared_option<'a>(
             ms => search.work_max = ms.saturating_mul(WORK_PER_MS).min(WORK_MAX),
         },
         // Both names select the standard formula. Redis's older `BM25` has other constants.
-        "SCORER" if words.take("BM25STD") || words.take("BM25") => {}
+        "SCORER" if words.take("BM25STD") || words.take("BM25") => search.scorer = Scorer::Bm25,
+        // redis-py names this scorer in every aggregation.
+        "SCORER" if words.take("TFIDF") || words.take("TFIDF.DOCNORM") => {
+            search.scorer = Scorer::TfIdf;
+        }
         "FORMAT" if words.take("STRING") => {}
         // Totals are always exact.
         "WITHCOUNT" | "WITHOUTCOUNT" => {}
@@ -134,7 +145,7 @@ fn shared_option<'a>(
             return Err(Error::unsupported(&format!("{option} {}", shown(words.value(&option)?))));
         }
         "HIGHLIGHT" | "SUMMARIZE" | "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD" | "WITHPAYLOADS"
-        | "WITHCURSOR" | "WITHSCHEMA" => return Err(Error::unsupported(&option)),
+        | "WITHSCHEMA" => return Err(Error::unsupported(&option)),
         _ => return Err(unknown_argument(word)),
     }
     Ok(())

@@ -17,6 +17,7 @@ use crate::info::Summary;
 use crate::limits::{QUERY_BYTES_MAX, ROWS_MAX, WORK_MAX};
 use crate::part::Reader;
 use crate::query::Query;
+use crate::score::Scorer;
 use crate::words::{Words, unknown_argument};
 
 /// A command that reads an index on every shard.
@@ -131,6 +132,7 @@ impl Request {
 pub(crate) struct Search {
     pub(crate) query: Query,
     pub(crate) order: Order,
+    pub(crate) scorer: Scorer,
     pub(crate) descending: bool,
     pub(crate) loads: Loads,
     offset: usize,
@@ -138,6 +140,8 @@ pub(crate) struct Search {
     no_content: bool,
     with_scores: bool,
     with_sort_keys: bool,
+    /// Whether the reply has the shape of a cursor's first page. That page holds all rows.
+    with_cursor: bool,
     stages: Option<Vec<Stage>>,
     work_max: u64,
 }

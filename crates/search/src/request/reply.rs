@@ -30,6 +30,9 @@ impl Search {
         if let Some(stages) = &self.stages {
             let mut rows = rows.into_iter().map(|row| row.properties).collect();
             let total = aggregate::run(stages, &mut rows, &mut Work::up_to(work_max))?;
+            if self.with_cursor {
+                encode::array_header(out, 2);
+            }
             begin(total, rows.len(), resp3, out);
             for properties in &rows {
                 aggregated_row(properties, resp3, out);
@@ -41,6 +44,10 @@ impl Search {
             page.for_each(|row| self.found_row(row, resp3, out));
         }
         empty_entry("warning", resp3, out);
+        if self.with_cursor {
+            // The cursor 0 has no further page.
+            encode::integer(out, 0);
+        }
         Ok(())
     }
 

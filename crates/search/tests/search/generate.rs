@@ -99,7 +99,8 @@ impl Generator {
     }
 
     fn search_options(&mut self) -> String {
-        let shape = self.pick(";NOCONTENT;WITHSCORES RETURN 3 d r n;WITHSORTKEYS RETURN 3 g AS x");
+        let shape = self
+            .pick(";NOCONTENT;SCORER TFIDF;WITHSCORES RETURN 3 d r n;WITHSORTKEYS RETURN 3 g AS x");
         let order = format!("SORTBY {} {}", self.pick("t;u;g;c;n;m"), self.pick("ASC;DESC"));
         let order = if self.random.bool() { &order } else { "" };
         format!("{shape} {order} LIMIT {} {}", self.pick("0;0;1;3"), self.pick("0;1;2;3;30"))
