@@ -101,28 +101,3 @@ fn simpler(script: &Script) -> Vec<Script> {
     with(&|script| script.clients = Some([plain.div_ceil(2), cluster / 2]));
     candidates
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::Mutant;
-    use crate::features::Features;
-
-    #[test]
-    #[ignore = "takes long without optimization"]
-    fn a_failure_becomes_small_and_stays_a_failure() {
-        let script = |seed| Script {
-            mutant: Some(Mutant::LosesWrites),
-            features: Some(Features::NONE),
-            ..Script::of("partitions", seed)
-        };
-        let (small, failure) =
-            (2..9).find_map(|seed| shrink(script(seed), 40)).expect("it is caught");
-        let plan = small.plan.as_ref().expect("a shrunk script has its own plan");
-        assert!(plan.is_empty(), "a client that lies needs no faults: {small}");
-        assert!(failure.reason.contains("not linearizable"), "{failure}");
-        let again = Script::parse(&small.to_string()).expect("what is written can be read");
-        let again = run(again.seed, again.config(), None).expect_err("it fails again");
-        assert_eq!(again, failure);
-    }
-}

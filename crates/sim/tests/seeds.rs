@@ -52,7 +52,7 @@ fn run_all(first: u64, count: u64) -> (Vec<Report>, Vec<Failure>) {
 
 #[test]
 #[expect(clippy::print_stdout, reason = "the numbers are the evidence")]
-#[ignore = "slow"]
+#[ignore = "takes long without optimization"]
 fn seeds_go_well_and_everything_was_seen() {
     let count = number("SIM_SEEDS").unwrap_or(SEEDS);
     let (reports, mut failures) = run_all(number("SIM_FIRST").unwrap_or(0), count);
