@@ -51,7 +51,8 @@ impl KeyEvents {
     }
 
     pub(super) fn receive(&mut self, channel: &[u8], key: &[u8]) {
-        let is_counted = COUNTED.iter().any(|name| channel.ends_with(name.as_bytes()));
+        let event = channel.rsplit(|&byte| byte == b':').next();
+        let is_counted = COUNTED.iter().any(|name| event == Some(name.as_bytes()));
         if is_counted && key.starts_with(PREFIX.as_bytes()) {
             self.counts.entry((channel.into(), key.into())).or_default().received += 1;
         }
