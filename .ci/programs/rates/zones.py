@@ -1,7 +1,8 @@
-"""Measures three nodes in three zones, beside one server that syncs every write. Needs root.
+"""Measures three nodes in three zones, beside one server that syncs every write.
 
 Each zone is a network namespace, which no packet leaves. The data lies in memory, and a sync takes
 a millisecond. The row of BullMQ needs the programs that `.ci/programs/run` installs.
+Needs root and Matplotlib.
 """
 
 import argparse
@@ -19,11 +20,13 @@ from typing import Any, NamedTuple
 from urllib.request import ProxyHandler, build_opener
 
 import compare
+from matplotlib import pyplot
 
 HERE = Path(__file__).resolve().parent
 SHIM = HERE.parents[2] / "crates/testkit/src/ailments/shim.c"
 ZONES = (1, 2, 3)
 PORT, HTTP_PORT, PEER_PORT = 7000, 9000, 6379
+PLACES = ("leader's zone", "follower's zone", "Valkey, same zone", "Valkey, other zone")
 # The flags of `flotilla bench`, and the setting `reads`.
 ROWS = {
     "SET, 1 client": ("--workload set --connections 1", "quorum"),
@@ -164,6 +167,23 @@ def cell(it: Run) -> str:
     return f"{it.p50:.2f} · {it.p99:.1f} · " * (it.p50 > 0) + f"{it.rate:,.0f}"
 
 
+def plot(p50s: dict[str, list[float]], file: Path) -> None:
+    """Draws a group of bars for each row."""
+    pyplot.rcParams["svg.fonttype"] = "none"
+    figure, axes = pyplot.subplots(figsize=(7, 3.5), layout="constrained")
+    width = 1 / (len(PLACES) + 1)
+    for column, color in enumerate(("#2563eb", "#93c5fd", "#64748b", "#cbd5e1")):
+        offset = (column - (len(PLACES) - 1) / 2) * width
+        centers = [row + offset for row in range(len(p50s))]
+        heights = [row[column] for row in p50s.values()]
+        bars = axes.bar(centers, heights, width, color=color, label=PLACES[column])
+        axes.bar_label(bars, fmt="%.1f")
+    axes.set_xticks(range(len(p50s)), list(p50s))
+    axes.set(ylabel="median latency of one client, ms", ymargin=0.1)
+    figure.legend(loc="outside upper center", ncols=len(PLACES), fontsize="small")
+    figure.savefig(file)
+
+
 def main() -> None:
     """Prints a Markdown table with the medians of interleaved runs."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -174,13 +194,15 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=1)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--shards", type=int, default=1)
+    parser.add_argument("--plot", type=Path, help="where to draw the rows of one client")
     flags = parser.parse_args()
+    p50s = {}
     with Zones(flags) as zones:
         zones.connect()
         home = zones.start()
         away, peer, setting = home % 3 + 1, f"{host(home)}:{PEER_PORT}", ""
         places = [(it, f"{host(it)}:{PORT}") for it in (home, away)] + [(home, peer), (away, peer)]
-        print("| | leader's zone | follower's zone | peer, same zone | peer, other zone | bytes | syncs |")
+        print(f"| | {' | '.join(PLACES)} | bytes | syncs |")
         print("|---" + "|--:" * 6 + "|")
         for name, (load, reads) in ROWS.items():
             if not re.search(flags.rows, name):
@@ -194,6 +216,10 @@ def main() -> None:
             runs = [Run(*map(median, zip(*of_place))) for of_place in zip(*rounds)]
             costs = f"{runs[1].bytes_each:,.0f} | {runs[1].syncs:,.0f}" if load else "– | –"
             print(f"| {name} | {' | '.join(map(cell, runs))} | {costs} |", flush=True)
+            if name.endswith(", 1 client"):
+                p50s[name.split(",")[0]] = [it.p50 for it in runs]
+    if flags.plot:
+        plot(p50s, flags.plot)
 
 
 if __name__ == "__main__":
