@@ -1,18 +1,23 @@
 //! A cluster with `shards auto` grows.
 
 use flotilla_shard::sharding::{Edit, ShardCount};
-use flotilla_shard::{META, Membership, Request, Setting, ShardId};
+use flotilla_shard::{META, Membership, ShardId};
 
 use super::world_with_joiners;
 use crate::clock::SECOND;
 use crate::family::PLANNING;
 use crate::scenarios::primaries::check_primaries;
-use crate::scenarios::steps::{await_placement, edit_sharding, join_one, operate, resize, watch};
+use crate::scenarios::steps::{await_placement, edit_sharding, join_one, watch};
 use crate::wait::{await_balance, await_leader};
 use crate::world::World;
 
 fn copies_a_replica(members: &Membership) -> bool {
     members.shards[1..].iter().any(|placement| placement.goal.is_some())
+}
+
+fn uses_a_joiner(members: &Membership) -> bool {
+    let mut voters = members.shards[1..].iter().flat_map(|placement| &placement.voters);
+    copies_a_replica(members) || voters.any(|node| node.0 > 3)
 }
 
 fn notes(world: &mut World) -> Result<String, String> {
@@ -40,25 +45,20 @@ fn nodes_that_join_one_by_one_form_a_trio_without_a_copy() -> Result<(), String>
     Ok(())
 }
 
-/// Four shards of one replica: five nodes need a split, and balance alone would move a replica.
+/// Three shards of three replicas: four nodes need a split, and balance alone would move a replica.
 #[test]
 #[ignore = "slow"]
 fn replicas_wait_for_a_due_split() -> Result<(), String> {
-    let world = &mut world_with_joiners(2)?;
+    let world = &mut world_with_joiners(1)?;
     // In this family, the checkers follow changes of the voters.
     world.cluster.config.family = PLANNING;
-    resize(world, 1)?;
-    edit_sharding(world, &Edit::Shards(ShardCount::Fixed(4)))?;
+    edit_sharding(world, &Edit::Shards(ShardCount::Fixed(3)))?;
     world.run_for(SECOND)?;
     await_placement(world)?;
     edit_sharding(world, &Edit::Shards(ShardCount::Auto))?;
-    operate(world, &Request::Set(Setting::Moves(false)))?;
     join_one(world)?;
-    join_one(world)?;
-    world.run_for(SECOND)?;
-    operate(world, &Request::Set(Setting::Moves(true)))?;
-    watch(world, 2 * SECOND, copies_a_replica, "a replica moves before the split")?;
-    assert!(notes(world)?.contains("splitting into 5 shards"));
+    watch(world, 3 * SECOND, uses_a_joiner, "a replica moves before the split")?;
+    assert!(notes(world)?.contains("splitting into 4 shards"));
     edit_sharding(world, &Edit::SplitAfter(100))?;
     world.run_for(SECOND)?;
     await_placement(world)?;
