@@ -18,6 +18,16 @@ fn search(scene: &Scene, index: &str) -> String {
 }
 
 #[test]
+fn stored_backup_of_level_4_restores_its_index() {
+    let scene = Scene::new(1, 1);
+    let backup = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-with-an-index");
+    let mut restore = flotilla();
+    restore.args(["restore", "--from", backup, "--at"]).arg(scene.address());
+    check(restore.output().expect("it starts"), true, &[]);
+    assert_eq!(search(&scene, "fleet"), FOUND);
+}
+
+#[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn indexes_survive_backups_imports_and_a_salvage() {
     let (mut source, target) = (scene_with_boats(), Scene::new(1, 1));
