@@ -14,6 +14,10 @@ pub(super) fn workloads() -> Vec<Workload> {
 }
 
 pub(super) fn prepare(session: &mut Session) -> Outcome {
+    // The last release has no search, and an upgrade runs without this workload.
+    if elements(&session.run("MODULE LIST")?).is_empty() {
+        return Ok(());
+    }
     for note in 0..NOTES {
         session.run(&format!("HSET note:{note} edits 0 place aaa?aa{}@", note % 10))?;
     }
