@@ -7,9 +7,9 @@
 use crate::error::Result;
 use crate::part::{Reader, Writer, malformed};
 
-/// How slowly repetitions of a term stop counting.
+/// BM25's saturation: with a higher value, repetitions of a term add more to the score.
 const K1: f64 = 1.2;
-/// How much a long document is penalized.
+/// BM25's length normalization, from 0 (none) to 1 (full).
 const B: f64 = 0.75;
 
 /// The formula for the score of one term.

@@ -152,7 +152,7 @@ pub(crate) fn split(text: &[u8], stop_words: &StopWords, visit: &mut dyn FnMut(&
     }
 }
 
-/// How close words must stand.
+/// The limits of `SLOP` and `INORDER` on the positions of a query's words.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Proximity {
     /// The number of other words that may stand between the first and the last.

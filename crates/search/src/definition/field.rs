@@ -114,7 +114,7 @@ impl Field {
         if self.flags.case_sensitive { tag.to_vec() } else { folded(tag) }
     }
 
-    /// How much an occurrence of a word in this field counts.
+    /// The factor by which a score multiplies a word's occurrences in this field.
     pub(crate) fn weight(&self) -> f64 {
         if let Kind::Text { weight } = self.kind { weight } else { 0.0 }
     }
