@@ -1,6 +1,7 @@
 //! A backlog has exactly the effects of its entries (P38).
 //!
-//! - The effects of an entry, replayed on the table before it, give the table after it.
+//! - The effects of an entry, replayed on the table before it, give the table after it. Only
+//!   what has expired may leave the replay before the table purges it.
 //! - All replicas record the same bytes for an entry.
 //! - After a trim or a snapshot, a backlog still has every entry that its span promises.
 
@@ -129,15 +130,43 @@ impl Replayed {
         }
         self.changes = 0;
         self.digest = table.keys_digest();
-        let expected = contents_of_file(&file_of(|file| table.write_to(file)), has_effects);
-        let replayed = contents_of_file(&file_of(|file| self.keys.write_to(file)), has_effects);
-        match difference(&replayed, &expected, 0) {
+        let expected = file_of(|file| table.write_to(file));
+        let replayed = file_of(|file| self.keys.write_to(file));
+        match compare(&replayed, &expected, table.clock_ms().saturating_sub(self.ahead_ms)) {
             None => Ok(true),
             Some(wrong) => {
                 Err(format!("by the effects up to entry {}, {wrong}", table.applied_index()))
             }
         }
     }
+}
+
+/// Describes a key in which the files of a replay and of its table differ.
+///
+/// The effects of a command delete the expired parts of all keys that it names. If the command
+/// changes only some of these keys, the table keeps the expired parts of the others until a purge.
+fn compare(replayed: &[u8], table: &[u8], now_ms: u64) -> Option<String> {
+    let replayed = contents_of_file(replayed, has_effects);
+    let mut expected = contents_of_file(table, has_effects);
+    if replayed == expected {
+        return None;
+    }
+    let has_expired = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= now_ms);
+    let with_live_fields = contents_of_file(table, |piece| match piece {
+        Piece::Field(_, at_ms) => !has_expired(*at_ms),
+        _ => has_effects(piece),
+    });
+    expected.retain(|key, (parts, at_ms)| {
+        let (live_parts, _) = &with_live_fields[key];
+        let Some((replayed_parts, _)) = replayed.get(key) else {
+            // One part names the key's type.
+            let has_lost_all_fields = live_parts.len() == 1 && parts.len() > 1;
+            return !has_expired(*at_ms) && !has_lost_all_fields;
+        };
+        parts.retain(|part| live_parts.contains(part) || replayed_parts.contains(part));
+        true
+    });
+    difference(&replayed, &expected, 0)
 }
 
 /// The records of `XADD IDMP` lapse, and its duplicates are counted, without any effect.
@@ -165,4 +194,32 @@ fn hashes_of(mut bytes: &[u8]) -> Result<Vec<(u64, u64)>, String> {
         hashes.push((index, digest_of(entry.ok_or("its backlog ends within an entry")?)));
     }
     Ok(hashes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn file_after(commands: &str) -> Vec<u8> {
+        let mut keys = Replay::new(1);
+        for command in commands.split(';') {
+            let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+            apply(&mut keys, 0, &words).expect("the command is valid");
+        }
+        file_of(|file| keys.write_to(file))
+    }
+
+    #[test]
+    fn replay_may_lack_only_what_has_expired() {
+        for (writes, removal) in [
+            ("RPUSH k a;PEXPIREAT k 100", "DEL k"),
+            ("HSET k a 1;HPEXPIREAT k 100 FIELDS 1 a", "HDEL k a"),
+            ("HSET k a 1 b 2 c 3;HPEXPIREAT k 100 FIELDS 2 a b", "HDEL k a"),
+        ] {
+            let (whole, less) = (file_after(writes), file_after(&format!("{writes};{removal}")));
+            assert_eq!(compare(&less, &whole, 100), None, "{writes}");
+            assert!(compare(&less, &whole, 99).is_some(), "{writes}: removed too early");
+            assert!(compare(&whole, &less, 100).is_some(), "{writes}: purged without an effect");
+        }
+    }
 }
