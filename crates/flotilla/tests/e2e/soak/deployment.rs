@@ -21,8 +21,6 @@ use crate::support::{
 
 /// The places that nodes take: the three seeds, and one more.
 pub(super) const PLACES: [usize; 4] = [1, 2, 3, 4];
-/// The feature level of the last release.
-pub(super) const RELEASED_LEVEL: u8 = 3;
 /// The memory limit of each node, bytes.
 pub(super) const MEMORY_LIMIT: u64 = 32 << 20;
 
@@ -42,7 +40,7 @@ pub(super) struct Deployment {
     pub(super) nodes: Cluster,
     pub(super) plan: Plan,
     pub(super) roster: Arc<Roster>,
-    /// The places whose nodes run the last release. While there is one, a new archiver does too.
+    /// The places whose nodes run the old release. While there is one, a new archiver does too.
     pub(super) old_places: BTreeSet<usize>,
     /// The place of a node that is told to leave, and so may end.
     pub(super) leaving: Option<usize>,
@@ -63,7 +61,7 @@ impl Deployment {
                 cluster.nodes.spread_over_zones();
             }
             Plan::Chaos => {}
-            Plan::Upgrade => cluster.old_places.extend(&cluster.nodes.seeds),
+            Plan::Upgrade { .. } => cluster.old_places.extend(&cluster.nodes.seeds),
         }
         cluster.start_seeds()
     }
@@ -116,7 +114,7 @@ impl Deployment {
 
     fn with_program<T>(&mut self, is_old: bool, act: impl FnOnce(&mut Cluster) -> T) -> T {
         if is_old {
-            self.nodes.program = released_program(RELEASED_LEVEL);
+            self.nodes.program = released_program(self.plan.first_level());
         }
         let result = act(&mut self.nodes);
         program().clone_into(&mut self.nodes.program);

@@ -8,7 +8,7 @@ use flotilla_shard::FEATURE_LEVEL;
 use flotilla_sim::Random;
 use rustix::process::Signal;
 
-use super::deployment::{Deployment, PLACES, RELEASED_LEVEL};
+use super::deployment::{Deployment, PLACES};
 use super::ledger::{Counts, Ledger};
 use super::plan::Plan;
 use super::roster::Duty;
@@ -68,7 +68,7 @@ pub(super) enum Fault {
     SwitchReads,
     /// The node at a place restarts with the program under test.
     Upgrade(usize),
-    /// The node at a place restarts with the last release.
+    /// The node at a place restarts with the old release.
     Downgrade(usize),
     /// The cluster goes to the latest feature level.
     FinishUpgrade,
@@ -91,7 +91,7 @@ pub(super) fn strike_until(
         let answered = operator.check_histories();
         assert!(answered >= plan.operations_min(), "only {answered} operations were recorded");
         // A cluster is upgraded once.
-        while Instant::now() < until && plan != Plan::Upgrade {
+        while Instant::now() < until && !matches!(plan, Plan::Upgrade { .. }) {
             let faults = plan.round(shards, operator.random).into_iter();
             faults.take_while(|_| Instant::now() < until).for_each(|fault| operator.strike(fault));
             operator.check_histories();
@@ -199,7 +199,7 @@ impl Operator<'_, '_> {
             }
             Fault::Downgrade(_) => {
                 self.cluster.old_places.insert(place);
-                self.replace_program(place, RELEASED_LEVEL);
+                self.replace_program(place, self.cluster.plan.first_level());
             }
             Fault::FinishUpgrade => self.finish_upgrade(place),
             Fault::Add => {
@@ -270,12 +270,14 @@ impl Operator<'_, '_> {
         self.cluster.wait_until_well();
         let status = self.cluster.nodes.status(place);
         assert_eq!(status.known_level, known_level, "node {place} runs another program");
-        assert_eq!(status.level, RELEASED_LEVEL);
-        if !self.cluster.old_places.is_empty() && known_level > RELEASED_LEVEL {
+        assert_eq!(status.level, self.cluster.plan.first_level());
+        if !self.cluster.old_places.is_empty() && known_level > status.level {
             let (code, said) = self.cluster.nodes.run(&["upgrade", "--finish"]);
             assert!(code == Some(1) && said.contains("install this version on"), "{said}");
         }
-        self.session_at(place).insist("the node reads by its lease", workloads::reads_by_lease);
+        if self.cluster.plan.begins_with_leases_and_archives() {
+            self.session_at(place).insist("the node reads by its lease", workloads::reads_by_lease);
+        }
     }
 
     /// Closes the way back: the old program then refuses the disk at a place, and spoils nothing.

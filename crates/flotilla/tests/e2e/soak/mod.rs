@@ -63,7 +63,13 @@ fn chaos() {
 #[test]
 #[ignore = "needs the last release in FLOTILLA_LEVEL_3"]
 fn upgrade() {
-    soak(Plan::Upgrade, setting("SHARDS", 3));
+    soak(Plan::Upgrade { from_level: 3 }, setting("SHARDS", 3));
+}
+
+#[test]
+#[ignore = "needs version 0.2.0 in FLOTILLA_LEVEL_2"]
+fn old_upgrade() {
+    soak(Plan::Upgrade { from_level: 2 }, setting("SHARDS", 3));
 }
 
 fn setting(name: &str, default: u64) -> u64 {
@@ -89,7 +95,9 @@ fn soak(plan: Plan, shards: u64) {
         cluster.operate(cluster.nodes.verb(&["groups", "forbid", prefix]));
     }
 
-    cluster.start_archiver();
+    if plan.begins_with_leases_and_archives() {
+        cluster.start_archiver();
+    }
 
     cluster.wait_until_serving();
     let workloads = plan.workloads();

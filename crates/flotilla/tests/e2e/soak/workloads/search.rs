@@ -14,7 +14,7 @@ pub(super) fn workloads() -> Vec<Workload> {
 }
 
 pub(super) fn prepare(session: &mut Session) -> Outcome {
-    // The last release has no search, and an upgrade runs without this workload.
+    // Older releases have no search, and an upgrade runs without this workload.
     if elements(&session.run("MODULE LIST")?).is_empty() {
         return Ok(());
     }
