@@ -326,9 +326,12 @@ impl Machine {
     /// Advances the clock, expires watches and keys, and frees removed keys.
     fn advance(&mut self, stamp_ms: u64) {
         assert!(stamp_ms >= self.clock_ms, "stamps never go back");
-        self.clock_ms = stamp_ms;
+        let earlier_ms = std::mem::replace(&mut self.clock_ms, stamp_ms);
         self.state.keyspace.expire_watches(stamp_ms);
         self.state.purge(stamp_ms, Limit::Purges.of(PURGED_PER_ENTRY, 1));
         self.state.keyspace.free(FREED_PER_ENTRY);
+        if self.state.keyspace.records_changed_keys() {
+            self.state.keyspace.note_unpurged(earlier_ms, self.state.expiry_clock(stamp_ms));
+        }
     }
 }

@@ -2,6 +2,10 @@
 
 use super::Keyspace;
 
+/// An entry looks at this many expired keys that wait for a purge. In a mass expiry, the other keys
+/// are reported when they are purged.
+const UNPURGED_KEYS_MAX: usize = 128;
+
 /// The command that has changed a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Writer {
@@ -14,7 +18,7 @@ pub struct Writer {
 /// The kind of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
-    /// The key was written or removed.
+    /// The key was written or removed, or has expired.
     Applied,
     /// A transaction has locked the key in order to change it.
     Prepared,
@@ -81,6 +85,11 @@ impl Keyspace {
         self.observers.get_or_insert_default().changed_keys = Some(ChangedKeys::default());
     }
 
+    #[inline]
+    pub(crate) fn records_changed_keys(&self) -> bool {
+        self.observers.as_ref().is_some_and(|it| it.changed_keys.is_some())
+    }
+
     /// Takes the changed keys, and stops recording.
     pub(crate) fn take_changed_keys(&mut self) -> ChangedKeys {
         let changed = self.observers.as_mut().and_then(|it| it.changed_keys.take());
@@ -104,6 +113,23 @@ impl Keyspace {
     pub(crate) fn note_prepared<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) {
         if let Some(changed) = self.changed_keys() {
             keys.for_each(|key| changed.push(key, ChangeKind::Prepared));
+        }
+    }
+
+    /// Records the keys that have expired after `from_ms` and by `to_ms`, but are not purged.
+    /// Reads miss these keys already, and a lock can hold up the purge for long.
+    #[cold]
+    pub(crate) fn note_unpurged(&mut self, from_ms: u64, to_ms: u64) {
+        let unpurged = self.due_between(0, to_ms).take(UNPURGED_KEYS_MAX);
+        let new: Vec<_> = unpurged.filter(|(.., due_ms)| from_ms < *due_ms).collect();
+        let Some(changed) = self.observers.as_mut().and_then(|it| it.changed_keys.as_mut()) else {
+            return;
+        };
+        for (at, hash, _) in new {
+            let Some(table) = self.slots.get(at) else { continue };
+            for item in table.with_hash(&self.hasher, hash) {
+                changed.push(item.key(), ChangeKind::Applied);
+            }
         }
     }
 

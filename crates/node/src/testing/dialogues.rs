@@ -28,14 +28,12 @@ use std::ops::RangeInclusive;
 
 use flotilla_golden::Command;
 use flotilla_kv::rare::{Branch, Limit, simulate};
-use flotilla_kv::{ArgsBuf, WHOLE_SHARD};
 use flotilla_raft::Time;
-use flotilla_shard::{FEATURE_LEVEL, ShardId, slot_of};
+use flotilla_shard::{FEATURE_LEVEL, ShardId};
 
 use super::transcript::Transcript;
 use super::{Host, WALL_MS};
 use crate::event::{ConnId, Event, Now, PortKind};
-use crate::requests::{CoordinatorRequest, ReplyTo, RequestKind};
 
 /// The connection of client 0. The node numbers its own connections from 1.
 pub(super) const FIRST_CONN: u64 = 1_000;
@@ -140,14 +138,8 @@ impl Dialogue {
     }
 
     fn tell(&mut self, shard: ShardId, words: &[String]) {
-        let requests = words.split(|word| word == ";").map(|words| {
-            let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-            let slot = if words[0] == b"FLOTILLA" { WHOLE_SHARD } else { slot_of(words[1]).0 };
-            let request = CoordinatorRequest::Ignored;
-            (slot, ArgsBuf::from_slices(&words), ReplyTo::Coordinator { number: 0, request })
-        });
-        let queues = self.host.node.clients.requests_mut();
-        queues.submit_joined(shard, RequestKind::Write, requests, Time::NEVER);
+        let writes = words.split(|word| word == ";");
+        self.host.submit_joined(shard, writes.map(|it| it.iter().map(String::as_bytes).collect()));
     }
 
     fn wait(&mut self, span_ms: u64) {

@@ -6,14 +6,16 @@ mod transcript;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use flotilla_kv::{ArgsBuf, WHOLE_SHARD};
 use flotilla_raft::{Entry, HardState, Index, Recovered, SnapshotMeta, Time};
-use flotilla_shard::{FEATURE_LEVEL, Layout, NodeId, ShardId};
+use flotilla_shard::{FEATURE_LEVEL, Layout, NodeId, ShardId, slot_of};
 
 use crate::event::{
     ConnId, Event, Notice, Now, Output, PortKind, ReadChunk, SnapshotChunk, WriteBatch,
 };
 use crate::node::Node;
 use crate::options::Options;
+use crate::requests::{CoordinatorRequest, ReplyTo, RequestKind};
 use crate::transport::peers::Peer;
 use crate::{Boot, Durability, Secrets, Status};
 
@@ -359,6 +361,24 @@ impl Host {
 
     pub(crate) fn take_answer(&mut self) -> String {
         std::mem::take(&mut self.answer)
+    }
+
+    /// Queues joined writes for a shard, as another node's coordinator would.
+    fn submit_joined<'a>(&mut self, shard: ShardId, writes: impl Iterator<Item = Vec<&'a [u8]>>) {
+        let requests = writes.map(|words| {
+            let slot = if words[0] == b"FLOTILLA" { WHOLE_SHARD } else { slot_of(words[1]).0 };
+            let reply_to = ReplyTo::Coordinator { number: 0, request: CoordinatorRequest::Ignored };
+            (slot, ArgsBuf::from_slices(&words), reply_to)
+        });
+        let queues = self.node.clients.requests_mut();
+        queues.submit_joined(shard, RequestKind::Write, requests, Time::NEVER);
+    }
+
+    /// Has shard 1 apply such writes, which stand between semicolons.
+    pub(crate) fn coordinate(&mut self, commands: &str) {
+        let writes = commands.split(';').map(|line| line.split(' ').map(str::as_bytes).collect());
+        self.submit_joined(ShardId(1), writes);
+        self.tell(Event::Wake);
     }
 
     pub(crate) fn status(&self) -> Status {

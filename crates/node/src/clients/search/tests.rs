@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use flotilla_kv::index_catalog::IndexId;
 use flotilla_kv::indexes::{Query, Round, Searched};
 use flotilla_kv::rare::{Limit, simulate};
-use flotilla_kv::{ArgsBuf, ReadOutcome, WHOLE_SHARD};
-use flotilla_raft::Time;
+use flotilla_kv::{ReadOutcome, WHOLE_SHARD};
 use flotilla_search::Verb;
 use flotilla_shard::sharding::{Edit, ShardCount};
 use flotilla_shard::{ShardId, slot_of};
 
 use crate::event::{ConnId, Event, MemoryUse, PortKind};
-use crate::requests::{CoordinatorRequest, ReplyTo, RequestKind};
 use crate::testing::{CLIENT, Host};
 
 const OTHER: ConnId = ConnId(77);
@@ -54,19 +52,6 @@ fn run_job(host: &mut Host) -> bool {
     host.node.finish_job(host.now, job);
     host.tell(Event::Wake);
     is_of_search
-}
-
-/// Sends shard 1 joined writes, as another node's coordinator would.
-fn coordinate(host: &mut Host, commands: &str) {
-    let requests = commands.split(';').map(|line| {
-        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let slot = if words[0] == b"FLOTILLA" { WHOLE_SHARD } else { slot_of(words[1]).0 };
-        let reply_to = ReplyTo::Coordinator { number: 0, request: CoordinatorRequest::Ignored };
-        (slot, ArgsBuf::from_slices(&words), reply_to)
-    });
-    let queues = host.node.clients.requests_mut();
-    queues.submit_joined(ShardId(1), RequestKind::Write, requests, Time::NEVER);
-    host.tell(Event::Wake);
 }
 
 #[test]
@@ -261,22 +246,22 @@ fn search_waits_while_a_merge_has_the_memory_for_parts() {
 #[test]
 fn search_waits_for_room_in_the_request_queue() {
     let host = &mut host(1, 1);
-    coordinate(host, "FLOTILLA HOLD 9 1 1 2 WAIT 0;HSET d1 t x");
+    host.coordinate("FLOTILLA HOLD 9 1 1 2 WAIT 0;HSET d1 t x");
     host.ask_as(OTHER, COUNT);
     host.node.cx.options.max_pending_commands = 1;
     let next_reads: Vec<_> = host.node.clients.next_reads().collect();
     ask(host, COUNT);
     assert!(host.node.clients.next_reads().eq(next_reads));
-    coordinate(host, "FLOTILLA FINISH 9 1 1 COMMIT");
+    host.coordinate("FLOTILLA FINISH 9 1 1 COMMIT");
     assert_eq!(after_ms(host, 1), ":2");
 }
 
 #[test]
 fn search_waits_for_a_transaction_that_may_have_committed() {
     let host = &mut host(1, 1);
-    coordinate(host, "FLOTILLA HOLD 9 1 1 2 WAIT 0;HSET d1 t x");
+    host.coordinate("FLOTILLA HOLD 9 1 1 2 WAIT 0;HSET d1 t x");
     assert_eq!(ask(host, COUNT), "");
-    coordinate(host, "FLOTILLA FINISH 9 1 1 COMMIT");
+    host.coordinate("FLOTILLA FINISH 9 1 1 COMMIT");
     assert_eq!(replies(host), ":2");
 }
 
@@ -284,12 +269,12 @@ fn search_waits_for_a_transaction_that_may_have_committed() {
 fn search_waits_for_a_later_transaction_whose_key_has_expired() {
     let host = &mut host(1, 1);
     ask(host, "PEXPIRE d0 15");
-    coordinate(host, "FLOTILLA HOLD 9 1 1 2 WAIT 0;SET other 1");
+    host.coordinate("FLOTILLA HOLD 9 1 1 2 WAIT 0;SET other 1");
     assert_eq!(ask(host, COUNT), "");
-    coordinate(host, "FLOTILLA HOLD 9 1 2 2 WAIT 0;PERSIST d0");
+    host.coordinate("FLOTILLA HOLD 9 1 2 2 WAIT 0;PERSIST d0");
     host.wait(20_000);
-    coordinate(host, "FLOTILLA FINISH 9 1 1 COMMIT");
-    coordinate(host, "FLOTILLA FINISH 9 1 2 COMMIT");
+    host.coordinate("FLOTILLA FINISH 9 1 1 COMMIT");
+    host.coordinate("FLOTILLA FINISH 9 1 2 COMMIT");
     assert_eq!(replies(host), ":1");
 }
 

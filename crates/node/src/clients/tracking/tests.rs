@@ -50,6 +50,20 @@ fn an_expiry_invalidates() {
 }
 
 #[test]
+fn an_expiry_invalidates_while_a_lock_holds_up_the_purge() {
+    let mut host = Host::with_shards(1, None, BTreeMap::new());
+    for command in ["HELLO 3", "CLIENT TRACKING ON", "SET held 1 PX 10", "SET k 1 PX 20", "GET k"] {
+        host.ask(command);
+    }
+    host.coordinate("FLOTILLA HOLD 9 1 1 2 WAIT 0;INCR held");
+    host.take_answer();
+    host.wait(30_000);
+    host.ask("GET k");
+    let answer = host.take_answer();
+    assert!(answer.contains("_\r\n") && answer.contains(&invalidation("k")), "{answer:?}");
+}
+
+#[test]
 fn a_write_to_several_shards_invalidates() {
     let mut host = tracking("");
     ask(&mut host, "MGET a b c d");
