@@ -19,7 +19,9 @@ use flotilla_shard::slot_of;
 use super::{pause_expiry, scope_of};
 use crate::args::{Args, ArgsBuf};
 use crate::documents::Documents;
+use crate::entry::Chunk;
 use crate::execute::lending::LentValue;
+use crate::execute::transaction_commands::watcher_in;
 use crate::execute::{Failure, Lookup, ReadCall, check_work, lowered_limit};
 use crate::internal::Internal;
 use crate::keyspace::Entry;
@@ -73,7 +75,7 @@ pub(crate) fn read_locked(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     let id = TransactionId::of(call.args, TRANSACTION_AT).ok_or(MALFORMED)?;
     let held = call.lock_queue.and_then(|queue| queue.prepared().find(|(held, _)| held.id == id));
     // Once recovery has released the locks, two reads could see different states.
-    let Some((held, _)) = held else {
+    let Some((held, group)) = held else {
         out.extend_from_slice(NOT_LOCKED);
         return Ok(());
     };
@@ -81,12 +83,15 @@ pub(crate) fn read_locked(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     // The call's time stands still, as in a script of Redis. But a key that had expired before the
     // lock must not come back.
     let now_ms = (wall_ms + call.keyspace.ahead_ms).max(held.context.now_ms);
-    let present_ms = call.wall_ms(call.scope.ttl_clock_ms);
+    let present_ms = call.scope.ttl_clock_ms;
     let scope = Scope { now_ms, ttl_clock_ms: now_ms, ..*call.scope };
     let call = &ReadCall { scope: &scope, ..*call };
     let kind = number(call.args, KIND_AT).ok_or(MALFORMED)?;
     let body = match LockedRead::ALL.get(kind as usize).ok_or(MALFORMED)? {
-        LockedRead::Time => [&present_ms.to_le_bytes()[..], &[is_paused(call).into()]].concat(),
+        LockedRead::Time => {
+            let time_ms = latest_call_time_ms(call, group, held.context.now_ms, present_ms);
+            [&call.wall_ms(time_ms).to_le_bytes()[..], &[is_paused(call).into()]].concat()
+        }
         // Only the followed Redis removes keys (P31), and at time 0 no key has expired.
         LockedRead::Values if is_paused(call) => {
             values(&ReadCall { scope: &Scope { now_ms: 0, ..scope }, ..*call })?
@@ -97,6 +102,17 @@ pub(crate) fn read_locked(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     };
     encode::bulk(out, body);
     Ok(())
+}
+
+/// The present, or else the time of the lock if a watched key may have expired since. The lock has
+/// checked the watch, so the call must still see that key.
+fn latest_call_time_ms(call: &ReadCall<'_>, group: &[u8], locked_ms: u64, present_ms: u64) -> u64 {
+    let hold = Chunk::validated(group).commands().next();
+    let is_watched = hold.is_some_and(|hold| watcher_in(hold.args).is_some());
+    if is_watched && call.keyspace.expires_between(locked_ms, present_ms) {
+        return locked_ms;
+    }
+    present_ms
 }
 
 fn is_paused(call: &ReadCall<'_>) -> bool {
