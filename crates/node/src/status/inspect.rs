@@ -192,7 +192,7 @@ impl Node {
     pub fn check_invariants(&self) {
         self.shards.replicas.check();
         self.clients.check_invariants();
-        self.shards.check_copies();
+        self.shards.check_copies(&self.cx);
         for replica in self.shards.replicas.values() {
             replica.raft.check_invariants();
         }

@@ -166,3 +166,55 @@ pub(super) fn report_disk_full(world: &mut World, is_full: bool) {
         );
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::conversation::{Conversation, key_in};
+    use super::super::costs::quiet_world_of;
+    use super::*;
+    use crate::families::family_with;
+    use crate::family::LOCKS;
+    use crate::features::Features;
+
+    /// A cluster with two shards, and the machines of their two leaders.
+    fn two_leaders() -> Result<(World, usize, usize), String> {
+        // With the usual timeout, a leader with a dead link hands over before any recovery.
+        let node = flotilla_node::Options { request_timeout_ms: 500, ..Default::default() };
+        let mut world = quiet_world_of(1, &family_with(LOCKS, 1, Features::NONE), 2, node)?;
+        let first = await_leader(&mut world, ShardId(1))?;
+        let second = await_leader(&mut world, ShardId(2))?;
+        assert_ne!(first, second);
+        Ok((world, first, second))
+    }
+
+    #[test]
+    fn transaction_waits_for_an_unreachable_shard_without_locks() -> Result<(), String> {
+        let (world, near, far) = &mut two_leaders()?;
+        let [near_key, far_key] = [1, 2].map(|shard| key_in(world, ShardId(shard), "key"));
+        world.cluster.set_cut([(*near, *far), (*far, *near)]);
+        Conversation::open(world, *near)?.send(world, &[&["SET", &far_key, "x"]]);
+        world.run_for(WITHIN)?;
+        Conversation::open(world, *near)?.send(world, &[&["MSET", &near_key, "x", &far_key, "x"]]);
+        world.run_for(SECOND / 10)?;
+        assert_eq!(await_leader(world, ShardId(2))?, *far, "the shard is still out of reach");
+        assert_eq!(locks::locked(world.view()), None);
+        Ok(())
+    }
+
+    #[test]
+    fn follower_recovers_a_transaction_whose_primary_its_leader_cannot_reach() -> Result<(), String>
+    {
+        let (world, secondary, primary) = &mut two_leaders()?;
+        let [one, other] = [1, 2].map(|shard| key_in(world, ShardId(shard), "key"));
+        world.cluster.set_cut([(*secondary, *primary)]);
+        Conversation::open(world, *primary)?.send(world, &[&["MSET", &one, "x", &other, "x"]]);
+        world.run_for(SECOND / 10)?;
+        assert!(locks::locked(world.view()).is_some());
+        world.cluster.set_cut([(*secondary, *primary), (*primary, *secondary)]);
+        let timeout = world.cluster.config.node.request_timeout_ms * 1_000;
+        await_unlocked(world, world.now() + timeout + WITHIN)?;
+        assert_eq!(await_leader(world, ShardId(1))?, *secondary, "no new leader has helped");
+        assert_eq!(await_leader(world, ShardId(2))?, *primary, "no new leader has helped");
+        Ok(())
+    }
+}

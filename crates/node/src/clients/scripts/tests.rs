@@ -331,3 +331,12 @@ fn a_transaction_changes_functions_and_scripts_between_their_calls() {
         assert!(host.node.clients.coordinator.is_idle());
     }
 }
+
+#[test]
+fn script_waits_for_the_lock_on_an_undeclared_key() {
+    let host = &mut Host::with_shards(1, None, BTreeMap::new());
+    host.coordinate("FLOTILLA HOLD 9 1 1 2 WAIT 0;SET locked 7");
+    assert_eq!(eval(host, "return redis.call('INCR', 'locked')", &["declared"]), "");
+    host.coordinate("FLOTILLA FINISH 9 1 1 COMMIT");
+    assert_eq!(replies(host), ":8 ");
+}

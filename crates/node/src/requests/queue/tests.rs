@@ -544,3 +544,14 @@ fn postponed_read_of_a_lock_holder_passes_a_round_that_may_await_its_locks() {
     }
     assert_eq!(queue.reads.len(), 2);
 }
+
+#[test]
+fn later_reads_of_a_client_wait_behind_its_postponed_read() {
+    let mut queue = RequestQueue::new(BATCH_BYTES);
+    let earlier = queue.next_read;
+    for _ in 0..3 {
+        read(&mut queue, 0);
+    }
+    queue.postpone(earlier + 1, to(99));
+    assert_eq!(queue.reads.ids().collect::<Vec<_>>(), [earlier]);
+}

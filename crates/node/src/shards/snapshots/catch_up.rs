@@ -203,8 +203,14 @@ impl Shards {
         rate >> self.catch_up.rate.halvings
     }
 
-    /// Panics unless only the writes of shards that are being copied are delayed.
-    pub(crate) fn check_copies(&self) {
+    /// Panics unless only the writes of shards that are being copied are delayed, and stalled
+    /// copies are given up.
+    pub(crate) fn check_copies(&self, cx: &Context) {
+        let stalled_micros_max = (STALLED_TIMEOUTS + 1) * cx.options.election_timeout_ms * 1_000;
+        for copy in self.catch_up.copies.values().filter(|copy| !copy.is_given_up) {
+            let stalled_micros = self.catch_up.check_at.since(copy.moved_at);
+            assert!(stalled_micros <= stalled_micros_max, "no log is kept for a stalled copy");
+        }
         for replica in self.replicas.values() {
             let is_delayed = replica.lead.as_ref().is_some_and(|lead| lead.is_delayed);
             let is_copied = self.catch_up.of(replica.shard).next().is_some();
