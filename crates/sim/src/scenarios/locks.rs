@@ -177,9 +177,8 @@ mod tests {
     use crate::features::Features;
 
     /// A cluster with two shards, and the machines of their two leaders.
-    fn two_leaders() -> Result<(World, usize, usize), String> {
-        // With the usual timeout, a leader with a dead link hands over before any recovery.
-        let node = flotilla_node::Options { request_timeout_ms: 500, ..Default::default() };
+    fn two_leaders(request_timeout_ms: u64) -> Result<(World, usize, usize), String> {
+        let node = flotilla_node::Options { request_timeout_ms, ..Default::default() };
         let mut world = quiet_world_of(1, &family_with(LOCKS, 1, Features::NONE), 2, node)?;
         let first = await_leader(&mut world, ShardId(1))?;
         let second = await_leader(&mut world, ShardId(2))?;
@@ -189,7 +188,7 @@ mod tests {
 
     #[test]
     fn transaction_waits_for_an_unreachable_shard_without_locks() -> Result<(), String> {
-        let (world, near, far) = &mut two_leaders()?;
+        let (world, near, far) = &mut two_leaders(5_000)?;
         let [near_key, far_key] = [1, 2].map(|shard| key_in(world, ShardId(shard), "key"));
         world.cluster.set_cut([(*near, *far), (*far, *near)]);
         Conversation::open(world, *near)?.send(world, &[&["SET", &far_key, "x"]]);
@@ -204,7 +203,8 @@ mod tests {
     #[test]
     fn follower_recovers_a_transaction_whose_primary_its_leader_cannot_reach() -> Result<(), String>
     {
-        let (world, secondary, primary) = &mut two_leaders()?;
+        // With the usual timeout, a leader with a dead link hands over before any recovery.
+        let (world, secondary, primary) = &mut two_leaders(500)?;
         let [one, other] = [1, 2].map(|shard| key_in(world, ShardId(shard), "key"));
         world.cluster.set_cut([(*secondary, *primary)]);
         Conversation::open(world, *primary)?.send(world, &[&["MSET", &one, "x", &other, "x"]]);

@@ -302,12 +302,9 @@ mod tests {
     use crate::node::Node;
     use crate::testing::{Host, PEER};
 
-    /// The sender waits for an answer, and the replica may be about to start.
-    #[test]
-    fn what_is_sent_to_a_replica_that_is_not_there_is_answered() {
-        let (mut host, conn) = Host::with_peer();
-        let packet = Snapshot {
-            shard: ShardId(7),
+    fn offer(shard: ShardId) -> Snapshot<'static> {
+        Snapshot {
+            shard,
             from_replica: ReplicaId(1),
             to_replica: ReplicaId(2),
             term: Term(1),
@@ -315,9 +312,28 @@ mod tests {
             digest: 9,
             number: 0,
             chunk: None,
-        };
+        }
+    }
+
+    /// Both would write the same file.
+    #[test]
+    fn a_snapshot_is_never_made_and_received_at_once() {
+        let ((mut host, conn), shard) = (Host::with_peer(), ShardId(1));
+        let Node { cx, shards, .. } = &mut host.node;
+        shards.snapshots.due.push_back(shard);
+        shards.walk_snapshot(cx, host.now);
+        assert!(shards.snapshots.creating.is_some());
+        shards.on_first_chunk(cx, conn, &offer(shard), host.now);
+        let is_received = shards.snapshots.receiving.contains_key(&shard);
+        assert_ne!(shards.snapshots.creating.is_some(), is_received);
+    }
+
+    /// The sender waits for an answer, and the replica may be about to start.
+    #[test]
+    fn what_is_sent_to_a_replica_that_is_not_there_is_answered() {
+        let (mut host, conn) = Host::with_peer();
         let mut body = Vec::new();
-        packet.encode(&mut body);
+        offer(ShardId(7)).encode(&mut body);
         assert_eq!(host.sent.get(&conn), None);
         let Node { cx, shards, .. } = &mut host.node;
         shards.on_snapshot(cx, conn, PEER, &body, host.now).expect("the packet is valid");

@@ -4,8 +4,12 @@ use flotilla_shard::ShardId;
 
 use super::world_of_one_shard;
 use crate::clock::{MILLI, SECOND};
-use crate::faults::network::reset_link;
-use crate::scenarios::conversation::Conversation;
+use crate::families::family_with;
+use crate::family::LOCKS;
+use crate::faults::network::{reset_dialer, reset_link};
+use crate::features::Features;
+use crate::scenarios::conversation::{Conversation, key_in};
+use crate::scenarios::costs::quiet_world;
 use crate::wait::await_leader;
 
 #[test]
@@ -48,4 +52,23 @@ fn a_full_peer_stops_writes_only_until_its_link_closes() -> Result<(), String> {
     reset_link(&mut world.cluster, leader, full);
     world.run_for(20 * MILLI)?;
     writer.ask(world, &[&["SET", "a", "1"]]).map(drop)
+}
+
+#[test]
+fn a_blocked_client_is_woken_after_a_new_link_has_replaced_an_open_one() -> Result<(), String> {
+    let world = &mut quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 2)?;
+    // In one of the two rounds, the client's node is the one that has not dialled.
+    for (shard, other) in [(ShardId(1), ShardId(2)), (ShardId(2), ShardId(1))] {
+        let (leader, follower) = (await_leader(world, shard)?, await_leader(world, other)?);
+        let queue = key_in(world, shard, "queue");
+        let worker = Conversation::open(world, follower)?;
+        worker.send(world, &[&["BLPOP", &queue, "0"]]);
+        world.run_for(50 * MILLI)?;
+        reset_dialer(&mut world.cluster, leader, follower);
+        world.run_for(SECOND / 2)?;
+        Conversation::open(world, leader)?.ask(world, &[&["RPUSH", &queue, "job"]])?;
+        world.run_for(50 * MILLI)?;
+        assert_eq!(worker.received(world).len(), 1, "shard {shard}");
+    }
+    Ok(())
 }
