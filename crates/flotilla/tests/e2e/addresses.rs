@@ -107,7 +107,9 @@ fn blank_seeds_found_no_second_cluster_while_a_member_calls() {
 
 #[test]
 fn a_node_that_stops_transfers_its_leaderships_and_waits_while_it_is_needed() {
-    let mut cluster = Cluster::of_serve().start();
+    let mut cluster = Cluster::of_serve();
+    cluster.set_flag("--stop-wait", 60);
+    let mut cluster = cluster.start();
     let counter = Counter::start(cluster.port(3));
     cluster.flags = vec!["--stop-wait=60"];
     for place in 1..=2 {

@@ -48,7 +48,7 @@ fn the_scenarios_of_an_idle_cluster_pass() {
 #[test]
 fn borrowed_keys_expire_by_the_clusters_clock() -> Result<(), String> {
     const COPY: &str = "return redis.call('SET', KEYS[2], redis.call('GET', KEYS[1]), 'PX', 20000)";
-    let world = &mut quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 2)?;
+    let world = &mut world_of_two_shards()?;
     let source = key_in(world, ShardId(1), "source");
     let copy = key_in(world, ShardId(2), "copy");
     world.cluster.machines[0].clocks.set_wall(60_000);
@@ -66,7 +66,7 @@ fn borrowed_keys_expire_by_the_clusters_clock() -> Result<(), String> {
 /// the shard's clock.
 #[test]
 fn a_queue_of_orphaned_transactions_ends_after_one_timeout() -> Result<(), String> {
-    let world = &mut quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 2)?;
+    let world = &mut world_of_two_shards()?;
     let (secondary, primary) = (await_leader(world, ShardId(1))?, await_leader(world, ShardId(2))?);
     world.cluster.set_cut([(secondary, primary)]);
     for name in ["a", "b", "c"] {
@@ -133,6 +133,10 @@ fn world_with_joiners(joiners: usize) -> Result<World, String> {
 
 fn world_of_one_shard() -> Result<World, String> {
     quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 1)
+}
+
+fn world_of_two_shards() -> Result<World, String> {
+    quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 2)
 }
 
 /// All machines move, and the only seed moves again before the last machine has reached it.

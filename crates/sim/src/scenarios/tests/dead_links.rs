@@ -2,14 +2,10 @@
 
 use flotilla_shard::ShardId;
 
-use super::world_of_one_shard;
+use super::{world_of_one_shard, world_of_two_shards};
 use crate::clock::{MILLI, SECOND};
-use crate::families::family_with;
-use crate::family::LOCKS;
 use crate::faults::network::{reset_dialer, reset_link};
-use crate::features::Features;
 use crate::scenarios::conversation::{Conversation, key_in};
-use crate::scenarios::costs::quiet_world;
 use crate::wait::await_leader;
 
 #[test]
@@ -56,7 +52,7 @@ fn a_full_peer_stops_writes_only_until_its_link_closes() -> Result<(), String> {
 
 #[test]
 fn a_blocked_client_is_woken_after_a_new_link_has_replaced_an_open_one() -> Result<(), String> {
-    let world = &mut quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 2)?;
+    let world = &mut world_of_two_shards()?;
     // In one of the two rounds, the client's node is the one that has not dialled.
     for (shard, other) in [(ShardId(1), ShardId(2)), (ShardId(2), ShardId(1))] {
         let (leader, follower) = (await_leader(world, shard)?, await_leader(world, other)?);
