@@ -366,8 +366,10 @@ impl Composer {
         let declared = if hides { used & self.random().below(ALL_KEYS.into()) as u8 } else { used };
         let fails = self.random().chance(theme.foci.percent(Focus::Failures, 8));
         let needs_trial = self.uses(Feature::Kills, theme.foci.percent(Focus::Trials, 7));
+        // `LCS` of two long values takes more work than a long script leaves of the limit.
+        let compares_texts = steps.iter().any(|step| step.spec.name == "lcs");
         // Level 1 has no long scripts, and its estimate of their work exceeds its limit.
-        let may_be_long = Gate::ScriptBudgets.is_open(theme.level);
+        let may_be_long = Gate::ScriptBudgets.is_open(theme.level) && !compares_texts;
         let ending = match self.random().below(100) {
             99 if self.uses(Feature::Jobs, 50) && may_be_long => Ending::Long,
             0..30 if needs_trial && Gate::KillableScripts.is_open(theme.level) => Ending::Runaway,

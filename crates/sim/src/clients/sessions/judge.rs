@@ -275,7 +275,6 @@ impl<'a> Judge<'a> {
         let (items, has_kills) =
             (self.pending.call.items(), cluster.config.features.has(Feature::Kills));
         let long_scripts = items.iter().filter(|item| item.is_long()).count();
-        let compares_texts = || steps.iter().any(|step| step.spec.name == "lcs");
         let has_cause = match code(error) {
             "UNCERTAIN" => {
                 self.is_uncertain = true;
@@ -299,8 +298,6 @@ impl<'a> Judge<'a> {
             _ if has("leader has stopped or changed") => has_kills && long_scripts > 0,
             // The scripts of a transaction share the limit of their trial.
             _ if has(" instructions;") && long_scripts > 1 => has_kills,
-            // `LCS` of two long values takes more work than a long script leaves of that limit.
-            _ if has(" instructions;") && long_scripts == 1 && compares_texts() => has_kills,
             "MISCONF" => cluster.may_lack_disk(),
             "OOM" => {
                 self.marks.push(Mark::NoMemory);
