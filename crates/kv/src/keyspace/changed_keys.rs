@@ -126,8 +126,7 @@ impl Keyspace {
             return;
         };
         for (at, hash, _) in new {
-            let Some(table) = self.slots.get(at) else { continue };
-            for item in table.with_hash(&self.hasher, hash) {
+            for item in self.slots.with_hash(at, &self.hasher, hash) {
                 changed.push(item.key(), ChangeKind::Applied);
             }
         }

@@ -158,8 +158,7 @@ impl Keyspace {
             return;
         };
         for (at, hash, _) in due {
-            let Some(table) = self.slots.get(at) else { continue };
-            for item in table.with_hash(&self.hasher, hash) {
+            for item in self.slots.with_hash(at, &self.hasher, hash) {
                 dirty.on_change(at, item.key());
             }
         }

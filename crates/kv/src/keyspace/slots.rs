@@ -4,7 +4,9 @@ use std::fmt;
 
 use flotilla_shard::{SLOTS, Slot};
 
+use super::item::ItemView;
 use super::slot_table::SlotTable;
+use crate::hashing::KeyHasher;
 use crate::scope::SlotSet;
 
 /// Number of slots in a page.
@@ -102,6 +104,16 @@ impl Slots {
         let slot = usize::from(at.slot().0);
         let page = self.pages(at.database())?.get(slot / PAGE_SLOTS)?.as_ref()?;
         Some(&page[slot % PAGE_SLOTS])
+    }
+
+    /// The items of a table whose keys have this hash.
+    pub(super) fn with_hash<'a>(
+        &'a self,
+        at: TableId,
+        hasher: &'a KeyHasher,
+        hash: u64,
+    ) -> impl Iterator<Item = ItemView<'a>> {
+        self.get(at).into_iter().flat_map(move |table| table.with_hash(hasher, hash))
     }
 
     /// A table; its page is created if needed.

@@ -254,8 +254,7 @@ impl Keyspace {
 
     /// Whether a watched key has expired but was not purged yet.
     fn has_expired(&self, &(at, hash): &Watched, now_ms: u64) -> bool {
-        let of_hash = self.slots.get(at).map(|table| table.with_hash(&self.hasher, hash));
-        of_hash.into_iter().flatten().any(|item| item.is_expired(now_ms))
+        self.slots.with_hash(at, &self.hasher, hash).any(|item| item.is_expired(now_ms))
     }
 
     /// The watches, if there are any.
