@@ -456,6 +456,18 @@ fn an_older_boot_of_a_node_is_refused_with_what_it_must_exceed() {
     assert_eq!(read_line(&machine, "GET foo", 0), "$3 new");
 }
 
+/// The fence of a node that has left is an empty batch of the highest incarnation.
+#[test]
+fn a_late_write_of_a_node_that_has_left_does_not_run_again() {
+    let mut machine = Machine::new(11, &[(Slot(0), Slot(16383))]);
+    let incr: &[&[u8]] = &[b"INCR", b"counter"];
+    let write = chunk_of(&head(1, 1, 0), &[(1, incr)]);
+    let fence = chunk_of(&head(u64::MAX, 1, 0), &[]);
+    let entry = entry_of(1, &[write.clone(), fence, write]);
+    machine.apply(1, &entry, &mut Answers::default()).expect("no checkpoint");
+    assert_eq!(read_line(&machine, "GET counter", 0), "$1 1");
+}
+
 #[test]
 fn a_key_expires_by_stamps_alone() {
     let mut single = Single::new();
@@ -476,6 +488,18 @@ fn a_key_expires_by_stamps_alone() {
     single.tick(1_100);
     assert_eq!(single.read("GET k"), "_");
     assert_eq!((single.machine.key_count(), single.machine.next_expiry_ms()), (0, None));
+}
+
+/// A snapshot reuses the parts of unchanged slots, and such a part would still have the key.
+#[test]
+fn the_purge_of_an_expired_key_changes_its_slot() {
+    let mut single = Single::new();
+    single.line("SET k v PX 100");
+    let index = single.machine.applied_index();
+    single.tick(1_099);
+    assert!(single.machine.unchanged_since(index).contains(slot_of(b"k")));
+    single.tick(1_100);
+    assert!(!single.machine.unchanged_since(index).contains(slot_of(b"k")));
 }
 
 #[test]

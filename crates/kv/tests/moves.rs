@@ -229,6 +229,44 @@ fn keys_keep_their_databases_and_times_of_day() {
 }
 
 #[test]
+fn the_sender_keeps_a_key_that_shares_its_slot_with_a_moved_key() {
+    assert_eq!(slot_of(b"stays:4019"), slot_of(b"m:a"));
+    let mut scene = Scene::new();
+    scene.from.run("SET m:a 1");
+    scene.from.run("SET stays:4019 2");
+    scene.begin();
+    scene.switch();
+    assert_eq!(scene.to.run("GET m:a"), "$1\r\n1\r\n");
+    assert_eq!(scene.from.run("GET stays:4019"), "$1\r\n2\r\n");
+}
+
+#[test]
+fn the_receiver_keeps_its_copy_through_a_restart() {
+    let mut scene = Scene::new();
+    scene.from.run("SET m:a 1");
+    scene.begin();
+    assert!(scene.copy_page());
+    scene.to.restart();
+    scene.switch();
+    assert_eq!(scene.to.run("GET m:a"), "$1\r\n1\r\n");
+}
+
+#[test]
+fn a_feed_of_the_receiver_gets_the_first_write_to_a_moved_key() {
+    let mut scene = Scene::new();
+    scene.from.run("SET m:a 1");
+    assert_eq!(scene.to.run("FLOTILLA feed_open id 9999"), OK);
+    scene.begin();
+    scene.switch();
+    assert_eq!(scene.to.run("SET m:a rewritten"), OK);
+    let read = args("FLOTILLA feed_effects id 0 0 9999");
+    let mut page = Vec::new();
+    scene.to.machine.read(read.as_args(), WHOLE_SHARD, scene.to.generation, 0, &mut page);
+    let effects = page.escape_ascii().to_string();
+    assert!(effects.contains("rewritten"), "{effects}");
+}
+
+#[test]
 fn an_expired_key_stays_expired_under_a_clock_that_is_behind() {
     let mut scene = Scene::new();
     // More keys expire than the next entries purge.

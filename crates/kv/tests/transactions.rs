@@ -348,6 +348,30 @@ fn the_check_of_a_watch_waits_for_a_transaction_that_holds_the_key() {
 }
 
 #[test]
+fn a_flush_breaks_the_watch_of_a_key_that_it_removes() {
+    for flush in ["FLUSHDB", "FLUSHALL"] {
+        let mut shard = Shard::new();
+        shard.apply(1, &["SET a 1"]);
+        assert_eq!(shard.replies(2, &["FLOTILLA WATCH 2 1 5 a"]), ["+OK "]);
+        shard.apply(1, &[flush]);
+        assert_eq!(shard.replies(2, &["FLOTILLA UNTOUCHED 2 1 5/1"]), ["_ "], "{flush}");
+    }
+}
+
+#[test]
+fn a_resend_of_an_aborted_transaction_runs_no_command() {
+    let mut shard = Shard::new();
+    shard.apply(2, &["FLOTILLA WATCH 2 1 5 a"]);
+    shard.apply(1, &["SET a 1"]);
+    let seq = shard.seq;
+    for _ in 0..2 {
+        shard.seq = seq;
+        assert_eq!(shard.replies(2, &["FLOTILLA UNTOUCHED 2 1 5/1", "INCR a"]), ["_ ", "_ "]);
+    }
+    assert_eq!(shard.replies(1, &["GET a"]), ["$1 1 "]);
+}
+
+#[test]
 fn an_eviction_spares_a_key_that_was_locked_or_rewritten_since_its_choice() {
     let policy = Policy::parse(b"allkeys-random").expect("it is a policy");
     let settings = CacheSettings { policy, ..CacheSettings::default() };

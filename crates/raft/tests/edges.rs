@@ -272,6 +272,19 @@ fn what_waits_behind_a_hole_is_handed_out_with_it() {
     assert!(filled.contains(&Effect::Apply { entries: entries(2, &[1, 1]) }));
 }
 
+#[test]
+fn a_leader_appends_its_no_op_once_its_holes_are_filled() {
+    let mut leader = Alone::with(&[1, 1, 1], 1, &[2], Config::new(id(1), 1));
+    // The first deadlines are those of the repair requests.
+    while leader.raft.status().role == RoleName::Follower {
+        leader.wake();
+    }
+    let term = leader.lead();
+    assert_eq!(leader.raft.last_index(), Index(3));
+    leader.hear(2, term, Body::FetchedEntries { entries: entries(2, &[1]), missing: vec![] });
+    assert_eq!(leader.raft.last_index(), Index(4));
+}
+
 /// Entries found damaged while the replica runs are rewritten if memory still has them. Entries
 /// that the host supplies are not rewritten.
 #[test]

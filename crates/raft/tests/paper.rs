@@ -159,6 +159,14 @@ fn a_follower_commits_only_what_it_knows_to_agree() {
     assert_eq!(follower.raft.commit_index(), Index(2));
 }
 
+/// The rest of the follower's log may differ from the leader's, so no quorum may count that rest.
+#[test]
+fn a_follower_acknowledges_only_the_entries_that_its_leader_has_matched() {
+    let mut follower = Alone::new(&[1, 1, 1], 2);
+    let effects = follower.hear(2, 2, append((1, 1), 0, Vec::new()));
+    assert_eq!(sent(&effects), [(2, matched(1))]);
+}
+
 /// An append that no leader would send is ignored as a whole.
 #[test]
 fn malformed_appends_change_nothing() {

@@ -196,3 +196,30 @@ fn of_two_frames_in_flight_any_subset_of_sectors_is_a_prefix() {
     }
     assert!(tried.cut > 500 && tried.kept > 40, "{tried:?}");
 }
+
+#[test]
+fn a_frame_that_overtakes_a_lost_frame_is_cut_without_damage() {
+    let mut lane = Lane::new(small());
+    let _lost = lane.log.append(None, &[write(1, 1, 1, 1)]);
+    let overtaking = lane.log.append(None, &[write(1, 1, 2, 2)]);
+    begin(&mut lane.disk, &overtaking);
+    let (_, found) = Log::recover(&mut lane.disk, small(), 8).expect("nothing is wrong");
+    assert_eq!(found.report.damage, []);
+    assert_eq!(Twin::of(&found), Twin::default());
+}
+
+/// The process dies before its sync, so recovery reads the frame from the page cache.
+#[test]
+fn a_recovered_frame_survives_a_later_power_loss() {
+    for seed in 0..8 {
+        let mut lane = Lane::new(small());
+        let writes = [write(1, 1, 1, 1)];
+        let frame = lane.log.append(None, &writes);
+        lane.twin.apply(None, &writes);
+        begin(&mut lane.disk, &frame);
+        let mut lane = lane.reopen();
+        lane.disk.crash(seed);
+        let (_, found) = Log::recover(&mut lane.disk, small(), 9).expect("nothing is wrong");
+        assert_eq!(Twin::of(&found), lane.twin, "seed {seed}");
+    }
+}

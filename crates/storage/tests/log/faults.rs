@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use flotilla_raft::Index;
 use flotilla_shard::ShardId;
 use flotilla_storage::{
-    BLOCK, Chore, Disk, DiskError, FrameWrite, Log, MemoryDisk, Options, ReadFilter, RecoverError,
-    RecoveredLane, Recovery,
+    BLOCK, Chore, Disk, DiskError, FailingDisk, FrameWrite, Log, MemoryDisk, Options, ReadFilter,
+    RecoverError, RecoveredLane, Recovery,
 };
 
 use crate::support::{Lane, Random, Twin, begin, compare, files, meta, small, write};
@@ -422,6 +422,22 @@ fn a_recovery_without_room_refuses_and_changes_nothing() {
     lane.disk.set_capacity(None);
     let found = recover(&mut lane.disk).expect("there is room");
     assert_eq!(Twin::of(&found), lane.twin);
+}
+
+#[test]
+fn a_start_fails_if_any_write_or_sync_of_its_new_segment_fails() {
+    let lane = run(2, |_, _| {});
+    for successes in 0.. {
+        let mut disk = lane.disk.clone();
+        let (recovery, _) = Recovery::read(&mut disk, tiny(), 5).expect("all is there");
+        let mut left = Some(successes);
+        let mut failing = FailingDisk::new(&mut disk, &mut left);
+        let started = recovery.begin(&mut failing);
+        assert_eq!(started.is_err(), failing.has_failed(), "after {successes} changes");
+        if started.is_ok() {
+            break;
+        }
+    }
 }
 
 #[test]
