@@ -346,4 +346,17 @@ mod tests {
         assert!(host.node.level() == 0 && !forms.contains(&2));
         assert!(!state.contains("level"), "a downgrade is still possible: {state}");
     }
+
+    #[test]
+    fn an_older_map_does_not_replace_a_newer_one() {
+        let Host { mut node, now, .. } = Host::knowing(0).restart_knowing(1);
+        let older = node.cx.cluster_map.clone().expect("the cluster is founded");
+        let newer = older.raised();
+        for map in [newer.clone(), older] {
+            let update = MapUpdate { version: map.version, map: Some(map), ..MapUpdate::default() };
+            node.cluster.on_map_update(&mut node.cx, PEER, update, now);
+        }
+        assert_eq!(node.level(), 1);
+        assert_eq!(node.cluster.founding.cluster_map(), Some(newer));
+    }
 }

@@ -429,7 +429,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::testing::Host;
+    use crate::testing::{Host, PEER};
 
     /// Ignoring the second id would cost a restart for each replica, seconds apart.
     #[test]
@@ -473,5 +473,36 @@ mod tests {
         assert!(!is_repeated(3, 0) && !is_repeated(3, 1_000), "both came at once");
         assert!(is_repeated(3, REQUEST_EVERY));
         assert!(!is_repeated(4, REQUEST_EVERY), "a new term starts over");
+    }
+
+    /// The assignment may come from a leader with an outdated map.
+    #[test]
+    fn an_assignment_creates_a_replica_only_where_the_map_places_it() {
+        let mut host = Host::with_shards(1, None, BTreeMap::new());
+        let crate::Node { cx, shards, cluster, .. } = &mut host.node;
+        let shard = ShardId(1);
+        cluster.founding.set_replica(shard, None);
+        shards.replicas.remove(shard);
+        let replica = later_id(Term(3), 1, cx.me).expect("these numbers are small");
+        for (voter, expected) in [(PEER, None), (cx.me, Some(replica))] {
+            cx.members.shards[1].voters = vec![voter];
+            let assignment = ReplicaAssignment { shard, replica };
+            cluster.on_replica_assignment(cx, shards, assignment, host.now);
+            assert_eq!(shards.replicas.get(shard).map(|it| it.id), expected);
+        }
+    }
+
+    /// The report of a removal may arrive after the shard has returned to this node.
+    #[test]
+    fn a_removal_deletes_only_the_replica_that_it_names() {
+        let mut host = Host::with_shards(1, None, BTreeMap::new());
+        let crate::Node { cx, shards, cluster, .. } = &mut host.node;
+        let shard = ShardId(1);
+        let living = cluster.founding.living(shard).expect("the shard is founded");
+        let other = later_id(Term(3), 1, cx.me).expect("these numbers are small");
+        for (removed, expected) in [(other, Some(living)), (living, None)] {
+            cluster.delete_replica(cx, shards, (shard, removed));
+            assert_eq!(shards.replicas.get(shard).map(|it| it.id), expected);
+        }
     }
 }

@@ -301,3 +301,35 @@ impl Founding {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::testing::{Host, PEER};
+    use crate::transport::codec::Purpose;
+
+    /// Whether a peer's report of this position renews a disk that began boot 2 with 10 frames.
+    fn is_renewed_by(incarnation: u64, durable_through: u64) -> bool {
+        let mut host = Host::start(None, BTreeMap::new()).restart();
+        let crate::Node { cx, shards, cluster, .. } = &mut host.node;
+        cx.recovered_through = 10;
+        let (number, storage_id) = cluster.founding.own_disk();
+        let nonce = cx.origin.nonce + 1;
+        let seen = Some(DiskPosition { incarnation, nonce, durable_through, earlier: 0 });
+        let known = Some(KnownDisk { number, storage_id, alive: false, needed: false, seen });
+        let own = cluster.hello(cx, (cx.me, Purpose::Main), host.now);
+        let hello = Hello { from: PEER, known, ..own };
+        cluster.check_own_disk(cx, shards, &hello, host.now).expect("the link stays open");
+        cluster.founding.is_renewing()
+    }
+
+    #[test]
+    fn a_disk_behind_its_observed_position_is_renewed() {
+        assert!(!is_renewed_by(1, 10), "the disk has all frames of its last boot");
+        assert!(is_renewed_by(1, 11), "the disk lacks a frame");
+        assert!(is_renewed_by(2, 0), "another boot had this number");
+        assert!(is_renewed_by(3, 0), "the peer has seen a later boot");
+    }
+}

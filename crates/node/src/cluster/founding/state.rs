@@ -316,7 +316,11 @@ struct Version {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_raft::Recovered;
+    use flotilla_shard::{FEATURE_LEVEL, META};
+
     use super::*;
+    use crate::testing::first_boot;
 
     fn founded() -> NodeState {
         let addresses = ["127.0.0.1:5001".to_string(), "127.0.0.1:5002".to_string()];
@@ -404,5 +408,19 @@ mod tests {
         let later = br#"{"format":9,"least_level":4,"shards":[]}"#;
         let error = NodeState::decode(later, 3).expect_err("refused").to_string();
         assert!(error.contains("at feature level 4 and this program knows 3"), "{error}");
+    }
+
+    #[test]
+    fn a_replica_that_may_have_lost_a_promise_is_dead_at_boot() {
+        let live_shards = |boot: Boot| -> Vec<ShardId> {
+            let mut state = founded();
+            state.mark_lost_replicas(&boot);
+            state.live_replicas().into_iter().map(|(shard, _)| shard).collect()
+        };
+        let only = |shard| BTreeMap::from([(shard, Recovered::default())]);
+        let intact = || Boot { shards: only(META), ..first_boot(1, FEATURE_LEVEL) };
+        assert_eq!(live_shards(intact()), [META, ShardId(1)]);
+        assert_eq!(live_shards(Boot { lost: only(ShardId(1)), ..intact() }), [META]);
+        assert_eq!(live_shards(Boot { incomplete: true, ..intact() }), [META]);
     }
 }
