@@ -6,7 +6,7 @@ use flotilla_shard::META;
 
 use super::Freshness;
 use crate::event::{ConnId, Event};
-use crate::testing::Host;
+use crate::testing::{Host, PEER};
 
 const ANN: ConnId = ConnId(2);
 const BOB: ConnId = ConnId(3);
@@ -129,6 +129,25 @@ fn a_node_that_catches_up_does_not_claim_that_a_waiting_command_lacks_a_right() 
     host.wait(10_000);
     let reply = host.take_answer_of(ANN);
     assert!(reply.starts_with("-UNAVAILABLE "), "{reply}");
+}
+
+/// Lets a peer report the same version of the documents as this node, and ask for a grant.
+fn hear_from_current_peer(host: &mut Host) {
+    let documents = &mut host.node.clients.documents;
+    let message = documents.lease.message(Some(host.now.time));
+    documents.on_message(&mut host.node.cx, PEER, message, host.now.time);
+    host.wait(10_000);
+}
+
+#[test]
+fn a_change_is_acknowledged_only_once_a_peer_with_a_grant_has_applied_it() {
+    let mut host = with_ann();
+    hear_from_current_peer(&mut host);
+    host.ask_as(BOB, "ACL SETUSER ann -get");
+    host.wait(100_000);
+    assert_eq!(host.take_answer_of(BOB), "", "the peer still lets ann read");
+    hear_from_current_peer(&mut host);
+    assert_eq!(host.take_answer_of(BOB), "+OK\r\n");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use flotilla_shard::{ShardId, slot_of};
 
-use crate::event::{ConnId, Event};
+use crate::event::{ConnId, Event, Output};
 use crate::testing::{CLIENT, Host};
 
 fn host() -> Host {
@@ -122,6 +122,34 @@ fn changed_values_return_with_their_expiry_and_the_home_keeps_none() {
     assert_eq!(ask(&mut host, &format!("RENAME {to} {from}\nTTL {from}\nDBSIZE")), "+OK :100 :1");
     assert_eq!(ask(&mut host, &format!("RENAME {from} {to}\nTTL {to}\nDBSIZE")), "+OK :100 :1");
     assert!(host.node.clients.coordinator.is_idle());
+}
+
+/// Sends a line, and cuts the power as the reply leaves. The write of that turn is lost.
+fn restart_at_reply(mut host: Host, line: &str) -> Host {
+    let line = format!("{line}\n");
+    host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: line.as_bytes() });
+    for _ in 0..100 {
+        let mut outputs = Vec::new();
+        let write = host.node.end_turn(host.now, &mut outputs);
+        if outputs.iter().any(|it| matches!(it, Output::Send { conn: CLIENT, .. })) {
+            return host.restart();
+        }
+        host.carry_out_all(outputs, write);
+    }
+    panic!("no reply to {line}");
+}
+
+#[test]
+fn a_home_that_recovers_a_committed_call_delivers_the_changed_values() {
+    let mut host = Host::start(None, BTreeMap::new());
+    // The large value makes shard 1 the home, and recovery visits that shard before the lender.
+    let own = key(&host, "own", 1);
+    let lent = key(&host, "lent", 2);
+    host.ask_args(&["SET", &own, &"x".repeat(20_000)]);
+    assert_eq!(host.take_answer(), "+OK\r\n");
+    let mut host = restart_at_reply(host, &format!("COPY {own} {lent}"));
+    host.wait(300_000);
+    assert_eq!(ask(&mut host, &format!("STRLEN {lent}")), ":20000");
 }
 
 #[test]

@@ -82,6 +82,17 @@ fn a_flush_sends_the_null_invalidation() {
 }
 
 #[test]
+fn a_broken_link_sends_the_null_invalidation_although_the_leader_stays() {
+    let mut host = tracking("");
+    assert_eq!(ask(&mut host, "GET k"), "_\r\n");
+    // This node stands for a remote leader whose link is back before the next pass.
+    let leader = host.node.cx.me;
+    host.node.clients.tracking.on_peer_lost(leader);
+    host.wait(10_000);
+    assert_eq!(host.take_answer(), ">2\r\n$10\r\ninvalidate\r\n_\r\n");
+}
+
+#[test]
 fn a_broadcast_covers_its_prefixes_only() {
     let mut host = tracking(" BCAST PREFIX user:");
     assert_eq!(after(&mut host, "SET order:1 x"), "");
