@@ -5,7 +5,13 @@ use std::cell::RefCell;
 
 use flotilla_kv::rare::{Branch, Limit, simulate};
 
+use crate::clock::{Micros, SECOND};
 use crate::random::Random;
+
+/// Forced recovery can abort every attempt of a call, so each such period ends with a pause. The
+/// request timeout of a run without faults covers a whole pause.
+const RECOVERY_PERIOD: Micros = 2 * SECOND;
+const RECOVERY_PAUSE: Micros = SECOND / 2;
 
 /// The number of times that each branch was taken, with or without force.
 pub(crate) type Taken = [u64; Branch::ALL.len()];
@@ -25,6 +31,8 @@ struct State {
     random: Random,
     taken: Taken,
     is_triggered: bool,
+    /// The time since the run began.
+    age: Micros,
 }
 
 thread_local! {
@@ -91,9 +99,14 @@ impl Forcing {
     /// Applies the points to all nodes of this thread, in place of those of the last run.
     pub(crate) fn begin(&self, seed: u64) {
         let (forcing, random) = (self.clone(), Random::new(seed ^ 0xf0ce << 40));
-        STATE.set(Some(State { forcing, random, taken: [0; _], is_triggered: false }));
+        STATE.set(Some(State { forcing, random, taken: [0; _], is_triggered: false, age: 0 }));
         simulate(Some(choose), &self.limits);
     }
+}
+
+/// Sets the time since the run began.
+pub(crate) fn set_age(age: Micros) {
+    with_state(|state| state.age = age);
 }
 
 /// Forces no more branches, so that all work ends.
@@ -111,9 +124,11 @@ pub(crate) fn taken() -> Taken {
 }
 
 fn choose(branch: Branch, is_due: bool) -> bool {
-    with_state(|State { forcing, random, taken, is_triggered }| {
+    with_state(|State { forcing, random, taken, is_triggered, age }| {
+        let is_paused = branch == Branch::OrphanRecovered
+            && *age % RECOVERY_PERIOD >= RECOVERY_PERIOD - RECOVERY_PAUSE;
         let mut forced = forcing.branches.iter().filter(|it| it.0 == branch);
-        let is_taken = is_due || forced.any(|it| random.below(1_000) < it.1);
+        let is_taken = is_due || (!is_paused && forced.any(|it| random.below(1_000) < it.1));
         *is_triggered |= forcing.triggers.contains(&branch);
         taken[branch as usize] += u64::from(is_taken);
         is_taken
@@ -122,4 +137,21 @@ fn choose(branch: Branch, is_due: bool) -> bool {
 
 fn with_state<T>(work: impl FnOnce(&mut State) -> T) -> T {
     STATE.with_borrow_mut(|state| work(state.as_mut().expect("a run has begun")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forced_recovery_pauses_and_a_due_one_does_not() {
+        let branches = vec![(Branch::OrphanRecovered, 1_000), (Branch::LockRefused, 1_000)];
+        Forcing { branches, ..Forcing::default() }.begin(1);
+        set_age(RECOVERY_PERIOD - 1);
+        assert!(!Branch::OrphanRecovered.is_forced());
+        assert!(Branch::OrphanRecovered.or(true));
+        assert!(Branch::LockRefused.is_forced());
+        set_age(RECOVERY_PERIOD);
+        assert!(Branch::OrphanRecovered.is_forced());
+    }
 }

@@ -154,6 +154,7 @@ impl Cluster {
         }
         let (at, event) = self.queue.pop_until(until)?;
         self.now = at;
+        crate::forcing::set_age(at - BEGIN);
         self.trace.mix(at);
         self.counters.events += 1;
         Some(event)
