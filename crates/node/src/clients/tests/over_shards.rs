@@ -153,6 +153,29 @@ fn a_home_that_recovers_a_committed_call_delivers_the_changed_values() {
 }
 
 #[test]
+fn an_exclusive_call_does_not_wait_for_a_woken_client_behind_its_lock() {
+    let [worker, pusher] = [ConnId(2), ConnId(3)];
+    // In one of these turns, the push shares its entry with the call's lock.
+    for turns in 0..8 {
+        let mut host = host();
+        host.ask_as(worker, "BLPOP jobs 0");
+        host.ask_as(pusher, "PING");
+        host.wait(30_000);
+        let call = b"EVAL \"redis.call('DBSIZE') return 7\" 0\n";
+        host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: call });
+        for _ in 0..turns {
+            let mut outputs = Vec::new();
+            let write = host.node.end_turn(host.now, &mut outputs);
+            host.carry_out_all(outputs, write);
+        }
+        host.tell(Event::Received { conn: pusher, bytes: b"RPUSH jobs one\n" });
+        host.wait(30_000);
+        assert_eq!(host.take_answer(), ":7\r\n", "after {turns} turns");
+        assert!(host.take_answer_of(worker).ends_with("one\r\n"), "after {turns} turns");
+    }
+}
+
+#[test]
 fn workers_whose_script_finds_its_second_key_get_no_error() {
     let mut host = host();
     let queue = key(&host, "queue", 2);

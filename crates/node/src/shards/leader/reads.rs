@@ -66,6 +66,12 @@ pub(crate) struct LeaderRead {
 }
 
 impl LeaderRead {
+    /// Whether an exclusive call or a move has sent the read. Both read under their own locks.
+    fn is_of_lock_holder(&self) -> bool {
+        self.slot == WHOLE_SHARD
+            && entry_of(self.args.as_args()).is_some_and(|spec| spec.role == Role::Transfer)
+    }
+
     fn replied<'a>(&'a self, table: &'a Machine, clock_ms: u64, bytes: &'a [u8]) -> Step<'a> {
         Step::Replied(Reply {
             read: ReadId::Queued(self.origin, self.id),
@@ -327,7 +333,11 @@ impl LeaderState {
                 return;
             }
             if self.wakeups.reservations.delays(machine, &group.reads, &mut group.wait) {
-                return;
+                if !self.has_lock_holders(applied) {
+                    return;
+                }
+                self.put_lock_holders_first(applied);
+                continue;
             }
             if let Some(probe) = probe::installed() {
                 group.show_index(probe, shard);
@@ -406,6 +416,25 @@ impl LeaderState {
         }
     }
 
+    /// Whether a read of a lock holder has reached its index.
+    fn has_lock_holders(&self, applied: Index) -> bool {
+        let groups = self.ready.iter().take_while(|group| group.index <= applied);
+        groups.flat_map(|group| &group.reads).any(LeaderRead::is_of_lock_holder)
+    }
+
+    /// Lets these reads overtake the reads that wait for a woken client. That client's attempt may
+    /// wait for their lock, so all three would stand still until the reservation's timeout.
+    #[cold]
+    fn put_lock_holders_first(&mut self, applied: Index) {
+        let mut reads = Vec::new();
+        for group in self.ready.iter_mut().take_while(|group| group.index <= applied) {
+            reads.extend(group.reads.extract_if(.., |read| read.is_of_lock_holder()));
+        }
+        self.ready.retain(|group| !group.reads.is_empty());
+        let group = ReadGroup::new(reads, applied, applied);
+        self.ready.push_front(ReadGroup { wait: ReadWait::OVER, ..group });
+    }
+
     /// Makes the reads ready that no longer wait for locks, in the order of their connections.
     #[cold]
     fn resume_unlocked(&mut self, machine: &Machine, applied: Index) {
@@ -424,7 +453,9 @@ impl LeaderState {
 
     /// Whether reads can be served now.
     pub(crate) fn has_servable(&self, applied: Index) -> bool {
-        let is_free = |group: &ReadGroup| !self.wakeups.reservations.holds(group.wait);
+        let is_free = |group: &ReadGroup| {
+            !self.wakeups.reservations.holds(group.wait) || self.has_lock_holders(applied)
+        };
         let is_ready = self.ready.front().is_some_and(|it| it.index <= applied && is_free(it));
         (is_ready || self.locked.needs_check(applied)) && self.heavy_reads.is_none()
     }

@@ -5,7 +5,8 @@
 //!
 //! 1. Until the attempt arrives, the leader proposes nothing if a staged command may use the keys.
 //! 2. The attempts then go first in their entry, in the order in which their clients blocked.
-//! 3. A read that may use these keys waits until the attempt is applied.
+//! 3. A read that may use these keys waits until the attempt is applied. The reads of an exclusive
+//!    call or a move of keys don't wait, since the attempt may wait for their lock.
 //!
 //! A move to a key of another shard is a transaction, and its reservation only delays reads.
 //!
@@ -84,6 +85,11 @@ pub(super) struct ReadWait {
     /// Whether one of those may cause further reservations.
     is_chained: bool,
     rounds: u8,
+}
+
+impl ReadWait {
+    /// Reads that wait for no further reservation.
+    pub(super) const OVER: Self = Self { through: 0, is_chained: false, rounds: CHAIN_MAX };
 }
 
 impl Reservations {
