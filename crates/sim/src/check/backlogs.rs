@@ -70,7 +70,10 @@ impl BacklogCheck {
         let index = table.applied_index();
         let effects = read_from(table, index)?;
         self.effects.extend(hashes_of(&effects)?);
-        if let Some(replayed) = &mut self.replayed {
+        // One entry may end a backlog, and begin another one for a new reader.
+        let has_begun_anew = table.backlog_opened_at() == Some(index)
+            && read_from(table, 0).is_ok_and(|all| all == effects);
+        if !has_begun_anew && let Some(replayed) = &mut self.replayed {
             return replayed.follow(table, &effects);
         }
         self.starts.push(index);
