@@ -175,8 +175,9 @@ pub(super) fn assign_an_id_when_deposed(world: &mut World) -> Result<(), String>
     let target =
         (0..world.cluster.machines.len()).find(is_target).ok_or("all nodes have a replica")?;
     let others = world.cluster.all_but(target);
-    world.cluster.set_cut(others.iter().map(|at| (target, *at)));
+    // A new planner grants late, and would give no replica to a node that is silent by then.
     operate(world, &Request::Set(Setting::Replicas(5)))?;
+    world.cluster.set_cut(others.iter().map(|at| (target, *at)));
     let node = world.cluster.id_of(target);
     await_step(world, "leader and target have the goal", |it| {
         [leader, target].iter().all(|at| it.members_of(*at).is_some_and(|it| it.wants(shard, node)))
