@@ -167,7 +167,7 @@ pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
     for (number, (seed, reason)) in sum.failures.iter().enumerate() {
         println!("\nseed {seed} has failed: {reason}");
         if number < SHRUNK_MAX && *seed < SEEDS * 2 {
-            write_shrunk(options, *seed)?;
+            write_shrunk(&program, options, *seed)?;
         }
         wrong.push(format!("seed {seed}"));
     }
@@ -377,16 +377,12 @@ fn report(sum: &Sum) {
     println!("marks never reached: {unreached:?}");
 }
 
-/// Shrinks a failed run, and writes the smallest script that fails in the same way.
-fn write_shrunk(options: &Options, seed: u64) -> anyhow::Result<()> {
-    let Some((script, failure)) = shrink(options.kind.script(seed), SHRINK_RUNS) else {
-        println!("  it does not fail again, which is a defect of the simulator");
-        return Ok(());
-    };
-    let place = directory()?.join(format!("seed-{seed}.script"));
-    fs::write(&place, script.to_string())?;
-    println!("  shrunk: {} faults: {}", script.plan.map_or(0, |plan| plan.len()), failure.reason);
-    println!("  replay:  cargo xtask sim-one {}", place.display());
+/// Has the optimized `program` shrink a failed run, which takes a debug build many minutes.
+fn write_shrunk(program: &Path, options: &Options, seed: u64) -> anyhow::Result<()> {
+    let mut command = Command::new(program);
+    command.args(["sim-one", &seed.to_string(), "--shrink"]).args(options.kind.arguments());
+    // The shrunk run fails too, so its exit status says nothing.
+    command.status().with_context(|| format!("can't run {}", program.display()))?;
     Ok(())
 }
 
@@ -408,7 +404,9 @@ pub(crate) fn run_one(options: &OneOptions) -> anyhow::Result<()> {
     if options.shrink {
         let (smaller, _) = shrink(script, SHRINK_RUNS).context("it does not fail")?;
         script = smaller;
-        println!("{script}");
+        let place = directory()?.join(format!("seed-{}.script", script.seed));
+        fs::write(&place, script.to_string())?;
+        println!("{script}\nreplay: cargo xtask sim-one {}", place.display());
     }
     let (trace, outcome) = trace_of(&script);
     let place = directory()?.join(format!("seed-{}.trace", script.seed));
