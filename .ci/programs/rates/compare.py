@@ -62,7 +62,7 @@ def main() -> None:
     """Prints a row of a Markdown table for each program."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("systems", nargs=2, help="the URLs of a system's nodes, between commas")
-    parser.add_argument("--seconds", type=float, default=2)
+    parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--learn", type=float, default=0, help="seconds for finding groups of keys")
     flags = parser.parse_args()

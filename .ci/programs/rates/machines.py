@@ -182,7 +182,7 @@ def main() -> None:
     parser.add_argument("program", help="the binary of Flotilla")
     parser.add_argument("--peer", default="valkey-server", help="the server to compare with")
     parser.add_argument("--machines", type=int, nargs="+", default=[3, 4, 6, 12])
-    parser.add_argument("--seconds", type=float, default=2)
+    parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--plot", type=Path, default="docs/machines.svg")
     flags = parser.parse_args()

@@ -15,10 +15,11 @@ import compare
 from redis import Redis
 
 VALUE = "0123456789abcdef" * 4
+JOB_SECONDS = 3
 # The command and the count of a run of `redis-benchmark`.
 ROWS = {
-    "SET, pipeline depth 16": (f"SET key:__rand_int__ {VALUE}", 600_000),
-    "XADD, pipeline depth 16": (f"XADD events MAXLEN ~ 10000 * field {VALUE}", 300_000),
+    "SET, pipeline depth 16": (f"SET key:__rand_int__ {VALUE}", 1_000_000),
+    "XADD, pipeline depth 16": (f"XADD events MAXLEN ~ 10000 * field {VALUE}", 400_000),
     "BullMQ": ("", 0),
 }
 
@@ -41,7 +42,7 @@ def archiver(program: str, url: str) -> Iterator[None]:
 def cpu_each(urls: list[str], command: str, count: int) -> float:
     """Returns the CPU seconds of all nodes for one operation or job."""
     if not command:
-        return compare.measure(compare.PROGRAMS["BullMQ"], urls, 2, sum)[1]
+        return compare.measure(compare.PROGRAMS["BullMQ"], urls, JOB_SECONDS, sum)[1]
     Redis.from_url(urls[0]).flushall()
     before = sum(map(compare.cpu_seconds, urls))
     load = f"redis-benchmark -q -u {urls[0]} -P 16 -r 100000 -n {count} {command}"

@@ -94,7 +94,7 @@ def main() -> None:
     parser.add_argument("--peer", default="valkey-server", help="the server to compare with")
     parser.add_argument("--threads", type=int, default=4)
     parser.add_argument("--connections", type=int, default=200)
-    parser.add_argument("--seconds", type=float, default=2)
+    parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--rounds", type=int, default=3)
     flags = parser.parse_args()
     systems = {"Flotilla": f"{flags.program} redis-server", "peer": flags.peer}

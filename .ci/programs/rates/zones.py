@@ -191,7 +191,7 @@ def main() -> None:
     parser.add_argument("--peer", default="valkey-server", help="the server to compare with")
     parser.add_argument("--rows", default="", help="a regular expression for the rows' names")
     parser.add_argument("--rtt-ms", type=float, default=1)
-    parser.add_argument("--seconds", type=float, default=1)
+    parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--shards", type=int, default=1)
     parser.add_argument("--plot", type=Path, help="where to draw the rows of one client")
