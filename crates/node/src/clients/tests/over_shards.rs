@@ -154,24 +154,18 @@ fn a_home_that_recovers_a_committed_call_delivers_the_changed_values() {
 
 #[test]
 fn an_exclusive_call_does_not_wait_for_a_woken_client_behind_its_lock() {
-    let [worker, pusher] = [ConnId(2), ConnId(3)];
-    // In one of these turns, the push shares its entry with the call's lock.
-    for turns in 0..8 {
-        let mut host = host();
-        host.ask_as(worker, "BLPOP jobs 0");
-        host.ask_as(pusher, "PING");
-        host.wait(30_000);
-        let call = b"EVAL \"redis.call('DBSIZE') return 7\" 0\n";
-        host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: call });
-        for _ in 0..turns {
-            let mut outputs = Vec::new();
-            let write = host.node.end_turn(host.now, &mut outputs);
-            host.carry_out_all(outputs, write);
-        }
-        host.tell(Event::Received { conn: pusher, bytes: b"RPUSH jobs one\n" });
-        host.wait(30_000);
-        assert_eq!(host.take_answer(), ":7\r\n", "after {turns} turns");
-        assert!(host.take_answer_of(worker).ends_with("one\r\n"), "after {turns} turns");
+    let mut host = host();
+    let jobs = key(&host, "jobs", 1);
+    let workers = [2, 3, 4, 5].map(ConnId);
+    for worker in workers {
+        host.ask_as(worker, &format!("BLPOP {jobs} 0"));
+    }
+    host.wait(30_000);
+    // The entry that commits one call's push gives the lock to the next call.
+    let call = format!("EVAL \"redis.call('DBSIZE') redis.call('RPUSH', '{jobs}', 'job')\" 0");
+    assert_eq!(ask_all(&mut host, 4, |_| call.clone()), ["$-1"; 4]);
+    for worker in workers {
+        assert!(host.take_answer_of(worker).ends_with("job\r\n"));
     }
 }
 
