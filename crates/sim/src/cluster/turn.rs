@@ -14,8 +14,11 @@ use crate::marks::Mark;
 
 /// A process that restarts itself is back after this time.
 const RESTART_DELAY: Micros = 10_000;
-/// A node may send its clients away after this many election timeouts without a lease.
-const CUT_OFF_TIMEOUTS: u64 = 6;
+/// A node may send its clients away after this many election timeouts without a lease: ten without
+/// a majority, of which the lease outlasts three.
+const CUT_OFF_TIMEOUTS: u64 = 7;
+/// The node counts that time in ticks of this length, the first of them in full.
+const HEALTH_TICK: Micros = 125_000;
 /// This many consecutive turns without input or output count as an endless loop.
 const IDLE_TURNS_MAX: u32 = 5_000;
 
@@ -134,7 +137,9 @@ impl Cluster {
             machine.stale_at = Some(self.now);
         }
         let timeout = self.config.node.election_timeout_ms * 1_000;
-        if self.now - machine.current_at >= CUT_OFF_TIMEOUTS * timeout {
+        let elapsed = self.now - machine.current_at;
+        let by_fastest_clock = elapsed + elapsed * self.config.drift_ppm / 1_000_000;
+        if by_fastest_clock + HEALTH_TICK >= CUT_OFF_TIMEOUTS * timeout {
             machine.cut_off_at = Some(self.now);
         }
     }
