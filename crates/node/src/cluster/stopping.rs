@@ -93,12 +93,12 @@ impl Cluster {
         }
     }
 
-    /// Whether this node is stopping and still leads a shard that another node could lead. With
-    /// read leases a successor must also hear this node, or else waits for its lease (P37).
+    /// Whether this node is stopping and still leads a shard that another node could lead, or
+    /// waits for a successor's first commit. The successor may need this node's vote. With read
+    /// leases it must also hear this node, or else waits for its lease (P37).
     pub(crate) fn is_transferring(&self, shards: &Shards, now: Time) -> bool {
         let Some(stopping) = &self.stopping else { return false };
-        let is_unsettled =
-            |it: &Replica| it.raft.configuration().lease > 0 && !it.raft.has_commit_of_term();
+        let is_unsettled = |it: &Replica| !it.raft.has_commit_of_term();
         (stopping.is_transferring && !shards.shards_with_lead().is_empty())
             || (now < stopping.successors_until && shards.replicas.values().any(is_unsettled))
     }

@@ -116,21 +116,38 @@ mod tests {
         }
     }
 
-    /// Regression: the leader left before its successor had heard it, and writes waited a lease.
-    #[test]
-    fn writes_wait_for_no_lease_of_a_leader_that_stops_in_good_order() -> Result<(), String> {
-        let (mut world, [leader, follower, _]) = zones("lease")?;
+    /// Lets a leader transfer its leaderships, and cuts it off as soon as it would exit.
+    fn stop(world: &mut World, leader: usize) -> Result<(), String> {
         let is_transferring = |world: &mut World| {
             let now = world.cluster.machines[leader].clocks.read(world.now());
             let node = &mut world.cluster.machines[leader].process.as_mut().expect("it runs").node;
             node.begin_stop(now);
             node.is_transferring()
         };
-        while is_transferring(&mut world) {
+        while is_transferring(world) {
             world.cluster.schedule_turn(leader);
             world.run_for(50)?;
         }
-        cut_off(&mut world, leader);
+        cut_off(world, leader);
+        Ok(())
+    }
+
+    /// Regression: the leader left as soon as it had stepped down, amid the election.
+    #[test]
+    fn leader_that_stops_stays_until_its_successor_leads() -> Result<(), String> {
+        let (mut world, [leader, one, other]) = zones("quorum")?;
+        stop(&mut world, leader)?;
+        let mut cores =
+            [one, other].into_iter().filter_map(|at| world.cluster.node_at(at)?.core(SHARD));
+        assert!(cores.any(|core| core.is_leader() && core.has_commit_of_term()));
+        Ok(())
+    }
+
+    /// Regression: the leader left before its successor had heard it, and writes waited a lease.
+    #[test]
+    fn writes_wait_for_no_lease_of_a_leader_that_stops_in_good_order() -> Result<(), String> {
+        let (mut world, [leader, follower, _]) = zones("lease")?;
+        stop(&mut world, leader)?;
         assert!(time(&mut world, follower, SET, 1)? < 20 * ONE_WAY);
         Ok(())
     }
