@@ -132,12 +132,14 @@ pub(crate) struct Outage {
 
 impl Outage {
     pub(crate) fn on_tick(&mut self, tick: Tick, is_available: bool) {
-        if is_available {
-            self.micros = Some(0);
-        } else if let Some(micros) = &mut self.micros {
+        self.micros = match self.micros {
+            _ if is_available => Some(0),
+            None => None,
+            // The outage may have begun just before this tick.
+            Some(0) => Some(1),
             // A node that wakes from a stall has heard nobody, through no fault of the network.
-            *micros += tick.planned_micros;
-        }
+            Some(micros) => Some(micros + tick.planned_micros),
+        };
     }
 }
 

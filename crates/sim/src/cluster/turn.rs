@@ -17,8 +17,6 @@ const RESTART_DELAY: Micros = 10_000;
 /// A node may send its clients away after this many election timeouts without a lease: ten without
 /// a majority, of which the lease outlasts three.
 const CUT_OFF_TIMEOUTS: u64 = 7;
-/// The node counts that time in ticks of this length, the first of them in full.
-const HEALTH_TICK: Micros = 125_000;
 /// This many consecutive turns without input or output count as an endless loop.
 const IDLE_TURNS_MAX: u32 = 5_000;
 
@@ -139,7 +137,7 @@ impl Cluster {
         let timeout = self.config.node.election_timeout_ms * 1_000;
         let elapsed = self.now - machine.current_at;
         let by_fastest_clock = elapsed + elapsed * self.config.drift_ppm / 1_000_000;
-        if by_fastest_clock + HEALTH_TICK >= CUT_OFF_TIMEOUTS * timeout {
+        if by_fastest_clock >= CUT_OFF_TIMEOUTS * timeout {
             machine.cut_off_at = Some(self.now);
         }
     }
