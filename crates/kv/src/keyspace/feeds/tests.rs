@@ -128,6 +128,16 @@ fn shortage_of_memory_costs_the_longest_feed_or_the_oldest_part_of_the_backlog()
 }
 
 #[test]
+fn second_reader_leaves_the_effects_of_the_first_in_the_backlog() {
+    let mut keyspace = Keyspace::new(1);
+    for mark in [b"one", b"two"] {
+        keyspace.open_backlog(SlotSet::all(), mark, 0);
+        write(&mut keyspace, 5);
+    }
+    assert_eq!(keyspace.feed_bytes() / ENTRY_BYTES, 10);
+}
+
+#[test]
 fn late_stop_spares_a_backlog_that_a_new_reader_has_opened() {
     let mut keyspace = Keyspace::new(1);
     write(&mut keyspace, 5);
