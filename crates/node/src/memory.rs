@@ -46,6 +46,7 @@ impl Node {
         // Empty buffers are the cheapest memory to give up.
         if cx.budget.is_exceeded() {
             cx.pool = BufferPool::default();
+            shards.replies.bytes.shrink_to_fit();
         }
         shards.spend_budget(cx);
         clients.spend_budget(cx, shards);

@@ -132,8 +132,21 @@ impl Replies {
 
 #[cfg(test)]
 mod tests {
-    use crate::event::Event;
+    use crate::event::{Event, MemoryUse};
     use crate::testing::{CLIENT, Host};
+
+    /// Regression: the empty buffer kept up to half of the least budget for ever.
+    #[test]
+    fn empty_buffer_is_freed_when_the_budget_is_exceeded() {
+        let mut host = Host::start(None, <_>::default());
+        host.ask_args(&["SET", "k", &"x".repeat(10_000)]);
+        host.ask_args(&["GET", "k"]);
+        for (frame_bytes, is_kept) in [(0, true), (100 << 20, false)] {
+            let memory = MemoryUse { frame_bytes, max_bytes: 1 << 30, ..MemoryUse::default() };
+            host.tell(Event::Memory(memory));
+            assert_eq!(host.node.shards.replies.bytes.capacity() >= 10_000, is_kept);
+        }
+    }
 
     #[test]
     fn long_reads_with_short_replies_take_several_turns() {
