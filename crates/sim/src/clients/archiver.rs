@@ -129,10 +129,14 @@ impl ArchiverClient {
             self.may_have_hole |= is_trusted && !self.keeps_spooled;
             return self.restart(cluster);
         }
+        // Only a long outage of the store lets such an archiver acknowledge what it may lose.
+        let can_end_chain =
+            !self.keeps_spooled && !self.may_have_hole && self.archive.last_segment().is_some();
         match cluster.random.between(0, 49) {
             0 => self.store_returns_at = cluster.now + cluster.random.between(0, 8 * SECOND),
             1 => self.poller.hang_up(cluster),
             2 if self.store_returns_at <= cluster.now => self.restart(cluster),
+            25.. if can_end_chain => self.store_returns_at = cluster.now + TRUSTED_AFTER,
             _ => {}
         }
     }
