@@ -19,6 +19,8 @@ pub(crate) const SCRIPT_INSTRUCTIONS_MAX: u64 = 4_000_000;
 /// The shortest request timeout with collections, milliseconds. Their snapshots take longer, and a
 /// follower whose log is full takes no entries until its snapshot is written.
 const COLLECTIONS_TIMEOUT_MS: u64 = 1_000;
+/// With a drift of a third each way, one clock runs twice as fast as another. Leases assume less.
+const LEASE_DRIFT_PPM_MAX: u64 = 300_000;
 
 macro_rules! features {
     ($($(#[doc = $doc:literal])* $variant:ident $name:literal $percent:literal,)+) => {
@@ -209,6 +211,9 @@ impl Features {
     pub(crate) fn apply(self, config: &mut Config, seed: u64) {
         let random = &mut Random::new(seed ^ 0xa991_u64 << 40);
         config.features = self;
+        if self.has(Feature::Leases) {
+            config.drift_ppm = config.drift_ppm.min(LEASE_DRIFT_PPM_MAX);
+        }
         self.add_faults(config, random);
         self.configure_nodes(config, seed, random);
         // These clients expect the latest feature level; sessions follow the level.

@@ -8,11 +8,8 @@ use crate::cluster::Cluster;
 use crate::event::ClientEvent;
 use crate::features::Feature;
 
-/// With this drift each way, one clock runs twice as fast as another. Leases assume less.
-const DRIFT_PPM_MAX: u64 = 333_333;
-
 pub(super) fn start(cluster: &mut Cluster) {
-    if cluster.config.features.has(Feature::Leases) && cluster.config.drift_ppm < DRIFT_PPM_MAX {
+    if cluster.config.features.has(Feature::Leases) {
         cluster.after(MILLI, ClientEvent::SetReads);
     }
 }
