@@ -273,7 +273,9 @@ impl Clients {
     /// Delivers the final reply of a command that was executed in parts.
     pub(crate) fn answer_combined(&mut self, cx: &Context, conn: ConnId, place: u64, reply: &[u8]) {
         self.pubsub.on_final_reply(conn, place, reply);
-        let Some(caller) = self.connections.get_mut(conn) else { return };
+        let Some(caller) = self.connections.get_mut(conn) else {
+            return self.redis_replicas.end_transfer(cx, &mut self.requests, conn);
+        };
         if caller.client.is_replica()
             && let Some(answer) = self.redis_replicas.on_opened(&mut caller.client, reply)
         {

@@ -252,9 +252,17 @@ impl RedisReplicas {
         failed
     }
 
-    /// Closes the feeds of a connection that has ended.
+    /// Handles the end of a connection. A transfer that still opens the shards stays until their
+    /// reply, since its closing requests could overtake that transaction.
     pub(crate) fn on_closed(&mut self, cx: &Context, requests: &mut Requests, conn: ConnId) {
         self.handshakes.remove(&conn);
+        if !self.transfers.get(&conn).is_some_and(Transfer::is_opening) {
+            self.end_transfer(cx, requests, conn);
+        }
+    }
+
+    /// Closes the feeds of a connection that has ended, if it has any.
+    pub(crate) fn end_transfer(&mut self, cx: &Context, requests: &mut Requests, conn: ConnId) {
         if let Some(transfer) = self.transfers.remove(&conn) {
             transfer.close(cx, requests);
         }

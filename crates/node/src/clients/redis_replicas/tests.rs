@@ -7,7 +7,7 @@ use flotilla_shard::ShardId;
 
 use super::merge::{Merge, ReaderStart};
 use super::output::Output;
-use crate::event::ConnId;
+use crate::event::{ConnId, Event};
 use crate::testing::Host;
 
 const REPLICA: ConnId = ConnId(2);
@@ -201,6 +201,27 @@ fn a_text_at_which_older_servers_crash_is_sent_only_in_the_format_of_redis_8_8()
     assert_eq!([copy(&mut host), copy(&mut host)], [[true, false, false], [false, true, true]]);
     host.ask("DEL s");
     assert_eq!([copy(&mut host), copy(&mut host)], [[false, true, false], [false; 3]]);
+}
+
+/// Regression: the reader and its copy stayed until their leases ended.
+#[test]
+fn replica_that_hangs_up_while_the_shards_open_leaves_nothing() {
+    let mut host = Host::with_shards(3, None, BTreeMap::new());
+    host.ask("MSET a 1 b 2 c 3");
+    host.ask_as(REPLICA, "REPLCONF capa eof");
+    host.node.handle(host.now, Event::Received { conn: REPLICA, bytes: b"PSYNC ? -1\r\n" });
+    let mut outputs = Vec::new();
+    let write = host.node.end_turn(host.now, &mut outputs);
+    assert!(host.node.clients.redis_replicas.transfers[&REPLICA].is_opening());
+    host.node.handle(host.now, Event::Closed { conn: REPLICA });
+    host.carry_out_all(outputs, write);
+    host.ask("DEL a b c");
+    host.wait(2_000_000);
+    assert!(host.node.clients.redis_replicas.transfers.is_empty());
+    for shard in (0..=3).map(ShardId) {
+        let table = host.node.table(shard).expect("the node has all shards");
+        assert_eq!((table.feed_bytes(), table.backlog_span()), (0, None), "shard {shard}");
+    }
 }
 
 #[test]

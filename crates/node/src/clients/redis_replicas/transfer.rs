@@ -159,12 +159,18 @@ impl Transfer {
         requests
     }
 
+    /// Whether the shards' reply to the opening is still to come.
+    pub(super) fn is_opening(&self) -> bool {
+        matches!(self.phase, Phase::Opening)
+    }
+
     /// Takes the shards' reply to the opening, and returns the answer for the reader.
     pub(super) fn on_opened(&mut self, client: &mut Client, reply: &[u8]) -> Option<Vec<u8>> {
-        if !matches!(self.phase, Phase::Opening) {
+        if !self.is_opening() {
             return None;
         }
         if is_error(reply) {
+            self.phase = Phase::Lost(String::from_utf8_lossy(error_text(reply)).into_owned());
             client.close();
             // After this code, Redis tries again.
             return Some([b"-NOMASTERLINK ", error_text(reply)].concat());
@@ -218,7 +224,7 @@ impl Transfer {
         io: &mut TransferIo<'_>,
         documents: Option<&Documents>,
     ) -> Result<Time, String> {
-        if matches!(self.phase, Phase::Opening) || io.client.is_closing() {
+        if self.is_opening() || io.client.is_closing() {
             return Ok(Time::NEVER);
         }
         self.acknowledge(io);
