@@ -175,10 +175,15 @@ pub fn is_family(name: &str) -> bool {
 /// Returns a family's configuration for a seed, with the seed's features. Panics if there is no
 /// such family.
 pub fn family(name: &str, seed: u64) -> Config {
+    let usual = || Features::draw(seed, Family::named(name).plain_percent);
     let features = match name {
         SHORT => Features::draw_few(seed),
         RACES => Features::draw_for_races(seed),
-        _ => Features::draw(seed, Family::named(name).plain_percent),
+        // Clocks drift only in these families, and would seldom meet both features by chance.
+        "clocks" | "swarm" if seed.is_multiple_of(3) => {
+            usual().with(Feature::Leases).with(Feature::Zones)
+        }
+        _ => usual(),
     };
     family_with(name, seed, features)
 }
