@@ -521,9 +521,9 @@ impl Lane {
                     self.frames.log().chore_done(&chore);
                     let Chore::Read(read) = chore else { continue };
                     let (shard, from) = (read.shard, read.from);
-                    Event::EntriesRead { shard, from, entries: read.into_entries() }
+                    let Some(entries) = self.frames.log().finish_read(read) else { continue };
+                    Event::EntriesRead { shard, from, entries }
                 }
-
                 Answer::ChoreFailed(chore, reason) => {
                     self.frames.log().chore_fails(&chore);
                     log_line(Level::Warning, format_args!("{reason}; will retry"));

@@ -32,15 +32,19 @@ pub struct EntryLoad {
     pub from: Index,
     /// The read of the segment that has this entry; `None` if the log lacks the entry.
     pub(crate) read: Option<RelocationLoad>,
-    /// The frame of the first entry, unless a relocation is in flight. Later frames may not be
-    /// written yet, so only this one counts as damaged if it is unreadable.
-    pub(crate) durable_offset: Option<u64>,
+    /// The frame of the first entry. Later frames may not be written yet, so only this one counts
+    /// as damaged if it is unreadable.
+    pub(crate) first_offset: Option<u64>,
+    /// The requested size.
+    pub(crate) bytes: u64,
+    /// The log's last durable frame at the time of the request.
+    pub(crate) durable_through: u64,
 }
 
 impl EntryLoad {
     /// The entries from the first one on, as far as they could be read. A segment that was reused
     /// meanwhile fails its checksums, like a damaged one.
-    pub fn into_entries(self) -> Vec<Entry> {
+    pub(crate) fn into_entries(self) -> Vec<Entry> {
         let mut pieces = self.read.map_or_else(Vec::new, |read| read.wanted);
         pieces.sort_by_key(|piece| piece.first);
         let entries = pieces.into_iter().flat_map(|piece| piece.entries).zip(self.from.0..);

@@ -2,6 +2,7 @@
 
 mod append;
 mod damage;
+mod read;
 mod scrub;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,7 +14,7 @@ use flotilla_shard::ShardId;
 use crate::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError};
 use crate::live::{Live, Place, ShardLog};
-use crate::load::{EntryLoad, RelocationLoad, RelocationPiece};
+use crate::load::{RelocationLoad, RelocationPiece};
 use crate::maintenance::Chore;
 use crate::relocation::RelocationQueue;
 use crate::scan::segment_id;
@@ -23,9 +24,6 @@ use crate::snapshot_files::SnapshotFiles;
 use append::Turn;
 pub use damage::Damage;
 use scrub::Scrubber;
-
-/// A frame counts as damaged after this many failed reads of its entries, since an error may pass.
-const FAILED_READS_MAX: u32 = 4;
 
 /// The default size of a segment in bytes.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
@@ -143,6 +141,8 @@ pub struct Log {
     relocated_through: u64,
     /// The failed reads of entries, by the segment and the offset of their frame.
     failed_reads: BTreeMap<(u64, u64), u32>,
+    /// The reads to repeat, by shard and first index, with their sizes in bytes.
+    repeated_reads: BTreeMap<(ShardId, Index), u64>,
     /// The last sequence assigned.
     sequence: u64,
     /// The last frame of the log; differs from `sequence` only after recovery.
@@ -203,6 +203,7 @@ impl Log {
             wants_segment: false,
             relocated_through: 0,
             failed_reads: BTreeMap::new(),
+            repeated_reads: BTreeMap::new(),
             sequence: parts.sequence,
             last_kept: parts.last_kept,
             last_is_empty: true,
@@ -351,54 +352,17 @@ impl Log {
         }
         let removals = std::mem::take(&mut self.segments.removals);
         chores.extend(removals.into_iter().map(|name| Chore::Remove { name }));
+        for ((shard, from), bytes) in std::mem::take(&mut self.repeated_reads) {
+            chores.push(self.read_entries(shard, from, bytes));
+        }
         chores.extend(self.load_to_relocate().map(Chore::Load));
         chores
-    }
-
-    /// Returns the chore that reads about `bytes` of a shard's durable entries, from `from` on and
-    /// within one segment.
-    pub fn read_entries(&self, shard: ShardId, from: Index, bytes: u64) -> Chore {
-        let read = || {
-            let mut extents = self.shards.get(&shard)?.extents_from(from).peekable();
-            let number = extents.peek().filter(|extent| extent.first <= from)?.place.segment;
-            let segment = self.segments.chain.iter().find(|segment| segment.number == number)?;
-            let (mut wanted, mut taken) = (Vec::new(), 0);
-            while let Some(extent) =
-                extents.next_if(|it| taken < bytes && it.whole && it.place.segment == number)
-            {
-                let (place, first, last) = (extent.place, extent.first.max(from), extent.last);
-                wanted.push(RelocationPiece { shard, place, first, last, entries: Vec::new() });
-                taken += extent.bytes;
-            }
-            let id = segment_id(segment.nonce, number, segment.bytes);
-            Some(RelocationLoad { file: segment.file.to_string(), id, wanted, damaged: Vec::new() })
-        };
-        let (read, is_settled) = (read(), self.relocated_through <= self.durable_through());
-        let first = read.as_ref().and_then(|read| read.wanted.first()).filter(|_| is_settled);
-        Chore::Read(EntryLoad {
-            shard,
-            from,
-            durable_offset: first.map(|it| it.place.offset),
-            read,
-        })
     }
 
     /// Takes the result of a completed chore.
     pub fn chore_done(&mut self, chore: &Chore) {
         match chore {
             Chore::Prepare { name, bytes } => self.segments.prepared(name, *bytes, true),
-            Chore::Read(EntryLoad { read: Some(load), durable_offset: Some(offset), .. }) => {
-                for bad in load.damaged.iter().filter(|bad| bad.offset == *offset) {
-                    let failures = self.failed_reads.entry((load.id.number, *offset)).or_default();
-                    *failures += 1;
-                    if *failures >= FAILED_READS_MAX {
-                        self.puncture(load.id.number, &load.file, bad);
-                    }
-                }
-                self.failed_reads.retain(|(number, _), _| {
-                    self.segments.chain.iter().any(|it| it.number == *number)
-                });
-            }
             Chore::Remove { .. } | Chore::Read(_) => {}
             Chore::Load(load) => {
                 self.relocation.loaded(load);

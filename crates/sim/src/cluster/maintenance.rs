@@ -160,8 +160,9 @@ impl Cluster {
                 process.lacks_files &= !matches!(chore, Chore::Prepare { .. });
                 match chore {
                     Chore::Read(read) => {
-                        let (shard, from, entries) = (read.shard, read.from, read.into_entries());
-                        Some(Incoming::EntriesRead { shard, from, entries })
+                        let (shard, from) = (read.shard, read.from);
+                        let entries = process.log.finish_read(read);
+                        entries.map(|entries| Incoming::EntriesRead { shard, from, entries })
                     }
                     _ => None,
                 }

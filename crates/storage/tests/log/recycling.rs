@@ -129,6 +129,39 @@ fn an_idle_shard_is_relocated_and_keeps_vote_and_entries() {
     assert_eq!(shard.entries[19], entry(ShardId(5), 20, 3));
 }
 
+/// An empty result would cost the follower that waits for these entries a whole snapshot.
+#[test]
+fn read_that_meets_a_relocation_is_repeated() {
+    let mut lane = Lane::new(small());
+    lane.turn(&[write(5, 3, 1, 20)]);
+    let begin = |lane: &Lane| lane.log.read_entries(ShardId(5), Index(1), 1);
+    let finish = |lane: &mut Lane, mut chore: Chore| {
+        chore.run(&mut lane.disk).expect("the disk has space");
+        lane.log.chore_done(&chore);
+        let Chore::Read(read) = chore else { return None };
+        lane.log.finish_read(read).map(|entries| entries.first().cloned())
+    };
+    let repeat = |lane: &mut Lane| -> Vec<_> {
+        lane.log.housekeeping().into_iter().filter_map(|it| finish(lane, it)).collect()
+    };
+    let expected = [Some(entry(ShardId(5), 1, 3))];
+    let (slow, mut repeated) = (begin(&lane), 0);
+    for index in 1..100 {
+        let frame = lane.log.append(None, &[]);
+        let early = begin(&lane);
+        let answer = finish(&mut lane, early);
+        repeated += u32::from(answer.is_none());
+        lane.store(frame);
+        lane.turn(&[write(1, 1, index, index)]);
+        lane.reset(ShardId(1), &meta(index, 1));
+        assert_eq!(answer.into_iter().chain(repeat(&mut lane)).collect::<Vec<_>>(), expected);
+    }
+    assert!(repeated > 0, "some read comes before the write of its frame");
+    assert_eq!(finish(&mut lane, slow), None, "its segment has been reused");
+    assert_eq!(repeat(&mut lane), expected);
+    assert_eq!(lane.log.take_damage(), []);
+}
+
 #[test]
 fn a_segment_that_is_being_read_is_not_used_again() {
     let mut lane = Lane::new(small());

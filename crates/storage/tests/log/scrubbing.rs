@@ -172,7 +172,8 @@ fn read_of_entries_tells_of_damage_only_once_it_lasts() {
         chore.run(&mut lane.disk).expect("it only reads");
         lane.log.chore_done(&chore);
         let Chore::Read(read) = chore else { panic!("it is a read") };
-        (read.into_entries().len(), lane.log.take_damage().len())
+        let entries = lane.log.finish_read(read).expect("nothing is relocated");
+        (entries.len(), lane.log.take_damage().len())
     };
     for expected in [(0, 0), (1, 0), (0, 0)] {
         lane.disk.flip(&file, offset + 250, 1);

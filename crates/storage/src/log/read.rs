@@ -1,0 +1,60 @@
+//! Reads of entries that have left memory.
+
+use flotilla_raft::{Entry, Index};
+use flotilla_shard::ShardId;
+
+use super::Log;
+use crate::load::{EntryLoad, RelocationLoad, RelocationPiece};
+use crate::maintenance::Chore;
+use crate::scan::segment_id;
+
+/// A frame counts as damaged after this many failed reads of its entries, since an error may pass.
+const FAILED_READS_MAX: u32 = 4;
+
+impl Log {
+    /// Returns the chore that reads about `bytes` of a shard's durable entries, from `from` on and
+    /// within one segment. Its result goes to [`Log::finish_read`].
+    pub fn read_entries(&self, shard: ShardId, from: Index, bytes: u64) -> Chore {
+        let read = || {
+            let mut extents = self.shards.get(&shard)?.extents_from(from).peekable();
+            let number = extents.peek().filter(|extent| extent.first <= from)?.place.segment;
+            let segment = self.segments.chain.iter().find(|segment| segment.number == number)?;
+            let (mut wanted, mut taken) = (Vec::new(), 0);
+            while let Some(extent) =
+                extents.next_if(|it| taken < bytes && it.whole && it.place.segment == number)
+            {
+                let (place, first, last) = (extent.place, extent.first.max(from), extent.last);
+                wanted.push(RelocationPiece { shard, place, first, last, entries: Vec::new() });
+                taken += extent.bytes;
+            }
+            let id = segment_id(segment.nonce, number, segment.bytes);
+            Some(RelocationLoad { file: segment.file.to_string(), id, wanted, damaged: Vec::new() })
+        };
+        let durable_through = self.durable_through();
+        let read = read();
+        let first_offset = read.as_ref().and_then(|it| Some(it.wanted.first()?.place.offset));
+        Chore::Read(EntryLoad { shard, from, bytes, durable_through, first_offset, read })
+    }
+
+    /// Returns the entries of a completed read. Returns `None` if a relocation may have made the
+    /// read fail; [`Log::housekeeping`] then repeats the read.
+    pub fn finish_read(&mut self, load: EntryLoad) -> Option<Vec<Entry>> {
+        if let Some(read) = &load.read
+            && let Some(bad) = read.damaged.iter().find(|it| Some(it.offset) == load.first_offset)
+        {
+            // The new frame may not be written yet, or the old segment may have been reused.
+            if self.relocated_through > load.durable_through {
+                self.repeated_reads.insert((load.shard, load.from), load.bytes);
+                return None;
+            }
+            let failures = self.failed_reads.entry((read.id.number, bad.offset)).or_default();
+            *failures += 1;
+            if *failures >= FAILED_READS_MAX {
+                self.puncture(read.id.number, &read.file, bad);
+            }
+            let chain = &self.segments.chain;
+            self.failed_reads.retain(|(number, _), _| chain.iter().any(|it| it.number == *number));
+        }
+        Some(load.into_entries())
+    }
+}
