@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_node::Options;
 use flotilla_shard::{Layout, NodeId};
 
+use crate::clock::Micros;
 use crate::layout::PLAIN_PORT;
 
 /// The zones in the scenario `LostZones`.
@@ -36,6 +37,8 @@ pub(crate) struct Hosts {
     pub(crate) links_lost: BTreeSet<(usize, NodeId)>,
     /// Whether a leader has given up a copy, because it stalled or used up the budget.
     pub(crate) gave_up_a_copy: bool,
+    /// When a node last wrote a chunk of a snapshot.
+    pub(crate) last_chunk_at: Micros,
 }
 
 impl Hosts {
@@ -52,6 +55,7 @@ impl Hosts {
             cluster: None,
             links_lost: BTreeSet::new(),
             gave_up_a_copy: false,
+            last_chunk_at: 0,
         }
     }
 

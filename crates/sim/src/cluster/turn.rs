@@ -206,6 +206,7 @@ impl Cluster {
             }
             Output::SnapshotAppend { shard, chunk } => {
                 self.checkers.transfers.on_append(at, shard, &chunk);
+                self.hosts.last_chunk_at = self.now;
                 self.submit_job(at, Job::Append { shard, chunk });
             }
             Output::SnapshotFinish { shard } => self.submit_job(at, Job::Finish { shard }),

@@ -44,6 +44,8 @@ const UNANSWERED_FOR: Micros = 12;
 const REPAIRED_WITHIN: Micros = 10 * SECOND;
 /// Every request is answered within this time after the repair.
 const ANSWERED_WITHIN: Micros = 10 * SECOND;
+/// At the lowest simulated rate, this is the time for a snapshot of 900 kB.
+const SNAPSHOT_WITHIN: Micros = 60 * SECOND;
 /// All locks are released within this time after the last transaction.
 const UNLOCKED_WITHIN: Micros = 2 * SECOND;
 /// All replicas agree within this time after the last request.
@@ -210,9 +212,10 @@ fn audit(world: &mut World) -> Result<(), String> {
     await_buffers(world)
 }
 
-/// Waits until every node has measured its buffers, and has released what it no longer needs.
+/// Waits until every node has measured its buffers, and has released what it no longer needs. A
+/// node that still writes a snapshot is not at rest.
 fn await_buffers(world: &mut World) -> Result<(), String> {
-    let (machines, until) = (0..world.cluster.machines.len(), world.now() + ANSWERED_WITHIN);
+    let (machines, began) = (0..world.cluster.machines.len(), world.now());
     let may_keep_feeds = world.cluster.config.features.has(Feature::Replication)
         && !world.cluster.is_calm_at(world.now());
     if !may_keep_feeds {
@@ -230,7 +233,8 @@ fn await_buffers(world: &mut World) -> Result<(), String> {
             );
             checked.map(|()| count + 1).map_err(|wrong| format!("node {}: {wrong}", at + 1))
         });
-        if checked.is_ok() || world.now() >= until {
+        let rests_since = world.cluster.hosts.last_chunk_at.clamp(began, began + SNAPSHOT_WITHIN);
+        if checked.is_ok() || world.now() >= rests_since + ANSWERED_WITHIN {
             return checked.map(|count| world.cluster.counters.buffers_checked += count);
         }
     }
