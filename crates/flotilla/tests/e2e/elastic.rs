@@ -16,7 +16,7 @@ fn wait_for_replicas(port: u16, count: usize) {
 
 #[test]
 fn a_node_gets_its_share_by_starting_and_gives_it_back_by_leaving() {
-    let mut cluster = Cluster::of_serve().start();
+    let mut cluster = Cluster::of_serve().keeping_slow_leaders().start();
     let counter = Counter::start(cluster.port(1));
     let (code, refusal) = cluster.run(&["leave", "3"]);
     assert!(

@@ -138,7 +138,7 @@ fn kill_all_and_restart_keeps_every_acknowledged_write() {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn the_lead_comes_back_to_the_node_that_was_away() {
-    let mut nodes = Cluster::of_run(3).start();
+    let mut nodes = Cluster::of_run(3).keeping_slow_leaders().start();
     wait_for("the first node leads", || (nodes.leader(1) == 1).then_some(()));
     nodes.kill(1);
     assert_ne!(nodes.leader(1), 1);

@@ -6,10 +6,7 @@ use crate::support::{Cluster, PortRange, Process, client, flotilla, status, wait
 
 #[test]
 fn a_process_with_two_nodes_can_be_lost() {
-    let mut up = Cluster::of_lanes(6, 2);
-    // On a busy machine, the first process would hand over its leaderships for minutes.
-    up.flags.push("--keep-slow-leaders");
-    let mut up = up.start();
+    let mut up = Cluster::of_lanes(6, 2).keeping_slow_leaders().start();
     assert_eq!(up.parent().children().len(), 3);
     let keys: Vec<String> = (0..60).map(|key| format!("key {key}")).collect();
     for (at, key) in keys.iter().enumerate() {

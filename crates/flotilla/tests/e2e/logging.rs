@@ -83,7 +83,7 @@ fn level_comes_from_the_flag_and_changes_by_config_set() {
 
 #[test]
 fn elections_and_differing_timeouts_are_explained() {
-    let mut cluster = Cluster::of_serve().start();
+    let mut cluster = Cluster::of_serve().keeping_slow_leaders().start();
     wait_for("node 3 leads", || {
         cluster.status(3).replicas.into_iter().find(|it| it.role == "leader")
     });

@@ -43,7 +43,7 @@ fn run_five_nodes_static_list() {
 /// Clients of the cluster port that read from replicas were sent to the leader each time.
 #[test]
 fn a_replica_that_may_answer_reads_does() {
-    let up = Cluster::of_up(3).start();
+    let up = Cluster::of_up(3).keeping_slow_leaders().start();
     let () = client(up.port(1)).set("key", "value").expect("it is stored");
     // Whoever was elected first hands the lead over to the preferred node, and that is the first.
     let said = wait_for("the first node leads everything", || {

@@ -7,7 +7,7 @@ use crate::support::{Cluster, ClusterExt as _, wait_for};
 
 #[test]
 fn chosen_zone_leads_and_the_largest_zone_may_fail() {
-    let mut cluster = Cluster::of_serve();
+    let mut cluster = Cluster::of_serve().keeping_slow_leaders();
     cluster.seeds = (1..=5).collect();
     for (place, zone) in (1..).zip(["a", "a", "a", "B", "c"]) {
         cluster.start_node_with(place, &["--zone", zone]);

@@ -77,6 +77,13 @@ impl Cluster {
         }
     }
 
+    /// For a test that waits until a certain node leads. On a busy machine, that node would
+    /// otherwise count as slow, and give up its leaderships for minutes.
+    pub fn keeping_slow_leaders(mut self) -> Self {
+        self.flags.push("--keep-slow-leaders");
+        self
+    }
+
     /// Starts all founders, and waits until they serve.
     pub fn start(mut self) -> Self {
         self.start_all();
