@@ -96,6 +96,7 @@ impl Node {
     pub fn end_turn(&mut self, now: Now, outputs: &mut Vec<Output>) -> Option<WriteBatch> {
         let mut write = None;
         self.cx.last_now = now;
+        self.shards.clock.end_turn(now);
         if !self.cx.stopped && !self.announce_long_turns(now) {
             if self.clients.connections().has_backlog() {
                 self.limit_output_buffers(now);

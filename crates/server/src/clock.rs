@@ -8,6 +8,8 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// The monotonic clock's value at process start, so that no time is 0, microseconds.
 const START_MICROS: u64 = 1_000_000;
+/// A slower reading of both clocks is repeated.
+const READING_MICROS_MAX: u64 = 10_000;
 
 /// The source of [`Now`]. Its monotonic time also runs while the machine sleeps, so leases end.
 #[derive(Clone, Copy, Debug)]
@@ -21,9 +23,14 @@ impl Clock {
         Self { start: micros_since_boot() }
     }
 
-    /// Reads both clocks.
+    /// Reads both clocks. A pause between the two would look like a jump of the wall clock.
     pub(crate) fn now(self) -> Now {
-        Now { time: self.time(), wall_ms: wall_ms() }
+        loop {
+            let now = Now { time: self.time(), wall_ms: wall_ms() };
+            if self.time().since(now.time) <= READING_MICROS_MAX {
+                return now;
+            }
+        }
     }
 
     /// Converts monotonic time to an instant; the present at the earliest.

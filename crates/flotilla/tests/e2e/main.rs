@@ -8,6 +8,7 @@ mod backup;
 mod bench;
 mod caching;
 mod clients;
+mod clocks;
 mod command_line;
 mod compare;
 mod deploying;

@@ -58,6 +58,8 @@ pub(crate) struct Clock {
 struct Estimate {
     /// The node's wall clock minus this node's monotonic clock, milliseconds.
     offset_ms: i64,
+    /// The offset at the end of the previous turn.
+    previous_offset_ms: i64,
     /// The reading that the estimate is based on, milliseconds since 1970.
     wall_ms: u64,
     /// Since when all frames have seemed late.
@@ -68,14 +70,27 @@ impl Clock {
     /// Records the wall clock that `node` has reported.
     pub(crate) fn record(&mut self, node: NodeId, wall_ms: u64, now: Now) {
         let offset_ms = (wall_ms as i64).wrapping_sub(monotonic_ms(now));
-        if let Some(known) = self.estimates.get_mut(&node)
-            && known.offset_ms.wrapping_sub(offset_ms) > LATE_MS
+        let first = Estimate { offset_ms, previous_offset_ms: i64::MIN, wall_ms, late_since: None };
+        let known = self.estimates.get_or_insert(node, || first);
+        if known.offset_ms.wrapping_sub(offset_ms) > LATE_MS
             && wall_ms >= known.wall_ms
             && now.time.since(*known.late_since.get_or_insert(now.time)) < LATE_FOR_MICROS
         {
             return;
         }
-        self.estimates.insert(node, Estimate { offset_ms, wall_ms, late_since: None });
+        (known.offset_ms, known.wall_ms, known.late_since) = (offset_ms, wall_ms, None);
+    }
+
+    /// Takes back the rise of an estimate that the turn's own duration explains. Events carry the
+    /// time at which their turn began, so a frame that was sent during the turn seems early.
+    pub(crate) fn end_turn(&mut self, now: Now) {
+        for known in self.estimates.values_mut() {
+            if known.offset_ms > known.previous_offset_ms {
+                let least_ms = (known.wall_ms as i64).wrapping_sub(monotonic_ms(now));
+                known.offset_ms = least_ms.max(known.previous_offset_ms);
+            }
+            known.previous_offset_ms = known.offset_ms;
+        }
     }
 
     /// The median of the voters' wall clocks, milliseconds since 1970; the lower median for an even
@@ -358,6 +373,20 @@ mod tests {
         assert_eq!(median_after(14_000, 5_040), Some(14_000), "the reading has decreased");
         assert_eq!(median_after(16_000, 9_040), Some(18_000), "set back between two frames");
         assert_eq!(median_after(17_000, 10_040), Some(17_000), "a second later");
+    }
+
+    #[test]
+    fn frames_read_in_a_long_turn_do_not_move_the_median_but_clocks_that_are_set_ahead_do() {
+        let mut clock = Clock::default();
+        let mut median_after = |wall_ms, began_ms, ended_ms| {
+            clock.record(NodeId(2), wall_ms, at(began_ms, 0));
+            clock.end_turn(at(ended_ms, 0));
+            clock.median_ms([NodeId(2)].into_iter(), NodeId(1), at(ended_ms, 0))
+        };
+        assert_eq!(median_after(10_500, 0, 500), Some(10_500), "the first frame");
+        assert_eq!(median_after(11_600, 1_000, 1_900), Some(11_900), "sent during the turn");
+        assert_eq!(median_after(12_000, 2_000, 2_900), Some(12_900), "sent before the turn");
+        assert_eq!(median_after(20_000, 3_000, 3_000), Some(20_000), "set ahead");
     }
 
     const HOUR_MS: i64 = 3_600_000;
