@@ -33,7 +33,7 @@ impl Log {
         let durable_through = self.durable_through();
         let read = read();
         let first_offset = read.as_ref().and_then(|it| Some(it.wanted.first()?.place.offset));
-        Chore::Read(EntryLoad { shard, from, bytes, durable_through, first_offset, read })
+        Chore::Read(EntryLoad { shard, from, read, first_offset, bytes, durable_through })
     }
 
     /// Returns the entries of a completed read. Returns `None` if a relocation may have made the
