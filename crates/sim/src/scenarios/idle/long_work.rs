@@ -24,7 +24,9 @@ pub(super) fn outlast_the_timeout(world: &mut World, stage: &Stage) -> Result<()
     if replies != [1, 0].map(Value::Integer) {
         return Err(format!("a long script and a logged write behind it get {replies:?}"));
     }
-    expect_count(world, stage, 1)
+    expect_count(world, stage, 1)?;
+    // Another node answers `BUSY` until the report of the script's end has reached it.
+    world.run_for(SECOND / 10)
 }
 
 /// The script fails and changes nothing, although its trial would have ended.
