@@ -160,7 +160,8 @@ impl Caller {
 
     /// Starts no more commands, not even a parked one. The connection closes after its replies.
     pub(crate) fn stop(&mut self) {
-        (self.parked, self.wait) = (None, None);
+        // The wait stays: a refused command starts again only when the client is woken (P14).
+        self.parked = None;
         self.client.close();
     }
 
