@@ -109,6 +109,8 @@ impl FirstPhase {
     /// `adds_keys` says that the writes have keys which the first round has not named.
     pub(super) fn write_back(self, adds_keys: bool, has_writes: impl Fn(ShardId) -> bool) -> Self {
         assert!(self.is_locked(), "writes are computed only from locked values");
+        // Otherwise the commit could wait for locks, against the order of shards.
+        assert!(self.to_lock.contains(&self.primary), "the primary has granted its locks too");
         let to_lock = self.secondaries.iter().copied().filter(|shard| has_writes(*shard)).collect();
         // A prepare executes the writes, and then restores only the keys that its lock names. So
         // new keys must join the lock. Neither mode waits: if recovery has released the first

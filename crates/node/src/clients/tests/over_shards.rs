@@ -391,3 +391,17 @@ fn no_shard_prepares_a_storing_sort_with_patterns_at_level_1() {
     let reply = ask(&mut host, &format!("MULTI\n{sort}\nDEL {other}\nEXEC"));
     assert!(reply.contains("-CROSSSLOT "), "{reply}");
 }
+
+/// A commit in shard 0 could wait there for a transaction that waits for the watched keys.
+#[test]
+fn a_watched_script_without_keys_commits_in_a_watched_shard() {
+    let mut host = host();
+    let watch = format!("WATCH {} {}", key(&host, "a", 2), key(&host, "b", 3));
+    let call = format!("{watch}\nMULTI\nEVAL 'return 7' 0\nEXEC");
+    // The first call also stores the script.
+    let entries_of_meta = [(); 2].map(|()| {
+        assert_eq!(ask(&mut host, &call), "+OK +OK +QUEUED *1 :7");
+        host.disk[&ShardId(0)].entries.len()
+    });
+    assert_eq!(entries_of_meta[0], entries_of_meta[1]);
+}

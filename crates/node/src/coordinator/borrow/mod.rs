@@ -240,7 +240,7 @@ impl Coordinator {
         }
         let method = Method::of(&commands.requests);
         // The shards are still in the order of the keys.
-        let primary = shards.get(method.primary_key()).or(shards.first()).copied().unwrap_or(META);
+        let of_key = shards.get(method.primary_key()).or(shards.first()).copied();
         // A watched key must not change between its check and the commit.
         shards.extend(commands.client.watch.keys());
         if commands.requests.iter().any(is_of_meta) {
@@ -248,6 +248,7 @@ impl Coordinator {
         }
         shards.sort_unstable();
         shards.dedup();
+        let primary = of_key.or(shards.first().copied()).unwrap_or(META);
         // Locks in the healthy shards would stall their clients until the timeout.
         if let Some(shard) = io.unreachable_among(&shards) {
             return self.delay(io, shard, commands, Self::begin_computation);
