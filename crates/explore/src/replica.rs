@@ -7,7 +7,7 @@ use std::hash::{Hash as _, Hasher as _};
 
 use flotilla_raft::{
     AppendOutcome, Body, Config, Configuration, Effect, Entry, HardState, Index, Input, Message,
-    Raft, Recovered, ReplicaId, SnapshotMeta, Term, Time, Write,
+    Raft, Recovered, ReplicaId, SignalKind, SnapshotMeta, Term, Time, Write,
 };
 
 use crate::scope::HostFault;
@@ -177,7 +177,12 @@ impl Replica {
         witness: &mut Witness,
         out: &mut Vec<Parcel>,
     ) -> Result<(), String> {
-        out.extend(self.raft.take_signals().map(Parcel::Signal));
+        for signal in self.raft.take_signals().collect::<Vec<_>>() {
+            if signal.kind == SignalKind::Announce {
+                witness.on_announced(signal, self.raft.configuration());
+            }
+            out.push(Parcel::Signal(signal));
+        }
         let mut applied = None;
         for effect in effects {
             if let Effect::Apply { entries } = &effect {

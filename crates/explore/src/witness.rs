@@ -2,7 +2,9 @@
 //! the terms that committed them, and the entries that each read must see. The properties that span
 //! replicas and steps are checked against this history.
 
-use flotilla_raft::{Configuration, Entry, Index, ReplicaId, RequestId, SnapshotMeta, Term};
+use flotilla_raft::{
+    Configuration, Entry, Index, ReplicaId, RequestId, Signal, SnapshotMeta, Term,
+};
 
 use crate::replica::{Image, Replica};
 use crate::word_of;
@@ -18,6 +20,8 @@ pub(crate) struct Witness {
     reads: Vec<(RequestId, Index)>,
     /// The entries committed in the current step, still to be checked against the disks.
     fresh: Vec<(Index, Term, Configuration)>,
+    /// The announcements that are not committed yet, each with its leader's configuration.
+    announced: Vec<(Signal, Configuration)>,
 }
 
 /// A committed entry.
@@ -55,6 +59,13 @@ impl Witness {
         Ok(())
     }
 
+    /// Records that a leader with this configuration lets a follower commit early.
+    pub(crate) fn on_announced(&mut self, signal: Signal, configuration: &Configuration) {
+        if signal.index > self.last_committed() {
+            self.announced.push((signal, configuration.clone()));
+        }
+    }
+
     /// Checks an entry that a replica in `term` applies [Raft §5.4.3, state machine safety].
     pub(crate) fn on_applied(
         &mut self,
@@ -79,7 +90,12 @@ impl Witness {
             is_configuration.then(|| Configuration::decode(entry.payload.bytes())).flatten();
         let committed = Committed { term: entry.term, word, by: term, configuration: carried };
         self.committed.push(committed);
+        // An early commit counts by the configuration of its announcement. A later one is only in
+        // logs that have the entry, and so elects no leader without it.
+        let announced = self.announced.iter().find(|(it, _)| (it.to, it.term) == (by, term));
+        let configuration = announced.map_or(configuration, |(_, of_leader)| of_leader);
         self.fresh.push((entry.index, entry.term, configuration.clone()));
+        self.announced.retain(|(it, _)| it.index > entry.index);
         Ok(())
     }
 
