@@ -7,6 +7,10 @@ use flotilla_server::Authority;
 use super::{Scene, ask, check};
 use crate::support::{PortRange, Process, RedisServer, Wire, program, wait_for};
 
+/// Flags that put each write into the append-only file before its reply. By default, a server holds
+/// writes back while a sync is in progress.
+const APPENDING: &str = "--appendonly yes --appendfsync always";
+
 /// Commands that make keys of all types and encodings. Redis 7.0 rejects the expiry of fields.
 pub(super) const DATA: &str = "SET expiring 12 PXAT 4102444800000;SETRANGE long 99999 x;\
     PFADD sketch a b;RPUSH list a -5 70000;SADD integers 1 -70000;SADD set a;HSET hash a 1 b x;\
@@ -34,7 +38,7 @@ pub(super) const LARGE: &str = "for i = 1, 2500 do
 fn round_trip(program: &str, format: &str) {
     let (scene, ports) = (Scene::new(1, 2), PortRange::claim(2));
     let directory = scene.directory.path();
-    let mut source = RedisServer::start(program, ports.first(), directory, "--appendonly yes");
+    let mut source = RedisServer::start(program, ports.first(), directory, APPENDING);
     let url = source.url();
     let library = b"#!lua name=l\nredis.register_function('f', function() return 1 end)";
     source.wire.ask(&[b"FUNCTION", b"LOAD", library]).expect("the server answers");
@@ -196,8 +200,7 @@ fn all_masters_of_a_redis_cluster_are_copied_and_followed_with_password_and_tls(
 fn the_commands_of_the_manual_work() {
     let (scene, ports) = (Scene::new(1, 1), PortRange::claim(1));
     let directory = scene.directory.path();
-    let mut source =
-        RedisServer::start("redis-server", ports.first(), directory, "--appendonly yes");
+    let mut source = RedisServer::start("redis-server", ports.first(), directory, APPENDING);
     DATA.split(';').for_each(|line| _ = ask(&mut source.wire, line));
     let blocks = include_str!("../../../../../docs/migrate.md").split("```sh\n").skip(1);
     let mut importer = None;
