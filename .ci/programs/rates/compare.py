@@ -28,15 +28,20 @@ def cpu_seconds(url: str) -> float:
     return used["used_cpu_user"] + used["used_cpu_sys"]
 
 
+def start_worker(command: list[str], url: str) -> subprocess.Popen[bytes]:
+    """Starts a program that prints an empty line for each job."""
+    environment = {**os.environ, "URL": url, "PYTHONWARNINGS": "ignore"}
+    return subprocess.Popen(
+        command, cwd=Path(__file__).parent, env=environment, stdout=subprocess.PIPE, bufsize=0
+    )
+
+
 def measure(
     command: list[str], urls: list[str], seconds: float, total: Callable[[list[float]], float] = max
 ) -> tuple[float, float]:
     """Runs a worker on the first node. Returns its rate, and `total` of the nodes' CPU per job."""
     Redis.from_url(urls[0]).flushall()
-    environment = {**os.environ, "URL": urls[0], "PYTHONWARNINGS": "ignore"}
-    with subprocess.Popen(
-        command, cwd=Path(__file__).parent, env=environment, stdout=subprocess.PIPE, bufsize=0
-    ) as worker:
+    with start_worker(command, urls[0]) as worker:
 
         def count(duration: float) -> int:
             until, jobs = time.monotonic() + duration, 0

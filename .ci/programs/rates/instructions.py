@@ -4,7 +4,6 @@ Needs Valgrind, `redis-benchmark`, and the programs that `.ci/programs/run` inst
 """
 
 import argparse
-import os
 import re
 import subprocess
 from collections.abc import Callable
@@ -14,7 +13,7 @@ from pathlib import Path
 from signal import SIGCONT, SIGSTOP
 from tempfile import TemporaryDirectory
 
-from compare import PROGRAMS
+from compare import PROGRAMS, start_worker
 from redis import Redis
 from threads import HOST, server
 
@@ -46,10 +45,7 @@ def per_call(port: int, count: Count, *command: str) -> float:
 
 def per_job(port: int, count: Count) -> float:
     """Returns the instructions for one job. The worker stands still between the two runs."""
-    environment = {**os.environ, "URL": f"redis://{HOST}:{port}"}
-    with subprocess.Popen(
-        PROGRAMS["BullMQ"], cwd=Path(__file__).parent, env=environment, stdout=subprocess.PIPE
-    ) as worker:
+    with start_worker(PROGRAMS["BullMQ"], f"redis://{HOST}:{port}") as worker:
 
         def work() -> None:
             worker.send_signal(SIGCONT)
