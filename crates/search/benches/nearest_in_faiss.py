@@ -5,7 +5,7 @@ import time
 import faiss
 import numpy
 
-ROUNDS = 20
+ROUNDS = 80
 
 faiss.omp_set_num_threads(1)
 vectors = numpy.random.default_rng(1).random((100_001, 768), dtype="float32")

@@ -44,9 +44,9 @@ fn nearest(random: &mut Rng) {
         let finish = |distances: &_| {
             search(&index, &request, Inputs { distances: Some(distances), ..Inputs::default() });
         };
-        let whole = cpu_per_round(20, || finish(&scan().run()));
+        let whole = cpu_per_round(80, || finish(&scan().run()));
         let distances = scan().run();
-        let inside = cpu_per_round(100, || {
+        let inside = cpu_per_round(700, || {
             black_box(scan());
             finish(&distances);
         });
@@ -66,7 +66,7 @@ fn selective(documents: usize, random: &mut Rng) {
         let pairs = pairs.map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         index.put(format!("doc:{n}").as_bytes(), Document::Hash(&pairs));
     }
-    let each = cpu_per_round(50_000, || {
+    let each = cpu_per_round(200_000, || {
         let query = format!("@state:{{open}} @time:[0 inf] @user:{{{}}}", random.usize(..users));
         search(&index, &request(&index, &query, b""), Inputs::default());
     });
