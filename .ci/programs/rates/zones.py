@@ -177,7 +177,7 @@ def plot(p50s: dict[str, list[float]], file: Path) -> None:
         centers = [row + offset for row in range(len(p50s))]
         heights = [row[column] for row in p50s.values()]
         bars = axes.bar(centers, heights, width, color=color, label=PLACES[column])
-        axes.bar_label(bars, fmt="%.1f")
+        axes.bar_label(bars, fmt="%.2f", fontsize="small")
     axes.set_xticks(range(len(p50s)), list(p50s))
     axes.set(ylabel="median latency of one client, ms", ymargin=0.1)
     figure.legend(loc="outside upper center", ncols=len(PLACES), fontsize="small")
