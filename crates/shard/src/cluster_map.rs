@@ -22,7 +22,8 @@ use crate::{FoundingRecord, Membership};
 /// | 2 | scripts that carry their user's rules, run as jobs and are undone at a limit |
 /// | 3 | scripts that can be killed |
 /// | 4 | shards that refuse to write a key of another shard, and archives with users and settings |
-pub const FEATURE_LEVEL: u8 = 4;
+/// | 5 | the [gates](crate::Gate) of this level |
+pub const FEATURE_LEVEL: u8 = 5;
 
 /// The metadata that all nodes of a cluster agree on. A new field requires a higher feature level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
