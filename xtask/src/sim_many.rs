@@ -19,8 +19,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_sim::{
-    Branch, Counters, Fault, Features, LONG_EVERY, Mark, Script, config_of, is_family, lacking,
-    run, shrink, trace_of,
+    Branch, Counters, Fault, Features, LONG_EVERY, Mark, PairCounts, Script, config_of, is_family,
+    lacking, run, shrink, trace_of,
 };
 
 use crate::{cargo, cores, cpu, none_failed, shown, target};
@@ -33,6 +33,8 @@ const DEBUG: &str = "dev";
 const SHRUNK_MAX: usize = 3;
 /// The maximum number of runs to shrink one failure.
 const SHRINK_RUNS: usize = 300;
+/// The number of pairs that are listed without `--pairs`.
+const RAREST_PAIRS: usize = 20;
 /// The upper bound of a first seed that comes from the clock.
 const SEEDS: u64 = 1 << 40;
 
@@ -63,6 +65,9 @@ pub(crate) struct Options {
     /// Run only this many of the short seeds behind each long one
     #[arg(long, default_value_t = LONG_EVERY)]
     shorts: u64,
+    /// List all pairs of features and faults, not only the rarest
+    #[arg(long)]
+    pairs: bool,
 }
 
 /// The arguments of `sim-worker`.
@@ -148,6 +153,7 @@ fn range(text: &str) -> anyhow::Result<Range<u64>> {
 #[derive(Default)]
 pub(crate) struct Sum {
     pub(crate) counters: Counters,
+    pairs: PairCounts,
     pub(crate) seeds: u64,
     pub(crate) failures: BTreeMap<u64, String>,
     /// The CPU time of all runs, in microseconds.
@@ -163,6 +169,7 @@ pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
     eprintln!("seeds from {first} on, {} at a time", options.jobs);
     let sum = run_workers(&program, options, first);
     report(&sum);
+    report_pairs(&sum.pairs, options.pairs);
     let mut wrong: Vec<String> = Vec::new();
     for (number, (seed, reason)) in sum.failures.iter().enumerate() {
         println!("\nseed {seed} has failed: {reason}");
@@ -280,6 +287,11 @@ fn heard(line: &str, running: &mut Option<u64>, sum: &mut Sum) {
             }
         }
         Some("cpu") => sum.cpu_micros += name.parse::<u64>().unwrap_or(0),
+        Some("met") => {
+            if let Ok(meetings) = name.parse() {
+                sum.pairs.add(&meetings);
+            }
+        }
         Some("counter") => {
             let mut one = Counters::default();
             one.set(name, rest.parse().unwrap_or(0));
@@ -317,6 +329,7 @@ pub(crate) fn worker(options: &WorkerOptions) {
             Ok(report) => {
                 println!("ok {seed} {:016x}", report.digest);
                 tell(&report.counters);
+                println!("met {}", report.meetings);
             }
             Err(failure) => println!("failed {seed} {}", failure.reason.replace('\n', "\\n")),
         }
@@ -375,6 +388,20 @@ fn report(sum: &Sum) {
     }
     let unreached: Vec<&str> = counters.marks.unreached().map(Mark::name).collect();
     println!("marks never reached: {unreached:?}");
+}
+
+fn report_pairs(counts: &PairCounts, lists_all: bool) {
+    let counts = counts.rarest_first().into_iter();
+    let (apart, others): (Vec<_>, Vec<_>) = counts.partition(|it| it.0.obstacle().is_some());
+    let met = others.iter().filter(|(_, runs)| *runs > 0).count();
+    println!("pairs: {met} of {} have met, and {} more can't", others.len(), apart.len());
+    println!("runs in which pairs met, the rarest first:");
+    for (pair, runs) in others.iter().take(if lists_all { usize::MAX } else { RAREST_PAIRS }) {
+        println!("{pair:>34} {runs:>6}");
+    }
+    for (pair, runs) in apart.iter().filter(|_| lists_all) {
+        println!("{pair:>34} {runs:>6}   can't meet: {}", pair.obstacle().unwrap_or_default());
+    }
 }
 
 /// Has the optimized `program` shrink a failed run, which takes a debug build many minutes.

@@ -56,6 +56,11 @@ impl Clocks {
         self.most_ahead_ms = self.most_ahead_ms.max(self.wall_offset_ms + by_ms);
     }
 
+    /// Whether the offset of [`Self::jump_ahead`] is in force.
+    pub(crate) fn has_jumped(&self, at: Micros) -> bool {
+        at < self.jump.1
+    }
+
     /// Reads both clocks.
     pub(crate) fn read(&self, at: Micros) -> Now {
         let shown = self.frozen_at.map_or(at, |frozen| frozen.min(at));

@@ -33,6 +33,16 @@ macro_rules! features {
         /// Each feature with its name, and its chance in a seed that has many features, percent.
         const FEATURES: [(Feature, &str, u64); [$($name),+].len()] =
             [$((Feature::$variant, $name, $percent)),+];
+
+        impl Feature {
+            /// All features, in the order of their declaration.
+            pub const ALL: [Self; FEATURES.len()] = [$(Self::$variant),+];
+
+            /// The feature's name in options and scripts.
+            pub fn name(self) -> &'static str {
+                FEATURES[self as usize].1
+            }
+        }
     };
 }
 
@@ -323,7 +333,7 @@ impl FromStr for Features {
 
 impl fmt::Display for Features {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names: Vec<&str> = self.iter().map(|feature| FEATURES[feature as usize].1).collect();
+        let names: Vec<&str> = self.iter().map(Feature::name).collect();
         f.write_str(&if names.is_empty() { "none".to_owned() } else { names.join(",") })
     }
 }

@@ -41,7 +41,7 @@ pub(crate) fn run(family: &'static str, seed: u64) -> Result<Report, Failure> {
             reason,
         })?;
     }
-    Ok(Report { seed, family, digest, counters })
+    Ok(Report::new(seed, family, digest, counters))
 }
 
 /// Runs the extra group of a run of whole nodes, if it has one.

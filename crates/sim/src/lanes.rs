@@ -48,5 +48,5 @@ pub(crate) fn run(family: &'static str, seed: u64) -> Result<Report, Failure> {
         lane_holes: seen.holes,
         ..Counters::default()
     };
-    Ok(Report { seed, family, digest, counters })
+    Ok(Report::new(seed, family, digest, counters))
 }

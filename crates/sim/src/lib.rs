@@ -32,6 +32,7 @@
 //! The faults that the product cannot survive yet: [`NOT_SURVIVED_YET`].
 #![forbid(unsafe_code)]
 
+mod acts;
 mod chart;
 pub mod check;
 mod clients;
@@ -58,6 +59,7 @@ mod marks;
 mod mixed;
 mod network;
 mod packets;
+mod pairs;
 mod phases;
 mod queue;
 mod random;
@@ -88,6 +90,7 @@ pub use flotilla_kv::rare::Branch;
 pub use forcing::Forcing;
 pub use history::{Answer, Call, History, KeyState, Operation, OperationId, Outcome};
 pub use marks::{Mark, Marks};
+pub use pairs::{Meetings, Pair, PairCounts};
 pub use random::Random;
 pub use replay::{Replay, trace_of};
 pub use run::{Failure, Report, run, run_seed};

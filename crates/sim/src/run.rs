@@ -13,6 +13,7 @@ use crate::features::Features;
 use crate::groups;
 use crate::lanes;
 use crate::packets;
+use crate::pairs::Meetings;
 use crate::phases;
 use crate::trace::Listener;
 use crate::world::World;
@@ -28,6 +29,15 @@ pub struct Report {
     pub digest: u64,
     /// The run's counters.
     pub counters: Counters,
+    /// The pairs of features and faults that have met.
+    pub meetings: Meetings,
+}
+
+impl Report {
+    /// The report of a run in which no pair has met.
+    pub(crate) fn new(seed: u64, family: &'static str, digest: u64, counters: Counters) -> Self {
+        Self { seed, family, digest, counters, meetings: Meetings::default() }
+    }
 }
 
 /// The result of a run that has failed.
@@ -73,7 +83,7 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
         PARTS => {
             let digest = groups::run(family, seed)?.digest ^ lanes::run(family, seed)?.digest;
             let counters = Counters::default().of_short_run();
-            return Ok(Report { seed, family, digest, counters });
+            return Ok(Report::new(seed, family, digest, counters));
         }
         PACKETS => {
             // These small worlds have no disk to read entries from, and so no tight budget.
@@ -92,7 +102,8 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
             _ => phases::run_all(world)?,
         }
         let counters = phases::check_histories(world)?;
-        let mut report = Report { seed, family, digest: world.digest(), counters };
+        let meetings = world.cluster.meetings();
+        let mut report = Report { seed, family, digest: world.digest(), counters, meetings };
         if is_short {
             report.counters = counters.of_short_run();
         } else {

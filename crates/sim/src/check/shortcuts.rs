@@ -6,8 +6,9 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use flotilla_kv::ArgsBuf;
 use flotilla_node::Node;
-use flotilla_node::probe::{self, Step};
+use flotilla_node::probe::{self, ReadId, Step};
 use flotilla_shard::{META, ShardId};
 
 use super::backlogs::BacklogCheck;
@@ -47,6 +48,7 @@ struct Turn {
     idle_replies: u64,
     lagging_replies: u64,
     replays: u64,
+    leased_reads: Vec<ArgsBuf>,
 }
 
 impl Shortcuts {
@@ -57,8 +59,13 @@ impl Shortcuts {
         probe::install(Some(on_step));
     }
 
-    /// Records the turn's reads and commits. The error is the turn's first wrong shortcut.
-    pub(crate) fn end_turn(&mut self, node: &Node, counters: &mut Counters) -> Result<(), String> {
+    /// Records the turn's reads and commits. Returns the reads that a lease has served; the error
+    /// is the turn's first wrong shortcut.
+    pub(crate) fn end_turn(
+        &mut self,
+        node: &Node,
+        counters: &mut Counters,
+    ) -> Result<Vec<ArgsBuf>, String> {
         probe::install(None);
         let turn = TURN.take().expect("a turn has begun");
         self.0 = turn.shards;
@@ -74,7 +81,7 @@ impl Shortcuts {
                 truth.committed_at = turn.now;
             }
         }
-        turn.failure.map_or(Ok(()), Err)
+        turn.failure.map_or(Ok(turn.leased_reads), Err)
     }
 }
 
@@ -95,6 +102,9 @@ impl Turn {
                 let is_idle = shard != META && self.now - truth.committed_at >= IDLE_AFTER;
                 self.replies += 1;
                 self.idle_replies += u64::from(is_idle && reply.slot != flotilla_kv::WHOLE_SHARD);
+                if reply.read == ReadId::Leased {
+                    self.leased_reads.push(reply.args.into());
+                }
                 truth.reads.on_reply(reply)
             }
         }

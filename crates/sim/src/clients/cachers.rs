@@ -11,11 +11,13 @@ use flotilla_node::PortKind;
 use flotilla_resp::Value;
 
 use super::poller::{Poller, Received};
+use crate::acts::Key;
 use crate::clock::{MILLI, Micros};
 use crate::cluster::Cluster;
 use crate::features::Feature;
 use crate::mixed::PREFIX;
 use crate::network::{Party, Piece};
+use crate::pairs::Actors;
 
 const CACHERS: usize = 3;
 const OWN_KEYS: u64 = 4;
@@ -145,6 +147,9 @@ impl Cachers {
         if value.as_error().is_some() {
             return;
         }
+        let keys = vec![Key::new(database, key.as_str())];
+        let machine = self.all[at].poller.machine;
+        cluster.record_on_keys(Actors::of(Feature::Tracking), keys, machine, sent);
         for (other, cacher) in self.all.iter_mut().enumerate() {
             let is_older = |it: &&mut Cached| it.arrived < sent && cacher.database == database;
             let Some(cached) = cacher.cache.get_mut(&key).filter(is_older) else { continue };
@@ -202,7 +207,11 @@ impl Cacher {
         let Value::Array(keys) = keys else { return self.cache.clear() };
         for key in keys.iter().filter_map(Value::as_bytes) {
             let dropped = self.cache.remove(&key.escape_ascii().to_string());
-            cluster.counters.cached_dropped += u64::from(dropped.is_some());
+            if dropped.is_some() {
+                cluster.counters.cached_dropped += 1;
+                let keys = vec![Key::new(self.database, key)];
+                cluster.record_now_on_keys(Feature::Tracking, keys, self.poller.machine);
+            }
         }
     }
 

@@ -68,6 +68,7 @@ impl Listeners {
             let judged = match received {
                 Received::Push(message) => listener.on_switch(cluster, &text(&message[2])),
                 Received::Reply((), Value::Array(parts)) => {
+                    cluster.record_now_on_machine(Feature::Sentinel, at);
                     listener.on_answer(cluster, format!("{}:{}", text(&parts[0]), text(&parts[1])))
                 }
                 Received::Reply((), other) => {

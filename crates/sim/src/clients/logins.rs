@@ -57,7 +57,14 @@ impl Logins {
         unread.extend(bytes);
         match parse_value(&unread) {
             Ok(None) => drop(self.pending.insert(id, (dials, unread))),
-            Ok(Some((Value::Simple(_), _))) => return Some(Login { dials, connection: Some(id) }),
+            Ok(Some((Value::Simple(_), _))) => {
+                let machine = cluster.network.connection(id).and_then(|it| it.parties[1].machine());
+                // A node without a password accepts any.
+                if let Some(at) = machine.filter(|_| cluster.config.node.password.is_some()) {
+                    cluster.record_now_on_machine(Feature::Password, at);
+                }
+                return Some(Login { dials, connection: Some(id) });
+            }
             Ok(Some((Value::Error(error), _)))
                 if matches!(code(&error), "LOADING" | "CLUSTERDOWN" | "UNAVAILABLE") =>
             {

@@ -4,14 +4,14 @@
 //! - The replica continues at any node. A node that is asked for bytes again sends the same ones.
 //! - After the faults, the replica equals a second one that has just made a new copy.
 
-use flotilla_kv::Replay;
+use flotilla_kv::{ArgsBuf, Replay};
 use flotilla_node::PortKind;
 use flotilla_resp::{Value, parse_value};
 
 use super::poller::{Poller, Received};
 use crate::check::copies::{apply, contents, difference, load};
 use crate::clock::{MILLI, Micros};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, keys_in};
 use crate::features::Feature;
 use crate::network::{Party, Piece};
 
@@ -134,6 +134,7 @@ impl Replica {
                 None => return Ok(()),
             }
         }
+        let machine = self.poller.machine;
         let unread = &mut self.poller.unread;
         if self.is_copying {
             let Some((file, len)) = file_in(unread) else { return Ok(()) };
@@ -162,6 +163,13 @@ impl Replica {
                 words => {
                     cluster.counters.effects_applied += 1;
                     apply(keys, self.database, words)?;
+                    let mut effect = ArgsBuf::from_slices(words);
+                    effect.set_database(self.database);
+                    cluster.record_now_on_keys(
+                        Feature::Replication,
+                        keys_in(effect.as_args()),
+                        machine,
+                    );
                 }
             }
         }

@@ -69,6 +69,8 @@ pub(super) struct Searcher {
     is_certain: bool,
     /// Whether the shared indexes existed at the last look.
     has_shared_indexes: bool,
+    /// The time of the last pipeline.
+    sent: Micros,
 }
 
 /// The meaning of a reply.
@@ -78,6 +80,8 @@ pub(super) enum Purpose {
     Write,
     /// This search of the generation's index must have this reply.
     Search(String, Value),
+    /// A search of the other clients' keys.
+    SharedSearch,
     Shared,
 }
 
@@ -88,7 +92,14 @@ impl Searcher {
             poller.wake_after(cluster, PACE);
         }
         let documents = BTreeMap::new();
-        Self { poller, generation: 0, documents, is_certain: false, has_shared_indexes: false }
+        Self {
+            poller,
+            generation: 0,
+            documents,
+            is_certain: false,
+            has_shared_indexes: false,
+            sent: 0,
+        }
     }
 
     pub(super) fn poll(&mut self, cluster: &mut Cluster) {
@@ -109,9 +120,10 @@ impl Searcher {
             0..6 => return self.poller.hang_up(cluster),
             6..10 => vec![shared(random.pick::<&str>(&RARE_COMMANDS))],
             10..65 if has_documents => self.own_commands(random),
-            _ => vec![shared(random.pick::<&str>(&SHARED_SEARCHES))],
+            _ => vec![((*random.pick(&SHARED_SEARCHES)).to_owned(), Purpose::SharedSearch)],
         };
         self.has_shared_indexes = true;
+        self.sent = cluster.now;
         let commands = commands.into_iter().map(|(line, purpose)| (words_of(&line), purpose));
         self.poller.send_words(cluster, commands);
     }
@@ -124,11 +136,17 @@ impl Searcher {
                 return self.poller.hang_up(cluster);
             }
             match purpose {
-                Purpose::Shared => self.has_shared_indexes &= !error.ends_with("no such index"),
+                Purpose::SharedSearch if error.is_empty() => {
+                    cluster.record_search(PREFIX.to_owned(), self.poller.machine, self.sent);
+                }
+                Purpose::Shared | Purpose::SharedSearch => {
+                    self.has_shared_indexes &= !error.ends_with("no such index");
+                }
                 Purpose::Write if error.is_empty() => self.is_certain = true,
                 Purpose::Write => cluster.fail(format!("the searcher's write fails: {error}")),
                 Purpose::Search(_, expected) if reply == expected => {
                     cluster.counters.searches_checked += 1;
+                    cluster.record_search(self.prefix(), self.poller.machine, self.sent);
                 }
                 Purpose::Search(line, expected) => {
                     cluster.fail(format!("{line} has the reply {reply:?}, not {expected:?}"));

@@ -2,6 +2,7 @@
 //! `judge.rs` judges each reply, `outcomes.rs` records it, and `generations.rs` keeps the
 //! histories.
 
+mod acts;
 mod generations;
 mod judge;
 mod key_events;
@@ -363,6 +364,7 @@ impl Sessions {
         let role = session.role;
         if role == Role::Subscriber && self.messages.receive(id, &reply)? {
             cluster.counters.messages_heard += 1;
+            cluster.record_now_on_machine(Feature::Channels, session.connection.machine);
             return Ok(());
         }
         let waiting = &mut session.connection.waiting;

@@ -6,15 +6,19 @@ mod audit;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::find;
 use flotilla_node::PortKind;
 use flotilla_resp::{Value, encode_command, parse_value};
 
 use crate::check::channels::{Heard, message};
 use crate::check::jobs::{Jobs, Pushed};
 use crate::clock::{MILLI, Micros, SECOND};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, actors_of_group, keys_in};
 use crate::event::ClientEvent;
+use crate::features::Feature;
 use crate::network::{Link, Party, Piece};
+use crate::pairs::Actors;
 
 /// Lists whose jobs are popped. Each list may be in any shard.
 const QUEUES: [&str; 2] = ["jobs:0", "jobs:1"];
@@ -119,6 +123,23 @@ struct Worker {
     /// Whether all subscriptions are acknowledged.
     listens: bool,
     done: bool,
+}
+
+impl Worker {
+    /// Records the features of a request that has a result.
+    fn record_act(&self, cluster: &mut Cluster, words: &[String], asked: &Asked) {
+        let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+        let Some(spec) = find(words[0]) else { return };
+        let blocks = matches!(asked, Asked::Take { .. });
+        let actors = Actors::among(&[(Feature::Queues, true), (Feature::Blocking, blocks)]);
+        let keys = keys_in(ArgsBuf::from_slices(&words).as_args());
+        cluster.record_on_keys(
+            actors.and(actors_of_group(spec.group)),
+            keys,
+            self.home,
+            self.since,
+        );
+    }
 }
 
 /// All workers, and the record of their jobs and messages.
@@ -318,6 +339,9 @@ impl Workers {
         }
         let asked = self.all[at].asked.take();
         let (words, asked) = asked.ok_or_else(|| format!("got {reply:?} without a request"))?;
+        if reply.as_error().is_none() {
+            self.all[at].record_act(cluster, &words, &asked);
+        }
         let mut rest = cluster.random.heavy_tailed(REST);
         let jobs = &mut self.jobs;
         let texts = jobs_in(reply);
@@ -401,6 +425,7 @@ impl Workers {
             [b"subscribe", _] => {}
             [b"message", channel, text] | [b"pmessage", _, channel, text] => {
                 cluster.counters.messages_heard += 1;
+                cluster.record_now_on_machine(Feature::Channels, worker.home);
                 worker.heard.hear(channel, text)?;
             }
             _ => return Err(format!("{reply:?} is not a message")),

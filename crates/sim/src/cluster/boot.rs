@@ -248,14 +248,15 @@ impl Cluster {
         let failed_read = disk.reads_left == Some(0);
         let failed_change = beneath.has_failed();
         if failed_change {
-            self.counters.fired(Fault::SyncError);
+            self.fired(Fault::SyncError, [at]);
             // After a failed sync the cache may differ from the medium; a restart reads the medium.
-            machine.disk.crash(crash);
+            self.machines[at].disk.crash(crash);
             if recovered.is_ok() {
                 self.fail(format!("node {} starts although a file operation failed", at + 1));
                 return None;
             }
         }
+        let machine = &mut self.machines[at];
         machine.ever_misread |= failed_read;
         if let (true, Ok((_, lane))) = (twice && !amid, &recovered) {
             let before = (lane.node_state.clone(), lane.shards.clone());
@@ -270,7 +271,7 @@ impl Cluster {
         }
         machine.misread = failed_read;
         if failed_read {
-            self.counters.fired(Fault::ReadError);
+            self.fired(Fault::ReadError, [at]);
         }
         let machine = &self.machines[at];
         let error = match recovered.map_err(|error| error.to_string()) {

@@ -92,7 +92,7 @@ impl Cluster {
         let ArmedCrash { delay, downtime, .. } = *crash;
         self.armed_crashes[point as usize] = None;
         self.trace_line(|| format!("fault CrashAtMoment: {point:?} on node {}", at + 1));
-        self.counters.fired(Fault::CrashAtMoment);
+        self.fired(Fault::CrashAtMoment, [at]);
         let boot = self.machines[at].boots;
         self.after(delay, FaultEvent::PowerOff { at, boot });
         self.after(delay + downtime, ClusterEvent::PowerOn { at });

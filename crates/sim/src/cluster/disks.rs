@@ -9,6 +9,7 @@ use crate::check::levels;
 use crate::clock::Micros;
 use crate::config::{Driver, Mutant};
 use crate::event::ClusterEvent;
+use crate::features::Feature;
 use crate::machine::{DiskFault, Frame, Incoming, Process};
 use crate::marks::Mark;
 
@@ -53,6 +54,7 @@ impl Cluster {
         self.reach_crash_point(at, CrashPoint::WriteBegun);
         if overlaps {
             self.counters.overlapping_writes += 1;
+            self.record_now_on_machine(Feature::Zones, at);
             self.reach_crash_point(at, CrashPoint::WritesOverlap);
         }
     }

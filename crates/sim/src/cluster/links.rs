@@ -32,23 +32,23 @@ impl Cluster {
         let held = self.network.take_held(id, side, || flotilla_node::describe_link(&bytes));
         match self.network.take_wire_fault(id, side, || flotilla_node::describe_link(&bytes)) {
             Some(WireFault::Flip) if !bytes.is_empty() => {
-                self.counters.fired(Fault::WireFlip);
+                self.fired_on_connection(Fault::WireFlip, id);
                 let at = self.random.position(bytes.len());
                 bytes[at] ^= 1 << self.random.below(8);
             }
             Some(WireFault::Twice) => {
-                self.counters.fired(Fault::Duplicate);
+                self.fired_on_connection(Fault::Duplicate, id);
                 self.send(id, side, bytes.clone());
             }
             Some(spoil @ (WireFault::Overtaken | WireFault::RequestsOvertaken))
                 if held.is_none() && !self.network.holds(id, side) =>
             {
-                self.counters.fired(Fault::Overtake);
+                self.fired_on_connection(Fault::Overtake, id);
                 let for_requests = spoil == WireFault::RequestsOvertaken;
                 return self.network.hold(id, side, bytes, for_requests);
             }
             Some(WireFault::Lost) => {
-                self.counters.fired(Fault::Vanish);
+                self.fired_on_connection(Fault::Vanish, id);
                 if let Some(ends) = self.network.machines(id, side) {
                     self.checkers.steadiness.vanished(ends, self.now);
                 }
@@ -87,7 +87,7 @@ impl Cluster {
         delay += self.network.added_delay(id, side);
         let mut timeout = RETRANSMITTED_AFTER;
         while loss > 0 && timeout < 8 * RETRANSMITTED_AFTER && self.random.chance(loss) {
-            self.counters.fired(Fault::PacketLoss);
+            self.fired_on_connection(Fault::PacketLoss, id);
             delay += timeout;
             timeout *= 2;
         }

@@ -134,7 +134,7 @@ impl Cluster {
         let mut disk = FailingDisk::new(&mut machine.disk, &mut machine.fails_change);
         let done = process.helper.work(&mut disk);
         if disk.has_failed() {
-            self.counters.fired(Fault::SyncError);
+            self.fired(Fault::SyncError, [at]);
             return match done {
                 Err(error) => self.exit_on_disk_error(at, &error),
                 Ok(_) => self

@@ -13,10 +13,13 @@
 //! | `crash_points.rs` | cuts the power at a chosen step of the storage |
 //! | `fault_phase.rs` | says when faults may begin, and which of them last |
 //! | `observe.rs`, `trace_lines.rs` | report to the checkers and to the trace |
+//! | `acts.rs`, `conditions.rs` | record where and when features and faults act |
 //! | `operator.rs` | sends an operator's requests |
 //! | `queries.rs`, `health.rs` | answer questions of the layers above |
 
+mod acts;
 mod boot;
+mod conditions;
 mod crash_points;
 mod disks;
 mod fault_phase;
@@ -35,6 +38,7 @@ use std::collections::BTreeSet;
 
 use flotilla_shard::FEATURE_LEVEL;
 
+use crate::acts::Acts;
 use crate::check::shard_clock::ExpiringValue;
 use crate::check::{Checkers, View};
 use crate::clock::{Clocks, Micros};
@@ -48,6 +52,8 @@ use crate::network::Network;
 use crate::queue::Queue;
 use crate::random::Random;
 use crate::trace::{Listener, Trace};
+
+pub(crate) use acts::{actors_of_group, keys_in};
 
 /// The mutant `HastyClocks` sets all wall clocks ahead by this many milliseconds.
 const HASTE_MS: i64 = 60_000;
@@ -97,6 +103,9 @@ pub(crate) struct Cluster {
     faults_suspended_until: Micros,
     queue: Queue<Event>,
     armed_crashes: crash_points::ArmedCrashes,
+    acts: Acts,
+    lasting: Vec<conditions::Lasting>,
+    move_watch: acts::MoveWatch,
     /// The highest feature level that a node has used.
     level: Option<u8>,
     /// Values whose time to live has ended in the current turn.
@@ -124,6 +133,9 @@ impl Cluster {
             long_script_until: None,
             partition: 0,
             armed_crashes: Default::default(),
+            acts: Acts::default(),
+            lasting: Vec::new(),
+            move_watch: acts::MoveWatch::default(),
             dead: BTreeSet::new(),
             in_fault_phase: true,
             calm_from: Micros::MAX,
@@ -157,6 +169,7 @@ impl Cluster {
         crate::forcing::set_age(at - BEGIN);
         self.trace.mix(at);
         self.counters.events += 1;
+        self.follow_conditions();
         Some(event)
     }
 

@@ -1,7 +1,7 @@
 //! Shows the state of the nodes to the checkers.
 
 use flotilla_node::Inspection;
-use flotilla_shard::ShardId;
+use flotilla_shard::{FEATURE_LEVEL, ShardId};
 
 use super::Cluster;
 use super::trace_lines::state_line;
@@ -58,6 +58,7 @@ impl Cluster {
         let all_given = process.has_given_all();
         let is_recording = self.trace.is_recording();
         let (mut news, mut clocks) = (Vec::new(), Vec::new());
+        let mut committed_early = Vec::new();
         for (place, replica) in process.node.inspect().enumerate() {
             if self.checkers.shard_clocks.is_news(replica.shard, replica.clock_ms) {
                 clocks.push(replica);
@@ -100,7 +101,11 @@ impl Cluster {
             }
             let state_hash = || process.node.table(replica.shard).map(fingerprint);
             let look = Observation { replica: &replica, state_hash, all_given };
+            let early_commits = self.counters.early_commits;
             let seen = self.checkers.observe(at, look, &mut self.counters);
+            if self.counters.early_commits > early_commits {
+                committed_early.push(replica.shard);
+            }
             broken = broken.or(seen.err());
         }
         if !news.is_empty() {
@@ -109,6 +114,9 @@ impl Cluster {
         let changed = std::mem::replace(&mut process.roles_hash, roles_hash) != roles_hash;
         if changed || process.turns.is_multiple_of(INVARIANTS_EVERY) {
             process.node.check_invariants();
+        }
+        for shard in committed_early {
+            self.record_early_commit(shard);
         }
         for replica in clocks {
             self.observe_clock(at, &replica);
@@ -185,6 +193,8 @@ impl Cluster {
         }
         if self.level.replace(level).is_some() {
             self.counters.marks.reach(Mark::LevelRaised);
+        } else if self.config.old_percent > 0 && level < FEATURE_LEVEL {
+            self.record_earlier_level();
         }
         if let Err(wrong) = levels::check_disks(self.view(), at, level) {
             self.fail(wrong);

@@ -8,6 +8,7 @@ use flotilla_storage::BuildOn;
 use super::Cluster;
 use crate::clock::Micros;
 use crate::event::{ClusterEvent, Event};
+use crate::features::Feature;
 use crate::helper::Job;
 use crate::machine::Incoming;
 use crate::marks::Mark;
@@ -81,8 +82,9 @@ impl Cluster {
         let write = process.node.end_turn(read, &mut outputs);
         process.node.note_turn(read, 0);
         let (freshness, _) = process.node.users_freshness();
-        if let Err(wrong) = self.checkers.shortcuts.end_turn(&process.node, &mut self.counters) {
-            self.fail(wrong);
+        match self.checkers.shortcuts.end_turn(&process.node, &mut self.counters) {
+            Ok(reads) => reads.iter().for_each(|read| self.record_leased_read(read.as_args(), at)),
+            Err(wrong) => self.fail(wrong),
         }
         self.note_freshness(at, freshness);
         if self.trace.is_recording() {
@@ -99,6 +101,7 @@ impl Cluster {
         }
         if let Some(batch) = write {
             self.checkers.placements.on_writes(&batch.writes);
+            self.record_evictions(at, &batch);
             self.write(at, &batch);
         }
         if let Some(process) = self.machines[at].process_of(boot) {
@@ -108,6 +111,7 @@ impl Cluster {
             self.fail(format!("node {} spins without input or output", at + 1));
         }
         self.observe_keys(at);
+        self.record_moves(at);
         if self.machines[at].boots == boot && self.config.changes_membership() {
             self.observe_voters(at);
         }
@@ -153,6 +157,10 @@ impl Cluster {
             if job.is_killable() {
                 self.long_script_until = self.long_script_until.max(Some(self.now + delay));
             }
+            // The jobs that load a snapshot run no command.
+            if self.machines[at].process.as_ref().is_some_and(|it| it.loading.is_empty()) {
+                self.record_on_machine(Feature::Jobs, at, self.now, self.now + delay);
+            }
             self.after(delay, ClusterEvent::JobDone { at, boot, job });
         }
     }
@@ -180,6 +188,9 @@ impl Cluster {
             Output::Relay { .. } => unreachable!("no simulated client asks for a relay"),
             Output::Pause { conn } => {
                 self.counters.marks.reach(Mark::ReaderPaused);
+                if self.config.features.has(Feature::Limits) {
+                    self.record_now_on_machine(Feature::Limits, at);
+                }
                 self.pause(at, boot, conn, true);
             }
             Output::Resume { conn } => self.pause(at, boot, conn, false),
@@ -251,6 +262,9 @@ impl Cluster {
         self.trace_line(|| format!("node {} says {notice:?}", at + 1));
         match notice {
             Notice::Link { node, up: true } => {
+                if self.config.features.has(Feature::Secrets) {
+                    self.record_now_on_machine(Feature::Secrets, at);
+                }
                 if let Some(met) = self.machines.get_mut(node.0 as usize - 1)
                     && met.process.is_some()
                 {

@@ -28,6 +28,8 @@ const STEP_MAX: Micros = 3_000_000;
 pub(crate) struct Figure8 {
     shard: ShardId,
     step: Step,
+    /// When the schedule began.
+    began: Micros,
     /// When the step began.
     since: Micros,
     /// The first leader, and the follower that is cut off with it.
@@ -61,8 +63,9 @@ impl Faults {
             cluster.checkers.voters[&shard].iter().copied().filter(|at| *at != leader).collect();
         let pair = [leader, *random.pick(&others)];
         let committed = cluster.checkers.last_committed(shard);
+        let began = cluster.now;
         self.figure_8 =
-            Some(Figure8 { shard, step: Step::Apart, since: cluster.now, pair, committed });
+            Some(Figure8 { shard, began, step: Step::Apart, since: began, pair, committed });
         cluster.partition_into(&[&pair]);
         false
     }
@@ -79,7 +82,8 @@ impl Faults {
             Step::Muted { rival, until } => after_muted(cluster, state, rival, until),
             Step::Replaced { rival, term } => {
                 if cluster.leads(state.shard, term) == Some(rival) {
-                    cluster.counters.fired(Fault::Figure8);
+                    let voters = cluster.checkers.voters[&state.shard].iter().copied().collect();
+                    cluster.fired_since(state.began, Fault::Figure8, voters);
                     return self.end_figure_8(cluster);
                 }
                 None

@@ -44,7 +44,7 @@ pub(super) fn forget(cluster: &mut Cluster, at: usize, word: u64, tries: u32) {
     }
     let mut random = Random::new(word);
     if damage::damage_disk(cluster, Fault::LostWrite, at, &mut random) {
-        cluster.counters.fired(Fault::LostWrite);
+        cluster.fired(Fault::LostWrite, [at]);
     }
     if let Some(leader) = cluster.leader(&mut random).filter(|leader| *leader != at) {
         cluster.partition_into(&[&[at, 3 - at - leader]]);

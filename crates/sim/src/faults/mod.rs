@@ -133,6 +133,7 @@ impl Faults {
         let any = victim.unwrap_or(any);
         cluster.trace_line(|| format!("fault {fault}"));
         let random = &mut random;
+        let hit_before = cluster.machines_under(fault);
         let fired = match fault {
             Fault::Crash
             | Fault::CrashLeader
@@ -155,8 +156,7 @@ impl Faults {
             | Fault::Flapping => network::inject_partition(cluster, fault, any, random),
             Fault::Figure8 => self.begin_figure_8(cluster, random),
             Fault::TornTransfer => self.begin_torn_transfer(cluster, random),
-            Fault::Reset => network::reset(cluster, true, random),
-            Fault::ClientReset => network::reset(cluster, false, random),
+            Fault::Reset | Fault::ClientReset => network::reset(cluster, fault, random),
             Fault::SlowReader => clients.basic.slow_reader(cluster, random),
             Fault::Clog | Fault::SlowLink | Fault::PacketLoss => {
                 network::inject_link_fault(cluster, fault, any, random)
@@ -196,7 +196,10 @@ impl Faults {
             }
         };
         if fired {
-            cluster.counters.fired(fault);
+            // A fault that leaves no new condition has hit the machine that was drawn.
+            let hit = cluster.machines_under(fault).without(hit_before);
+            let hit = if hit.is_empty() { [any].into_iter().collect() } else { hit };
+            cluster.fired_since(cluster.now, fault, hit);
         }
         cluster.note_unhealthy();
     }

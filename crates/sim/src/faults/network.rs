@@ -123,7 +123,10 @@ pub(super) fn heal_partition(cluster: &mut Cluster, partition: u64) {
     }
 }
 
-pub(super) fn reset(cluster: &mut Cluster, between_nodes: bool, random: &mut Random) -> bool {
+/// Breaks a connection between nodes, or that of a client. Returns false: the fault counts here,
+/// where its machines are known.
+pub(super) fn reset(cluster: &mut Cluster, fault: Fault, random: &mut Random) -> bool {
+    let between_nodes = fault == Fault::Reset;
     let victim = cluster.config.victim;
     let wanted = cluster.network.select(|connection| {
         let machines = machines_of(connection);
@@ -134,8 +137,9 @@ pub(super) fn reset(cluster: &mut Cluster, between_nodes: bool, random: &mut Ran
         return false;
     }
     let id = *random.pick(&wanted);
+    cluster.fired_on_connection(fault, id);
     break_connection(cluster, id, random);
-    true
+    false
 }
 
 /// Resets the connections between two machines.

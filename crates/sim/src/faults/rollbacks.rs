@@ -114,7 +114,7 @@ impl Faults {
         cluster.power_off(at);
         (cluster.machines[at].damaged, cluster.machines[at].ever_damaged) = (true, true);
         cluster.checkers.trust_disk(at);
-        cluster.counters.fired(Fault::LyingSync);
+        cluster.fired(Fault::LyingSync, [at]);
         cluster.after(DOWNTIME_MIN, ClusterEvent::PowerOn { at });
     }
 

@@ -141,7 +141,7 @@ fn tear(cluster: &mut Cluster, state: &mut TornTransfer) -> bool {
     }
     state.tears -= 1;
     (state.torn_at, state.more) = (stored, state.random.between(1, MORE_MAX) as usize);
-    cluster.counters.fired(Fault::TornTransfer);
+    cluster.fired(Fault::TornTransfer, [leader, state.straggler]);
     let straggler = state.straggler;
     cluster
         .trace_line(|| format!("fault TornTransfer: node {} has {stored} chunks", straggler + 1));

@@ -91,6 +91,11 @@ pub(crate) fn is_among(spec: &Spec, names: &str) -> bool {
     names.split(' ').any(|name| name == spec.name)
 }
 
+/// The feature that enables the values of a group of the command table, if they need one.
+pub(crate) fn feature_of_type(group: &str) -> Option<Feature> {
+    TYPES.iter().find(|(name, ..)| *name == group)?.1
+}
+
 pub(super) fn is_excluded_option(spec: &Spec, keyword: &str) -> bool {
     EXCLUDED_OPTIONS.iter().any(|(names, option, _)| *option == keyword && is_among(spec, names))
 }

@@ -49,7 +49,7 @@ pub(crate) fn run(seed: u64, listener: Option<Listener>) -> Result<Report, Failu
         counters.packet_operations += seen.operations;
         counters.packet_moments += seen.placed;
     }
-    Ok(Report { seed, family: family::PACKETS, digest, counters })
+    Ok(Report::new(seed, family::PACKETS, digest, counters))
 }
 
 #[cfg(test)]

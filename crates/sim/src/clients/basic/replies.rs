@@ -1,21 +1,25 @@
 //! Reads the replies of basic clients, and decides which errors are allowed.
 
+use flotilla_kv::command::find;
 use flotilla_node::PortKind;
 use flotilla_resp::{Value, parse_value};
 
 use super::client::{Ask, Pending};
 use super::{BasicClients, words};
+use crate::acts::Key;
 use crate::check::listing;
 use crate::clock::Micros;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, actors_of_group};
 use crate::config::Mutant;
 use crate::event::ClientEvent;
 use crate::family::LOCKS;
 use crate::fault::Fault;
+use crate::features::Feature;
 use crate::history::{Answer, Outcome};
 use crate::marks::Mark;
 use crate::network::Link;
-use crate::workload::{Shape, Transaction, has_nothing};
+use crate::pairs::Actors;
+use crate::workload::{Shape, Transaction, has_nothing, keys_of};
 
 /// A client's usual extra pause after an error.
 const ERROR_REST: Micros = 30_000;
@@ -108,6 +112,7 @@ impl BasicClients {
                     let grouped = matches!(pending.command.shape, Shape::Group);
                     cluster.counters.groups_checked += u64::from(grouped);
                     self.commands.note_taken(&pending.command, reply);
+                    record_act(cluster, self.all[at].home, &pending);
                     self.on_answers(cluster, at, &pending, answers);
                     if pending.command.shape == Shape::Keys
                         && let Err(wrong) = listing::check(&self.listing, reply)
@@ -250,13 +255,30 @@ impl BasicClients {
     }
 }
 
+/// Records the features of a command that a machine has answered with a result.
+fn record_act(cluster: &mut Cluster, machine: usize, pending: &Pending) {
+    let command = &pending.command;
+    let of_type = find(&command.words[0]).map_or(Actors::NONE, |it| actors_of_group(it.group));
+    let actors = of_type.and(Actors::among(&[
+        (Feature::Expiry, command.lives_ms.is_some()),
+        (Feature::Transactions, command.transaction.is_some()),
+        (Feature::Scripts, command.script.is_some()),
+        (Feature::Appends, command.shape == Shape::Steps),
+    ]));
+    if actors != Actors::NONE {
+        let names = command.parts.iter().flat_map(|(name, _)| keys_of(name));
+        let keys = names.map(|name| Key::new(0, name)).collect();
+        cluster.record_on_keys(actors, keys, machine, pending.sent);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::client::Client;
     use super::*;
     use crate::clock::SECOND;
     use crate::config::Config;
-    use crate::features::{Feature, Features};
+    use crate::features::Features;
     use crate::layout::{CLUSTER_PORT, local};
     use crate::workload::Commands;
 

@@ -4,6 +4,7 @@ use super::BasicClients;
 use super::client::{Ask, Client};
 use crate::cluster::Cluster;
 use crate::event::ClientEvent;
+use crate::fault::Fault;
 use crate::network::Link;
 use crate::random::Random;
 use crate::workload::Command;
@@ -12,7 +13,8 @@ use crate::workload::Command;
 const LARGE_READS: u64 = 4;
 
 impl BasicClients {
-    /// Makes an idle client ask for large replies and stop reading for a while.
+    /// Makes an idle client ask for large replies and stop reading for a while. Returns false: the
+    /// fault counts here, where its machine is known.
     pub(crate) fn slow_reader(&self, cluster: &mut Cluster, random: &mut Random) -> bool {
         let able = |client: &Client| {
             let free = client.sends_random && !client.half_closed && client.waiting.is_empty();
@@ -33,7 +35,8 @@ impl BasicClients {
             );
         }
         cluster.after(lasts, ClientEvent::ReadsAgain { id });
-        true
+        cluster.fired_on_connection(Fault::SlowReader, id);
+        false
     }
 
     /// Sends a batch of `ECHO` commands with large replies.

@@ -42,6 +42,7 @@ impl Sessions {
                 (self.in_context(at, step, in_script), reply)
             })
             .collect();
+        self.record_acts(cluster, at, pending, &steps, &marks);
         for mark in marks {
             cluster.counters.marks.reach(mark);
         }
