@@ -10,7 +10,7 @@
 //! An index's number is the kind's version after its `FT.CREATE` or `FT.ALTER`. So no number is
 //! used twice, and a replica never takes an index for its namesake.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_search::Definition;
 
@@ -29,6 +29,8 @@ pub const UNKNOWN_INDEX: &str = "Unknown index name";
 pub const UNKNOWN_DROPPED_INDEX: &str = "Unknown Index name";
 /// The same for the target of an alias.
 pub const UNKNOWN_ALIASED_INDEX: &str = "Unknown index name (or name is an alias itself)";
+/// The same for an alias that is to be deleted.
+pub const UNKNOWN_ALIAS: &str = "Alias does not exist";
 
 /// The number of one definition of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,6 +54,8 @@ pub struct Catalog {
     indexes: BTreeMap<Vec<u8>, NamedIndex>,
     /// The name of each alias's index.
     aliases: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The indexes that have taken the place of a namesake in this copy of the catalog.
+    successors: BTreeSet<IndexId>,
 }
 
 impl Catalog {
@@ -63,10 +67,17 @@ impl Catalog {
         }
         let mut earlier = std::mem::take(&mut self.indexes);
         for (name, bytes) in documents.indexes() {
-            let known = earlier.remove(name).filter(|index| Some(index.id) == id_in(bytes));
+            let mut known = earlier.remove(name);
+            if let Some(former) = known.take_if(|index| Some(index.id) != id_in(bytes)) {
+                self.successors.remove(&former.id);
+                self.successors.extend(id_in(bytes));
+            }
             if let Some(index) = known.or_else(|| NamedIndex::decode(name, bytes)) {
                 self.indexes.insert(name.to_vec(), index);
             }
+        }
+        for dropped in earlier.values() {
+            self.successors.remove(&dropped.id);
         }
         let aliases = documents.aliases();
         self.aliases = aliases.map(|(alias, name)| (alias.to_vec(), name.to_vec())).collect();
@@ -92,6 +103,11 @@ impl Catalog {
     /// The index with this alias.
     pub fn find_by_alias(&self, alias: &[u8]) -> Option<&NamedIndex> {
         self.indexes.get(self.aliases.get(alias)?)
+    }
+
+    /// Whether an index has replaced another one of its name, as after `FT.ALTER`.
+    pub(crate) fn is_successor(&self, id: IndexId) -> bool {
+        self.successors.contains(&id)
     }
 
     /// The indexes, by name.

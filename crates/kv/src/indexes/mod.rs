@@ -7,7 +7,8 @@
 //!
 //! Invariant: an index without a build holds the live value of each key that it covers, except for
 //! the dirty keys and those that have expired since `expired_until_ms`. A search first removes both
-//! exceptions.
+//! exceptions. An index with a build answers nothing, except that `FT.INFO` shows the progress of a
+//! build before which no client can have seen the index complete.
 
 mod audit;
 mod live_documents;
@@ -69,6 +70,8 @@ pub(crate) struct Indexes {
     has_failed: bool,
     /// Whether the node has memory for builds.
     may_build: bool,
+    /// The replica has led its shard since the catalog had this version.
+    led_since: Option<u64>,
     /// The keys that have expired up to this time are dirty, or were read since.
     expired_until_ms: u64,
     /// The next expiry of each hash that was read with expired fields. The keyspace knows only a
@@ -89,6 +92,8 @@ struct Build {
     cursor: BuildCursor,
     /// The unread keys of the last table before the cursor.
     unread: Vec<Vec<u8>>,
+    /// Whether this replica has had no earlier index of that name.
+    is_first: bool,
 }
 
 impl Machine {
@@ -100,6 +105,16 @@ impl Machine {
         indexes.may_build = has_room;
         if indexes.catalog_version != catalog.version() {
             indexes.follow(catalog, &mut self.state.keyspace);
+        }
+    }
+
+    /// Tells the reads that follow since which version of the catalog this replica has led its
+    /// shard. No other replica has answered from an index of a later version.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_led_since(&mut self, catalog_version: Option<u64>) {
+        if let Some(indexes) = &mut self.indexes {
+            indexes.led_since = catalog_version;
         }
     }
 
@@ -173,7 +188,8 @@ impl Indexes {
         let mut earlier = std::mem::take(&mut self.all);
         let mut prefixes = Vec::new();
         for named in catalog.indexes() {
-            let new = || LocalIndex::new(&named.definition, keyspace);
+            let build = || Build { is_first: !catalog.is_successor(named.id), ..Build::default() };
+            let new = || LocalIndex::new(&named.definition, keyspace, build());
             self.all.insert(named.id, earlier.remove(&named.id).unwrap_or_else(new));
             prefixes.extend_from_slice(named.definition.prefixes());
         }
@@ -204,7 +220,8 @@ impl Indexes {
     /// Replaces each index by an empty one, and begins its build.
     fn start_over(&mut self, keyspace: &Keyspace) {
         for (id, old) in std::mem::take(&mut self.all) {
-            self.all.insert(id, LocalIndex::new(old.index.definition(), keyspace));
+            self.all
+                .insert(id, LocalIndex::new(old.index.definition(), keyspace, Build::default()));
             self.drop_index(old.index);
         }
         self.hidden_expiries.clear();
@@ -273,6 +290,12 @@ impl Indexes {
         Upkeep::Done
     }
 
+    /// Whether no replica of the shard has ever answered from this index or its predecessor. The
+    /// counts of any other build would tell a client that documents are gone.
+    fn may_show_progress(&self, id: IndexId, build: &Build) -> bool {
+        build.is_first && self.led_since.is_some_and(|version| version < id.0)
+    }
+
     /// Whether the indexes without a build hold exactly the values that are live at `now_ms`.
     fn are_current(&self, keyspace: &Keyspace, now_ms: u64) -> bool {
         !has_dirty_keys(keyspace)
@@ -282,9 +305,9 @@ impl Indexes {
 }
 
 impl LocalIndex {
-    fn new(definition: &Definition, keyspace: &Keyspace) -> Self {
+    fn new(definition: &Definition, keyspace: &Keyspace, build: Build) -> Self {
         let index = Index::new(definition.clone(), keyspace.hash_seed());
-        Self { index, build: Some(Build::default()) }
+        Self { index, build: Some(build) }
     }
 
     /// Lists the covered keys of the next table, or ends the build. Returns the work.

@@ -117,7 +117,9 @@ impl Machine {
             let done = f64::from(build.cursor.slot) / f64::from(SLOTS + 1);
             let is_paused = !indexes.may_build && !build.unread.is_empty();
             return Err(match query.verb {
-                Verb::Info => bulk_reply(&index.info_while_building(done)),
+                Verb::Info if indexes.may_show_progress(query.index, build) => {
+                    bulk_reply(&index.info_while_building(done))
+                }
                 _ if is_paused => NO_ROOM.to_vec(),
                 _ => NotReady::Busy.reply().to_vec(),
             });

@@ -80,7 +80,7 @@ impl Clients {
         now: Time,
     ) {
         if self.documents.is_behind_replica(shards) {
-            shards.follow_catalog(cx);
+            shards.follow_catalog(cx, now < self.documents.current_until());
             self.searches.has_indexes = !shards.indexing.catalog.is_empty();
             self.scripts.refresh(shards);
             self.apply_users(cx, shards, cluster);

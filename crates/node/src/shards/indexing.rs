@@ -41,8 +41,16 @@ impl Indexing {
 }
 
 impl Shards {
-    /// Puts the indexes of the local replica of shard 0 in force.
-    pub(crate) fn follow_catalog(&mut self, cx: &Context) {
+    /// Puts the indexes of the local replica of shard 0 in force. The catalog so far `is_current`
+    /// if it has every acknowledged change.
+    pub(crate) fn follow_catalog(&mut self, cx: &Context, is_current: bool) {
+        // A node that starts or catches up can't tell a new index from an old one.
+        if is_current {
+            let version = self.indexing.catalog.version();
+            for lead in self.replicas.values_mut().filter_map(|replica| replica.lead.as_mut()) {
+                lead.catalog_version.get_or_insert(version);
+            }
+        }
         let meta = self.replicas.get(META).and_then(Replica::machine);
         if let Some(documents) = meta.and_then(Machine::documents) {
             self.indexing.follow(documents);

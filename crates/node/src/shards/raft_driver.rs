@@ -315,6 +315,7 @@ impl Shards {
                 if replica.raft.configuration().lease > 0 {
                     lead.forget_access_times();
                 }
+                machine.set_led_since(lead.catalog_version);
                 let limits = (clock_ms, elements_max);
                 lead.serve(shard, replica.applied, machine, limits, &mut self.replies);
                 if let Some(heavy) = &mut lead.heavy_reads {

@@ -1,5 +1,7 @@
 //! Searches on a whole node: each kind of change reaches the index, and no search goes too early.
 
+mod rebuilds;
+
 use std::collections::BTreeMap;
 
 use flotilla_kv::index_catalog::IndexId;
@@ -293,7 +295,10 @@ fn split(host: &mut Host, meanwhile: impl Fn(&mut Host)) {
 
 #[test]
 fn searches_count_each_key_once_during_a_split() {
-    split(&mut host(1, 30), |host| assert_eq!(ask(host, COUNT), ":30"));
+    split(&mut host(1, 30), |host| {
+        assert_eq!(ask(host, COUNT), ":30");
+        assert!(ask(host, "FT.INFO i").contains("num_docs :30 "));
+    });
 }
 
 #[test]

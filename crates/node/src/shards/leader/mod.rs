@@ -105,6 +105,8 @@ pub(crate) struct LeaderState {
     pub(crate) trackers: Trackers,
     pub(crate) eviction: Eviction,
     pub(crate) trials: Trials,
+    /// A version of the search indexes that had every acknowledged change once in this term.
+    pub(crate) catalog_version: Option<u64>,
     /// The followers that have got a read index above their applied index.
     pub(crate) lagging_readers: Vec<ReplicaId>,
     waking: early_replies::Waking,
@@ -146,6 +148,7 @@ impl LeaderState {
             trackers: Trackers::default(),
             eviction: Eviction::default(),
             trials: Trials::default(),
+            catalog_version: None,
             lagging_readers: Vec::new(),
             waking: early_replies::Waking::default(),
             hot_keys: HotKeys::default(),

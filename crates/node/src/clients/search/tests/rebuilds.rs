@@ -1,0 +1,125 @@
+//! `FT.INFO` shows the progress of an index's first build, and waits for every later build.
+
+use flotilla_kv::rare::{Limit, simulate};
+use flotilla_shard::{META, ShardId};
+
+use super::{CREATE, after_ms, ask, host, run_job};
+use crate::event::{Event, MemoryUse};
+use crate::testing::Host;
+
+const DOCUMENTS: usize = 300;
+const COMPLETE: &str = "num_docs :300 indexing :0";
+
+/// A node with the index `i`, whose builds take many turns.
+fn slow_host(shards: usize) -> Host {
+    let mut host = host(shards, DOCUMENTS);
+    slow_down(&mut host);
+    host
+}
+
+fn slow_down(host: &mut Host) {
+    host.node.cx.options.max_inline_elements = 100;
+}
+
+/// The entries of a reply to `FT.INFO` that tell how far the index is built.
+#[track_caller]
+fn progress_in(reply: &str) -> String {
+    let value_of = |name| reply.split(' ').skip_while(|word| *word != name).nth(1).expect(reply);
+    format!("num_docs {} indexing {}", value_of("+num_docs"), value_of("+indexing"))
+}
+
+/// Sends commands, and `FT.INFO` behind them. Returns the progress in that reply.
+#[track_caller]
+fn progress_after(host: &mut Host, commands: &str) -> String {
+    let early = ask(host, &format!("{commands};FT.INFO i"));
+    progress_in(&(early + " " + &after_ms(host, 100)))
+}
+
+/// Restarts a node whose data shards have snapshots, and loads only shard 0.
+fn restarted_before_its_load() -> Host {
+    let mut host = host(2, DOCUMENTS);
+    // So much log makes each shard take a snapshot.
+    for number in 0..20 {
+        host.ask(&format!("SET padding{number} {}", "x".repeat(200 << 10)));
+        host.wait(20_000);
+    }
+    host.wait(1_000_000);
+    assert!(host.disk[&ShardId(1)].snapshot_index().0 > 0);
+    let mut host = host.restart();
+    slow_down(&mut host);
+    while host.reads.front().is_some_and(|(shard, ..)| *shard == META) {
+        host.read();
+    }
+    host
+}
+
+fn load(host: &mut Host) {
+    assert!(!host.reads.is_empty());
+    while !host.reads.is_empty() {
+        host.read();
+    }
+}
+
+#[test]
+fn info_shows_the_progress_of_the_first_build() {
+    let host = &mut slow_host(2);
+    let progress = progress_after(host, &format!("FT.DROPINDEX i;{CREATE}"));
+    assert!(progress.ends_with("indexing :1"), "{progress}");
+    assert_eq!(progress_after(host, "PING"), COMPLETE);
+}
+
+/// The leader in between may have answered from the whole index.
+#[test]
+fn info_waits_for_a_first_build_that_began_in_an_earlier_term() {
+    let host = &mut host(1, DOCUMENTS);
+    simulate(None, &[Limit::IndexWork]);
+    host.node.cx.options.max_inline_elements = 0;
+    host.holds_jobs = true;
+    ask(host, &format!("FT.DROPINDEX i;{CREATE}"));
+    let replica = host.node.shards.replicas.get_mut(ShardId(1)).expect("the shard exists");
+    // Each term begins without that version.
+    replica.lead.as_mut().expect("the node leads").catalog_version = None;
+    assert_eq!(ask(host, "FT.INFO i"), "");
+    for _ in 0..10 {
+        run_job(host);
+    }
+    host.holds_jobs = false;
+    assert_eq!(progress_in(&after_ms(host, 100)), COMPLETE);
+}
+
+#[test]
+fn info_waits_for_the_build_after_a_restart() {
+    let host = &mut restarted_before_its_load();
+    assert_eq!(ask(host, "FT.INFO i"), "");
+    load(host);
+    assert_eq!(progress_in(&after_ms(host, 100)), COMPLETE);
+}
+
+#[test]
+fn info_fails_while_the_build_after_a_restart_lacks_memory() {
+    let host = &mut restarted_before_its_load();
+    host.may_warn = true;
+    let full = MemoryUse { used_bytes: 200 << 20, max_bytes: 200 << 20, ..MemoryUse::default() };
+    host.tell(Event::Memory(full));
+    load(host);
+    let reply = ask(host, "FT.INFO i") + &after_ms(host, 100);
+    assert!(reply.starts_with("-OOM the index is not built"), "{reply}");
+}
+
+#[test]
+fn info_waits_for_the_build_after_an_alteration() {
+    assert_eq!(progress_after(&mut slow_host(2), "FT.ALTER i SCHEMA ADD n NUMERIC"), COMPLETE);
+}
+
+#[test]
+fn info_waits_for_the_build_after_a_swap_of_databases() {
+    assert_eq!(progress_after(&mut slow_host(2), "SWAPDB 0 1;SWAPDB 0 1"), COMPLETE);
+}
+
+#[test]
+fn info_waits_for_the_build_after_too_many_dirty_keys() {
+    let host = &mut slow_host(1);
+    simulate(None, &[Limit::DirtyBytes]);
+    let writes: Vec<_> = (0..9).map(|number| format!("HSET d{number} t y")).collect();
+    assert_eq!(progress_after(host, &format!("MULTI;{};EXEC", writes.join(";"))), COMPLETE);
+}
