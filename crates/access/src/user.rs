@@ -218,6 +218,11 @@ impl User {
         self.permissions.allows_with_prefixes(spec, args, prefixes, wanted)
     }
 
+    /// The permissions in the form in which a shard checks them; `None` if they allow everything.
+    pub fn encoded_permissions(&self) -> Option<Vec<u8>> {
+        (!self.may_everything).then(|| self.permissions.encode())
+    }
+
     /// Whether the user may subscribe to a channel or a channel pattern.
     pub fn may_hear(&self, name: &[u8], is_pattern: bool) -> bool {
         self.permissions.allows_channel(name, is_pattern)

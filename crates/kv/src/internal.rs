@@ -140,6 +140,10 @@ commands! {
     Search = b"search",
     /// Deletes the definitions and aliases of all search indexes.
     DropIndexes = b"drop_indexes",
+    /// Name, prefixes: deletes the search index of this name, if the index has these prefixes.
+    DropIndex = b"drop_index",
+    /// Permissions, an encoded command: changes a search index or an alias, if the user may.
+    ChangeIndex = b"change_index",
 }
 
 impl Internal {
@@ -215,6 +219,16 @@ pub fn versions() -> ArgsBuf {
 /// Builds `drop_indexes`, which follows a flush of database 0.
 pub fn drop_indexes() -> ArgsBuf {
     Internal::DropIndexes.encode([])
+}
+
+/// Builds `drop_index`, which follows the deletion of the keys under these prefixes.
+pub fn drop_index(name: &[u8], prefixes: &[Vec<u8>]) -> ArgsBuf {
+    Internal::DropIndex.encode([name].into_iter().chain(prefixes.iter().map(Vec::as_slice)))
+}
+
+/// Builds `change_index` for a client's command and the encoded permissions of its user.
+pub fn change_index(permissions: &[u8], command: Args<'_>) -> ArgsBuf {
+    Internal::ChangeIndex.encode([permissions, command.bytes()])
 }
 
 /// Builds `CACHE POLICY`, which sets `maxmemory-policy`. Shard 0 checks the name.

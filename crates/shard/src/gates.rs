@@ -138,6 +138,8 @@ gates! {
     Pulses = 4,
     /// Nodes report that cluster clients are scanning.
     ScanReports = 4,
+    /// Shard 0 checks that a change of a search index concerns keys that its user may read.
+    CheckedIndexChanges = 5,
 }
 
 impl Gate {

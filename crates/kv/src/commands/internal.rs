@@ -202,9 +202,26 @@ const DROP_INDEXES: Spec = Spec {
     ..NODE
 };
 
-static HIDDEN: [Spec; 32] = [
+const DROP_INDEX: Spec = Spec {
+    name: "flotilla|drop_index",
+    arity: -3,
+    level: 5,
+    run: Run::Write(search::drop_with_prefixes),
+    ..DROP_INDEXES
+};
+
+const CHANGE_INDEX: Spec = Spec {
+    name: "flotilla|change_index",
+    arity: 4,
+    run: Run::Write(search::change_as_user),
+    ..DROP_INDEX
+};
+
+static HIDDEN: [Spec; 34] = [
     with_released_fields(&SEARCH, &Names::NONE),
     with_released_fields(&DROP_INDEXES, &Names::NONE),
+    with_released_fields(&DROP_INDEX, &Names::NONE),
+    with_released_fields(&CHANGE_INDEX, &Names::NONE),
     of_backlog("flotilla|backlog_open", FEED_OPEN.route, Run::Write(backlog::open)),
     of_backlog("flotilla|backlog_tick", FEED_OPEN.route, Run::Write(backlog::tick)),
     of_backlog("flotilla|reader_get", FEED_OPEN.route, Run::Read(backlog::reader)),

@@ -10,10 +10,14 @@ use smallvec::smallvec;
 
 use crate::clients::Clients;
 use crate::clients::connection::{Start, StartedCommand, Wait};
-use crate::clients::search::{Env, MergeJob, Progress, Search, admit_change, admit_search};
+use crate::clients::plan::plan_command;
+use crate::clients::search::{
+    Env, MergeJob, Progress, Search, admit_change, admit_search, request_for_change,
+};
 use crate::context::Context;
 use crate::event::{ConnId, Now};
-use crate::requests::{Intent, ReplyTo, Request};
+use crate::requests::plan::Plan;
+use crate::requests::{Intent, ReplyTo, Request, RequestList};
 use crate::shards::Shards;
 
 const INDEXES_MAY_REMAIN: &[u8] =
@@ -41,17 +45,38 @@ impl Clients {
     pub(super) fn start_index_change(
         &mut self,
         cx: &mut Context,
-        shards: &mut Shards,
+        shards: &Shards,
         conn: ConnId,
         spec: &'static Spec,
         change: IndexChange,
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         match admit_change(&shards.indexing.catalog, &mut caller.client, spec, change) {
-            Ok(None) => self.start_in_shards(cx, shards, conn, spec, cx.last_now),
+            Ok(None) => self.send_index_change(cx, shards, conn, spec, change),
             Ok(Some(deletion)) => self.begin_search(cx, shards, conn, deletion),
             Err(error) => self.reply_locally(conn, &error),
         }
+    }
+
+    fn send_index_change(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+        spec: &'static Spec,
+        change: IndexChange,
+    ) -> Start {
+        let Some(caller) = self.connections.get(conn) else { return Start::Done };
+        if let Plan::Reply(refusal) = plan_command(cx, shards, &caller.client, spec) {
+            return self.reply_locally(conn, &refusal);
+        }
+        let request = request_for_change(cx, &shards.indexing.catalog, &caller.client, change);
+        let requests: RequestList = smallvec![Request::whole(META, WHOLE_SHARD, request)];
+        if let Some(why) = self.must_wait(cx, conn, spec.is_write(), &requests) {
+            return Start::Wait(why);
+        }
+        self.send_requests(cx, conn, spec, requests, None);
+        Start::Done
     }
 
     fn begin_search(

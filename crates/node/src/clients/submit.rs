@@ -120,7 +120,7 @@ impl Clients {
     }
 
     /// Queues the requests of a command that needs no coordination between shards.
-    fn send_requests(
+    pub(super) fn send_requests(
         &mut self,
         cx: &mut Context,
         conn: ConnId,

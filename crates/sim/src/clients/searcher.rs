@@ -43,11 +43,12 @@ const SHARED_SEARCHES: [&str; 6] = [
     "FT.TAGVALS hashes a",
     "FT.SEARCH texts -@n:[1+1]|@s:{a|c} NOCONTENT SORTBY s DIALECT 2",
 ];
-const RARE_COMMANDS: [&str; 9] = [
+const RARE_COMMANDS: [&str; 10] = [
     "FT.ALTER hashes SCHEMA ADD m3 TAG",
     "FT.ALIASADD other hashes",
     "FT.ALIASUPDATE other texts",
     "FT.ALIASDEL other",
+    "FT.ALIASLIST hashes",
     "FT.INFO other",
     "FT.DROPINDEX hashes",
     "FT.DROP texts KEEPDOCS",

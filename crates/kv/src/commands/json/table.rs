@@ -52,7 +52,7 @@ const DEBUG: Spec = Spec {
     family: Family::Json,
     level: Gate::Json.level(),
     since: "1.0.0",
-    categories: &[Category::Json, Category::Slow],
+    categories: &[Category::Read, Category::Json, Category::Slow],
     ..NODE
 };
 

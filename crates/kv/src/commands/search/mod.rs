@@ -9,13 +9,15 @@ use flotilla_search::Definition;
 use flotilla_search::limits::INDEXES_MAX;
 
 use crate::args::Args;
+use crate::command::{IndexChange, KeyUse, Role, Run, resolve};
 use crate::documents::{DocumentChange, Documents, Kind};
 use crate::execute::{Failure, ReadCall, WriteCall};
 use crate::index_catalog::{
-    IndexId, NamedIndex, UNKNOWN_ALIASED_INDEX, UNKNOWN_DROPPED_INDEX, UNKNOWN_INDEX,
-    document_of_alias, document_of_index,
+    IndexId, NamedIndex, UNKNOWN_ALIAS, UNKNOWN_ALIASED_INDEX, UNKNOWN_DROPPED_INDEX,
+    UNKNOWN_INDEX, document_of_alias, document_of_index,
 };
 use crate::limits::INDEX_NAME_BYTES_MAX;
+use crate::permissions::Permissions;
 
 /// `FT.CREATE index … SCHEMA …`
 fn create(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -50,6 +52,62 @@ fn alter(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
 /// `FT.DROPINDEX index [DD]` and `FT.DROP index [KEEPDOCS]`. The client's node deletes the keys.
 fn drop_index(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let index = named_index(call).ok_or(Failure::Text(UNKNOWN_DROPPED_INDEX.as_bytes()))?;
+    remove(call, &index, out)
+}
+
+/// `FLOTILLA drop_index name prefix…`. A namesake with other prefixes was created after the drop
+/// of the index whose keys the client's node has deleted.
+pub(super) fn drop_with_prefixes(
+    call: &mut WriteCall<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let index = call.state.documents.as_ref().and_then(|documents| documents.index(call.arg(2)));
+    match index {
+        Some(index) if call.args().iter().skip(3).eq(index.definition.prefixes()) => {
+            remove(call, &index, out)
+        }
+        _ => Err(Failure::Text(UNKNOWN_DROPPED_INDEX.as_bytes())),
+    }
+}
+
+/// `FLOTILLA change_index permissions command`. The client's node has checked the rights too, but
+/// an earlier entry may have given the command's names to other indexes.
+pub(super) fn change_as_user(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    const MALFORMED: Failure = Failure::Text(b"ERR this is no change of a search index");
+    const FORBIDDEN: Failure = Failure::Text(
+        b"NOPERM the name now belongs to an index with keys that this user may not read",
+    );
+    let permissions = Permissions::decode(call.arg(2));
+    let command = Args::parse(call.arg(3)).map_err(|_| MALFORMED)?;
+    let spec = resolve(command).map_err(|_| MALFORMED)?;
+    let (Role::Index(change), Run::Write(run)) = (spec.role, spec.run) else {
+        return Err(MALFORMED);
+    };
+    call.args = command;
+    let reading = KeyUse { reads: true, writes: false };
+    for index in concerned_indexes(call, change) {
+        if !permissions.allows_with_prefixes(spec, command, index.definition.prefixes(), reading) {
+            return Err(FORBIDDEN);
+        }
+    }
+    run(call, out)
+}
+
+/// The existing indexes that a change alters or drops, or that gain or lose an alias.
+fn concerned_indexes(call: &WriteCall<'_>, change: IndexChange) -> Vec<NamedIndex> {
+    let Some(documents) = &call.state.documents else { return Vec::new() };
+    match change {
+        IndexChange::Create => Vec::new(),
+        IndexChange::Alter | IndexChange::Drop { .. } => named_index(call).into_iter().collect(),
+        IndexChange::Alias => {
+            let names = [documents.alias(call.arg(1)), call.args().get(2)];
+            names.into_iter().flatten().filter_map(|name| documents.index(name)).collect()
+        }
+    }
+}
+
+/// Deletes an index and its aliases.
+fn remove(call: &mut WriteCall<'_>, index: &NamedIndex, out: &mut Vec<u8>) -> Result<(), Failure> {
     let aliases = call.state.documents.iter().flat_map(|documents| documents.aliases());
     let own = aliases.filter(|(_, name)| *name == index.name);
     let mut names: Vec<Vec<u8>> = own.map(|(alias, _)| document_of_alias(alias)).collect();
@@ -88,7 +146,7 @@ fn update_alias(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
 /// `FT.ALIASDEL alias`
 fn delete_alias(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     if !names_alias(call) {
-        return Err(Failure::Text(b"Alias does not exist"));
+        return Err(Failure::Text(UNKNOWN_ALIAS.as_bytes()));
     }
     let document = document_of_alias(call.arg(1));
     change(call, &[DocumentChange::Delete(&document)], out)
@@ -100,6 +158,19 @@ fn list(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     encode::set_header(out, indexes().count());
     for (name, _) in indexes() {
         encode::bulk(out, name);
+    }
+    Ok(())
+}
+
+/// `FT.ALIASLIST index`
+fn list_aliases(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let name = call.arg(1);
+    let documents = call.documents.filter(|documents| documents.index(name).is_some());
+    let documents = documents.ok_or(Failure::Text(UNKNOWN_INDEX.as_bytes()))?;
+    let aliases = || documents.aliases().filter(|(_, index)| *index == name);
+    encode::set_header(out, aliases().count());
+    for (alias, _) in aliases() {
+        encode::bulk(out, alias);
     }
     Ok(())
 }

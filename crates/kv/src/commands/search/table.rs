@@ -3,7 +3,8 @@
 use flotilla_search::Verb;
 
 use super::{
-    add_alias, alter, create, delete_alias, drop_index, list, unknown_option, update_alias,
+    add_alias, alter, create, delete_alias, drop_index, list, list_aliases, unknown_option,
+    update_alias,
 };
 use crate::command::{Category, Family, Flag, IndexChange, Local, Role, Route, Run, Spec};
 use crate::commands::NODE;
@@ -40,8 +41,11 @@ const SET_ALIAS: Spec =
 const SOME_OPTIONS: &str = "Refuses [some options](#missing-commands) by name. \
     [Some results](search.md#differences-from-redis) differ.";
 
-const CONFIG: Spec =
-    Spec { flag_list: &[Flag::NoScript], categories: &[Category::Search, Category::Slow], ..READ };
+const CONFIG: Spec = Spec {
+    flag_list: &[Flag::NoScript],
+    categories: &[Category::Admin, Category::Search, Category::Slow],
+    ..READ
+};
 
 const CONFIG_SUBCOMMANDS: &[Spec] = &[
     Spec {
@@ -78,6 +82,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.0.0",
         complexity: "O(N) in the number of indexes",
         flag_list: &[Flag::NoScript],
+        categories: &[Category::Read, Category::Admin, Category::Search, Category::Slow],
         route: Route::Meta,
         run: Run::Read(list),
         ..READ
@@ -110,6 +115,20 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "alias",
         run: Run::Write(delete_alias),
         ..SET_ALIAS
+    },
+    Spec {
+        name: "ft.aliaslist",
+        arity: 2,
+        summary: "Returns the aliases of an index.",
+        syntax: "index",
+        since: "8.10.0",
+        level: 5,
+        complexity: "O(N) in the number of aliases",
+        difference: "Needs no right to the keys of the index.",
+        flag_list: &[Flag::NoScript],
+        route: Route::Meta,
+        run: Run::Read(list_aliases),
+        ..READ
     },
     Spec {
         name: "ft.aliasupdate",
@@ -191,6 +210,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Returns the distinct values of a tag field.",
         syntax: "index field",
         complexity: "O(N) in the number of values",
+        categories: &[Category::Read, Category::Search, Category::Slow, Category::Dangerous],
         route: Route::Search(Verb::TagValues),
         ..READ
     },

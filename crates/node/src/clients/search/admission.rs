@@ -2,17 +2,22 @@
 //!
 //! The node never filters rows by rights, since totals and scores would still betray the hidden
 //! keys. Each function fails with the client's reply.
+//!
+//! A name may come to mean another index before the command acts. So a search names its index by
+//! number, and a change carries its user's permissions, which shard 0 checks again.
 
 use flotilla_access::{Place, Reason};
-use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{IndexChange, KeyUse, Spec};
 use flotilla_kv::index_catalog::{
-    Catalog, UNKNOWN_ALIASED_INDEX, UNKNOWN_DROPPED_INDEX, UNKNOWN_INDEX,
+    Catalog, UNKNOWN_ALIAS, UNKNOWN_ALIASED_INDEX, UNKNOWN_DROPPED_INDEX, UNKNOWN_INDEX,
 };
+use flotilla_kv::{ArgsBuf, internal};
 use flotilla_search::{Definition, Verb};
+use flotilla_shard::Gate;
 
-use super::{Search, error_reply};
+use super::{Search, compat, error_reply};
 use crate::clients::connection::{Client, Protocol};
+use crate::context::Context;
 
 /// An error repeats at most this many bytes of a name or of prefixes.
 const SHOWN_BYTES_MAX: usize = 512;
@@ -58,8 +63,10 @@ pub(crate) fn admit_change(
         IndexChange::Create => check(&Definition::parse(&options).map_err(error_reply)?, false)?,
         IndexChange::Alter => check(&find(name, UNKNOWN_INDEX)?.definition, false)?,
         IndexChange::Alias => {
-            if let Some(old) = catalog.find_by_alias(name) {
-                check(&old.definition, false)?;
+            match catalog.find_by_alias(name) {
+                Some(old) => check(&old.definition, false)?,
+                None if options.is_empty() => return Err(error_reply(UNKNOWN_ALIAS)),
+                None => {}
             }
             if let Some(new) = options.first() {
                 check(&find(new, UNKNOWN_ALIASED_INDEX)?.definition, false)?;
@@ -76,6 +83,25 @@ pub(crate) fn admit_change(
         }
     }
     Ok(None)
+}
+
+/// The request for shard 0 that carries out the client's admitted change.
+pub(crate) fn request_for_change(
+    cx: &Context,
+    catalog: &Catalog,
+    client: &Client,
+    change: IndexChange,
+) -> ArgsBuf {
+    let command = client.args();
+    match client.user().encoded_permissions() {
+        // A new index has the prefixes that were checked, whatever else has changed.
+        Some(_) if change == IndexChange::Create => command.into(),
+        Some(permissions) if cx.has(Gate::CheckedIndexChanges) => {
+            internal::change_index(&permissions, command)
+        }
+        Some(_) => compat::without_alias(catalog, command, change),
+        None => command.into(),
+    }
 }
 
 fn check_rights(

@@ -12,6 +12,7 @@
 //! | `merge` | turns the shards' parts into the reply |
 
 mod admission;
+mod compat;
 mod merge;
 mod rounds;
 #[cfg(test)]
@@ -29,7 +30,7 @@ use crate::coordinator::WaitingClient;
 use crate::event::ConnId;
 use crate::requests::{OpenByShard, Requests};
 
-pub(crate) use admission::{admit_change, admit_search};
+pub(crate) use admission::{admit_change, admit_search, request_for_change};
 pub(crate) use merge::MergeJob;
 pub(crate) use rounds::Search;
 

@@ -5,28 +5,29 @@
 //! | statistics | each shard, for ranked text on several shards | parts |
 //! | parts | each shard | the reply; for a deletion, keys |
 //! | keys | `UNLINK` of a page of keys | parts, or after the last page, definition |
-//! | definition | `FT.DROPINDEX` in shard 0 | the reply |
+//! | definition | the drop of the index in shard 0 | the reply |
 //!
 //! A shard that is not ready is asked again after a pause, so it holds up no other read of this
 //! node. A search whose long parts find no room drops all its parts, and repeats the stage after a
 //! pause. Any error ends the search: no reply lacks a shard.
 //!
 //! Invariant: all parts of one stage were routed by one slot map, so they cover each key once. With
-//! a new map or a new definition, the command starts again as a whole (P14).
+//! a new map or a new definition, the command starts again as a whole (P14). A deletion instead
+//! goes on with its next page: by then the command's name may mean an index with other keys.
 
-use flotilla_kv::ArgsBuf;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::reply_too_long;
-use flotilla_kv::index_catalog::NamedIndex;
+use flotilla_kv::index_catalog::{NamedIndex, UNKNOWN_DROPPED_INDEX};
 use flotilla_kv::indexes::{NotReady, Query, Round};
 use flotilla_kv::rare::Limit;
+use flotilla_kv::{ArgsBuf, internal};
 use flotilla_raft::Time;
 use flotilla_resp::{Value, encode, parse_value};
 use flotilla_search::{Error, Request as SearchRequest, Verb, merge_statistics};
-use flotilla_shard::{META, ShardId, slot_of};
+use flotilla_shard::{Gate, META, ShardId, slot_of};
 use smallvec::smallvec;
 
-use super::{Env, MergeJob, Progress, error_reply};
+use super::{Env, MergeJob, Progress, compat, error_reply};
 use crate::requests::shard_reply::{KEYS_MOVED, bulk_in, is_error, is_refusal};
 use crate::requests::{Intent, ReplyTo, Request, RequestList};
 use crate::shards::replies::is_long_or_postponed;
@@ -36,6 +37,8 @@ const PAUSE_MICROS_MIN: u64 = 1_000;
 const PAUSE_MICROS_MAX: u64 = 64_000;
 /// A deletion finds this many keys in one round.
 const DELETED_PER_ROUND: usize = 4_000;
+/// A deletion waits this long beyond its deadline for the map by which keys have moved.
+const MAP_MICROS_MAX: u64 = 60_000_000;
 
 const LEADER_LAGS: &[u8] = b"-CLUSTERDOWN the leader of a shard has not received the index from \
     shard 0; the command was not applied\r\n";
@@ -56,7 +59,7 @@ pub(crate) struct Search {
     map_epoch: u64,
     /// The parts that the stage has gathered.
     parts: Vec<Vec<u8>>,
-    /// Whether the round has dropped its parts for lack of memory.
+    /// Whether the round has dropped its parts, for lack of memory or after a move of keys.
     has_dropped_parts: bool,
     /// The number of requests without a reply.
     open: usize,
@@ -130,11 +133,30 @@ impl Search {
     pub(crate) fn resume(&mut self, env: &mut Env<'_>) -> Progress {
         let is_defined =
             env.catalog.find(&self.index.name).is_some_and(|it| it.id == self.index.id);
-        if !is_defined || env.cx.map_epoch() != self.map_epoch {
-            return Progress::Done(KEYS_MOVED.to_vec());
+        if is_defined && env.cx.map_epoch() == self.map_epoch {
+            let shards = std::mem::take(&mut self.unready);
+            return self.ask(env, &shards);
         }
-        let shards = std::mem::take(&mut self.unready);
-        self.ask(env, &shards)
+        if self.deletes_keys() {
+            return self.restart_deletion(env);
+        }
+        Progress::Done(KEYS_MOVED.to_vec())
+    }
+
+    /// Goes on with the present definition of the index, if that one has the same prefixes.
+    fn restart_deletion(&mut self, env: &mut Env<'_>) -> Progress {
+        let NamedIndex { name, definition, .. } = &self.index;
+        let is_same = |index: &&NamedIndex| {
+            index.name == *name && index.definition.prefixes() == definition.prefixes()
+        };
+        match env.catalog.find(name).filter(is_same).map(Self::for_deletion) {
+            Some(Ok(deletion)) => {
+                *self = deletion;
+                self.begin(env)
+            }
+            Some(Err(error)) => Progress::Done(error_reply(error)),
+            None => Progress::Done(error_reply(UNKNOWN_DROPPED_INDEX)),
+        }
     }
 
     /// Handles a shard's reply, and after the round's last reply takes the next step.
@@ -146,10 +168,18 @@ impl Search {
         if self.open > 0 {
             return Progress::Waits;
         }
-        if let Some(error) = self.failure.take() {
+        match self.failure.take() {
+            Some(error) if error == KEYS_MOVED && self.may_await_map(env) => {
+                self.stage = Stage::Parts { statistics: None };
+                self.parts.clear();
+                self.has_dropped_parts = true;
+            }
             // A refusal would claim that no key was deleted.
-            let is_partial = self.deletes_keys() && error != KEYS_MOVED && is_refusal(&error);
-            return Progress::Done(if is_partial { PARTLY_DELETED.to_vec() } else { error });
+            Some(error) if self.deletes_keys() && is_refusal(&error) => {
+                return Progress::Done(PARTLY_DELETED.to_vec());
+            }
+            Some(error) => return Progress::Done(error),
+            None => {}
         }
         if std::mem::take(&mut self.has_dropped_parts) {
             self.unready.clear();
@@ -169,6 +199,11 @@ impl Search {
 
     pub(crate) fn deletes_keys(&self) -> bool {
         self.goal == Goal::Deletion
+    }
+
+    /// Whether the search is a deletion that repeats its page after keys have moved.
+    fn may_await_map(&self, env: &Env<'_>) -> bool {
+        self.deletes_keys() && env.cx.last_now.time < self.deadline + MAP_MICROS_MAX
     }
 
     /// Keeps a shard's part, or notes that the shard is not ready. Fails with the client's reply.
@@ -264,7 +299,12 @@ impl Search {
 
     fn delete_definition(&mut self, env: &mut Env<'_>) -> Progress {
         self.stage = Stage::Definition;
-        let drop = ArgsBuf::from_slices(&[b"FT.DROPINDEX", &self.index.name]);
+        let NamedIndex { name, definition, .. } = &self.index;
+        let drop = if env.cx.has(Gate::CheckedIndexChanges) {
+            internal::drop_index(name, definition.prefixes())
+        } else {
+            compat::drop_index(name)
+        };
         self.send(env, smallvec![Request::whole(META, WHOLE_SHARD, drop)], Intent::Write)
     }
 

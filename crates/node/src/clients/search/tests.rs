@@ -1,6 +1,7 @@
 //! Searches on a whole node: each kind of change reaches the index, and no search goes too early.
 
 mod rebuilds;
+mod rights;
 
 use std::collections::BTreeMap;
 
