@@ -12,7 +12,8 @@ use std::io::{self, Read, Write};
 use crate::input::Input;
 use crate::value::{Parser, kind_of};
 use crate::{
-    CHECKSUM, Dialect, Error, Kind, Omission, Piece, Problem, append_footer, opcode, write,
+    CHECKSUM, Dialect, Error, Kind, ModuleContents, Omission, Piece, Problem, append_footer,
+    opcode, write,
 };
 
 /// Whether a file with these first bytes begins with a snapshot.
@@ -29,6 +30,7 @@ pub struct Reader<'a> {
     key: Vec<u8>,
     unread: Option<u8>,
     has_metadata: bool,
+    module_contents: ModuleContents,
 }
 
 /// A record of a snapshot.
@@ -38,7 +40,7 @@ pub enum Record {
     Key(Key),
     /// The code of a function library.
     Functions(Vec<u8>),
-    /// Data of the named module type outside the keys, which the reader has skipped.
+    /// Data of the named module type outside the keys; see [`Reader::module_contents`].
     ModuleData(String),
 }
 
@@ -66,7 +68,15 @@ impl<'a> Reader<'a> {
         });
         let version = header.map_err(|problem| Error { offset: 0, key: None, problem })?;
         let parser = Parser::new(input, Dialect::of(version));
-        Ok(Self { parser, version, database: 0, key: vec![], unread: None, has_metadata: false })
+        Ok(Self {
+            parser,
+            version,
+            database: 0,
+            key: vec![],
+            unread: None,
+            has_metadata: false,
+            module_contents: ModuleContents::default(),
+        })
     }
 
     /// Makes a JSON document, which is of [`Kind::Other`], one [`Piece::Text`] without white space.
@@ -112,6 +122,11 @@ impl<'a> Reader<'a> {
         self.parser.input.into_rest()
     }
 
+    /// The contents of the last [`Record::ModuleData`].
+    pub fn module_contents(&self) -> &ModuleContents {
+        &self.module_contents
+    }
+
     /// The number of bytes that were read.
     pub fn offset(&self) -> u64 {
         self.parser.input.offset()
@@ -135,7 +150,9 @@ impl<'a> Reader<'a> {
                 opcode::FREQUENCY => _ = input.byte()?,
                 opcode::PROPERTY => (0..2).try_for_each(|_| self.parser.text().map(drop))?,
                 opcode::MODULE_DATA => {
-                    return Ok(Some(Record::ModuleData(self.parser.skip_module()?)));
+                    let (name, contents) = self.parser.module_data()?;
+                    self.module_contents = contents;
+                    return Ok(Some(Record::ModuleData(name)));
                 }
                 opcode::FUNCTIONS => return Ok(Some(Record::Functions(self.whole_text()?))),
                 opcode::KEY_METADATA if dialect == Dialect::Valkey => {

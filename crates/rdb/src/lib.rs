@@ -37,6 +37,7 @@ mod error;
 mod file;
 mod input;
 mod json;
+mod module_data;
 mod payload;
 mod piece;
 mod stream;
@@ -47,6 +48,7 @@ pub use error::{Error, Problem, shown};
 pub use file::{Key, Reader, Record, Writer, is_snapshot};
 pub use input::TEXT_BYTES_MAX;
 pub use json::JSON_TYPE;
+pub use module_data::ModuleContents;
 pub use payload::{Payload, append_footer};
 pub use piece::{Delivery, Kind, Omission, Piece, StreamHead, StreamId};
 

@@ -210,30 +210,13 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// Skips the data of a module, and returns the name of its type.
-    pub(crate) fn skip_module(&mut self) -> Result<String, Problem> {
-        let id = self.input.length()?;
-        self.skip_module_items()?;
-        Ok(module_name(id))
-    }
-
     /// Skips the metadata of a key: per class, 4 bytes and the items of a module.
     pub(crate) fn skip_metadata(&mut self) -> Result<(), Problem> {
         self.repeat(|parser| parser.input.array::<4>().and_then(|_| parser.skip_module_items()))
     }
 
-    /// Each item has a tag: the end, two kinds of integer, a float, a double, or a string.
     pub(crate) fn skip_module_items(&mut self) -> Result<(), Problem> {
-        loop {
-            match self.input.length()? {
-                0 => return Ok(()),
-                1 | 2 => _ = self.input.length()?,
-                3 => _ = self.input.array::<4>()?,
-                4 => _ = self.input.array::<8>()?,
-                5 => _ = self.text()?,
-                _ => return Err(Problem::Damaged("module data")),
-            }
-        }
+        self.module_items(&mut |_| ())
     }
 
     /// An array has a count, an optional insert position, and per element an index, a tag, and a

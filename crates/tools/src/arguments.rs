@@ -238,14 +238,15 @@ pub struct Restore {
     #[arg(long, group = "moment")]
     pub(crate) before_flush: bool,
     /// Restore only the keys that match this pattern, into a cluster that may be in use. May be
-    /// repeated; '*' takes all keys
+    /// repeated; '*' takes all keys and search indexes
     #[arg(long = "match", value_name = "PATTERN", conflicts_with = "again")]
     pub(crate) patterns: Vec<String>,
     /// Restore only the keys of this database, into a cluster that may be in use
     #[arg(long, value_name = "N", conflicts_with = "again")]
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
     pub(crate) db: Option<u8>,
-    /// Restore into a cluster in use, and overwrite the keys that exist there; otherwise they stay
+    /// Restore into a cluster in use, and overwrite the keys and search indexes that exist there;
+    /// otherwise they stay
     #[arg(long, conflicts_with = "again")]
     pub(crate) replace: bool,
     /// List the keys that a restore into a cluster in use would write, without changing anything

@@ -73,6 +73,10 @@ impl View for Overview<'_> {
         self.cx.importer > 0
     }
 
+    fn indexes_version(&self) -> u64 {
+        self.shards.indexing.catalog.version()
+    }
+
     fn each_client(&self, visit: &mut dyn FnMut(&Client)) {
         for caller in self.clients.connections.iter() {
             visit(&caller.client);

@@ -60,6 +60,11 @@ pub(crate) struct Moment {
     pub(crate) functions: Option<Vec<Vec<u8>>>,
     /// The users, and the settings of caches and groups, as far as they have changed.
     pub(crate) documents: Vec<ArgsBuf>,
+    /// Whether the first change that is left out is a flush.
+    pub(crate) is_before_flush: bool,
+    /// The last items of the indexes before that flush, which `documents` lacks. The drop of one
+    /// of their indexes may be the flush's own.
+    pub(crate) late_indexes: Vec<ArgsBuf>,
     /// Whether the archive has not recorded the changes of users and settings.
     pub(crate) lacks_settings: bool,
     pub(crate) warnings: BTreeSet<String>,
@@ -72,6 +77,8 @@ pub(crate) struct Moment {
 /// The drop of the indexes that follows a flush may come this much earlier in the stream, which
 /// does not order shard 0 with the other shards. A tick's reads take up to that long.
 const DROP_LEAD_MS: u64 = 500;
+/// The first word of an item with all indexes and aliases.
+const OF_INDEXES: &[u8] = index_catalog::KIND_NAME.as_bytes();
 
 /// Returns `None` if the base has a change that must be left out, or may have one.
 pub(super) fn rebuild_from(
@@ -95,22 +102,18 @@ pub(super) fn rebuild_from(
     }
     let mut log = ChangeLog::new(base, &manifest);
     log.is_below_level_4 = archive.record.as_ref().is_some_and(|record| record.format == 1);
-    let of_indexes = index_catalog::KIND_NAME.as_bytes();
-    let mut early_indexes = None;
-    let mut ends_at_flush = false;
     archive.visit(base.start(), &path, progress, &mut |tick| {
         if tick.head.id <= end.last_tick() {
             log.is_below_level_4 = tick.head.wall_ms.is_none();
         }
-        ends_at_flush |= tick.changes().any(|change| change.id == end && is_flush(change));
-        if tick.head.id.saturating_add(DROP_LEAD_MS) > end.tick {
-            early_indexes.get_or_insert_with(|| log.settings.get(of_indexes).cloned());
-        }
+        log.is_before_flush |= tick.changes().any(|change| change.id == end && is_flush(change));
+        log.is_near_end = tick.head.id.saturating_add(DROP_LEAD_MS) > end.tick;
         filter.read(tick, |change| log.add(change))
     })?;
-    if ends_at_flush && let Some(item) = early_indexes {
-        log.settings.remove(of_indexes);
-        log.settings.extend(item.map(|item| (of_indexes.to_vec(), item)));
+    if !log.is_before_flush
+        && let Some(last) = std::mem::take(&mut log.late_indexes).pop()
+    {
+        log.settings.insert(OF_INDEXES.to_vec(), last);
     }
     if filter.is_base_too_new || !filter.has_passed_base() {
         return Ok(None);
@@ -134,6 +137,10 @@ struct ChangeLog {
     meta_index: u64,
     /// The last item of each part of the users and settings.
     settings: BTreeMap<Vec<u8>, ArgsBuf>,
+    /// Whether the changes are within [`DROP_LEAD_MS`] of the end, and their items of the indexes.
+    is_near_end: bool,
+    late_indexes: Vec<ArgsBuf>,
+    is_before_flush: bool,
     is_below_level_4: bool,
     changes: u64,
     commands: Bucket,
@@ -150,6 +157,9 @@ impl ChangeLog {
             base,
             meta_index: manifest.users.as_ref().map_or(0, |meta| meta.index),
             settings: BTreeMap::new(),
+            is_near_end: false,
+            late_indexes: Vec::new(),
+            is_before_flush: false,
             is_below_level_4: false,
             changes: 0,
             commands: Bucket::new(0),
@@ -167,7 +177,11 @@ impl ChangeLog {
                 // The base's users may be newer than the item, but its manifest's settings are old.
                 if change.index > self.meta_index || word(0) == CLUSTER_SETTINGS {
                     let item = ArgsBuf::from_slices(&words.iter().collect::<Vec<_>>());
-                    self.settings.insert(word(0).to_vec(), item);
+                    if self.is_near_end && word(0) == OF_INDEXES {
+                        self.late_indexes.push(item);
+                    } else {
+                        self.settings.insert(word(0).to_vec(), item);
+                    }
                 }
             } else if tag == Tag::Loss {
                 let loss =
@@ -230,6 +244,8 @@ impl ChangeLog {
             changes: self.changes,
             functions: self.functions,
             documents: self.settings.into_values().collect(),
+            is_before_flush: self.is_before_flush,
+            late_indexes: self.late_indexes,
             lacks_settings: self.is_below_level_4 || was_withheld,
             warnings: self.warnings,
             touched: self.log.touched,

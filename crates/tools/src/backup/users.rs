@@ -5,13 +5,13 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use flotilla_kv::cache_settings::CacheSettings;
-use flotilla_kv::index_catalog::Catalog;
 use flotilla_kv::{ArgsBuf, DocumentKind, Restorer};
 use flotilla_shard::sharding::{Sharding, from_json};
 use flotilla_storage::SnapshotReader;
 
 use super::folder::Folder;
 use super::{Manifest, ShardCopy};
+use crate::indexes::Indexes;
 use crate::read_only::ReadOnly;
 
 /// A user that `ACL SETUSER` has created or changed.
@@ -28,7 +28,7 @@ pub(crate) struct Documents {
     pub(crate) cache: CacheSettings,
     /// The placement of keys, if it has groups, forbidden prefixes or its own `split-after`.
     pub(crate) sharding: Option<Sharding>,
-    pub(crate) indexes: Catalog,
+    pub(crate) indexes: Indexes,
 }
 
 /// Adds the copy of shard 0 to the manifest, or removes its file if a restore needs none of it.
@@ -61,13 +61,11 @@ pub(crate) fn read_documents(
     let users = documents.iter(DocumentKind::Users);
     let users = users.map(|(name, rules)| User { name: name.to_vec(), rules: rules.to_vec() });
     let sharding = documents.sharding().1.map(|it| from_json(it).context("the groups are damaged"));
-    let mut indexes = Catalog::default();
-    indexes.update(&documents);
     Ok(Documents {
         users: users.collect(),
         cache: CacheSettings::of(&documents),
         sharding: sharding.transpose()?.filter(has_choices),
-        indexes,
+        indexes: Indexes::of(&documents),
     })
 }
 

@@ -15,13 +15,9 @@ use flotilla_server::wall_ms;
 use super::buckets::Buckets;
 use super::filter::KeyFilter;
 use super::findings::{Findings, Unsupported};
+use super::modules::Modules;
 use super::replay::Log;
 use super::source::{Source, SourceFile, Visit};
-
-/// The type under which Redis's search module stores its definitions.
-const SEARCH_MODULE_TYPE: &str = "ft_index0";
-const INDEXES_LEFT_OUT: &str = "the search indexes in files are left out: only a running source \
-    that allows FT._LIST and FT.INFO passes them on";
 
 /// Verified snapshots.
 pub(super) struct Dataset {
@@ -30,6 +26,8 @@ pub(super) struct Dataset {
     pub(super) unsupported: Unsupported,
     /// The details that a cluster does not keep.
     pub(super) warnings: Findings,
+    /// The modules' data outside the keys.
+    pub(super) modules: Modules,
     /// The number of commands that were replayed.
     pub(super) commands: u64,
     /// The uncompressed size of the snapshots.
@@ -51,7 +49,14 @@ impl Dataset {
         progress: &mut Progress,
     ) -> anyhow::Result<Self> {
         let unsupported = Unsupported::new();
-        let mut dataset = Self { snapshots: vec![], unsupported, warnings, commands: 0, bytes: 0 };
+        let mut dataset = Self {
+            snapshots: vec![],
+            unsupported,
+            warnings,
+            modules: Modules::default(),
+            commands: 0,
+            bytes: 0,
+        };
         for source in sources {
             dataset.add(source, progress)?;
         }
@@ -94,7 +99,7 @@ impl Dataset {
         for (number, file) in source.iter().enumerate() {
             let mut commands = file.read(&mut |record, reader| {
                 progress.show(|| format!("verifying {}: {}", file.name, mib(reader.offset())));
-                self.check(record, reader)
+                self.check(file, record, reader)
             })?;
             let (name, start) = (&file.name, commands.offset());
             ensure!(number == 0 || start == 0, "{name} has a snapshot, but is not the first file");
@@ -102,6 +107,9 @@ impl Dataset {
             ensure!(start > 0 || !is_rdb, "{name} has no data in the RDB format: copy it again");
             self.bytes += start;
             let is_torn = log.survey(&mut commands, progress).with_context(|| name.clone())?;
+            if std::mem::take(&mut log.changes_indexes) {
+                self.modules.add_logged_indexes(file);
+            }
             ensure!(source.len() > 1 || commands.offset() > 0, "{name} has no data");
             if is_torn {
                 let torn = format!("{name} ends within a command or a transaction");
@@ -112,9 +120,6 @@ impl Dataset {
                 self.warnings.add(None, &format!("{torn}, which is left out, as Redis does"));
             }
         }
-        if log.changes_indexes {
-            self.warnings.add(None, INDEXES_LEFT_OUT);
-        }
         let base = source[0].clone();
         if log.commands == 0 {
             self.snapshots.push(Snapshot { file: base, superseded: None });
@@ -123,7 +128,7 @@ impl Dataset {
         self.commands += log.commands;
         let (file, superseded) = log.replay(source, &mut self.unsupported, progress)?;
         // Commands may have built values that a cluster takes only in part.
-        let replayed = file.read(&mut |record, reader| self.check(record, reader))?;
+        let replayed = file.read(&mut |record, reader| self.check(&file, record, reader))?;
         self.bytes += replayed.offset();
         drop(replayed);
         self.snapshots.push(Snapshot { file: base, superseded: Some(superseded) });
@@ -131,7 +136,12 @@ impl Dataset {
         Ok(())
     }
 
-    fn check(&mut self, record: Record, reader: &mut Reader<'_>) -> anyhow::Result<()> {
+    fn check(
+        &mut self,
+        file: &SourceFile,
+        record: Record,
+        reader: &mut Reader<'_>,
+    ) -> anyhow::Result<()> {
         match record {
             Record::Key(key) => self.check_key(&key, reader)?,
             Record::Functions(code) => {
@@ -141,11 +151,8 @@ impl Dataset {
                     self.unsupported.add_library(&code, &String::from_utf8_lossy(error));
                 }
             }
-            Record::ModuleData(name) if name == SEARCH_MODULE_TYPE => {
-                self.warnings.add(None, INDEXES_LEFT_OUT);
-            }
             Record::ModuleData(name) => {
-                self.warnings.add(None, &format!("the data of the module {name} is left out"));
+                self.modules.add_record(file, &name, reader.module_contents());
             }
         }
         Ok(())

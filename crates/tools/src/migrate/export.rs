@@ -18,8 +18,7 @@ use tempfile::Builder;
 use super::findings::Findings;
 use super::follow::marker::MARKER;
 use crate::arguments::Contact;
-use crate::backup::{copy_data, read_documents, read_through};
-use crate::indexes::command_lines;
+use crate::backup::{Documents, copy_data, read_documents, read_through};
 
 /// The start of the names of temporary files and directories.
 const PREFIX: &str = ".flotilla-export-";
@@ -130,6 +129,8 @@ pub(super) struct Written {
     libraries: usize,
     /// The commands that create the search indexes, which the file lacks.
     index_commands: Vec<String>,
+    /// The names of the ACL users, which the file lacks too.
+    users: Vec<String>,
     bytes: u64,
     warnings: Findings,
 }
@@ -141,13 +142,17 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
     let mut write = |file: &File, at: &Path| {
         export.cluster.write(&login, export.format, (file, at), &mut progress)
     };
-    let Written { keys, documents, libraries, index_commands, bytes, mut warnings } = if is_piped {
-        let out = std::io::stdout();
-        ensure!(!out.is_terminal(), "standard output is a terminal: redirect it, or name a file");
-        write(&out.as_fd().try_clone_to_owned()?.into(), &std::env::temp_dir())?
-    } else {
-        replace(&export.file, &mut write)?
-    };
+    let Written { keys, documents, libraries, index_commands, users, bytes, mut warnings } =
+        if is_piped {
+            let out = std::io::stdout();
+            ensure!(
+                !out.is_terminal(),
+                "standard output is a terminal: redirect it, or name a file"
+            );
+            write(&out.as_fd().try_clone_to_owned()?.into(), &std::env::temp_dir())?
+        } else {
+            replace(&export.file, &mut write)?
+        };
     progress.clear();
     if documents > 0 {
         let reason = "only a server with a JSON module loads the file";
@@ -158,6 +163,7 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
             "keys": keys,
             "function_libraries": libraries,
             "index_commands": index_commands,
+            "users_left_out": users,
             "file_bytes": bytes,
             "warnings": warnings,
         }))?
@@ -166,7 +172,8 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
         format!(
             "exported {keys} keys and {libraries} function libraries to {shown}, {size}; \
              {warnings} warnings"
-        ) + &advice_on_indexes(&index_commands)
+        ) + &advice_on_users(&users)
+            + &advice_on_indexes(&index_commands)
     };
     if is_piped {
         writeln!(std::io::stderr().lock(), "{summary}")?;
@@ -174,6 +181,13 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
         writeln!(std::io::stdout().lock(), "{summary}")?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn advice_on_users(users: &[String]) -> String {
+    if users.is_empty() {
+        return String::new();
+    }
+    format!("\nthe file has no ACL users; ACL LIST prints the rules of '{}'", users.join("', '"))
 }
 
 fn advice_on_indexes(commands: &[String]) -> String {
@@ -261,7 +275,17 @@ impl Cluster {
             })?;
         }
         let Counted(_, bytes) = writer.finish().context(UNWRITABLE)?;
-        let index_commands = command_lines(&read_documents(backup.path(), &manifest, &[])?.indexes);
-        Ok(Written { keys, documents, libraries: codes.len(), index_commands, bytes, warnings })
+        let Documents { users, indexes, .. } = read_documents(backup.path(), &manifest, &[])?;
+        let index_commands = indexes.command_lines();
+        let users = users.iter().map(|user| user.name.escape_ascii().to_string()).collect();
+        Ok(Written {
+            keys,
+            documents,
+            libraries: codes.len(),
+            index_commands,
+            users,
+            bytes,
+            warnings,
+        })
     }
 }

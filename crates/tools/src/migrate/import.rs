@@ -22,6 +22,9 @@ use super::load::Loader;
 use super::serialized::{Serialized, type_name};
 use super::source::{Source, Sources};
 use crate::arguments::Contact;
+use crate::indexes::Names;
+use crate::indexes::source::Found;
+use crate::indexes::target::Copier;
 use crate::restore::{Pipe, key_count};
 use crate::status::{look_at_founded, table};
 
@@ -47,8 +50,8 @@ pub struct Import {
     /// source has lost writes that the cluster has
     #[arg(long)]
     pub(super) replace: bool,
-    /// Leave out the keys that a cluster can't hold, instead of importing nothing. With
-    /// --cut-over: exit with 0 although writes were skipped
+    /// Leave out the keys, search indexes and data of modules that a cluster can't hold, instead
+    /// of importing nothing. With --cut-over: exit with 0 although writes were skipped
     #[arg(long)]
     pub(super) skip_unsupported: bool,
     /// After the copy of a running server, apply its later writes until --cut-over. Meanwhile the
@@ -104,23 +107,42 @@ impl Import {
         // A cluster that is not ready must be known before a long copy, and may change during it.
         let target = || (!self.check).then(|| Target::connect(self)).transpose();
         target()?;
-        let dataset = self.verify(&self.from.open(&mut progress)?, &mut progress)?;
-        let indexes = self.from.indexes(&mut progress);
+        let sources = self.from.open(&mut progress)?;
+        let ask_servers = &|candidates: &Names| self.from.indexes(candidates);
+        let dataset = self.verify(&sources, ask_servers, &mut progress)?;
         self.copy(&dataset, target()?, &mut progress)
             .context("the import is incomplete; repeat it with --replace")?;
-        if !self.check && !indexes.is_empty() {
-            crate::indexes::import(&indexes, &mut Target::reserved(self, 0)?.pipe, &mut progress);
+        if !self.check && !dataset.modules.indexes.is_empty() {
+            self.copy_indexes(&dataset, &mut progress)?;
         }
         Ok(if self.accepts(&dataset) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
-    /// Reads the sources once, and fails if they must not be imported.
+    fn copy_indexes(&self, dataset: &Dataset, progress: &mut Progress) -> anyhow::Result<()> {
+        let pipe = &mut Target::reserved(self, 0)?.pipe;
+        let outcome = Copier::REPLACING.copy_and_build(&dataset.modules.indexes, pipe, progress);
+        outcome.say_created(progress);
+        match outcome.check() {
+            Err(error) if self.skip_unsupported => progress.say(&format!("unsupported: {error}")),
+            checked => checked.context("the keys are imported, but not all search indexes")?,
+        }
+        Ok(())
+    }
+
+    /// Reads the sources once, and fails if they must not be imported. `ask_servers` gets the names
+    /// that may be aliases.
     pub(super) fn verify(
         &self,
         sources: &[Source],
+        ask_servers: &dyn Fn(&Names) -> anyhow::Result<Vec<Found>>,
         progress: &mut Progress,
     ) -> anyhow::Result<Dataset> {
-        let dataset = Dataset::verify(sources, Findings::new(Some("warning")), progress)?;
+        let mut dataset = Dataset::verify(sources, Findings::new(Some("warning")), progress)?;
+        let answers = ask_servers(&dataset.modules.candidates)?;
+        dataset.modules.add_answers(answers, &mut dataset.warnings);
+        for loss in &dataset.modules.unsupported {
+            dataset.unsupported.findings.add(None, loss);
+        }
         ensure!(
             self.accepts(&dataset) || self.check,
             "nothing was imported: {} keys or other items, named above, are unsupported. Remove \

@@ -30,7 +30,8 @@ use flotilla_shard::{SLOTS, partitions};
 use super::source::SourceFile;
 use super::{scan, temporary_file, temporary_trouble};
 use crate::address::{Url, host_and_port};
-use crate::indexes::{self, Definitions};
+use crate::indexes::source::Found;
+use crate::indexes::{self, Names};
 use crate::print::for_people;
 
 /// The time limit for each answer, and for a server that is still loading.
@@ -181,11 +182,12 @@ impl Live {
         self.at(address).psync(["capa", "psync2"], from).context(address.to_owned())
     }
 
-    /// The search indexes, if the source lists them. All masters of a cluster have the same.
-    pub(super) fn indexes(&self, progress: &mut Progress) -> anyhow::Result<Option<Definitions>> {
+    /// The search indexes. All masters of a cluster have the same.
+    pub(super) fn indexes(&self, candidates: &Names) -> anyhow::Result<Found> {
         let known = self.known.borrow();
         let address = known.first().unwrap_or(&self.address);
-        indexes::read(&mut self.at(address).connect(PATIENCE)?, progress)
+        let read = || indexes::source::read(&mut self.at(address).connect(PATIENCE)?, candidates);
+        read().with_context(|| format!("can't read the search indexes of {address}"))
     }
 
     pub(super) fn offsets(&self, address: &str) -> anyhow::Result<Offsets> {
@@ -223,6 +225,11 @@ impl Offsets {
         let info = info(&mut self.client, b"persistence")?;
         let changes = field(&info, "rdb_changes_since_last_save");
         Ok(std::mem::replace(&mut self.changes, changes.to_owned()) != changes)
+    }
+
+    /// The version of a Flotilla cluster's search indexes, whose changes are not in its stream.
+    pub(super) fn indexes_version(&self) -> Option<u64> {
+        self.field("indexes_version").parse().ok()
     }
 
     pub(super) fn is_master(&self) -> bool {
@@ -365,7 +372,7 @@ pub(super) fn receive_file(
     receive(link, &mut file, &mut |bytes| {
         progress.show(|| format!("receiving the snapshot of {address}: {}", mib(bytes)));
     })?;
-    Ok(SourceFile::new(address, file))
+    Ok(SourceFile::of_server(address, file))
 }
 
 /// Copies a snapshot into a file, and reports the bytes so far to `show`.

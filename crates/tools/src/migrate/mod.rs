@@ -23,6 +23,7 @@ pub(crate) mod filter;
 mod findings;
 mod follow;
 mod live;
+mod modules;
 pub(crate) mod replay;
 mod scan;
 mod source;

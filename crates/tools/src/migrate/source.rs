@@ -16,7 +16,8 @@ use flotilla_rdb::{Reader, Record, is_snapshot};
 use super::live::{Live, SourceLogin};
 use super::{temporary_file, temporary_trouble};
 use crate::address::Url;
-use crate::indexes::Definitions;
+use crate::indexes::Names;
+use crate::indexes::source::Found;
 
 /// The first bytes of a gzip file.
 const GZIP: [u8; 2] = [0x1F, 0x8B];
@@ -53,6 +54,8 @@ pub(super) struct SourceFile {
     pub(super) name: String,
     /// The error of the expiry times, in milliseconds.
     pub(super) expiry_error_ms: u64,
+    /// Whether the file is the snapshot of a running server, which can tell its search indexes.
+    pub(super) is_of_server: bool,
     file: Rc<File>,
 }
 
@@ -84,18 +87,15 @@ impl Sources {
         Ok(sources)
     }
 
-    /// The search indexes of the sources that are running servers.
-    pub(super) fn indexes(&self, progress: &mut Progress) -> Definitions {
-        let mut definitions = Definitions::new();
+    /// Asks the sources that are running servers for their search indexes.
+    pub(super) fn indexes(&self, candidates: &Names) -> anyhow::Result<Vec<Found>> {
+        let mut answers = Vec::new();
         for mut url in self.sources.iter().filter_map(|path| Url::parse(path.to_str()?)) {
             // The copy of the keys has already said that the number is ignored.
             url.database.clear();
-            match Live::new(&url, &self.source_login).and_then(|live| live.indexes(progress)) {
-                Ok(more) => definitions.extend(more.unwrap_or_default()),
-                Err(error) => progress.say(&format!("warning: no indexes are copied: {error:#}")),
-            }
+            answers.push(Live::new(&url, &self.source_login)?.indexes(candidates)?);
         }
-        definitions
+        Ok(answers)
     }
 
     /// The source of `--follow`.
@@ -108,7 +108,12 @@ impl Sources {
 
 impl SourceFile {
     pub(super) fn new(name: &str, file: File) -> Self {
-        Self { name: name.to_owned(), expiry_error_ms: 0, file: Rc::new(file) }
+        Self { name: name.to_owned(), expiry_error_ms: 0, is_of_server: false, file: Rc::new(file) }
+    }
+
+    /// The snapshot that a running server has sent.
+    pub(super) fn of_server(address: &str, file: File) -> Self {
+        Self { is_of_server: true, ..Self::new(address, file) }
     }
 
     fn open(path: &Path) -> anyhow::Result<Self> {

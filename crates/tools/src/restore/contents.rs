@@ -11,6 +11,7 @@ use crate::archive::is_archive;
 use crate::archive::moment::{Moment, Rebuilt};
 use crate::archive::store::{Fetched, Store};
 use crate::backup::{Documents, Manifest, check, read_documents, read_through, warnings};
+use crate::indexes::Indexes;
 
 /// A verified backup, and perhaps the later changes.
 pub(crate) struct Contents {
@@ -64,8 +65,24 @@ impl Contents {
                 self.manifest.began
             ));
         }
+        self.read_documents()
+    }
+
+    /// The search indexes and their aliases.
+    pub(super) fn indexes(&self) -> anyhow::Result<Indexes> {
+        Ok(self.read_documents()?.indexes)
+    }
+
+    fn read_documents(&self) -> anyhow::Result<Documents> {
         let later = self.moment.as_ref().map_or(&[][..], |moment| &moment.documents);
-        read_documents(&self.backup.directory, &self.manifest, later)
+        let mut documents = read_documents(&self.backup.directory, &self.manifest, later)?;
+        // These items add and change indexes, but drop none.
+        for item in self.moment.iter().flat_map(|moment| &moment.late_indexes) {
+            let mut late = flotilla_kv::Documents::default();
+            late.replace(item.as_args()).map_err(anyhow::Error::msg)?;
+            documents.indexes.extend(Indexes::of(&late));
+        }
+        Ok(documents)
     }
 
     /// The sums over all keys, also those that `each_key` leaves out as superseded.

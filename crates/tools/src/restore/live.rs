@@ -5,7 +5,7 @@
 
 use std::io::Write as _;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use flotilla_cli::progress::Progress;
 use flotilla_kv::SnapshotItem;
 use flotilla_rdb::{Key, shown};
@@ -16,10 +16,12 @@ use serde_json::json;
 
 use super::batch::{Batch, Item};
 use super::contents::Contents;
+use super::live_indexes::LiveIndexes;
 use super::pipe::{Pipe, Requests};
 use super::verify::compare;
 use crate::arguments::Restore;
 use crate::backup::RESTORE_MARK;
+use crate::indexes::target::Outcome;
 use crate::migrate::load::Loader;
 use crate::migrate::serialized::{Serialized, type_name};
 use crate::selection::Selection;
@@ -48,7 +50,7 @@ struct Task<'a> {
     expired: u64,
 }
 
-/// Restores or lists the selected keys, and prints the totals.
+/// Restores or lists the selected keys and their indexes, and prints the totals.
 pub(super) fn run(
     restore: &Restore,
     (contents, selection): (&Contents, &Selection),
@@ -64,10 +66,12 @@ pub(super) fn run(
     let pipe = Pipe::new(addresses, login, 0);
     let (mut task, mut round) =
         (Task { restore, pipe, loader, restored: 0, kept: 0, expired: 0 }, Round::default());
+    let mut indexes = LiveIndexes::new(contents, selection)?;
     contents.each_key(&mut |item| {
         if !selection.has(item.database(), item.key()) || item.key().starts_with(RESTORE_MARK) {
             return Ok(());
         }
+        indexes.on_key(item.database(), item.key());
         task.expired += u64::from(!round.push(item)?);
         if round.keys.len() >= ROUND_KEYS || round.bytes >= ROUND_BYTES {
             task.restore_round(std::mem::take(&mut round))?;
@@ -76,8 +80,11 @@ pub(super) fn run(
         Ok(())
     })?;
     task.restore_round(round)?;
+    let outcome = indexes.restore(restore, &mut task.pipe, progress);
+    let warnings = indexes.warnings(&mut task.pipe);
     progress.clear();
-    task.print(contents)
+    task.print(contents, &outcome, &warnings)?;
+    outcome.check().context("search indexes are missing; remove the cause, and run this again")
 }
 
 impl Round {
@@ -181,7 +188,12 @@ impl Task<'_> {
         Ok(())
     }
 
-    fn print(&self, contents: &Contents) -> anyhow::Result<()> {
+    fn print(
+        &self,
+        contents: &Contents,
+        indexes: &Outcome,
+        warnings: &[String],
+    ) -> anyhow::Result<()> {
         let (Self { restored, kept, expired, .. }, mut out) = (self, std::io::stdout().lock());
         if self.restore.json {
             let done = json!({
@@ -190,7 +202,8 @@ impl Task<'_> {
                 "kept_keys": kept,
                 "expired_keys": expired,
                 "dry_run": self.restore.dry_run,
-                "warnings": contents.warnings(),
+                "indexes": indexes,
+                "warnings": contents.warnings().into_iter().chain(warnings).collect::<Vec<_>>(),
             });
             return Ok(writeln!(out, "{}", serde_json::to_string_pretty(&done)?)?);
         }
@@ -200,7 +213,18 @@ impl Task<'_> {
             out,
             "{verb} {restored} keys; {kept} exist and stay{advice}; {expired} have expired since"
         )?;
-        Ok(write!(out, "{}", contents.remarks())?)
+        let verb = if self.restore.dry_run { "would create" } else { "created" };
+        for item in &indexes.created {
+            writeln!(out, "{verb} {item}")?;
+        }
+        for item in &indexes.kept {
+            writeln!(out, "{item} differs, and stays (--replace overwrites it)")?;
+        }
+        write!(out, "{}", contents.remarks())?;
+        for warning in warnings {
+            writeln!(out, "warning: {warning}")?;
+        }
+        Ok(())
     }
 }
 

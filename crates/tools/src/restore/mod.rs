@@ -12,6 +12,7 @@ mod contents;
 mod drill;
 mod groups;
 mod live;
+mod live_indexes;
 mod marker;
 mod pipe;
 mod settings;
@@ -45,6 +46,7 @@ use crate::archive::choice::Wanted;
 use crate::archive::store::Store;
 use crate::arguments::Restore;
 use crate::backup::Documents;
+use crate::indexes::target::Copier;
 use crate::migrate::load::Loader;
 use crate::migrate::serialized::Serialized;
 use crate::selection::Selection;
@@ -105,7 +107,7 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
         bail!("verification failed: the restored data does not match the backup's digest");
     }
     contents.restore_functions(&mut pipe)?;
-    crate::indexes::restore(&indexes, &mut pipe)?;
+    Copier::REPLACING.copy_and_build(&indexes, &mut pipe, &mut progress).check()?;
     marker.check(&mut pipe)?;
     check_count(&mut pipe, found)?;
     crate::cache::restore(&cache, &mut pipe, &mut progress);

@@ -1,5 +1,6 @@
 //! Continuous backup into a directory: the manual's page, damage, holes, and readers that return.
 
+mod indexes;
 mod moments;
 mod refusals;
 
@@ -178,23 +179,6 @@ fn documents_users_and_settings_are_those_of_the_moment() {
     assert_eq!(new.nodes.wire(1).say("JSON.MGET kept edited ."), "[1] [8,0.5]");
     let logins = ["AUTH ann old", "AUTH bob old", "AUTH ann new"];
     assert_eq!(logins.map(|line| new.nodes.wire(1).say(line) == "OK"), [false, false, true]);
-}
-
-#[test]
-#[ignore = "slow"]
-fn restore_before_a_flush_has_the_indexes_that_the_flush_has_dropped() {
-    let scene = Scene::new(&[]);
-    let _archiver = scene.archiver();
-    scene.write(&["HSET boat color red"]);
-    scene.write(&["FT.CREATE boats SCHEMA color TAG"]);
-    let created_ms = wall_ms();
-    wait_for("a second has passed", || (wall_ms() > created_ms + 1_000).then_some(()));
-    scene.write(&["FLUSHALL"]);
-    for (flags, reply) in [(&["--before-flush"][..], "OK"), (&[], "Unknown Index name")] {
-        let new = Scene { archive: scene.archive.clone(), ..Scene::new(&[]) };
-        new.restore(flags, 0, &[]);
-        assert_eq!(new.nodes.wire(1).say("FT.DROPINDEX boats"), reply);
-    }
 }
 
 #[test]

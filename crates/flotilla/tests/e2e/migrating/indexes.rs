@@ -28,6 +28,32 @@ fn stored_backup_of_level_4_restores_its_index() {
 }
 
 #[test]
+fn import_from_a_cluster_has_its_aliases() {
+    let (source, target) = (scene_with_boats(), Scene::new(1, 1));
+    target.run(&format!("import redis://{}", source.address()), true, &["the alias 'fleet'"]);
+    assert_eq!(search(&target, "fleet"), FOUND);
+}
+
+#[test]
+fn standby_follows_the_indexes_and_aliases_of_a_cluster() {
+    let (source, standby) = (scene_with_boats(), Scene::new(1, 1));
+    let _importer = standby.follow(&format!("redis://{}", source.address()));
+    for change in ["FT.CREATE all SCHEMA name TEXT", "FT.ALIASADD any all", "FT.ALIASDEL fleet"] {
+        assert_eq!(source.ask(0, change), "OK");
+    }
+    standby.run("import --cut-over", true, &[]);
+    assert_eq!(search(&standby, "any"), FOUND);
+    assert_eq!(search(&standby, "fleet"), "-ERR fleet: no such index");
+}
+
+#[test]
+fn export_names_the_users_that_its_file_lacks() {
+    let scene = Scene::new(1, 1);
+    assert_eq!(scene.ask(0, "ACL SETUSER ann on"), "OK");
+    scene.run("export out.rdb", true, &["the file has no ACL users", "'ann'"]);
+}
+
+#[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn indexes_survive_backups_imports_and_a_salvage() {
     let (mut source, target) = (scene_with_boats(), Scene::new(1, 1));
@@ -41,7 +67,7 @@ fn indexes_survive_backups_imports_and_a_salvage() {
     source.run("export out.rdb", true, &["\nFT.CREATE boats ", "\nFT.ALIASADD fleet boats"]);
     source.run("backup --to backup", true, &[]);
     copy(format!("restore --from {directory}/backup"), "fleet");
-    copy(format!("import {url}"), "boats");
+    copy(format!("import {url}"), "fleet");
 
     source.nodes.kill(1);
     let mut salvage = flotilla();
@@ -53,5 +79,5 @@ fn indexes_survive_backups_imports_and_a_salvage() {
     source.nodes.wait_until_ready();
     assert_eq!(search(&source, "fleet"), FOUND);
     let _importer = target.follow(&url);
-    target.await_reply("FT.SEARCH boats sail NOCONTENT", FOUND);
+    target.await_reply("FT.SEARCH fleet sail NOCONTENT", FOUND);
 }

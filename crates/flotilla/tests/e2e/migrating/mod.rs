@@ -3,6 +3,7 @@
 mod certificates;
 mod following;
 mod indexes;
+mod modules;
 mod replicas;
 mod servers;
 mod values;

@@ -324,6 +324,7 @@ fn replication(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("master_replid", format_args!("{:0<40.40}", inputs.status.cluster));
     lines.field("master_repl_offset", offset);
     lines.field("importing", u8::from(inputs.view.is_importing()));
+    lines.field("indexes_version", inputs.view.indexes_version());
 }
 
 /// The length of the longest stream to a Redis replica, or else the number of applied entries.

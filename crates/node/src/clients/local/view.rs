@@ -57,6 +57,9 @@ pub(crate) trait View {
     /// Whether the writes are reserved for an importer.
     fn is_importing(&self) -> bool;
 
+    /// The number of changes to search indexes and aliases so far.
+    fn indexes_version(&self) -> u64;
+
     /// Visits the connected clients in any order; may skip the calling client.
     fn each_client(&self, visit: &mut dyn FnMut(&Client));
 

@@ -4,12 +4,13 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use flotilla_cli::progress::Progress;
 use serde_json::json;
 
 use super::marker::{Marker, Standby};
 use super::{CHECK_EVERY, lag};
+use crate::indexes::target::await_builds;
 use crate::migrate::import::Import;
 
 /// The quiet checks that a cut-over waits for. The first may have begun before the cut-over, the
@@ -29,6 +30,8 @@ pub(in crate::migrate) fn run(import: &Import) -> anyhow::Result<ExitCode> {
     );
     if let Some(first) = marker.as_ref().filter(|_| !import.force) {
         marker = await_quiet(&mut cluster, first)?;
+        await_builds(&mut cluster.pipe, &mut Progress::new())
+            .context("the cluster has not cut over; --force does not wait for indexes")?;
     }
     cluster.release()?;
     let is_copied = marker.as_ref().is_none_or(|marker| !marker.sources.is_empty());

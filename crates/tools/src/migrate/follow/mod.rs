@@ -5,6 +5,7 @@
 //! [`cut_over`] ends all this from another process.
 
 pub(super) mod cut_over;
+mod indexes;
 mod link;
 pub(super) mod marker;
 mod stream;
@@ -18,6 +19,7 @@ use anyhow::{Context as _, bail, ensure};
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_kv::ArgsBuf;
 
+use self::indexes::Mirror;
 use self::marker::{IsCutOver, Position, Rejected, Standby, Superseded};
 use self::stream::{NeedsCopy, Stream, Unit};
 use super::dataset::Dataset;
@@ -25,7 +27,7 @@ use super::filter::hash_of;
 use super::findings::Unsupported;
 use super::import::{Import, Target};
 use super::live::{Answer, Connection, Live, Masters, Offsets, receive_file};
-use crate::indexes;
+use crate::indexes::Names;
 
 /// The interval at which the importer measures its lag, and stores it.
 const CHECK_EVERY: Duration = Duration::from_millis(400);
@@ -49,6 +51,7 @@ struct Importer<'a> {
     source: Live,
     cluster: Standby,
     unsupported: Unsupported,
+    mirror: Mirror,
     progress: Progress,
     /// The last warning, which is not repeated.
     warned: String,
@@ -60,8 +63,15 @@ pub(super) fn run(import: &Import) -> anyhow::Result<ExitCode> {
     source.masters().context(Interrupted)?;
     let cluster = Standby::connect(import)?;
     let (unsupported, progress) = (Unsupported::new(), Progress::new());
-    let mut importer =
-        Importer { import, source, cluster, unsupported, progress, warned: String::new() };
+    let mut importer = Importer {
+        import,
+        source,
+        cluster,
+        unsupported,
+        mirror: Mirror::default(),
+        progress,
+        warned: String::new(),
+    };
     let Err(end) = importer.follow_for_ever();
     let is_claimed = importer.cluster.is_claimed();
     if end.is::<IsCutOver>() {
@@ -117,13 +127,15 @@ impl Importer<'_> {
             for (number, stream) in streams.iter_mut().enumerate() {
                 let (units, is_full) = stream.next_units()?;
                 (is_idle, is_behind) = (is_idle && units.is_empty(), is_behind || is_full);
-                self.apply(number, &units)?;
+                // The indexes go first: a later run would not see these units and their aliases.
                 if units.iter().any(|unit| unit.changes_indexes) {
+                    self.mirror.note(&units);
                     match self.mirror_indexes() {
                         Err(error) if error.is::<Interrupted>() => failure = Some(error),
                         other => other?,
                     }
                 }
+                self.apply(number, &units)?;
                 let offset = self.cluster.marker().sources[number].offset;
                 failure = failure.or(stream.link.acknowledge(offset).err());
             }
@@ -195,8 +207,12 @@ impl Importer<'_> {
             let position = Position { slots: hash_of(&masters[address]), id, offset, database: 0 };
             followed.insert(address, self.start(masters, address, link, position)?);
         }
-        let dataset = self.import.verify(&files, &mut self.progress)?;
+        let ask_server =
+            &|candidates: &Names| Ok(vec![self.source.indexes(candidates).context(Interrupted)?]);
+        let dataset = self.import.verify(&files, ask_server, &mut self.progress)?;
         self.replace_keys(&dataset)?;
+        self.mirror.note_copy(dataset.modules);
+        self.mirror_indexes()?;
         Ok(followed.into_values().collect())
     }
 
@@ -254,15 +270,6 @@ impl Importer<'_> {
         let copied = self.import.copy(dataset, Some(target), &mut self.progress);
         // If a cut-over or another importer has stopped the copy, the marker tells.
         self.cluster.commit(&[], |_| ()).and(copied)
-    }
-
-    /// Gives the cluster the source's present search indexes. An index depends only on the keys, so
-    /// the moment of its creation does not matter.
-    fn mirror_indexes(&mut self) -> anyhow::Result<()> {
-        let definitions = self.source.indexes(&mut self.progress).context(Interrupted)?;
-        let Some(definitions) = definitions else { return Ok(()) };
-        indexes::import(&definitions, &mut self.cluster.pipe, &mut self.progress);
-        indexes::drop_others(&definitions, &mut self.cluster.pipe)
     }
 
     fn warn(&mut self, text: &str) {
@@ -329,6 +336,11 @@ impl Importer<'_> {
         for (stream, position) in streams.iter_mut().zip(&self.cluster.marker().sources) {
             let (lag, is_settled) = stream.measure(position.offset).context(Interrupted)?;
             (lag_bytes, is_quiet) = (lag_bytes + lag, is_quiet && is_settled);
+        }
+        let indexes_version = streams.first().and_then(|it| it.offsets.indexes_version());
+        if indexes_version != self.mirror.version {
+            self.mirror_indexes()?;
+            self.mirror.version = indexes_version;
         }
         if !streams.iter().all(|stream| stream.offsets.is_master()) {
             // A replica may be behind its master, so its offset allows no cut-over.

@@ -51,6 +51,8 @@ pub(super) struct Unit {
     pub(super) refused: Vec<(ArgsBuf, u64, String)>,
     /// Whether the source may have other search indexes after the unit.
     pub(super) changes_indexes: bool,
+    /// The names of the indexes and aliases that the unit changes.
+    pub(super) index_names: Vec<Vec<u8>>,
     bytes: usize,
     /// The stream's offset and its selected database after the unit.
     pub(super) end: u64,
@@ -148,7 +150,8 @@ impl Stream {
             Step::Select(number) => self.open.database = number,
             Step::Begin => self.is_in_transaction = true,
             Step::Commit => self.is_in_transaction = false,
-            Step::Nothing | Step::Indexes => {}
+            Step::Nothing => {}
+            Step::Indexes => self.open.index_names.extend(args.get(1).map(<[u8]>::to_vec)),
             _ if deletes_indexed_keys(args) => {
                 bail!(NeedsCopy("an index was dropped with its keys"))
             }

@@ -438,7 +438,7 @@ fn info_has_redis_sections() {
          # Replication\r\nrole:master\r\nconnected_slaves:0\r\n\
          master_failover_state:no-failover\r\n\
          master_replid:00112233445566778899aabbccddeeff00000000\r\nmaster_repl_offset:50\r\n\
-         importing:0\r\n",
+         importing:0\r\nindexes_version:0\r\n",
     );
     let all = ask(&mut client(1, PortKind::Cluster), &world(), "INFO");
     for line in ["redis_mode:cluster\r\n", "tcp_port:9001\r\n", "# Raft\r\n", "loading:0\r\n"] {

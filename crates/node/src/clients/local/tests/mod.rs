@@ -113,6 +113,10 @@ impl View for World {
         Vec::new()
     }
 
+    fn indexes_version(&self) -> u64 {
+        0
+    }
+
     fn is_importing(&self) -> bool {
         false
     }

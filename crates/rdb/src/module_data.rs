@@ -1,0 +1,72 @@
+//! The data that a module stores outside the keys. Only the module knows the meaning of its items.
+//!
+//! | field | contents |
+//! |---|---|
+//! | a length | the name of the module's type in 54 bits, and a version in 10 |
+//! | two lengths | 2, the tag of a number; 1 before the keys, or 2 after them |
+//! | … | items, each a tag and a number or a string; then the tag 0 |
+
+use crate::Problem;
+use crate::value::{Parser, module_name};
+
+/// The most memory for the texts of one record, bytes.
+const TEXTS_BYTES_MAX: usize = 64 << 20;
+
+/// The contents of a [`Record::ModuleData`](crate::Record::ModuleData).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ModuleContents {
+    /// Whether any item is other than the integer 0, which a module without data stores.
+    pub has_data: bool,
+    /// The strings among the items, in their order.
+    pub texts: Vec<Vec<u8>>,
+    /// Whether further strings were skipped for their size.
+    pub is_cut: bool,
+}
+
+/// An item that a module has stored.
+pub(crate) enum ModuleItem<'a> {
+    Integer(u64),
+    Float,
+    Text(&'a [u8]),
+}
+
+impl Parser<'_> {
+    /// Reads the data of a module. Also returns the name of its type.
+    pub(crate) fn module_data(&mut self) -> Result<(String, ModuleContents), Problem> {
+        let id = self.input.length()?;
+        let mut contents = ModuleContents::default();
+        let mut is_first = true;
+        let mut bytes = 0;
+        self.input.has_skipped = false;
+        self.module_items(&mut |item| {
+            let is_place = std::mem::take(&mut is_first);
+            contents.has_data |= !is_place && !matches!(item, ModuleItem::Integer(0));
+            if let ModuleItem::Text(text) = item {
+                bytes = (size_of::<Vec<u8>>() + text.len()).saturating_add(bytes);
+                if bytes <= TEXTS_BYTES_MAX {
+                    contents.texts.push(text.to_vec());
+                }
+            }
+        })?;
+        contents.is_cut = bytes > TEXTS_BYTES_MAX || self.input.has_skipped;
+        Ok((module_name(id), contents))
+    }
+
+    /// Each item has a tag: the end, two kinds of integer, a float, a double, or a string.
+    pub(crate) fn module_items(
+        &mut self,
+        visit: &mut dyn FnMut(ModuleItem<'_>),
+    ) -> Result<(), Problem> {
+        loop {
+            visit(match self.input.length()? {
+                0 => return Ok(()),
+                1 | 2 => ModuleItem::Integer(self.input.length()?),
+                3 => self.input.array::<4>().map(|_| ModuleItem::Float)?,
+                4 => self.input.array::<8>().map(|_| ModuleItem::Float)?,
+                5 => ModuleItem::Text(self.text()?),
+                _ => return Err(Problem::Damaged("module data")),
+            });
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Search indexes and their aliases on the way between servers, backups and clusters.
+//!
+//! [`source`] asks a running server for them, and [`target`] gives them to a cluster.
+
+pub(crate) mod source;
+pub(crate) mod target;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_kv::Documents;
+use flotilla_kv::index_catalog::Catalog;
+use flotilla_resp::Value;
+use flotilla_search::Definition;
+
+use crate::print::for_people;
+
+/// Names of indexes or aliases.
+pub(crate) type Names = BTreeSet<Vec<u8>>;
+
+/// Search indexes with their aliases.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Indexes {
+    pub(crate) definitions: BTreeMap<Vec<u8>, Definition>,
+    /// The name of each alias's index, which is among the definitions.
+    pub(crate) aliases: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+impl Indexes {
+    /// The indexes among the documents of shard 0.
+    pub(crate) fn of(documents: &Documents) -> Self {
+        let mut catalog = Catalog::default();
+        catalog.update(documents);
+        let definitions = catalog.indexes().map(|it| (it.name.clone(), it.definition.clone()));
+        let aliases = catalog.aliases().map(|(alias, name)| (alias.to_vec(), name.to_vec()));
+        Self { definitions: definitions.collect(), aliases: aliases.collect() }
+    }
+
+    /// Adds indexes and aliases, in place of any index or alias of the same name.
+    pub(crate) fn extend(&mut self, later: Self) {
+        self.split_off(|name| later.aliases.contains_key(name));
+        self.aliases.retain(|alias, _| !later.definitions.contains_key(alias));
+        self.definitions.extend(later.definitions);
+        self.aliases.extend(later.aliases);
+    }
+
+    /// Takes out the indexes with some names, and their aliases.
+    pub(crate) fn split_off(&mut self, is_taken: impl Fn(&[u8]) -> bool) -> Self {
+        Self {
+            definitions: self.definitions.extract_if(.., |name, _| is_taken(name)).collect(),
+            aliases: self.aliases.extract_if(.., |_, name| is_taken(name)).collect(),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.definitions.is_empty()
+    }
+
+    /// The commands that create the indexes and aliases, as lines for `redis-cli`.
+    pub(crate) fn command_lines(&self) -> Vec<String> {
+        let mut commands = Vec::new();
+        for (name, definition) in &self.definitions {
+            commands.push(creation(name, definition));
+        }
+        for (alias, name) in &self.aliases {
+            commands.push(vec![b"FT.ALIASADD".to_vec(), alias.clone(), name.clone()]);
+        }
+        let line =
+            |words: Vec<Vec<u8>>| words.into_iter().map(quoted).collect::<Vec<_>>().join(" ");
+        commands.into_iter().map(line).collect()
+    }
+}
+
+fn creation(name: &[u8], definition: &Definition) -> Vec<Vec<u8>> {
+    [vec![b"FT.CREATE".to_vec(), name.to_vec()], definition.words()].concat()
+}
+
+/// The names in a reply to `FT._LIST` or `FT.ALIASLIST`. An error has none.
+fn names_in(reply: &Value) -> Names {
+    let Value::Array(names) = reply else { return Names::new() };
+    names.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect()
+}
+
+/// An entry of a reply to `FT.INFO`.
+fn entry<'a>(info: &'a Value, name: &str) -> Option<&'a Value> {
+    let Value::Array(pairs) = info else { return None };
+    pairs.chunks(2).find(|pair| pair[0].as_bytes() == Some(name.as_bytes()))?.get(1)
+}
+
+/// The index's own name in a reply to `FT.INFO`, which also takes an alias.
+fn index_name_in(info: &Value) -> Option<&[u8]> {
+    entry(info, "index_name")?.as_bytes()
+}
+
+/// A word as `redis-cli` reads it, in quotes only if necessary.
+fn quoted(word: Vec<u8>) -> String {
+    let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
+    if !word.is_empty() && word.iter().all(is_plain) {
+        return word.escape_ascii().to_string();
+    }
+    for_people(&Value::Bulk(word)).trim_end().to_owned()
+}

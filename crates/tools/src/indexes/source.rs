@@ -1,0 +1,114 @@
+//! Asks a running server for its search indexes, their aliases, and whatever a cluster would lose.
+//!
+//! Servers before Redis 8.10 have no command that lists aliases, but `FT.INFO` tells the index of
+//! one. So the caller passes *candidates*: all texts that a snapshot stores with the indexes, and
+//! the names in the stream of commands.
+
+use anyhow::ensure;
+use flotilla_cli::client::Client;
+use flotilla_rdb::shown;
+use flotilla_resp::Value;
+use flotilla_search::Definition;
+
+use super::{Indexes, Names, index_name_in, names_in};
+
+/// A server's answers.
+#[derive(Debug, Default)]
+pub(crate) struct Found {
+    pub(crate) indexes: Indexes,
+    /// A sentence on each index or part of one that a cluster can't have.
+    pub(crate) unsupported: Vec<String>,
+    /// The error of `FT._LIST`, unless the error means that the server has no search.
+    pub(crate) refusal: Option<String>,
+    /// Whether the aliases are only those among the candidates.
+    pub(crate) has_guessed_aliases: bool,
+}
+
+/// Asks a server. Fails only if another attempt may succeed.
+pub(crate) fn read(server: &mut Client, candidates: &Names) -> anyhow::Result<Found> {
+    let list = server.command(&[b"FT._LIST"])?;
+    let mut found = Found { refusal: refusal_in(&list).map(str::to_owned), ..Found::default() };
+    let names = names_in(&list);
+    for name in &names {
+        found.read_index(server, name)?;
+    }
+    if found.has_guessed_aliases {
+        for alias in candidates.difference(&names) {
+            let info = server.command(&[b"FT.INFO", alias])?;
+            if let Some(name) = index_name_in(&info)
+                && found.indexes.definitions.contains_key(name)
+            {
+                found.indexes.aliases.insert(alias.clone(), name.to_vec());
+            }
+        }
+    }
+    Ok(found)
+}
+
+impl Found {
+    fn read_index(&mut self, server: &mut Client, name: &[u8]) -> anyhow::Result<()> {
+        let index = format!("the index {}", shown(name));
+        let info = server.command(&[b"FT.INFO", name])?;
+        let synonyms = server.command(&[b"FT.SYNDUMP", name])?;
+        let aliases = server.command(&[b"FT.ALIASLIST", name])?;
+        let mut errors = [&info, &synonyms, &aliases].into_iter().filter_map(Value::as_error);
+        if let Some(error) = errors.find(|error| !is_lasting(error)) {
+            let is_dropped = !names_in(&server.command(&[b"FT._LIST"])?).contains(name);
+            ensure!(is_dropped, "{index} can't be read: {error}");
+            return Ok(());
+        }
+        match definition_in(&info) {
+            Ok(definition) => _ = self.indexes.definitions.insert(name.to_vec(), definition),
+            Err(error) => {
+                self.unsupported.push(format!("{index} can't be copied: {error}"));
+                return Ok(());
+            }
+        }
+        if let Some(error) = refusal_in(&synonyms) {
+            self.unsupported.push(format!("{index} may have synonyms; FT.SYNDUMP fails: {error}"));
+        } else if let Some(word) = names_in(&synonyms).first() {
+            let word = shown(word);
+            self.unsupported.push(format!("{index} has synonyms, such as those of {word}"));
+        }
+        self.has_guessed_aliases |= aliases.as_error().is_some();
+        for alias in names_in(&aliases) {
+            self.indexes.aliases.insert(alias, name.to_vec());
+        }
+        Ok(())
+    }
+}
+
+/// The error in a reply, unless the error means that the server lacks the command.
+fn refusal_in(reply: &Value) -> Option<&str> {
+    reply.as_error().filter(|error| !lacks_command(error))
+}
+
+fn lacks_command(error: &str) -> bool {
+    error.contains("unknown command") || error.contains("feature level")
+}
+
+/// Whether only the server's operator can end an error.
+fn is_lasting(error: &str) -> bool {
+    lacks_command(error) || error.starts_with("NOPERM") || error.starts_with("OOM")
+}
+
+/// The definition in a reply to `FT.INFO`.
+fn definition_in(info: &Value) -> Result<Definition, String> {
+    if let Some(error) = info.as_error() {
+        return Err(format!("FT.INFO fails: {error}"));
+    }
+    Definition::from_info(info).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_of_a_source_differs_from_a_source_without_search() {
+        let refusal = Value::Error("NOPERM no right".into());
+        assert_eq!(refusal_in(&refusal), Some("NOPERM no right"));
+        assert_eq!(definition_in(&refusal), Err("FT.INFO fails: NOPERM no right".to_owned()));
+        assert_eq!(refusal_in(&Value::Error("ERR unknown command 'FT._LIST'".into())), None);
+    }
+}

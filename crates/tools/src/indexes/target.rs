@@ -1,0 +1,252 @@
+//! Gives search indexes and their aliases to a cluster, and waits until the indexes are built.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+use flotilla_cli::progress::Progress;
+use flotilla_kv::index_catalog::{UNKNOWN_ALIAS, UNKNOWN_DROPPED_INDEX, UNKNOWN_INDEX};
+use flotilla_resp::Value;
+use flotilla_search::Definition;
+use serde::Serialize;
+
+use super::{Indexes, Names, creation, entry, index_name_in, names_in};
+use crate::restore::Pipe;
+
+/// The time between two looks at a build.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// A build that has not advanced for this long may lack memory.
+const STALL_MAX: Duration = Duration::from_secs(5);
+
+/// The way in which indexes are copied.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Copier {
+    /// Whether a different index or alias of the same name gives way.
+    pub(crate) replaces: bool,
+    /// Whether the cluster stays as it is.
+    pub(crate) is_dry_run: bool,
+}
+
+/// The indexes and aliases that a cluster did not have already.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Outcome {
+    pub(crate) created: Vec<Item>,
+    /// The cluster has different ones of these names.
+    pub(crate) kept: Vec<Item>,
+    /// A sentence on each one that the cluster has refused.
+    pub(crate) failed: Vec<String>,
+}
+
+/// An index or an alias.
+#[derive(Debug, Serialize)]
+pub(crate) struct Item {
+    kind: &'static str,
+    /// The name, with escapes for the bytes that are not printable ASCII.
+    name: String,
+}
+
+/// The result for one index or alias.
+enum Verdict {
+    Equal,
+    Created,
+    Kept,
+}
+
+impl Copier {
+    /// Gives a cluster the source's indexes and aliases in place of its own of those names.
+    pub(crate) const REPLACING: Self = Self { replaces: true, is_dry_run: false };
+
+    /// Copies as much as the cluster takes.
+    pub(crate) fn copy(self, indexes: &Indexes, pipe: &mut Pipe) -> Outcome {
+        let mut outcome = Outcome::default();
+        for (name, definition) in &indexes.definitions {
+            outcome.add(Item::new("index", name), self.copy_index(name, definition, pipe));
+        }
+        for (alias, name) in &indexes.aliases {
+            outcome.add(Item::new("alias", alias), self.copy_alias(alias, name, pipe));
+        }
+        outcome
+    }
+
+    /// Copies, and waits for the builds: until then, `FT.INFO` counts too few documents.
+    pub(crate) fn copy_and_build(
+        self,
+        indexes: &Indexes,
+        pipe: &mut Pipe,
+        progress: &mut Progress,
+    ) -> Outcome {
+        let mut outcome = self.copy(indexes, pipe);
+        for name in indexes.definitions.keys().filter(|_| !self.is_dry_run) {
+            if let Err(error) = await_build(name, pipe, progress) {
+                outcome.failed.push(format!("{error:#}"));
+            }
+        }
+        outcome
+    }
+
+    fn copy_index(
+        self,
+        name: &[u8],
+        definition: &Definition,
+        pipe: &mut Pipe,
+    ) -> anyhow::Result<Verdict> {
+        let present = info_of(name, pipe)?;
+        match &present {
+            Some(info) if index_name_in(info) != Some(name) => bail!("an alias has this name"),
+            Some(info) if Definition::from_info(info).as_ref() == Ok(definition) => {
+                return Ok(Verdict::Equal);
+            }
+            Some(_) if !self.replaces => return Ok(Verdict::Kept),
+            _ if self.is_dry_run => return Ok(Verdict::Created),
+            _ => {}
+        }
+        // The aliases of a dropped index go with that index.
+        let mut aliases = Names::new();
+        if present.is_some() {
+            aliases = aliases_of(name, pipe)?;
+            drop_index(name, pipe)?;
+        }
+        let words = creation(name, definition);
+        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        order(&words, Some("Index already exists"), pipe)?;
+        for alias in &aliases {
+            order(&[b"FT.ALIASUPDATE", alias, name], None, pipe)?;
+        }
+        Ok(Verdict::Created)
+    }
+
+    fn copy_alias(self, alias: &[u8], name: &[u8], pipe: &mut Pipe) -> anyhow::Result<Verdict> {
+        match info_of(alias, pipe)?.as_ref().and_then(index_name_in) {
+            Some(present) if present == alias => bail!("an index has this name"),
+            Some(present) if present == name => return Ok(Verdict::Equal),
+            Some(_) if !self.replaces => return Ok(Verdict::Kept),
+            _ if self.is_dry_run => {}
+            _ => order(&[b"FT.ALIASUPDATE", alias, name], None, pipe)?,
+        }
+        Ok(Verdict::Created)
+    }
+}
+
+impl Outcome {
+    fn add(&mut self, item: Item, verdict: anyhow::Result<Verdict>) {
+        match verdict {
+            Ok(Verdict::Equal) => {}
+            Ok(Verdict::Created) => self.created.push(item),
+            Ok(Verdict::Kept) => self.kept.push(item),
+            Err(error) => self.failed.push(format!("{item} can't be created: {error:#}")),
+        }
+    }
+
+    /// Prints the indexes and aliases that were created.
+    pub(crate) fn say_created(&self, progress: &mut Progress) {
+        for item in &self.created {
+            progress.say(&format!("created {item}"));
+        }
+    }
+
+    /// Fails unless the cluster has taken all.
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
+        if self.failed.is_empty() { Ok(()) } else { bail!("{}", self.failed.join("; ")) }
+    }
+}
+
+impl Item {
+    fn new(kind: &'static str, name: &[u8]) -> Self {
+        Self { kind, name: name.escape_ascii().to_string() }
+    }
+}
+
+impl fmt::Display for Item {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the {} '{}'", self.kind, self.name)
+    }
+}
+
+/// The aliases of all indexes of a cluster. Below feature level 5, a cluster lists none.
+pub(crate) fn aliases(pipe: &mut Pipe) -> anyhow::Result<Names> {
+    let mut aliases = Names::new();
+    for name in index_names(pipe)? {
+        aliases.extend(aliases_of(&name, pipe)?);
+    }
+    Ok(aliases)
+}
+
+/// Drops the cluster's indexes that a source lacks, and those of `aliases` that the source lacks.
+pub(crate) fn drop_others(
+    source: &Indexes,
+    aliases: &Names,
+    pipe: &mut Pipe,
+) -> anyhow::Result<()> {
+    let names = index_names(pipe)?;
+    // A cluster without search has no command for aliases.
+    if names.is_empty() {
+        return Ok(());
+    }
+    for alias in aliases.iter().filter(|alias| !source.aliases.contains_key(*alias)) {
+        order(&[b"FT.ALIASDEL", alias], Some(UNKNOWN_ALIAS), pipe)
+            .with_context(|| format!("{} can't be deleted", Item::new("alias", alias)))?;
+    }
+    for name in names.iter().filter(|name| !source.definitions.contains_key(*name)) {
+        drop_index(name, pipe)?;
+    }
+    Ok(())
+}
+
+/// Waits until all indexes of a cluster are built.
+pub(crate) fn await_builds(pipe: &mut Pipe, progress: &mut Progress) -> anyhow::Result<()> {
+    index_names(pipe)?.iter().try_for_each(|name| await_build(name, pipe, progress))
+}
+
+/// Waits until an index is built, if the cluster has that index.
+fn await_build(name: &[u8], pipe: &mut Pipe, progress: &mut Progress) -> anyhow::Result<()> {
+    let index = Item::new("index", name);
+    let not_built = || format!("{index} is not built");
+    let mut last_share = None;
+    let mut advanced_at = Instant::now();
+    while let Some(info) = info_of(name, pipe).with_context(not_built)?
+        && entry(&info, "indexing") != Some(&Value::Integer(0))
+    {
+        progress.show(|| format!("building {index}"));
+        let share = entry(&info, "percent_indexed").cloned();
+        if share != last_share {
+            last_share = share;
+            advanced_at = Instant::now();
+        } else if advanced_at.elapsed() > STALL_MAX {
+            // Only a search tells why a build has paused.
+            order(&[b"FT.SEARCH", name, b"*", b"LIMIT", b"0", b"0"], None, pipe)
+                .with_context(not_built)?;
+        }
+        std::thread::sleep(LOOK_EVERY);
+    }
+    Ok(())
+}
+
+/// The reply to `FT.INFO`, if an index or an alias has this name.
+fn info_of(name: &[u8], pipe: &mut Pipe) -> anyhow::Result<Option<Value>> {
+    match pipe.ask(&[b"FT.INFO", name])? {
+        Value::Error(error) if error == UNKNOWN_INDEX => Ok(None),
+        Value::Error(error) => bail!("{error}"),
+        info => Ok(Some(info)),
+    }
+}
+
+fn index_names(pipe: &mut Pipe) -> anyhow::Result<Names> {
+    Ok(names_in(&pipe.ask(&[b"FT._LIST"])?))
+}
+
+fn aliases_of(name: &[u8], pipe: &mut Pipe) -> anyhow::Result<Names> {
+    Ok(names_in(&pipe.ask(&[b"FT.ALIASLIST", name])?))
+}
+
+fn drop_index(name: &[u8], pipe: &mut Pipe) -> anyhow::Result<()> {
+    order(&[b"FT.DROPINDEX", name], Some(UNKNOWN_DROPPED_INDEX), pipe)
+        .with_context(|| format!("{} can't be dropped", Item::new("index", name)))
+}
+
+/// Sends a command. The pipe repeats a command whose reply is lost, and then gets `if_repeated`.
+fn order(words: &[&[u8]], if_repeated: Option<&str>, pipe: &mut Pipe) -> anyhow::Result<()> {
+    match pipe.ask(words)?.as_error() {
+        Some(error) if Some(error) != if_repeated => bail!("{error}"),
+        _ => Ok(()),
+    }
+}

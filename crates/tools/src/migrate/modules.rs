@@ -1,0 +1,89 @@
+//! The data that Redis's modules keep beside the keys. Of that, an import takes only the indexes
+//! and aliases of a running server; all else is unsupported.
+
+use std::collections::BTreeSet;
+
+use flotilla_rdb::{ModuleContents, shown};
+
+use super::findings::Findings;
+use super::source::SourceFile;
+use crate::indexes::source::Found;
+use crate::indexes::{Indexes, Names};
+
+/// The types under which the search module stores its indexes and its dictionaries.
+const INDEXES_TYPE: &str = "ft_index0";
+const DICTIONARIES_TYPE: &str = "scdtype00";
+const NEEDS_SERVER: &str = "only a running source passes indexes on";
+
+/// The modules' data in all sources.
+#[derive(Debug, Default)]
+pub(super) struct Modules {
+    /// Whether the snapshot of a running server has indexes.
+    has_served_indexes: bool,
+    /// The texts that such snapshots store with their indexes. The aliases are among them.
+    pub(super) candidates: Names,
+    /// The indexes and aliases that the cluster gets.
+    pub(super) indexes: Indexes,
+    /// A sentence on each thing that the cluster does not get.
+    pub(super) unsupported: BTreeSet<String>,
+}
+
+impl Modules {
+    /// Notes a record of a snapshot.
+    pub(super) fn add_record(&mut self, file: &SourceFile, name: &str, contents: &ModuleContents) {
+        if !contents.has_data {
+            return;
+        }
+        // The search module stores most texts with a final zero byte, and each list begins with the
+        // name of its first index or dictionary.
+        let mut texts = contents.texts.iter().map(|it| it.strip_suffix(b"\0").unwrap_or(it));
+        let first = shown(texts.next().unwrap_or_default());
+        let loss = match name {
+            INDEXES_TYPE if file.is_of_server => {
+                self.has_served_indexes = true;
+                self.candidates.extend(texts.map(<[u8]>::to_vec));
+                if !contents.is_cut {
+                    return;
+                }
+                "too much data with its search indexes, so aliases may be missing".to_owned()
+            }
+            INDEXES_TYPE => format!("search indexes, such as {first}: {NEEDS_SERVER}"),
+            DICTIONARIES_TYPE => format!("dictionaries of FT.DICTADD, such as {first}"),
+            _ => format!("data of the module type {name}"),
+        };
+        self.unsupported.insert(format!("{} has {loss}", file.name));
+    }
+
+    /// Notes that the commands of a file change indexes or aliases.
+    pub(super) fn add_logged_indexes(&mut self, file: &SourceFile) {
+        let name = &file.name;
+        let loss = format!("{name} has commands that change search indexes: {NEEDS_SERVER}");
+        self.unsupported.insert(loss);
+    }
+
+    /// Notes the answers of the running servers, after their snapshots.
+    pub(super) fn add_answers(&mut self, answers: Vec<Found>, warnings: &mut Findings) {
+        let mut is_any_seen = false;
+        for Found { indexes, unsupported, refusal, has_guessed_aliases } in answers {
+            is_any_seen |= !indexes.is_empty() || !unsupported.is_empty() || refusal.is_some();
+            if let Some(error) = refusal {
+                let loss = format!("no indexes are copied, since FT._LIST fails: {error}");
+                if self.has_served_indexes {
+                    self.unsupported.insert(loss);
+                } else {
+                    warnings.add(None, &loss);
+                }
+            }
+            if has_guessed_aliases && !self.has_served_indexes {
+                let advice = "if its indexes have any, add them with FT.ALIASADD";
+                warnings.add(None, &format!("the source shows no aliases: {advice}"));
+            }
+            self.indexes.extend(indexes);
+            self.unsupported.extend(unsupported);
+        }
+        if self.has_served_indexes && !is_any_seen {
+            let loss = "the source's snapshot has search indexes, but FT._LIST shows none";
+            self.unsupported.insert(loss.to_owned());
+        }
+    }
+}
