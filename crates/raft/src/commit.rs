@@ -29,13 +29,19 @@ impl Raft {
             if has_holders {
                 self.notify_holders(before);
             }
-            self.release_rounds(before, effects);
-            self.start_round(effects);
-            self.advance_change(effects);
+            self.resume_after_commit(before, effects);
         }
         if announces {
             self.announce();
         }
+    }
+
+    /// Continues the reads and the membership change that waited for a commit above `before`.
+    #[inline]
+    pub(crate) fn resume_after_commit(&mut self, before: Index, effects: &mut Vec<Effect>) {
+        self.release_rounds(before, effects);
+        self.start_round(effects);
+        self.advance_change(effects);
     }
 
     /// The highest index that is durable on a quorum.

@@ -12,6 +12,11 @@
 //! - A follower commits early only up to an announced entry of the current term on its own disk.
 //! - The leader's read index covers all announced entries, since a client may know of their commit
 //!   before the leader does.
+//! - The leader keeps an announced entry while the follower may be in the announcement's term, even
+//!   behind a damaged entry ([`crate::repair`]).
+//!
+//! The configuration at the announcement counts, even if the follower commits under a later one.
+//! A later configuration is only in logs that have the entry, and so elects no leader without it.
 //!
 //! An announced entry may still be lost, if it never reaches the follower's disk. A lost
 //! announcement only costs time: the ordinary commit follows.

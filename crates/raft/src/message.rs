@@ -84,7 +84,8 @@ pub enum Body {
     FetchedEntries {
         /// The requested entries that the sender has intact; ascending, not necessarily contiguous.
         entries: Vec<Entry>,
-        /// The requested entries that the sender's log lacks. Reported only in a durable term.
+        /// The requested entries that the sender's log lacks. Reported only in a durable term, and
+        /// only for a request of that term.
         missing: Vec<Index>,
     },
     /// Requests a read index for a follower's own reads [Thesis §6.4].

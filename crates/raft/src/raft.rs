@@ -226,7 +226,7 @@ impl Raft {
             _ => {}
         }
         if term < self.hard_state.term {
-            return self.on_stale(from, body, effects);
+            return self.on_stale(from, term, body, effects);
         }
         if term > self.hard_state.term {
             self.enter_term(term, effects);
@@ -252,7 +252,9 @@ impl Raft {
                 self.on_append_reply(from, round, outcome, effects);
             }
             (Follower, Body::TimeoutNow) => self.on_timeout_now(from, effects),
-            (_, Body::FetchEntries { places }) => self.on_fetch(from, places, effects),
+            (_, Body::FetchEntries { places }) => {
+                self.on_fetch(from, self.hard_state.term, places, effects)
+            }
             (_, Body::FetchSnapshot { at_least }) => {
                 self.on_fetch_snapshot(from, at_least, effects);
             }
@@ -279,7 +281,7 @@ impl Raft {
 
     /// Handles a message of an older term. A request is refused, which tells the sender the current
     /// term. A reply says nothing about the current term and is ignored.
-    fn on_stale(&mut self, from: ReplicaId, body: Body, effects: &mut Vec<Effect>) {
+    fn on_stale(&mut self, from: ReplicaId, term: Term, body: Body, effects: &mut Vec<Effect>) {
         match body {
             Body::RequestVote { .. } => {
                 self.send(from, Body::VoteReply { granted: false }, effects);
@@ -290,7 +292,7 @@ impl Raft {
                 self.send(from, Body::AppendReply { round: 0, outcome }, effects);
             }
             // Index and term identify an entry, regardless of the sender and its term.
-            Body::FetchEntries { places } => self.on_fetch(from, places, effects),
+            Body::FetchEntries { places } => self.on_fetch(from, term, places, effects),
             Body::FetchSnapshot { at_least } => self.on_fetch_snapshot(from, at_least, effects),
             Body::FetchedEntries { entries, .. } => self.fill(entries, true, effects),
             Body::RequestPreVote { .. }

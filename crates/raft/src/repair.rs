@@ -11,7 +11,7 @@
 //! | has the entry intact | the entry, from memory or from disk |
 //! | has the entry damaged as well | nothing about that entry |
 //! | has compacted the entry into a snapshot | the snapshot |
-//! | has another entry there, or none | "missing", once its term is durable |
+//! | has another entry there, or none | "missing", if the request is of its own term and that term is durable |
 //!
 //! A leader discards a damaged entry once so many voters report it missing, in the leader's term,
 //! that no quorum can have it in any configuration that may have been in effect. Those voters can
@@ -19,13 +19,20 @@
 //! truncates its log there and campaigns again. The new term invalidates every reply that covered
 //! the truncated entries, so leaders stay append-only.
 //!
+//! The reports say nothing about the leader's own term. An entry that is only on disk can become a
+//! hole after the leader has read it for a follower, so that follower may report the entry missing
+//! and then receive it. The new term does not stop such a follower from committing an
+//! [announced](crate::early_commit) entry. So a leader that has appended entries in its term keeps
+//! its log, campaigns again, and decides by the reports of the next term.
+//!
 //! A replica whose configuration may be in a hole cannot campaign. If it would win under the
 //! configurations that it knows, it starts an *inquiry*: it enters a new term without requesting
 //! votes, only to learn in that term whether it can discard the hole. The configuration in the hole
 //! is at most one step away from a known one, so their quorums intersect.
 //!
 //! Invariants: no entry past a hole is emitted; only an entry with the same index and term fills a
-//! hole; a replica whose configuration may be in a hole never leads.
+//! hole; a replica whose configuration may be in a hole never leads; a leader discards no entry of
+//! its current term.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -35,7 +42,8 @@ use crate::digest::Ages;
 use crate::raft::Raft;
 use crate::role::Role;
 use crate::{
-    Body, Configuration, Effect, Entry, EntryKind, Index, ReplicaId, SnapshotMeta, Term, Time,
+    Body, Configuration, Effect, Entry, EntryKind, Index, Message, ReplicaId, SnapshotMeta, Term,
+    Time,
 };
 
 /// The flag in the sender's term that marks a repair snapshot. Such a snapshot covers only
@@ -144,13 +152,18 @@ impl Raft {
             (index, term)
         };
         let places = self.log.holes().iter().take(PLACES_MAX).map(place).collect();
-        self.send(to, Body::FetchEntries { places }, effects);
+        // A crash could undo a newer term. This replica could then lead that term with other
+        // entries at these indexes, and take the late reply for a report on them.
+        let term = self.log.writes().durable_term();
+        let body = Body::FetchEntries { places };
+        effects.push(Effect::Send(Message { from: self.config.id, to, term, body }));
     }
 
     /// Handles a request from a replica that lacks the payloads of these entries.
     pub(crate) fn on_fetch(
         &mut self,
         from: ReplicaId,
+        asked_in: Term,
         places: Vec<(Index, Term)>,
         effects: &mut Vec<Effect>,
     ) {
@@ -172,6 +185,11 @@ impl Raft {
         // A crash must not return this replica to a term in which it could still receive the
         // entries.
         if !self.log.writes().holds_term(self.hard_state.term) {
+            missing.clear();
+        }
+        // A report names only indexes. Since an earlier term, the requester may have got other
+        // entries there, which it must not discard on this report.
+        if asked_in < self.hard_state.term {
             missing.clear();
         }
         self.send(from, Body::FetchedEntries { entries, missing }, effects);
@@ -216,7 +234,12 @@ impl Raft {
         if term > self.hard_state.term {
             self.enter_term(term, effects);
         }
+        let before = self.commit_index;
         self.repair_by_snapshot(meta, effects);
+        // A follower that commits early can have a snapshot beyond its leader's commit index.
+        if self.is_leader() && self.commit_index > before && self.has_commit_of_term() {
+            self.resume_after_commit(before, effects);
+        }
     }
 
     /// Restores a snapshot in place of the damaged entries or the lost state that it covers. The
@@ -298,12 +321,23 @@ impl Raft {
                 known.push((index, from));
             }
         }
-        let given_up = self.log.holes().iter().find(|&&hole| self.nobody_can_have(hole)).copied();
-        // A leader may have sent and committed an unloaded entry before that became a hole.
-        let sent = self.commit_index.min(self.log.unloaded_through());
-        if let Some(hole) = given_up.filter(|hole| *hole > sent) {
-            self.give_up(hole, effects);
+        if let Some(&hole) = self.log.holes().iter().find(|&&hole| self.nobody_can_have(hole)) {
+            self.on_missing_from_quorum(hole, effects);
         }
+    }
+
+    /// Decides about a hole that no leader of an earlier term can have committed.
+    fn on_missing_from_quorum(&mut self, hole: Index, effects: &mut Vec<Effect>) {
+        // A leader may have sent and committed an unloaded entry before that became a hole.
+        if hole <= self.commit_index.min(self.log.unloaded_through()) {
+            return;
+        }
+        // A follower may still receive this term's entries, and commit them early. In the next term
+        // the hole keeps this replica from appending, so the reports of that term are final.
+        if self.log.last_term() == self.hard_state.term {
+            return self.campaign_again(effects);
+        }
+        self.give_up(hole, effects);
     }
 
     /// Accepts payloads that the host could read after all, or obtained by other means.
@@ -384,10 +418,15 @@ impl Raft {
     /// Truncates the log at a hole that cannot be committed, and campaigns again.
     fn give_up(&mut self, hole: Index, effects: &mut Vec<Effect>) {
         assert!(hole > self.commit_index, "what is committed is never given up");
-        let led = self.is_leader();
-        self.become_follower(None, effects);
         self.log.truncate_from(hole);
         self.configurations.truncate_from(hole);
+        self.campaign_again(effects);
+    }
+
+    /// Ends this replica's leadership or inquiry, and starts an election.
+    fn campaign_again(&mut self, effects: &mut Vec<Effect>) {
+        let led = self.is_leader();
+        self.become_follower(None, effects);
         if led {
             // This replica was the leader until now, so it skips the pre-vote and overrides
             // stickiness.

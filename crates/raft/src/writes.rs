@@ -131,6 +131,11 @@ impl Writes {
         self.asked_hard_state
     }
 
+    /// The term with which the replica would restart, at least.
+    pub(crate) fn durable_term(&self) -> Term {
+        self.durable_hard_state.term
+    }
+
     /// Whether this term is durable.
     pub(crate) fn holds_term(&self, term: Term) -> bool {
         self.durable_hard_state.term == term

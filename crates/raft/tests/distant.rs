@@ -432,3 +432,81 @@ fn new_leader_commits_as_soon_as_the_last_voter_answers_in_its_term() {
     leader.hear(3, term, matched(0));
     assert!(leader.raft.has_commit_of_term());
 }
+
+/// A leader whose entry 1 is of an earlier term, uncommitted and only on its disk. The leader has
+/// announced its own entries 2 and 3 to replica 2, and has then found entry 1 damaged.
+fn announcer_with_damage() -> (Alone, u64) {
+    let mut leader = Alone::new(&[1], 1);
+    leader.raft.load_payloads_on_demand();
+    let term = leader.lead();
+    leader.step(propose(2));
+    leader.raft.commit_early_at(id(2));
+    leader.written();
+    assert_eq!(signals(&mut leader), [(SignalKind::Announce, 3)]);
+    leader.step(Input::Damaged { indexes: vec![Index(1)] });
+    (leader, term)
+}
+
+/// Both followers say in `term` that they lack entry 1.
+fn report_missing(leader: &mut Alone, term: u64) {
+    for follower in [2, 3] {
+        let missing = vec![Index(1)];
+        leader.hear(follower, term, Body::FetchedEntries { entries: Vec::new(), missing });
+    }
+}
+
+/// An append with entry 1 may still be under way, and its receiver would commit entry 3.
+#[test]
+fn leader_keeps_a_damaged_entry_below_an_announced_one() {
+    let (mut leader, term) = announcer_with_damage();
+    report_missing(&mut leader, term);
+    assert_eq!(leader.raft.last_index(), Index(3));
+}
+
+#[test]
+fn leader_discards_a_damaged_entry_in_the_term_after_its_announcement() {
+    let (mut leader, term) = announcer_with_damage();
+    report_missing(&mut leader, term);
+    leader.written();
+    leader.hear(3, term + 1, Body::VoteReply { granted: true });
+    assert!(leader.raft.is_leader());
+    assert_eq!((leader.raft.last_index(), leader.raft.damaged()), (Index(3), 1));
+    report_missing(&mut leader, term + 1);
+    assert_eq!((leader.raft.last_index(), leader.raft.damaged()), (Index(0), 0));
+}
+
+/// A follower has committed early and taken a snapshot, and its acknowledgements were lost.
+#[test]
+fn leader_starts_its_reads_when_a_repair_snapshot_commits_an_announced_entry() {
+    let (mut leader, term) = announcer_with_damage();
+    leader.step(Input::Read { id: RequestId(7) });
+    let meta = SnapshotMeta { index: Index(3), term: Term(term), configuration: voters(3) };
+    let of_repair = Term(term | 1 << 63);
+    assert!(of_repair.is_of_repair());
+    leader.step(Input::SnapshotReceived { from: id(2), term: of_repair, meta: Box::new(meta) });
+    assert_eq!(leader.raft.commit_index(), Index(3));
+    assert_eq!(ready(&leader.hear(3, term, answer(1))), [(7, 3)]);
+}
+
+/// The followers to which a leader of this configuration announces its first entry.
+fn followers_with_announcements(voters: &[u64], outgoing: &[u64]) -> Vec<u64> {
+    let ids = |numbers: &[u64]| numbers.iter().copied().map(id).collect();
+    let configuration =
+        Configuration { voters: ids(voters), outgoing: ids(outgoing), ..Configuration::default() };
+    let followers = configuration.members().split_off(1);
+    let snapshot = SnapshotMeta { configuration, ..SnapshotMeta::default() };
+    let recovered = Recovered { snapshot, ..Recovered::default() };
+    let mut leader = Alone::recovered(Config::new(id(1), 1), recovered);
+    leader.lead();
+    for follower in followers {
+        leader.raft.commit_early_at(follower);
+    }
+    leader.written();
+    leader.raft.take_signals().map(|signal| signal.to.0).collect()
+}
+
+/// Replica 4 completes a quorum only of the new half, and replica 3 only of the old half.
+#[test]
+fn joint_leader_announces_only_to_a_follower_that_completes_both_halves() {
+    assert_eq!(followers_with_announcements(&[1, 2, 4], &[1, 2, 3]), [2]);
+}

@@ -8,8 +8,8 @@ use cluster::alone::{
 };
 use cluster::{id, voters};
 use flotilla_raft::{
-    AppendOutcome, Body, Config, Configuration, Effect, HardState, Index, Input, Note, Payload,
-    Recovered, Refusal, RequestId, RoleName, SnapshotMeta, Stall, Term, Time,
+    AppendOutcome, Body, Config, Configuration, Effect, HardState, Index, Input, Message, Note,
+    Payload, Recovered, Refusal, RequestId, RoleName, SnapshotMeta, Stall, Term, Time,
 };
 
 const TIMEOUT: u64 = 250_000;
@@ -495,4 +495,32 @@ fn part_of_a_long_message_stands_for_heartbeats() {
         leader.wake();
     }
     assert!(!leader.raft.is_leader());
+}
+
+/// A report names only an index. The sender of an old request may since have got another entry at
+/// that index, found it damaged too, and been elected.
+#[test]
+fn fetch_of_an_earlier_term_gets_no_report_of_missing_entries() {
+    let mut peer = Alone::new(&[1, 2], 3);
+    let fetch = Body::FetchEntries { places: vec![(Index(2), Term(1))] };
+    let reply = |missing| [(2, Body::FetchedEntries { entries: Vec::new(), missing })];
+    assert_eq!(sent(&peer.hear(2, 1, fetch.clone())), reply(vec![]));
+    assert_eq!(sent(&peer.hear(2, 3, fetch)), reply(vec![Index(2)]));
+}
+
+/// After a crash, the replica could enter that term again with another entry at the same index.
+#[test]
+fn fetch_names_no_term_that_a_crash_can_undo() {
+    let terms_of_fetches = |effects: Vec<Effect>| -> Vec<Term> {
+        let term = |effect| match effect {
+            Effect::Send(Message { term, body: Body::FetchEntries { .. }, .. }) => Some(term),
+            _ => None,
+        };
+        effects.into_iter().filter_map(term).collect()
+    };
+    let mut damaged = Alone::with(&[1, 1], 1, &[2], Config::new(id(1), 1));
+    damaged.hear(2, 2, append((0, 0), 0, Vec::new()));
+    assert_eq!(terms_of_fetches(damaged.wake()), [Term(1)]);
+    damaged.written();
+    assert_eq!(terms_of_fetches(damaged.wake()), [Term(2)]);
 }
