@@ -44,6 +44,8 @@
 //!
 //! # The host's contract
 //!
+//! The [`guide`] ends with all duties on which safety rests. These are the basic ones:
+//!
 //! - Time never goes backwards. The host rereads [`Raft::deadline`] after every step and steps
 //!   [`Input::Wake`] at or after that time. A late wake-up costs availability, never safety.
 //! - The host preserves the order within three streams of effects: the writes; `Apply`, `Restore`,
@@ -97,7 +99,7 @@
 //! | `RequestVote` | `VoteReply` | the request waits for the candidate's own vote, the reply for the granted vote |
 //! | `AppendEntries` | `AppendReply` | `Matched` covers only durable entries, and waits for a durable term |
 //! | `ReadIndex` | `ReadIndexReply` | no |
-//! | `FetchEntries` | `FetchedEntries` | entries are reported missing only in a durable term |
+//! | `FetchEntries` | `FetchedEntries` | a request names a durable term, and entries are reported missing only in that term, once it is durable |
 //! | `FetchSnapshot` | a snapshot ([`Effect::SendSnapshot`]) | no |
 //! | `TimeoutNow` | a `RequestVote` that overrides leader stickiness | as in any election |
 //!
