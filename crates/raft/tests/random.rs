@@ -3,17 +3,32 @@
 
 mod cluster;
 
-use cluster::runs::run;
+use std::ops::Range;
 
-/// `RAFT_SEED=n` runs one seed, `RAFT_SEEDS=n` the first n instead of 600.
+use cluster::judge::Judge;
+use cluster::rotting::run_rotting;
+use cluster::runs::run;
+use cluster::world::World;
+
+/// `RAFT_SEED=n` selects one seed, and `RAFT_SEEDS=n` the first n instead of the usual `count`.
+fn seeds(count: u64) -> Range<u64> {
+    let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
+    match number("RAFT_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("RAFT_SEEDS").unwrap_or(count),
+    }
+}
+
+/// The judge after one run. A failure names its seed.
+fn judge_of(run: fn(u64) -> World, seed: u64) -> Judge {
+    let caught = std::panic::catch_unwind(|| run(seed).cluster.judge);
+    caught.unwrap_or_else(|_| panic!("seed {seed} fails; replay it with RAFT_SEED={seed}"))
+}
+
 #[test]
 #[ignore = "slow"]
 fn groups_stay_safe_under_faults_and_live_after_them() {
-    let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
-    let seeds = match number("RAFT_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("RAFT_SEEDS").unwrap_or(600),
-    };
+    let seeds = seeds(600);
     let (mut committed, mut reads, mut by_lease, mut changes, mut transfers) = (0, 0, 0, 0, 0);
     let (mut repaired, mut in_chunks, mut states_lost, mut states_found) = (0, 0, 0, 0);
     let mut early_commits = 0;
@@ -21,12 +36,7 @@ fn groups_stay_safe_under_faults_and_live_after_them() {
     let mut unloaded = 0;
     let count = seeds.end - seeds.start;
     for seed in seeds {
-        let caught = std::panic::catch_unwind(|| {
-            let world = run(seed);
-            world.cluster.judge
-        });
-        let judge =
-            caught.unwrap_or_else(|_| panic!("seed {seed} fails; replay it with RAFT_SEED={seed}"));
+        let judge = judge_of(run, seed);
         committed += judge.committed.len();
         reads += judge.reads_served;
         repaired += judge.repaired;
@@ -53,6 +63,22 @@ fn groups_stay_safe_under_faults_and_live_after_them() {
     assert!(count < 100 || in_chunks as u64 > count / 4, "{in_chunks} snapshots came in chunks");
     assert!(count < 100 || changes as u64 > count / 2, "{changes} changes were made");
     assert!(count < 100 || transfers as u64 > count / 10, "{transfers} transfers were made");
+}
+
+#[test]
+#[ignore = "slow"]
+fn early_commits_survive_damage_under_running_replicas() {
+    let seeds = seeds(300);
+    let count = seeds.end - seeds.start;
+    let mut early_commits = 0;
+    let mut damaged = 0;
+    for seed in seeds {
+        let judge = judge_of(run_rotting, seed);
+        early_commits += judge.early_commits as u64;
+        damaged += judge.damaged_announced as u64;
+    }
+    assert!(count < 100 || early_commits > 10 * count, "{early_commits} commits were early");
+    assert!(count < 100 || damaged > count / 4, "{damaged} holes preceded an announced entry");
 }
 
 #[test]

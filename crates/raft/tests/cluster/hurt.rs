@@ -21,7 +21,7 @@ const TROUBLES: u64 = 14;
 const SEATS: u64 = 30;
 
 /// The logs of a group, and what of them is committed.
-struct Past {
+pub(super) struct Past {
     configuration: Configuration,
     logs: Vec<Vec<Entry>>,
     hard_states: Vec<HardState>,
@@ -30,7 +30,7 @@ struct Past {
 
 impl Past {
     /// So many blank replicas.
-    fn new(configuration: Configuration) -> Self {
+    pub(super) fn new(configuration: Configuration) -> Self {
         let count = configuration.voters.len();
         Self {
             configuration,
@@ -45,7 +45,7 @@ impl Past {
     }
 
     /// A term: some majority elects one of it, who appends entries, of which others get a part.
-    fn play(&mut self, term: Term, dice: &mut Dice) {
+    pub(super) fn play(&mut self, term: Term, dice: &mut Dice) {
         let count = self.logs.len();
         let leader = dice.below(count as u64) as usize;
         let knows_enough =
@@ -147,7 +147,7 @@ impl Past {
     }
 
     /// Puts it on the disks of a group that is about to begin.
-    fn begin(&self, cluster: &mut Cluster, dice: &mut Dice) {
+    pub(super) fn begin(&self, cluster: &mut Cluster, dice: &mut Dice) {
         for entry in &self.committed {
             cluster.judge.applied(id(1), std::slice::from_ref(entry));
         }
@@ -175,7 +175,7 @@ impl Past {
 
 impl World {
     /// Whoever leads is cut off, or dies, or hands over; or anybody; or all is as it was.
-    fn shake(&mut self) {
+    pub(super) fn shake(&mut self) {
         let ids = self.cluster.ids();
         let any = ids[self.dice.below(ids.len() as u64) as usize];
         let leader = self.cluster.leader().unwrap_or(any);

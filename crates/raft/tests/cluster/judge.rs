@@ -9,6 +9,7 @@ use flotilla_raft::{
 };
 
 use super::host::Host;
+use super::witness::Before;
 
 #[derive(Default)]
 pub(crate) struct Judge {
@@ -27,9 +28,13 @@ pub(crate) struct Judge {
     committed_unapplied: Index,
     /// The highest entry that a leader has announced, which a follower may commit at any moment.
     announced: Index,
+    /// The announcements of entries above `checked_commit`.
+    pub(crate) announcements: Vec<Announcement>,
     /// The highest commit index that was compared with the disks.
     pub(crate) checked_commit: Index,
     pub(crate) early_commits: usize,
+    /// The entries that were damaged while an announcement of their replica depended on them.
+    pub(crate) damaged_announced: usize,
     /// The moments at which a read lease was compared with the commits.
     pub(crate) leases_checked: usize,
     /// The steps after which a committed entry had its payload only on disk.
@@ -50,6 +55,12 @@ pub(crate) struct Judge {
     pub(crate) transfers_done: usize,
     /// Snapshots that arrived in chunks.
     pub(crate) transfers_in_chunks: usize,
+}
+
+/// A leader's permission to commit early, and the configuration by which that commit counts.
+pub(crate) struct Announcement {
+    pub(crate) signal: Signal,
+    pub(crate) configuration: Configuration,
 }
 
 /// A read without an answer.
@@ -90,18 +101,33 @@ impl Judge {
         self.committed_index().max(self.committed_unapplied)
     }
 
-    /// Accepts the commit index of a replica without its state, or with a slow host, even if no
-    /// replica has applied it.
+    /// Accepts the commit index of a replica without its state, with a hole or with a slow host,
+    /// even if no replica has applied it.
     pub(crate) fn believes(&mut self, raft: &Raft) {
-        if raft.lacks_state() || raft.has_backlog() {
+        if raft.lacks_state() || raft.has_backlog() || raft.damaged() > 0 {
             self.committed_unapplied = self.committed_unapplied.max(raft.commit_index());
         }
     }
 
-    pub(crate) fn signalled(&mut self, signals: &[Signal]) {
-        for signal in signals.iter().filter(|signal| signal.kind == SignalKind::Announce) {
+    /// Records the announcements of one step of `leader`. That step may also have appended a
+    /// configuration, before or after an announcement. Either order is safe, so both count.
+    pub(crate) fn signalled(&mut self, signals: &[Signal], leader: &Raft, before: &Before) {
+        for &signal in signals.iter().filter(|signal| signal.kind == SignalKind::Announce) {
             self.announced = self.announced.max(signal.index);
+            // A follower commits only an entry of the current term early.
+            if leader.entry(signal.index).is_none_or(|entry| entry.term != signal.term) {
+                continue;
+            }
+            for configuration in before.configuration.iter().chain([leader.configuration()]) {
+                let configuration = configuration.clone();
+                self.announcements.push(Announcement { signal, configuration });
+            }
         }
+    }
+
+    /// Whether `raft` has won the election of its term. It may have stepped down since.
+    pub(crate) fn has_led_its_term(&self, raft: &Raft) -> bool {
+        self.leaders.get(&raft.term()) == Some(&raft.id())
     }
 
     pub(crate) fn restarted(&mut self, id: ReplicaId) {

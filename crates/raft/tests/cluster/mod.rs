@@ -8,6 +8,7 @@ pub(crate) mod host;
 pub(crate) mod hurt;
 pub(crate) mod judge;
 pub(crate) mod options;
+pub(crate) mod rotting;
 pub(crate) mod runs;
 pub(crate) mod shrunk;
 pub(crate) mod steady;
@@ -236,7 +237,7 @@ impl Cluster {
         let mut effects = Vec::new();
         call(raft, &mut effects);
         let signals: Vec<Signal> = raft.take_signals().collect();
-        self.judge.signalled(&signals);
+        self.judge.signalled(&signals, raft, before);
         raft.check_invariants();
         before.judge(raft, &effects, host.disk.hard_state);
         self.judge.believes(raft);

@@ -5,6 +5,8 @@ use flotilla_raft::{EntryKind, Index, Payload, Raft, Recovered, ReplicaId, Time}
 
 use super::Cluster;
 use super::host::{Clock, Host};
+use super::judge::Announcement;
+use super::witness::on;
 use super::world::{MS, World};
 
 /// The options of all hosts of a group.
@@ -17,6 +19,11 @@ pub(crate) struct Options {
 }
 
 impl Options {
+    /// The options with which a payload that is only on disk can precede an announced entry.
+    pub(super) fn with_early_commits_from_disk(read_leases: bool) -> Self {
+        Self { read_leases, early_commits: true, payloads_on_demand: true, ..Self::default() }
+    }
+
     pub(super) fn apply(self, raft: &mut Raft) {
         if self.read_leases {
             raft.enable_read_leases();
@@ -112,7 +119,8 @@ impl Cluster {
         }
         let raft = self.raft(id);
         let commit = raft.commit_index();
-        let is_leader = raft.is_leader();
+        // A leader may step down in the step that commits its removal.
+        let is_leader = self.judge.has_led_its_term(raft);
         self.judge.unloaded += usize::from(raft.is_only_on_disk(commit));
         if commit > self.judge.checked_commit {
             self.judge.checked_commit = commit;
@@ -120,7 +128,9 @@ impl Cluster {
                 self.judge_early_commit(self.host(id), commit);
                 self.judge.early_commits += 1;
             }
+            self.judge.announcements.retain(|known| known.signal.index > commit);
         }
+        self.judge_announcer(id);
         for host in self.hosts.values() {
             let now = host.clock.local(self.now);
             let Some(end) = host.raft.as_ref().and_then(|raft| raft.leased_index(now)) else {
@@ -132,15 +142,33 @@ impl Cluster {
         }
     }
 
-    /// An entry that a follower commits first is on the disks of a quorum.
+    /// An entry that a follower commits first is on the disks of a quorum, in both halves of the
+    /// configuration under which the leader has announced the entry.
     fn judge_early_commit(&self, follower: &Host, index: Index) {
-        let term = follower.asked.term_at(index);
-        let has_entry = |id: &&ReplicaId| self.host(**id).disk.term_at(index) == term;
-        let is_quorum =
-            |voters: &Vec<ReplicaId>| voters.iter().filter(has_entry).count() > voters.len() / 2;
-        // The leader may have had a later configuration than the follower has.
-        let mut known = self.hosts.values().flat_map(|host| host.asked.configurations());
-        let is_durable = known.any(|configuration| is_quorum(&configuration.voters));
-        assert!(is_durable, "{} commits entry {index} without a quorum of disks", follower.id());
+        let id = follower.id();
+        let term = self.raft(id).term();
+        let has_entry = |voter: &&ReplicaId| on(&self.host(**voter).disk, index, Some(term));
+        let has_quorum = |half: &[ReplicaId]| {
+            half.is_empty() || half.iter().filter(has_entry).count() > half.len() / 2
+        };
+        let allows_commit = |Announcement { signal, configuration }: &Announcement| {
+            let covers_entry = signal.to == id && signal.term == term && signal.index >= index;
+            covers_entry && has_quorum(&configuration.voters) && has_quorum(&configuration.outgoing)
+        };
+        let is_durable = self.judge.announcements.iter().any(allows_commit);
+        assert!(is_durable, "{id} commits entry {index} without a quorum of disks");
+    }
+
+    /// A replica keeps each entry that it has announced while the follower can still commit it.
+    fn judge_announcer(&self, id: ReplicaId) {
+        for Announcement { signal, .. } in &self.judge.announcements {
+            if signal.from != id || self.host(signal.to).disk.hard_state.term > signal.term {
+                continue;
+            }
+            let index = signal.index;
+            let is_kept = index <= self.raft(id).last_index()
+                && on(&self.host(id).asked, index, Some(signal.term));
+            assert!(is_kept, "{id} drops entry {index}, which {} may commit early", signal.to);
+        }
     }
 }

@@ -23,7 +23,7 @@ pub(crate) struct Before {
     /// The candidate that requests this replica's vote, and the candidate's last entry.
     asks: Option<(ReplicaId, (Term, Index))>,
     /// The configuration that the replica uses as leader.
-    configuration: Option<Configuration>,
+    pub(super) configuration: Option<Configuration>,
     /// Its last entry and its voters, if it lacks payloads and hears of them.
     lacks: Option<(Index, Vec<ReplicaId>)>,
     /// The leader's view of a follower whose reply of an earlier term arrives.
@@ -217,7 +217,7 @@ fn judge_sole_voter(raft: &Raft) {
 }
 
 /// Whether a disk has the entry of that term, or a snapshot that covers it.
-fn on(disk: &Disk, index: Index, term: Option<Term>) -> bool {
+pub(super) fn on(disk: &Disk, index: Index, term: Option<Term>) -> bool {
     index <= disk.snapshot.index || term.is_none() || disk.term_at(index) == term
 }
 

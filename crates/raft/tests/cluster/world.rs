@@ -412,7 +412,7 @@ impl World {
         }
     }
 
-    fn may_rot(&self, id: ReplicaId, entry: &Entry) -> bool {
+    pub(super) fn may_rot(&self, id: ReplicaId, entry: &Entry) -> bool {
         let Entry { index, term, .. } = *entry;
         let mut others = self.cluster.hosts.values().filter(|host| host.id() != id);
         if index <= self.cluster.judge.known_committed() {
