@@ -18,9 +18,16 @@
 //! | `feed_effects id index offset bytes` | read | a [`Page`] of the effects |
 //! | `feed_ack id limit table hash index` | write | frees all before both cursors; renews the lease |
 //! | `feed_close id` | write | ends the feed |
+//!
+//! The copy has its keys in the order of their slots, in *runs* of whole keys. A page has bytes of
+//! one run, and a run begins no further slot once its keys have the size of a page.
+
+use flotilla_shard::{SLOTS, Slot};
 
 use crate::args::{Args, ArgsBuf, Reader, append_encoded};
 use crate::internal::Internal;
+use crate::keyspace::TableId;
+use crate::scope::SlotSet;
 use crate::values::serialize::{Loss, Server};
 
 /// A shard ends a feed that nobody has acknowledged for this long, by the shard's clock.
@@ -162,6 +169,26 @@ impl Cursor {
     /// Whether all effects of the entries up to `index` lie before this place.
     pub fn is_past_entry(self, index: u64) -> bool {
         self.part > index
+    }
+
+    /// The place in the copy before the keys of a slot.
+    pub fn at_slot(slot: Slot) -> Self {
+        Self { part: TableId::from(slot).number().into(), hash: 0, offset: 0 }
+    }
+
+    /// Whether the next page of the copy continues a run.
+    pub fn is_within_run(self) -> bool {
+        self.offset > 0
+    }
+
+    /// The first place in the copy, from this one on, that lies in one of these slots.
+    #[must_use]
+    pub fn next_in(self, slots: &SlotSet) -> Self {
+        let table = u32::try_from(self.part).ok().and_then(TableId::of_number);
+        match table.map(|table| slots.next_present(table.slot().0)) {
+            None | Some(SLOTS) => Self::END,
+            Some(slot) => self.max(Self::at_slot(Slot(slot))),
+        }
     }
 }
 

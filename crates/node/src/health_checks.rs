@@ -76,6 +76,7 @@ impl Node {
         let audience = self.audience();
         self.send_probes(&audience, now);
         self.shards.note_led_slots(&mut self.cx);
+        self.clients.note_copied_slots(&self.cx, &self.shards);
         self.send_report(&audience, tick.ends_period, now);
         self.shards.watch_lease_holders(&mut self.cx, tick, now.time);
         self.count_outages(tick, now);

@@ -32,7 +32,7 @@ impl TableId {
         Self(u32::from(slot) * u32::from(DATABASES) + u32::from(database))
     }
 
-    pub(super) fn slot(self) -> Slot {
+    pub(crate) fn slot(self) -> Slot {
         Slot((self.0 / u32::from(DATABASES)) as u16)
     }
 

@@ -38,7 +38,7 @@ impl Clients {
         } else {
             let uses_psync = verb == ReplicaVerb::PartialSync;
             let bytes_max = self.settings.replica_bytes_max();
-            match self.redis_replicas.begin(cx, client, uses_psync, bytes_max, shards.readers()) {
+            match self.redis_replicas.begin(cx, client, uses_psync, bytes_max, shards) {
                 Ok(requests) => requests,
                 Err(text) => {
                     client.reply_error(text);
@@ -59,6 +59,11 @@ impl Clients {
             self.begin_cross_shard(cx, commands);
         }
         Start::Done
+    }
+
+    /// Looks at the slots that the cluster port sends to Redis replicas.
+    pub(crate) fn note_copied_slots(&mut self, cx: &Context, shards: &Shards) {
+        self.redis_replicas.note_slots(cx, shards);
     }
 
     /// Continues the ticks and the transfers, if one is due.

@@ -67,6 +67,16 @@ impl Shards {
         self.primaries(cx).into_iter().filter(|range| range.node == cx.me)
     }
 
+    /// The slots that a copier of a Redis Cluster expects from this node: its own, or those of the
+    /// primary as whose replica a follower without slots appears.
+    pub(crate) fn copied_slots(&self, cx: &Context) -> SlotSet {
+        let primaries = self.primaries(cx);
+        let own = primaries.iter().find(|range| range.node == cx.me);
+        let replicated = primaries.iter().filter(|range| self.replicas.get(range.shard).is_some());
+        let primary = own.or(replicated.min_by_key(|range| range.shard)).map(|range| range.node);
+        slots_of(primaries.iter().copied().filter(|range| Some(range.node) == primary))
+    }
+
     /// Records this node's ranges for later scans.
     pub(crate) fn note_led_slots(&self, cx: &mut Context) {
         let Some(map) = &cx.map else { return };

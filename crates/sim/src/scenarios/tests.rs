@@ -1,5 +1,6 @@
 //! Runs the scenarios about zones, and about calls over several shards, by themselves.
 
+mod cluster_copiers;
 mod cluster_scans;
 mod dead_links;
 mod leased_mixes;

@@ -15,6 +15,7 @@ use super::TransferIo;
 use super::merge::{Merge, ReaderStart};
 use super::output::{Output, Step};
 use super::pager::Pager;
+use super::slots::ReplicaSlots;
 use crate::context::Context;
 
 /// The default of Redis's `repl-ping-replica-period`.
@@ -31,10 +32,12 @@ pub(super) struct FeedStream {
     pub(super) functions: u64,
     pub(super) offset: u64,
     ping_at: Time,
+    /// The slots of a replica that does not get all.
+    filter: Option<ReplicaSlots>,
 }
 
 impl FeedStream {
-    pub(super) fn new(cx: &Context) -> Self {
+    pub(super) fn new(cx: &Context, filter: Option<ReplicaSlots>) -> Self {
         let shards = cx.data_shards.iter().copied();
         let place = |shard| (shard, ShardPosition { has_begun: true, ..ShardPosition::default() });
         Self {
@@ -44,6 +47,7 @@ impl FeedStream {
             functions: 0,
             offset: 0,
             ping_at: cx.last_now.time + PING_EVERY_MICROS,
+            filter,
         }
     }
 
@@ -66,6 +70,7 @@ impl FeedStream {
     /// Returns all that has arrived.
     pub(super) fn step(&mut self, server: Server, documents: &Documents, now: Time) -> Step {
         let mut out = Output::new(Some(server));
+        out.filter.clone_from(&self.filter);
         let functions = documents.version(DocumentKind::Functions);
         // Shard 0 has no feed, so the functions come from this node's replica.
         if self.functions != functions {

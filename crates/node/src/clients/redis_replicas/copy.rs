@@ -14,10 +14,12 @@ use flotilla_kv::functions::library_codes;
 use flotilla_kv::rare::Limit;
 use flotilla_kv::{Documents, Loss, Server};
 use flotilla_raft::Time;
-use flotilla_rdb::Writer;
+use flotilla_rdb::{Problem, Writer};
 use flotilla_shard::ShardId;
 
 use super::TransferIo;
+use super::copy_filter::CopyFilter;
+use super::handshake::{Extent, Handshake};
 use super::output::Output;
 use super::pager::Pager;
 use crate::context::Context;
@@ -41,6 +43,8 @@ pub(super) struct RdbCopy {
     /// The start of each pass; [`Cursor::END`] for a file with only the functions.
     from: Cursor,
     pagers: BTreeMap<ShardId, Pager>,
+    /// For a replica that gets only some slots.
+    filter: Option<Box<CopyFilter>>,
     /// Set from the start of the file to its end.
     file: Option<Box<Writer<Vec<u8>>>>,
     framing: Framing,
@@ -74,13 +78,20 @@ enum Framing {
 }
 
 impl RdbCopy {
-    /// A copy that reads all data shards from this cursor on.
-    pub(super) fn new(cx: &Context, from: Cursor, supports_eof: bool) -> Self {
+    /// A copy of the keys that a replica has asked for, from all data shards.
+    pub(super) fn new(cx: &Context, feed: &FeedRequests, handshake: &Handshake) -> Self {
+        let slots = handshake.filter();
+        let from = match &slots {
+            _ if handshake.extent == Extent::Functions => Cursor::END,
+            Some(slots) => Cursor::default().next_in(&slots.0),
+            None => Cursor::default(),
+        };
         Self {
             from,
             pagers: cx.data_shards.iter().map(|shard| (*shard, Pager::new(from))).collect(),
+            filter: slots.map(|slots| Box::new(CopyFilter::new(slots, feed))),
             file: None,
-            framing: if supports_eof { Framing::Marker } else { Framing::Counting(0) },
+            framing: if handshake.supports_eof { Framing::Marker } else { Framing::Counting(0) },
             is_for_8_8: false,
             needs_8_8: false,
             unread: Vec::new(),
@@ -99,13 +110,20 @@ impl RdbCopy {
         self.file.is_none()
     }
 
-    pub(super) fn on_page(&mut self, shard: ShardId, page: Option<Page<'_>>) {
-        if let Some(pager) = self.pagers.get_mut(&shard) {
-            pager.on_reply(page, 0);
-            if let Some(page) = page {
-                self.unread.extend_from_slice(page.bytes);
-            }
+    /// Takes a shard's reply to a read. Fails if the filter can't read the page.
+    pub(super) fn on_page(
+        &mut self,
+        shard: ShardId,
+        mut page: Option<Page<'_>>,
+    ) -> Result<(), Problem> {
+        let Some(pager) = self.pagers.get_mut(&shard) else { return Ok(()) };
+        match (&mut page, &mut self.filter) {
+            (Some(page), Some(filter)) => page.next = filter.pass(*page, &mut self.unread)?,
+            (Some(page), None) => self.unread.extend_from_slice(page.bytes),
+            (None, _) => {}
         }
+        pager.on_reply(page, 0);
+        Ok(())
     }
 
     /// Returns the next bytes, and how far they take the copy.

@@ -6,6 +6,7 @@
 use flotilla_kv::changes::{ArchiveState, Reader};
 use flotilla_kv::{Args, Server};
 
+use super::slots::ReplicaSlots;
 use super::stream::progress_of;
 
 /// No valid word of a handshake is longer.
@@ -13,6 +14,9 @@ const WORD_BYTES_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 32;
 /// The names of an archive's files have ids of 13 digits.
 const ID_MAX: u64 = 9_000_000_000_000;
+/// Marks the stored format of a replica that gets only some slots. No node continues such a stream
+/// with all slots, since the numbers differ.
+const SOME_SLOTS: u8 = 0x80;
 const WRONG_NAME: &str = "ERR a reader's name has 1 to 32 letters, digits, '.', '_' or '-'";
 const NO_READER: &str = "NOREADER the cluster has no such reader of changes";
 const LOST: &str = "LOST the cluster no longer has the changes that follow";
@@ -27,6 +31,10 @@ pub(super) struct Handshake {
     /// Whether the replica takes a file that ends with a marker.
     pub(super) supports_eof: bool,
     pub(super) extent: Extent,
+    /// Whether the replica wants all keys, also on the cluster port.
+    pub(super) wants_all_slots: bool,
+    /// The node's slots at the start of the transfer; `None` if the transfer does not follow them.
+    pub(super) slots: Option<ReplicaSlots>,
     /// Whether the replica has sent `PSYNC`, and so acknowledges its offset every second.
     pub(super) uses_psync: bool,
     /// Whether the reader is one of Flotilla's tools, and its name if it wants to come back.
@@ -73,6 +81,10 @@ impl Resume {
         let reader = reader.ok_or(NO_READER)?;
         // Another format has other bytes, so the stored offset would be wrong.
         if reader.server != handshake.server_number() {
+            return Err(NO_READER);
+        }
+        // So have other slots.
+        if !self.id.ends_with(&handshake.fingerprint()) {
             return Err(NO_READER);
         }
         if reader.is_lost {
@@ -157,6 +169,8 @@ impl Default for Handshake {
             server: Server::Redis7,
             supports_eof: false,
             extent: Extent::Stream,
+            wants_all_slots: false,
+            slots: None,
             uses_psync: false,
             is_native: false,
             name: None,
@@ -174,7 +188,18 @@ impl Handshake {
 
     /// The number under which shard 0 stores a Redis replica's format.
     pub(super) fn server_number(&self) -> Option<u8> {
-        self.redis().map(|server| server as u8)
+        let flag = if self.filter().is_some() { SOME_SLOTS } else { 0 };
+        self.redis().map(|server| server as u8 | flag)
+    }
+
+    /// The replica's slots, unless it gets all.
+    pub(super) fn filter(&self) -> Option<ReplicaSlots> {
+        self.slots.clone().filter(|slots| !slots.is_whole())
+    }
+
+    /// The last digits of the replication id; empty if the replica gets all slots.
+    pub(super) fn fingerprint(&self) -> String {
+        self.filter().as_ref().map(ReplicaSlots::fingerprint).unwrap_or_default()
     }
 
     /// Applies the options of a `REPLCONF`.
@@ -200,6 +225,7 @@ impl Handshake {
                     self.highest_id = id.ok_or(NO_NUMBER)?;
                 }
                 ("listening-port", _) => self.port = value.parse().map_err(|_| NO_NUMBER)?,
+                ("capa", "all-slots") => self.wants_all_slots = true,
                 ("capa", "eof") => self.supports_eof = true,
                 // Redis names no version, but only Redis 8 has this ability.
                 ("capa", "rdb-channel-repl") => self.server = Server::Redis8,

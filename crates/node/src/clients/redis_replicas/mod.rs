@@ -14,15 +14,18 @@
 //! `PLACE hash INTERVAL ms RESTORABLE ms` to its progress.
 //!
 //! A [`transfer`] sends the [`copy`] and the [`stream`]. The [`ticker`] and the [`merge`] put the
-//! shards' effects into one order.
+//! shards' effects into one order. On the cluster port, a Redis replica gets only the node's
+//! [`slots`], unless it sends `REPLCONF capa all-slots`.
 
 mod compat;
 mod copy;
+mod copy_filter;
 mod handshake;
 mod losses;
 mod merge;
 mod output;
 mod pager;
+mod slots;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -31,18 +34,19 @@ mod transfer;
 
 use std::collections::BTreeMap;
 
-use flotilla_kv::changes::{self, Readers};
+use flotilla_kv::changes;
 use flotilla_kv::feed::FeedRequests;
 use flotilla_kv::{ArgsBuf, Documents, Server, WHOLE_SHARD};
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, META, ShardId};
 
 use self::handshake::{Configured, Handshake, Resume};
+use self::slots::AnnouncedSlots;
 use self::ticker::Ticker;
 use self::transfer::Transfer;
 use crate::clients::connection::{Client, Connections};
 use crate::context::Context;
-use crate::event::{ConnId, Notice};
+use crate::event::{ConnId, Notice, PortKind};
 use crate::id_map::IdMap;
 use crate::requests::queue::Submission;
 use crate::requests::{
@@ -60,6 +64,7 @@ const PAGE_BYTES_MIN: usize = 1 << 10;
 pub(crate) struct RedisReplicas {
     handshakes: IdMap<ConnId, Handshake>,
     transfers: BTreeMap<ConnId, Transfer>,
+    announced: AnnouncedSlots,
     due_at: Time,
     /// Whether the last copy for a Redis 8 had a value that only Redis 8.8 can load.
     needs_redis_8_8: bool,
@@ -72,6 +77,7 @@ pub(crate) struct RedisReplicas {
 struct TransferIo<'a> {
     cx: &'a mut Context,
     shards: &'a Shards,
+    announced: &'a AnnouncedSlots,
     requests: &'a mut Requests,
     client: &'a mut Client,
     needs_redis_8_8: &'a mut bool,
@@ -116,6 +122,7 @@ impl RedisReplicas {
         Self {
             handshakes: IdMap::default(),
             transfers: BTreeMap::new(),
+            announced: AnnouncedSlots::default(),
             due_at: Time::NEVER,
             needs_redis_8_8: false,
             dump_needs_redis_8: false,
@@ -156,7 +163,7 @@ impl RedisReplicas {
         client: &Client,
         uses_psync: bool,
         bytes_max: u64,
-        readers: Option<&Readers>,
+        shards: &Shards,
     ) -> Result<RequestList, &'static str> {
         let conn = ConnId(client.id());
         let told = self.handshakes.get(&conn).cloned().unwrap_or_default();
@@ -173,17 +180,21 @@ impl RedisReplicas {
         }
         if handshake.is_native {
             admit_native(cx, client)?;
+        } else if client.port_kind() == PortKind::Cluster && !handshake.wants_all_slots {
+            handshake.slots = Some(self.announced.admit(cx, shards, client)?);
         }
         // A Redis replica gets a copy unless it can probably continue. Other readers get an error.
         // This node's replica of shard 0 may lag, so the transfer checks again at the leader.
         let resume = Resume::of(client.args()).filter(|resume| {
-            let reader = readers.and_then(|readers| readers.all.get(&resume.id));
+            let reader = shards.readers().and_then(|readers| readers.all.get(&resume.id));
             handshake.is_native || resume.after(&handshake, reader).is_ok()
         });
         // The id also ends the file, so clients must not be able to guess it.
         let hash =
             flotilla_lua::sha1([cx.origin.nonce, conn.0].map(u64::to_le_bytes).as_flattened());
-        let id = hash.map(|byte| format!("{byte:02x}")).concat();
+        let mut id = hash.map(|byte| format!("{byte:02x}")).concat();
+        let fingerprint = handshake.fingerprint();
+        id.replace_range(id.len() - fingerprint.len().., &fingerprint);
         let page_bytes = (cx.options.max_batch_bytes / 2).max(PAGE_BYTES_MIN) as u64;
         // `client-output-buffer-limit` applies only to Redis replicas.
         let bytes_max = if handshake.is_native { u64::MAX } else { bytes_max };
@@ -191,6 +202,11 @@ impl RedisReplicas {
         let transfer = Transfer::new(cx, feed, handshake, resume);
         self.due_at = Time(0);
         Ok(self.transfers.entry(conn).or_insert(transfer).open_requests(cx))
+    }
+
+    /// Looks at the node's slots. The next [`RedisReplicas::advance`] ends the transfers of others.
+    pub(crate) fn note_slots(&mut self, cx: &Context, shards: &Shards) {
+        self.announced.update(cx, shards);
     }
 
     /// If a client waits for its feeds, returns the reply that replaces that of the shards.
@@ -232,6 +248,7 @@ impl RedisReplicas {
             let io = &mut TransferIo {
                 cx,
                 shards,
+                announced: &self.announced,
                 requests,
                 client,
                 needs_redis_8_8: &mut self.needs_redis_8_8,

@@ -7,6 +7,8 @@ use flotilla_resp::{encode, encode_command};
 use flotilla_shard::ShardId;
 use smallvec::SmallVec;
 
+use super::slots::{Part, ReplicaSlots};
+
 /// A property of a key that a Redis replica can't hold, such as the expiry of a hash field.
 #[derive(Debug)]
 pub(super) struct KeyLoss {
@@ -30,6 +32,10 @@ pub(super) struct Output {
     server: Option<Server>,
     /// Whether the reader may see the users, with their password hashes.
     pub(super) shows_settings: bool,
+    /// The slots of a Redis replica that does not get all.
+    pub(super) filter: Option<ReplicaSlots>,
+    /// A key of these slots whose change no command can tell. The step must then not be sent.
+    pub(super) inseparable_key: Option<Vec<u8>>,
     pub(super) bytes: Vec<u8>,
     pub(super) losses: Vec<KeyLoss>,
     /// The database of the last `SELECT` in this step.
@@ -71,13 +77,32 @@ impl Output {
         let mut count = 0;
         each_item(parts, |tag, words| {
             if tag != Tag::Settings && !self.note_loss(tag, words) {
-                count += 1;
-                self.command(words);
+                count += self.filtered_command(words);
             }
         });
         if count > 1 {
             self.bytes.splice(start..start, *b"*1\r\n$5\r\nMULTI\r\n");
             encode_command(&[b"EXEC"], &mut self.bytes);
+        }
+    }
+
+    /// Writes the replica's part of an effect, and returns the number of commands.
+    fn filtered_command(&mut self, words: Args<'_>) -> usize {
+        match self.filter.as_ref().map_or(Part::Whole, |slots| slots.part_of(words)) {
+            Part::Whole => {
+                self.command(words);
+                1
+            }
+            Part::Commands(commands) => {
+                for command in &commands {
+                    self.command(command.as_args());
+                }
+                commands.len()
+            }
+            Part::Inseparable(key) => {
+                self.inseparable_key = Some(key.to_vec());
+                0
+            }
         }
     }
 
@@ -102,11 +127,13 @@ impl Output {
             }
             _ => return false,
         };
-        self.losses.push(KeyLoss {
-            database: words.database(),
-            key: key.to_vec(),
-            description: loss.to_vec(),
-        });
+        if self.filter.as_ref().is_none_or(|slots| slots.has_key(key)) {
+            self.losses.push(KeyLoss {
+                database: words.database(),
+                key: key.to_vec(),
+                description: loss.to_vec(),
+            });
+        }
         true
     }
 }

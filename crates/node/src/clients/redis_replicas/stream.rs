@@ -35,6 +35,7 @@ use super::handshake::Ack;
 use super::merge::{Merge, ReaderStart};
 use super::output::{Output, Step};
 use super::pager::Pager;
+use super::slots::ReplicaSlots;
 use crate::requests::{FeedRequest, RequestKind};
 use crate::shards::replica::Replica;
 
@@ -70,6 +71,8 @@ pub(super) struct Stream {
     owes_proof: bool,
     /// Whether the reader may see the users and settings.
     pub(super) shows_settings: bool,
+    /// The slots of a Redis replica that does not get all.
+    pub(super) filter: Option<ReplicaSlots>,
     unacknowledged: VecDeque<Position>,
     /// The positions that an archiver has on its local disk, but not yet in its archive.
     spooled: VecDeque<Position>,
@@ -110,6 +113,7 @@ impl Stream {
             resume_after: after,
             owes_proof: server.is_none(),
             shows_settings: false,
+            filter: None,
             unacknowledged: VecDeque::new(),
             spooled: spooled.into_iter().collect(),
             archive: None,
@@ -169,6 +173,7 @@ impl Stream {
         }
         let mut out = Output::new(self.server);
         out.shows_settings = self.shows_settings;
+        out.filter.clone_from(&self.filter);
         let has_advanced = self.merge.drain(&mut out);
         let places = self.merge.places(&tick.ends);
         if self.server.is_none() {

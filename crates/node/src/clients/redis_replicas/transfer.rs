@@ -22,6 +22,7 @@ use flotilla_kv::feed::{Cursor, FeedRequests, Page, Tag, push_item};
 use flotilla_kv::rare::Branch;
 use flotilla_kv::{DocumentKind, Documents};
 use flotilla_raft::Time;
+use flotilla_rdb::shown;
 use flotilla_shard::sharding::from_json;
 use flotilla_shard::{Gate, META};
 
@@ -49,6 +50,7 @@ const UNSENT_BYTES_MAX: usize = 1 << 20;
 const ABOVE_LIMIT: &str =
     "the writes of one step exceed the node's memory budget, or client-output-buffer-limit";
 const REPLACED: &str = "the reader was dropped, and the stream of changes has begun anew";
+const OTHER_SLOTS: &str = "this node's slots have changed, so a copier must read the map again";
 const TOO_MANY: &str = "ERR the cluster has too many readers of changes: drop one of them";
 
 /// The state of one reader.
@@ -107,18 +109,16 @@ impl Transfer {
     ) -> Self {
         let effects = match handshake.extent {
             Extent::Stream if cx.has(Gate::Backlogs) => Effects::Backlogs(None),
-            Extent::Stream => Effects::Feeds(Box::new(FeedStream::new(cx))),
+            Extent::Stream => Effects::Feeds(Box::new(FeedStream::new(cx, handshake.filter()))),
             _ => Effects::Unwanted,
         };
-        let from =
-            if handshake.extent == Extent::Functions { Cursor::END } else { Cursor::default() };
         // A reader without a name is stored under its mark.
         let unnamed = resume.as_ref().map_or(&feed.id, |resume| &resume.id);
         Self {
             name: handshake.name.as_ref().unwrap_or(unnamed).clone(),
             phase: if resume.is_some() { Phase::Opened } else { Phase::Opening },
             copy: (resume.is_none() && !handshake.is_native)
-                .then(|| RdbCopy::new(cx, from, handshake.supports_eof)),
+                .then(|| RdbCopy::new(cx, &feed, &handshake)),
             feed,
             handshake,
             resume,
@@ -227,6 +227,10 @@ impl Transfer {
         if self.is_opening() || io.client.is_closing() {
             return Ok(Time::NEVER);
         }
+        // Another primary now sends some of these keys, or no primary sends the new ones.
+        if self.handshake.slots.as_ref().is_some_and(|slots| !io.announced.are(slots)) {
+            return Err(OTHER_SLOTS.to_owned());
+        }
         self.acknowledge(io);
         let mut due_at = io.now() + PAUSE_MAX_MICROS;
         // The file's functions come from this node's replica of shard 0. If that replica has not
@@ -316,6 +320,7 @@ impl Transfer {
         let mut stream = Stream::new(&self.name, reader, self.handshake.redis(), after);
         // A backup has the users too, and needs this right.
         stream.shows_settings = client.may_run(&[b"dump"]);
+        stream.filter = self.handshake.filter();
         client.push_lines(&stream.take_proof());
         self.effects = Effects::Backlogs(Some(Box::new(stream)));
         self.phase = if self.copy.is_some() { Phase::Copying } else { Phase::Streaming };
@@ -327,7 +332,10 @@ impl Transfer {
         if let Some(copy) = &mut self.copy {
             copy.unacknowledged += page.map_or(0, |page| page.bytes.len() as u64);
             if matches!(self.phase, Phase::Copying) {
-                return copy.on_page(shard, page);
+                if let Err(problem) = copy.on_page(shard, page) {
+                    self.phase = Phase::Lost(format!("the copy of shard {shard}: {problem}"));
+                }
+                return;
             }
         }
         match &mut self.effects {
@@ -415,6 +423,14 @@ impl Transfer {
             // Every node would compute the same step, so only a new copy gets the reader past it.
             if out.bytes.len() as u64 > self.feed.bytes_max {
                 self.phase = Phase::Lost(ABOVE_LIMIT.to_owned());
+                return;
+            }
+            if let Some(key) = &out.inseparable_key {
+                self.phase = Phase::Lost(format!(
+                    "a command has joined the key {} with a key of another primary, so the replica \
+                     needs a new copy; one plain port sends all keys, and such commands too",
+                    shown(key)
+                ));
                 return;
             }
             self.push(io, out, has_advanced);

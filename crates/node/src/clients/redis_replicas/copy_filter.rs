@@ -1,0 +1,191 @@
+//! Cuts the keys of foreign slots out of a shard's copy (P30).
+//!
+//! A copy has its keys in the order of their slots, and a shard serializes them in *runs*. The
+//! filter reads the names of a run's keys. At the first foreign key, the filter drops the rest of
+//! the run, and moves the cursor to the replica's next slot.
+//!
+//! A run begins no further slot once it has the size of a page. So the filter holds only about one
+//! page, and the rest of a large value passes unread.
+
+use std::io::Read as _;
+
+use flotilla_kv::feed::{Cursor, FeedRequests, Page, Tag, push_args, push_item, take_item};
+use flotilla_rdb::{Problem, Reader, Record, Writer};
+use flotilla_shard::{Slot, slot_of};
+
+use super::slots::ReplicaSlots;
+
+/// The filter of the run that is being read.
+#[derive(Debug)]
+pub(super) struct CopyFilter {
+    slots: ReplicaSlots,
+    /// The first bytes of a file in the copy's format.
+    header: Vec<u8>,
+    page_bytes: usize,
+    /// The bytes of an incomplete item.
+    unread: Vec<u8>,
+    /// The run's first bytes, until there are `judged_at` of them; `None` once the run passes.
+    held: Option<Vec<u8>>,
+    judged_at: usize,
+}
+
+/// The finding about the first bytes of a run.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Own,
+    /// The first foreign key begins at this offset.
+    Foreign {
+        offset: usize,
+        slot: Slot,
+    },
+    /// The bytes end before a key's name does.
+    Unknown,
+}
+
+impl CopyFilter {
+    pub(super) fn new(slots: ReplicaSlots, feed: &FeedRequests) -> Self {
+        let mut file = Writer::new(Vec::new(), feed.server.version());
+        let header = file.encoded(&[]).map(std::mem::take).unwrap_or_default();
+        let page_bytes = feed.page_bytes as usize;
+        let held = Some(Vec::new());
+        Self { slots, header, page_bytes, unread: Vec::new(), held, judged_at: page_bytes }
+    }
+
+    /// Appends the items of a page that concern the replica. Returns the cursor for the next read.
+    pub(super) fn pass(&mut self, page: Page<'_>, out: &mut Vec<u8>) -> Result<Cursor, Problem> {
+        self.take_items(page.bytes, out);
+        let is_complete = !page.next.is_within_run();
+        let judged_at = self.judged_at;
+        if let Some(held) = self.held.take_if(|held| is_complete || held.len() >= judged_at) {
+            match self.judge(&held, is_complete)? {
+                Verdict::Own => push_item(Tag::File, 0, &[&held], out),
+                Verdict::Foreign { offset, slot } => {
+                    push_item(Tag::File, 0, &[held.split_at(offset).0], out);
+                    return Ok(self.begin_run(Cursor::at_slot(slot)));
+                }
+                Verdict::Unknown => {
+                    // Doubling keeps the time for a long name linear.
+                    self.judged_at = 2 * held.len();
+                    self.held = Some(held);
+                }
+            }
+        }
+        Ok(if is_complete { self.begin_run(page.next) } else { page.next })
+    }
+
+    fn take_items(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
+        self.unread.extend_from_slice(bytes);
+        let mut rest = &self.unread[..];
+        while let Some((tag, words)) = take_item(&mut rest) {
+            let first = words.name().unwrap_or_default();
+            match (tag, &mut self.held) {
+                (Tag::File, Some(held)) => held.extend_from_slice(first),
+                (Tag::Loss, _) if !self.slots.has_key(first) => {}
+                _ => push_args(tag, words, out),
+            }
+        }
+        self.unread.drain(..self.unread.len() - rest.len());
+    }
+
+    /// Forgets the run, and returns the start of the replica's next one.
+    fn begin_run(&mut self, from: Cursor) -> Cursor {
+        self.unread.clear();
+        self.held = Some(Vec::new());
+        self.judged_at = self.page_bytes;
+        from.next_in(&self.slots.0)
+    }
+
+    /// Reads the keys in a run's first bytes.
+    fn judge(&self, bytes: &[u8], is_complete: bool) -> Result<Verdict, Problem> {
+        let file = Box::new(self.header.as_slice().chain(bytes));
+        let mut reader = Reader::open(file).map_err(|error| error.problem)?;
+        loop {
+            let offset = reader.offset() as usize - self.header.len();
+            if offset == bytes.len() {
+                return Ok(Verdict::Own);
+            }
+            let key = match reader.next_record().map_err(|error| error.problem) {
+                Ok(Some(Record::Key(key))) => key,
+                Ok(_) => return Err(Problem::Damaged("run of keys")),
+                Err(Problem::Cut) if !is_complete => return Ok(Verdict::Unknown),
+                Err(problem) => return Err(problem),
+            };
+            if !self.slots.has_key(&key.name) {
+                return Ok(Verdict::Foreign { offset, slot: slot_of(&key.name) });
+            }
+            match reader.value(&mut |_| ()).map_err(|error| error.problem) {
+                Ok(_) => {}
+                Err(Problem::Cut) if !is_complete => return Ok(Verdict::Own),
+                Err(problem) => return Err(problem),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Arc;
+
+    use flotilla_kv::{Machine, Server, SlotSet, WHOLE_SHARD};
+    use flotilla_shard::ShardId;
+
+    use super::*;
+    use crate::requests::shard_reply::bulk_in;
+    use crate::testing::Host;
+
+    /// The keys in the filtered copy of a shard.
+    fn copied(table: &Machine, slots: SlotSet, page_bytes: u64) -> Vec<Vec<u8>> {
+        let feed =
+            FeedRequests { id: "id".to_owned(), bytes_max: 0, page_bytes, server: Server::Redis8 };
+        let mut cursor = Cursor::default().next_in(&slots);
+        let mut filter = CopyFilter::new(ReplicaSlots(Arc::new(slots)), &feed);
+        let mut items = Vec::new();
+        while cursor != Cursor::END {
+            let mut reply = Vec::new();
+            table.read(feed.copy(cursor).as_args(), WHOLE_SHARD, 0, 0, &mut reply);
+            let page = bulk_in(&reply).and_then(Page::parse).expect("a page");
+            cursor = filter.pass(page, &mut items).expect("the shard writes valid keys");
+        }
+        let mut file = Writer::new(Vec::new(), feed.server.version());
+        let mut rest = &items[..];
+        while let Some((_, words)) = take_item(&mut rest) {
+            file.encoded(words.name().expect("a word")).expect("there is memory");
+        }
+        let file = file.finish().expect("there is memory");
+        let mut reader = Reader::open(Box::new(&file[..])).expect("the file has a header");
+        let mut keys = Vec::new();
+        while let Some(Record::Key(key)) = reader.next_record().expect("the file is valid") {
+            keys.push(key.name);
+        }
+        keys
+    }
+
+    #[test]
+    fn a_filtered_copy_has_each_key_of_its_slots_once_at_any_size_of_pages() {
+        let mut host = Host::with_shards(1, None, BTreeMap::new());
+        host.may_warn = true;
+        let mut keys = Vec::new();
+        for number in 0..200 {
+            // A long name or value spans items and pages.
+            let length = |kind| if number % 40 == kind { 150_000 } else { number };
+            let key = format!("{number}{}", "k".repeat(length(0)));
+            host.ask_args(&["SET", &key, &"v".repeat(length(1))]);
+            keys.push(key.into_bytes());
+        }
+        keys.sort();
+        host.coordinate("FLOTILLA feed_open id 999");
+        let table = host.node.table(ShardId(1)).expect("the node has the shard");
+
+        let stripes: Vec<_> = (0..8).map(|at| (Slot(at * 2_000), Slot(at * 2_000 + 999))).collect();
+        let stripes = SlotSet::from_ranges(&stripes);
+        for slots in [stripes.complement(), stripes, SlotSet::new()] {
+            let own = || keys.iter().filter(|key| slots.contains(slot_of(key)));
+            for page_bytes in [1 << 10, 70_000, 1 << 20] {
+                let mut copied = copied(table, slots.clone(), page_bytes);
+                copied.sort();
+                assert!(copied.iter().eq(own()), "{} keys at {page_bytes}", copied.len());
+            }
+        }
+    }
+}
