@@ -10,6 +10,9 @@
 //!
 //! Empty lines may precede each answer. If the server rejects `PSYNC`, `SCAN` and `DUMP` copy the
 //! keys.
+//!
+//! Any node of a Flotilla cluster can send all slots, as one moment and with whole transactions. So
+//! a cluster port of Flotilla counts as one master, which is asked with `REPLCONF capa all-slots`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,6 +30,7 @@ use flotilla_resp::Value;
 use flotilla_server::{TlsClient, Trust};
 use flotilla_shard::{SLOTS, partitions};
 
+use super::ownership::{Slots, check_snapshot};
 use super::source::SourceFile;
 use super::{scan, temporary_file, temporary_trouble};
 use crate::address::{Url, host_and_port};
@@ -44,6 +48,11 @@ const LINE_BYTES_MAX: u64 = 4 << 10;
 /// The places of the system's CA certificates on Debian and on Red Hat.
 const SYSTEM_AUTHORITIES: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
+
+/// The options of `REPLCONF`. Without `ONLY_FILE`, a server buffers the writes after its snapshot.
+const ONLY_FILE: [&str; 2] = ["rdb-only", "1"];
+const NEW_IDS: [&str; 2] = ["capa", "psync2"];
+const ALL_SLOTS: [&str; 2] = ["capa", "all-slots"];
 
 /// The login and TLS flags for a source
 #[derive(Debug, Args)]
@@ -103,9 +112,16 @@ pub(super) struct Live {
 }
 
 /// The addresses of a cluster's masters with their ranges of slots, or else one server's.
-pub(super) type Masters = BTreeMap<String, Vec<(i64, i64)>>;
+pub(super) type Masters = BTreeMap<String, Slots>;
 /// A connection after `PSYNC`.
 pub(super) type Connection = BufReader<Stream>;
+
+/// The masters that a source announces.
+struct Topology {
+    masters: Masters,
+    /// The master that sends all slots, if the source is a cluster port of Flotilla.
+    sender_of_all: Option<String>,
+}
 
 /// A server's answer to `PSYNC`.
 pub(super) enum Answer {
@@ -151,35 +167,58 @@ impl Live {
     /// Copies the server, or all masters of its cluster.
     pub(super) fn fetch(&self, progress: &mut Progress) -> anyhow::Result<Vec<SourceFile>> {
         let of_source = |address: &str| format!("can't copy the source {address}");
-        let ask_masters = || self.masters().with_context(|| of_source(&self.address));
-        let masters = ask_masters()?;
-        let copy = |address: &String| self.at(address).copy(progress).context(of_source(address));
-        let files = masters.keys().map(copy).collect::<anyhow::Result<_>>()?;
+        let ask = || self.topology().with_context(|| of_source(&self.address));
+        let Topology { masters, sender_of_all } = ask()?;
+        if let Some(address) = &sender_of_all {
+            let snapshot = self.at(address).snapshot(&[ONLY_FILE, ALL_SLOTS], progress);
+            // Without `PSYNC`, each master is scanned for its own slots.
+            if let Ok(file) = snapshot.context(of_source(address))? {
+                return Ok(vec![file]);
+            }
+        }
+        let mut files = Vec::new();
+        for (address, slots) in &masters {
+            let file = self.at(address).copy(progress).context(of_source(address))?;
+            if masters.len() > 1 {
+                check_snapshot(&file, slots)?;
+            }
+            files.push(file);
+        }
         // A slot that moves to a master which has been copied is in no file.
         ensure!(
-            masters.len() == 1 || ask_masters()? == masters,
+            masters.len() == 1 || ask()?.masters == masters,
             "slots of the source have moved during the copy, so keys may be missing: try again \
              when the source's resharding or failover has ended"
         );
         Ok(files)
     }
 
-    /// The present masters, by the first node that answers.
+    /// The masters whose streams together have each write once.
     pub(super) fn masters(&self) -> anyhow::Result<Masters> {
+        let Topology { masters, sender_of_all } = self.topology()?;
+        let all_slots = vec![(0, i64::from(SLOTS) - 1)];
+        Ok(sender_of_all.map_or(masters, |address| [(address, all_slots)].into()))
+    }
+
+    /// The present masters, by the first node that answers.
+    fn topology(&self) -> anyhow::Result<Topology> {
         let mut known = self.known.borrow_mut();
-        let asked = known.iter().chain([&self.address]).map(|address| self.at(address).masters());
-        let masters = first_success(asked).expect("there is an address")?;
-        *known = masters.keys().cloned().collect();
-        Ok(masters)
+        let asked = known.iter().chain([&self.address]).map(|address| self.at(address).topology());
+        let topology = first_success(asked).expect("there is an address")?;
+        *known = topology.masters.keys().cloned().collect();
+        Ok(topology)
     }
 
     /// Asks a master for its stream behind a replication id and offset, or else for a snapshot too.
+    /// A master without siblings must send all slots.
     pub(super) fn replicate(
         &self,
         address: &str,
+        has_siblings: bool,
         from: Option<(&str, u64)>,
     ) -> anyhow::Result<Answer> {
-        self.at(address).psync(["capa", "psync2"], from).context(address.to_owned())
+        let options: &[_] = if has_siblings { &[NEW_IDS] } else { &[NEW_IDS, ALL_SLOTS] };
+        self.at(address).psync(options, from).context(address.to_owned())
     }
 
     /// The search indexes. All masters of a cluster have the same.
@@ -257,16 +296,25 @@ impl Server<'_> {
         Ok(client)
     }
 
-    fn masters(&self) -> anyhow::Result<Masters> {
+    fn topology(&self) -> anyhow::Result<Topology> {
         let mut client = self.connect(QUICK_ANSWER)?;
-        let is_cluster = if may_run_info(&mut client)? {
+        let has_info = may_run_info(&mut client)?;
+        let is_cluster = if has_info {
             info(&mut client, b"cluster")?.contains("cluster_enabled:1")
         } else {
             hello(&mut client, "mode")? == "cluster"
         };
         if !is_cluster {
-            return Ok([(self.address.to_owned(), Vec::new())].into());
+            let masters = [(self.address.to_owned(), Vec::new())].into();
+            return Ok(Topology { masters, sender_of_all: None });
         }
+        let is_flotilla = has_info && info(&mut client, b"server")?.contains("flotilla_version:");
+        let masters = self.cluster_masters(&mut client)?;
+        let sender_of_all = masters.keys().next().filter(|_| is_flotilla).cloned();
+        Ok(Topology { masters, sender_of_all })
+    }
+
+    fn cluster_masters(&self, client: &mut Client) -> anyhow::Result<Masters> {
         let own_host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
         let (mut masters, mut slots) = (BTreeMap::<_, Vec<_>>::new(), 0);
         for range in array(client.command(&[b"CLUSTER", b"SLOTS"])?)? {
@@ -294,12 +342,9 @@ impl Server<'_> {
     }
 
     fn copy(&self, progress: &mut Progress) -> anyhow::Result<SourceFile> {
-        progress.begin(&format!("{} makes a snapshot", self.address));
-        // `rdb-only` spares the server from buffering the writes that follow the snapshot.
-        match self.psync(["rdb-only", "1"], None)? {
-            Answer::Snapshot { mut link, .. } => receive_file(self.address, &mut link, progress),
-            Answer::Continue { .. } => bail!("the server has sent no snapshot"),
-            Answer::Rejected(error) => {
+        match self.snapshot(&[ONLY_FILE], progress)? {
+            Ok(file) => Ok(file),
+            Err(error) => {
                 progress.say(&format!(
                     "warning: {} rejects PSYNC ({error}). SCAN and DUMP copy the keys one by one, \
                      so the copy is not a point-in-time snapshot if clients write meanwhile",
@@ -310,14 +355,30 @@ impl Server<'_> {
         }
     }
 
-    /// Greets the server with a further option, and sends `PSYNC` until the server is ready.
-    fn psync(&self, option: [&str; 2], from: Option<(&str, u64)>) -> anyhow::Result<Answer> {
+    /// Receives a snapshot. The inner error is the server's rejection of `PSYNC`.
+    fn snapshot(
+        &self,
+        options: &[[&str; 2]],
+        progress: &mut Progress,
+    ) -> anyhow::Result<Result<SourceFile, String>> {
+        progress.begin(&format!("{} makes a snapshot", self.address));
+        match self.psync(options, None)? {
+            Answer::Snapshot { mut link, .. } => {
+                receive_file(self.address, &mut link, progress).map(Ok)
+            }
+            Answer::Continue { .. } => bail!("the server has sent no snapshot"),
+            Answer::Rejected(error) => Ok(Err(error)),
+        }
+    }
+
+    /// Greets the server with further options, and sends `PSYNC` until the server is ready.
+    fn psync(&self, options: &[[&str; 2]], from: Option<(&str, u64)>) -> anyhow::Result<Answer> {
         let (id, next) = from.map_or(("?", -1), |(id, offset)| (id, i128::from(offset) + 1));
         let until = Instant::now() + PATIENCE;
         loop {
             let mut client = self.connect(PATIENCE)?;
             // Valkey 9 sends its own types only to its own version.
-            for [name, value] in [["capa", "eof"], ["version", "9.1.0"], option] {
+            for [name, value] in [["capa", "eof"], ["version", "9.1.0"]].iter().chain(options) {
                 client.command(&[b"REPLCONF", name.as_bytes(), value.as_bytes()])?;
             }
             client.send(&[b"PSYNC", id.as_bytes(), next.to_string().as_bytes()])?;

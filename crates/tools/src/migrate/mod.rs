@@ -14,6 +14,7 @@ pub mod compare;
 pub mod export;
 pub mod import;
 pub(crate) mod load;
+mod ownership;
 pub(crate) mod serialized;
 
 pub(crate) mod buckets;

@@ -1,6 +1,7 @@
 //! `flotilla import`, `export` and `compare` with files. [`servers`] adds real servers.
 
 mod certificates;
+mod cluster_ports;
 mod following;
 mod indexes;
 mod modules;

@@ -27,6 +27,7 @@ use super::filter::hash_of;
 use super::findings::Unsupported;
 use super::import::{Import, Target};
 use super::live::{Answer, Connection, Live, Masters, Offsets, receive_file};
+use super::ownership::check_snapshot;
 use crate::indexes::Names;
 
 /// The interval at which the importer measures its lag, and stores it.
@@ -168,7 +169,8 @@ impl Importer<'_> {
         let (known, mut followed) = (self.cluster.marker().sources.clone(), Vec::new());
         for (address, slots) in masters {
             let known = known.iter().find(|it| may_resume && it.slots == hash_of(slots));
-            match (self.replicate(address, known.map(|it| (&it.id[..], it.offset)))?, known) {
+            let from = known.map(|it| (&it.id[..], it.offset));
+            match (self.replicate(masters, address, from)?, known) {
                 (Answer::Continue { id, link }, Some(known)) => {
                     let position = Position { id: id.unwrap_or(known.id.clone()), ..known.clone() };
                     followed.push(self.start(masters, address, link, position)?);
@@ -198,14 +200,19 @@ impl Importer<'_> {
         self.admit_copy(&servers, has_tried_to_resume)?;
         let (mut answer, mut followed, mut files) = (Some(answer), BTreeMap::new(), Vec::new());
         for address in [first].into_iter().chain(masters.keys().filter(|it| *it != first)) {
-            let answer = answer.take().map_or_else(|| self.replicate(address, None), Ok)?;
+            let answer =
+                answer.take().map_or_else(|| self.replicate(masters, address, None), Ok)?;
             let Answer::Snapshot { id, offset, mut link } = answer else {
                 bail!("{address} has sent no snapshot")
             };
             let file = receive_file(address, &mut link, &mut self.progress);
-            files.push(vec![file.context(Interrupted)?]);
+            let file = file.context(Interrupted)?;
             let position = Position { slots: hash_of(&masters[address]), id, offset, database: 0 };
             followed.insert(address, self.start(masters, address, link, position)?);
+            if masters.len() > 1 {
+                check_snapshot(&file, &masters[address]).context(Interrupted)?;
+            }
+            files.push(vec![file]);
         }
         let ask_server =
             &|candidates: &Names| Ok(vec![self.source.indexes(candidates).context(Interrupted)?]);
@@ -216,8 +223,13 @@ impl Importer<'_> {
         Ok(followed.into_values().collect())
     }
 
-    fn replicate(&self, address: &str, from: Option<(&str, u64)>) -> anyhow::Result<Answer> {
-        match self.source.replicate(address, from).context(Interrupted)? {
+    fn replicate(
+        &self,
+        masters: &Masters,
+        address: &str,
+        from: Option<(&str, u64)>,
+    ) -> anyhow::Result<Answer> {
+        match self.source.replicate(address, masters.len() > 1, from).context(Interrupted)? {
             Answer::Rejected(error) => bail!(NoReplication(error)),
             answer => Ok(answer),
         }
@@ -232,7 +244,8 @@ impl Importer<'_> {
         position: Position,
     ) -> anyhow::Result<(Stream, Position)> {
         let offsets = self.source.offsets(address).context(Interrupted)?;
-        Ok((Stream::start(link, offsets, &position, masters.len() > 1), position))
+        let slots = (masters.len() > 1).then(|| masters[address].clone());
+        Ok((Stream::start(link, offsets, &position, slots), position))
     }
 
     /// Fails if a new copy could destroy the only remaining one.

@@ -12,6 +12,7 @@ use flotilla_resp::limits::ARGUMENTS_MAX;
 use super::link::Link;
 use super::marker::Position;
 use crate::migrate::live::{Connection, Offsets};
+use crate::migrate::ownership::{Slots, has_foreign_key};
 use crate::migrate::replay::{Step, database_of, deletes_indexed_keys, is_among};
 
 /// A transaction in the cluster ends at this many commands, or at this size in bytes.
@@ -31,7 +32,8 @@ pub(super) struct NeedsCopy(pub(super) &'static str);
 pub(super) struct Stream {
     pub(super) link: Link,
     pub(super) offsets: Offsets,
-    has_siblings: bool,
+    /// The master's slots, if other masters have the rest.
+    slots: Option<Slots>,
     decoder: RequestDecoder,
     /// The next command begins at `start`.
     buffer: Vec<u8>,
@@ -60,17 +62,17 @@ pub(super) struct Unit {
 }
 
 impl Stream {
-    /// Begins to read at a position. A master with siblings has only some of the slots.
+    /// Begins to read at a position.
     pub(super) fn start(
         connection: Connection,
         offsets: Offsets,
         from: &Position,
-        has_siblings: bool,
+        slots: Option<Slots>,
     ) -> Self {
         Self {
             link: Link::start(connection),
             offsets,
-            has_siblings,
+            slots,
             decoder: flotilla_rdb::aof::decoder(),
             buffer: Vec::new(),
             start: 0,
@@ -155,9 +157,12 @@ impl Stream {
             _ if deletes_indexed_keys(args) => {
                 bail!(NeedsCopy("an index was dropped with its keys"))
             }
-            Step::AllKeys if self.has_siblings => bail!(NeedsCopy("one master was flushed")),
+            Step::AllKeys if self.slots.is_some() => bail!(NeedsCopy("one master was flushed")),
             // The streams of two masters have no common order.
             _ if is_among(args, &MIGRATIONS) => bail!(NeedsCopy("a slot is migrating")),
+            _ if self.slots.as_ref().is_some_and(|slots| has_foreign_key(args, slots)) => {
+                bail!(NeedsCopy("a master has sent a write to a slot of another master"))
+            }
             _ if self.open.bytes > LARGE_WRITE_BYTES_MAX => {
                 bail!(NeedsCopy("a transaction of the source has more than 64 MiB"))
             }
