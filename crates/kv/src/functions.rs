@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use flotilla_lua::{Flags, Function, Library, sha1};
 
 use crate::args::{Args, Malformed, Reader};
+use crate::commands::generic::dump::read_functions;
 use crate::documents::{DocumentKind, Documents};
 use crate::scope::{Scope, SlotSet};
 use crate::state::ShardState;
@@ -119,6 +120,18 @@ pub fn documents_after(documents: Documents, args: Args<'_>, level: u8) -> Docum
 #[doc(hidden)]
 pub fn library_codes(documents: &Documents) -> impl Iterator<Item = &[u8]> {
     libraries(documents).map(|(_, (_, _, code))| code)
+}
+
+/// The name of each library, and the SHA-1 of its code.
+#[doc(hidden)]
+pub fn library_hashes(documents: &Documents) -> impl Iterator<Item = (String, [u8; 20])> {
+    libraries(documents).map(|(name, (sha1, ..))| (name, sha1))
+}
+
+/// The code of the libraries in a payload of `FUNCTION DUMP`, if this feature level reads it.
+#[doc(hidden)]
+pub fn libraries_in_dump(payload: &[u8], level: u8) -> Option<Vec<Vec<u8>>> {
+    read_functions(payload, level).ok()
 }
 
 /// A decoded library: SHA-1, functions and code.

@@ -138,6 +138,12 @@ pub enum Role {
     LoadScript,
     /// Stores the function library in its last argument.
     LoadLibrary,
+    /// Stores the function libraries of a dump.
+    RestoreLibraries,
+    /// Deletes the function library that it names.
+    DeleteLibrary,
+    /// Deletes all function libraries.
+    FlushLibraries,
     /// Changes a search index, and needs the right to the keys of that index.
     Index(IndexChange),
     /// Between nodes: asks a shard for its part of a search.

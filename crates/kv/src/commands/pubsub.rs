@@ -29,8 +29,12 @@ const PUBLISH: Spec = Spec {
     ..PUBSUB
 };
 
-const STATE: Spec =
-    Spec { arity: -2, flag_list: &[Flag::PubSub, Flag::Loading, Flag::Stale], ..PUBSUB };
+const STATE: Spec = Spec {
+    arity: -2,
+    flag_list: &[Flag::PubSub, Flag::Loading, Flag::Stale],
+    difference: "Covers the subscribers of all nodes; on the cluster port, those of this node.",
+    ..PUBSUB
+};
 
 /// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[

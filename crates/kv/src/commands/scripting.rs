@@ -167,6 +167,7 @@ const FUNCTION_COMMANDS: &[Spec] = &[
         summary: "Deletes a library and its functions.",
         syntax: "library-name",
         run: Run::Write(functions::delete),
+        role: Role::DeleteLibrary,
         ..FUNCTION_WRITE
     },
     Spec {
@@ -181,6 +182,7 @@ const FUNCTION_COMMANDS: &[Spec] = &[
         summary: "Deletes all libraries.",
         syntax: "[ASYNC | SYNC]",
         run: Run::Write(functions::flush),
+        role: Role::FlushLibraries,
         ..FUNCTION_WRITE
     },
     Spec {
@@ -227,6 +229,7 @@ const FUNCTION_COMMANDS: &[Spec] = &[
         summary: "Loads libraries from the output of FUNCTION DUMP.",
         syntax: "payload [FLUSH | APPEND | REPLACE]",
         run: Run::Write(functions::restore),
+        role: Role::RestoreLibraries,
         ..FUNCTION_WRITE
     },
     Spec {

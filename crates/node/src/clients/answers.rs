@@ -3,6 +3,7 @@
 use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
+use crate::clients::documents::changes::awaits_confirmation;
 use crate::clients::indexes::drops_indexes;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
@@ -281,7 +282,7 @@ impl Clients {
         {
             return caller.client.fill(place, &answer);
         }
-        if caller.changes_documents() && !is_error(reply) {
+        if caller.changes_documents() && awaits_confirmation(&caller.client, reply) {
             return self.documents.delay_reply(conn, place, reply);
         }
         let mut command = caller.client.take_command(place);

@@ -167,7 +167,9 @@ impl Clients {
                 None => reply.extend_from_slice(NOT_FOUNDED),
             },
             NodeAction::DescribeScripts(verb) => *reply = self.scripts.answer(shards, verb, args),
-            NodeAction::DescribeChannels(verb) => *reply = self.pubsub.introspect(verb, args),
+            NodeAction::DescribeChannels(verb) => {
+                *reply = self.pubsub.introspect(verb, args, caller.client.port_kind());
+            }
             NodeAction::Relay(address) => cx.outputs.push(Output::Relay { conn, address }),
             NodeAction::RequestNextLevel => cluster.request_next_level(cx, now),
             NodeAction::Reconfigure(changes) => self.reconfigure(cx, shards, changes, now),

@@ -12,7 +12,7 @@ use crate::clients::users::{FinishedChange, Revocation, UserChange};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::coordinator::WaitingClient;
-use crate::event::ConnId;
+use crate::event::{ConnId, PortKind};
 use crate::requests::ShardReply;
 use crate::shards::Shards;
 
@@ -141,6 +141,10 @@ impl Clients {
         let Some(documents) = documents(shards) else { return };
         let revocations = self.acl.apply(documents, &mut self.connections);
         self.revoke(cx, shards, revocations);
+        // The changes that a starting node loads are history.
+        if !self.documents.is_loaded() {
+            self.acl.claim_all();
+        }
         if self.acl.version() > cluster.founding.users() {
             // The previous release reads this number if the upgrade is rolled back.
             cluster.founding.note_users(self.acl.version());
@@ -180,12 +184,28 @@ impl Clients {
     }
 
     /// Sends the delayed reply to a change of documents, and lets the client go on.
-    fn answer_change(&mut self, cx: &Context, ChangeReply { conn, place, reply }: &ChangeReply) {
+    fn answer_change(&mut self, cx: &Context, change: &ChangeReply) {
+        let ChangeReply { conn, place, .. } = change;
+        let claimed = if change.is_confirmed { self.claim_changes(cx, change) } else { None };
+        let reply = claimed.as_ref().unwrap_or(&change.reply);
         let Some(caller) = self.connections.get_mut(*conn) else { return };
         caller.end_document_change();
         caller.note_reply(true);
         self.answer_combined(cx, *conn, *place, reply);
         self.connections.schedule_flush(*conn);
         self.connections.wake(*conn);
+    }
+
+    /// Claims the [changes](super::documents::unclaimed) that a client's command has asked for.
+    /// Returns the reply that a cluster client gets for them.
+    fn claim_changes(&mut self, cx: &Context, change: &ChangeReply) -> Option<Vec<u8>> {
+        let client = &mut self.connections.get_mut(change.conn)?.client;
+        let is_cluster_client = client.port_kind() == PortKind::Cluster;
+        let command = client.stored_command(change.place)?;
+        let mut reply = None;
+        for args in command.commands() {
+            reply = self.documents.claim_libraries(cx, args).or_else(|| self.acl.claim(args));
+        }
+        reply.filter(|_| is_cluster_client && !command.is_transaction())
     }
 }

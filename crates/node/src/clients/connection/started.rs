@@ -89,6 +89,11 @@ impl Client {
         }
     }
 
+    /// The stored command of a place.
+    pub(crate) fn stored_command(&mut self, place: u64) -> Option<&StartedCommand> {
+        self.replies.command_mut(place).map(|command| &*command)
+    }
+
     /// Takes the stored command of a place.
     pub(crate) fn take_command(&mut self, place: u64) -> Option<StartedCommand> {
         self.replies.take_command(place)

@@ -10,13 +10,17 @@ use flotilla_shard::{Gate, META};
 use super::{DocumentState, read_version};
 use crate::clients::connection::Client;
 use crate::context::Context;
-use crate::event::ConnId;
+use crate::event::{ConnId, PortKind};
+use crate::requests::shard_reply::is_error;
 use crate::requests::{Requests, VersionRead};
 
 /// The error for a committed change that too few nodes have confirmed in time.
 const UNCONFIRMED: &[u8] =
     b"-UNCERTAIN the change is stored, but too few nodes have confirmed it: \
     some nodes may still serve without the change\r\n";
+
+/// The start of the errors for a library that exists already, or does not exist.
+const LIBRARY_ERROR: &[u8] = b"-ERR Library ";
 
 /// A committed change whose reply waits.
 #[derive(Debug)]
@@ -32,6 +36,8 @@ pub(crate) struct ChangeReply {
     pub(crate) conn: ConnId,
     pub(crate) place: u64,
     pub(crate) reply: Vec<u8>,
+    /// Whether every node has the documents that the command has left or found.
+    pub(crate) is_confirmed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +59,13 @@ pub(crate) fn changes_documents(client: &Client, spec: &Spec) -> bool {
     changes(spec) || queued.iter().any(|queued| changes(queued.spec))
 }
 
+/// Whether shard 0's reply to a change must wait until all nodes have that shard's documents. So
+/// does an error that an [unclaimed](super::unclaimed) change may have caused.
+pub(crate) fn awaits_confirmation(client: &Client, reply: &[u8]) -> bool {
+    !is_error(reply)
+        || (client.port_kind() == PortKind::Cluster && reply.starts_with(LIBRARY_ERROR))
+}
+
 impl DocumentState {
     /// The newest version that counts on every node; without leases, on this node.
     pub(super) fn acknowledged(&self, cx: &Context) -> u64 {
@@ -66,7 +79,7 @@ impl DocumentState {
     /// Delays the reply to a client's committed change.
     #[cold]
     pub(crate) fn delay_reply(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
-        let reply = ChangeReply { conn, place, reply: reply.to_vec() };
+        let reply = ChangeReply { conn, place, reply: reply.to_vec(), is_confirmed: false };
         self.changes.push(Change { reply, progress: Progress::Committed, deadline: Time::NEVER });
         self.has_news = true;
     }
@@ -83,10 +96,13 @@ impl DocumentState {
         for mut change in std::mem::take(&mut self.changes) {
             match change.progress {
                 Progress::Spreads(version) if version <= self.acknowledged(cx) => {
-                    replies.push(change.reply);
+                    replies.push(ChangeReply { is_confirmed: true, ..change.reply });
                 }
                 progress if progress == Progress::Failed || change.deadline <= now => {
-                    replies.push(ChangeReply { reply: UNCONFIRMED.to_vec(), ..change.reply });
+                    if !is_error(&change.reply.reply) {
+                        change.reply.reply = UNCONFIRMED.to_vec();
+                    }
+                    replies.push(change.reply);
                 }
                 Progress::Committed => {
                     let number = read_version(cx, requests, VersionRead::Change);

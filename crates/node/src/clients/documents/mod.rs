@@ -12,12 +12,14 @@
 pub(crate) mod changes;
 pub(crate) mod gate;
 mod lease;
+mod libraries;
 mod lookups;
 pub(crate) mod reloads;
+pub(crate) mod unclaimed;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_kv::Documents;
+use flotilla_kv::{Args, Documents};
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, META, NodeId};
 
@@ -34,6 +36,7 @@ use crate::transport::codec::LeaseMessage;
 
 use changes::Change;
 use lease::Lease;
+use libraries::LibraryChanges;
 use lookups::Lookup;
 
 /// Whether a node's documents are known to be current.
@@ -70,6 +73,7 @@ pub(crate) struct DocumentState {
     at_gate: BTreeSet<(Time, ConnId)>,
     /// The committed changes whose replies wait.
     changes: Vec<Change>,
+    libraries: LibraryChanges,
     /// The clients that wait for meta's version, by the number of the request.
     version_checks: IdMap<u64, ConnId>,
     /// The clients that have called a script which this node lacks but the cluster may have.
@@ -102,6 +106,7 @@ impl DocumentState {
             at_gate: BTreeSet::new(),
             lookups: BTreeMap::new(),
             changes: Vec::new(),
+            libraries: LibraryChanges::default(),
             version_checks: IdMap::default(),
         }
     }
@@ -178,6 +183,7 @@ impl DocumentState {
         let is_newer = stored > self.lease.version();
         if is_newer {
             self.lease.on_applied(stored);
+            self.follow_libraries(shards);
             if shards.target_of(cx, META).is_some_and(|(_, leader)| leader == cx.me) {
                 read_version(cx, requests, VersionRead::Commit);
             }
@@ -199,6 +205,17 @@ impl DocumentState {
             }
             _ => None,
         }
+    }
+
+    /// Claims the changes of libraries that a command asks for. If all were [`unclaimed`], returns
+    /// the reply of the command that has made them.
+    pub(crate) fn claim_libraries(&mut self, cx: &Context, args: Args<'_>) -> Option<Vec<u8>> {
+        self.libraries.claim(args, cx.level)
+    }
+
+    /// Whether this node has loaded the documents since its start.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.lease.is_loaded()
     }
 
     /// Whether this pass must call [`Self::update`].
@@ -247,6 +264,16 @@ impl DocumentState {
     pub(crate) fn deadline(&self) -> Time {
         let at_gate = self.at_gate.first().map_or(Time::NEVER, |(until, _)| *until);
         at_gate.min(self.lease.next_tick_at())
+    }
+
+    /// Notes the changes of libraries. Those that a starting node loads are history.
+    fn follow_libraries(&mut self, shards: &Shards) {
+        if let Some(documents) = documents(shards) {
+            self.libraries.follow(documents);
+        }
+        if !self.is_loaded() {
+            self.libraries.claim_all();
+        }
     }
 
     /// Takes the next step of a starting node. Returns whether the documents are now loaded.

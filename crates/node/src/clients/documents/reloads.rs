@@ -53,6 +53,7 @@ impl DocumentState {
             Some(Some(version)) if version <= own => {
                 let mut reply = Vec::new();
                 encode::bulk(&mut reply, name);
+                self.claim_libraries(cx, client.args());
                 client.reply(&reply);
                 Reload::Answered
             }

@@ -1,5 +1,7 @@
 //! The pub/sub commands of clients.
 
+use std::collections::BTreeMap;
+
 use flotilla_kv::Args;
 use flotilla_kv::command::{PubSubVerb, SubscriptionKind};
 use flotilla_kv::execute::Glob;
@@ -96,40 +98,52 @@ impl PubSub {
         self.remove_all(ConnId(caller.client.id()), &std::mem::take(&mut caller.subscriptions));
     }
 
-    /// Returns the reply to a subcommand of `PUBSUB`.
-    pub(crate) fn introspect(&self, verb: PubSubVerb, args: Args<'_>) -> Vec<u8> {
+    /// Returns the reply to a subcommand of `PUBSUB`. A cluster client adds up the replies of all
+    /// nodes, so the cluster port tells only of this node's subscribers.
+    pub(crate) fn introspect(&self, verb: PubSubVerb, args: Args<'_>, port: PortKind) -> Vec<u8> {
+        let topic = match verb {
+            PubSubVerb::Channels | PubSubVerb::NumSub => Topic::Channel,
+            PubSubVerb::ShardChannels | PubSubVerb::ShardNumSub => Topic::ShardChannel,
+            PubSubVerb::NumPat => Topic::Pattern,
+        };
         let mut reply = Vec::new();
-        let out = &mut reply;
-        match verb {
-            PubSubVerb::Channels => self.list_channels(Topic::Channel, args.get(2), out),
-            PubSubVerb::ShardChannels => self.list_channels(Topic::ShardChannel, args.get(2), out),
-            PubSubVerb::NumSub => self.list_counts(Topic::Channel, args, out),
-            PubSubVerb::ShardNumSub => self.list_counts(Topic::ShardChannel, args, out),
-            PubSubVerb::NumPat => {
-                encode::integer(out, self.subscribers.totals(Topic::Pattern).len() as i64);
-            }
+        if port == PortKind::Cluster {
+            describe(verb, args, self.subscribers.local(topic), |it| it.len() as u64, &mut reply);
+        } else {
+            describe(verb, args, self.subscribers.totals(topic), |count| *count, &mut reply);
         }
         reply
     }
+}
 
-    fn list_channels(&self, topic: Topic, pattern: Option<&[u8]>, out: &mut Vec<u8>) {
-        let glob = pattern.map(|pattern| Glob::new(pattern, usize::MAX));
-        let is_wanted = |name: &&Vec<u8>| {
-            glob.as_ref().is_none_or(|it| it.as_ref().is_some_and(|it| it.matches(name)))
-        };
-        let names: Vec<_> = self.subscribers.totals(topic).keys().filter(is_wanted).collect();
-        encode::array_header(out, names.len());
-        for name in names {
-            encode::bulk(out, name);
+/// Answers a subcommand of `PUBSUB` from the subscribers of each name.
+fn describe<T>(
+    verb: PubSubVerb,
+    args: Args<'_>,
+    subscribers: &BTreeMap<Vec<u8>, T>,
+    count: impl Fn(&T) -> u64,
+    out: &mut Vec<u8>,
+) {
+    match verb {
+        PubSubVerb::Channels | PubSubVerb::ShardChannels => {
+            let glob = args.get(2).map(|pattern| Glob::new(pattern, usize::MAX));
+            let is_wanted = |name: &&Vec<u8>| {
+                glob.as_ref().is_none_or(|it| it.as_ref().is_some_and(|it| it.matches(name)))
+            };
+            let names: Vec<_> = subscribers.keys().filter(is_wanted).collect();
+            encode::array_header(out, names.len());
+            for name in names {
+                encode::bulk(out, name);
+            }
         }
-    }
-
-    fn list_counts(&self, topic: Topic, args: Args<'_>, out: &mut Vec<u8>) {
-        encode::array_header(out, 2 * (args.len() - 2));
-        for name in args.iter().skip(2) {
-            encode::bulk(out, name);
-            encode::integer(out, self.subscribers.count(topic, name) as i64);
+        PubSubVerb::NumSub | PubSubVerb::ShardNumSub => {
+            encode::array_header(out, 2 * (args.len() - 2));
+            for name in args.iter().skip(2) {
+                encode::bulk(out, name);
+                encode::integer(out, subscribers.get(name).map_or(0, &count) as i64);
+            }
         }
+        PubSubVerb::NumPat => encode::integer(out, subscribers.len() as i64),
     }
 }
 

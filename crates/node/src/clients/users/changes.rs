@@ -14,7 +14,7 @@ use super::{Acl, audit};
 use crate::clients::connection::{Caller, Connections};
 use crate::context::Context;
 use crate::coordinator::WaitingClient;
-use crate::event::ConnId;
+use crate::event::{ConnId, PortKind};
 use crate::log_line::LogLine;
 use crate::requests::errors::{LEAVING, NOT_FOUNDED};
 use crate::requests::{ReplyKind, ReplyTo, RequestKind, Requests, ShardReply};
@@ -42,6 +42,8 @@ pub(crate) enum UserChange {
 pub(super) struct PendingChange {
     client: WaitingClient,
     change: UserChange,
+    /// Whether the client may send the same change to every node.
+    is_of_cluster_client: bool,
     /// Names the client in the log, also if the client has gone by then.
     author: LogLine,
     /// The client's reply if the change commits.
@@ -99,7 +101,15 @@ impl Acl {
     ) -> Option<FinishedChange> {
         caller.begin_document_change();
         let author = audit::from_client(&caller.client, "");
-        let pending = PendingChange { client, change, author, reply: Vec::new(), retry_at: None };
+        let is_of_cluster_client = caller.client.port_kind() == PortKind::Cluster;
+        let pending = PendingChange {
+            client,
+            change,
+            is_of_cluster_client,
+            author,
+            reply: Vec::new(),
+            retry_at: None,
+        };
         match refusal(cx, caller) {
             Some(refusal) => Some(pending.finish(refusal.to_vec())),
             None => self.write(cx, requests, pending),
@@ -149,6 +159,9 @@ impl Acl {
         requests: &mut Requests,
         pending: PendingChange,
     ) -> Option<FinishedChange> {
+        if pending.is_of_cluster_client && self.is_unclaimed(&pending.change) {
+            return Some(pending.finish(encode::OK.to_vec()));
+        }
         let (documents, reply) = pending.change.plan(&self.users);
         if documents.is_empty() {
             return Some(pending.finish(reply));

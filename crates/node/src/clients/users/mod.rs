@@ -6,6 +6,7 @@
 
 pub(crate) mod audit;
 mod changes;
+mod claims;
 mod first_users;
 mod reset;
 mod revocations;
@@ -15,10 +16,11 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_access::{AccessLog, Denied, PasswordHash, Place, Secrets, Users};
+use flotilla_access::{AccessLog, Denied, PasswordHash, Place, Secrets, User, Users};
 
 use crate::clients::connection::Listed;
 use crate::clients::connection::{Client, reason_of};
+use crate::clients::documents::unclaimed::Unclaimed;
 use crate::context::Context;
 use crate::options::{FirstUsers, Startup};
 use changes::PendingChange;
@@ -35,6 +37,8 @@ pub(crate) struct Acl {
     version: u64,
     /// This node's changes in flight, by request number.
     changes: BTreeMap<u64, PendingChange>,
+    /// The former rules of changed users; `None` for a new user.
+    unclaimed: Unclaimed<Option<Arc<User>>>,
     first_password: FirstPassword,
     unstored: Option<Unstored>,
     log: AccessLog,
@@ -49,6 +53,7 @@ impl Acl {
             users,
             version: 0,
             changes: BTreeMap::new(),
+            unclaimed: Unclaimed::default(),
             first_password: FirstPassword::Unchecked,
             unstored: None,
             log,

@@ -44,12 +44,14 @@ impl Acl {
         let names = before.iter().map(|user| user.name());
         for name in names.filter(|name| *name != DEFAULT && !users.contains_key(*name)) {
             Arc::make_mut(&mut self.users).remove(name);
+            self.unclaimed.note(name, before.find(name).cloned());
             revocations.extend(clients_of(connections, name).map(Revocation::Disconnect));
         }
         for (name, user) in users {
             let name = name.as_slice();
             if before.find(name).is_none_or(|old| old.rules() != user.rules()) {
                 Arc::make_mut(&mut self.users).set(user);
+                self.unclaimed.note(name, before.find(name).cloned());
                 let conns = clients_of(connections, name);
                 revocations.extend(conns.filter_map(|conn| self.update(connections, conn, name)));
             }
