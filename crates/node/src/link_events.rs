@@ -1,6 +1,6 @@
 //! Connection events: telling clients from links, dispatching packets, and closing links.
 
-use flotilla_raft::{Input, ReplicaId};
+use flotilla_raft::{Input, ReplicaId, Time};
 use flotilla_shard::{NodeId, Request};
 
 use crate::clients::connection::{Closing, Connected};
@@ -176,7 +176,8 @@ impl Node {
         let is_member = !link.stranger && cluster.founding.admits(hello);
         if packet.kind == PacketKind::Control {
             let sender = is_member.then_some(hello.from);
-            self.on_control(conn, sender, Control::decode(&packet.body).map_err(to_text)?, now);
+            let message = Control::decode(&packet.body).map_err(to_text)?;
+            self.on_control(conn, sender, message, packet.wall_ms, now);
             return Ok(());
         }
         if !is_member {
@@ -185,13 +186,15 @@ impl Node {
             return Ok(());
         }
         let (node, body) = (hello.from, &packet.body);
+        if hello.purpose == Purpose::Main {
+            shards.clock.on_reading(node, packet.wall_ms);
+        }
         if packet.kind == PacketKind::Pulse {
             for message in pulse::decode(body).map_err(to_text)? {
-                self.on_control(conn, Some(node), message, now);
+                self.on_control(conn, Some(node), message, packet.wall_ms, now);
             }
             return Ok(());
         }
-        shards.clock.record(node, packet.wall_ms, now);
         if let Some(peer) = cx.peers.map.get_mut(&node) {
             peer.heard_at = now.time;
         }
@@ -244,8 +247,16 @@ impl Node {
         Ok(())
     }
 
-    /// Handles a control message; `sender` is its node if the link connects two members.
-    fn on_control(&mut self, conn: ConnId, sender: Option<NodeId>, message: Control, now: Now) {
+    /// Handles a control message. `sender` is its node if the link connects two members, and
+    /// `wall_ms` is the reading of its frame.
+    fn on_control(
+        &mut self,
+        conn: ConnId,
+        sender: Option<NodeId>,
+        message: Control,
+        wall_ms: u64,
+        now: Now,
+    ) {
         let Self { cx, shards, cluster, clients } = self;
         match (message, sender) {
             (Control::Directory(directory), _) => {
@@ -306,7 +317,10 @@ impl Node {
             }
             (Control::Sentinel(message), Some(node)) => clients.on_sentinel_message(node, message),
             (Control::Probe(at), Some(node)) => cx.queue_control(node, &Control::Echo(at)),
-            (Control::Echo(at), Some(node)) => cx.on_echo(node, at, now.time),
+            (Control::Echo(at), Some(node)) => {
+                cx.on_echo(node, at, now.time);
+                shards.clock.on_echo(node, wall_ms, Time(at));
+            }
             (Control::Vitals(vitals), Some(node)) => cx.on_vitals(node, vitals, now.time),
             (_, None) => {}
         }
@@ -326,6 +340,7 @@ impl Node {
         if let Some(peer) = self.cx.peers.map.get_mut(&node) {
             peer.on_up(conn, hello);
         }
+        self.shards.clock.on_new_link(node);
         self.cluster.send_map(&mut self.cx, node);
         self.cluster.send_addresses(&mut self.cx, node);
         self.cluster.send_stop_ticket(&mut self.cx, node);

@@ -10,7 +10,7 @@
 
 use flotilla_kv::rare::Branch;
 use flotilla_raft::Input;
-use flotilla_shard::NodeId;
+use flotilla_shard::{Gate, NodeId};
 
 use crate::Connected;
 use crate::clients::Clients;
@@ -96,7 +96,7 @@ impl Node {
     pub fn end_turn(&mut self, now: Now, outputs: &mut Vec<Output>) -> Option<WriteBatch> {
         let mut write = None;
         self.cx.last_now = now;
-        self.shards.clock.end_turn(now);
+        self.shards.clock.end_turn(now, self.cx.has(Gate::HealthReports));
         if !self.cx.stopped && !self.announce_long_turns(now) {
             if self.clients.connections().has_backlog() {
                 self.limit_output_buffers(now);

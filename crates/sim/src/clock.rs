@@ -28,6 +28,8 @@ pub(crate) struct Clocks {
     wall_offset_ms: i64,
     /// The largest offset so far. Other nodes may still use a reading from that time.
     most_ahead_ms: i64,
+    /// The smallest offset so far.
+    least_ahead_ms: i64,
     /// The time at which the wall clock froze, if it is frozen.
     pub(crate) frozen_at: Option<Micros>,
     /// A temporary extra offset in milliseconds, and the time at which it ends.
@@ -39,8 +41,15 @@ pub(crate) struct Clocks {
 impl Clocks {
     /// Creates clocks with these errors.
     pub(crate) fn new(drift_ppm: i64, wall_offset_ms: i64) -> Self {
-        let (most_ahead_ms, jump) = (wall_offset_ms, (0, 0));
-        Self { drift_ppm, wall_offset_ms, most_ahead_ms, frozen_at: None, jump, stopped_at: None }
+        Self {
+            drift_ppm,
+            wall_offset_ms,
+            most_ahead_ms: wall_offset_ms,
+            least_ahead_ms: wall_offset_ms,
+            frozen_at: None,
+            jump: (0, 0),
+            stopped_at: None,
+        }
     }
 
     /// Sets the wall clock's offset.
@@ -48,6 +57,7 @@ impl Clocks {
         self.wall_offset_ms = ahead_ms;
         self.jump = (0, 0);
         self.most_ahead_ms = self.most_ahead_ms.max(ahead_ms);
+        self.least_ahead_ms = self.least_ahead_ms.min(ahead_ms);
     }
 
     /// Adds an offset to the wall clock until the given time.
@@ -77,6 +87,14 @@ impl Clocks {
         let drifted = scaled(at, drift_ppm, MILLION) / 1_000;
         // Each of two readings is rounded down to a millisecond.
         ahead + drifted + 2
+    }
+
+    /// The earliest time that other nodes can estimate for this wall clock without a delay of their
+    /// links, unless the clock has been frozen; milliseconds.
+    pub(crate) fn earliest_ms(&self, at: Micros, drift_ppm: u64) -> u64 {
+        let behind = right_ms(at).saturating_add_signed(self.least_ahead_ms);
+        let drifted = scaled(at, drift_ppm, MILLION) / 1_000;
+        behind - drifted - 2
     }
 
     /// The first moment at which the monotonic clock shows `time` or more.
@@ -127,6 +145,7 @@ mod tests {
         clocks.set_wall(70);
         clocks.set_wall(0);
         assert_eq!(clocks.furthest_ms(1_000_000, 200_000), shown + 2 + 75 + 200);
+        assert_eq!(clocks.earliest_ms(1_000_000, 200_000), shown - 2 - 200);
     }
 
     #[test]

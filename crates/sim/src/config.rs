@@ -41,6 +41,8 @@ pub struct Config {
     pub skew_ms: u64,
     /// The maximum drift of a monotonic clock, parts per million.
     pub drift_ppm: u64,
+    /// Whether [`Fault::SlowLink`] may delay all links of a leader by more than a clock's jump.
+    pub delays_leaders: bool,
     /// The share of sends that arrive in several pieces, percent.
     pub split_percent: u64,
     /// The extra delay of the last machine's first boot, microseconds.

@@ -80,7 +80,7 @@ faults! {
     SlowReader,
     /// A link holds all bytes for a while, and then delivers them at once.
     Clog,
-    /// Messages between two nodes take long.
+    /// Messages between two nodes take long, or those between a leader and all others.
     SlowLink,
     /// Packets between two nodes are lost, and TCP retransmits them after its timeout.
     PacketLoss,

@@ -168,6 +168,8 @@ pub(crate) struct Network {
     pub(crate) slow: BTreeMap<(usize, usize), u64>,
     /// The constant time that these directions take in addition.
     pub(crate) delayed: BTreeMap<(usize, usize), Micros>,
+    /// The same for a while, as a fault.
+    pub(crate) late: BTreeMap<(usize, usize), Micros>,
     /// The share of a link's packets that are lost and retransmitted, percent.
     pub(crate) lossy: BTreeMap<(usize, usize), u64>,
     /// The fault of a link's next message.
@@ -234,6 +236,7 @@ impl Network {
     /// later ones.
     pub(crate) fn faulty_links(&self, late: Micros) -> Vec<(usize, usize)> {
         let pairs = self.cut.iter().chain(&self.clogged).chain(self.slow.keys());
+        let pairs = pairs.chain(self.late.keys());
         let pairs = pairs.chain(self.lossy.keys()).chain(self.wire_faults.keys()).copied();
         let is_late = |way: &Direction| {
             way.earliest > late || way.pieces.back().is_some_and(|(at, _)| *at > late)
@@ -259,8 +262,11 @@ impl Network {
 
     /// A direction's constant delay.
     pub(crate) fn added_delay(&self, id: u64, side: usize) -> Micros {
-        let pair = (!self.delayed.is_empty()).then(|| self.machines(id, side)).flatten();
-        pair.and_then(|pair| self.delayed.get(&pair).copied()).unwrap_or(0)
+        if self.delayed.is_empty() && self.late.is_empty() {
+            return 0;
+        }
+        let Some(pair) = self.machines(id, side) else { return 0 };
+        self.delayed.get(&pair).into_iter().chain(self.late.get(&pair)).sum()
     }
 
     /// A direction's factor of slowness, and its packet loss in percent.

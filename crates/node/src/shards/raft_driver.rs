@@ -264,8 +264,8 @@ impl Shards {
     /// The clock of a shard that this node leads, if enough of its voters' clocks are known (P9).
     pub(crate) fn shard_clock(&self, cx: &Context, shard: ShardId, now: Now) -> Option<Reading> {
         let replica = self.replicas.get(shard).filter(|replica| replica.is_open())?;
-        let median_ms = self.clock.median_ms(replica.voters(), cx.me, now)?;
-        Some(replica.lead.as_ref()?.clock.read(replica.machine()?, median_ms, now))
+        let median = self.clock.median(replica.voters(), cx.me, now)?;
+        Some(replica.lead.as_ref()?.clock.read(replica.machine()?, median, now))
     }
 
     /// Confirms this turn's unblocked reads, by their confirming terms or a new quorum round.

@@ -1,6 +1,9 @@
 //! The shard clock, which a shard's log replicates and which alone expires keys (P9).
 //!
-//! - Minus the lead that it reports, the clock never exceeds the run's bound on wall clock errors.
+//! - While the simulator has kept all wall clocks right, the shard clock reports no lead and never
+//!   exceeds the true time by more than the wall clocks do, however late the messages are.
+//! - Otherwise the clock, minus the lead that it reports, never exceeds the run's bound on wall
+//!   clock errors.
 //! - The clock never exceeds the median of the voters' wall clocks, so a minority of wrong clocks
 //!   cannot move it.
 //! - A value never expires before this clock says so. A write's timestamp is at least every clock
@@ -146,13 +149,23 @@ pub(crate) fn furthest_median_ms(mut voters: Vec<u64>) -> u64 {
     voters[quorum / 2]
 }
 
+/// Whether no wall clock has ever differed by a jump from another, or from a monotonic clock.
+fn are_wall_clocks_right(view: View<'_>, counters: &Counters) -> bool {
+    let drift = view.config.drift_ppm;
+    let clocks = || view.machines.iter().map(|machine| machine.clocks);
+    let furthest_ms = clocks().map(|it| it.furthest_ms(view.now, drift)).max().unwrap_or(0);
+    let earliest_ms = clocks().map(|it| it.earliest_ms(view.now, drift)).min().unwrap_or(0);
+    furthest_ms - earliest_ms <= NO_JUMP_MS && counters.fault(Fault::FrozenClock) == 0
+}
+
 /// The latest time that a replica's shard clock may show now, by the wall clocks of the voters.
+/// Fails if the shard clock claims a lead that no wall clock explains.
 pub(crate) fn furthest_ms(
     view: View<'_>,
     checkers: &Checkers,
     counters: &Counters,
     replica: &Inspection,
-) -> u64 {
+) -> Result<u64, String> {
     let Inspection { shard, ahead_ms, .. } = *replica;
     let drift = view.config.drift_ppm;
     let reckoned = |at: &usize| view.machines[*at].clocks.furthest_ms(view.now, drift);
@@ -162,13 +175,13 @@ pub(crate) fn furthest_ms(
         let right = Clocks::new(0, view.config.skew_ms as i64);
         furthest = furthest.min(right.furthest_ms(view.now, drift));
     }
-    let set = [Fault::ClockJump, Fault::FrozenClock, Fault::ClocksAhead];
-    let may_be_set =
-        view.config.skew_ms > NO_JUMP_MS || set.iter().any(|fault| counters.fault(*fault) > 0);
-    if may_be_set {
-        furthest = furthest.saturating_add(NO_JUMP_MS);
+    if !are_wall_clocks_right(view, counters) {
+        return Ok(furthest.saturating_add(NO_JUMP_MS).saturating_add(ahead_ms));
     }
-    furthest.saturating_add(ahead_ms)
+    if ahead_ms > 0 {
+        return Err(format!("its clock runs {ahead_ms} ms ahead, but no wall clock was set back"));
+    }
+    Ok(furthest)
 }
 
 #[cfg(test)]

@@ -159,7 +159,7 @@ impl Cluster {
             | F::Flapping
             | F::TornTransfer => self.network.cut.iter().any(is_end),
             F::Clog => self.network.clogged.iter().any(is_end),
-            F::SlowLink => self.network.slow.keys().any(is_end),
+            F::SlowLink => self.network.slow.keys().chain(self.network.late.keys()).any(is_end),
             F::Pause | F::LongPause => machine.paused_until > self.now + WRITE_PAUSE_MAX,
             F::SlowNode => machine.turn_micros > 0,
             F::SlowDisk => machine.disk_slowness > 1,

@@ -221,7 +221,8 @@ impl Cluster {
         let furthest =
             shard_clock::furthest_ms(self.view(), &self.checkers, &self.counters, replica);
         self.counters.clocks_checked += 1;
-        match self.checkers.shard_clocks.on_clock(shard, clock_ms, furthest) {
+        let clocks = &mut self.checkers.shard_clocks;
+        match furthest.and_then(|furthest| clocks.on_clock(shard, clock_ms, furthest)) {
             Ok(due) => self.expired.extend(due),
             Err(wrong) => self.fail(format!("node {} shard {shard}: {wrong}", at + 1)),
         }

@@ -92,8 +92,9 @@ pub(super) fn one_node(config: &mut Config, mix: &mut FaultMix, random: &mut Ran
 pub(super) fn slow(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.latency = random.between(500, 8_000);
     config.disk_latency = random.between(500, 10_000);
+    config.delays_leaders = true;
     mix.add(&[
-        (Fault::SlowLink, 4),
+        (Fault::SlowLink, 8),
         (Fault::PacketLoss, 4),
         (Fault::SlowDisk, 4),
         (Fault::SlowNode, 3),

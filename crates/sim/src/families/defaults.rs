@@ -61,6 +61,7 @@ pub(super) fn usual(random: &mut Random) -> (Config, FaultMix) {
         turn_delay: TURN_DELAY,
         skew_ms: random.between(0, 50),
         drift_ppm: 200,
+        delays_leaders: false,
         split_percent: *random.pick(&[0, 2, 15]),
         last_boot_delay: 0,
         old_percent: 0,

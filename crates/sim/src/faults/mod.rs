@@ -158,6 +158,9 @@ impl Faults {
             Fault::TornTransfer => self.begin_torn_transfer(cluster, random),
             Fault::Reset | Fault::ClientReset => network::reset(cluster, fault, random),
             Fault::SlowReader => clients.basic.slow_reader(cluster, random),
+            Fault::SlowLink if cluster.config.delays_leaders && random.chance(50) => {
+                network::delay_links(cluster, any, random)
+            }
             Fault::Clog | Fault::SlowLink | Fault::PacketLoss => {
                 network::inject_link_fault(cluster, fault, any, random)
             }

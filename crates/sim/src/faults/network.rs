@@ -1,5 +1,6 @@
 //! Network faults: partitions of every shape, and faults of single links.
 
+use crate::clock::{MILLI, SECOND};
 use crate::cluster::{Cluster, DOWNTIME_MIN};
 use crate::event::FaultEvent;
 use crate::fault::Fault;
@@ -211,9 +212,26 @@ pub(super) fn inject_link_fault(
     fault != Fault::PacketLoss
 }
 
+/// Delays all links of a leader, long enough for a lasting change of its view of the wall clocks.
+pub(super) fn delay_links(cluster: &mut Cluster, any: usize, random: &mut Random) -> bool {
+    let at = cluster.leader(random).unwrap_or(any);
+    let delay = random.between(260, 600) * MILLI;
+    let lasts = SECOND + cluster.fault_duration_from(random);
+    let (inward, outward) = *random.pick(&[(true, false), (false, true), (true, true)]);
+    let others = cluster.all_but(at);
+    let to_node = others.iter().map(|other| (*other, at)).filter(|_| inward);
+    let from_node = others.iter().map(|other| (at, *other)).filter(|_| outward);
+    for (from, to) in to_node.chain(from_node) {
+        cluster.network.late.insert((from, to), delay);
+        cluster.after(lasts, FaultEvent::LinkRecovers { from, to });
+    }
+    !others.is_empty()
+}
+
 /// Ends the faults of a link.
 pub(super) fn link_recovers(cluster: &mut Cluster, from: usize, to: usize) {
     cluster.network.slow.remove(&(from, to));
+    cluster.network.late.remove(&(from, to));
     cluster.network.lossy.remove(&(from, to));
     if cluster.network.clogged.remove(&(from, to)) {
         cluster.release();

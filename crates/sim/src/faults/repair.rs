@@ -94,6 +94,7 @@ impl Faults {
         cluster.network.cut.clear();
         cluster.network.clogged.clear();
         cluster.network.slow.clear();
+        cluster.network.late.clear();
         cluster.network.delayed.clear();
         cluster.network.lossy.clear();
         cluster.network.wire_faults.clear();

@@ -4,6 +4,7 @@ mod cluster_copiers;
 mod cluster_scans;
 mod dead_links;
 mod fan_out;
+mod late_frames;
 mod leased_mixes;
 mod sick_holders;
 mod slot_shares;

@@ -1,18 +1,20 @@
 //! The clock of a shard (P9).
 //!
 //! The shard clock follows the median of the voters' wall clocks. Every frame between nodes carries
-//! the sender's wall clock. The receiver stores the offset to its own monotonic clock, so the
-//! estimate advances between frames. The median needs the clocks of a quorum; with fewer, one wrong
-//! clock could decide alone. A late frame, such as one that waited while the receiver was paused,
-//! looks like a clock that was set back. But its reading is not below the previous one, so the
-//! receiver ignores such frames for a while.
+//! the sender's wall clock, but arrives after an unknown delay. So a node knows only a lower and an
+//! upper bound of each clock ([`estimate`]), and of the median. Timestamps use the lower bound. The
+//! median needs the clocks of a quorum; with fewer, one wrong clock could decide alone.
 //!
 //! The median jumps when wall clocks are set, but the shard clock cannot go back. The leader
-//! detects a jump against its monotonic clock. The shard clock follows a forward jump. After a
-//! backward jump the shard clock keeps its pace and runs *ahead* of the median by the size of the
-//! jump. Entries replicate this amount, and later forward jumps reduce it first.
+//! detects a jump when the median's bounds leave its earlier bounds, which no delay can cause. The
+//! shard clock follows a forward jump. After a backward jump the shard clock keeps its pace and
+//! runs *ahead* of the median by the size of the jump. Entries replicate this amount, and later
+//! forward jumps reduce it first.
 //!
-//! Invariants: entry timestamps never decrease; the shard clock is never behind the median.
+//! Invariants: entry timestamps never decrease; the shard clock is never behind the median's lower
+//! bound; while all wall clocks are right, the amount by which it is ahead does not change.
+
+mod estimate;
 
 use std::collections::BTreeMap;
 
@@ -21,6 +23,7 @@ use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId};
 use smallvec::SmallVec;
 
+use self::estimate::{Bounds, Estimate, offset_ms};
 use crate::context::Context;
 use crate::event::{Notice, Now};
 use crate::shards::Shards;
@@ -28,8 +31,7 @@ use crate::shards::replica::{Replica, State};
 use crate::small_map::SmallMap;
 
 /// A larger move of the median against the monotonic clock is a jump, milliseconds. Smaller moves
-/// come from clock synchronization and late frames; the shard clock then waits for the median if
-/// necessary.
+/// come from clock synchronization; the shard clock then waits for the median if necessary.
 const JUMP_MS: u64 = 250;
 /// Jumps of at least this many milliseconds are reported to the operator.
 const REPORTED_MS: u64 = 1_000;
@@ -40,10 +42,6 @@ const DRIFT_PART: u64 = 1_000;
 /// A new leader cannot know whether clocks were set since the last timestamp. It assumes so if the
 /// shard clock was more than this many milliseconds ahead and the median has caught up.
 const CERTAIN_MS: u64 = 60_000;
-/// A frame may be late if its reading is this far behind the estimate, milliseconds.
-const LATE_MS: i64 = 50;
-/// If all frames seem late for this long, the sender's clock was set back, microseconds.
-const LATE_FOR_MICROS: u64 = 1_000_000;
 
 /// Estimates of the other nodes' wall clocks.
 #[derive(Debug, Default)]
@@ -53,69 +51,69 @@ pub(crate) struct Clock {
     checked_at: Time,
 }
 
-/// The estimate of one node's wall clock.
-#[derive(Debug)]
-struct Estimate {
-    /// The node's wall clock minus this node's monotonic clock, milliseconds.
-    offset_ms: i64,
-    /// The offset at the end of the previous turn.
-    previous_offset_ms: i64,
-    /// The reading that the estimate is based on, milliseconds since 1970.
-    wall_ms: u64,
-    /// Since when all frames have seemed late.
-    late_since: Option<Time>,
-}
-
 impl Clock {
-    /// Records the wall clock that `node` has reported.
-    pub(crate) fn record(&mut self, node: NodeId, wall_ms: u64, now: Now) {
-        let offset_ms = (wall_ms as i64).wrapping_sub(monotonic_ms(now));
-        let first = Estimate { offset_ms, previous_offset_ms: i64::MIN, wall_ms, late_since: None };
-        let known = self.estimates.get_or_insert(node, || first);
-        if known.offset_ms.wrapping_sub(offset_ms) > LATE_MS
-            && wall_ms >= known.wall_ms
-            && now.time.since(*known.late_since.get_or_insert(now.time)) < LATE_FOR_MICROS
-        {
-            return;
-        }
-        (known.offset_ms, known.wall_ms, known.late_since) = (offset_ms, wall_ms, None);
+    /// Records the reading of a frame that `node` has queued on its main link.
+    pub(crate) fn on_reading(&mut self, node: NodeId, wall_ms: u64) {
+        self.estimates.get_or_insert(node, Estimate::default).on_reading(wall_ms);
     }
 
-    /// Takes back the rise of an estimate that the turn's own duration explains. Events carry the
-    /// time at which their turn began, so a frame that was sent during the turn seems early.
-    pub(crate) fn end_turn(&mut self, now: Now) {
-        for known in self.estimates.values_mut() {
-            if known.offset_ms > known.previous_offset_ms {
-                let least_ms = (known.wall_ms as i64).wrapping_sub(monotonic_ms(now));
-                known.offset_ms = least_ms.max(known.previous_offset_ms);
+    /// Records the reading of the echo with which `node` has answered a probe.
+    pub(crate) fn on_echo(&mut self, node: NodeId, wall_ms: u64, probed_at: Time) {
+        if let Some(estimate) = self.estimates.get_mut(&node) {
+            estimate.on_echo(wall_ms, probed_at);
+        }
+    }
+
+    /// Records that `node` has a new main link.
+    pub(crate) fn on_new_link(&mut self, node: NodeId) {
+        if let Some(estimate) = self.estimates.get_mut(&node) {
+            estimate.on_new_link();
+        }
+    }
+
+    /// Takes the turn's readings into the estimates. `now` must be read after the turn's frames.
+    pub(crate) fn end_turn(&mut self, now: Now, has_probes: bool) {
+        for estimate in self.estimates.values_mut() {
+            estimate.end_turn(now, has_probes);
+        }
+    }
+
+    /// The bounds of the median of the voters' wall clocks; of the lower median for an even count.
+    /// `None` while fewer than a quorum of clocks are known.
+    pub(crate) fn median(
+        &self,
+        voters: impl Iterator<Item = NodeId>,
+        me: NodeId,
+        now: Now,
+    ) -> Option<Bounds> {
+        let mut count = 0;
+        let mut known = SmallVec::<[Bounds; 8]>::new();
+        for node in voters {
+            count += 1;
+            if node == me {
+                known.push(Bounds::exactly(offset_ms(now.wall_ms, now.time)));
+            } else if let Some(bounds) = self.estimates.get(&node).and_then(|it| it.bounds) {
+                known.push(bounds);
             }
-            known.previous_offset_ms = known.offset_ms;
         }
+        if known.len() < count / 2 + 1 {
+            return None;
+        }
+        let middle = (known.len() - 1) / 2;
+        known.sort_unstable_by_key(|bounds| bounds.least_ms);
+        let least_ms = known[middle].least_ms;
+        known.sort_unstable_by_key(|bounds| bounds.most_ms);
+        Some(Bounds { least_ms, most_ms: known[middle].most_ms })
     }
 
-    /// The median of the voters' wall clocks, milliseconds since 1970; the lower median for an even
-    /// count. `None` while fewer than a quorum of clocks are known.
+    /// The lower bound of [`Self::median`], milliseconds since 1970.
     pub(crate) fn median_ms(
         &self,
         voters: impl Iterator<Item = NodeId>,
         me: NodeId,
         now: Now,
     ) -> Option<u64> {
-        let mut count = 0;
-        let mut known = SmallVec::<[i64; 8]>::new();
-        for node in voters {
-            count += 1;
-            if node == me {
-                known.push(now.wall_ms as i64);
-            } else if let Some(estimate) = self.estimates.get(&node) {
-                known.push(estimate.offset_ms.wrapping_add(monotonic_ms(now)));
-            }
-        }
-        if known.len() < count / 2 + 1 {
-            return None;
-        }
-        known.sort_unstable();
-        Some(known[(known.len() - 1) / 2].max(0) as u64)
+        Some(self.median(voters, me, now)?.earliest_ms(now.time))
     }
 
     /// The median of all nodes' wall clocks, for commands that run on this node and not in a shard.
@@ -133,9 +131,9 @@ pub(crate) struct ShardClock {
     stamp_ms: u64,
     /// How far the shard clock is ahead of the median, milliseconds.
     ahead_ms: u64,
-    /// The median minus the monotonic clock, milliseconds, excluding jumps since the last check.
-    /// `None` before the first check of the term.
-    offset_ms: Option<i64>,
+    /// The bounds that all readings since the last jump put on the median. `None` before the first
+    /// reading of the term.
+    baseline: Option<Bounds>,
     /// The sum of the jumps since the last periodic check.
     jumps: Jump,
 }
@@ -156,8 +154,10 @@ pub(crate) struct Reading {
     pub(crate) clock_ms: u64,
     /// How far the shard clock is ahead of the median, milliseconds.
     ahead_ms: u64,
-    /// The median minus the monotonic clock, milliseconds.
-    offset_ms: i64,
+    /// The bounds of the median now.
+    median: Bounds,
+    /// The shard clock's baseline after this reading.
+    baseline: Bounds,
     /// The median's jump since the last check, if any, milliseconds.
     jump: Option<i64>,
 }
@@ -165,18 +165,25 @@ pub(crate) struct Reading {
 impl ShardClock {
     /// Reads the shard clock, given the median of the wall clocks. All entries of earlier terms
     /// must be applied.
-    pub(crate) fn read(&self, machine: &Machine, median_ms: u64, now: Now) -> Reading {
+    pub(crate) fn read(&self, machine: &Machine, median: Bounds, now: Now) -> Reading {
         let last_ms = self.stamp_ms.max(machine.clock_ms());
-        let offset_ms = (median_ms as i64).wrapping_sub(monotonic_ms(now));
-        let (ahead_ms, jump) = match self.offset_ms {
-            None => first_ahead(machine.ahead_ms(), last_ms, median_ms),
-            Some(before_ms) => match offset_ms.wrapping_sub(before_ms) {
-                moved_ms if moved_ms.unsigned_abs() <= JUMP_MS => (self.ahead_ms, None),
-                jumped_ms => (ahead_after_jump(self.ahead_ms, jumped_ms), Some(jumped_ms)),
-            },
+        let (ahead_ms, jump, baseline) = if let Some(baseline) = self.baseline {
+            let moved_ms = baseline.distance_ms(median);
+            if moved_ms.unsigned_abs() <= JUMP_MS {
+                (self.ahead_ms, None, baseline.narrowed(median))
+            } else {
+                (ahead_after_jump(self.ahead_ms, moved_ms), Some(moved_ms), median)
+            }
+        } else {
+            let latest_ms = median.latest_ms(now.time);
+            let (ahead_ms, jump) = first_ahead(machine.ahead_ms(), last_ms, latest_ms);
+            // The last timestamp is a lower bound too, so a better upper one can still show a jump.
+            let least_ms = offset_ms(last_ms.saturating_sub(ahead_ms), now.time);
+            (ahead_ms, jump, median.narrowed(Bounds { least_ms, most_ms: i64::MAX }))
         };
+        let median_ms = median.earliest_ms(now.time);
         let clock_ms = last_ms.max(median_ms.saturating_add(ahead_ms));
-        Reading { clock_ms, ahead_ms, offset_ms, jump }
+        Reading { clock_ms, ahead_ms, median, baseline, jump }
     }
 
     /// Adopts a reading and records its jump, if any.
@@ -187,10 +194,8 @@ impl ShardClock {
             self.jumps.median_ms = self.jumps.median_ms.saturating_add(by_ms);
             self.jumps.clock_ms = self.jumps.clock_ms.saturating_add(clock_ms);
         }
-        if reading.jump.is_some() || self.offset_ms.is_none() {
-            self.offset_ms = Some(reading.offset_ms);
-            self.ahead_ms = reading.ahead_ms;
-        }
+        self.baseline = Some(reading.baseline);
+        self.ahead_ms = reading.ahead_ms;
     }
 
     /// Returns the next entry's timestamp, which never decreases, and how far the clock is ahead if
@@ -212,10 +217,9 @@ impl ShardClock {
     /// the operator, if any.
     fn check(&mut self, reading: Reading, since: u64) -> Option<String> {
         self.take(reading);
-        if let Some(offset_ms) = &mut self.offset_ms {
-            let most = i64::try_from(since / 1_000 / DRIFT_PART).unwrap_or(i64::MAX);
-            *offset_ms += reading.offset_ms.wrapping_sub(*offset_ms).clamp(-most, most);
-        }
+        // The baseline follows the median's drift, which would otherwise add up to a jump.
+        let drift_ms = i64::try_from(since / 1_000 / DRIFT_PART).unwrap_or(i64::MAX);
+        self.baseline = Some(reading.baseline.widened(drift_ms).narrowed(reading.median));
         let jump = std::mem::take(&mut self.jumps);
         (jump.median_ms.unsigned_abs() >= REPORTED_MS).then(|| jump.text(self.ahead_ms))
     }
@@ -258,7 +262,8 @@ fn span(ms: u64) -> String {
 }
 
 /// For a new leader: how far the shard clock is ahead, and the median's jump since the last
-/// timestamp, if any. `known_ms` is how far the clock was ahead then, as replicated.
+/// timestamp, if any. `known_ms` is how far the clock was ahead then, as replicated, and
+/// `median_ms` is the median's upper bound.
 fn first_ahead(known_ms: u64, last_ms: u64, median_ms: u64) -> (u64, Option<i64>) {
     if known_ms > CERTAIN_MS && median_ms >= last_ms {
         // Either that much time has passed, or slow wall clocks were corrected. After a correction,
@@ -324,13 +329,8 @@ impl Shards {
 impl Now {
     /// How far the wall clock has jumped since `before`, milliseconds; negative if backward.
     pub(crate) fn wall_shift_ms(self, before: Self) -> i64 {
-        let wall_less_monotonic = |now: Self| (now.wall_ms as i64).wrapping_sub(monotonic_ms(now));
-        wall_less_monotonic(self).wrapping_sub(wall_less_monotonic(before))
+        offset_ms(self.wall_ms, self.time).saturating_sub(offset_ms(before.wall_ms, before.time))
     }
-}
-
-fn monotonic_ms(now: Now) -> i64 {
-    (now.time.0 / 1_000) as i64
 }
 
 #[cfg(test)]
@@ -354,39 +354,11 @@ mod tests {
     #[test]
     fn one_wrong_clock_does_not_move_the_median_and_it_advances() {
         let mut clock = Clock::default();
-        clock.record(NodeId(2), 1_000, at(0, 1_001));
-        clock.record(NodeId(3), 999_999, at(0, 1_001));
+        clock.on_reading(NodeId(2), 1_000);
+        clock.on_reading(NodeId(3), 999_999);
+        clock.end_turn(at(0, 1_001), true);
         assert_eq!(clock.median_ms(NODES.into_iter(), NodeId(1), at(0, 1_001)), Some(1_001));
         assert_eq!(clock.median_ms(NODES.into_iter(), NodeId(1), at(50, 1_051)), Some(1_051));
-    }
-
-    #[test]
-    fn late_frames_do_not_move_the_median_but_clocks_that_are_set_back_do() {
-        let mut clock = Clock::default();
-        let mut median_after = |wall_ms, ms| {
-            clock.record(NodeId(2), wall_ms, at(ms, 0));
-            clock.median_ms([NodeId(2)].into_iter(), NodeId(1), at(ms, 0))
-        };
-        assert_eq!(median_after(10_000, 0), Some(10_000));
-        assert_eq!(median_after(10_040, 5_000), Some(15_000), "the frame waited during a pause");
-        assert_eq!(median_after(15_001, 5_001), Some(15_001));
-        assert_eq!(median_after(14_000, 5_040), Some(14_000), "the reading has decreased");
-        assert_eq!(median_after(16_000, 9_040), Some(18_000), "set back between two frames");
-        assert_eq!(median_after(17_000, 10_040), Some(17_000), "a second later");
-    }
-
-    #[test]
-    fn frames_read_in_a_long_turn_do_not_move_the_median_but_clocks_that_are_set_ahead_do() {
-        let mut clock = Clock::default();
-        let mut median_after = |wall_ms, began_ms, ended_ms| {
-            clock.record(NodeId(2), wall_ms, at(began_ms, 0));
-            clock.end_turn(at(ended_ms, 0));
-            clock.median_ms([NodeId(2)].into_iter(), NodeId(1), at(ended_ms, 0))
-        };
-        assert_eq!(median_after(10_500, 0, 500), Some(10_500), "the first frame");
-        assert_eq!(median_after(11_600, 1_000, 1_900), Some(11_900), "sent during the turn");
-        assert_eq!(median_after(12_000, 2_000, 2_900), Some(12_900), "sent before the turn");
-        assert_eq!(median_after(20_000, 3_000, 3_000), Some(20_000), "set ahead");
     }
 
     const HOUR_MS: i64 = 3_600_000;
@@ -487,7 +459,7 @@ mod tests {
         assert_eq!(first_ahead(0, 1_000, 2_000), (0, None));
         assert_eq!(first_ahead(0, 9_000, 2_000), (7_000, Some(-7_000)));
         assert_eq!(first_ahead(7_000, 9_000, 3_000), (7_000, None), "a second has passed");
-        assert_eq!(first_ahead(7_000, 9_000, 1_900), (7_000, None), "a frame came late");
+        assert_eq!(first_ahead(7_000, 9_000, 1_900), (7_000, None), "no jump");
         assert_eq!(first_ahead(7_000, 9_000, 99_000), (7_000, None));
         assert_eq!(first_ahead(3_600_000, 9_000_000, 9_000_000), (0, None));
     }
