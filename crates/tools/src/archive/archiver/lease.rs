@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail, ensure};
 
 use super::admission::Admission;
 use super::{Shared, Task};
@@ -17,6 +17,8 @@ use crate::archive::store::Versioned;
 const RENEW_EVERY_MIN: Duration = Duration::from_secs(5);
 /// The time that a renewal's requests may take.
 const RENEWED_WITHIN: Duration = Duration::from_secs(2);
+/// A late write of an earlier renewal may void an attempt to release the lease.
+const RELEASE_ATTEMPTS: usize = 3;
 
 /// The task that gets and renews the lease.
 #[derive(Default)]
@@ -38,12 +40,7 @@ impl Task for Lease {
             });
         }
         let due_at = shared.now() + renew_every(shared.options.interval);
-        let (file, record) = read_own(shared)?;
-        // A full store refuses the write, and retention needs the lease in order to make room.
-        extend(shared);
-        if write(shared, file.as_ref(), record.as_ref(), Some(own(shared)))? {
-            extend(shared);
-        }
+        renew(shared).context("can't renew the lease")?;
         Ok(due_at.saturating_sub(shared.now()))
     }
 }
@@ -61,18 +58,32 @@ pub(super) fn acquire(
 ) -> anyhow::Result<()> {
     write(shared, file, old, Some(own(shared)))?;
     // The answer proves little: it may be lost, and some stores ignore conditions.
-    let writer = Record::read(&shared.store)?.1.and_then(|record| record.writer);
+    let (present, record) = Record::read(&shared.store)?;
+    let writer = record.and_then(|record| record.writer);
     if writer.is_some_and(|writer| writer.lock == shared.spool.lock) {
         extend(shared);
+        return Ok(());
     }
+    // The admission's next step names a rival that has been faster.
+    ensure!(
+        present.map(|it| it.bytes).as_ref() != file.map(|it| &it.bytes),
+        "the store does not keep the lease: {} is unchanged after a write; use a store whose \
+         reads show its writes, without a cache in between",
+        shared.store.place_of(record::FILE)
+    );
     Ok(())
 }
 
 /// Records the archive's end, and lets the next archiver begin without a wait.
 pub(super) fn release(shared: &Shared) -> anyhow::Result<()> {
-    let (file, record) = read_own(shared)?;
-    shared.state().lease_until = Some(Duration::ZERO);
-    write(shared, file.as_ref(), record.as_ref(), None).map(drop)
+    for _ in 0..RELEASE_ATTEMPTS {
+        let (file, record) = read_own(shared)?;
+        shared.state().lease_until = Some(Duration::ZERO);
+        if write(shared, file.as_ref(), record.as_ref(), None)? {
+            return Ok(());
+        }
+    }
+    bail!("{} keeps changing", shared.store.place_of(record::FILE))
 }
 
 /// Fails if another archiver has written the record.
@@ -88,6 +99,16 @@ pub(super) fn check(shared: &Shared, record: Option<&Record>) -> anyhow::Result<
         "another archiver{rival} has taken over {}: run only one for each archive",
         shared.store.shown
     )))
+}
+
+fn renew(shared: &Shared) -> anyhow::Result<()> {
+    let (file, record) = read_own(shared)?;
+    // A full store refuses the write, and retention needs the lease in order to make room.
+    extend(shared);
+    let is_written = write(shared, file.as_ref(), record.as_ref(), Some(own(shared)))?;
+    ensure!(is_written, "{} has changed meanwhile", shared.store.place_of(record::FILE));
+    extend(shared);
+    Ok(())
 }
 
 fn read_own(shared: &Shared) -> anyhow::Result<(Option<Versioned>, Option<Record>)> {

@@ -24,6 +24,7 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use flotilla_archive::{Archiver, Gone, Point, Segment};
 
 pub(crate) use self::process::follow;
@@ -140,8 +141,12 @@ impl Shared {
             return Ok(());
         }
         let aborted = self.store.abort_upload(&self.spool.base_directory());
-        while self.holds_lease() && uploader::upload_next(self)? {}
-        lease::release(self).and(aborted)
+        let rest = "the next start stores the rest of the spool";
+        while self.holds_lease() && uploader::upload_next(self).context(rest)? {}
+        lease::release(self).context(
+            "can't release the lease, so an archiver with another spool must wait for it",
+        )?;
+        aborted
     }
 
     pub(super) fn is_admitted(&self) -> bool {

@@ -37,7 +37,7 @@ pub(crate) fn follow(backup: &Backup, to: &Path) -> anyhow::Result<()> {
         thread.thread().unpark();
         _ = thread.join();
     }
-    outcome.and(shared.finish().context("the next start stores the rest of the spool"))?;
+    outcome.and(shared.finish())?;
     shared.say("stopped; the cluster keeps further changes while it has room");
     Ok(())
 }

@@ -5,11 +5,10 @@
 
 mod backups;
 mod bucket;
+mod conditions;
 mod retry;
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -18,11 +17,11 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::local::LocalFileSystem;
 use object_store::multipart::MultipartStore;
 use object_store::path::Path as Name;
-use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload, UpdateVersion};
-use rustix::fs::{FlockOperation, flock};
+use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutPayload};
 use tokio::runtime::Runtime;
 
 pub(crate) use self::backups::Fetched;
+use self::conditions::Conditions;
 use self::retry::Retries;
 use super::host::{Host, System};
 
@@ -41,7 +40,7 @@ pub(crate) struct Store {
     kind: Kind,
     runtime: Runtime,
     retries: Mutex<Retries>,
-    lacks_conditions: AtomicBool,
+    conditions: Mutex<Conditions>,
     /// The size of one request for a large file.
     pub(super) part_bytes: u64,
     pub(super) host: Arc<dyn Host>,
@@ -100,13 +99,12 @@ impl Store {
         shown: String,
     ) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let lacks_conditions = AtomicBool::new(false);
         Ok(Self {
             objects,
             kind,
             runtime,
             retries: Mutex::default(),
-            lacks_conditions,
+            conditions: Mutex::default(),
             part_bytes: PART_BYTES,
             host,
             shown,
@@ -119,28 +117,6 @@ impl Store {
         let payload = PutPayload::from(bytes);
         let put = async || self.objects.put(&name.into(), payload.clone()).await.map(drop);
         self.runtime.block_on(self.request("write", name, len, put))
-    }
-
-    /// Writes a file unless it has changed since it was read as `old`. Returns false if it has,
-    /// which may also be the work of an attempt whose answer was lost.
-    pub(super) fn replace(
-        &self,
-        name: &str,
-        old: Option<&Versioned>,
-        bytes: Vec<u8>,
-    ) -> anyhow::Result<bool> {
-        let mut _locked = None;
-        if let Kind::Directory(path) = &self.kind {
-            let directory = File::open(path).with_context(|| self.shown.clone())?;
-            // Some network file systems have no locks. The comparison below still holds.
-            _locked = flock(&directory, FlockOperation::LockExclusive).map(|()| directory).ok();
-        } else if let Some(is_written) = self.put_conditionally(name, old, &bytes)? {
-            return Ok(is_written);
-        }
-        if self.get(name)?.as_ref() != old.map(|old| &old.bytes) {
-            return Ok(false);
-        }
-        self.put(name, bytes).map(|()| true)
     }
 
     /// Reads a file; `None` if there is none.
@@ -209,33 +185,6 @@ impl Store {
     /// A file's name for messages.
     pub(super) fn place_of(&self, name: &str) -> String {
         format!("{}/{}", self.shown, name.trim_start_matches('/')).trim_end_matches('/').to_owned()
-    }
-
-    /// Returns `None` if the store has no conditional writes.
-    fn put_conditionally(
-        &self,
-        name: &str,
-        old: Option<&Versioned>,
-        bytes: &[u8],
-    ) -> anyhow::Result<Option<bool>> {
-        let mode = match old.map(|old| old.e_tag.clone()) {
-            _ if self.lacks_conditions.load(Ordering::Relaxed) => return Ok(None),
-            Some(None) => return Ok(None),
-            Some(e_tag) => PutMode::Update(UpdateVersion { e_tag, version: None }),
-            None => PutMode::Create,
-        };
-        self.runtime.block_on(self.request("write", name, 0, async || {
-            let payload = bytes.to_vec().into();
-            match self.objects.put_opts(&name.into(), payload, mode.clone().into()).await {
-                Ok(_) => Ok(Some(true)),
-                Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(Some(false)),
-                Err(error) if retry::is_unsupported(&error) => {
-                    self.lacks_conditions.store(true, Ordering::Relaxed);
-                    Ok(None)
-                }
-                Err(error) => Err(error),
-            }
-        }))
     }
 
     async fn read(&self, name: &str, bytes: u64) -> anyhow::Result<Option<Versioned>> {

@@ -90,6 +90,11 @@ impl Store {
     }
 }
 
+/// Whether the store has answered that the condition of a write is false.
+pub(super) fn is_failed_condition(error: &Error) -> bool {
+    matches!(error, Error::Precondition { .. }) || status_in(&text_of(error)) == Some(412)
+}
+
 /// Whether the store lacks a feature that the request has used.
 pub(super) fn is_unsupported(error: &Error) -> bool {
     let text = text_of(error);

@@ -45,10 +45,25 @@ pub(super) struct Faults {
     pub(super) bytes_max: Option<u64>,
     pub(super) lacks_bulk_delete: bool,
     pub(super) lacks_conditions: bool,
+    /// Whether the store answers 412 to a right condition.
+    pub(super) wrong_refusals: Option<WrongRefusals>,
+    /// The store refuses to write the files whose names contain this text.
+    pub(super) unwritable: Option<&'static str>,
+    pub(super) refuses_deletes: bool,
+    /// Whether the store acknowledges a write of `archive.json`, and drops it.
+    pub(super) drops_records: bool,
     /// Whether files of more than a few bytes travel in parts.
     pub(super) has_small_parts: bool,
     pub(super) loses_completions: bool,
     pub(super) requests: u64,
+}
+
+/// The right conditions that a store refuses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WrongRefusals {
+    /// Those with an entity tag in quotes, although the store's own tags have them.
+    QuotedTags,
+    All,
 }
 
 impl Bucket {
@@ -111,6 +126,23 @@ impl Bucket {
         }
     }
 
+    /// Applies [`Faults::wrong_refusals`], and returns the options for the files.
+    fn check_condition(&self, path: &Path, options: PutOptions) -> Result<PutOptions> {
+        let Some(refusals) = self.faults().wrong_refusals else { return Ok(options) };
+        let refusal = Error::Precondition { path: path.to_string(), source: status(412).into() };
+        let tag = match &options.mode {
+            PutMode::Overwrite => return Ok(options),
+            _ if refusals == WrongRefusals::All => return Err(refusal),
+            PutMode::Create => return Ok(options),
+            PutMode::Update(version) => version.e_tag.as_deref(),
+        };
+        let present = at_once(self.files.head(path)).e_tag;
+        if tag != present.as_deref().map(|tag| tag.trim_matches('"')) {
+            return Err(refusal);
+        }
+        Ok(PutMode::Overwrite.into())
+    }
+
     async fn serve<T>(&self, effect: impl Future<Output = Result<T>>) -> Result<T> {
         self.faults().requests += 1;
         self.travel().await?;
@@ -150,6 +182,13 @@ impl ObjectStore for Bucket {
             if self.faults().lacks_conditions && options.mode != PutMode::Overwrite {
                 return Err(status(501));
             }
+            if self.faults().unwritable.is_some_and(|part| path.as_ref().contains(part)) {
+                return Err(status(403));
+            }
+            if self.faults().drops_records && path.as_ref() == "archive.json" {
+                return InMemory::new().put(path, bytes).await;
+            }
+            let options = self.check_condition(path, options)?;
             self.check_room(&bytes)?;
             self.files.put_opts(path, bytes, options).await
         })
@@ -165,13 +204,20 @@ impl ObjectStore for Bucket {
     }
 
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
-        self.serve(self.files.get_opts(path, options)).await
+        let mut file = self.serve(self.files.get_opts(path, options)).await?;
+        if self.faults().wrong_refusals.is_some() {
+            file.meta.e_tag = file.meta.e_tag.map(|tag| format!("\"{}\"", tag.trim_matches('"')));
+        }
+        Ok(file)
     }
 
     fn delete_stream(
         &self,
         paths: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
+        if self.faults().refuses_deletes {
+            return stream::iter([Err(status(403))]).boxed();
+        }
         if self.deletes_in_bulk && self.faults().lacks_bulk_delete {
             return stream::iter([Err(status(501))]).boxed();
         }

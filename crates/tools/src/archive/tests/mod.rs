@@ -5,6 +5,7 @@
 mod bucket;
 mod cases;
 mod cluster;
+mod leases;
 mod machine;
 mod seeds;
 
