@@ -148,10 +148,11 @@ groups:
           max by (job, reader) (
             (flotilla_reader_lag_seconds - flotilla_reader_interval_seconds
               or flotilla_reader_lag_seconds) > 30
-            or flotilla_reader_lost > 0)
+            or flotilla_reader_lost > 0
+            or flotilla_reader_failing > 0)
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The archiver or reader '{{ $labels.reader }}' has stopped storing changes"
+          summary: "The archiver or reader '{{ $labels.reader }}' is behind or keeps failing"
           runbook_url: docs/runbooks.md#flotillaarchivebehind
-          description: The newest writes can't be restored. Read its log, and check its store.
+          description: Changes or bases are not stored, or old files stay. Read its log, and check its store.

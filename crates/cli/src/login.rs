@@ -8,6 +8,7 @@ use std::fmt;
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -127,7 +128,8 @@ impl LoginFlags {
             Some(password) => Some(password.clone()),
             None => read(self.password_file.as_deref())?,
         };
-        Ok(Login { user: self.user.clone(), password, ..Login::default() })
+        let password_file = self.password_file.clone();
+        Ok(Login { user: self.user.clone(), password, password_file, ..Login::default() })
     }
 }
 
@@ -214,6 +216,10 @@ pub struct NoRelay(String);
 pub struct Login {
     user: Option<String>,
     password: Option<Password>,
+    /// The file of the password, which is read again when a node rejects the password.
+    password_file: Option<PathBuf>,
+    /// The password from that file that a node has accepted instead. Clones share it.
+    new_password: Arc<Mutex<Option<Password>>>,
     /// If set, connections use TLS.
     pub tls: Option<TlsClient>,
     /// The ways to the nodes.
@@ -298,18 +304,38 @@ impl Login {
     }
 
     /// The user name and password, if either is set.
-    fn words(&self) -> Option<(&str, &str)> {
+    fn words(&self) -> Option<(&str, String)> {
         if self.user.is_none() && self.password.is_none() {
             return None;
         }
-        let password = self.password.as_ref().map_or("", |Password(text)| text);
-        Some((self.user(), password))
+        let password = self.new_password().clone().or_else(|| self.password.clone());
+        Some((self.user(), password.map(|Password(text)| text).unwrap_or_default()))
+    }
+
+    fn new_password(&self) -> MutexGuard<'_, Option<Password>> {
+        self.new_password.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The present password of the file, unless that is `rejected`.
+    fn changed_password(&self, rejected: &str) -> Option<Password> {
+        // A pipe can be read only once.
+        let file = self.password_file.as_deref().filter(|file| file.is_file())?;
+        read(Some(file)).ok()?.filter(|Password(text)| text != rejected)
     }
 
     /// Logs in on a new connection, if there are credentials.
     fn tell(&self, client: &mut Client, node: &str) -> anyhow::Result<()> {
         let Some((user, password)) = self.words() else { return Ok(()) };
-        let reply = client.command(&[b"AUTH", user.as_bytes(), password.as_bytes()])?;
+        let mut reply = client.command(&[b"AUTH", user.as_bytes(), password.as_bytes()])?;
+        // The known password comes first, since the file may change before the cluster does.
+        if reply.as_error().is_some_and(|error| error.starts_with("WRONGPASS"))
+            && let Some(changed) = self.changed_password(&password)
+        {
+            reply = client.command(&[b"AUTH", user.as_bytes(), changed.0.as_bytes()])?;
+            if reply.as_error().is_none() {
+                *self.new_password() = Some(changed);
+            }
+        }
         let Some(error) = reply.as_error() else { return Ok(()) };
         if let Some(refused) = Refused::in_reply(node, error) {
             return Err(refused.into());

@@ -188,6 +188,11 @@ impl Clients {
         self.sentinel.on_message(node, message);
     }
 
+    /// The names of this node's archivers that report a lasting failure, with its cause.
+    pub(crate) fn failing_archivers(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.redis_replicas.failures()
+    }
+
     /// The counts of this node's Sentinel.
     pub(crate) fn sentinel_status(&self) -> SentinelStatus {
         self.sentinel.status()

@@ -183,7 +183,8 @@ pub enum Cause {
     ShortOfRoom,
     /// The node leads a shard that stays far above its share of the data.
     Unbalanced,
-    /// The node leads shard 0, and an archiver or another named reader of changes has stopped.
+    /// The node leads shard 0, and an archiver or another named reader of changes has stopped; or
+    /// the node serves an archiver that keeps failing.
     ArchiveBehind,
     /// The node is silent, and the observer can't see why.
     #[serde(other)]

@@ -38,7 +38,8 @@ pub(crate) struct Vitals {
     /// At the leader of shard 0: a shard that stays far above its share, with the cause.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) heavy_shard: Option<(ShardId, String)>,
-    /// At the leader of shard 0: the named readers of changes that have stopped, as text.
+    /// At the leader of shard 0: the named readers of changes that have stopped, as text. At
+    /// any node: its archivers that keep failing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) stopped_readers: Vec<String>,
     /// Whether the node has handed over for slowness, and wants no leadership yet.

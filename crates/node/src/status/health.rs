@@ -107,6 +107,9 @@ impl Overview<'_> {
             let readers = ReaderStatus::all(shards, cx.last_now.wall_ms);
             vitals.stopped_readers.extend(readers.iter().filter_map(ReaderStatus::trouble));
         }
+        for (name, cause) in self.clients.failing_archivers() {
+            vitals.stopped_readers.push(ReaderStatus::evidence_of_failure(name, cause));
+        }
         shards.progress.describe(cx, &shards.replicas, &mut vitals);
         for (shard, living) in self.cluster.pending_replicas(cx, shards) {
             // After a restart, a sound replica learns only from a leader that it is still a member.

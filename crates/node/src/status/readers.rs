@@ -31,6 +31,9 @@ pub struct ReaderStatus {
     pub chain: u64,
     /// The last tick that the reader is known to have received.
     pub received: u64,
+    /// The cause, if an archiver keeps failing at its bases, its deletions or its lease.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
 }
 
 impl ReaderStatus {
@@ -60,7 +63,20 @@ impl ReaderStatus {
             place: reader.archive.map(|archive| archive.place),
             chain: reader.began,
             received: reader.spooled.as_ref().unwrap_or(&reader.position).tick,
+            failure: None,
         }
+    }
+
+    /// The evidence for a finding about an archiver that reports a lasting failure. Only the node
+    /// of the archiver's stream knows of it, and the others learn it from that node's report.
+    pub(crate) fn evidence_of_failure(name: &str, cause: &str) -> String {
+        format!("'{name}' keeps failing: {cause}")
+    }
+
+    /// Finds this reader's failure among the evidence of all nodes' reports.
+    pub(crate) fn find_failure<'a>(&mut self, mut evidence: impl Iterator<Item = &'a String>) {
+        let prefix = Self::evidence_of_failure(&self.name, "");
+        self.failure = evidence.find_map(|text| text.strip_prefix(&prefix)).map(str::to_owned);
     }
 
     /// The lag from which on the reader counts as stopped.

@@ -75,7 +75,7 @@ impl Overview<'_> {
             cache: self.cache_status(),
             tracking: self.clients.tracking_status(),
             sentinel: self.clients.sentinel_status(),
-            readers: crate::ReaderStatus::all(self.shards, now.wall_ms),
+            readers: self.readers(),
             shortages: self.shards.shortages(self.cx, self.shards.growth.own),
             uptime_ms: now.time.since(self.cx.started.time) / 1_000,
             wall_clock_shift_ms: now.wall_shift_ms(self.cx.started),
@@ -94,6 +94,15 @@ impl Overview<'_> {
             shards: self.shard_statuses(),
             replicas: self.shards.replicas.values().map(|it| self.replica_status(it)).collect(),
         }
+    }
+
+    fn readers(&self) -> Vec<crate::ReaderStatus> {
+        let mut readers = crate::ReaderStatus::all(self.shards, self.now.wall_ms);
+        for reader in &mut readers {
+            let reports = self.cx.reports(self.now.time);
+            reader.find_failure(reports.values().flat_map(|report| &report.stopped_readers));
+        }
+        readers
     }
 
     fn cache_status(&self) -> CacheStatus {

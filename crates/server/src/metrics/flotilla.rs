@@ -118,6 +118,8 @@ fn readers(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     to.gauges("flotilla_reader_lag_seconds", help, each(|it| it.lag_ms / 1_000))?;
     let help = "Time that an archiver lets pass between two uploads";
     to.gauges("flotilla_reader_interval_seconds", help, each(|it| it.interval_ms / 1_000))?;
+    let help = "Whether an archiver keeps failing at its bases, its deletions or its lease";
+    to.gauges("flotilla_reader_failing", help, each(|it| it.failure.is_some().into()))?;
     let help = "Whether the cluster has dropped changes that such a reader lacks";
     to.gauges("flotilla_reader_lost", help, each(|it| it.lost.into()))
 }

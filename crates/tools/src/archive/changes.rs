@@ -193,7 +193,7 @@ impl Printer {
                 safe = progress;
             }
             let ack = Ack { safe: safe.0, change: safe.1, stored: last, ..Ack::default() };
-            link.wire.acknowledge(ack)?;
+            link.wire.acknowledge(ack, None)?;
             if let Some(tick) = link.incoming.next_tick()? {
                 self.print(&tick)?;
                 last = tick.head.id;

@@ -21,7 +21,8 @@ pub(crate) fn failure(readers: &[ReaderStatus], age_seconds_max: Option<u32>) ->
     archives(readers).find_map(|archive| {
         let limit_ms = age_seconds_max.map_or(archive.lag_ms_max(), |it| 1_000 * u64::from(it));
         if !archive.lost && archive.age_ms.is_some_and(|ms| ms <= limit_ms) {
-            return None;
+            let cause = archive.failure.as_ref()?;
+            return Some(format!("the archiver '{}' keeps failing: {cause}", archive.name));
         }
         Some(format!(
             "the archive '{}' is not within {} s of the present: {}; check the archiver's log",
@@ -57,6 +58,7 @@ mod tests {
         for readers in [
             vec![ReaderStatus { place: None, ..fresh() }],
             vec![ReaderStatus { lost: true, ..fresh() }],
+            vec![ReaderStatus { failure: Some("no base".to_owned()), ..fresh() }],
             vec![aged(None)],
             vec![fresh(), aged(Some(30_001))],
         ] {

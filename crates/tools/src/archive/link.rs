@@ -48,8 +48,8 @@ pub(super) trait Cluster: Send + Sync {
 
 /// The connection under a stream.
 pub(super) trait Wire: Send {
-    /// Tells the cluster the reader's progress, now and then.
-    fn acknowledge(&mut self, ack: Ack) -> anyhow::Result<()>;
+    /// Tells the cluster the reader's progress and any lasting failure, now and then.
+    fn acknowledge(&mut self, ack: Ack, failure: Option<&str>) -> anyhow::Result<()>;
     /// Appends the bytes that arrive within a moment.
     fn receive(&mut self, buffer: &mut Vec<u8>) -> anyhow::Result<()>;
 }
@@ -237,11 +237,14 @@ impl Link {
 }
 
 impl Wire for Socket {
-    fn acknowledge(&mut self, ack: Ack) -> anyhow::Result<()> {
+    fn acknowledge(&mut self, ack: Ack, failure: Option<&str>) -> anyhow::Result<()> {
         if self.ack_at <= Instant::now() {
             self.ack_at = Instant::now() + ACK_EVERY;
-            let (line, mut bytes) = (ack.to_string(), vec![]);
-            encode_command(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), &mut bytes);
+            let line = ack.to_string();
+            let failing = failure.into_iter().flat_map(|cause| ["FAILING", cause]);
+            let words: Vec<_> = line.split(' ').chain(failing).map(str::as_bytes).collect();
+            let mut bytes = Vec::new();
+            encode_command(&words, &mut bytes);
             let sent = self.stream.write_all(&bytes).and_then(|()| self.stream.flush());
             sent.context("the connection broke")?;
         }

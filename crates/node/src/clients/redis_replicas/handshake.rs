@@ -11,6 +11,8 @@ use super::stream::progress_of;
 
 /// No valid word of a handshake is longer.
 const WORD_BYTES_MAX: usize = 64;
+/// The cause of an archiver's failure is cut to this length, since every health report carries it.
+const FAILURE_CHARS_MAX: usize = 400;
 const NAME_BYTES_MAX: usize = 32;
 /// The names of an archive's files have ids of 13 digits.
 const ID_MAX: u64 = 9_000_000_000_000;
@@ -128,11 +130,14 @@ pub(super) struct Ack {
     /// An archiver also names the last tick in its spool, and the state of its archive.
     pub(super) spooled: Option<u64>,
     pub(super) archive: Option<ArchiveState>,
+    /// The cause, if an archiver keeps failing at another duty than storing changes.
+    pub(super) failure: Option<String>,
 }
 
 impl Ack {
     /// Parses the options of `REPLCONF ACK`. The command has no reply, so wrong values are ignored.
-    fn parse(pairs: &[[String; 2]]) -> Self {
+    /// `pairs` has the words of `args` in lower case.
+    fn parse(pairs: &[[String; 2]], args: Args<'_>) -> Self {
         let value_of =
             |name: &str| pairs.iter().find(|[option, _]| option == name).map(|[_, value]| value);
         let number = |name: &str| value_of(name)?.parse::<u64>().ok();
@@ -143,12 +148,15 @@ impl Ack {
                 restorable_ms: number("restorable")?,
             })
         };
+        let failing = pairs.iter().position(|[option, _]| option == "failing");
+        let failure = failing.and_then(|pair| args.iter().nth(2 * pair + 2));
         Self {
             progress: number("ack").unwrap_or(0),
             stored: number("stored"),
             last_change: value_of("change").cloned(),
             spooled: number("spooled"),
             archive: archive(),
+            failure: failure.map(short_line),
         }
     }
 }
@@ -211,7 +219,7 @@ impl Handshake {
         let (pairs, []) = words.as_chunks() else { return Err("ERR syntax error".to_owned()) };
         for [option, value] in pairs {
             match (option.as_str(), value.as_str()) {
-                ("ack", _) => return Ok(Configured::Ack(Ack::parse(pairs))),
+                ("ack", _) => return Ok(Configured::Ack(Ack::parse(pairs, args))),
                 ("drop", _) => return Ok(Configured::Drop(value.clone())),
                 ("capa", "flotilla-changes") => self.is_native = true,
                 ("reader", _) if !is_name(value) => return Err(WRONG_NAME.to_owned()),
@@ -239,6 +247,13 @@ impl Handshake {
         }
         Ok(Configured::Options)
     }
+}
+
+/// Makes a client's text fit for the log and the status.
+fn short_line(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    let printable = text.chars().map(|letter| if letter.is_control() { ' ' } else { letter });
+    printable.take(FAILURE_CHARS_MAX).collect()
 }
 
 fn major_version(version: &str) -> u32 {

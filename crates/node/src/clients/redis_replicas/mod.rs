@@ -11,7 +11,8 @@
 //! | progress | `REPLCONF ACK offset` | `REPLCONF ACK tick STORED tick [CHANGE id]` |
 //!
 //! An archiver adds `place HASH above ID` to its handshake, and `SPOOLED tick` and
-//! `PLACE hash INTERVAL ms RESTORABLE ms` to its progress.
+//! `PLACE hash INTERVAL ms RESTORABLE ms` to its progress. `FAILING cause` follows while its bases
+//! or deletions keep failing.
 //!
 //! A [`transfer`] sends the [`copy`] and the [`stream`]. The [`ticker`] and the [`merge`] put the
 //! shards' effects into one order. On the cluster port, a Redis replica gets only the node's
@@ -128,6 +129,11 @@ impl RedisReplicas {
             dump_needs_redis_8: false,
             ticker: Ticker::default(),
         }
+    }
+
+    /// The names of this node's archivers that report a lasting failure, with its cause.
+    pub(crate) fn failures(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.transfers.values().filter_map(Transfer::failure)
     }
 
     /// Executes `REPLCONF`. Returns the writes whose reply is the client's, if there are any.

@@ -78,6 +78,8 @@ pub(super) struct Stream {
     spooled: VecDeque<Position>,
     /// An archiver's last report about its archive.
     archive: Option<ArchiveState>,
+    /// The lasting failure that an archiver has last reported. Shard 0 does not store it.
+    pub(super) failure: Option<String>,
     acknowledged: Position,
     /// The last tick that the reader has delivered to its destination, such as an object store.
     delivered_tick: u64,
@@ -117,6 +119,7 @@ impl Stream {
             unacknowledged: VecDeque::new(),
             spooled: spooled.into_iter().collect(),
             archive: None,
+            failure: None,
             acknowledged: position,
             delivered_tick: stored,
             is_dirty: true,
@@ -137,7 +140,8 @@ impl Stream {
 
     /// Advances the positions by the reader's `REPLCONF ACK`.
     pub(super) fn on_ack(&mut self, ack: Ack) {
-        let Ack { progress, stored, last_change, spooled, archive } = ack;
+        let Ack { progress, stored, last_change, spooled, archive, failure } = ack;
+        self.failure = failure;
         let received = progress.max(spooled.unwrap_or(0));
         let is_received = |position: &mut Position| progress_of(self.server, position) <= received;
         while let Some(position) = self.unacknowledged.pop_front_if(is_received) {

@@ -184,6 +184,12 @@ impl Transfer {
         Some(self.announce_copy().into_bytes())
     }
 
+    /// The reader's name and the cause, if the reader reports a lasting failure.
+    pub(super) fn failure(&self) -> Option<(&str, &str)> {
+        let Effects::Backlogs(Some(stream)) = &self.effects else { return None };
+        Some((self.handshake.name.as_deref()?, stream.failure.as_deref()?))
+    }
+
     pub(super) fn on_ack(&mut self, ack: Ack) {
         self.acknowledged = ack.progress;
         if matches!(self.phase, Phase::Loading) {

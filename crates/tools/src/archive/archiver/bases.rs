@@ -9,7 +9,7 @@ use flotilla_cli::progress::{Progress, mib};
 use flotilla_server::utc;
 
 use super::retention::Retention;
-use super::{Continuity, IDLE, Shared, Task, lease};
+use super::{Continuity, Duty, IDLE, Shared, Task, lease};
 use crate::archive::catalog::{Archive, LAST, Manifests, base_of};
 
 const DAY_MS: u64 = 86_400_000;
@@ -55,9 +55,12 @@ impl Task for Bases {
             return Ok(IDLE);
         }
         if self.check_at <= shared.now() {
-            self.check(shared)?;
+            self.check_and_delete(shared)?;
         }
-        let Some(start) = self.due_base(shared) else { return Ok(4 * IDLE) };
+        if !self.needs_base(shared) {
+            return shared.note_duty(Duty::Base, Ok(())).map(|()| 4 * IDLE);
+        }
+        let Some(start) = self.next_start(shared) else { return Ok(4 * IDLE) };
         let taken = self.take(shared, start);
         self.backoff = match taken {
             Ok(()) => Duration::ZERO,
@@ -65,12 +68,20 @@ impl Task for Bases {
         };
         self.retry_at = shared.now() + self.backoff;
         self.check_at = Duration::ZERO;
-        taken.context("the base has failed").map(|()| Duration::ZERO)
+        shared.note_duty(Duty::Base, taken.context("the base has failed"))?;
+        Ok(Duration::ZERO)
     }
 }
 
 impl Bases {
-    fn check(&mut self, shared: &Shared) -> anyhow::Result<()> {
+    fn check_and_delete(&mut self, shared: &Shared) -> anyhow::Result<()> {
+        let checked = self.check(shared).context("can't check the archive");
+        let mut archive = shared.note_duty(Duty::Check, checked)?;
+        let deleted = self.retention.apply(shared, &mut archive);
+        shared.note_duty(Duty::Deletion, deleted.context("can't delete old files"))
+    }
+
+    fn check<'a>(&mut self, shared: &'a Shared) -> anyhow::Result<Archive<'a>> {
         let stored = shared.state().archiver.stored().map(Segment::finish).unwrap_or_default();
         let mut archive = Archive::look(&shared.store, &mut self.manifests)?;
         lease::check(shared, archive.record.as_ref())?;
@@ -89,21 +100,27 @@ impl Bases {
         }
         self.check_at =
             shared.now() + CHECK_EVERY_MAX.min(CHECK_INTERVALS * shared.options.interval);
-        self.retention.apply(shared, &mut archive)
+        Ok(archive)
     }
 
-    fn due_base(&self, shared: &Shared) -> Option<Point> {
+    fn needs_base(&self, shared: &Shared) -> bool {
+        let state = shared.state();
+        let is_old = self.newest.as_ref().is_none_or(|newest| {
+            newest.due_at <= shared.now() || newest.due_bytes < state.changed_bytes
+        });
+        is_old || !state.archiver.is_whole()
+    }
+
+    /// The place of the next base, if one may begin now.
+    fn next_start(&self, shared: &Shared) -> Option<Point> {
         let state = shared.state();
         // A base of another history would spoil the head's chain.
         if state.continuity != Continuity::Proven {
             return None;
         }
         let start = state.archiver.base_start();
-        let is_old = self.newest.as_ref().is_none_or(|newest| {
-            newest.due_at <= shared.now() || newest.due_bytes < state.changed_bytes
-        });
         let may_begin = self.retry_at <= shared.now() && self.begun < start;
-        if may_begin && (is_old || !state.archiver.is_whole()) { start } else { None }
+        if may_begin { start } else { None }
     }
 
     fn take(&mut self, shared: &Shared, start: Point) -> anyhow::Result<()> {

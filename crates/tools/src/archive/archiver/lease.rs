@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 
 use super::admission::Admission;
-use super::{Shared, Task};
+use super::{Duty, Shared, Task};
 use crate::archive::link::{Final, is_final};
 use crate::archive::record::{self, Record, Writer};
 use crate::archive::store::Versioned;
@@ -40,7 +40,7 @@ impl Task for Lease {
             });
         }
         let due_at = shared.now() + renew_every(shared.options.interval);
-        renew(shared).context("can't renew the lease")?;
+        shared.note_duty(Duty::Lease, renew(shared).context("can't renew the lease"))?;
         Ok(due_at.saturating_sub(shared.now()))
     }
 }

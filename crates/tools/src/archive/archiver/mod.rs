@@ -9,9 +9,12 @@
 //! | becomes the archive's only writer, and stays it | `admission`, `lease` |
 //! | checks the store, takes bases, and deletes old files | `bases`, `retention` |
 //! | learns the addresses of new nodes | this one |
+//!
+//! The recorder also tells the cluster of the other tasks' lasting failures (`duties`).
 
 mod admission;
 mod bases;
+mod duties;
 mod lease;
 mod process;
 mod recorder;
@@ -24,9 +27,11 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
 use flotilla_archive::{Archiver, Gone, Point, Segment};
+use flotilla_cli::login::Refused;
 
+use self::duties::{Duties, Duty};
 pub(crate) use self::process::follow;
 use self::spool::Spool;
 use super::host::Failures;
@@ -82,6 +87,7 @@ struct State {
     /// Whether the store has refused a write since the last retention, perhaps for want of space.
     is_store_refusing: bool,
     members: Members,
+    duties: Duties,
 }
 
 /// The cluster's answer to the request to continue at the head.
@@ -106,7 +112,10 @@ pub(super) struct Worker {
     failures: Failures,
 }
 
-struct Discovery;
+#[derive(Default)]
+struct Discovery {
+    failures: Failures,
+}
 
 impl Shared {
     /// Takes over the spool in a directory. Does not touch the store yet.
@@ -131,6 +140,7 @@ impl Shared {
             verified: BTreeMap::new(),
             is_store_refusing: false,
             members: at_start.clone(),
+            duties: Duties::default(),
         });
         Ok(Self { options, store, cluster, at_start, spool, state })
     }
@@ -160,6 +170,12 @@ impl Shared {
     /// Passes on the outcome of a write, and lets retention know of a failure.
     fn note_write<T>(&self, outcome: anyhow::Result<T>) -> anyhow::Result<T> {
         self.state().is_store_refusing |= outcome.is_err();
+        outcome
+    }
+
+    /// Passes on the outcome of a duty, and records it for the cluster's health.
+    fn note_duty<T>(&self, duty: Duty, outcome: anyhow::Result<T>) -> anyhow::Result<T> {
+        self.state().duties.note(&*self.store.host, duty, outcome.as_ref().err());
         outcome
     }
 
@@ -200,7 +216,7 @@ impl Worker {
         vec![
             Self::of(recorder::Recorder::default()),
             Self::of(bases::Bases::default()),
-            Self::of(Discovery),
+            Self::of(Discovery::default()),
         ]
     }
 
@@ -223,9 +239,21 @@ impl Worker {
 
 impl Task for Discovery {
     fn step(&mut self, shared: &Shared) -> anyhow::Result<Duration> {
-        // The recorder reports a cluster that is away.
-        if let Ok(members) = shared.cluster.look() {
-            shared.state().members = members;
+        let login = match shared.cluster.look() {
+            Ok(members) => {
+                shared.state().members = members;
+                Ok(())
+            }
+            // The open stream outlasts a changed password, so the archiver goes on. The error's
+            // type would end it.
+            Err(error) if error.is::<Refused>() => Err(anyhow!("no base can be taken: {error:#}")),
+            // The recorder reports a cluster that is away.
+            Err(_) => return Ok(DISCOVER_EVERY),
+        };
+        if let Err(error) = shared.note_duty(Duty::Login, login) {
+            self.failures.warn(&*shared.store.host, &error);
+        } else {
+            self.failures.end(&*shared.store.host, "the cluster accepts the login again");
         }
         Ok(DISCOVER_EVERY)
     }

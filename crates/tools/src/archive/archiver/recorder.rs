@@ -98,7 +98,8 @@ impl Recorder {
 
     fn read(&mut self, shared: &Shared, mut stream: Stream) -> anyhow::Result<Duration> {
         let has_room = stream.has_room(shared);
-        stream.link.wire.acknowledge(stream.ack(shared))?;
+        let failure = shared.state().duties.lasting_failure(shared.now());
+        stream.link.wire.acknowledge(stream.ack(shared), failure.as_deref())?;
         if has_room {
             stream.link.receive()?;
         }

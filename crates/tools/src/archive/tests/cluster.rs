@@ -150,9 +150,10 @@ impl Cluster for Model {
 }
 
 impl Wire for Stream {
-    fn acknowledge(&mut self, ack: Ack) -> anyhow::Result<()> {
+    fn acknowledge(&mut self, ack: Ack, failure: Option<&str>) -> anyhow::Result<()> {
         let mut history = self.model.history();
         let Some(reader) = history.reader_of(self.chain) else { bail!("the reader is lost") };
+        reader.failure = failure.map(str::to_owned);
         reader.received = reader.received.max(ack.spooled.unwrap_or(0));
         if let Some(archive) = ack.archive {
             reader.stored_ms = archive.restorable_ms;

@@ -5,6 +5,7 @@
 mod bucket;
 mod cases;
 mod cluster;
+mod duties;
 mod leases;
 mod machine;
 mod seeds;
