@@ -203,7 +203,9 @@ fn share(text: &str) -> Result<f64, String> {
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
+    let with_units = || flotilla_cli::duration::with_units(text).map(|time| time.as_secs_f64());
+    let seconds = text.parse().ok().or_else(with_units);
     // A day is longer than any benchmark, and overflows no duration.
-    let seconds = text.parse().ok().filter(|seconds| (0.0..=86_400.0).contains(seconds));
+    let seconds = seconds.filter(|seconds| (0.0..=86_400.0).contains(seconds));
     seconds.ok_or_else(|| "must be between 0 and 86400 seconds (one day)".to_owned())
 }

@@ -228,7 +228,7 @@ pub struct Restore {
     pub(crate) from: PathBuf,
     /// Restore this moment of an archive, such as 2026-03-01T14:05:00Z, '2026-03-01 14:05:00 UTC',
     /// Unix seconds or '10m ago' [default: its end]
-    #[arg(long, group = "moment")]
+    #[arg(long, group = "moment", allow_hyphen_values = true)]
     pub(crate) time: Option<archive::Time>,
     /// Restore the moment before the change with this id; `flotilla changes` prints ids
     #[arg(long, value_name = "ID", group = "moment")]

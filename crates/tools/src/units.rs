@@ -1,4 +1,6 @@
-//! Parses human-readable sizes and durations: `1.5G`, `512Mi`, `2 GiB`, `90s`, `5 min`.
+//! Parses human-readable sizes and durations: `1.5G`, `512Mi`, `2 GiB`, `90s`, `1h30m`.
+
+use flotilla_cli::duration;
 
 /// The size units. The units of Redis keep their meaning: `k` is 1,000 and `kb` is 1,024.
 const BYTES: [(&[&str], u64); 9] = [
@@ -12,18 +14,10 @@ const BYTES: [(&[&str], u64); 9] = [
     (&["gb", "gi", "gib"], 1 << 30),
     (&["tb", "ti", "tib"], 1 << 40),
 ];
-const SECONDS: [(&[&str], u64); 5] = [
-    (&["", "s", "sec", "second", "seconds"], 1),
-    (&["m", "min", "minute", "minutes"], 60),
-    (&["h", "hour", "hours"], 3_600),
-    (&["d", "day", "days"], 86_400),
-    (&["w", "week", "weeks"], 604_800),
-];
 
 /// Parses a size into bytes, rounded down.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let (bytes, _) = quantity(text, &BYTES).ok_or("give a size such as 500mb, 1.5gb or 2Gi")?;
-    Ok(bytes)
+    Ok(size(text).ok_or("give a size such as 500mb, 1.5gb or 2Gi")?)
 }
 
 /// Parses a memory limit, and rejects one that is too small for a node.
@@ -35,26 +29,26 @@ pub fn memory(text: &str) -> Result<u64, String> {
 
 /// Parses a time into whole seconds. A number without a unit means seconds.
 pub fn seconds(text: &str) -> Result<u32, String> {
-    let whole = quantity(text, &SECONDS).filter(|(_, is_whole)| *is_whole);
-    let seconds = whole.and_then(|(seconds, _)| seconds.try_into().ok());
-    Ok(seconds.ok_or("give a duration in whole seconds, such as 30s, 5m or 1.5h")?)
+    let whole = duration::or_seconds(text).filter(|time| time.subsec_nanos() == 0);
+    let seconds = whole.and_then(|time| time.as_secs().try_into().ok());
+    Ok(seconds.ok_or("give a duration in whole seconds, such as 30s, 5m or 1h30m")?)
 }
 
 /// Parses a short time into milliseconds. The unit is required, since either is plausible.
 pub fn millis(text: &str) -> Option<u64> {
-    quantity(text, &[(&["ms"], 1), (&SECONDS[0].0[1..], 1_000)]).map(|(millis, _)| millis)
+    duration::with_units(text)?.as_millis().try_into().ok()
 }
 
-/// Multiplies a decimal number by its unit. Returns the integer part, and whether it is exact.
-fn quantity(text: &str, units: &[(&[&str], u64)]) -> Option<(u64, bool)> {
+/// Multiplies a decimal number by its unit, and rounds down.
+fn size(text: &str) -> Option<u64> {
     let text = text.trim().to_lowercase();
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let (_, factor) = units.iter().find(|(names, _)| names.contains(&unit))?;
+    let (_, factor) = BYTES.iter().find(|(names, _)| names.contains(&unit))?;
     let (whole, fraction) = number.trim().split_once('.').unwrap_or((number.trim(), ""));
     let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
     let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
     let product = digits.checked_mul((*factor).into())?;
-    Some(((product / divisor).try_into().ok()?, product % divisor == 0))
+    (product / divisor).try_into().ok()
 }
 
 #[cfg(test)]
@@ -73,11 +67,17 @@ mod tests {
     #[test]
     fn times_are_whole_seconds() {
         assert_eq!(
-            ["5", "5m", "5 Min", "1.5h", "1d"].map(seconds),
-            [5, 300, 300, 5_400, 86_400].map(Ok)
+            ["5", "5m", "5 Min", "1.5h", "1d", "1h30m", "10 mins", "2000ms"].map(seconds),
+            [5, 300, 300, 5_400, 86_400, 5_400, 600, 2].map(Ok)
         );
-        for wrong in ["", "0.5", "500ms", "1h30m", "5:00", "99999999d"] {
+        for wrong in ["", "0.5", "500ms", "1h30", "5:00", "99999999d"] {
             assert!(seconds(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn short_times_need_a_unit() {
+        let times = ["400ms", "1.5s", "2 secs", "1m", "400"].map(millis);
+        assert_eq!(times, [Some(400), Some(1_500), Some(2_000), Some(60_000), None]);
     }
 }

@@ -48,7 +48,7 @@ pub struct Changes {
     after: Option<ChangeId>,
     /// With --from: begin at this time, such as 2026-03-01T14:05:00Z or '10m ago'
     #[arg(long, value_name = "TIME", value_parser = super::time)]
-    #[arg(requires = "from", conflicts_with = "after")]
+    #[arg(requires = "from", conflicts_with = "after", allow_hyphen_values = true)]
     since: Option<u64>,
     /// Print only commands on keys that match this pattern, and those without keys. May be repeated
     #[arg(long = "match", value_name = "PATTERN")]

@@ -78,7 +78,9 @@ mod tests {
 
     #[test]
     fn a_clear_time_deletes_and_warns_only_below_an_hour() {
-        for (text, seconds) in [("7s", 7), ("5min", 300), ("3600", 3_600), ("1w", 604_800)] {
+        for (text, seconds) in
+            [("7s", 7), ("1m30s", 90), ("5min", 300), ("3600", 3_600), ("1w", 604_800)]
+        {
             assert_eq!(keep(text).ms(false), Some(seconds * 1_000), "{text}");
             assert_eq!(keep(text).warning(false).is_some(), seconds < 3_600, "{text}");
         }

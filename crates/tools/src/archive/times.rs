@@ -1,6 +1,9 @@
 //! Parses times as people and other tools write them.
 
+use std::time::Duration;
+
 use chrono::DateTime;
+use flotilla_cli::duration;
 use flotilla_server::wall_ms;
 
 /// The forms of ISO 8601, SQL, `journalctl`, `date`, `git log` and web servers' logs.
@@ -32,8 +35,8 @@ impl std::str::FromStr for Time {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        if let Some(duration) = text.strip_suffix("ago") {
-            let ms = wall_ms().saturating_sub(1_000 * u64::from(crate::units::seconds(duration)?));
+        if let Some(age) = age(&text.to_lowercase())? {
+            let ms = wall_ms().saturating_sub(age.as_millis() as u64);
             return Ok(Self { ms, is_relative: true });
         }
         let ms = unix_ms(text).or_else(|| calendar_ms(text)).ok_or(ADVICE)?;
@@ -44,6 +47,21 @@ impl std::str::FromStr for Time {
 /// Parses a time into milliseconds since 1970.
 pub(crate) fn time(text: &str) -> Result<u64, String> {
     text.parse().map(|time: Time| time.ms)
+}
+
+/// The duration that a time counts back from now: `10m ago`, `-10m` of `journalctl`, `now-10m` of
+/// Grafana. `None` for a time of another form.
+fn age(text: &str) -> Result<Option<Duration>, &'static str> {
+    if text == "now" {
+        return Ok(Some(Duration::ZERO));
+    }
+    let offset = text.strip_prefix("now").unwrap_or(text).trim_start();
+    let age = match (text.strip_suffix("ago"), offset.strip_prefix('-')) {
+        (Some(age), _) => duration::or_seconds(age),
+        (None, Some(age)) => duration::with_units(age),
+        (None, None) => return Ok(None),
+    };
+    age.map(Some).ok_or("count back in weeks or shorter units, as in '10m ago' or '1h30m ago'")
 }
 
 /// The number of digits tells seconds from smaller units, and from a date such as 20260301.
@@ -76,7 +94,29 @@ mod tests {
         for wrong in ["2023-11-14 22:13:20", "2023-11-14 22:13:20 CST", "20231114", "600", ""] {
             assert!(time(wrong).is_err_and(|text| text.contains("zone")), "{wrong}");
         }
-        assert!(time("2m ago").is_ok_and(|ms| ms.abs_diff(wall_ms() - 120_000) < 60_000));
+    }
+
+    #[test]
+    fn time_may_count_back_from_now() {
+        for (text, back_ms) in [
+            ("2m ago", 120_000),
+            ("1h30m ago", 5_400_000),
+            ("10 mins ago", 600_000),
+            ("An Hour Ago", 3_600_000),
+            ("2 hrs and 5 secs ago", 7_205_000),
+            ("1.5s ago", 1_500),
+            ("-10m", 600_000),
+            ("now-1h", 3_600_000),
+            ("now", 0),
+        ] {
+            let before_ms = wall_ms();
+            let parsed: Time = text.parse().expect(text);
+            let is_right = (before_ms..=wall_ms()).contains(&(parsed.ms + back_ms));
+            assert!(is_right && parsed.is_relative, "{text}");
+        }
+        for wrong in ["ago", "1h30 ago", "2 months ago", "-600", "now+1h", "yesterday"] {
+            assert!(time(wrong).is_err(), "{wrong}");
+        }
     }
 
     #[test]
