@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use flotilla_server::{Authority, TlsConfig};
+use flotilla_server::{Authority, TlsCiphers, TlsConfig};
 
 /// The TLS flags of a node
 #[derive(Clone, Debug, Default, Args)]
@@ -31,6 +31,15 @@ pub(crate) struct TlsFlags {
     #[arg(long, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     tls_port: Option<u16>,
+    /// Allowed versions of TLS, on all ports and links [default: "TLSv1.2 TLSv1.3"]
+    #[arg(long, value_name = "LIST")]
+    tls_protocols: Option<String>,
+    /// Allowed ciphers of TLS 1.2, as a cipher list of OpenSSL, such as ECDHE+AESGCM
+    #[arg(long, value_name = "LIST")]
+    tls_ciphers: Option<String>,
+    /// Allowed cipher suites of TLS 1.3, separated by colons
+    #[arg(long, value_name = "LIST")]
+    tls_ciphersuites: Option<String>,
 }
 
 impl TlsFlags {
@@ -41,6 +50,9 @@ impl TlsFlags {
 
     /// The TLS configuration of the node that is `lane` ports after its process's first node.
     pub(crate) fn config(&self, lane: u16) -> anyhow::Result<Option<TlsConfig>> {
+        let [protocols, ciphers, suites] =
+            [&self.tls_protocols, &self.tls_ciphers, &self.tls_ciphersuites]
+                .map(|list| list.as_deref().unwrap_or_default());
         let (Some(certificate), Some(key)) = (&self.tls_cert, &self.tls_key) else {
             // The parser can't check this, since each flag may come from a file or the environment.
             let is_wanted = self.tls_cert.is_some()
@@ -50,6 +62,13 @@ impl TlsFlags {
                 || self.tls_port.is_some()
                 || self.tls_only;
             ensure!(!is_wanted, "TLS needs both a certificate and its key: --tls-cert, --tls-key");
+            // Redis starts with these directives while its TLS port is closed.
+            if [protocols, ciphers, suites] != [""; 3] && lane == 0 {
+                flotilla_server::warn(format_args!(
+                    "TLS is off, so its versions and ciphers have no effect: give a certificate \
+                     and its key to turn it on"
+                ));
+            }
             return Ok(None);
         };
         if self.tls_clients_ca.is_some() && !self.tls_only && lane == 0 {
@@ -68,6 +87,7 @@ impl TlsFlags {
             clients_ca: self.tls_clients_ca.clone(),
             port: port.transpose()?,
             only: self.tls_only,
+            ciphers: TlsCiphers::parse(protocols, ciphers, suites).map_err(anyhow::Error::msg)?,
         }))
     }
 }
@@ -100,6 +120,7 @@ impl Trial {
             clients_ca: None,
             port: None,
             only: false,
+            ciphers: TlsCiphers::default(),
         }
     }
 

@@ -100,4 +100,6 @@ pub use ports::{
 pub use process::run;
 pub use process_setup::{create_private_files, ignore_stray_signals, make_private};
 pub use timestamp::utc;
-pub use tls::{Authority, TlsClient, TlsConfig, TlsStream, Trust, install_tls_provider};
+pub use tls::{
+    Authority, TlsCiphers, TlsClient, TlsConfig, TlsStream, Trust, install_tls_provider,
+};

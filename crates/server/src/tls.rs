@@ -12,6 +12,7 @@
 
 mod advice;
 mod certificates;
+mod ciphers;
 mod client;
 mod session;
 #[cfg(test)]
@@ -31,6 +32,7 @@ use crate::worker::spawn;
 
 pub(crate) use certificates::Certificates;
 pub use certificates::install_tls_provider;
+pub use ciphers::TlsCiphers;
 pub(crate) use client::server_name;
 pub use client::{TlsClient, TlsStream};
 pub(crate) use session::{Session, Stage};
@@ -56,6 +58,8 @@ pub struct TlsConfig {
     pub port: Option<u16>,
     /// Whether all ports accept only TLS.
     pub only: bool,
+    /// The allowed versions and cipher suites, on all ports and links.
+    pub ciphers: TlsCiphers,
 }
 
 impl TlsConfig {

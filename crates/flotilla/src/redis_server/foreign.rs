@@ -1,6 +1,7 @@
 //! The directives of Redis and Valkey that the table of settings lacks or fixes.
 //!
-//! Sources: `CONFIG GET *` and the configuration files of Redis 7.0 and 8.8, and of Valkey 9.1.
+//! Sources: the directives of Redis 6.0 to 8.8 and of Valkey 7.2 to 9.1, also those that are hidden
+//! or deprecated.
 
 /// Families of directives that tune mechanisms which a node lacks, or those of Redis's modules.
 const PREFIXES: &str = "active-defrag- aof- array- bf- cf- cluster- commandlog- crash- hash-max- \
@@ -10,20 +11,23 @@ const PREFIXES: &str = "active-defrag- aof- array- bf- cf- cluster- commandlog- 
 
 /// Single directives of that kind.
 const NAMES: &str = "always-show-logo aof_rewrite_cpulist bgsave-cpulist bgsave_cpulist \
-    bind-source-addr bio-cpulist bio_cpulist disable-thp dual-channel-replication-enabled \
-    enable-debug-assert enable-debug-command enable-module-command enable-protected-configs \
-    events-per-io-thread extended-redis-compatibility hash-seed hide-user-data-from-log \
-    ignore-warnings import-mode jemalloc-bg-thread key-memory-histograms latency-tracking \
-    latency-tracking-info-percentiles lazyexpire-nested-arbitrary-keys loadmodule locale-collate \
-    log-timestamp-format lookahead masterauth masteruser min-replicas-max-lag \
-    min-slaves-max-lag mptcp no-appendfsync-on-rewrite \
-    prefetch-batch-max-size primaryauth primaryuser proc-title-template \
-    propagation-error-behavior rdbchecksum rdma-bind rdma-completion-vector rdma-port rdma-rx-size \
-    rename-command server-cpulist server_cpulist set-proc-title socket-mark-id tcp-backlog \
-    tcp-keepalive tls-auth-clients-user tls-auto-reload-interval tls-ca-cert-dir tls-ciphers \
-    tls-ciphersuites tls-client-cert-file tls-client-key-file tls-client-key-file-pass tls-cluster \
-    tls-dh-params-file tls-key-file-pass tls-prefer-server-ciphers tls-protocols tls-replication \
-    unixsocketgroup";
+    bind-source-addr bio-cpulist bio_cpulist debug-context disable-thp \
+    dual-channel-replication-enabled enable-debug-assert enable-debug-command \
+    enable-module-command enable-protected-configs events-per-io-thread \
+    extended-redis-compatibility gopher-enabled hash-seed hide-user-data-from-log ignore-warnings \
+    import-mode jemalloc-bg-thread key-load-delay key-memory-histograms latency-tracking \
+    latency-tracking-info-percentiles lazyexpire-nested-arbitrary-keys \
+    loading-process-events-interval-bytes loadmodule locale-collate log-timestamp-format \
+    lookahead lua-enable-deprecated-api lua-enable-insecure-api lua-replicate-commands masterauth \
+    masteruser min-io-threads-avoid-copy-reply min-replicas-max-lag min-slaves-max-lag \
+    min-string-size-avoid-copy-reply min-string-size-avoid-copy-reply-threaded mptcp \
+    no-appendfsync-on-rewrite prefetch-batch-max-size primaryauth primaryuser proc-title-template \
+    propagation-error-behavior rdbchecksum rdma-bind rdma-completion-vector rdma-port \
+    rdma-rx-size rename-command server-cpulist server_cpulist set-proc-title socket-mark-id \
+    tcp-backlog tcp-keepalive tls-auth-clients-user tls-auto-reload-interval tls-ca-cert-dir \
+    tls-client-cert-file tls-client-key-file tls-client-key-file-pass tls-cluster \
+    tls-dh-params-file tls-key-file-pass tls-prefer-server-ciphers tls-replication \
+    unixsocketgroup use-exit-on-panic watchdog-period";
 
 /// The variables with which other images restrict access, without `REDIS_` or `VALKEY_` in front,
 /// and the way to do the same here.
@@ -65,12 +69,7 @@ pub(super) fn refusal(name: &str, value: &str) -> Option<&'static str> {
         ("cluster-enabled", "yes") => {
             "nodes form a cluster by --seeds, and serve cluster clients on --cluster-port"
         }
-        ("tls-protocols", _) if !(value.contains("tlsv1.2") && value.contains("tlsv1.3")) => {
-            "a node always accepts TLS 1.2 and 1.3: list both, or remove the line"
-        }
-        ("tls-ciphers" | "tls-ciphersuites", _) => "the ciphers can't be chosen: remove the line",
         ("tls-ca-cert-dir", _) => "put the certificates into the one file of tls-ca-cert-file",
-        ("tls-key-file-pass", _) => "encrypted keys are not supported: decrypt the key file",
         ("tls-auth-clients-user", _) => "certificates don't select users: use passwords",
         ("unixsocketgroup", _) => {
             "the socket has the group of the process: run the node in that group, and remove the \

@@ -24,6 +24,10 @@ const BIND_ADDRESSES_MAX: usize = 16;
 /// With segments of this size, a short log and its spare files take 11 MiB at most.
 const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 
+/// The settings whose value a flag of `serve` takes as it is.
+const WITH_OWN_FLAG: [&str; 5] =
+    ["availability-zone", "loglevel", "tls-ciphers", "tls-ciphersuites", "tls-protocols"];
+
 /// The variables of `serve` that have another default here. Redis opens one port.
 const DEFAULTS: [(&str, &str); 5] = [
     ("FLOTILLA_CLUSTER_PORT", "0"),
@@ -76,7 +80,7 @@ impl Plan {
             plan.of_flags.extend(directive.line.is_none().then(|| directive.clone()));
             plan.last.insert(directive.name.clone(), directive);
         }
-        for directive in plan.last.values() {
+        for directive in plan.last.values().filter(|it| !plan.is_moot(&it.name)) {
             let value = directive.value().unwrap_or_default().to_ascii_lowercase();
             if let Some(reason) = foreign::refusal(&directive.name, &value) {
                 bail!("{}: {reason}", directive.place());
@@ -139,6 +143,17 @@ impl Plan {
     fn is_of_module(&self, name: &str) -> bool {
         let Some((module, _)) = name.split_once('.') else { return false };
         !module.is_empty() && self.modules.contains(&format!("{module}.so"))
+    }
+
+    /// Whether a directive concerns a port, a socket or a check that the configuration turns off.
+    fn is_moot(&self, name: &str) -> bool {
+        let lacks_tls = self.text("tls-port").is_none_or(|port| port == "0");
+        let auth_clients = self.text("tls-auth-clients").and_then(|text| switch(&text));
+        match name {
+            "tls-ca-cert-dir" | "tls-auth-clients-user" => lacks_tls || auth_clients == Some(false),
+            "unixsocketgroup" => self.text("unixsocket").is_none(),
+            _ => false,
+        }
     }
 
     fn add_rename(&mut self, directive: &Directive) -> anyhow::Result<()> {
@@ -242,7 +257,7 @@ impl Plan {
             };
             set(name, name, value.into());
         }
-        for name in ["loglevel", "availability-zone"] {
+        for name in WITH_OWN_FLAG {
             let key = Setting::find(name).expect("the table has this row").key();
             self.text(name).into_iter().for_each(|value| set(key, name, value.into()));
         }

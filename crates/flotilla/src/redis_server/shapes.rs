@@ -18,12 +18,13 @@ const TEXTS: &str = "aclfile aof-rewrite-cpulist aof_rewrite_cpulist appenddirna
     availability-zone bgsave-cpulist bgsave_cpulist bind-source-addr bio-cpulist bio_cpulist \
     cluster-announce-client-ipv4 cluster-announce-client-ipv6 cluster-announce-hostname \
     cluster-announce-human-nodename cluster-announce-ip cluster-config-file \
-    cluster-slot-stats-enabled dbfilename dir hash-seed ignore-warnings locale-collate logfile \
-    masterauth masteruser pidfile primaryauth primaryuser proc-title-template replica-announce-ip \
-    requirepass server-cpulist server_cpulist slave-announce-ip syslog-ident tls-auth-clients-user \
-    tls-ca-cert-dir tls-ca-cert-file tls-cert-file tls-ciphers tls-ciphersuites \
-    tls-client-cert-file tls-client-key-file tls-client-key-file-pass tls-dh-params-file \
-    tls-key-file tls-key-file-pass tls-protocols unixsocket unixsocketgroup";
+    cluster-slot-stats-enabled dbfilename debug-context dir hash-seed ignore-warnings \
+    locale-collate logfile masterauth masteruser pidfile primaryauth primaryuser \
+    proc-title-template replica-announce-ip requirepass server-cpulist server_cpulist \
+    slave-announce-ip syslog-ident tls-auth-clients-user tls-ca-cert-dir tls-ca-cert-file \
+    tls-cert-file tls-ciphers tls-ciphersuites tls-client-cert-file tls-client-key-file \
+    tls-client-key-file-pass tls-dh-params-file tls-key-file tls-key-file-pass tls-protocols \
+    unixsocket unixsocketgroup";
 
 /// The directives whose words are keywords.
 const CHOICES: [(&str, &str); 16] = [

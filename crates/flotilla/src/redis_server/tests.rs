@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use flotilla_server::{FirstUsers, PortSetting};
+use flotilla_server::{FirstUsers, PortSetting, TlsCiphers};
 use tempfile::TempDir;
 
 use super::*;
@@ -124,7 +124,7 @@ fn a_restriction_that_cannot_be_honoured_is_refused() {
         ("require.pass x", "no such directive"),
         ("bind127.0.0.1 ::1", "no such directive"),
         ("min-replicas-to-write one", "min-replicas-to-write"),
-        ("tls-protocols TLSv1.3", "always accepts TLS 1.2"),
+        ("unixsocket socket\nunixsocketgroup wheel", "the group of the process"),
         ("tls-port 1\ntls-cert-file c\ntls-key-file k", "needs tls-ca-cert-file"),
         ("requirpass hush", "no such directive, but there is 'requirepass'"),
         ("requirepass hush hush", "several values"),
@@ -142,6 +142,59 @@ fn a_restriction_that_cannot_be_honoured_is_refused() {
     ] {
         let told = place.read(file.as_bytes(), &[], "").expect_err(file);
         assert!(told.contains(expected) && !told.contains("hush"), "{file}: {told}");
+    }
+}
+
+const TLS: &str = "tls-port 7001\ntls-cert-file c\ntls-key-file k\ntls-ca-cert-file a\n";
+
+#[test]
+fn deprecated_and_hidden_directives_start_and_are_named() {
+    for line in [
+        "lua-replicate-commands yes",
+        "list-max-ziplist-entries 512",
+        "gopher-enabled no",
+        "lua-enable-deprecated-api no",
+        "lua-enable-insecure-api no",
+        "debug-context staging",
+        "key-load-delay 0",
+        "loading-process-events-interval-bytes 2mb",
+        "min-string-size-avoid-copy-reply 16384",
+        "use-exit-on-panic no",
+        "watchdog-period 0",
+        // These restrict a socket or a port that is closed.
+        "unixsocketgroup wheel",
+        "tls-ca-cert-dir /etc/ssl/certs",
+        "tls-auth-clients-user CN",
+        "tls-key-file-pass hush",
+    ] {
+        let (_, ignored) = Place::new().read(line.as_bytes(), &[], "").expect(line);
+        assert_eq!(line.split(' ').next(), Some(&*ignored));
+    }
+}
+
+#[test]
+fn versions_and_ciphers_of_tls_reach_the_node_however_tls_is_turned_on() {
+    let lines = "tls-protocols \"TLSv1.3\"\ntls-ciphersuites TLS_AES_256_GCM_SHA384\n";
+    let expected = TlsCiphers::parse("TLSv1.3", "", "TLS_AES_256_GCM_SHA384").ok();
+    for (tls, expected) in [(TLS, &expected), ("tls-cert c\ntls-key k\n", &expected), ("", &None)] {
+        let file = format!("{tls}{lines}");
+        let (config, _) = Place::new().read(file.as_bytes(), &[], "").expect(&file);
+        assert_eq!(&config.tls.map(|tls| tls.ciphers), expected, "{file}");
+    }
+}
+
+#[test]
+fn restriction_of_tls_that_cannot_be_honoured_is_refused() {
+    for (line, expected) in [
+        ("tls-protocols \"TLSv1 TLSv1.1\"", "allow TLSv1.2 or TLSv1.3"),
+        ("tls-protocols TLSv1.4", "'TLSv1.4' is no version"),
+        ("tls-ciphers DHE-RSA-AES256-GCM-SHA384", "no cipher of TLS 1.2"),
+        ("tls-ciphersuites TLS_AES_128_CCM_SHA256", "no cipher suite of TLS 1.3"),
+        ("tls-ca-cert-dir /etc/ssl/certs", "into the one file"),
+        ("tls-auth-clients-user CN", "don't select users"),
+    ] {
+        let told = Place::new().read(format!("{TLS}{line}").as_bytes(), &[], "").expect_err(line);
+        assert!(told.contains(expected), "{line}: {told}");
     }
 }
 

@@ -34,6 +34,10 @@ fn advice(error: &Error) -> Option<String> {
             | Alert::CertificateUnknown
             | Alert::UnsupportedCertificate,
         ) => "the other side refuses this side's certificate, and its log says why",
+        Error::PeerIncompatible(_) | Error::AlertReceived(Alert::ProtocolVersion) => {
+            "the two sides share no version or cipher of TLS: compare --tls-protocols, \
+             --tls-ciphers and --tls-ciphersuites with the other side"
+        }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "the other side does not use TLS: start it with --tls-cert and --tls-key, or leave \
              out --tls-ca here"

@@ -14,11 +14,11 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, Error, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use yasna::{BERReader, parse_der};
 
-use super::TlsConfig;
 use super::advice::{VERSION_1, explain};
+use super::{TlsCiphers, TlsConfig};
 use crate::clock::wall_ms;
 use crate::console::{Level, log_line};
 
@@ -58,11 +58,14 @@ impl Certificates {
         let clients_ca = config.clients_ca.as_ref().map(roots).transpose()?;
         let nodes_ca = config.nodes_ca.as_ref().map(roots).transpose()?;
         let plain_line = config.nodes_ca.as_deref().map(plain_line).transpose()?.flatten();
+        let accept = |needs_certificate| {
+            own.accept(client_verifier(clients_ca.as_ref(), needs_certificate)?, &config.ciphers)
+        };
         let read = || -> Result<Self, Error> {
             Ok(Self {
-                clients: Arc::new(own.accept(client_verifier(clients_ca.as_ref(), true)?)?),
-                http: Arc::new(own.accept(client_verifier(clients_ca.as_ref(), false)?)?),
-                links: nodes_ca.map(|nodes_ca| own.link(nodes_ca)).transpose()?,
+                clients: Arc::new(accept(true)?),
+                http: Arc::new(accept(false)?),
+                links: nodes_ca.map(|nodes_ca| own.link(nodes_ca, &config.ciphers)).transpose()?,
                 plain_line,
                 expires_at: own.expires_at(),
             })
@@ -123,19 +126,24 @@ impl Identity {
     }
 
     /// Builds the configuration for incoming connections.
-    fn accept(&self, client_verifier: Arc<dyn ClientCertVerifier>) -> Result<ServerConfig, Error> {
-        ServerConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()?
+    fn accept(
+        &self,
+        client_verifier: Arc<dyn ClientCertVerifier>,
+        ciphers: &TlsCiphers,
+    ) -> Result<ServerConfig, Error> {
+        let (provider, versions) = restricted_provider(ciphers);
+        ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&versions)?
             .with_client_cert_verifier(client_verifier)
             .with_single_cert(self.chain.clone(), self.key.clone_key())
     }
 
     /// Builds the configurations for links between nodes.
-    fn link(&self, nodes_ca: Arc<RootCertStore>) -> Result<Links, Error> {
-        let mut accepted = self.accept(client_verifier(Some(&nodes_ca), true)?)?;
+    fn link(&self, nodes_ca: Arc<RootCertStore>, ciphers: &TlsCiphers) -> Result<Links, Error> {
+        let mut accepted = self.accept(client_verifier(Some(&nodes_ca), true)?, ciphers)?;
         let verifier = WebPkiServerVerifier::builder_with_provider(nodes_ca, provider()).build();
         let verifier = verifier.map_err(|error| Error::General(error.to_string()))?;
-        let mut dialed = client_config(verifier, Some(self))?;
+        let mut dialed = client_config(verifier, Some(self), ciphers)?;
         accepted.alpn_protocols = vec![LINK.to_vec()];
         dialed.alpn_protocols = vec![LINK.to_vec()];
         Ok(Links { accepted: Arc::new(accepted), dialed: Arc::new(dialed) })
@@ -157,9 +165,11 @@ fn client_verifier(
 pub(super) fn client_config(
     verifier: Arc<dyn ServerCertVerifier>,
     own: Option<&Identity>,
+    ciphers: &TlsCiphers,
 ) -> Result<ClientConfig, Error> {
-    let builder = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()?
+    let (restricted, versions) = restricted_provider(ciphers);
+    let builder = ClientConfig::builder_with_provider(restricted)
+        .with_protocol_versions(&versions)?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     match own {
@@ -183,6 +193,17 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     let kx_groups: Vec<&dyn SupportedKxGroup> =
         vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
     Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
+}
+
+/// Returns a provider with only the allowed suites, and the versions that have any of them.
+fn restricted_provider(
+    ciphers: &TlsCiphers,
+) -> (Arc<CryptoProvider>, Vec<&'static SupportedProtocolVersion>) {
+    let mut provider = Arc::unwrap_or_clone(provider());
+    provider.cipher_suites.retain(|suite| ciphers.allows(suite.suite()));
+    let mut versions = rustls::ALL_VERSIONS.to_vec();
+    versions.retain(|version| provider.cipher_suites.iter().any(|it| it.version() == *version));
+    (Arc::new(provider), versions)
 }
 
 /// Makes libraries that speak TLS, such as the client of an object store, use the same provider.

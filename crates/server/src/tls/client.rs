@@ -40,7 +40,8 @@ impl TlsClient {
             let verifier = Arc::new(Verifier::read(authorities, trust)?);
             let read = if trust.is_private { Identity::read_any } else { Identity::read };
             let own = own.map(|(chain, key)| read(chain, key)).transpose()?;
-            client_config(verifier, own.as_ref()).map_err(|error| explain(&error))
+            client_config(verifier, own.as_ref(), &super::TlsCiphers::default())
+                .map_err(|error| explain(&error))
         };
         Ok(Self(Arc::new(read().map_err(ServerError::Tls)?)))
     }

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
+
 use super::*;
 
 /// A directory with an authority `ca` and a certificate `node` that the authority has issued.
@@ -41,6 +43,48 @@ impl Files {
             clients_ca: None,
             port: None,
             only: false,
+            ciphers: TlsCiphers::default(),
+        }
+    }
+}
+
+/// The version and the suite on which the first messages of a handshake agree.
+fn negotiate(client: &Arc<ClientConfig>, server: &Arc<ServerConfig>) -> Option<String> {
+    let name = "localhost".try_into().expect("a valid name");
+    let mut client = ClientConnection::new(Arc::clone(client), name).expect("a new session");
+    let mut server = ServerConnection::new(Arc::clone(server)).expect("a new session");
+    let mut hello = Vec::new();
+    client.write_tls(&mut hello).expect("a vector takes all");
+    server.read_tls(&mut &hello[..]).expect("a hello fits");
+    server.process_new_packets().ok()?;
+    Some(format!("{:?} {:?}", server.protocol_version()?, server.negotiated_cipher_suite()?))
+}
+
+#[test]
+fn versions_and_ciphers_are_enforced_for_clients_http_and_links() {
+    let files = Files::new();
+    let node = |protocols, ciphers, suites| {
+        let ciphers = TlsCiphers::parse(protocols, ciphers, suites).expect("valid restrictions");
+        let config = TlsConfig { nodes_ca: Some(files.path("ca")), ciphers, ..files.config() };
+        Certificates::read(&config).expect("valid TLS files")
+    };
+    let any = node("", "", "");
+    let only_1_2 = node("TLSv1.1 TLSv1.2", "CHACHA20", "");
+    let only_1_3 = node("TLSv1.3", "", "TLS_AES_128_GCM_SHA256");
+    let chacha = "TLSv1_2 TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256";
+    let aes = "TLSv1_3 TLS13_AES_128_GCM_SHA256";
+    for (dialer, listener, expected) in [
+        (&any, &only_1_2, Some(chacha)),
+        (&any, &only_1_3, Some(aes)),
+        (&only_1_2, &any, Some(chacha)),
+        (&only_1_3, &any, Some(aes)),
+        (&only_1_2, &only_1_3, None),
+        (&only_1_3, &only_1_2, None),
+    ] {
+        let dialed = &dialer.links.as_ref().expect("links use TLS").dialed;
+        let accepted = &listener.links.as_ref().expect("links use TLS").accepted;
+        for server in [&listener.clients, &listener.http, accepted] {
+            assert_eq!(negotiate(dialed, server).as_deref(), expected);
         }
     }
 }
