@@ -61,14 +61,20 @@ fn chaos() {
 }
 
 #[test]
-#[ignore = "needs the last release in FLOTILLA_LEVEL_3"]
+#[ignore = "needs the last release in FLOTILLA_LEVEL_4"]
 fn upgrade() {
+    soak(Plan::Upgrade { from_level: 4 }, setting("SHARDS", 3));
+}
+
+#[test]
+#[ignore = "needs version 0.3.0 in FLOTILLA_LEVEL_3"]
+fn old_upgrade_from_level_3() {
     soak(Plan::Upgrade { from_level: 3 }, setting("SHARDS", 3));
 }
 
 #[test]
 #[ignore = "needs version 0.2.0 in FLOTILLA_LEVEL_2"]
-fn old_upgrade() {
+fn old_upgrade_from_level_2() {
     soak(Plan::Upgrade { from_level: 2 }, setting("SHARDS", 3));
 }
 

@@ -51,7 +51,7 @@ impl Plan {
         let lists = match self {
             Self::Everything => vec![workloads::all(), strangers::all(), recorders(2, 1)],
             Self::Chaos => vec![workloads::never_refused(), recorders(6, 0)],
-            Self::Upgrade { .. } => vec![workloads::light(), recorders(4, 1)],
+            Self::Upgrade { from_level } => vec![workloads::light(from_level), recorders(4, 1)],
         };
         lists.into_iter().flatten().collect()
     }

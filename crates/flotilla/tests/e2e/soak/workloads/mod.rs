@@ -9,6 +9,8 @@ mod keys;
 mod queues;
 mod search;
 
+use flotilla_shard::Gate;
+
 use super::audit;
 use super::ledger::Ledger;
 use super::session::{Outcome, Session};
@@ -66,9 +68,14 @@ pub(super) fn never_refused() -> Vec<Workload> {
     lists.into_iter().flatten().collect()
 }
 
-/// A few of those, slow enough for an unoptimized program. Starved nodes would decline leases.
-pub(super) fn light() -> Vec<Workload> {
-    [bank::light(), keys::light(), vec![auditor(10)]].into_iter().flatten().collect()
+/// A few of those that a feature level has, slow enough for an unoptimized program. Starved nodes
+/// would decline leases.
+pub(super) fn light(level: u8) -> Vec<Workload> {
+    let mut lists = vec![bank::light(), keys::light(), vec![auditor(10)]];
+    if Gate::Modules.is_open(level) {
+        lists.push(search::workloads());
+    }
+    lists.into_iter().flatten().collect()
 }
 
 fn auditor(pauses: u32) -> Workload {

@@ -14,7 +14,7 @@ pub(super) fn workloads() -> Vec<Workload> {
 }
 
 pub(super) fn prepare(session: &mut Session) -> Outcome {
-    // Older releases have no search, and an upgrade runs without this workload.
+    // Releases before 0.4.0 have no search, and their upgrade runs without this workload.
     if elements(&session.run("MODULE LIST")?).is_empty() {
         return Ok(());
     }
