@@ -116,6 +116,23 @@ impl Joined {
         &self.left_out
     }
 
+    /// Copies the tree to `folder`, with all mutations except those in `without`.
+    pub(crate) fn copy_tree(
+        &self,
+        folder: &Path,
+        without: &BTreeSet<usize>,
+    ) -> anyhow::Result<Lines> {
+        let (texts, lines) = self.texts(without)?;
+        let mut all = tracked()?;
+        all.extend(texts);
+        for root in self.roots() {
+            let text = all.get_mut(&root).with_context(|| format!("there is no {root}"))?;
+            text.extend_from_slice(SWITCH.as_bytes());
+        }
+        write(&folder.join("tree"), &all)?;
+        Ok(lines)
+    }
+
     /// Returns the files with all mutations except those in `without`, and the mutation that each
     /// line belongs to.
     fn texts(&self, without: &BTreeSet<usize>) -> anyhow::Result<(Texts, Lines)> {
@@ -153,7 +170,7 @@ impl Joined {
 /// File contents by name.
 type Texts = BTreeMap<String, Vec<u8>>;
 /// The mutation of each line, by file and line number.
-type Lines = BTreeMap<(String, usize), usize>;
+pub(crate) type Lines = BTreeMap<(String, usize), usize>;
 
 /// Finds the function that contains a span. An error explains why the function can't have arms.
 pub(crate) fn place(
@@ -207,17 +224,9 @@ impl Build {
 /// Copies the tree with all mutations to `folder`, and builds it with the cargo arguments `words`.
 /// A mutation that does not compile is identified by the error's location, and omitted.
 pub(crate) fn build(folder: &Path, joined: &Joined, words: &str) -> anyhow::Result<Build> {
-    let clean = tracked()?;
     let mut unviable = BTreeMap::new();
     loop {
-        let (texts, lines) = joined.texts(&unviable.keys().copied().collect())?;
-        let mut all = clean.clone();
-        all.extend(texts);
-        for root in joined.roots() {
-            let text = all.get_mut(&root).with_context(|| format!("there is no {root}"))?;
-            text.extend_from_slice(SWITCH.as_bytes());
-        }
-        write(&folder.join("tree"), &all)?;
+        let lines = joined.copy_tree(folder, &unviable.keys().copied().collect())?;
         let mut command = cargo_in(folder, words);
         command.args(["--message-format", "json"]);
         let name = shown(&command);
@@ -246,7 +255,7 @@ pub(crate) fn build(folder: &Path, joined: &Joined, words: &str) -> anyhow::Resu
     }
 }
 
-/// A cargo command for the tree that [`build`] has copied to `folder`.
+/// A cargo command for the tree that [`Joined::copy_tree`] has copied to `folder`.
 pub(crate) fn cargo_in(folder: &Path, words: &str) -> Command {
     let mut command = cargo(words);
     command.current_dir(folder.join("tree"));

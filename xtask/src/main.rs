@@ -95,6 +95,14 @@ enum Verb {
     Threads,
     /// Regenerate the golden scripts, docs/COMPAT.md and docs/limits.md
     Update,
+    /// Run cargo in the copy of the tree that has all mutants, switched off
+    WithMutants {
+        /// Cargo's verb, such as build or test
+        verb: String,
+        /// The verb's arguments
+        #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+        arguments: Vec<String>,
+    },
 }
 
 fn main() -> ExitCode {
@@ -137,6 +145,7 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::SweepsWorker(options) => sweeps::worker(&options),
         Verb::Threads => threads(),
         Verb::Update => update(),
+        Verb::WithMutants { verb, arguments } => mutants::run_cargo(&verb, &arguments),
     }
 }
 
@@ -245,5 +254,14 @@ mod tests {
         ] {
             Verb::try_parse_from(["xtask"].into_iter().chain(line.split(' '))).expect(line);
         }
+    }
+
+    #[test]
+    fn cargo_gets_its_arguments_unchanged() {
+        let line = "xtask with-mutants test --lib -- --ignored";
+        let Verb::WithMutants { verb, arguments } = Verb::parse_from(line.split(' ')) else {
+            panic!("another verb");
+        };
+        assert_eq!(format!("{verb} {}", arguments.join(" ")), "test --lib -- --ignored");
     }
 }

@@ -13,7 +13,7 @@ pub(crate) mod kept_seeds;
 mod table;
 mod worker;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -21,8 +21,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::bail;
 use flotilla_sim::is_family;
 
-use crate::joined::{Joined, VARIABLE, build};
-use crate::{cores, none_failed, root, target};
+use crate::joined::{Joined, VARIABLE, build, cargo_in};
+use crate::{cores, none_failed, root, succeed, target};
 use entry::{Entry, Mutant};
 pub(crate) use hunt::{Outcome, Prey, hunt};
 pub(crate) use worker::{WorkerOptions, worker};
@@ -129,8 +129,32 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     none_failed(&wrong)
 }
 
+/// Runs cargo in the copy of the tree that has all mutants. Unless [`VARIABLE`] selects one, the
+/// copy behaves as the product, so one optimized build serves the hunt and all other checks.
+pub(crate) fn run_cargo(verb: &str, arguments: &[String]) -> anyhow::Result<()> {
+    let entries = entry::read(&root().join(FOLDER))?;
+    let mutants: Vec<&Mutant> = entries.iter().filter_map(Entry::mutant).collect();
+    let (joined, _) = place(&mutants)?;
+    let folder = target().join(FOLDER);
+    joined.copy_tree(&folder, &BTreeSet::new())?;
+    let mut command = cargo_in(&folder, verb);
+    command.args(arguments);
+    succeed(command)
+}
+
 /// Builds the program with all mutants. Also returns the omitted mutants, with the reasons.
 fn join(mutants: &[&Mutant]) -> anyhow::Result<(PathBuf, BTreeMap<usize, String>)> {
+    let (joined, mut unviable) = place(mutants)?;
+    // As a part of the workspace, the program shares its libraries with the binary `flotilla`.
+    let words = "build --profile quick --workspace --bin xtask";
+    let built = build(&target().join(FOLDER), &joined, words)?;
+    let why = |words: &String| format!("it does not compile: {words}");
+    unviable.extend(built.unviable.iter().map(|(&number, words)| (number, why(words))));
+    Ok((built.program()?, unviable))
+}
+
+/// Finds the mutants' places. Also returns the mutants that have none, with the reasons.
+fn place(mutants: &[&Mutant]) -> anyhow::Result<(Joined, BTreeMap<usize, String>)> {
     let mut edits = Vec::new();
     let mut unviable = BTreeMap::new();
     for (number, mutant) in mutants.iter().enumerate() {
@@ -141,11 +165,7 @@ fn join(mutants: &[&Mutant]) -> anyhow::Result<(PathBuf, BTreeMap<usize, String>
             }
         }
     }
-    let joined = Joined::new(root(), &edits)?;
-    let built = build(&target().join(FOLDER), &joined, "build --profile quick --package xtask")?;
-    let why = |words: &String| format!("it does not compile: {words}");
-    unviable.extend(built.unviable.iter().map(|(&number, words)| (number, why(words))));
-    Ok((built.program()?, unviable))
+    Ok((Joined::new(root(), &edits)?, unviable))
 }
 
 impl Options {
@@ -179,8 +199,6 @@ fn tell(mutant: &Mutant, number: usize, outcome: &Outcome) {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     fn parse(line: &str) -> anyhow::Result<Options> {
