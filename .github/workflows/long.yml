@@ -17,12 +17,12 @@ jobs:
         section:
           - upgrades
           - costs
+          - release_build
           - full_load
           - memory
           - growth
           - old_upgrades
           - api
-          - optimized
           - seeds
           - largest
           - threads
