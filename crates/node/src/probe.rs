@@ -6,26 +6,72 @@
 
 use std::cell::Cell;
 
-use flotilla_kv::{Args, Machine, Origin};
+use flotilla_kv::scripts::Message;
+use flotilla_kv::{Answers, Args, Machine, Origin};
 use flotilla_raft::Index;
-use flotilla_shard::ShardId;
+use flotilla_shard::{NodeId, ShardId};
 
-/// Receives the steps of a node's replicas.
+/// Receives the steps of a node, each with its shard.
 pub type Probe = fn(ShardId, Step<'_>);
 
 thread_local! {
     static PROBE: Cell<Option<Probe>> = const { Cell::new(None) };
 }
 
-/// A step of a replica.
+/// A step of a node.
 #[derive(Clone, Copy, Debug)]
 pub enum Step<'a> {
-    /// The replica has applied an entry to this table.
-    Applied(&'a Machine),
+    /// The replica has applied an entry with this payload to this table.
+    Applied(&'a Machine, &'a [u8]),
+    /// The entry at this index has executed these writes.
+    Executed(Index, &'a Answers),
     /// The replica relies on this index to cover all commits before the read.
     ReadIndex(ReadId, Index),
     /// The replica has answered a read outside the log.
     Replied(Reply<'a>),
+    /// The node passes a shard's reply to a client.
+    Delivered(Delivery),
+    /// The read over several shards with this number begins, and needs this shard.
+    ReadBegan(u64),
+    /// That read ends after one round, with this mark of the shard.
+    ReadUnvalidated(u64, &'a [u8]),
+    /// The node withholds a message from a peer, under a filter lease. The step names shard 0.
+    Filtered(NodeId, &'a Message),
+}
+
+/// A reply on its way from a request queue to a client.
+#[derive(Clone, Copy, Debug)]
+pub struct Delivery {
+    /// The origin of the request queue.
+    pub origin: Origin,
+    /// The client's connection.
+    pub conn: u64,
+    /// The position of the command among those of its connection.
+    pub place: u64,
+    /// The answered request.
+    pub request: RequestId,
+}
+
+/// Identifies a request within its queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum RequestId {
+    /// The request for the log with this sequence number. Only one attempt can be in the log.
+    Write(u64),
+    /// The read with this number.
+    Read(u64),
+}
+
+/// A blocked client, as the leader of a shard knows it.
+#[derive(Clone, Copy, Debug)]
+pub struct BlockedClient<'a> {
+    /// The client's node.
+    pub node: NodeId,
+    /// A number that is unique within that node's process.
+    pub number: u64,
+    /// The client's command.
+    pub args: Args<'a>,
+    /// The number of the client's reservation, if the client has one.
+    pub reservation: Option<u64>,
 }
 
 /// Identifies a read of one shard.

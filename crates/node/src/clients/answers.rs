@@ -8,6 +8,7 @@ use crate::clients::indexes::drops_indexes;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::log_line::{LogLine, LogTopic};
+use crate::probe::{self, Delivery, RequestId, Step};
 use crate::requests::queue::FailedRequest;
 use crate::requests::shard_reply::{KEYS_MOVED, is_error, is_refusal};
 use crate::requests::{Due, Failure, OpenRequests, ReplyTo, RequestKind, ShardReply, to_answer};
@@ -104,6 +105,9 @@ impl Clients {
                     );
                 };
                 let reply = &bytes[reply.clone()];
+                if !write.is_uncertain() {
+                    show_delivery(cx, shard, write.reply_to, RequestId::Write(*seq));
+                }
                 if self.deliver(cx, shards, shard, write.reply_to, write.kind(), reply) {
                     self.stats.timing.set_example(write.reply_to.conn(), write.args);
                 } else {
@@ -126,6 +130,9 @@ impl Clients {
                 let completed =
                     self.requests.complete_read(cx, shard, (*id, *epoch), reply, now.time);
                 let Some((read, joined)) = completed else { return };
+                if !is_refused {
+                    show_delivery(cx, shard, read.reply_to, RequestId::Read(*id));
+                }
                 // A command's own parts must not take the room of its last one.
                 self.connections.note_reply(reply.len());
                 for (reply_to, reply) in joined {
@@ -363,5 +370,15 @@ impl Clients {
                 self.sharding.on_reply(number, ShardReply::parse(shard, reply));
             }
         }
+    }
+}
+
+/// Shows a simulator the request that answers a client's command.
+#[inline]
+fn show_delivery(cx: &Context, shard: ShardId, reply_to: ReplyTo, request: RequestId) {
+    if let Some(probe) = probe::installed()
+        && let ReplyTo::Client { conn, place } = reply_to
+    {
+        probe(shard, Step::Delivered(Delivery { origin: cx.origin, conn: conn.0, place, request }));
     }
 }

@@ -251,6 +251,11 @@ impl Clients {
         &self.documents
     }
 
+    /// The subscriptions.
+    pub(crate) fn pubsub(&self) -> &PubSub {
+        &self.pubsub
+    }
+
     /// The statistics.
     pub(crate) fn stats(&self) -> &Stats {
         &self.stats

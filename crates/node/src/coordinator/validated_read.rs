@@ -39,6 +39,7 @@ use super::loans::Loans;
 use super::read_batches::{BatchedPart, ReadBatches, may_batch};
 use super::work::Class;
 use super::{Commands, Coordinator, CoordinatorIo, Outgoing};
+use crate::probe::{self, Step};
 use crate::requests::shard_reply::KEYS_MOVED;
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply};
 
@@ -139,6 +140,28 @@ impl ValidatedRead {
         matches!(self.path, ReadPath::Batched) && self.stable_parts == self.commands.requests.len()
     }
 
+    /// Shows a simulator the shards of a read that may end after one round.
+    #[inline]
+    fn show_begin(&self, number: u64) {
+        let Some(probe) = probe::installed() else { return };
+        if matches!(self.path, ReadPath::Batched) {
+            for request in &self.commands.requests {
+                probe(request.shard, Step::ReadBegan(number));
+            }
+        }
+    }
+
+    /// Shows a simulator the marks of a read that ends after one round.
+    #[inline]
+    fn show_end(&self, number: u64) {
+        let Some(probe) = probe::installed() else { return };
+        if !self.is_validating {
+            for (request, mark) in self.commands.requests.iter().zip(&self.marks) {
+                probe(request.shard, Step::ReadUnvalidated(number, mark));
+            }
+        }
+    }
+
     /// Counts a reply. After a round's last reply, sends the next requests, if there are any.
     fn advance(&mut self, io: &mut CoordinatorIo<'_>, batches: &mut ReadBatches, number: u64) {
         assert!(self.missing > 0, "each reply answers a request of this round");
@@ -214,6 +237,7 @@ impl Coordinator {
             is_validating: false,
             stable_parts: 0,
         };
+        read.show_begin(number);
         read.send_round(io, &mut self.read_batches, number);
         self.work.insert(number, read);
     }
@@ -303,6 +327,7 @@ impl Coordinator {
         }
         assert!(read.is_validating || read.is_stable(), "only a stable read ends after one round");
         assert!(read.commands.gather.is_complete(), "a read is answered with all its parts");
+        read.show_end(number);
         let replies = read.commands.gather.answers();
         io.answer(self.end_read(number), replies);
     }

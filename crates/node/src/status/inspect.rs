@@ -1,10 +1,13 @@
 //! The internal state of the replicas at any moment, for checkers; clients never see this state.
 
-use flotilla_kv::{OpenTransaction, Origin};
+use flotilla_kv::command::entry_of;
+use flotilla_kv::scripts::Message;
+use flotilla_kv::{Args, OpenTransaction, Origin};
 use flotilla_raft::{Index, Raft, ReplicaId, Term, Time, Write};
 use flotilla_shard::{META, Membership, NodeId, ShardId};
 
 use crate::node::Node;
+use crate::probe::BlockedClient;
 use crate::shards::replica::{Replica, State};
 
 /// One replica of a node at one moment.
@@ -114,6 +117,39 @@ impl Node {
     /// The reads that this node has answered by a lease.
     pub fn leased_reads(&self) -> u64 {
         self.clients.stats().leased_reads
+    }
+
+    /// Executes a read by this node's lease, if a client's read would be served so. Only the
+    /// [probe](crate::probe) sees the reply.
+    pub fn try_leased_read(&self, shard: ShardId, slot: u16, args: Args<'_>) {
+        // The read would count as a use of its keys, and so change later evictions.
+        if self.shards.cache.settings.counts_uses_in(args.database()) {
+            return;
+        }
+        if let Some(spec) = entry_of(args) {
+            _ = self.shards.read_by_lease(&self.cx, shard, slot, spec, args, &mut Vec::new());
+        }
+    }
+
+    /// Returns the clients that are blocked on keys of a shard, if this node leads that shard.
+    pub fn blocked_clients(&self, shard: ShardId) -> impl Iterator<Item = BlockedClient<'_>> {
+        let lead = self.shards.replicas.get(shard).and_then(|replica| replica.lead.as_ref());
+        lead.into_iter().flat_map(|lead| lead.wakeups.clients())
+    }
+
+    /// Whether a client of this node has the reply to a subscription that matches a message.
+    pub fn has_confirmed_subscriber(&self, message: &Message) -> bool {
+        self.clients.pubsub().has_confirmed_subscriber(message)
+    }
+
+    /// Returns the version of the users, functions and scripts that is in force on this node.
+    pub fn documents_version(&self) -> u64 {
+        self.clients.documents().version()
+    }
+
+    /// Returns the newest such version that this node would acknowledge to a client.
+    pub fn acknowledged_version(&self) -> u64 {
+        self.clients.documents().acknowledged(&self.cx)
     }
 
     /// Returns the table of this node's replica of a shard, if the table can be read.

@@ -89,7 +89,7 @@ impl Turn {
     fn check(&mut self, shard: ShardId, step: Step<'_>) -> Result<(), String> {
         let truth = self.shards.entry(shard).or_default();
         match step {
-            Step::Applied(table) => {
+            Step::Applied(table, _) => {
                 self.lagging_replies += truth.reads.on_applied(table)?;
                 self.replays += u64::from(truth.backlog.on_applied(self.machine, table)?);
                 Ok(())
@@ -107,6 +107,7 @@ impl Turn {
                 }
                 truth.reads.on_reply(reply)
             }
+            _ => Ok(()),
         }
     }
 }

@@ -68,7 +68,7 @@ pub(crate) fn awaits_confirmation(client: &Client, reply: &[u8]) -> bool {
 
 impl DocumentState {
     /// The newest version that counts on every node; without leases, on this node.
-    pub(super) fn acknowledged(&self, cx: &Context) -> u64 {
+    pub(crate) fn acknowledged(&self, cx: &Context) -> u64 {
         if cx.has(Gate::DocumentLeases) {
             self.lease.acknowledged(cx.me, cx.members.voters_of(META))
         } else {

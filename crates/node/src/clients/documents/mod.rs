@@ -250,6 +250,11 @@ impl DocumentState {
         self.freshness == Freshness::Current
     }
 
+    /// The version that is in force on this node.
+    pub(crate) fn version(&self) -> u64 {
+        self.lease.version()
+    }
+
     /// The time until which the node has every acknowledged change.
     pub(crate) fn current_until(&self) -> Time {
         if self.is_current() { self.lease.valid_until() } else { Time(0) }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use flotilla_kv::rare::Limit;
 use flotilla_kv::scripts::Message;
 use flotilla_resp::encode;
-use flotilla_shard::NodeId;
+use flotilla_shard::{META, NodeId};
 
 use super::PubSub;
 use super::notifications::key_of_event;
@@ -15,6 +15,7 @@ use super::peers::{pubsub_peers, send_to};
 use crate::clients::connection::Connections;
 use crate::context::Context;
 use crate::event::PortKind;
+use crate::probe::{self, Step};
 use crate::transport::codec::{ChannelUpdate, Topic};
 
 /// The bytes of messages that a turn delivers and sends, after which further messages wait.
@@ -121,6 +122,9 @@ impl PubSub {
             let is_wanted = subscribers.has_remote(node, topic, channel)
                 || patterns.iter().any(|it| subscribers.has_remote(node, Topic::Pattern, it));
             if !is_wanted && self.counts.try_skip(cx, node) {
+                if let Some(probe) = probe::installed() {
+                    probe(META, Step::Filtered(node, message));
+                }
                 continue;
             }
             let update = match audience_of(node) {

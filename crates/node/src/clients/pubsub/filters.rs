@@ -154,6 +154,11 @@ impl FilterGrants {
         }
     }
 
+    /// Whether the reply to a client's `SUBSCRIBE` waits for a holder.
+    pub(super) fn holds_back(&self, conn: ConnId) -> bool {
+        self.waiters.iter().any(|waiter| waiter.conn == conn)
+    }
+
     /// Whether a peer or a client waits.
     #[inline]
     pub(super) fn has_work(&self) -> bool {

@@ -29,6 +29,7 @@ mod transactions;
 use std::collections::BTreeSet;
 use std::iter;
 
+use flotilla_kv::scripts::Message;
 use flotilla_raft::Time;
 
 use crate::clients::connection::{Connections, Subscription, Subscriptions};
@@ -132,6 +133,15 @@ impl PubSub {
         let patterns = self.subscribers.patterns_for(topic, channel).into_iter();
         let by_pattern = patterns.map(|pattern| self.subscribers.count(Topic::Pattern, pattern));
         self.subscribers.count(topic, channel) + by_pattern.sum::<u64>()
+    }
+
+    /// Whether a local client has the reply to a subscription that matches a message.
+    pub(crate) fn has_confirmed_subscriber(&self, message: &Message) -> bool {
+        let topic = delivery::channel_topic(message.is_sharded);
+        let patterns = self.subscribers.patterns_for(topic, &message.channel).into_iter();
+        let by_pattern = patterns.filter_map(|it| self.subscribers.local(Topic::Pattern).get(it));
+        let by_name = self.subscribers.local(topic).get(&message.channel);
+        by_pattern.chain(by_name).flatten().any(|conn| !self.grants.holds_back(*conn))
     }
 
     /// The known subscriptions with their subscriber counts.

@@ -31,6 +31,11 @@ pub(crate) struct Write {
 }
 
 impl Write {
+    /// Whether an attempt before the last one may be in the log.
+    pub(crate) fn is_uncertain(&self) -> bool {
+        self.uncertain
+    }
+
     /// The length of the command, bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.args.as_args().bytes().len()

@@ -158,6 +158,11 @@ impl Reservations {
         self.all.is_empty()
     }
 
+    /// The number of a client's reservation.
+    pub(super) fn number_of(&self, client: BlockedClient) -> Option<u64> {
+        self.all.get(&client).map(|reservation| reservation.number)
+    }
+
     /// Whether the staged batches wait for attempts.
     #[inline]
     pub(super) fn holds_writes(&self) -> bool {

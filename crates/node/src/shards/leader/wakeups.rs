@@ -29,6 +29,7 @@ use flotilla_shard::{Gate, NodeId, ShardId};
 use super::reservations::{Claim, Reservations};
 use crate::context::Context;
 use crate::event::Now;
+use crate::probe;
 use crate::shards::Shards;
 use crate::shards::offload::TableChange;
 use crate::shards::replica::{Replica, State};
@@ -117,6 +118,16 @@ impl WakeupRegistry {
     /// Whether any client is registered.
     pub(crate) fn has_clients(&self) -> bool {
         !self.all.is_empty()
+    }
+
+    /// The registered clients, for a simulator.
+    pub(crate) fn clients(&self) -> impl Iterator<Item = probe::BlockedClient<'_>> {
+        self.all.iter().map(|(client, registration)| probe::BlockedClient {
+            node: client.1,
+            number: client.0.number,
+            args: registration.args.as_args(),
+            reservation: self.reservations.number_of(*client),
+        })
     }
 
     /// Whether a client waits for this key.

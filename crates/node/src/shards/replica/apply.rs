@@ -78,6 +78,7 @@ impl Replica {
             let applied = apply_entry(machine, &entry, is_answered, &mut self.answers);
             let cost = entry.payload.len() + ENTRY_COST_BYTES + applied.generated_bytes;
             self.record_applied(&entry, applied)?;
+            self.show_answers(&self.answers);
             if is_tracked {
                 self.invalidate_changed_keys(replies);
             }
@@ -99,6 +100,7 @@ impl Replica {
         replies: &mut Replies,
     ) -> Result<(), Halt> {
         self.record_applied(entry, applied)?;
+        self.show_answers(answers);
         self.invalidate_changed_keys(replies);
         if let Some(lead) = &mut self.lead {
             lead.wakeups.on_answers(answers);
@@ -106,6 +108,14 @@ impl Replica {
         let leads = self.lead.is_some();
         queue_replies(self.shard, answers, |origin| gets_replies(cx, leads, origin), replies);
         Ok(())
+    }
+
+    /// Shows a simulator the writes that the last entry has executed.
+    #[inline]
+    fn show_answers(&self, answers: &Answers) {
+        if let Some(probe) = probe::installed() {
+            probe(self.shard, Step::Executed(self.applied, answers));
+        }
     }
 
     /// Queues the invalidations for the keys that the last entry has changed, if it has named them.
@@ -130,7 +140,7 @@ impl Replica {
         if let Some(probe) = probe::installed()
             && let Some(table) = self.machine()
         {
-            probe(self.shard, Step::Applied(table));
+            probe(self.shard, Step::Applied(table, payload_of(entry)));
         }
         if let Some(lead) = &mut self.lead {
             if !lead.open && entry.kind == EntryKind::Empty && lead.term == entry.term {
