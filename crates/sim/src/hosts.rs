@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_node::Options;
 use flotilla_shard::{Layout, NodeId};
 
-use crate::clock::Micros;
 use crate::layout::PLAIN_PORT;
 
 /// The zones in the scenario `LostZones`.
@@ -35,10 +34,6 @@ pub(crate) struct Hosts {
     pub(crate) cluster: Option<String>,
     /// The machines that have lost a link, each with the node at its other end.
     pub(crate) links_lost: BTreeSet<(usize, NodeId)>,
-    /// Whether a leader has given up a copy, because it stalled or used up the budget.
-    pub(crate) gave_up_a_copy: bool,
-    /// When a node last wrote a chunk of a snapshot.
-    pub(crate) last_chunk_at: Micros,
 }
 
 impl Hosts {
@@ -54,8 +49,6 @@ impl Hosts {
             command_lines: BTreeMap::new(),
             cluster: None,
             links_lost: BTreeSet::new(),
-            gave_up_a_copy: false,
-            last_chunk_at: 0,
         }
     }
 

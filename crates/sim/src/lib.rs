@@ -33,12 +33,14 @@
 #![forbid(unsafe_code)]
 
 mod acts;
+mod causes;
 mod chart;
 pub mod check;
 mod clients;
 mod clock;
 mod cluster;
 mod config;
+mod contacts;
 mod counters;
 mod event;
 mod evidence;

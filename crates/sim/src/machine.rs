@@ -11,7 +11,9 @@ use flotilla_raft::{Index, Time, WriteSeq};
 use flotilla_shard::{FEATURE_LEVEL, ShardId, Slot};
 use flotilla_storage::{Chore, FrameWrite, Log, MemoryDisk};
 
+use crate::causes::Causes;
 use crate::clock::{Clocks, Micros};
+use crate::contacts::{Contacts, Postmark};
 use crate::helper::Helper;
 
 /// A process that pauses for no longer than this counts as healthy.
@@ -34,6 +36,12 @@ pub(crate) struct Machine {
     pub(crate) current_at: Micros,
     /// The last turn in which that was so long ago that the node may send its clients away (P33).
     pub(crate) cut_off_at: Option<Micros>,
+    /// The conditions under which this machine's node may refuse commands.
+    pub(crate) causes: Causes,
+    /// When the node last wrote a chunk of a snapshot, or read one for a peer.
+    pub(crate) last_chunk_at: Micros,
+    /// Whether the node has given up a copy, because it stalled or used up the budget.
+    pub(crate) gave_up_a_copy: bool,
     pub(crate) process: Option<Process>,
     /// Connections whose peers have not noticed that the process is gone.
     pub(crate) half_open: Vec<(u64, usize)>,
@@ -126,6 +134,9 @@ impl Machine {
             stale_at: None,
             current_at: 0,
             cut_off_at: None,
+            causes: Causes::default(),
+            last_chunk_at: 0,
+            gave_up_a_copy: false,
             started: 0,
             unmet_by: BTreeSet::new(),
             process: None,
@@ -196,6 +207,8 @@ pub(crate) struct Process {
     pub(crate) log: Log,
     /// Since when the node is at its memory limit.
     pub(crate) memory_full_since: Option<Micros>,
+    /// The bytes of other machines that the node has read.
+    pub(crate) contacts: Contacts,
     /// The inputs since the last turn.
     pub(crate) inbox: VecDeque<Incoming>,
     /// The network's id of each connection, and this process's side of it.
@@ -275,6 +288,7 @@ impl Process {
             node,
             log,
             memory_full_since: None,
+            contacts: Contacts::default(),
             inbox: VecDeque::new(),
             connections: BTreeMap::new(),
             dialing: BTreeSet::new(),
@@ -327,7 +341,7 @@ pub(crate) struct Frame {
 pub(crate) enum Incoming {
     Accepted { conn: ConnId, port_kind: PortKind, remote: String, local: String },
     Dialed { conn: ConnId, connected: bool },
-    Received { conn: ConnId, bytes: Vec<u8> },
+    Received { conn: ConnId, bytes: Vec<u8>, peer: Option<(usize, Postmark)> },
     Closed { conn: ConnId },
     Ended { conn: ConnId },
     Congested { conn: ConnId, congested: bool },
@@ -353,7 +367,7 @@ impl Incoming {
     pub(crate) fn deliver(self, node: &mut Node, now: Now) -> Vec<u8> {
         let mut take = |event| node.handle(now, event);
         match self {
-            Self::Received { conn, bytes } => {
+            Self::Received { conn, bytes, .. } => {
                 node.handle(now, Event::Received { conn, bytes: &bytes });
                 return bytes;
             }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use flotilla_node::ConnId;
 
 use crate::clock::Micros;
+use crate::contacts::Postmark;
 
 /// One side of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +101,7 @@ pub(crate) enum Piece {
 #[derive(Debug, Default)]
 pub(crate) struct Direction {
     /// The pieces in flight, with their arrival times.
-    pieces: VecDeque<(Micros, Piece)>,
+    pieces: VecDeque<(Micros, Piece, Postmark)>,
     /// The receiver does not read.
     paused: bool,
     /// The receiver does not know of the connection before this time.
@@ -202,7 +203,7 @@ impl Network {
     pub(crate) fn unread(&self, id: u64, side: usize) -> usize {
         let Some(connection) = self.connections.get(&id) else { return 0 };
         let way = &connection.ways[side];
-        let length = |(_, piece): &(Micros, Piece)| match piece {
+        let length = |(_, piece, _): &(Micros, Piece, Postmark)| match piece {
             Piece::Bytes(bytes) => bytes.len(),
             Piece::Half | Piece::End => 0,
         };
@@ -227,6 +228,16 @@ impl Network {
         ways
     }
 
+    /// Whether two machines have a link, and neither has closed a link that the other still has.
+    pub(crate) fn are_linked(&self, one: usize, other: usize) -> bool {
+        let is_between = |connection: &&Connection| {
+            let machines = connection.parties.map(Party::machine);
+            machines.contains(&Some(one)) && machines.contains(&Some(other))
+        };
+        let mut links = self.connections.values().filter(is_between).peekable();
+        links.peek().is_some() && links.all(|link| link.open == [true; 2])
+    }
+
     /// Whether no byte passes from one machine to another.
     pub(crate) fn is_cut(&self, from: usize, to: usize) -> bool {
         self.cut.contains(&(from, to))
@@ -239,7 +250,7 @@ impl Network {
         let pairs = pairs.chain(self.late.keys());
         let pairs = pairs.chain(self.lossy.keys()).chain(self.wire_faults.keys()).copied();
         let is_late = |way: &Direction| {
-            way.earliest > late || way.pieces.back().is_some_and(|(at, _)| *at > late)
+            way.earliest > late || way.pieces.back().is_some_and(|(at, ..)| *at > late)
         };
         let sides = self.connections.iter().flat_map(|(id, connection)| {
             let sides = (0..2).filter(|&side| is_late(&connection.ways[side]));
@@ -335,22 +346,30 @@ impl Network {
         id: u64,
         side: usize,
         piece: Piece,
+        postmark: Postmark,
         at: Micros,
     ) -> Option<Micros> {
         let open = self.connections.get(&id).is_some_and(|connection| connection.open[side]);
-        if open { self.push(id, side, piece, at) } else { None }
+        if open { self.push(id, side, piece, postmark, at) } else { None }
     }
 
     /// Sends a reset from a side, even if that side is closed.
     pub(crate) fn send_reset(&mut self, id: u64, side: usize, at: Micros) -> Option<Micros> {
-        self.push(id, side, Piece::End, at)
+        self.push(id, side, Piece::End, Postmark::default(), at)
     }
 
-    fn push(&mut self, id: u64, side: usize, piece: Piece, at: Micros) -> Option<Micros> {
+    fn push(
+        &mut self,
+        id: u64,
+        side: usize,
+        piece: Piece,
+        postmark: Postmark,
+        at: Micros,
+    ) -> Option<Micros> {
         let way = &mut self.connections.get_mut(&id)?.ways[side];
         let due = at.max(way.earliest);
         way.earliest = due;
-        way.pieces.push_back((due, piece));
+        way.pieces.push_back((due, piece, postmark));
         Some(due)
     }
 
@@ -390,7 +409,7 @@ impl Network {
         id: u64,
         side: usize,
         now: Micros,
-    ) -> Option<(Option<Party>, Piece)> {
+    ) -> Option<(Option<Party>, Piece, Postmark)> {
         let connection = self.connections.get_mut(&id)?;
         let [from, to] = [connection.parties[side], connection.parties[1 - side]];
         let cut = if self.cut.is_empty() && self.clogged.is_empty() {
@@ -403,19 +422,19 @@ impl Network {
         if cut || way.paused {
             return None;
         }
-        let (_, piece) = way.pieces.pop_front_if(|(due, _)| *due <= now)?;
+        let (_, piece, postmark) = way.pieces.pop_front_if(|(due, ..)| *due <= now)?;
         let there = connection.open[1 - side];
         if matches!(piece, Piece::End) {
             self.leave(id, 1 - side);
         }
-        Some((there.then_some(to), piece))
+        Some((there.then_some(to), piece, postmark))
     }
 
     /// Whether a side is open, and no close is in flight to it.
     pub(crate) fn is_unaware(&self, id: u64, side: usize) -> bool {
         self.connections.get(&id).is_some_and(|connection| {
             let mut pieces = connection.ways[1 - side].pieces.iter();
-            connection.open[side] && !pieces.any(|(_, piece)| matches!(piece, Piece::End))
+            connection.open[side] && !pieces.any(|(_, piece, _)| matches!(piece, Piece::End))
         })
     }
 
@@ -424,7 +443,7 @@ impl Network {
         for way in self.connections.values_mut().flat_map(|connection| &mut connection.ways) {
             let at = at.max(way.opens);
             way.earliest = way.earliest.min(at);
-            for (due, _) in &mut way.pieces {
+            for (due, ..) in &mut way.pieces {
                 *due = at.min(*due);
             }
         }
@@ -446,7 +465,7 @@ impl Network {
         let mut waiting = Vec::new();
         for (&id, connection) in &self.connections {
             for (side, way) in connection.ways.iter().enumerate() {
-                waiting.extend(way.pieces.iter().map(|(due, _)| (id, side, *due)));
+                waiting.extend(way.pieces.iter().map(|(due, ..)| (id, side, *due)));
             }
         }
         waiting
@@ -463,7 +482,7 @@ mod tests {
 
     fn text(network: &mut Network, id: u64, side: usize, now: Micros) -> String {
         let mut text = String::new();
-        while let Some((to, piece)) = network.arrived(id, side, now) {
+        while let Some((to, piece, _)) = network.arrived(id, side, now) {
             match piece {
                 _ if to.is_none() => text.push('!'),
                 Piece::Bytes(bytes) => text.push_str(&String::from_utf8_lossy(&bytes)),
@@ -479,7 +498,7 @@ mod tests {
         let mut network = Network::default();
         let id = network.connect(node(0), node(1), 0);
         let send = |network: &mut Network, what: &str, at| {
-            network.send(id, 0, Piece::Bytes(what.into()), at)
+            network.send(id, 0, Piece::Bytes(what.into()), Postmark::default(), at)
         };
         assert_eq!(send(&mut network, "a", 10), Some(10));
         assert_eq!(send(&mut network, "b", 5), Some(10));
@@ -494,10 +513,10 @@ mod tests {
     fn after_an_end_nothing_comes() {
         let mut network = Network::default();
         let id = network.connect(node(0), node(1), 0);
-        network.send(id, 0, Piece::Bytes(b"x".to_vec()), 1);
-        network.send(id, 0, Piece::End, 2);
+        network.send(id, 0, Piece::Bytes(b"x".to_vec()), Postmark::default(), 1);
+        network.send(id, 0, Piece::End, Postmark::default(), 2);
         network.leave(id, 0);
-        assert_eq!(network.send(id, 0, Piece::End, 3), None);
+        assert_eq!(network.send(id, 0, Piece::End, Postmark::default(), 3), None);
         assert_eq!(text(&mut network, id, 0, 5), "x.");
         assert!(network.connection(id).is_none());
     }
@@ -507,7 +526,7 @@ mod tests {
         let mut network = Network::default();
         let id = network.connect(node(0), node(1), 0);
         network.leave(id, 1);
-        network.send(id, 0, Piece::Bytes(b"x".to_vec()), 1);
+        network.send(id, 0, Piece::Bytes(b"x".to_vec()), Postmark::default(), 1);
         assert_eq!(text(&mut network, id, 0, 5), "!");
         assert!(network.is_unaware(id, 0));
         network.send_reset(id, 1, 6);

@@ -7,6 +7,7 @@ use flotilla_node::PortKind;
 use flotilla_resp::Value;
 
 use super::poller::{Poller, Received};
+use crate::causes::Cause;
 use crate::clock::{MILLI, Micros};
 use crate::cluster::Cluster;
 use crate::features::Feature;
@@ -89,7 +90,9 @@ impl Sent {
         match reply.as_error().map(code) {
             None if !self.is_kill() => true,
             // These replies say that a script has run.
-            None | Some("BUSY" | "UNKILLABLE") => cluster.may_be_busy(self.at),
+            None | Some("BUSY" | "UNKILLABLE") => {
+                cluster.has_cause_anywhere(Cause::LongScript, self.at)
+            }
             Some("NOTBUSY") => {
                 let still_running = cluster.running_scripts();
                 !is_calm || !self.scripts.iter().any(|script| still_running.contains(script))

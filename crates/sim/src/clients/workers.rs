@@ -11,6 +11,7 @@ use flotilla_kv::command::find;
 use flotilla_node::PortKind;
 use flotilla_resp::{Value, encode_command, parse_value};
 
+use crate::causes::Cause;
 use crate::check::channels::{Heard, message};
 use crate::check::jobs::{Jobs, Pushed};
 use crate::clock::{MILLI, Micros, SECOND};
@@ -388,7 +389,7 @@ impl Workers {
             "UNCERTAIN" if matches!(asked.1, Asked::Push(_) | Asked::Group) => {}
             "OOM" if !cluster.has_lacked_memory() => return Err(format!("{error} has no cause")),
             // A worker does not record when it has sent a request.
-            "BUSY" if !cluster.may_be_busy(0) => {
+            "BUSY" if !cluster.has_cause_anywhere(Cause::LongScript, 0) => {
                 return Err(format!("{error} has no cause"));
             }
             "BUSY" | "CLUSTERDOWN" | "LOADING" | "UNAVAILABLE" | "MISCONF" | "OOM" => {

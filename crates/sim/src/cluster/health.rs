@@ -112,25 +112,12 @@ impl Cluster {
         self.now - sent >= self.config.node.request_timeout_ms * MILLI * 7 / 8
     }
 
+    /// Whether any disk may fill up in this run.
     pub(crate) fn may_lack_disk(&self) -> bool {
         self.config.family == LOCKS || self.config.plan.iter().any(|it| it.fault == Fault::NoSpace)
     }
 
-    /// Whether `BUSY` has a cause, as the reply to a call that was sent at this time.
-    pub(crate) fn may_be_busy(&self, sent: Micros) -> bool {
-        /// A node believes a report of a script for half a second, by a clock that may be slow.
-        const REPORT_LASTS: Micros = 1_000_000;
-        // Only the killer lowers the threshold below the length of a trial.
-        if !self.config.features.has(Feature::Kills) {
-            return false;
-        }
-        let Some(until) = self.long_script_until else { return false };
-        let reported = sent.saturating_sub(REPORT_LASTS);
-        // A fault may hold back a report, or the end of a job, for any time.
-        until >= reported || !self.is_calm_at(reported)
-    }
-
-    /// Whether `OOM` has a cause.
+    /// Whether any node has been at its memory limit in this run.
     pub(crate) fn has_lacked_memory(&self) -> bool {
         self.counters.fault(Fault::MemoryFull) > 0
     }

@@ -6,6 +6,7 @@ use flotilla_shard::META;
 
 use super::Cluster;
 use crate::clock::Micros;
+use crate::contacts::Postmark;
 use crate::event::{ClusterEvent, Dial, Event, FaultEvent};
 use crate::fault::Fault;
 use crate::layout::{CLUSTER_PORT, PLAIN_PORT, address};
@@ -91,7 +92,11 @@ impl Cluster {
             delay += timeout;
             timeout *= 2;
         }
-        if let Some(due) = self.network.send(id, side, piece, self.now + delay) {
+        let heard = self.network.machines(id, side).and_then(|(from, to)| {
+            Some(self.machines[from].process.as_ref()?.contacts.with(to).sent)
+        });
+        let postmark = Postmark { sent: self.now, heard: heard.unwrap_or(0) };
+        if let Some(due) = self.network.send(id, side, piece, postmark, self.now + delay) {
             self.schedule(due, Event::Arrive { id, side });
         }
     }
@@ -113,7 +118,7 @@ impl Cluster {
     ) {
         let parties = self.network.connection(id).map(|connection| connection.parties);
         let from = parties.map(|parties| parties[side]);
-        while let Some((party, piece)) = self.network.arrived(id, side, self.now) {
+        while let Some((party, piece, postmark)) = self.network.arrived(id, side, self.now) {
             let Some(party) = party else {
                 if let Some(parties) = parties.filter(|_| matches!(piece, Piece::Bytes(_))) {
                     self.reset_closed_side(id, side, parties[1 - side]);
@@ -129,7 +134,8 @@ impl Cluster {
             }
             match (party, piece) {
                 (Party::Node { at, boot, conn }, Piece::Bytes(bytes)) => {
-                    self.notify_node(at, boot, Incoming::Received { conn, bytes });
+                    let peer = from.and_then(Party::machine).map(|peer| (peer, postmark));
+                    self.notify_node(at, boot, Incoming::Received { conn, bytes, peer });
                 }
                 (Party::Node { at, boot, conn }, Piece::Half) => {
                     // A client has half-closed its connection, and may still read.

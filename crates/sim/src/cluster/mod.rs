@@ -14,6 +14,7 @@
 //! | `fault_phase.rs` | says when faults may begin, and which of them last |
 //! | `observe.rs`, `trace_lines.rs` | report to the checkers and to the trace |
 //! | `acts.rs`, `conditions.rs` | record where and when features and faults act |
+//! | `excuses.rs` | records when each node has a cause to refuse commands |
 //! | `operator.rs` | sends an operator's requests |
 //! | `queries.rs`, `health.rs` | answer questions of the layers above |
 
@@ -22,6 +23,7 @@ mod boot;
 mod conditions;
 mod crash_points;
 mod disks;
+mod excuses;
 mod fault_phase;
 mod health;
 mod links;
@@ -89,8 +91,6 @@ pub(crate) struct Cluster {
     pub(crate) counters: Counters,
     /// The time that a job takes beyond the usual, if a client could kill its script.
     pub(crate) trial_micros: Micros,
-    /// The latest moment at which a leader had a suspended script, or a killable job ran.
-    pub(crate) long_script_until: Option<Micros>,
     /// Numbers the partitions, so that a scheduled heal ends only its own.
     partition: u64,
     /// Machines that stay off.
@@ -130,7 +130,6 @@ impl Cluster {
             checkers: Checkers::new(&config),
             counters: Counters::default(),
             trial_micros: 0,
-            long_script_until: None,
             partition: 0,
             armed_crashes: Default::default(),
             acts: Acts::default(),

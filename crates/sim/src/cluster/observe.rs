@@ -63,13 +63,6 @@ impl Cluster {
             if self.checkers.shard_clocks.is_news(replica.shard, replica.clock_ms) {
                 clocks.push(replica);
             }
-            if replica.leads
-                && let Some(table) = process.node.table(replica.shard)
-                && table.has_deferred()
-                && table.long_script().is_some_and(|script| script.is_suspended)
-            {
-                self.long_script_until = self.long_script_until.max(Some(self.now));
-            }
             let words = replica.term.0 * 2 + u64::from(replica.leads);
             roles_hash = mixed(roles_hash ^ words);
             if replica.readable || replica.is_offloaded {

@@ -1,11 +1,12 @@
 //! Runs a node turn by turn, as the server's event loop does, and carries out its outputs.
 
-use flotilla_node::{Freshness, Notice, Output, Unchanged};
+use flotilla_node::{Notice, Output, Unchanged};
 use flotilla_raft::{Index, SnapshotMeta, Time};
 use flotilla_shard::{NodeId, ShardId};
 use flotilla_storage::BuildOn;
 
 use super::Cluster;
+use crate::causes::Cause;
 use crate::clock::Micros;
 use crate::event::{ClusterEvent, Event};
 use crate::features::Feature;
@@ -15,9 +16,6 @@ use crate::marks::Mark;
 
 /// A process that restarts itself is back after this time.
 const RESTART_DELAY: Micros = 10_000;
-/// A node may send its clients away after this many election timeouts without a lease: ten without
-/// a majority, of which the lease outlasts three.
-const CUT_OFF_TIMEOUTS: u64 = 7;
 /// This many consecutive turns without input or output count as an endless loop.
 const IDLE_TURNS_MAX: u32 = 5_000;
 
@@ -69,7 +67,15 @@ impl Cluster {
         let due = process.deadline <= read.time;
         self.checkers.shortcuts.begin_turn(at, now);
         let mut inbox = std::mem::take(&mut process.inbox);
+        let mut has_tried_script = false;
         for incoming in inbox.drain(..) {
+            match &incoming {
+                Incoming::Received { peer: Some((peer, postmark)), .. } => {
+                    process.contacts.record(*peer, *postmark, now);
+                }
+                Incoming::Job(job) => has_tried_script |= job.is_killable(),
+                _ => {}
+            }
             // As in the server, the node gets used buffers to fill.
             let bytes = incoming.deliver(&mut process.node, read);
             process.node.reuse(bytes);
@@ -87,6 +93,7 @@ impl Cluster {
             Err(wrong) => self.fail(wrong),
         }
         self.note_freshness(at, freshness);
+        self.note_causes(at, has_tried_script);
         if self.trace.is_recording() {
             self.trace_writes(at, boot, write.as_ref());
         }
@@ -125,27 +132,6 @@ impl Cluster {
         self.take_time(at);
     }
 
-    fn note_freshness(&mut self, at: usize, freshness: Freshness) {
-        let machine = &mut self.machines[at];
-        if freshness == Freshness::Current {
-            machine.current_at = self.now;
-            return;
-        }
-        // The node's clock may be fast.
-        let patience = self.config.node.request_timeout_ms * 750;
-        if freshness == Freshness::CutOff
-            || self.now - machine.current_at.max(machine.started) >= patience
-        {
-            machine.stale_at = Some(self.now);
-        }
-        let timeout = self.config.node.election_timeout_ms * 1_000;
-        let elapsed = self.now - machine.current_at;
-        let by_fastest_clock = elapsed + elapsed * self.config.drift_ppm / 1_000_000;
-        if by_fastest_clock >= CUT_OFF_TIMEOUTS * timeout {
-            machine.cut_off_at = Some(self.now);
-        }
-    }
-
     /// Runs the node's jobs, and returns each some time later.
     fn run_jobs(&mut self, at: usize, boot: u64) {
         while let Some(mut job) =
@@ -155,7 +141,7 @@ impl Cluster {
             let extra = if job.is_killable() { self.trial_micros } else { 0 };
             let delay = self.delay(self.config.latency) + extra;
             if job.is_killable() {
-                self.long_script_until = self.long_script_until.max(Some(self.now + delay));
+                self.machines[at].causes.extend(Cause::LongScript, self.now + delay);
             }
             // The jobs that load a snapshot run no command.
             if self.machines[at].process.as_ref().is_some_and(|it| it.loading.is_empty()) {
@@ -217,12 +203,13 @@ impl Cluster {
             }
             Output::SnapshotAppend { shard, chunk } => {
                 self.checkers.transfers.on_append(at, shard, &chunk);
-                self.hosts.last_chunk_at = self.now;
+                self.machines[at].last_chunk_at = self.now;
                 self.submit_job(at, Job::Append { shard, chunk });
             }
             Output::SnapshotFinish { shard } => self.submit_job(at, Job::Finish { shard }),
             Output::SnapshotAbort { shard } => self.submit_job(at, Job::Abort { shard }),
             Output::SnapshotRead { shard, index, number } => {
+                self.machines[at].last_chunk_at = self.now;
                 self.read_snapshot(at, boot, shard, index, number);
             }
             Output::Notice(notice) => self.on_notice(at, &notice),
@@ -310,7 +297,7 @@ impl Cluster {
             Notice::Warning(text)
                 if text.contains("does not catch up") || text.contains("has stalled") =>
             {
-                self.hosts.gave_up_a_copy = true;
+                self.machines[at].gave_up_a_copy = true;
             }
             Notice::Log(line) if line.message.contains("the replicas repeat it") => {
                 self.counters.marks.reach(Mark::ScriptRepeated);

@@ -213,7 +213,7 @@ fn audit(world: &mut World) -> Result<(), String> {
 }
 
 /// Waits until every node has measured its buffers, and has released what it no longer needs. A
-/// node that still writes a snapshot is not at rest.
+/// node that still writes or sends a snapshot gets more time; the other nodes don't.
 fn await_buffers(world: &mut World) -> Result<(), String> {
     let (machines, began) = (0..world.cluster.machines.len(), world.now());
     let may_keep_feeds = world.cluster.config.features.has(Feature::Replication)
@@ -224,18 +224,20 @@ fn await_buffers(world: &mut World) -> Result<(), String> {
     loop {
         machines.clone().for_each(|at| world.cluster.report_memory(at));
         world.run_for(SESSION_POLL)?;
-        let checked = machines.clone().try_fold(0, |count, at| {
-            let Some(process) = &world.cluster.machines[at].process else { return Ok(count) };
-            let checked = budget::check_at_rest(
-                &process.node,
-                process.connections.len() as u64,
-                may_keep_feeds,
-            );
-            checked.map(|()| count + 1).map_err(|wrong| format!("node {}: {wrong}", at + 1))
-        });
-        let rests_since = world.cluster.hosts.last_chunk_at.clamp(began, began + SNAPSHOT_WITHIN);
-        if checked.is_ok() || world.now() >= rests_since + ANSWERED_WITHIN {
-            return checked.map(|count| world.cluster.counters.buffers_checked += count);
+        let (mut at_rest, mut busy) = (0, 0);
+        for (at, machine) in world.cluster.machines.iter().enumerate() {
+            let Some(process) = &machine.process else { continue };
+            let connections = process.connections.len() as u64;
+            let rests_since = machine.last_chunk_at.clamp(began, began + SNAPSHOT_WITHIN);
+            match budget::check_at_rest(&process.node, connections, may_keep_feeds) {
+                Ok(()) => at_rest += 1,
+                Err(_) if world.now() < rests_since + ANSWERED_WITHIN => busy += 1,
+                Err(wrong) => return Err(format!("node {}: {wrong}", at + 1)),
+            }
+        }
+        if busy == 0 {
+            world.cluster.counters.buffers_checked += at_rest;
+            return Ok(());
         }
     }
 }

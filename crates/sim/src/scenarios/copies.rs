@@ -4,9 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::FollowerState;
+use flotilla_shard::ShardId;
 
 use super::steps::wipe;
 use crate::clock::{Micros, SECOND};
+use crate::cluster::Cluster;
 use crate::event::FaultEvent;
 use crate::wait::await_step;
 use crate::world::World;
@@ -35,7 +37,7 @@ pub(super) fn copy_to_slow_disk(world: &mut World) -> Result<(), String> {
                 }
                 if one.state != FollowerState::Snapshot && one.matched.0 > 0 {
                     installed.extend(served.get(&copy).copied());
-                } else if installed.contains(&copy) && !it.hosts.gave_up_a_copy {
+                } else if installed.contains(&copy) && !has_given_up(it, shard) {
                     repeated = Some(shard);
                 }
             }
@@ -47,6 +49,11 @@ pub(super) fn copy_to_slow_disk(world: &mut World) -> Result<(), String> {
         Some(shard) => Err(format!("shard {shard}: a learner needs a second snapshot")),
         None => Ok(()),
     }
+}
+
+/// Whether the leader of a shard has given up a copy.
+fn has_given_up(cluster: &Cluster, shard: ShardId) -> bool {
+    cluster.leader_of(shard).is_some_and(|at| cluster.machines[at].gave_up_a_copy)
 }
 
 pub(super) fn copy_to_stalled_disk(world: &mut World) -> Result<(), String> {

@@ -7,13 +7,12 @@ use flotilla_resp::{Value, parse_value};
 use super::client::{Ask, Pending};
 use super::{BasicClients, words};
 use crate::acts::Key;
+use crate::causes::Cause;
 use crate::check::listing;
 use crate::clock::Micros;
 use crate::cluster::{Cluster, actors_of_group};
 use crate::config::Mutant;
 use crate::event::ClientEvent;
-use crate::family::LOCKS;
-use crate::fault::Fault;
 use crate::features::Feature;
 use crate::history::{Answer, Outcome};
 use crate::marks::Mark;
@@ -180,9 +179,10 @@ impl BasicClients {
             "UNAVAILABLE" => "CLUSTERDOWN",
             code => code,
         };
+        let has_cause = |cause| cluster.has_cause(self.all[at].home, cause, pending.sent);
         if self.all[at].strict {
             // An auditor retries a request that was not applied, as real clients do.
-            let is_busy = code == "BUSY" && cluster.may_be_busy(pending.sent);
+            let is_busy = code == "BUSY" && has_cause(Cause::LongScript);
             if !is_busy && !matches!(code, "CLUSTERDOWN" | "LOADING") {
                 return cluster.fail(format!("an auditor's {asked} got {error}"));
             }
@@ -211,10 +211,9 @@ impl BasicClients {
                 cluster.machines[self.all[at].home].started + 2 * hold > pending.sent
             }
             "CLUSTERDOWN" | "UNCERTAIN" => held >= patience,
-            "MISCONF" if cluster.config.family == LOCKS => true,
-            "MISCONF" => cluster.config.plan.iter().any(|planned| planned.fault == Fault::NoSpace),
-            "BUSY" => cluster.may_be_busy(pending.sent),
-            "OOM" => cluster.has_lacked_memory(),
+            "MISCONF" => has_cause(Cause::FullDisk),
+            "BUSY" => has_cause(Cause::LongScript),
+            "OOM" => has_cause(Cause::FullMemory),
             "CROSSSLOT" => is_cluster_port && pending.command.has_several_slots(),
             // The node gave up a script that used to finish at once.
             "SCRIPT" => pending.command.script.is_some(),
@@ -276,9 +275,7 @@ fn record_act(cluster: &mut Cluster, machine: usize, pending: &Pending) {
 mod tests {
     use super::super::client::Client;
     use super::*;
-    use crate::clock::SECOND;
     use crate::config::Config;
-    use crate::features::Features;
     use crate::layout::{CLUSTER_PORT, local};
     use crate::workload::Commands;
 
@@ -299,17 +296,6 @@ mod tests {
             clients.on_error(&mut cluster, 0, &pending, error);
         }
         cluster.advance_to(sent)
-    }
-
-    #[test]
-    fn busy_needs_a_recent_long_script() {
-        let config = crate::family_with("partitions", 0, Features::NONE.with(Feature::Kills));
-        let mut cluster = Cluster::new(0, config, None);
-        assert!(!cluster.may_be_busy(5 * SECOND));
-        cluster.long_script_until = Some(5 * SECOND);
-        cluster.calm_from = SECOND;
-        assert!(cluster.may_be_busy(5 * SECOND));
-        assert!(!cluster.may_be_busy(7 * SECOND));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use flotilla_shard::{FEATURE_LEVEL, Gate};
 use super::outcomes::may_be_unknown;
 use super::outcomes::runs_all_steps;
 use super::{Pending, Sessions};
+use crate::causes::Cause;
 use crate::check::documents::{Document, Rights};
 use crate::clock::Micros;
 use crate::cluster::Cluster;
@@ -280,6 +281,11 @@ impl<'a> Judge<'a> {
                 self.is_uncertain = true;
                 !cluster.is_orderly_at(*sent)
             }
+            "CLUSTERDOWN" | "UNAVAILABLE" | "LOADING"
+                if cluster.is_undisturbed_at(*sent) && !has("script was not executed") =>
+            {
+                false
+            }
             // A node that starts or leaves refuses at once; a timeout is the cluster's failure.
             "CLUSTERDOWN" | "UNAVAILABLE" if !has("load") && cluster.is_orderly_at(*sent) => {
                 !cluster.has_waited_for_timeout(*sent)
@@ -287,7 +293,7 @@ impl<'a> Judge<'a> {
             "CLUSTERDOWN" | "UNAVAILABLE" | "LOADING" => true,
             "BUSY" => {
                 self.marks.push(Mark::BehindScript);
-                cluster.may_be_busy(*sent)
+                cluster.has_cause(self.machine, Cause::LongScript, *sent)
             }
             _ if has("Script killed") => {
                 self.marks.push(Mark::ScriptKilled);
@@ -298,10 +304,10 @@ impl<'a> Judge<'a> {
             _ if has("leader has stopped or changed") => has_kills && long_scripts > 0,
             // The scripts of a transaction share the limit of their trial.
             _ if has(" instructions;") && long_scripts > 1 => has_kills,
-            "MISCONF" => cluster.may_lack_disk(),
+            "MISCONF" => cluster.has_cause(self.machine, Cause::FullDisk, *sent),
             "OOM" => {
                 self.marks.push(Mark::NoMemory);
-                cluster.has_lacked_memory()
+                cluster.has_cause(self.machine, Cause::FullMemory, *sent)
             }
             // A blocked client gets this when its user is deleted.
             "NOAUTH" => {
