@@ -269,6 +269,32 @@ counters! {
     idle_replies_checked,
     /// Those of them from a lease holder that had not applied all committed entries.
     lagging_replies_checked,
+    /// Clocks of reads that were compared with the wall clocks of the voters.
+    read_clocks_checked,
+    /// Those of them from a lease holder.
+    leased_clocks_checked,
+    /// Reads of a leader that were compared with the locks from before the read.
+    locked_reads_checked,
+    /// Reads that the simulator has tried at a lease holder which lacked entries.
+    trial_reads,
+    /// Read indexes that were compared with the bytes between the nodes.
+    confirmations_checked,
+    /// Ends of leases that were compared with the round trips of their holders.
+    lease_ends_checked,
+    /// Leases on users that were compared with a newly acknowledged change.
+    document_leases_checked,
+    /// Entries that have given a blocked client data, and that no follower may commit early.
+    wakeups_checked,
+    /// Reads of reserved keys that were tried at a lease holder.
+    reservations_checked,
+    /// Positions of commands in their shard that were compared with their connection's order.
+    positions_checked,
+    /// Marks of keys that were compared with a change that the simulator has seen.
+    versions_checked,
+    /// Parts of reads over several shards that have ended after one round.
+    single_rounds_checked,
+    /// Messages that a filter has withheld from a peer without a subscriber.
+    filters_checked,
     /// Tables that were compared with a replay of their backlog.
     backlogs_replayed,
     /// Replies to kills that were sent while a script ran.
@@ -314,6 +340,19 @@ impl Counters {
             replies_checked: self.replies_checked,
             idle_replies_checked: self.idle_replies_checked,
             lagging_replies_checked: self.lagging_replies_checked,
+            read_clocks_checked: self.read_clocks_checked,
+            leased_clocks_checked: self.leased_clocks_checked,
+            locked_reads_checked: self.locked_reads_checked,
+            trial_reads: self.trial_reads,
+            confirmations_checked: self.confirmations_checked,
+            lease_ends_checked: self.lease_ends_checked,
+            document_leases_checked: self.document_leases_checked,
+            wakeups_checked: self.wakeups_checked,
+            reservations_checked: self.reservations_checked,
+            positions_checked: self.positions_checked,
+            versions_checked: self.versions_checked,
+            single_rounds_checked: self.single_rounds_checked,
+            filters_checked: self.filters_checked,
             backlogs_replayed: self.backlogs_replayed,
             entries_loaded_to_send: self.entries_loaded_to_send,
             kills_checked: self.kills_checked,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use flotilla_kv::changes::{NUMBERS_ITEM_BYTES, numbers_in};
 use flotilla_kv::feed::{Cursor, Tag, take_item};
-use flotilla_kv::{Machine, Replay};
+use flotilla_kv::{EntryView, Machine, Replay};
 use flotilla_rdb::Piece;
 use flotilla_shard::Slot;
 
@@ -29,6 +29,8 @@ pub(super) struct BacklogCheck {
     effects: BTreeMap<u64, u64>,
     /// The entries with which the shard has begun a backlog.
     starts: Vec<u64>,
+    /// Whether an entry has asked to stop the present backlog. The command may wait for locks.
+    may_stop: bool,
     /// `None` while the shard has no backlog.
     replayed: Option<Replayed>,
     /// By machine: the entry that its replica has applied last, and the start of its span then.
@@ -48,7 +50,12 @@ struct Replayed {
 
 impl BacklogCheck {
     /// Checks a machine's table after an entry. Returns whether a replay was compared with it.
-    pub(super) fn on_applied(&mut self, machine: usize, table: &Machine) -> Result<bool, String> {
+    pub(super) fn on_applied(
+        &mut self,
+        machine: usize,
+        table: &Machine,
+        entry: &[u8],
+    ) -> Result<bool, String> {
         let index = table.applied_index();
         let is_new = index > self.applied;
         self.applied = self.applied.max(index);
@@ -58,6 +65,7 @@ impl BacklogCheck {
             }
             return Ok(false);
         };
+        self.may_stop |= is_new && asks_to_stop(entry);
         let is_compared = is_new && self.record(table)?;
         let before = self.replicas.insert(machine, (index, span.first));
         let from = if before == Some((index - 1, span.first)) { index } else { span.first };
@@ -71,12 +79,14 @@ impl BacklogCheck {
         let effects = read_from(table, index)?;
         self.effects.extend(hashes_of(&effects)?);
         // One entry may end a backlog, and begin another one for a new reader.
-        let has_begun_anew = table.backlog_opened_at() == Some(index)
+        let has_begun_anew = self.may_stop
+            && table.backlog_opened_at() == Some(index)
             && read_from(table, 0).is_ok_and(|all| all == effects);
         if !has_begun_anew && let Some(replayed) = &mut self.replayed {
             return replayed.follow(table, &effects);
         }
         self.starts.push(index);
+        self.may_stop = false;
         self.replayed = Some(Replayed::of(table)?);
         Ok(false)
     }
@@ -170,6 +180,13 @@ fn compare(replayed: &[u8], table: &[u8], now_ms: u64) -> Option<String> {
         true
     });
     difference(&replayed, &expected, 0)
+}
+
+/// Whether an entry has the command that ends a backlog.
+fn asks_to_stop(entry: &[u8]) -> bool {
+    let Ok(entry) = EntryView::parse(entry) else { return false };
+    let mut commands = entry.chunks().flat_map(|chunk| chunk.commands());
+    commands.any(|command| command.args.get(1) == Some(b"backlog_stop"))
 }
 
 /// The records of `XADD IDMP` lapse, and its duplicates are counted, without any effect.

@@ -26,6 +26,13 @@ pub(crate) enum Document {
     Password,
 }
 
+impl Document {
+    /// Whether only one call writes this version of the document, and so certainly changes it.
+    pub(crate) fn is_new_in(self, version: u64) -> bool {
+        version > 0 && matches!(self, Self::Library | Self::User | Self::Grant(_))
+    }
+}
+
 /// The permissions of the restricted user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rights {

@@ -42,6 +42,11 @@ impl ElectionSafety {
         self.leaders.insert((shard, term), node);
         Ok(leader)
     }
+
+    /// The node that has led a term.
+    pub(crate) fn leader_of(&self, shard: ShardId, term: Term) -> Option<usize> {
+        self.leaders.get(&(shard, term)).copied()
+    }
 }
 
 #[cfg(test)]

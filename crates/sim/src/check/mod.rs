@@ -17,6 +17,7 @@
 //! | transactions over lists are strictly serializable | `serializability.rs` |
 //! | all commands, transactions and scripts fit a sequential model | `sequential.rs` |
 //! | a change of users or functions holds on every node | `documents.rs` |
+//! | a node with a lease on users has every acknowledged change | `document_leases.rs` |
 //! | no lock outlives its transaction | `locks.rs` |
 //! | `KEYS` lists exactly the existing keys | `listing.rs` |
 //! | one connection's commands keep their order | `order.rs` |
@@ -36,6 +37,12 @@
 //! | every buffer keeps within the memory budget | `budget.rs` |
 //! | no lease holder could read a stale value | `leases.rs` |
 //! | a read outside the log sees all earlier commits | `reads.rs`, through `shortcuts.rs` |
+//! | such a read goes by the present time | `read_clocks.rs` |
+//! | a lease or a read rests on a round trip that has happened | `confirmations.rs` |
+//! | no read and no early commit comes between a push and its pop | `reservations.rs` |
+//! | a shard executes a connection's commands in their order | `pipelines.rs` |
+//! | a read over several shards skips its second round only if no key has changed | `versions.rs` |
+//! | no filter withholds a message from a subscriber | `filters.rs` |
 //! | a backlog has the effects of its entries | `backlogs.rs`, through `shortcuts.rs` |
 //! | a stored snapshot has the state of its index | `snapshots.rs` |
 //! | a received snapshot equals one sent file | `transfers.rs` |
@@ -53,12 +60,15 @@ pub(crate) mod balance;
 pub(crate) mod bounds;
 pub(crate) mod budget;
 pub(crate) mod channels;
+mod confirmations;
 pub(crate) mod convergence;
 pub(crate) mod copies;
+mod document_leases;
 pub(crate) mod documents;
 mod durability;
 mod election_safety;
 pub mod expiry;
+mod filters;
 pub(crate) mod histories;
 pub(crate) mod jobs;
 pub(crate) mod lag;
@@ -73,10 +83,13 @@ mod log_matching;
 mod monotonic;
 pub mod once;
 pub mod order;
+mod pipelines;
 pub(crate) mod placements;
 mod promotions;
+mod read_clocks;
 mod reads;
 mod recovery;
+mod reservations;
 pub(crate) mod sequential;
 pub(crate) mod serializability;
 pub(crate) mod shadow;
@@ -89,6 +102,7 @@ pub(crate) mod steadiness;
 pub(crate) mod stops;
 pub(crate) mod transfers;
 pub(crate) mod verdict;
+mod versions;
 mod view;
 mod votes;
 
@@ -104,6 +118,8 @@ use crate::config::Config;
 use crate::counters::Counters;
 use crate::layout::voters;
 use crate::marks::Mark;
+use confirmations::Confirmations;
+use document_leases::DocumentLeases;
 use election_safety::{ElectionSafety, Leader};
 use log_matching::LogMatching;
 use monotonic::Monotonic;
@@ -141,6 +157,8 @@ pub(crate) struct Checkers {
     pub(crate) promotions: Promotions,
     pub(crate) shard_clocks: ShardClocks,
     pub(crate) shortcuts: Shortcuts,
+    confirmations: Confirmations,
+    pub(crate) document_leases: DocumentLeases,
     pub(crate) steadiness: Steadiness,
     pub(crate) transfers: Transfers,
     nodes: Vec<BTreeMap<ShardId, Seen>>,
@@ -196,6 +214,8 @@ impl Checkers {
             promotions: Promotions::default(),
             shard_clocks: ShardClocks::default(),
             shortcuts: Shortcuts::default(),
+            confirmations: Confirmations::default(),
+            document_leases: DocumentLeases::new(config),
             steadiness: Steadiness::new(config),
             transfers: Transfers::default(),
             nodes: vec![BTreeMap::new(); nodes],
@@ -422,6 +442,34 @@ impl Checkers {
             }
         }
         Ok(())
+    }
+
+    /// Judges the shortcuts of a node's turn that depend on other machines, and the node's leases.
+    pub(crate) fn judge_shortcuts(
+        &mut self,
+        view: View<'_>,
+        at: usize,
+        counters: &mut Counters,
+    ) -> Result<(), String> {
+        let Some(process) = &view.machines[at].process else { return Ok(()) };
+        self.confirmations.observe(&process.node, view.now);
+        self.document_leases.after_turn(view, at, counters)?;
+        let uses = self.shortcuts.uses();
+        let judge = |counters: &mut Counters| {
+            for read in &uses.confirmed {
+                counters.confirmations_checked +=
+                    u64::from(confirmations::check_read(self, at, process, read)?);
+            }
+            for read in &uses.timed {
+                read_clocks::check(view, self, at, read, counters)?;
+            }
+            for (peer, message) in &uses.filtered {
+                counters.filters_checked += u64::from(filters::check(view, at, *peer, message)?);
+            }
+            counters.lease_ends_checked += confirmations::check_leases(view, self, at, process)?;
+            Ok(())
+        };
+        judge(counters).map_err(|wrong: String| format!("node {} {wrong}", at + 1))
     }
 
     /// The machines of a shard's voters: the present set, and the sets just before it.

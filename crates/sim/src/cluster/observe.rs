@@ -9,6 +9,7 @@ use crate::check::shard_clock::{self, Owners};
 use crate::check::state_machine::fingerprint;
 use crate::check::steadiness::OpenRequest;
 use crate::check::{Checkers, Observation, View, lag, leases, levels};
+use crate::clock::Micros;
 use crate::counters::Counters;
 use crate::features::Feature;
 use crate::marks::Mark;
@@ -126,6 +127,26 @@ impl Cluster {
                 Ok(_) => self.counters.marks.reach(Mark::LeaseHeld),
                 Err(wrong) => self.fail(wrong),
             }
+        }
+    }
+
+    /// Judges the shortcuts of a node's turn, and the leases that the node holds afterwards.
+    pub(super) fn observe_shortcuts(&mut self, at: usize, boot: u64) {
+        if self.machines[at].process_of(boot).is_none() {
+            return;
+        }
+        let (view, checkers, counters) = self.for_checkers();
+        if let Err(wrong) = checkers.judge_shortcuts(view, at, counters) {
+            self.fail(wrong);
+        }
+    }
+
+    /// Records that a client has the reply to a change of users, functions or scripts, which was
+    /// sent at `sent`. `is_new` says that no earlier version has that change.
+    pub(crate) fn observe_acknowledgement(&mut self, sent: Micros, is_new: bool) {
+        let (view, checkers, counters) = self.for_checkers();
+        if let Err(wrong) = checkers.document_leases.on_reply(view, sent, is_new, counters) {
+            self.fail(wrong);
         }
     }
 

@@ -88,7 +88,7 @@ impl Cluster {
         let write = process.node.end_turn(read, &mut outputs);
         process.node.note_turn(read, 0);
         let (freshness, _) = process.node.users_freshness();
-        match self.checkers.shortcuts.end_turn(&process.node, &mut self.counters) {
+        match self.checkers.shortcuts.end_turn(&process.node, read.time, &mut self.counters) {
             Ok(reads) => reads.iter().for_each(|read| self.record_leased_read(read.as_args(), at)),
             Err(wrong) => self.fail(wrong),
         }
@@ -123,6 +123,7 @@ impl Cluster {
             self.observe_voters(at);
         }
         self.observe(at, boot);
+        self.observe_shortcuts(at, boot);
         self.observe_level(at, boot);
         inject(self);
         self.do_chores(at, boot);

@@ -52,10 +52,11 @@ impl Sessions {
             self.record_unknown(cluster, at, id, pending);
             return Ok(());
         }
-        if let Call::Change(_, document, _) = pending.call {
+        if let Call::Change(_, document, version) = pending.call {
             if is_done {
                 cluster.counters.documents_changed += 1;
                 self.documents.acknowledge(document, pending.number, cluster.now);
+                cluster.observe_acknowledgement(pending.sent, document.is_new_in(version));
             } else {
                 self.documents.refuse(document, pending.number);
             }
