@@ -48,7 +48,8 @@ macro_rules! points {
 }
 
 points! {
-    /// A branch that one node may take at any time. Applying an entry has none.
+    /// A branch that one node may take at any time. Applying an entry has none. The last ones are
+    /// never forced, and only [noted](Branch::note).
     Branch {
         /// The requests for one shard wait, as after a refusal.
         RequestsWait,
@@ -90,6 +91,14 @@ points! {
         ReplyPostponed,
         /// A leader has no room for a long reply.
         LinkSaturated,
+        /// A shard skips the rest of a batch, since the replies to its origin pile up.
+        WritePostponed,
+        /// For the same reason, a shard skips a write that leaves the lock queue.
+        WaitingWritePostponed,
+        /// A client waits for room in a request queue.
+        QueueFull,
+        /// A client of the cluster port reads by a lease.
+        LeasedClusterRead,
     }
 }
 
@@ -162,6 +171,12 @@ impl Branch {
     #[inline]
     pub fn is_forced(self) -> bool {
         self.or(false)
+    }
+
+    /// Tells the simulator that the branch is taken.
+    #[cold]
+    pub fn note(self) {
+        self.or(true);
     }
 }
 

@@ -128,6 +128,10 @@ const FLOORS: [(&str, u64); 94] = [
 fn branch_floor(branch: Branch) -> u64 {
     match branch {
         Branch::MoveSwitchesEarly => 10,
+        Branch::WritePostponed => 1,
+        Branch::WaitingWritePostponed => 2,
+        Branch::QueueFull => 3,
+        Branch::LeasedClusterRead => 4,
         Branch::MoveFails | Branch::BatchSplits => 30,
         Branch::LockRefused => 250,
         Branch::DecisionRepeated | Branch::InvalidationsOverflow => 900,

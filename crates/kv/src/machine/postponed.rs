@@ -13,7 +13,7 @@ use super::trial::awaits_verdict;
 use crate::entry::{Chunk, ChunkCommand};
 use crate::execute::may_have_long_reply;
 use crate::limits::UNSETTLED_REPLY_BYTES_MAX;
-use crate::rare::Limit;
+use crate::rare::{Branch, Limit};
 use crate::transactions::{QueuedGroup, State};
 
 /// The size of a session's replies from which writes are postponed. The other half of the limit is
@@ -37,6 +37,7 @@ impl Execution<'_> {
         if !self.lacks_reply_room(&group) {
             return false;
         }
+        Branch::WritePostponed.note();
         for command in group.into_iter().chain(others.map(|(command, _)| command)) {
             sink.report(command.seq, Outcome::Void);
         }
@@ -61,6 +62,7 @@ impl Execution<'_> {
         {
             return false;
         }
+        Branch::WaitingWritePostponed.note();
         for number in lock_queue.waiting_of(origin).collect::<Vec<_>>() {
             lock_queue.remove(number);
         }

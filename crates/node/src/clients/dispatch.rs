@@ -24,6 +24,7 @@
 use flotilla_kv::args::Args;
 use flotilla_kv::command::{AclVerb, ConfigVerb, Family, Local, Role, Route, ScriptVerb, Spec};
 use flotilla_kv::following::READ_ONLY;
+use flotilla_kv::rare::Branch;
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, slot_of};
 
@@ -390,6 +391,9 @@ fn read_by_lease(
     let Some(bytes) = reply_bytes else { return false };
     caller.on_local_read(bytes + work);
     stats.leased_reads += 1;
+    if caller.client.port_kind() == PortKind::Cluster {
+        Branch::LeasedClusterRead.note();
+    }
     if stats.timing.note(caller.client.timed_command()) {
         stats.timing.set_example(ConnId(caller.client.id()), caller.client.args().into());
     }

@@ -24,6 +24,7 @@ use std::ops::Range;
 
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::padding;
+use flotilla_kv::rare::Branch;
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
@@ -383,7 +384,11 @@ impl RequestQueue {
 
     /// Whether the pending requests have reached a limit, so that clients must wait.
     pub(crate) fn is_full(&self, commands: usize, bytes: usize) -> bool {
-        self.writes.len() + self.reads.len() >= commands || self.bytes >= bytes
+        let is_full = self.writes.len() + self.reads.len() >= commands || self.bytes >= bytes;
+        if is_full {
+            Branch::QueueFull.note();
+        }
+        is_full
     }
 
     /// The bytes of all pending requests.
