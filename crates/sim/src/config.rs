@@ -1,5 +1,6 @@
 //! The configuration of a run: the cluster, its limits, its clients and its faults.
 
+use flotilla_node::PortKind;
 use flotilla_shard::Layout;
 
 use crate::clock::{MILLI, Micros};
@@ -196,6 +197,10 @@ pub struct Workload {
     pub rest: Micros,
     /// The sessions that send calls on keys.
     pub sessions: usize,
+    /// The chance that such a session dials a cluster port, percent.
+    pub cluster_session_percent: u64,
+    /// The port on which a client lists all keys, if the run has that client.
+    pub scanned_port: Option<PortKind>,
     /// The chance that a session goes on without a pause, percent.
     pub burst_percent: u64,
     /// A session's usual pause between pipelines, microseconds.

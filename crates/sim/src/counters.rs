@@ -185,6 +185,38 @@ counters! {
     entries_loaded,
     /// Those of them for a follower, in long and short runs.
     entries_loaded_to_send,
+    /// Those of them for a replica whose own entries are damaged, in long and short runs.
+    entries_loaded_to_repair,
+    /// Those of them for the node's own table, in long and short runs.
+    entries_loaded_to_apply,
+    /// Searches of sessions that were answered with rows.
+    session_searches,
+    /// Those of them during which a move was committed.
+    searches_across_moves,
+    /// Calls of sessions on keys that a cluster port has served.
+    cluster_port_calls,
+    /// `MOVED` replies to sessions.
+    sessions_redirected,
+    /// Reads under `READONLY` that were pipelined behind a write of their key.
+    reads_behind_writes,
+    /// Rounds of the scanner that were judged.
+    scans_checked,
+    /// Those of them while a node was down.
+    scans_without_a_node,
+    /// Those of them while keys moved.
+    scans_across_moves,
+    /// Turns in which a node with locks postponed a read.
+    reads_postponed_at_locks,
+    /// Turns in which a node with locks postponed a batch of writes.
+    writes_postponed_at_locks,
+    /// Turns in which a node with locks had a full request queue.
+    queues_full_at_locks,
+    /// Scripts and transactions that wrote a large value, and then read its key.
+    large_writes_read,
+    /// Scripts and transactions that flushed or swapped databases between two writes.
+    flushes_between_writes,
+    /// Scripts and transactions that wrote in a database which they had selected.
+    databases_changed,
     /// Events `+switch-master`.
     masters_switched,
     /// Commands that a Redis replica has received.
@@ -355,6 +387,22 @@ impl Counters {
             filters_checked: self.filters_checked,
             backlogs_replayed: self.backlogs_replayed,
             entries_loaded_to_send: self.entries_loaded_to_send,
+            entries_loaded_to_repair: self.entries_loaded_to_repair,
+            entries_loaded_to_apply: self.entries_loaded_to_apply,
+            session_searches: self.session_searches,
+            searches_across_moves: self.searches_across_moves,
+            cluster_port_calls: self.cluster_port_calls,
+            sessions_redirected: self.sessions_redirected,
+            reads_behind_writes: self.reads_behind_writes,
+            scans_checked: self.scans_checked,
+            scans_without_a_node: self.scans_without_a_node,
+            scans_across_moves: self.scans_across_moves,
+            reads_postponed_at_locks: self.reads_postponed_at_locks,
+            writes_postponed_at_locks: self.writes_postponed_at_locks,
+            queues_full_at_locks: self.queues_full_at_locks,
+            large_writes_read: self.large_writes_read,
+            flushes_between_writes: self.flushes_between_writes,
+            databases_changed: self.databases_changed,
             kills_checked: self.kills_checked,
             trials_beside_watches: self.trials_beside_watches,
             key_events_checked: self.key_events_checked,

@@ -150,10 +150,20 @@ impl Features {
             (Feature::Flushes, 10),
             (Feature::Kills, 20),
             (Feature::Jobs, 10),
+            (Feature::Search, 15),
             ZONES,
         ];
         let random = &mut Random::new(seed ^ 0x4ace_u64 << 40);
-        Self::NONE.with(Feature::Commands).with_some(&chances, random)
+        Self::NONE.with(Feature::Commands).with_some(&chances, random).with_searches(random)
+    }
+
+    /// Adds searches to many runs with moves, and the types of values that searches need.
+    fn with_searches(self, random: &mut Random) -> Self {
+        if self.has(Feature::Search) || (self.has(Feature::Moves) && random.chance(35)) {
+            self.with(Feature::Search).with(Feature::Collections)
+        } else {
+            self
+        }
     }
 
     /// Adds each of these features with its chance in percent.
@@ -177,7 +187,7 @@ impl Features {
             let is_slow =
                 matches!(feature, Appends | Memory | Queues | Secrets | Sentinel | Upgrades);
             let percent = match feature {
-                Feature::Moves | Feature::Replication | Eviction | Kills => 90,
+                Feature::Moves | Feature::Replication | Feature::Search | Eviction | Kills => 90,
                 _ => percent,
             };
             if !is_slow && random.chance(percent) {
@@ -186,14 +196,13 @@ impl Features {
         }
         let needs = [
             (Blocking, Collections),
-            (Feature::Search, Collections),
             (Eviction, Databases),
             (Kills, Scripts),
             (Kills, Feature::Transactions),
         ];
         let needed = needs.into_iter().filter(|(feature, _)| features.has(*feature));
         let features = needed.fold(features, |all, (_, feature)| all.with(feature));
-        features.with_some(&[(Feature::Leases, 20), ZONES], &mut random)
+        features.with_some(&[(Feature::Leases, 20), ZONES], &mut random).with_searches(&mut random)
     }
 
     /// Whether the set has this feature.

@@ -16,6 +16,24 @@ const RECOVERY_PAUSE: Micros = SECOND / 2;
 /// The number of times that each branch was taken, with or without force.
 pub(crate) type Taken = [u64; Branch::ALL.len()];
 
+/// The points that a node has passed in one turn, one bit for each branch.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Passage {
+    passed: u64,
+    taken: u64,
+}
+
+impl Passage {
+    /// Whether the node has come to this point, whichever way the node went on.
+    pub(crate) fn has_passed(self, branch: Branch) -> bool {
+        self.passed >> branch as u8 & 1 == 1
+    }
+
+    pub(crate) fn has_taken(self, branch: Branch) -> bool {
+        self.taken >> branch as u8 & 1 == 1
+    }
+}
+
 /// The points of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Forcing {
@@ -31,6 +49,7 @@ struct State {
     random: Random,
     taken: Taken,
     is_triggered: bool,
+    passage: Passage,
     /// The time since the run began.
     age: Micros,
 }
@@ -54,6 +73,10 @@ impl Forcing {
                     (40, [200, 500])
                 }
                 Branch::BatchSplits | Branch::MoveSwitchesEarly => (50, [300, 900]),
+                Branch::WritePostponed
+                | Branch::WaitingWritePostponed
+                | Branch::QueueFull
+                | Branch::LeasedClusterRead => continue,
                 _ => (25, [50, 300]),
             };
             if random.chance(share) {
@@ -73,7 +96,7 @@ impl Forcing {
         }
         if random.chance(40) {
             let steps = [LockRefused, DecisionWaits, DecisionRepeated];
-            forcing.triggers = vec![MoveFails, *random.pick(&steps)];
+            forcing.triggers = vec![MoveFails, Branch::WaitingWritePostponed, *random.pick(&steps)];
         }
         forcing
     }
@@ -90,6 +113,11 @@ impl Forcing {
         self.limits.push(Limit::Budget);
     }
 
+    /// Whether the run shrinks this limit.
+    pub(crate) fn shrinks(&self, limit: Limit) -> bool {
+        self.limits.contains(&limit)
+    }
+
     /// The points of a long run: half of them have a tiny memory budget.
     pub(crate) fn of_long_run(seed: u64) -> Self {
         let is_tight = Random::new(seed ^ 0xb0d6 << 40).chance(50);
@@ -99,7 +127,9 @@ impl Forcing {
     /// Applies the points to all nodes of this thread, in place of those of the last run.
     pub(crate) fn begin(&self, seed: u64) {
         let (forcing, random) = (self.clone(), Random::new(seed ^ 0xf0ce << 40));
-        STATE.set(Some(State { forcing, random, taken: [0; _], is_triggered: false, age: 0 }));
+        let passage = Passage::default();
+        let state = State { forcing, random, taken: [0; _], is_triggered: false, passage, age: 0 };
+        STATE.set(Some(state));
         simulate(Some(choose), &self.limits);
     }
 }
@@ -119,17 +149,24 @@ pub(crate) fn take_trigger() -> bool {
     with_state(|state| std::mem::take(&mut state.is_triggered))
 }
 
+/// The points that were passed since the last call.
+pub(crate) fn take_passage() -> Passage {
+    with_state(|state| std::mem::take(&mut state.passage))
+}
+
 pub(crate) fn taken() -> Taken {
     with_state(|state| state.taken)
 }
 
 fn choose(branch: Branch, is_due: bool) -> bool {
-    with_state(|State { forcing, random, taken, is_triggered, age }| {
+    with_state(|State { forcing, random, taken, is_triggered, passage, age }| {
         let is_paused = branch == Branch::OrphanRecovered
             && *age % RECOVERY_PERIOD >= RECOVERY_PERIOD - RECOVERY_PAUSE;
         let mut forced = forcing.branches.iter().filter(|it| it.0 == branch);
         let is_taken = is_due || (!is_paused && forced.any(|it| random.below(1_000) < it.1));
         *is_triggered |= forcing.triggers.contains(&branch);
+        passage.passed |= 1 << branch as u8;
+        passage.taken |= u64::from(is_taken) << branch as u8;
         taken[branch as usize] += u64::from(is_taken);
         is_taken
     })

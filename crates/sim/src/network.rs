@@ -54,6 +54,11 @@ pub(crate) enum Party {
     Killer,
     /// The client that searches.
     Searcher,
+    /// The scanner's connection to a machine.
+    Scanner {
+        /// The machine's index.
+        at: usize,
+    },
     /// The archiver.
     Archiver,
     /// The Redis replica with this number.

@@ -56,6 +56,9 @@ impl World {
         match event {
             Event::Turn { at, boot } => {
                 cluster.turn(at, boot, |cluster| faults.after_turn(cluster));
+                let passage = crate::forcing::take_passage();
+                cluster.count_back_pressure(at, passage);
+                clients.sessions.join_move(cluster, passage);
                 faults.fire_if_triggered(cluster, clients, at);
                 clients.basic.record_expired(cluster.take_expired(), cluster.now);
             }

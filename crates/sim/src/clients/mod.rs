@@ -13,6 +13,7 @@
 //! | [`redis_replicas`] | `PSYNC` | a new copy |
 //! | [`archiver`] | `PSYNC` | restores from its [`archive`] |
 //! | [`searcher`] | `FT.*` | searches without an index |
+//! | [`scanner`] | `SCAN`, `KEYS`, `DBSIZE` at all primaries | the keys that stay |
 //! | [`scripted`] | the commands of a scenario | that scenario |
 
 mod archive;
@@ -27,6 +28,7 @@ mod logins;
 pub(crate) mod moves;
 mod poller;
 pub(crate) mod redis_replicas;
+mod scanner;
 pub(crate) mod scripted;
 mod searcher;
 pub(crate) mod sessions;
@@ -43,6 +45,7 @@ use killer::Killer;
 use listeners::Listeners;
 use logins::{Login, Logins};
 use redis_replicas::RedisReplicas;
+use scanner::Scanner;
 use scripted::ScriptedClients;
 use searcher::Searcher;
 use sessions::Sessions;
@@ -62,6 +65,7 @@ pub(crate) struct Clients {
     archiver: Option<ArchiverClient>,
     killer: Killer,
     searcher: Searcher,
+    scanner: Scanner,
     logins: Logins,
 }
 
@@ -91,6 +95,7 @@ impl Clients {
             archiver: ArchiverClient::start(cluster),
             killer,
             searcher: Searcher::start(cluster),
+            scanner: Scanner::start(cluster),
             logins,
         }
     }
@@ -122,9 +127,16 @@ impl Clients {
                 self.archiver.iter_mut().for_each(|it| it.poll(cluster));
             }
             ClientEvent::SetReads => leases::switch(cluster),
-            ClientEvent::MoveKeys => moves::edit(cluster, sessions.present_keys()),
+            ClientEvent::MoveKeys => {
+                let mut keys = sessions.present_keys().to_vec();
+                keys.extend(
+                    self.scanner.movable_key().into_iter().chain(self.searcher.movable_key()),
+                );
+                moves::edit(cluster, &keys);
+            }
             ClientEvent::Poll { party: Party::Killer } => self.killer.poll(cluster),
             ClientEvent::Poll { party: Party::Searcher } => self.searcher.poll(cluster),
+            ClientEvent::Poll { party: Party::Scanner { .. } } => self.scanner.poll(cluster),
             ClientEvent::Poll { .. } => self.operator.poll(cluster),
             ClientEvent::ReadsAgain { id } => {
                 cluster.network.pause(id, 0, false);
@@ -203,6 +215,7 @@ impl Clients {
             }
             (Party::Killer, piece) => self.killer.receive(cluster, id, piece),
             (Party::Searcher, piece) => self.searcher.receive(cluster, id, piece),
+            (Party::Scanner { at }, piece) => self.scanner.receive(cluster, at, id, piece),
             (Party::CacheOperator, piece) => self.operator.receive(cluster, id, piece),
         }
     }
@@ -219,6 +232,7 @@ impl Clients {
             Party::Archiver => self.archiver.iter_mut().for_each(|it| it.on_dialed(cluster, id)),
             Party::Killer => self.killer.poller.on_dialed(id),
             Party::Searcher => self.searcher.poller.on_dialed(id),
+            Party::Scanner { at } => self.scanner.on_dialed(cluster, at, id),
             Party::CacheOperator => self.operator.on_dialed(id),
             Party::Node { .. } => unreachable!("the cluster handles the dials of nodes"),
         }

@@ -26,8 +26,8 @@ pub(super) fn start(cluster: &mut Cluster) {
     }
 }
 
-/// Sends the leader of shard 0 a random edit, which it may refuse. `keys` are those of the
-/// sessions.
+/// Sends the leader of shard 0 a random edit, which it may refuse. `keys` are those that
+/// other clients use at present.
 pub(super) fn edit(cluster: &mut Cluster, keys: &[Vec<u8>]) {
     if !cluster.is_in_fault_phase() {
         return;

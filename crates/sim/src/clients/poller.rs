@@ -43,7 +43,7 @@ impl<P> Poller<P> {
             *self = Self { link: Link::Dialing, machine, ..Self::new(self.party) };
             cluster.dial(self.party, 0, machine, port);
         }
-        self.is_connected() && self.waiting.is_empty()
+        self.is_connected() && self.is_idle()
     }
 
     pub(super) fn on_dialed(&mut self, id: Option<u64>) {
@@ -117,6 +117,11 @@ impl<P> Poller<P> {
     pub(super) fn wake_after(&self, cluster: &mut Cluster, usual: Micros) {
         let delay = cluster.random.between(usual / 4, usual * 7 / 4);
         cluster.after(cluster.rest(delay), ClientEvent::Poll { party: self.party });
+    }
+
+    /// Whether every request has its reply.
+    pub(super) fn is_idle(&self) -> bool {
+        self.waiting.is_empty()
     }
 
     pub(super) fn is_connected(&self) -> bool {

@@ -1,9 +1,10 @@
 //! The client that creates search indexes, and searches at any node (P39).
 //!
-//! Two indexes cover the keys of the other clients, with all their transactions, scripts, expiry
-//! and flushes. `check/reads.rs` compares each shard's reply with a search without the index.
+//! Three indexes cover the keys of the other clients, with all their transactions, scripts, expiry
+//! and flushes. `check/reads.rs` compares each shard's reply with a search without the index. The
+//! sessions search these indexes too.
 //!
-//! A third index covers documents that only this client writes, one command at a time. So the
+//! Another index covers documents that only this client writes, one command at a time. So the
 //! client knows each reply, byte for byte and on any number of shards. After a write with an
 //! unknown outcome, the client moves on to a new *generation* of keys with a new index.
 
@@ -18,6 +19,7 @@ use crate::clock::{MILLI, Micros};
 use crate::cluster::Cluster;
 use crate::features::Feature;
 use crate::mixed::PREFIX;
+use crate::mixed::searches::{INDEXES, slices, words_of};
 use crate::network::{Party, Piece};
 use crate::random::Random;
 
@@ -29,12 +31,7 @@ const WORDS: [&str; 5] = ["red", "green", "boat", "boats", "sail"];
 const SCHEMA: &str =
     "SCHEMA t TAG n NUMERIC w TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
 
-/// The commands that create the indexes of the other clients' keys. In all commands here, `+`
-/// stands for a space within a word.
-const SHARED_INDEXES: [&str; 2] = [
-    "FT.CREATE hashes PREFIX 2 mix: h SCHEMA a TAG c TAG d TEXT 1 AS one TAG 2 AS two NUMERIC",
-    "FT.CREATE texts ON JSON PREFIX 1 mix: SCHEMA $.n AS n NUMERIC $.s AS s TAG",
-];
+/// In all commands here, `+` stands for a space within a word.
 const SHARED_SEARCHES: [&str; 6] = [
     "FT.SEARCH hashes * NOCONTENT LIMIT 0 50",
     "FT.SEARCH hashes @a:{1|2|a|c|d}|@c:{1|2|a|c|d}|@one:{1|2|a|c|d} NOCONTENT DIALECT 2",
@@ -103,6 +100,11 @@ impl Searcher {
         }
     }
 
+    /// One of the documents, for the operator who moves keys.
+    pub(super) fn movable_key(&self) -> Option<Vec<u8>> {
+        self.documents.keys().next().map(|key| key.clone().into_bytes())
+    }
+
     pub(super) fn poll(&mut self, cluster: &mut Cluster) {
         if !cluster.is_in_fault_phase() {
             return self.poller.hang_up(cluster);
@@ -117,7 +119,9 @@ impl Searcher {
         let random = &mut cluster.random;
         let shared = |line: &str| (line.to_owned(), Purpose::Shared);
         let commands = match random.below(100) {
-            _ if !self.has_shared_indexes => SHARED_INDEXES.map(shared).into(),
+            _ if !self.has_shared_indexes => {
+                INDEXES.map(|(name, it)| shared(&format!("FT.CREATE {name} {it}"))).into()
+            }
             0..6 => return self.poller.hang_up(cluster),
             6..10 => vec![shared(random.pick::<&str>(&RARE_COMMANDS))],
             10..65 if has_documents => self.own_commands(random),
@@ -250,12 +254,4 @@ impl Searcher {
 fn vector(random: &mut Random) -> String {
     let [first, second] = [(); 2].map(|()| char::from(b'a' + random.below(26) as u8));
     format!("aa{first}?aa{second}@")
-}
-
-fn words_of(line: &str) -> Vec<String> {
-    line.split(' ').map(|word| word.replace('+', " ")).collect()
-}
-
-fn slices(words: &[String]) -> Vec<&[u8]> {
-    words.iter().map(String::as_bytes).collect()
 }

@@ -1,8 +1,9 @@
 //! Sessions: the clients of the mixed workload ([`crate::mixed`]). This file has their connections;
 //! `judge.rs` judges each reply, `outcomes.rs` records it, and `generations.rs` keeps the
-//! histories.
+//! histories. `cluster_ports.rs` follows redirections.
 
 mod acts;
+mod cluster_ports;
 mod generations;
 mod judge;
 mod key_events;
@@ -12,6 +13,7 @@ mod read_back;
 
 use std::collections::VecDeque;
 
+use flotilla_kv::rare::{Branch, Limit};
 use flotilla_node::PortKind;
 use flotilla_resp::{Value, parse_value};
 use flotilla_shard::FEATURE_LEVEL;
@@ -24,10 +26,12 @@ use crate::config::Config;
 use crate::event::ClientEvent;
 use crate::family::RACES;
 use crate::features::Feature;
+use crate::forcing::Passage;
 use crate::mixed::call::{Call, Item};
-use crate::mixed::composer::{Composer, Role, timeout_ms};
+use crate::mixed::composer::{Caller, ClusterClient, Composer, Role, timeout_ms};
 use crate::mixed::replies::canonical;
 use crate::network::{Link, Party, Piece};
+use cluster_ports::Redirection;
 use generations::Generation;
 use messages::Messages;
 
@@ -37,6 +41,8 @@ const REDIAL: Micros = 60 * MILLI;
 const LONG_REST: Micros = 150 * MILLI;
 /// The chance that a session closes its connection soon after a pipeline, percent.
 const HANG_UP_PERCENT: u64 = 1;
+/// The chance that the idle sessions send at a step of a move, percent.
+const JOIN_MOVE_PERCENT: u64 = 30;
 
 #[derive(Debug)]
 struct Session {
@@ -48,6 +54,8 @@ struct Session {
     audit: Vec<(Call, usize)>,
     /// The database of these calls.
     audited: Option<u8>,
+    /// The redirection that the session follows once it has all its replies.
+    redirection: Option<Redirection>,
 }
 
 /// The state of a session's present connection.
@@ -56,6 +64,10 @@ struct Connection {
     machine: usize,
     database: u8,
     is_resp3: bool,
+    /// `None` on a plain port.
+    cluster_client: Option<ClusterClient>,
+    /// The redirection that has led to this connection.
+    followed: Option<Redirection>,
     unread: Vec<u8>,
     greeting: VecDeque<Call>,
     waiting: VecDeque<Pending>,
@@ -69,6 +81,13 @@ struct Connection {
     is_watch_old: bool,
     /// Whether a failed command has left unknown which keys are watched.
     is_watch_unknown: bool,
+}
+
+impl Session {
+    fn caller(&self) -> Caller {
+        let Connection { database, cluster_client, pinned, .. } = self.connection;
+        Caller { role: self.role, database, is_watching: pinned.is_some(), cluster_client }
+    }
 }
 
 /// A call without all its replies.
@@ -105,6 +124,9 @@ impl Sessions {
         let mut composer = Composer::new(seed, config.features, config.workload.filler);
         if config.is_short() {
             composer.shorten(config.family == RACES);
+        }
+        if config.forcing.shrinks(Limit::LongReplyBytes) {
+            composer.lengthen_values();
         }
         composer.has_one_shard =
             config.layout.shard_ids().count() == 1 && !config.features.has(Feature::Moves);
@@ -192,7 +214,15 @@ impl Sessions {
         audited: Option<u8>,
     ) {
         let (link, connection) = (Link::None, Connection::default());
-        self.all.push(Session { role, link, dials: 0, connection, audit, audited });
+        self.all.push(Session {
+            role,
+            link,
+            dials: 0,
+            connection,
+            audit,
+            audited,
+            redirection: None,
+        });
         step_session_later(cluster, self.all.len() - 1, REDIAL);
     }
 
@@ -225,21 +255,37 @@ impl Sessions {
         let out = if cluster.is_in_fault_phase() { Vec::new() } else { cluster.lost_machines() };
         let is_there = |at: &usize| !out.contains(at) && !cluster.hosts.spare.contains(at);
         let machines: Vec<usize> = (0..cluster.machines.len()).filter(is_there).collect();
-        let machine = *cluster.random.pick(&machines);
-        let may_select =
-            cluster.config.features.has(Feature::Databases) && cluster.level() > Some(0);
+        let followed = self.all[at].redirection.take().filter(|it| machines.contains(&it.machine));
+        let any = *cluster.random.pick(&machines);
+        let machine = followed.as_ref().map_or(any, |it| it.machine);
+        let cluster_client =
+            if matches!(role, Role::Default | Role::Restricted) && audited.is_none() {
+                cluster_ports::draw_client(cluster, followed.as_ref())
+            } else {
+                None
+            };
+        let may_select = cluster.config.features.has(Feature::Databases)
+            && cluster.level() > Some(0)
+            && cluster_client.is_none();
         let is_of_cache =
             cluster.config.is_short() && cluster.config.features.has(Feature::Eviction);
         let selects = may_select && cluster.random.chance(if is_of_cache { 85 } else { 30 });
         let database = audited.unwrap_or(selects.into());
         let is_resp3 = cluster.random.chance(40);
-        let greeting = self.composer.greeting(role, database, is_resp3);
         let session = &mut self.all[at];
-        session.connection =
-            Connection { machine, database, is_resp3, greeting, ..Connection::default() };
+        session.connection = Connection {
+            machine,
+            database,
+            is_resp3,
+            cluster_client,
+            followed,
+            ..Connection::default()
+        };
+        session.connection.greeting = self.composer.greeting(session.caller(), is_resp3);
         (session.link, session.dials) = (Link::Dialing, session.dials + 1);
         let dials = session.dials;
-        cluster.dial(Party::Session { at }, dials, machine, PortKind::Plain);
+        let port = if cluster_client.is_some() { PortKind::Cluster } else { PortKind::Plain };
+        cluster.dial(Party::Session { at }, dials, machine, port);
     }
 
     fn session_sends(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
@@ -258,7 +304,9 @@ impl Sessions {
             let depth =
                 if role == Role::Stranger { 1 } else { *cluster.random.pick(&[1, 1, 2, 3]) };
             for _ in 0..depth {
-                self.draw_call(cluster, at, &mut bytes);
+                if !self.read_own_write(cluster, at, &mut bytes) {
+                    self.draw_call(cluster, at, &mut bytes);
+                }
             }
             if cluster.random.chance(HANG_UP_PERCENT) {
                 let delay = cluster.random.below(4 * cluster.config.latency);
@@ -281,7 +329,7 @@ impl Sessions {
             }
             return;
         }
-        let call = composer.call(role, theme, pinned.is_some());
+        let call = composer.call(all[at].caller(), theme);
         generations[generation].calls += usize::from(call.steps().any(|step| step.keys != 0));
         all[at].connection.pinned = match &call {
             Call::Watch(_) => Some(generation),
@@ -379,7 +427,8 @@ impl Sessions {
             cluster.counters.trials_beside_watches += u64::from(is_watched);
         }
         let has_failed = pending.replies.iter().any(|reply| reply.as_error().is_some());
-        self.judge_replies(cluster, at, id, &pending).map_err(|wrong| {
+        let judged = self.judge_replies(cluster, at, id, &pending);
+        judged.and_then(|()| self.follow_moved(cluster, at, &pending)).map_err(|wrong| {
             let replies = brief(&Value::Array(pending.replies.clone()));
             format!("{wrong}: call {}, {} -> {replies}", pending.number, pending.call.text())
         })?;
@@ -395,7 +444,8 @@ impl Sessions {
         self.read_back(cluster, at, &pending);
         let session = &mut self.all[at];
         let is_greeting = matches!(pending.call, Call::Greeting(..));
-        if role == Role::Stranger || (is_greeting && has_failed) {
+        let is_redirected = session.redirection.is_some() && session.connection.waiting.is_empty();
+        if role == Role::Stranger || (is_greeting && has_failed) || is_redirected {
             self.hang_up_session(cluster, at, id);
         } else if is_greeting {
             self.session_sends(cluster, at, id);
@@ -432,7 +482,11 @@ impl Sessions {
             return;
         }
         session.link = Link::None;
-        let usual = if session.role == Role::Stranger { LONG_REST } else { REDIAL };
+        let usual = match session.role {
+            Role::Stranger => LONG_REST,
+            _ if session.redirection.is_some() => cluster.config.latency,
+            _ => REDIAL,
+        };
         for pending in std::mem::take(&mut session.connection.waiting) {
             self.record_unknown(cluster, at, id, &pending);
         }
@@ -451,6 +505,14 @@ impl Sessions {
             if matches!(link, Link::Up(_)) && connection.machine == machine {
                 self.session_step(cluster, at);
             }
+        }
+    }
+
+    /// Now and then lets all idle sessions send, if a node has just taken a step of a move. The
+    /// switch lasts only a few round trips.
+    pub(crate) fn join_move(&mut self, cluster: &mut Cluster, passage: Passage) {
+        if passage.has_passed(Branch::MoveFails) && cluster.random.chance(JOIN_MOVE_PERCENT) {
+            (0..cluster.machines.len()).for_each(|machine| self.wake_sessions(cluster, machine));
         }
     }
 

@@ -15,10 +15,12 @@
 //! | `observe.rs`, `trace_lines.rs` | report to the checkers and to the trace |
 //! | `acts.rs`, `conditions.rs` | record where and when features and faults act |
 //! | `excuses.rs` | records when each node has a cause to refuse commands |
+//! | `back_pressure.rs` | counts the back pressure beside locks |
 //! | `operator.rs` | sends an operator's requests |
 //! | `queries.rs`, `health.rs` | answer questions of the layers above |
 
 mod acts;
+mod back_pressure;
 mod boot;
 mod conditions;
 mod crash_points;

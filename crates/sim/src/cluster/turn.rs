@@ -195,6 +195,10 @@ impl Cluster {
                 let followers = process.node.core(shard).map(|core| core.status().followers);
                 let is_for_follower = followers.iter().flatten().any(|it| it.next == from);
                 self.counters.entries_loaded_to_send += u64::from(is_for_follower);
+                let is_applied =
+                    process.node.inspect().any(|it| it.shard == shard && it.applied >= from);
+                self.counters.entries_loaded_to_repair += u64::from(is_applied && !is_for_follower);
+                self.counters.entries_loaded_to_apply += u64::from(!is_applied && !is_for_follower);
                 self.counters.entries_loaded += 1;
                 self.submit_job(at, Job::Chore(read));
             }

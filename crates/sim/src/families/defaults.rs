@@ -100,6 +100,8 @@ fn workload(random: &mut Random) -> Workload {
         pipeline_max: random.between(2, 8),
         rest: random.between(30, 80) * MILLI,
         sessions: 4,
+        cluster_session_percent: 0,
+        scanned_port: None,
         burst_percent: 45,
         session_rest: SESSION_REST,
         read_back_percent: 0,

@@ -120,6 +120,8 @@ pub(super) fn sectors(config: &mut Config, mix: &mut FaultMix, _: &mut Random) {
         keys: KEYS,
         rest: 25 * MILLI,
         sessions: 0,
+        cluster_session_percent: 0,
+        scanned_port: None,
         burst_percent: 0,
         session_rest: SESSION_REST,
         read_back_percent: 0,

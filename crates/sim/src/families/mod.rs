@@ -147,6 +147,7 @@ impl Family {
         config.plan = mix.plan(config.faults_until, random);
         config.padding = *random.pick(&[2, 8, 64, 64, 64, 64]);
         (self.limit)(features).apply(&mut config, seed);
+        sessions::add_cluster_clients(&mut config, seed);
         config
     }
 }

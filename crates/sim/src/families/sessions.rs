@@ -1,10 +1,45 @@
 //! The families of the mixed workload: short runs with busy sessions.
 
+use flotilla_node::PortKind;
+
 use crate::clock::{MILLI, SECOND};
 use crate::config::{Config, Ending};
 use crate::fault::{Fault, FaultMix};
+use crate::features::Feature;
 use crate::layout::local;
 use crate::random::Random;
+
+/// Lets some sessions of a run use cluster ports, and may add the scanner.
+pub(super) fn add_cluster_clients(config: &mut Config, seed: u64) {
+    if !config.features.has(Feature::Commands) {
+        return;
+    }
+    let random = &mut Random::new(seed ^ 0xc105_u64 << 40);
+    // A single node is the primary of all slots.
+    let has_peers = config.layout.nodes.len() > 1;
+    let has_leases = config.features.has(Feature::Leases);
+    if random.chance(if has_leases {
+        60
+    } else if has_peers {
+        35
+    } else {
+        12
+    }) {
+        config.workload.cluster_session_percent = 50;
+    }
+    let is_changing = !config.plan.is_empty() || config.features.has(Feature::Moves);
+    let percent = match (has_peers, is_changing) {
+        (true, true) => 70,
+        (false, false) => 0,
+        _ => 15,
+    };
+    // The scanner's keys must stay.
+    if random.chance(percent) && !config.has_flushes() {
+        let is_plain = random.chance(if has_peers { 15 } else { 50 });
+        config.workload.scanned_port =
+            Some(if is_plain { PortKind::Plain } else { PortKind::Cluster });
+    }
+}
 
 pub(super) fn calm(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let nodes = *random.pick(&[1, 3, 3, 3, 4]);

@@ -55,6 +55,7 @@ pub(super) fn short(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     config.layout = local(nodes, *random.pick(&[1, 2, 2, 2, 3, 3]), nodes.min(3));
     config.tempo = Tempo::SHORT;
     config.forcing = Forcing::draw(random);
+    shorten_queues(config, random);
     config.skew_ms = *random.pick(&[0, 0, 0, config.skew_ms]);
     config.node.snapshot_log_bytes = *random.pick(&[4 << 10, 1 << 20, 1 << 20, 1 << 20]);
     config.node.snapshot_write_bytes_per_second = *random.pick(&[48 << 20, 60_000, 15_000]);
@@ -98,6 +99,7 @@ pub(super) fn races(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     config.detours = detours(nodes, random);
     config.tempo = Tempo::SHORT;
     config.forcing = Forcing::draw(random).with_late_requests(random);
+    shorten_queues(config, random);
     (config.skew_ms, config.split_percent) = (0, 0);
     config.node.snapshot_log_bytes = 1 << 20;
     config.node.heartbeat_ms = 40;
@@ -117,6 +119,13 @@ pub(super) fn races(config: &mut Config, mix: &mut FaultMix, random: &mut Random
 pub(super) fn staged(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     idle(config, mix, random);
     config.tempo = Tempo::SHORT;
+}
+
+/// In some runs, a few commands that wait for a lock fill their node's request queue.
+fn shorten_queues(config: &mut Config, random: &mut Random) {
+    if random.chance(20) {
+        config.node.max_pending_commands = *random.pick(&[2, 4]);
+    }
 }
 
 /// Makes a third of the directions between nodes so slow that a client's next call arrives before

@@ -34,8 +34,8 @@ const MEMBERS: [&str; 5] = ["1", "2", "a", "c", "d"];
 /// Most of these paths match values of several types, so that any JSON command finds one.
 const JSON_PATHS: [&str; 10] =
     ["$.*", "$.*", "$..*", ".*", "$..a", "$..n", ".a", "o.new", "$.a[-1]", "$.a[?(@>1)]"];
-/// The chance of a large value or member where those are wanted, percent.
-const LARGE_PERCENT: u64 = 20;
+/// With a shrunk limit, a shard postpones writes after one reply with a value of this size.
+const LONG_VALUE_BYTES: usize = 260;
 
 /// Serialized values for `RESTORE`, each with its group in the command table.
 static PAYLOADS: LazyLock<[(&str, Vec<u8>); 7]> = LazyLock::new(|| {
@@ -71,6 +71,8 @@ pub(crate) struct Arguments {
     pub(super) is_short: bool,
     /// Whether values are unique, and the keys of a command differ.
     pub(super) is_racing: bool,
+    /// Whether most values are so long that their replies cause back pressure.
+    pub(super) has_long_values: bool,
 }
 
 /// The keys and values that a command is drawn for.
@@ -82,7 +84,8 @@ pub(super) struct Target<'a> {
     pub(super) group: &'a str,
     /// The feature level of the cluster.
     pub(super) level: u8,
-    pub(super) has_large_values: bool,
+    /// The chance of large values and members, percent.
+    pub(super) large_percent: u64,
 }
 
 /// The command whose placeholders are being filled.
@@ -116,13 +119,14 @@ impl Arguments {
             last_id: 0,
             is_short: false,
             is_racing: false,
+            has_long_values: false,
         }
     }
 
     /// Draws one form of a command. Returns `None` if the form is excluded or a node would reject
     /// it unread.
     pub(super) fn fill(&mut self, entry: &Entry, target: &Target<'_>) -> Option<Step> {
-        let Target { keys, preferred, group, level, has_large_values } = *target;
+        let Target { keys, preferred, group, level, large_percent } = *target;
         let spec = entry.spec;
         let width = match spec.name {
             _ if self.is_racing && spec.has_one_key() => 1,
@@ -143,8 +147,7 @@ impl Arguments {
         if has_key_patterns && !Gate::SortOverShards.is_open(level) {
             return None;
         }
-        let is_large =
-            has_large_values && width < TREE_ELEMENTS && self.random.chance(LARGE_PERCENT);
+        let is_large = width < TREE_ELEMENTS && self.random.chance(large_percent);
         let mut draft = Draft { spec, words: &words, keys, group, width, is_large, lives_ms: None };
         let mut filled: Vec<Vec<u8>> = spec.name.split('|').map(Vec::from).collect();
         filled.extend((0..words.len()).map(|at| self.argument(&mut draft, at)));
@@ -159,7 +162,8 @@ impl Arguments {
             }
         }
         let is_valid = used != 0 || !spec.has_keys();
-        is_valid.then(|| Step { spec, args: encode(&filled), keys: used, lives_ms: draft.lives_ms })
+        let lives_ms = draft.lives_ms;
+        is_valid.then(|| Step { spec, args: encode(&filled), keys: used, lives_ms, selected: None })
     }
 
     /// Fills an expanded syntax whose lists have this `width`. The caller names the keys.
@@ -250,6 +254,7 @@ impl Arguments {
 
     fn value(&mut self) -> String {
         let padding = match self.random.below(100) {
+            20.. if self.has_long_values && self.random.chance(70) => LONG_VALUE_BYTES,
             0..50 if !self.is_racing => return self.pick(&MEMBERS),
             50 if self.features.has(Feature::Limits) => VALUE_BYTES_MAX,
             51..60 => self.random.position(self.filler.max(100)),

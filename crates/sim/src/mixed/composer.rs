@@ -7,10 +7,11 @@ use flotilla_shard::Gate;
 
 use super::arguments::{Arguments, Target};
 use super::call::{Call, Closing, Ending, Item, Script, Source, library, loaded_text};
+use super::chains::{self, Link};
 use super::focus::{Foci, Focus};
 use super::model::Model;
-use super::vocabulary::{DRAWN, Entry, TYPES, is_among, is_enabled};
-use super::{ALL_KEYS, KEYS, Keys, PREFIX, Step, is_of_keyspace, races};
+use super::vocabulary::{DRAWN, Entry, TYPES, entry_named, is_among, is_enabled};
+use super::{ALL_KEYS, KEYS, Keys, PREFIX, Step, is_of_keyspace, races, searches};
 use crate::check::documents::{Document, Rights};
 use crate::features::{Feature, Features, PASSWORD};
 use crate::random::Random;
@@ -27,6 +28,12 @@ const NARROW_PERCENT: u64 = 65;
 /// a key that was changed, renamed and changed again.
 const LONG_SCRIPT_PERCENT: u64 = 25;
 const SCRIPT_STEPS_MAX: u64 = 12;
+/// The chance of a large value or member where those are wanted, percent.
+const LARGE_PERCENT: u64 = 20;
+/// The usual share of chains among scripts and transactions, percent.
+const CHAIN_PERCENT: u64 = 10;
+/// In a run with searches, this share of the themes has hashes or JSON documents, percent.
+const INDEXED_PERCENT: u64 = 75;
 
 /// The commands that a stranger tries.
 const INTRUSIONS: [&str; 10] = [
@@ -63,6 +70,25 @@ impl Role {
         [Self::Default, Self::Restricted, Self::Administrator, Self::Subscriber, Self::Stranger];
 }
 
+/// The state of the session for which a call is drawn.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Caller {
+    pub(crate) role: Role,
+    pub(crate) database: u8,
+    pub(crate) is_watching: bool,
+    /// `None` on a plain port.
+    pub(crate) cluster_client: Option<ClusterClient>,
+}
+
+/// The state of a session on a cluster port.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClusterClient {
+    /// The position of the key that the session mostly uses.
+    pub(crate) key: usize,
+    /// Whether the session has sent `READONLY`.
+    pub(crate) is_read_only: bool,
+}
+
 /// The keys of a generation, and the commands that are drawn for them. A theme has few types and
 /// leaves out half of their commands, so that the others meet often [Groce et al., 2012].
 #[derive(Debug)]
@@ -92,6 +118,17 @@ impl Theme {
             _ => "DUMP",
         }
     }
+
+    /// A read with one of these verbs, which take only the key.
+    pub(crate) fn read(&self, verb: &str, key: usize) -> Step {
+        Step { keys: 1 << key, ..Step::new(&[verb.as_bytes(), &self.keys.names[key]]) }
+    }
+
+    /// The key to which a caller's commands keep, since its port refuses several slots.
+    fn own_key(&self, caller: Caller) -> Option<usize> {
+        let client = caller.cluster_client.filter(|_| !self.keys.is_tagged())?;
+        Some(client.key % self.used_keys)
+    }
 }
 
 /// Draws calls.
@@ -120,6 +157,11 @@ impl Composer {
         (self.arguments.is_short, self.arguments.is_racing) = (true, is_racing);
     }
 
+    /// Makes most values so long that shrunk limits on replies cause back pressure.
+    pub(crate) fn lengthen_values(&mut self) {
+        self.arguments.has_long_values = true;
+    }
+
     pub(crate) fn random(&mut self) -> &mut Random {
         &mut self.arguments.random
     }
@@ -142,11 +184,13 @@ impl Composer {
         let enabled = enabled.flat_map(|it| std::iter::repeat_n(it, weight(it.0)));
         // Level 0 has strings alone.
         let enabled: Vec<_> = enabled.filter(|it| level > 0 || it.0 == "string").collect();
-        let Arguments { is_short, is_racing, .. } = self.arguments;
+        let Arguments { is_short, is_racing, has_long_values, .. } = self.arguments;
         let random = self.random();
         let foci = if is_short { Foci::draw_dense } else { Foci::draw }(features, random);
         if is_racing {
-            let (group, commands) = races::draw(features, random);
+            let (group, mut commands) = races::draw(features, random);
+            // The work of `LCS` grows with the square of the length.
+            commands.retain(|entry| !has_long_values || entry.spec.name != "lcs");
             let used_keys = *random.pick(&[2, 3, 3, KEYS, KEYS]);
             return Theme { keys, level, types: [group; KEYS], used_keys, commands, foci };
         }
@@ -156,7 +200,14 @@ impl Composer {
         let can_block = |it: &&&(&str, _, _)| matches!(it.0, "list" | "sorted-set" | "stream");
         let blocking: Vec<_> = enabled.iter().filter(can_block).copied().collect();
         let blocks = foci.has(Focus::Blocking) && !blocking.is_empty();
-        let first = *random.pick(if blocks { &blocking } else { &enabled });
+        let indexed: Vec<_> =
+            enabled.iter().filter(|it| searches::is_indexed(it.0)).copied().collect();
+        let is_searched = features.has(Feature::Search) && !indexed.is_empty();
+        let first = if is_searched && random.chance(INDEXED_PERCENT) {
+            *random.pick(&indexed)
+        } else {
+            *random.pick(if blocks { &blocking } else { &enabled })
+        };
         let second = if is_narrow || random.chance(50) { first } else { *random.pick(&enabled) };
         let types = [first.0, first.0, second.0, second.0];
         let mut commands = Vec::new();
@@ -200,7 +251,8 @@ impl Composer {
     }
 
     /// The calls that begin a connection.
-    pub(crate) fn greeting(&mut self, role: Role, database: u8, is_resp3: bool) -> VecDeque<Call> {
+    pub(crate) fn greeting(&mut self, caller: Caller, is_resp3: bool) -> VecDeque<Call> {
+        let Caller { role, database, cluster_client, .. } = caller;
         let greet = |line: &str| Call::Greeting(step_of(line), None);
         let mut calls = VecDeque::new();
         let hello = format!("HELLO {}", if is_resp3 { 3 } else { 2 });
@@ -220,6 +272,9 @@ impl Composer {
         if database > 0 {
             calls.push_back(greet(&format!("SELECT {database}")));
         }
+        if cluster_client.is_some_and(|client| client.is_read_only) {
+            calls.push_back(greet("READONLY"));
+        }
         if role == Role::Subscriber {
             if self.random().chance(50) {
                 calls.push_back(greet("PSUBSCRIBE __key*"));
@@ -230,8 +285,9 @@ impl Composer {
         calls
     }
 
-    /// The next call of a session. `is_watching` says whether the session watches keys.
-    pub(crate) fn call(&mut self, role: Role, theme: &Theme, is_watching: bool) -> Call {
+    /// The next call of a session.
+    pub(crate) fn call(&mut self, caller: Caller, theme: &Theme) -> Call {
+        let Caller { role, is_watching, .. } = caller;
         match role {
             Role::Stranger => {
                 return Call::Intrusion(step_of(self.random().pick::<&str>(&INTRUSIONS)));
@@ -242,6 +298,9 @@ impl Composer {
         if is_watching && self.random().chance(3) {
             return Call::Unchecked(step_of("UNWATCH"));
         }
+        if let Some(search) = self.search(caller, theme) {
+            return Call::Single(Item::Command(search));
+        }
         let (foci, is_racing) = (theme.foci, self.arguments.is_racing);
         let percent = match (is_watching, is_racing) {
             (true, true) => 85,
@@ -249,16 +308,7 @@ impl Composer {
             (false, _) => foci.percent(Focus::Transactions, 12),
         };
         if self.uses(Feature::Transactions, percent) {
-            let most = if foci.has(Focus::Watches) || is_racing { 2 } else { 4 };
-            let least = u64::from(is_racing) + u64::from(!is_watching);
-            let count = self.random().between(least, most);
-            let mut items: Vec<Item> = (0..count).map(|_| self.item(role, theme, true)).collect();
-            // Level 1 must go on missing the watches that `SWAPDB` breaks beside a script.
-            if !Gate::HomeCalls.is_open(theme.level)
-                && items.iter().any(|it| matches!(it, Item::Script(_)))
-            {
-                items.retain(|it| it.steps().iter().all(|step| step.spec.name != "swapdb"));
-            }
+            let items = self.queued_items(caller, theme);
             let closing = if !is_racing && self.random().chance(foci.percent(Focus::Failures, 5)) {
                 *self.random().pick(&[Closing::Discard, Closing::Spoiled])
             } else {
@@ -271,17 +321,140 @@ impl Composer {
             let draws = if is_racing { 3 } else { 2 };
             let keys =
                 (0..draws).fold(0, |all, _| all | 1 << self.random().position(theme.used_keys));
+            let keys = theme.own_key(caller).map_or(keys, |key| 1 << key);
             let names = Script::names(&theme.keys, keys);
             let mut words: Vec<&[u8]> = vec![b"WATCH"];
             words.extend(names.iter().map(Vec::as_slice));
             return Call::Watch(Step { keys, ..Step::new(&words) });
         }
-        match self.item(role, theme, false) {
+        match self.item(caller, theme, false) {
             Item::Command(step) if step.keys == 0 && !is_publish(step.spec) => {
                 Call::Unchecked(step)
             }
             item => Call::Single(item),
         }
+    }
+
+    /// Now and then a search, if the theme has keys that an index covers.
+    fn search(&mut self, caller: Caller, theme: &Theme) -> Option<Step> {
+        let group = theme.types.into_iter().find(|group| searches::is_indexed(group))?;
+        let percent =
+            if self.arguments.is_racing { 25 } else { theme.foci.percent(Focus::Searches, 8) };
+        if caller.database != 0 || !self.uses(Feature::Search, percent) {
+            return None;
+        }
+        Some(searches::draw(group, self.random())).filter(|step| step.spec.level <= theme.level)
+    }
+
+    /// The items of a transaction.
+    fn queued_items(&mut self, caller: Caller, theme: &Theme) -> Vec<Item> {
+        if let Some(steps) = self.chain(caller, theme, false) {
+            return steps.into_iter().map(Item::Command).collect();
+        }
+        let is_racing = self.arguments.is_racing;
+        let most = if theme.foci.has(Focus::Watches) || is_racing { 2 } else { 4 };
+        let least = u64::from(is_racing) + u64::from(!caller.is_watching);
+        let count = self.random().between(least, most);
+        let mut items: Vec<Item> = (0..count).map(|_| self.item(caller, theme, true)).collect();
+        // Level 1 must go on missing the watches that `SWAPDB` breaks beside a script.
+        if !Gate::HomeCalls.is_open(theme.level)
+            && items.iter().any(|it| matches!(it, Item::Script(_)))
+        {
+            items.retain(|it| it.steps().iter().all(|step| step.spec.name != "swapdb"));
+        }
+        items
+    }
+
+    /// Now and then, the commands of a [chain](chains) for a script or a transaction.
+    fn chain(&mut self, caller: Caller, theme: &Theme, is_script: bool) -> Option<Vec<Step>> {
+        let percent = theme.foci.percent(Focus::Chains, CHAIN_PERCENT);
+        // Earlier levels refuse many such calls over several shards.
+        if !Gate::ExclusiveCalls.is_open(theme.level) || !self.random().chance(percent) {
+            return None;
+        }
+        let is_plain = caller.cluster_client.is_none();
+        let mut interludes = vec![Link::Read, Link::OfNode];
+        if is_plain || is_script {
+            interludes.extend([Link::SeveralKeys; 2]);
+        }
+        if (is_plain || is_script) && caller.role == Role::Default {
+            interludes.push(Link::Listing);
+            if self.features.has(Feature::Flushes) {
+                interludes.extend([Link::Flush; 5]);
+            }
+        }
+        if is_plain && self.features.has(Feature::Databases) {
+            interludes.extend([Link::Select; 2]);
+        }
+        // With low limits, a node refuses large values.
+        let may_be_large = !self.features.has(Feature::Limits);
+        let key = theme.own_key(caller).unwrap_or_else(|| self.random().position(theme.used_keys));
+        let mut selected = None;
+        let mut steps = Vec::new();
+        for link in chains::draw(&interludes, may_be_large, self.random()) {
+            if link == Link::Select {
+                selected = selected.is_none().then_some(1 - caller.database);
+            }
+            let database = selected.unwrap_or(caller.database);
+            steps.push(Step { selected, ..self.link(theme, link, key, database) });
+        }
+        Some(steps)
+    }
+
+    /// Draws one command of a chain on this key. The command runs in, or selects, `database`.
+    fn link(&mut self, theme: &Theme, link: Link, key: usize, database: u8) -> Step {
+        let is_callable = |spec: &Spec| {
+            spec.has_one_key() && !spec.has(Flag::NoScript) && !spec.has(Flag::Blocking)
+        };
+        let (.., creators) =
+            TYPES.iter().find(|it| it.0 == theme.types[key]).expect("a known type");
+        let creator = creators.split(' ').next().expect("a type has a command that creates it");
+        let is_drawn = self.random().chance(50);
+        let name = match link {
+            Link::Write if is_drawn => {
+                return self.step_on(theme, Some(key), |spec| is_callable(spec) && spec.is_write());
+            }
+            Link::Read if is_drawn => {
+                return self
+                    .step_on(theme, Some(key), |spec| is_callable(spec) && !spec.is_write());
+            }
+            Link::Read => return theme.read("DUMP", key),
+            Link::SeveralKeys => return self.beside_other_key(theme, key),
+            Link::OfNode => {
+                return step_of(self.random().pick::<&str>(&["TIME", "ECHO x", "INFO server"]));
+            }
+            Link::Select => return step_of(&format!("SELECT {database}")),
+            Link::Write | Link::LargeWrite => creator,
+            Link::Listing => self.random().pick::<&str>(&["dbsize", "keys", "randomkey"]),
+            Link::Flush => self.random().pick::<&str>(&["flushdb", "flushall", "swapdb"]),
+        };
+        let target = Target {
+            keys: &theme.keys,
+            preferred: &[key],
+            group: theme.types[key],
+            level: theme.level,
+            large_percent: if link == Link::LargeWrite { 100 } else { 0 },
+        };
+        loop {
+            if let Some(step) = self.arguments.fill(entry_named(name), &target) {
+                return step;
+            }
+        }
+    }
+
+    /// Draws a command on this key and another one, which fits values of any type.
+    fn beside_other_key(&mut self, theme: &Theme, key: usize) -> Step {
+        let other = (key + 1 + self.random().position(KEYS - 1)) % KEYS;
+        let (verb, option) = *self.random().pick(&[
+            ("COPY", Some("REPLACE")),
+            ("COPY", Some("REPLACE")),
+            ("RENAME", None),
+            ("EXISTS", None),
+        ]);
+        let (from, to) = if self.random().chance(60) { (key, other) } else { (other, key) };
+        let mut words = vec![verb.as_bytes(), &theme.keys.names[from], &theme.keys.names[to]];
+        words.extend(option.map(str::as_bytes));
+        Step { keys: 1 << key | 1 << other, ..Step::new(&words) }
     }
 
     /// Now and then, a long pipeline of one script on an undeclared key. A node sends such calls in
@@ -318,23 +491,47 @@ impl Composer {
         })
     }
 
-    fn item(&mut self, role: Role, theme: &Theme, is_queued: bool) -> Item {
+    fn item(&mut self, caller: Caller, theme: &Theme, is_queued: bool) -> Item {
+        // A cluster port refuses a transaction with both scripts and other commands.
+        if caller.cluster_client.is_some() && (is_queued || self.random().chance(50)) {
+            return Item::Command(self.cluster_step(caller, theme, is_queued));
+        }
         if self.uses(Feature::Scripts, theme.foci.percent(Focus::Scripts, 12)) {
             let (has_shebang, is_tidy) = (self.random().chance(25), self.random().chance(30));
-            return self.script(role, theme, Source::Text { has_shebang, is_tidy });
+            return self.script(caller, theme, Source::Text { has_shebang, is_tidy });
         }
         if self.uses(Feature::Functions, 12) {
             let source = *self.random().pick(&[Source::Function, Source::Function, Source::Loaded]);
-            return self.script(role, theme, source);
+            return self.script(caller, theme, source);
+        }
+        if caller.cluster_client.is_some() {
+            return Item::Command(self.cluster_step(caller, theme, is_queued));
         }
         Item::Command(self.step(theme, |spec| {
             let is_local = spec.is_of_node() || spec.is_of_meta();
-            let is_keyless = role == Role::Default && !(is_queued && is_local);
+            let is_keyless = caller.role == Role::Default && !(is_queued && is_local);
             spec.has_keys() || is_publish(spec) || is_keyless
         }))
     }
 
-    fn script(&mut self, role: Role, theme: &Theme, source: Source) -> Item {
+    /// Draws a command for a cluster port. There, listings and the patterns of `SORT` see only some
+    /// of the keys.
+    fn cluster_step(&mut self, caller: Caller, theme: &Theme, is_queued: bool) -> Step {
+        let is_read_only = caller.cluster_client.is_some_and(|client| client.is_read_only);
+        if is_read_only && !is_queued && self.random().chance(30) {
+            let key = self.random().position(theme.used_keys);
+            return theme.read(theme.plain_read(key), key);
+        }
+        let may_flush = caller.role == Role::Default && !is_queued;
+        self.step_on(theme, theme.own_key(caller), |spec| {
+            let is_flush = is_of_keyspace(spec) && spec.is_write();
+            let has_keys = spec.has_keys() && !is_among(spec, "sort sort_ro");
+            has_keys || is_publish(spec) || (is_flush && may_flush)
+        })
+    }
+
+    fn script(&mut self, caller: Caller, theme: &Theme, source: Source) -> Item {
+        let role = caller.role;
         let sees_all_keys = role == Role::Default
             && if self.has_one_shard { Gate::WideScans } else { Gate::ExclusiveCalls }
                 .is_open(theme.level);
@@ -345,16 +542,13 @@ impl Composer {
             let is_known = is_known || (is_publish(spec) && !is_read_only);
             is_known && !spec.has(Flag::NoScript) && (may_write || !spec.is_write())
         };
-        let mut steps: Vec<Step> = Vec::new();
-        let most = if self.random().chance(LONG_SCRIPT_PERCENT) { SCRIPT_STEPS_MAX } else { 3 };
-        for _ in 0..self.random().between(1, most) {
-            let step = self.step(theme, is_allowed);
-            steps.extend((!step.has_word("BLOCK")).then_some(step));
-        }
+        let chain = if is_read_only { None } else { self.chain(caller, theme, true) };
+        let is_chain = chain.is_some();
+        let steps = chain.unwrap_or_else(|| self.script_steps(theme, is_allowed));
         let used = steps.iter().filter(|it| it.spec.has_keys()).fold(0, |all, it| all | it.keys);
         // A node pipelines a script that has always declared its keys; the tidy ones nearly do.
         let is_tidy = matches!(source, Source::Text { is_tidy: true, .. });
-        if !is_tidy && steps.len() == 3 && self.random().chance(30) {
+        if !is_tidy && !is_chain && steps.len() == 3 && self.random().chance(30) {
             let declared = Script::names(&theme.keys, used & steps[0].keys);
             let ending = Ending::Branch;
             return Item::Script(Script { source, steps, declared, is_read_only, ending });
@@ -385,6 +579,13 @@ impl Composer {
         Item::Script(Script { source, steps, declared, is_read_only, ending })
     }
 
+    fn script_steps(&mut self, theme: &Theme, is_allowed: impl Fn(&Spec) -> bool) -> Vec<Step> {
+        let most = if self.random().chance(LONG_SCRIPT_PERCENT) { SCRIPT_STEPS_MAX } else { 3 };
+        let count = self.random().between(1, most);
+        let steps = (0..count).map(|_| self.step(theme, &is_allowed));
+        steps.filter(|step| !step.has_word("BLOCK")).collect()
+    }
+
     /// Draws one of the theme's commands that `is_allowed` accepts.
     pub(crate) fn step(&mut self, theme: &Theme, is_allowed: impl Fn(&Spec) -> bool) -> Step {
         self.step_on(theme, None, is_allowed)
@@ -403,15 +604,16 @@ impl Composer {
             && Gate::HomeCalls.is_open(*level)
             && !self.has_one_shard
             && !self.features.has(Feature::Limits);
+        let large_percent = if has_large_values { LARGE_PERCENT } else { 0 };
         loop {
             let entry = *self.random().pick(&theme.commands);
             // Every theme has a write; `TYPE` stands in if a theme has no read.
-            let entry = if self.random().chance(1) { type_entry() } else { entry };
+            let entry = if self.random().chance(1) { entry_named("type") } else { entry };
             let is_typed = theme.types.contains(&entry.spec.group);
             let group = if is_typed { entry.spec.group } else { *self.random().pick(&theme.types) };
             let fits = |at: &usize| theme.types[*at] == group && key.is_none_or(|key| key == *at);
             let preferred: &Vec<usize> = &(0..theme.used_keys).filter(fits).collect();
-            let target = Target { keys, preferred, group, level: *level, has_large_values };
+            let target = Target { keys, preferred, group, level: *level, large_percent };
             if is_allowed(entry.spec)
                 && !preferred.is_empty()
                 && let Some(step) = self.arguments.fill(entry, &target)
@@ -498,10 +700,6 @@ pub(crate) fn is_publish(spec: &Spec) -> bool {
 /// The timeout of a command that blocks, milliseconds.
 pub(crate) fn timeout_ms(step: &Step) -> Option<u64> {
     blocking_timeout(step.args.as_args())?.ok()
-}
-
-fn type_entry() -> &'static Entry {
-    DRAWN.iter().find(|entry| entry.spec.name == "type").expect("TYPE is drawn")
 }
 
 fn step_of(line: &str) -> Step {

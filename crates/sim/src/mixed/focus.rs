@@ -29,10 +29,14 @@ pub(super) enum Focus {
     LargeValues,
     /// Scripts that need a trial.
     Trials,
+    /// Scripts and transactions that are [chains](super::chains).
+    Chains,
+    /// Searches.
+    Searches,
 }
 
 /// Each focus, the feature that it needs, and its chance in percent.
-const CHANCES: [(Focus, Feature, u64); 10] = [
+const CHANCES: [(Focus, Feature, u64); 12] = [
     (Focus::Watches, Feature::Transactions, 40),
     (Focus::Scripts, Feature::Scripts, 35),
     (Focus::Failures, Feature::Commands, 25),
@@ -43,6 +47,8 @@ const CHANCES: [(Focus, Feature, u64); 10] = [
     (Focus::Reads, Feature::Commands, 25),
     (Focus::LargeValues, Feature::Commands, 20),
     (Focus::Trials, Feature::Kills, 40),
+    (Focus::Chains, Feature::Commands, 35),
+    (Focus::Searches, Feature::Search, 30),
 ];
 
 /// A set of [`Focus`].

@@ -8,28 +8,32 @@
 //! | `arguments.rs` | fills the placeholders |
 //! | `focus.rs` | makes a few kinds of calls frequent |
 //! | `races.rs` | the few commands of sessions that contend |
+//! | `chains.rs` | the shapes of calls that read their own writes |
+//! | `searches.rs` | searches, and their rows in the model |
 //! | `composer.rs` | combines commands into calls |
 //! | `call.rs` | a call and its bytes |
 //! | `model.rs` | the sequential specification |
 //! | `replies.rs` | compares replies, also those that depend on time or chance |
 //!
-//! `world/sessions` sends the calls, and `check/sequential.rs` searches for their order. That
+//! `clients/sessions` sends the calls, and `check/sequential.rs` searches for their order. That
 //! search is exponential in the number of unknown outcomes. So sessions move to a new *generation*
 //! of keys after a few of those, and each generation's history is checked alone.
 
 pub(crate) mod arguments;
 pub(crate) mod call;
+mod chains;
 pub(crate) mod composer;
-
 mod focus;
 pub(crate) mod model;
 mod races;
 pub(crate) mod replies;
+pub(crate) mod searches;
 pub(crate) mod syntax;
 pub(crate) mod vocabulary;
 
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::{Spec, resolve};
+use flotilla_kv::command::{Family, Spec, resolve};
+use flotilla_kv::limits::SMALL_VALUE_BYTES_MAX;
 
 /// The keys of a generation.
 pub(crate) const KEYS: usize = 4;
@@ -69,9 +73,14 @@ impl Keys {
         Self { names: ["a", "b", "c", "d"].map(|name| format!("{prefix}{name}").into()), prefix }
     }
 
+    /// Whether all keys are in one slot.
+    pub(crate) fn is_tagged(&self) -> bool {
+        self.prefix.contains('{')
+    }
+
     /// The name of an unused key in the slot of the key at this position.
     fn neighbor(&self, at: usize) -> Vec<u8> {
-        if self.prefix.contains('{') {
+        if self.is_tagged() {
             self.prefix.clone().into()
         } else {
             [PREFIX.as_bytes(), b"{", &self.names[at], b"}"].concat()
@@ -93,6 +102,8 @@ pub(crate) struct Step {
     pub(crate) keys: KeySet,
     /// The time to live that the command sets, if that can end during the run, milliseconds.
     pub(crate) lives_ms: Option<u64>,
+    /// The database that a `SELECT` within the call has chosen, if not that of the connection.
+    pub(crate) selected: Option<u8>,
 }
 
 impl Step {
@@ -100,7 +111,7 @@ impl Step {
     pub(crate) fn new(words: &[&[u8]]) -> Self {
         let args = ArgsBuf::from_slices(words);
         let spec = resolve(args.as_args()).expect("the simulator spells its commands correctly");
-        Self { spec, args, keys: 0, lives_ms: None }
+        Self { spec, args, keys: 0, lives_ms: None, selected: None }
     }
 
     pub(crate) fn words(&self) -> Vec<&[u8]> {
@@ -114,6 +125,20 @@ impl Step {
 
     pub(crate) fn is_of_keyspace(&self) -> bool {
         is_of_keyspace(self.spec)
+    }
+
+    /// Whether the command removes or swaps all keys.
+    pub(crate) fn is_flush(&self) -> bool {
+        self.is_of_keyspace() && self.spec.is_write()
+    }
+
+    pub(crate) fn is_search(&self) -> bool {
+        self.spec.family == Family::Search
+    }
+
+    /// Whether an argument is too large to be lent to another shard.
+    pub(crate) fn has_large_value(&self) -> bool {
+        self.args.as_args().iter().any(|word| word.len() as u64 > SMALL_VALUE_BYTES_MAX)
     }
 
     /// Whether the command is a `SORT` with `BY` or `GET`.

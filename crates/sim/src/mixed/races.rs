@@ -1,7 +1,7 @@
 //! The commands of the family `races`. Each write leaves a trace that later reads show, and most
 //! commands name several keys, so nearly every wrong order of two calls changes a reply.
 
-use super::vocabulary::{DRAWN, Entry, is_enabled};
+use super::vocabulary::{Entry, entry_named, is_enabled};
 use crate::features::{Feature, Features};
 use crate::random::Random;
 
@@ -20,13 +20,21 @@ const COMMANDS: [(&str, &str, &str); 3] = [
         "smove smove sunionstore sdiffstore sinter sdiff",
     ),
 ];
+/// The commands of a theme with searches. Only a search reads several hashes.
+const INDEXED: (&str, &str, &str) =
+    ("hash", "hset hset hset hgetall rename", "hdel hgetdel hincrby copy del");
 /// The commands that some themes of every type have.
 const GENERIC: &str = "del exists copy rename pexpire pttl dbsize flushdb";
 
 /// Draws the type of a theme's keys, and its commands.
 pub(super) fn draw(features: Features, random: &mut Random) -> (&'static str, Vec<&'static Entry>) {
-    let (group, always, sometimes) =
-        if features.has(Feature::Collections) { *random.pick(&COMMANDS[1..]) } else { COMMANDS[0] };
+    let (group, always, sometimes) = if features.has(Feature::Search) {
+        INDEXED
+    } else if features.has(Feature::Collections) {
+        *random.pick(&COMMANDS[1..])
+    } else {
+        COMMANDS[0]
+    };
     let mut names: Vec<&str> = always.split(' ').collect();
     names.extend(sometimes.split(' ').filter(|_| random.chance(50)));
     names.extend(GENERIC.split(' ').filter(|_| random.chance(25)));
@@ -36,6 +44,5 @@ pub(super) fn draw(features: Features, random: &mut Random) -> (&'static str, Ve
     if features.has(Feature::Scripts) && names.contains(&"dbsize") {
         names.extend(["rename", "copy"]);
     }
-    let entry = |name| DRAWN.iter().find(|it| it.spec.name == name).expect("sessions draw it");
-    (group, names.into_iter().map(entry).filter(|it| is_enabled(it.spec, features)).collect())
+    (group, names.into_iter().map(entry_named).filter(|it| is_enabled(it.spec, features)).collect())
 }

@@ -8,6 +8,7 @@
 //! | `XREADGROUP CLAIM` | equal in any order, and without idle times |
 //! | `SRANDMEMBER`, `HSCAN` and the like | every element is in the value |
 //! | `KEYS`, `SCAN`, `RANDOMKEY`, `DBSIZE` | right about the generation's keys |
+//! | `FT.SEARCH` | has the right rows of the generation's keys, and no row twice |
 //! | `TTL` and the like | equal, or both are times of the same magnitude |
 //! | `DUMP` | restores an equal value |
 //! | `XINFO`, `XPENDING` | equal without times and consumers |
@@ -58,6 +59,9 @@ impl Model {
         let spec = step.spec;
         if step.has_random_effect() && matches!(reply, Value::Bulk(_) | Value::Array(_)) {
             return self.repeat_choice(step, reply);
+        }
+        if step.is_search() {
+            return self.check_search(step, reply, view);
         }
         let expected = self.execute(&step.args);
         let has_tip = |tip: &str| spec.tips.contains(&tip);

@@ -11,13 +11,13 @@ use crate::features::{Feature, Features};
 const STAGED: &str = "auth hello select multi exec discard watch unwatch eval eval_ro \
     evalsha evalsha_ro fcall fcall_ro script|load script|flush function|load function|delete \
     function|flush function|restore acl|setuser acl|deluser acl|dryrun config|set subscribe \
-    psubscribe ssubscribe monitor";
+    psubscribe ssubscribe monitor ft.search";
 
 /// Commands that sessions never send, with the reason.
 const EXCLUDED: [(&str, &str); 11] = [
     (
         "ft._list ft.aggregate ft.aliasadd ft.aliasdel ft.aliaslist ft.aliasupdate ft.alter \
-         ft.config|get ft.create ft.drop ft.dropindex ft.info ft.search ft.tagvals",
+         ft.config|get ft.create ft.drop ft.dropindex ft.info ft.tagvals",
         "the searcher sends these, also for the keys of the sessions",
     ),
     ("ft.config|help ft.config|set", "they have fixed replies, and abort a transaction"),
@@ -78,6 +78,11 @@ pub(super) static DRAWN: LazyLock<Vec<Entry>> = LazyLock::new(|| {
     drawn.map(|spec| Entry { spec, syntax: Syntax::parse(spec.syntax) }).collect()
 });
 
+/// The drawn command with this name.
+pub(super) fn entry_named(name: &str) -> &'static Entry {
+    DRAWN.iter().find(|entry| entry.spec.name == name).expect("sessions draw the command")
+}
+
 /// All commands and subcommands of the table, without their containers.
 fn commands() -> impl Iterator<Item = &'static Spec> {
     command::all().flat_map(|spec| match spec.subcommands {
@@ -122,7 +127,7 @@ mod tests {
 
     use super::*;
     use crate::mixed::Keys;
-    use crate::mixed::composer::{Composer, Role, Theme};
+    use crate::mixed::composer::{Caller, Composer, Role, Theme};
     use crate::mixed::model::Model;
 
     fn all_features() -> Features {
@@ -145,9 +150,14 @@ mod tests {
         for number in 0..500 {
             let theme = composer.theme(Keys::new(number, true), FEATURE_LEVEL);
             for role in Role::ALL {
-                let mut calls = Vec::from(composer.greeting(role, 1, false));
+                let caller = Caller { role, database: 0, is_watching: false, cluster_client: None };
+                let mut calls =
+                    Vec::from(composer.greeting(Caller { database: 1, ..caller }, false));
                 let count = if role == Role::Default { 200 } else { 5 };
-                calls.extend((0..count).map(|at| composer.call(role, &theme, at % 8 == 0)));
+                for at in 0..count {
+                    calls
+                        .push(composer.call(Caller { is_watching: at % 8 == 0, ..caller }, &theme));
+                }
                 for call in calls {
                     names_in(&call.encode(), &mut sent);
                 }

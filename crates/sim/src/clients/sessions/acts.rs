@@ -71,7 +71,8 @@ fn actors_by_key(
             (Feature::Expiry, step.lives_ms.is_some()),
             (Feature::Blocking, may_block && timeout_ms(step).is_some()),
             (Feature::Databases, own > 0 || (crosses && step.spec.name != "flushall")),
-            (Feature::Flushes, step.is_of_keyspace() && step.spec.is_write()),
+            (Feature::Flushes, step.is_flush()),
+            (Feature::Search, step.is_search()),
         ]);
         let of_type = actors_of_group(step.spec.group);
         let actors = of_call.and(of_step).and(of_type).and(script_of(call, step));

@@ -34,6 +34,7 @@ pub(super) struct Judge<'a> {
     pending: &'a Pending,
     role: Role,
     machine: usize,
+    is_on_cluster_port: bool,
     /// The commands that ran, each with its reply, and whether a script ran the command.
     pub(super) ran: Vec<(&'a Step, Option<&'a Value>, bool)>,
     /// Whether the replies leave open what ran.
@@ -57,6 +58,7 @@ impl<'a> Judge<'a> {
             pending,
             role,
             machine,
+            is_on_cluster_port: session.connection.cluster_client.is_some(),
             ran: Vec::new(),
             is_uncertain: false,
             marks: Vec::new(),
@@ -221,7 +223,8 @@ impl<'a> Judge<'a> {
         is_in_script: bool,
     ) -> Result<(), String> {
         let is_alone = matches!(self.pending.call, Call::Single(Item::Command(_)));
-        let may_grow = step.spec.has(Flag::DenyOom);
+        // An index that is not built yet needs memory too.
+        let may_grow = step.spec.has(Flag::DenyOom) || step.is_search();
         if is_alone && !may_grow && reply.as_error().map(code) == Some("OOM") {
             return Err("a command that needs no memory is refused".to_owned());
         }
@@ -305,6 +308,10 @@ impl<'a> Judge<'a> {
             // The scripts of a transaction share the limit of their trial.
             _ if has(" instructions;") && long_scripts > 1 => has_kills,
             "MISCONF" => cluster.has_cause(self.machine, Cause::FullDisk, *sent),
+            "MOVED" => self.is_on_cluster_port,
+            "CROSSSLOT" if self.is_on_cluster_port => self.has_several_slots(),
+            // The searcher creates and drops the indexes at its own moments, and so does a flush.
+            _ if has("no such index") => steps.iter().any(Step::is_search),
             "OOM" => {
                 self.marks.push(Mark::NoMemory);
                 cluster.has_cause(self.machine, Cause::FullMemory, *sent)
@@ -331,6 +338,14 @@ impl<'a> Judge<'a> {
             _ => return Ok(false),
         };
         if has_cause { Ok(true) } else { Err("a refusal has no cause".to_owned()) }
+    }
+
+    /// Whether the call's own commands have keys in several slots. A script may use any keys.
+    fn has_several_slots(&self) -> bool {
+        let commands = self.pending.call.items().iter().filter(|it| matches!(it, Item::Command(_)));
+        let keys = commands.flat_map(Item::steps).fold(0, |all, step| all | step.keys);
+        let generation = &self.sessions.generations[self.pending.generation];
+        keys.count_ones() > 1 && !generation.theme.keys.is_tagged()
     }
 
     fn is_oversized(&self, steps: &[Step]) -> bool {

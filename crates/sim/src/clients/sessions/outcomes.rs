@@ -61,6 +61,7 @@ impl Sessions {
                 self.documents.refuse(document, pending.number);
             }
         }
+        count_meetings(cluster, pending, &steps);
         self.judge_lost_right(cluster, at, pending)?;
         self.record_messages(cluster, at, pending, &steps)?;
         self.record(
@@ -220,7 +221,7 @@ impl Sessions {
             }
         }
         let is_split = match &pending.call {
-            Call::Single(Item::Command(step)) => step.is_of_keyspace(),
+            Call::Single(Item::Command(step)) => step.is_of_keyspace() || step.is_search(),
             call => matches!(call, Call::Watch(_)),
         };
         operation.declared = declared_keys(&pending.call, &operation, &generation.theme.keys);
@@ -276,12 +277,35 @@ impl Sessions {
     /// A command with the database and the protocol in which the command ran.
     fn in_context(&self, at: usize, step: &Step, is_in_script: bool) -> Step {
         let (connection, mut step) = (&self.all[at].connection, step.clone());
-        step.args.set_database(connection.database);
+        step.args.set_database(step.selected.unwrap_or(connection.database));
         if step.spec.replies_by_protocol && (is_in_script || !connection.is_resp3) {
             step.args.set_resp2();
         }
         step
     }
+}
+
+/// Counts the rare sequences among the commands of one call that have succeeded.
+fn count_meetings(cluster: &mut Cluster, pending: &Pending, ran: &[(Step, Option<Value>)]) {
+    let done =
+        ran.iter().filter(|(_, reply)| reply.as_ref().is_none_or(|it| it.as_error().is_none()));
+    let steps: Vec<&Step> = done.map(|(step, _)| step).collect();
+    let changes_key = |step: &&Step| step.spec.is_write() && step.spec.has_keys();
+    let counters = &mut cluster.counters;
+    if steps.iter().any(|step| step.is_search()) {
+        let maps = cluster.checkers.slots.maps_between(pending.sent, cluster.now);
+        counters.session_searches += 1;
+        counters.searches_across_moves += u64::from(maps.count() > 1);
+    }
+    if let Some(at) = steps.iter().position(|step| changes_key(step) && step.has_large_value()) {
+        let reads_it = |step: &&Step| !step.spec.is_write() && step.keys == steps[at].keys;
+        counters.large_writes_read += u64::from(steps[at..].iter().any(reads_it));
+    }
+    let after_write = steps.iter().copied().skip_while(|step| !changes_key(step));
+    let mut after_flush = after_write.skip_while(|step| !step.is_flush());
+    counters.flushes_between_writes += u64::from(after_flush.any(|step| changes_key(&step)));
+    let is_elsewhere = |step: &&Step| changes_key(step) && step.selected.is_some();
+    counters.databases_changed += u64::from(steps.iter().any(is_elsewhere));
 }
 
 /// Whether a script of this call may not know the commands of a level. A script runs at the level

@@ -1,15 +1,41 @@
 //! Reads that follow a write at once, through another node if possible. A replica is stale for
-//! less than a round trip, which a session that draws its own moments hardly ever meets.
+//! less than a round trip, which a session that draws its own moments hardly ever meets. Other
+//! reads follow their write in the same pipeline, and must not overtake that write (P8).
 
 use super::{Pending, Session, Sessions};
 use crate::cluster::Cluster;
 use crate::family::RACES;
 use crate::mixed::call::{Call, Item};
 use crate::mixed::composer::Role;
-use crate::mixed::{KEYS, Step, members};
+use crate::mixed::{KEYS, members};
 use crate::network::Link;
 
 impl Sessions {
+    /// Now and then pipelines a read of a key that the session's last call may change. Returns
+    /// whether so.
+    pub(super) fn read_own_write(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        bytes: &mut Vec<u8>,
+    ) -> bool {
+        let connection = &self.all[at].connection;
+        let Some(last) = connection.waiting.back() else { return false };
+        let write = last.call.steps().filter(|step| step.spec.is_write()).last();
+        let Some(key) = write.and_then(|step| members(step.keys).last()) else { return false };
+        let is_read_only = connection.cluster_client.is_some_and(|client| client.is_read_only);
+        if !cluster.random.chance(if is_read_only { 70 } else { 15 }) {
+            return false;
+        }
+        cluster.counters.reads_behind_writes += u64::from(is_read_only);
+        let generation = last.generation;
+        let theme = &self.generations[generation].theme;
+        let call = Call::Single(Item::Command(theme.read(theme.plain_read(key), key)));
+        self.generations[generation].calls += 1;
+        self.send_call(cluster, at, call, generation, bytes);
+        true
+    }
+
     /// Lets an idle session read the keys that an answered call of `writer` may have changed.
     pub(super) fn read_back(&mut self, cluster: &mut Cluster, writer: usize, pending: &Pending) {
         let percent = cluster.config.workload.read_back_percent;
@@ -37,11 +63,10 @@ impl Sessions {
         let keys = if is_wide { 1 << cluster.random.position(KEYS) } else { keys };
         let mut bytes = Vec::new();
         for key in members(keys) {
-            let name = &self.generations[pending.generation].theme.keys.names[key];
-            let own = self.generations[pending.generation].theme.plain_read(key);
+            let theme = &self.generations[pending.generation].theme;
+            let own = theme.plain_read(key);
             let verb = *cluster.random.pick(&[own, own, "DUMP", "EXISTS", "PTTL"]);
-            let step = Step { keys: 1 << key, ..Step::new(&[verb.as_bytes(), name]) };
-            let call = Call::Single(Item::Command(step));
+            let call = Call::Single(Item::Command(theme.read(verb, key)));
             self.send_call(cluster, at, call, pending.generation, &mut bytes);
         }
         cluster.trace.mix_bytes(&bytes);
