@@ -80,6 +80,10 @@ pub(super) fn short(config: &mut Config, mix: &mut FaultMix, random: &mut Random
         config.forcing.tighten_budget();
         config.node.snapshot_log_bytes = 1 << 20;
         mix.add(&[(Fault::Isolate, 2), (Fault::Kill, 2)]);
+        // So does a node that repairs its log from its peers.
+        if random.chance(50) {
+            mix.add(&[(Fault::Rot, 12)]);
+        }
     }
 }
 

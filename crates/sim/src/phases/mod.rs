@@ -98,12 +98,15 @@ pub(crate) fn run_short(world: &mut World) -> Result<(), String> {
     world.run_for(world.cluster.config.faults_until)?;
     world.clients.stop_random_commands();
     world.faults.repair_all(&mut world.cluster);
+    if world.cluster.machines.iter().any(|machine| machine.ever_damaged) {
+        await_repair(world, world.now() + REPAIRED_WITHIN)?;
+    }
     await_moves(world)?;
-    if !world.cluster.config.plan.is_empty() {
+    if !world.cluster.config.plan.is_empty() && world.cluster.lost_machines().is_empty() {
         run_calm_end(world)?;
     }
     close_sessions(world)?;
-    await_clients(world, |it| liveness::are_ready(it.view(), &[]).err())?;
+    await_clients(world, |it| liveness::are_ready(it.view(), &it.cluster.lost_machines()).err())?;
     await_unlocked(world, world.now() + ANSWERED_WITHIN)?;
     await_clients(world, |it| eviction::check_budget(&it.cluster).err())?;
     await_clients(world, |it| it.clients.cachers.describe_stale())?;
