@@ -5,7 +5,7 @@ use std::fmt;
 use std::hash::{Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use flotilla_raft::{Configuration, Input, Payload, ReplicaId, RequestId, Time};
+use flotilla_raft::{Configuration, Index, Input, Payload, ReplicaId, RequestId, Time};
 
 use crate::parcel::Parcel;
 use crate::replica::Replica;
@@ -40,6 +40,10 @@ pub(crate) enum Action {
     /// A replica loses power. The second field is the number of unreported writes that reached its
     /// disk.
     Crash(u8, u8),
+    /// A replica's oldest load ends.
+    Load(u8),
+    /// A replica finds the payload at this index damaged.
+    Damage(u8, u8),
     /// A message arrives.
     Deliver(u8),
     /// A message arrives and stays in flight, so it can arrive again.
@@ -96,7 +100,7 @@ impl Cluster {
         let budget = &self.budget;
         for (replica, at) in self.replicas.iter().zip(0_u8..) {
             if replica.raft.deadline() != Time::NEVER {
-                actions.push(Action::Wake(at));
+                actions.extend((budget.wakes != Some(0)).then_some(Action::Wake(at)));
                 actions.extend((budget.sleeps > 0).then_some(Action::Sleep(at)));
             }
             let open = replica.pending.len();
@@ -105,7 +109,12 @@ impl Cluster {
                 let kept = 0..=u8::try_from(open).expect("few writes are open");
                 actions.extend(kept.map(|kept| Action::Crash(at, kept)));
             }
-            if budget.snapshots > 0 && replica.raft.commit_index() > replica.file.index {
+            actions.extend((!replica.loads.is_empty()).then_some(Action::Load(at)));
+            if budget.damages > 0 {
+                let short = |index: Index| u8::try_from(index.0).expect("few entries are explored");
+                actions.extend(replica.damageable().map(|index| Action::Damage(at, short(index))));
+            }
+            if budget.snapshots > 0 && replica.raft.status().applied > replica.file.index {
                 actions.push(Action::Snapshot(at));
             }
             if budget.reads > 0 && replica.raft.leader().is_some() {
@@ -132,7 +141,10 @@ impl Cluster {
         let mut next = self.clone();
         let budget = &mut next.budget;
         match action {
-            Action::Wake(at) => next.step(at, scope, Replica::wake)?,
+            Action::Wake(at) => {
+                budget.wakes = budget.wakes.map(|wakes| wakes - 1);
+                next.step(at, scope, Replica::wake)?;
+            }
             Action::Sleep(at) => {
                 budget.sleeps -= 1;
                 next.step(at, scope, |replica, _, _| {
@@ -144,9 +156,15 @@ impl Cluster {
             Action::Crash(at, kept) => {
                 budget.crashes -= 1;
                 next.step(at, scope, |replica, _, _| {
-                    replica.crash(usize::from(kept), scope.fault);
+                    replica.crash(usize::from(kept), scope);
                     Ok(())
                 })?;
+            }
+            Action::Load(at) => next.step(at, scope, Replica::finish_load)?,
+            Action::Damage(at, index) => {
+                budget.damages -= 1;
+                let index = Index(u64::from(index));
+                next.step(at, scope, |replica, witness, out| replica.damage(index, witness, out))?;
             }
             Action::Deliver(at) => {
                 let (_, parcel) = next.under_way.remove(usize::from(at));
@@ -212,7 +230,7 @@ impl Cluster {
     /// A snapshot's file is durable before the core is told.
     fn snapshot(&mut self, at: u8, scope: &Scope) -> Result<(), String> {
         self.step(at, scope, |replica, witness, out| {
-            let meta = replica.raft.snapshot_meta(replica.raft.commit_index());
+            let meta = replica.raft.snapshot_meta(replica.raft.status().applied);
             replica.file = meta.clone();
             replica.step(Input::Compact { meta: Box::new(meta) }, witness, out)
         })
@@ -291,6 +309,8 @@ impl Cluster {
             changes: 0,
             transfers: 0,
             sleeps: 0,
+            damages: 0,
+            wakes: None,
         },
         under_way_max: usize::MAX,
         states_max: 0,
@@ -300,8 +320,12 @@ impl Cluster {
     };
 
     fn calmly(&mut self, action: Action) {
-        let next = self.after(action, &Self::CALM).expect("nothing goes wrong in calm");
-        *self = next.expect("calm has no bounds");
+        self.take(action, &Self::CALM);
+    }
+
+    fn take(&mut self, action: Action, scope: &Scope) {
+        let next = self.after(action, scope).expect("nothing goes wrong before the search");
+        *self = next.expect("the initial state is within the bounds");
     }
 
     /// Reports every write and delivers every message among the reachable replicas, and drops the
@@ -372,6 +396,25 @@ impl Cluster {
             self.calmly(Action::Snapshot(at as u8));
         }
         self.settle(there, |_| false);
+    }
+
+    /// Lets the first replica lead a second term with an uncommitted entry that is only on its
+    /// disk. That replica is loading the entry for its followers, and has announced a later one.
+    /// `scope` must have damage and early commits.
+    pub(crate) fn announce_past_unloaded(&mut self, scope: &Scope) {
+        let all = [0, 1, 2];
+        self.budget.proposals = 2;
+        self.budget.crashes = 1;
+        self.calmly(Action::Propose(0));
+        self.settle(&[0], |_| false);
+        self.take(Action::Crash(0, 0), scope);
+        self.calmly(Action::Wake(0));
+        self.settle(&all, |_| false);
+        assert!(!self.replicas[0].loads.is_empty(), "the leader loads an entry");
+        self.take(Action::Propose(0), scope);
+        self.calmly(Action::Report(0));
+        let is_signal = |(_, parcel): &(u64, Arc<Parcel>)| matches!(**parcel, Parcel::Signal(_));
+        assert!(self.under_way.iter().any(is_signal), "an announcement is under way");
     }
 
     /// Starts a membership change and runs until the leader has appended the joint configuration.

@@ -4,13 +4,13 @@
 //! allows. The search tries every possible next action, in every order, within the bounds of a
 //! [`Scope`]: an armed deadline fires; a message is delivered, duplicated or lost; a write is
 //! reported; the power fails with any prefix of the unreported writes on disk; a snapshot is taken;
-//! the voters change. After each step the core checks all its own invariants, and the model checker
-//! verifies that
+//! a payload is loaded or damaged; the voters change. After each step the core checks all its own
+//! invariants, and the model checker verifies that
 //!
 //! - a term has one leader, which has every entry committed before its term;
 //! - logs that match at an index match below it;
 //! - all replicas apply the same entries, and snapshots cover only those entries;
-//! - every committed entry is on the disks of a quorum;
+//! - every committed entry is on the disks of a quorum, and no replica gives it up after damage;
 //! - no message relies on a write that its sender's disk has not reported as durable;
 //! - the holder of a read lease has every committed entry;
 //! - a read sees every entry committed before the read was requested.

@@ -1,16 +1,16 @@
 //! One replica: the shipped core and a model of its host. The host's disk performs writes in order
 //! and reports them at any later time. After a crash, the disk may hold any prefix of the
-//! unreported writes.
+//! unreported writes. A load reads the disk at once, and its result arrives at any later time.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::hash::{Hash as _, Hasher as _};
 
 use flotilla_raft::{
-    AppendOutcome, Body, Config, Configuration, Effect, Entry, HardState, Index, Input, Message,
-    Raft, Recovered, ReplicaId, SignalKind, SnapshotMeta, Term, Time, Write,
+    AppendOutcome, Body, Config, Configuration, Effect, Entry, EntryKind, HardState, Index, Input,
+    Message, Payload, Raft, Recovered, ReplicaId, SignalKind, SnapshotMeta, Term, Time, Write,
 };
 
-use crate::scope::HostFault;
+use crate::scope::{HostFault, Scope};
 use crate::{Parcel, fingerprint, witness::Witness};
 
 /// Time is counted in units of a heartbeat interval; an election timeout is two of them.
@@ -24,6 +24,8 @@ pub(crate) struct Image {
     pub(crate) hard_state: HardState,
     pub(crate) snapshot: SnapshotMeta,
     pub(crate) entries: Vec<Entry>,
+    /// The entries whose payload is unreadable; only on disk.
+    damaged: BTreeSet<Index>,
 }
 
 impl Image {
@@ -61,7 +63,27 @@ impl Image {
             self.entries.retain(|entry| entry.index < first.index);
             let above = write.entries.iter().filter(|entry| entry.index > self.snapshot.index);
             self.entries.extend(above.cloned());
+            self.damaged.retain(|index| *index < first.index);
         }
+        let kept = self.snapshot.index.next()..=self.last();
+        self.damaged.retain(|index| kept.contains(index));
+    }
+
+    /// The entries from `from` up to the first damaged one.
+    fn load(&self, from: Index) -> Vec<Entry> {
+        let intact = |index| self.entry(index).filter(|_| !self.damaged.contains(&index));
+        (from.0..).map(Index).map_while(intact).cloned().collect()
+    }
+
+    /// The state for a new core. With `on_demand`, the core gets no payloads of normal entries.
+    fn recovered(&self, on_demand: bool) -> Recovered {
+        let Self { hard_state, snapshot, mut entries, damaged } = self.clone();
+        for entry in &mut entries {
+            if entry.kind == EntryKind::Normal && (on_demand || damaged.contains(&entry.index)) {
+                entry.payload = Payload::default();
+            }
+        }
+        Recovered { hard_state, snapshot, entries, damaged: damaged.into_iter().collect() }
     }
 }
 
@@ -75,6 +97,8 @@ pub(crate) struct Replica {
     /// The log as of the last write reported as durable.
     pub(crate) disk: Image,
     pub(crate) pending: VecDeque<Write>,
+    /// The loads that the core has not got yet: the first index, and the entries that were read.
+    pub(crate) loads: VecDeque<(Index, Vec<Entry>)>,
     /// The newest snapshot whose file is durable, named by a write or not.
     pub(crate) file: SnapshotMeta,
     boots: u64,
@@ -87,21 +111,27 @@ impl Replica {
     pub(crate) fn founded(id: ReplicaId, founding: &Configuration) -> Self {
         let snapshot = SnapshotMeta { configuration: founding.clone(), ..SnapshotMeta::default() };
         let disk = Image { snapshot: snapshot.clone(), ..Image::default() };
-        let raft = boot(id, 0, &disk);
-        let memory = disk.clone();
-        let pending = VecDeque::new();
-        let (now, boots, word) = (Time(0), 0, 0);
-        let mut replica = Self { raft, now, memory, disk, pending, file: snapshot, boots, word };
+        let mut replica = Self {
+            raft: boot(id, 0, disk.recovered(false)),
+            now: Time(0),
+            memory: disk.clone(),
+            disk,
+            pending: VecDeque::new(),
+            loads: VecDeque::new(),
+            file: snapshot,
+            boots: 0,
+            word: 0,
+        };
         replica.seal();
         replica
     }
 
     /// Recomputes this replica's fingerprint.
     pub(crate) fn seal(&mut self) {
-        let Self { raft, now: _, memory, disk, pending, file, boots, word: _ } = self;
+        let Self { raft, now: _, memory, disk, pending, loads, file, boots, word: _ } = self;
         let mut hasher = fingerprint();
         raft.digest(&mut hasher);
-        (memory, disk, file, boots, pending.len()).hash(&mut hasher);
+        (memory, disk, loads, file, boots, pending.len()).hash(&mut hasher);
         // The sequence number is omitted, since it is only a counter.
         for Write { seq: _, hard_state, snapshot, entries } in pending {
             (hard_state, snapshot, entries).hash(&mut hasher);
@@ -139,23 +169,60 @@ impl Replica {
         self.step(Input::Written(write.seq), witness, out)
     }
 
-    /// Simulates a power failure and a restart. The first `kept` unreported writes survive.
-    pub(crate) fn crash(&mut self, kept: usize, fault: Option<HostFault>) {
+    /// Passes the result of the oldest load to the core.
+    pub(crate) fn finish_load(
+        &mut self,
+        witness: &mut Witness,
+        out: &mut Vec<Parcel>,
+    ) -> Result<(), String> {
+        let (from, entries) = self.loads.pop_front().expect("only a load that is open ends");
+        self.step(Input::Loaded { from, entries }, witness, out)
+    }
+
+    /// The entries whose damage the core can't undo alone: unapplied, and only on this disk.
+    pub(crate) fn damageable(&self) -> impl Iterator<Item = Index> {
+        let indexes = self.disk.entries.iter().map(|entry| entry.index);
+        indexes
+            .filter(|&index| self.raft.is_only_on_disk(index) && index > self.raft.status().applied)
+    }
+
+    /// Damages the payload of an entry on disk, and tells the core.
+    pub(crate) fn damage(
+        &mut self,
+        index: Index,
+        witness: &mut Witness,
+        out: &mut Vec<Parcel>,
+    ) -> Result<(), String> {
+        self.disk.damaged.insert(index);
+        self.step(Input::Damaged { indexes: vec![index] }, witness, out)
+    }
+
+    /// Simulates a power failure and a restart. The first `kept` unreported writes survive. In a
+    /// scope with damage, the new core loads payloads on demand.
+    pub(crate) fn crash(&mut self, kept: usize, scope: &Scope) {
         for write in self.pending.drain(..).take(kept) {
             self.disk.take(&write);
         }
         self.pending.clear();
-        match fault {
+        self.loads.clear();
+        match scope.fault {
             Some(HostFault::ForgetsVote) => self.disk.hard_state.voted_for = None,
             Some(HostFault::ForgetsEntry) => {
                 self.disk.entries.pop();
             }
+            Some(HostFault::CutsAtDamage) => {
+                if let Some(&hole) = self.disk.damaged.first() {
+                    self.disk.entries.retain(|entry| entry.index < hole);
+                    self.disk.damaged.clear();
+                }
+            }
             None => {}
         }
-        self.memory = self.disk.clone();
+        self.memory = Image { damaged: BTreeSet::new(), ..self.disk.clone() };
         self.boots += 1;
         self.now = Time(0);
-        self.raft = boot(self.raft.id(), self.boots, &self.disk);
+        let recovered = self.disk.recovered(scope.budget.damages > 0);
+        self.raft = boot(self.raft.id(), self.boots, recovered);
     }
 
     /// Steps the core and carries out its effects.
@@ -190,11 +257,28 @@ impl Replica {
             }
             self.carry_out(effect, witness, out)?;
         }
+        if self.raft.has_backlog() || self.raft.damaged() > 0 {
+            self.report_unapplied_commits(witness)?;
+        }
+        // The core gives up a damaged tail without a write. The disk keeps the tail meanwhile.
+        let last = self.raft.last_index();
+        for entry in self.memory.entries.extract_if(.., |entry| entry.index > last) {
+            witness.on_given_up(self.raft.id(), &entry)?;
+        }
         self.raft.check_invariants();
         match applied {
             Some(index) => self.step(Input::Applied(index), witness, out),
             None => Ok(()),
         }
+    }
+
+    /// Tells the witness of the committed entries that wait for a load or a repair.
+    fn report_unapplied_commits(&self, witness: &mut Witness) -> Result<(), String> {
+        let Self { raft, memory, .. } = self;
+        for entry in memory.entries.iter().filter(|entry| entry.index <= raft.commit_index()) {
+            witness.on_committed(raft.id(), raft.term(), entry, raft.configuration())?;
+        }
+        Ok(())
     }
 
     fn carry_out(
@@ -215,7 +299,7 @@ impl Replica {
             Effect::Apply { entries } => {
                 let configuration = self.raft.configuration();
                 for entry in &entries {
-                    witness.on_applied(self.raft.id(), self.raft.term(), entry, configuration)?;
+                    witness.on_committed(self.raft.id(), self.raft.term(), entry, configuration)?;
                 }
             }
             Effect::Restore(meta) => witness.on_restored(&meta)?,
@@ -228,8 +312,22 @@ impl Replica {
                 }
                 out.push(Parcel::Snapshot { from, to, term, meta });
             }
-            Effect::Load { from, .. } => return Err(format!("{from} never left memory")),
-            Effect::Repair { .. } => return Err("nothing is damaged".to_string()),
+            Effect::Load { from, .. } => {
+                if !self.raft.is_only_on_disk(from) {
+                    return Err(format!("{from} never left memory"));
+                }
+                self.loads.push_back((from, self.disk.load(from)));
+            }
+            Effect::Repair { entries } => {
+                for entry in &entries {
+                    if self.disk.entry(entry.index) != Some(entry) {
+                        return Err(format!("{} is repaired with another entry", entry.index));
+                    }
+                    if !self.disk.damaged.remove(&entry.index) {
+                        return Err(format!("{} is not damaged", entry.index));
+                    }
+                }
+            }
             Effect::Proposed { .. }
             | Effect::Completed { .. }
             | Effect::Refuse { .. }
@@ -269,7 +367,7 @@ impl Replica {
     }
 }
 
-fn boot(id: ReplicaId, boots: u64, disk: &Image) -> Raft {
+fn boot(id: ReplicaId, boots: u64, recovered: Recovered) -> Raft {
     let config = Config {
         election_timeout: ELECTION_TIMEOUT,
         heartbeat_interval: 1,
@@ -280,12 +378,8 @@ fn boot(id: ReplicaId, boots: u64, disk: &Image) -> Raft {
         stall_timeout: u64::MAX,
         ..Config::new(id, boots)
     };
-    let Image { hard_state, snapshot, entries } = disk.clone();
-    let mut raft = Raft::new(
-        config,
-        Recovered { hard_state, snapshot, entries, damaged: Vec::new() },
-        Time(0),
-    );
+    let mut raft = Raft::new(config, recovered, Time(0));
+    raft.load_payloads_on_demand();
     raft.enable_read_leases();
     raft.set_open_rounds_max(2);
     raft

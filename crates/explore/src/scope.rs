@@ -55,6 +55,9 @@ pub enum Begin {
     Two,
     /// As [`Begin::Two`], and the change to the first and third as voters has become joint.
     Joint,
+    /// As [`Begin::Led`], and the first replica has restarted and leads again. That replica is
+    /// loading an entry that only its disk has, and has announced a later one to the second.
+    Announced,
 }
 
 /// The maximum number of times that each kind of action occurs.
@@ -78,6 +81,10 @@ pub struct Budget {
     pub transfers: u8,
     /// A replica is paused for longer than any timeout.
     pub sleeps: u8,
+    /// A payload that is only on disk is damaged.
+    pub damages: u8,
+    /// A deadline fires; `None` for no limit. With few deadlines, a search gets much deeper.
+    pub wakes: Option<u8>,
 }
 
 /// A way in which a host breaks its contract.
@@ -87,6 +94,8 @@ pub enum HostFault {
     ForgetsVote,
     /// The last entry is gone after a crash.
     ForgetsEntry,
+    /// A damaged entry is taken for a torn tail after a crash, and the log is cut there.
+    CutsAtDamage,
 }
 
 impl Scope {
@@ -122,6 +131,10 @@ impl Scope {
                 cluster.elect(&some);
                 cluster.make_joint();
             }
+            Begin::Announced => {
+                cluster.elect(&all);
+                cluster.announce_past_unloaded(self);
+            }
         }
         if lease > 0 && !matches!(self.begin, Begin::Joint) {
             assert!(cluster.holders() >= 2, "the search begins with holders");
@@ -149,6 +162,11 @@ impl Scope {
             shortcuts,
             under_way_max: 8,
             ..scope(name, begin, 2, Budget { proposals: 1, ..budget })
+        };
+        let damage = |name, budget| Self {
+            shortcuts: Shortcuts::EarlyCommits,
+            under_way_max: 8,
+            ..scope(name, Begin::Announced, 4, Budget { damages: 1, ..budget })
         };
         vec![
             scope("pre-votes", Begin::Blank, 2, every),
@@ -181,11 +199,22 @@ impl Scope {
                 Budget { reads: 1, crashes: 1, ..none },
             ),
             with(Shortcuts::EarlyCommits, "early-joint", Begin::Joint, every),
+            damage("early-damage", Budget { wakes: Some(2), ..none }),
+            damage(
+                "early-repair",
+                Budget { wakes: Some(2), reads: 1, snapshots: 1, crashes: 1, ..none },
+            ),
             with(
                 Shortcuts::Leases,
                 "leases",
                 Begin::Led,
                 Budget { transfers: 1, crashes: 1, ..none },
+            ),
+            with(
+                Shortcuts::Leases,
+                "leases-transfer",
+                Begin::Led,
+                Budget { transfers: 1, wakes: Some(0), ..none },
             ),
             with(Shortcuts::Leases, "leases-change", Begin::Led, Budget { changes: 1, ..none }),
         ]

@@ -66,8 +66,8 @@ impl Witness {
         }
     }
 
-    /// Checks an entry that a replica in `term` applies [Raft §5.4.3, state machine safety].
-    pub(crate) fn on_applied(
+    /// Checks an entry that a replica in `term` commits [Raft §5.4.3, state machine safety].
+    pub(crate) fn on_committed(
         &mut self,
         by: ReplicaId,
         term: Term,
@@ -96,6 +96,15 @@ impl Witness {
         let configuration = announced.map_or(configuration, |(_, of_leader)| of_leader);
         self.fresh.push((entry.index, entry.term, configuration.clone()));
         self.announced.retain(|(it, _)| it.index > entry.index);
+        Ok(())
+    }
+
+    /// Checks an entry that a replica has removed from its log after damage.
+    pub(crate) fn on_given_up(&self, by: ReplicaId, entry: &Entry) -> Result<(), String> {
+        let place = usize::try_from(entry.index.0).expect("few entries are explored") - 1;
+        if self.committed.get(place).is_some_and(|known| known.term == entry.term) {
+            return Err(format!("{by} gives up {}, which is committed", entry.index));
+        }
         Ok(())
     }
 
@@ -168,21 +177,23 @@ impl Witness {
     }
 }
 
-/// Checks that a committed entry is on the disks of a quorum of each half.
+/// Checks that a committed entry is on the disks of a quorum of each half. A replica that has given
+/// up the entry does not count, since that replica votes without the entry.
 fn check_durable(
     index: Index,
     term: Term,
     configuration: &Configuration,
     all: &[&Replica],
 ) -> Result<(), String> {
+    let has_entry = |log: &Image| index <= log.snapshot.index || log.term_at(index) == Some(term);
     let holds = |id: &ReplicaId| {
-        let disk = all.iter().find(|known| known.raft.id() == *id).map(|known| &known.disk);
-        disk.is_some_and(|disk| index <= disk.snapshot.index || disk.term_at(index) == Some(term))
+        let replica = all.iter().find(|known| known.raft.id() == *id);
+        replica.is_some_and(|replica| has_entry(&replica.disk) && has_entry(&replica.memory))
     };
     for half in [&configuration.voters, &configuration.outgoing] {
         let count = half.iter().filter(|id| holds(id)).count();
         if !half.is_empty() && 2 * count <= half.len() {
-            return Err(format!("{index} is committed and on {count} of the disks of {half:?}"));
+            return Err(format!("{index} is committed, and only {count} of {half:?} keep it"));
         }
     }
     Ok(())

@@ -54,3 +54,28 @@ fn a_forgotten_entry_is_noticed() {
     let violation = explore(&scope, 2).expect_err("a committed entry is gone");
     assert!(violation.to_string().contains("committed"), "{violation}");
 }
+
+/// One of the default scopes, with up to `states_max` states.
+fn named(name: &str, states_max: u64) -> Scope {
+    let mut scopes = Scope::all(states_max).into_iter();
+    scopes.find(|scope| scope.name == name).expect("a default scope has this name")
+}
+
+#[test]
+fn a_log_that_is_cut_at_its_damage_is_noticed() {
+    let mut scope = named("early-damage", 400_000);
+    scope.budget = Budget { crashes: 1, wakes: Some(0), ..scope.budget };
+    scope.fault = Some(HostFault::CutsAtDamage);
+    let violation = explore(&scope, 1).expect_err("a follower commits an entry that is gone");
+    assert!(violation.reason.contains("committed"), "{violation}");
+}
+
+/// A leader that gives up a damaged entry in the term of its announcement loses a commit after
+/// eleven actions.
+#[test]
+#[ignore = "slow"]
+fn damage_before_an_announced_entry_loses_no_commit() {
+    let scope = Scope { actions_max: 11, under_way_max: 4, ..named("early-damage", u64::MAX) };
+    let explored = explore(&scope, 2).unwrap_or_else(|violation| panic!("{violation}"));
+    assert_eq!(explored.depth, 11);
+}
