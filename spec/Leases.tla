@@ -13,11 +13,13 @@ CONSTANTS
     Ticks,    \* how long the model runs
     Askers,   \* the replicas that ask for leases
     Crashes,  \* how often a follower restarts, at most
+    Wipes,    \* whether one replica may lose its disk
     Mut       \* the rules that are left out
 
 All == {1, 2, 3}
 Followers == {2, 3}
 None == -1
+Wiped == 0  \* the term of a replica that has lost its disk, and takes no further step
 Max(a, b) == IF a > b THEN a ELSE b
 Min(a, b) == IF a < b THEN a ELSE b
 
@@ -31,12 +33,13 @@ VARIABLES
     receipts,   \* receipts[r][s]: the most that start s of r had in memory
     holders,    \* [r, start, at, tick]: the leader waits during that tick
     commit, announced,
+    replaced,   \* the replicas that leaders take for dead
     known,      \* the highest index that any replica has committed
     successor   \* [at, mem, has]: the election, its log, and whether it has committed
 
 replicas == <<term, mem, disk, start, lease, void>>
 facts == <<asked, grants, receipts>>
-leader == <<holders, commit, announced>>
+leader == <<holders, commit, announced, replaced>>
 vars == <<now, replicas, facts, leader, known, successor>>
 
 Init ==
@@ -44,7 +47,7 @@ Init ==
     /\ mem = [r \in All |-> IF r = 1 THEN Entries ELSE 0] /\ disk = [r \in All |-> 0]
     /\ lease = [r \in All |-> None] /\ void = [r \in All |-> None]
     /\ asked = {} /\ grants = {} /\ receipts = [r \in Followers |-> [s \in 0..Crashes |-> 0]]
-    /\ holders = {} /\ commit = 0 /\ announced = 0 /\ known = 0
+    /\ holders = {} /\ commit = 0 /\ announced = 0 /\ replaced = {} /\ known = 0
     /\ successor = [at |-> None, mem |-> Entries, has |-> FALSE]
 
 ReadIndex == IF "commit_index" \in Mut THEN commit ELSE Max(commit, announced)
@@ -69,17 +72,32 @@ Restart(r) ==
     /\ lease' = [lease EXCEPT ![r] = None] /\ void' = [void EXCEPT ![r] = None]
     /\ UNCHANGED <<now, term, disk, facts, leader, known, successor>>
 
+\* `disk[r]` stays, since the leader may count r's acknowledgements until it replaces r.
+Wipe(r) ==
+    /\ Wipes /\ \A other \in All : term[other] # Wiped
+    /\ lease' = [lease EXCEPT ![r] = None]
+    /\ IF "same_id" \in Mut
+       THEN mem' = [mem EXCEPT ![r] = 0] /\ disk' = [disk EXCEPT ![r] = 0] /\ UNCHANGED term
+       ELSE term' = [term EXCEPT ![r] = Wiped] /\ UNCHANGED <<mem, disk>>
+    /\ UNCHANGED <<now, start, void, facts, leader, known, successor>>
+
+\* A blank disk has taken r's place. The former process may still run elsewhere, and read.
+Replace(r) ==
+    /\ Wipes /\ replaced = {} /\ replaced' = {r}
+    /\ holders' = IF "replaced_holder" \in Mut THEN {h \in holders : h.r # r} ELSE holders
+    /\ UNCHANGED <<now, replicas, facts, commit, announced, known, successor>>
+
 Commit(i) ==
-    /\ term[1] = 1 /\ commit < i /\ Cardinality({r \in All : disk[r] >= i}) >= 2
+    /\ term[1] = 1 /\ commit < i /\ Cardinality({r \in All \ replaced : disk[r] >= i}) >= 2
     /\ Covered(i) \/ "commit_uncovered" \in Mut
     /\ commit' = i /\ known' = Max(known, i)
-    /\ UNCHANGED <<now, replicas, facts, holders, announced, successor>>
+    /\ UNCHANGED <<now, replicas, facts, holders, announced, replaced, successor>>
 
 Announce(i) ==
     /\ term[1] = 1 /\ announced < i /\ (disk[1] >= i \/ "announce_unsynced" \in Mut)
     /\ Covered(i) \/ "announce_uncovered" \in Mut
     /\ announced' = i
-    /\ UNCHANGED <<now, replicas, facts, holders, commit, known, successor>>
+    /\ UNCHANGED <<now, replicas, facts, holders, commit, replaced, known, successor>>
 
 CommitEarly(r) ==
     /\ term[r] = 1
@@ -98,7 +116,7 @@ Grant(a) ==
     /\ grants' = grants \cup {[r |-> a.r, start |-> a.start, at |-> a.at, index |-> ReadIndex]}
     /\ holders' = IF a.r = 1 THEN holders
                   ELSE holders \cup {[r |-> a.r, start |-> a.start, at |-> a.at, tick |-> now]}
-    /\ UNCHANGED <<now, replicas, asked, receipts, commit, announced, known, successor>>
+    /\ UNCHANGED <<now, replicas, asked, receipts, commit, announced, replaced, known, successor>>
 
 Take(g) ==
     /\ term[g.r] = 1 /\ (g.start = start[g.r] \/ "old_grant" \in Mut)
@@ -113,14 +131,17 @@ Return(r) ==
     /\ \E h \in holders : h.r = r
     /\ lease' = [lease EXCEPT ![r] = None] /\ void' = [void EXCEPT ![r] = now]
     /\ holders' = {h \in holders : h.r # r \/ h.start # start[r]}
-    /\ UNCHANGED <<now, term, mem, disk, start, facts, commit, announced, known, successor>>
+    /\ UNCHANGED <<now, term, mem, disk, start, facts, commit, announced, replaced, known,
+                   successor>>
 
 Enter(some) ==
+    /\ \A r \in some : term[r] # Wiped
     /\ term' = [r \in All |-> IF r \in some THEN 2 ELSE term[r]]
     /\ lease' = [r \in All |-> IF r \in some /\ "outlives_term" \notin Mut THEN None ELSE lease[r]]
     /\ UNCHANGED <<now, mem, disk, start, void, facts, leader, known>>
 
-\* Both may have restarted, so only their disks count.
+\* Both may have restarted, so only their disks count. No timeout precedes the election, and the
+\* leader may vote, as in a leadership transfer.
 Elect(c, v) ==
     /\ successor.at = None /\ c # v /\ disk[c] >= disk[v] /\ Enter({c, v})
     /\ successor' = [successor EXCEPT !.at = now, !.mem = disk[c]]
@@ -130,7 +151,9 @@ Follow(r) == successor.at # None /\ Enter({r}) /\ UNCHANGED successor
 SuccessorCommits ==
     /\ successor.at # None
     /\ \/ now > successor.at \/ "no_wait" \in Mut
-       \/ \A r \in (IF "leader_exempt" \in Mut THEN Followers ELSE All) : term[r] = 2
+       \/ \A r \in All : \/ term[r] = 2
+                         \/ r = 1 /\ "leader_exempt" \in Mut
+                         \/ r \in replaced /\ "replaced_exempt" \in Mut
     /\ successor' = [successor EXCEPT !.has = TRUE]
     /\ UNCHANGED <<now, replicas, facts, leader, known>>
 
@@ -139,11 +162,12 @@ Tick ==
     /\ now < Ticks /\ now' = now + 1 /\ holders' = {} /\ void' = [r \in All |-> None]
     /\ lease' = [r \in All |-> IF "clock_stands" \in Mut /\ lease[r] = now THEN now + 1 ELSE None]
     /\ IF "from_arrival" \in Mut THEN UNCHANGED <<asked, grants>> ELSE asked' = {} /\ grants' = {}
-    /\ UNCHANGED <<term, mem, disk, start, receipts, commit, announced, known, successor>>
+    /\ UNCHANGED <<term, mem, disk, start, receipts, commit, announced, replaced, known,
+                   successor>>
 
 Next ==
-    \/ \E r \in Followers : Receive(r) \/ Restart(r) \/ CommitEarly(r) \/ Return(r)
-    \/ \E r \in All : Sync(r) \/ Follow(r) \/ \E c \in Followers : Elect(c, r)
+    \/ \E r \in Followers : Receive(r) \/ Restart(r) \/ CommitEarly(r) \/ Return(r) \/ Replace(r)
+    \/ \E r \in All : Sync(r) \/ Wipe(r) \/ Follow(r) \/ \E c \in Followers : Elect(c, r)
     \/ \E i \in 1..Entries : Commit(i) \/ Announce(i)
     \/ (\E r \in Askers : Ask(r)) \/ (\E a \in asked : Grant(a)) \/ (\E g \in grants : Take(g))
     \/ SuccessorCommits \/ Tick
