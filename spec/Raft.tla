@@ -1,7 +1,8 @@
 -------------------------------- MODULE Raft --------------------------------
 (***************************************************************************)
 (* Flotilla's Raft: elections with pre-votes, durability, joint            *)
-(* configurations, snapshots, ReadIndex, and dead replicas replaced.       *)
+(* configurations, snapshots, ReadIndex, early commits, and dead replicas  *)
+(* replaced.                                                               *)
 (*                                                                         *)
 (* Messages are not queues here but facts. Whatever a replica may say is   *)
 (* remembered for ever from the moment it may be said, and anybody may     *)
@@ -29,6 +30,10 @@ Stickiness == TRUE
 Off == FALSE
 Never(n) == FALSE
 
+\* Only the models that are about early commits switch them on.
+EarlyCommits == FALSE
+On == TRUE
+
 Nil == 0
 Terms == 1..MaxTerm
 Max(a, b) == IF a > b THEN a ELSE b
@@ -50,6 +55,7 @@ VARIABLES
     xfer,       \* terms in which the leader before asked for the campaign
     granted,    \* <<from, term, candidate>>: it has voted
     acked,      \* acked[n][t]: n has the log of t's leader on disk up to here
+    announced,  \* announced[m][t]: t's leader lets m commit up to here, from m's own disk
     led,        \* led[t]: who led t
     llog,       \* llog[t]: the log of t's leader, which only grows in t
     lcommit,    \* lcommit[t]: what t's leader has said to be committed
@@ -60,7 +66,7 @@ VARIABLES
 
 memory == <<term, vote, log, base, commit, role, leaderOf, loyal, agreed>>
 leaders == <<led, llog, lcommit>>
-vars == <<memory, disk, dead, top, pre, asked, xfer, granted, acked, leaders,
+vars == <<memory, disk, dead, top, pre, asked, xfer, granted, acked, announced, leaders,
           committed, read, left>>
 
 -----------------------------------------------------------------------------
@@ -121,6 +127,7 @@ Init ==
     /\ xfer = {}
     /\ granted = {}
     /\ acked = [n \in Server |-> [t \in Terms |-> 0]]
+    /\ announced = [n \in Server |-> [t \in Terms |-> 0]]
     /\ led = [t \in Terms |-> {}]
     /\ llog = [t \in Terms |-> <<>>]
     /\ lcommit = [t \in Terms |-> 0]
@@ -150,6 +157,7 @@ InitLed ==
     /\ xfer = {}
     /\ granted = {<<1, 1, 1>>, <<2, 1, 1>>}
     /\ acked = [n \in Server |-> [t \in Terms |-> 0]]
+    /\ announced = [n \in Server |-> [t \in Terms |-> 0]]
     /\ led = [t \in Terms |-> IF t = 1 THEN {1} ELSE {}]
     /\ llog = [t \in Terms |-> <<>>]
     /\ lcommit = [t \in Terms |-> 0]
@@ -189,12 +197,46 @@ InitRivals ==
     /\ xfer = {}
     /\ granted = RivalsGranted
     /\ acked = [n \in Server |-> [t \in Terms |-> 0]]
+    /\ announced = [n \in Server |-> [t \in Terms |-> 0]]
     /\ led = [t \in Terms |-> CASE t \in {1, 3} -> {1} [] t = 2 -> {3} [] OTHER -> {}]
     /\ llog = [t \in Terms |-> CASE t \in {1, 3} -> <<e1>> [] t = 2 -> <<e2>> [] OTHER -> <<>>]
     /\ lcommit = [t \in Terms |-> 0]
     /\ committed = <<>>
     /\ read = [st |-> "none"]
     /\ left = [crashes |-> Crashes, wipes |-> Wipes, changes |-> Changes,
+               snapshots |-> Snapshots, reads |-> Reads, transfers |-> Transfers]
+
+\* 1 leads term 1 and has made 4 a learner, which takes one of the changes. All four have that on
+\* disk, and know that it is committed. That it is reached is checked.
+InitLearner ==
+    LET has == <<Entry(1, NoConf), Entry(1, [Founding EXCEPT !.l = {4}])>>
+        for == <<1, 1, Nil, Nil>>
+        Upto(ns) == [n \in Server |-> [t \in Terms |-> IF n \in ns /\ t = 1 THEN 2 ELSE 0]]
+    IN
+    /\ term = [n \in Server |-> 1]
+    /\ vote = for
+    /\ log = [n \in Server |-> has]
+    /\ base = [n \in Server |-> 0]
+    /\ commit = [n \in Server |-> 2]
+    /\ role = <<"L", "F", "F", "F">>
+    /\ leaderOf = [n \in Server |-> 1]
+    /\ loyal = [n \in Server |-> FALSE]
+    /\ agreed = <<0, 2, 2, 2>>
+    /\ disk = [n \in Server |-> [term |-> 1, vote |-> for[n], log |-> has, base |-> 0]]
+    /\ dead = {}
+    /\ top = 1
+    /\ pre = {}
+    /\ asked = {[t |-> 1, c |-> 1, lt |-> 0, li |-> 0]}
+    /\ xfer = {}
+    /\ granted = {<<1, 1, 1>>, <<2, 1, 1>>}
+    /\ acked = Upto({2, 3, 4})
+    /\ announced = Upto({2, 3})
+    /\ led = [t \in Terms |-> IF t = 1 THEN {1} ELSE {}]
+    /\ llog = [t \in Terms |-> IF t = 1 THEN has ELSE <<>>]
+    /\ lcommit = [t \in Terms |-> IF t = 1 THEN 2 ELSE 0]
+    /\ committed = [i \in 1..2 |-> [e |-> has[i], by |-> 1]]
+    /\ read = [st |-> "none"]
+    /\ left = [crashes |-> Crashes, wipes |-> Wipes, changes |-> Changes - 1,
                snapshots |-> Snapshots, reads |-> Reads, transfers |-> Transfers]
 
 -----------------------------------------------------------------------------
@@ -204,6 +246,17 @@ InitRivals ==
 (* disk.                                                                                          *)
 
 Holds(n) == disk'[n].term = term'[n] /\ disk'[n].vote = vote'[n]
+
+\* A leader announces its durable log to each follower with which it is a quorum. The leader's
+\* configuration at that moment counts: a later one takes no announcement back.
+Announces(n) ==
+    LET Completes(m) == m # n /\ Quorum(Conf(log'[n]), {n, m})
+        durable == Common(log'[n], disk'[n].log)
+    IN  announced' = IF EarlyCommits /\ role'[n] = "L"
+                     THEN [m \in Server |-> IF Completes(m)
+                                            THEN [announced[m] EXCEPT ![term'[n]] = durable]
+                                            ELSE announced[m]]
+                     ELSE announced
 
 Says(n) ==
     LET speaks == n \notin dead' IN
@@ -217,6 +270,7 @@ Says(n) ==
                 THEN [acked EXCEPT ![n][term'[n]] = Max(@,
                          Min(Max(agreed'[n], commit'[n]), Common(log'[n], disk'[n].log)))]
                 ELSE acked
+    /\ Announces(n)
 
 -----------------------------------------------------------------------------
 (* Elections *)
@@ -381,13 +435,12 @@ CommitAs(n, t, i) ==
 
 Commit(n, i) == role[n] = "L" /\ CommitAs(n, term[n], i)
 
-\* A follower counts for itself: its disk and the leader's have an entry of the term. Only traces
-\* take this step; Leases.tla explores it, with the reads that must heed it.
+\* A follower commits an announced entry of its term once its own disk has that entry.
 CommitEarly(m, i) ==
     LET t == term[m] IN
-    /\ role[m] # "L" /\ commit[m] < i /\ i <= Min(Len(llog[t]), Common(log[m], disk[m].log))
+    /\ role[m] = "F" /\ t \in Terms /\ commit[m] < i /\ i <= announced[m][t]
+    /\ i <= Common(log[m], disk[m].log)
     /\ log[m][i].t = t
-    /\ \E n \in led[t] : Common(llog[t], disk[n].log) >= i /\ Quorum(Conf(llog[t]), {m, n})
     /\ commit' = [commit EXCEPT ![m] = i]
     /\ committed' = committed \o
          [k \in 1..(Max(i, Len(committed)) - Len(committed)) |->
@@ -461,6 +514,11 @@ Wanted(l, c) ==
     ELSE {[v |-> c.v, o |-> {}, l |-> c.l \cup {s}] : s \in Server \ Ever(l)}
          \cup {[v |-> (c.v \ gone) \cup come, o |-> Outgoing(c), l |-> c.l \ come] :
                gone \in {{}} \cup {{s} : s \in c.v}, come \in {{}} \cup {{s} : s \in c.l}}
+
+\* For narrow models: only the learner 4 may replace the voter 3.
+Replacing(l, c) ==
+    IF c.o # {} THEN {[v |-> c.v, o |-> {}, l |-> c.l]}
+    ELSE {[v |-> {1, 2, 4}, o |-> Outgoing(c), l |-> {}]}
 
 Reconfigure(n) ==
     /\ role[n] = "L" /\ Len(log[n]) < MaxLog
@@ -536,11 +594,16 @@ GiveWord(m) ==
     /\ read' = [read EXCEPT !.acks = @ \cup {m}]
     /\ UNCHANGED left /\ NoMemory
 
+\* A follower may have committed any announced entry, so a read waits for all of them.
+ReadIndex(n) ==
+    LET known == {commit[n]} \cup {announced[m][term[n]] : m \in Server}
+    IN  CHOOSE i \in known : \A j \in known : j <= i
+
 \* A round begins after the read came, and after an entry of the term is committed.
 BeginRound ==
     /\ read.st = "wait" /\ ~Idle
     /\ TermAt(log[read.n], commit[read.n]) = read.t
-    /\ read' = [read EXCEPT !.st = "open", !.index = commit[read.n],
+    /\ read' = [read EXCEPT !.st = "open", !.index = ReadIndex(read.n),
                                 !.acks = @ \cup {read.n}]
     /\ UNCHANGED left /\ NoMemory
 
@@ -569,7 +632,7 @@ Act(n) ==
     \/ StepDown(n)
     \/ Propose(n)
     \/ \E t \in Terms : \E j \in 0..Len(llog[t]) : Receive(n, t, j)
-    \/ \E i \in 1..Len(log[n]) : Commit(n, i)
+    \/ \E i \in 1..Len(log[n]) : Commit(n, i) \/ CommitEarly(n, i)
     \/ role[n] = "F" /\ leaderOf[n] # Nil /\ Learn(n, Min(lcommit[term[n]], agreed[n]))
     \/ left.snapshots > 0 /\ left' = [left EXCEPT !.snapshots = @ - 1] /\ Snapshot(n, commit[n])
     \/ \E t \in Terms : \E m \in led[t] : base[m] > 0 /\ Install(n, t, base[m])
@@ -592,11 +655,26 @@ Bounded ==
 \* When there are enough states, the last ones are not gone on from: nothing new would count.
 Next == /\ ~TLCGet(2)
         /\ \/ \E n \in Server \ dead : Act(n) /\ Says(n)
-           \/ (BeginRound \/ EndRound) /\ UNCHANGED <<granted, asked, acked>>
+           \/ (BeginRound \/ EndRound) /\ UNCHANGED <<granted, asked, acked, announced>>
 
 Spec == Init /\ [][Next]_vars
 LedSpec == InitLed /\ [][Next]_vars
 RivalsSpec == InitRivals /\ [][Next]_vars
+LearnerSpec == InitLearner /\ [][Next]_vars
+
+\* So few of the actions that all their states can be visited: the first leader appends one entry
+\* and changes the voters, one replica campaigns, and a disk is written at once.
+NarrowAct(n) ==
+    IF \E m \in Server : disk[m] # Mem(m) THEN Sync(n)
+    ELSE \/ n = 1 /\ Len(log[n]) = 2 /\ Propose(n)
+         \/ n = 1 /\ Reconfigure(n)
+         \/ \E j \in (Len(log[n]) + 1)..Len(llog[1]) : Receive(n, 1, j)
+         \/ \E i \in (commit[n] + 1)..Len(log[n]) : Commit(n, i) \/ CommitEarly(n, i)
+         \/ n # 1 /\ top = 1 /\ Campaign(n)
+         \/ led[2] = {} /\ \E a \in asked : Vote(n, a)
+         \/ Win(n)
+
+NarrowSpec == InitLearner /\ [][\E n \in Server : NarrowAct(n) /\ Says(n)]_vars
 
 \* Where it is terms and logs that matter, a disk is written before anything else happens.
 AtOnce == (\A n \in Server : disk[n] = Mem(n)) \/ disk' # disk
@@ -608,6 +686,17 @@ NeverLed == ~InitLed
 NeverRivals == ~InitRivals
 TowardRivals == asked \subseteq RivalsAsked /\ granted \subseteq RivalsGranted
                 /\ \A n \in Server : \A t \in Terms : acked[n][t] = 0
+
+\* The same of InitLearner, from InitLed on.
+NeverLearner == ~InitLearner
+TowardLearner == \A i \in ConfIndexes(log[1]) : log[1][i].c.o = {}
+
+\* Broken once a follower has committed an entry ahead of its leader, although the two are no quorum
+\* of that leader's latest configuration, and a second leader is elected. A model of early commits
+\* must get this far.
+NeverOvertaken ==
+    ~\E m \in Server : /\ commit[m] > lcommit[1] /\ ~Quorum(Conf(llog[1]), {1, m})
+                       /\ committed[commit[m]].by = 1 /\ led[2] # {}
 
 -----------------------------------------------------------------------------
 (* What holds in every state *)

@@ -10,7 +10,7 @@
 (*  - pre-votes, silences, hand-overs, a rest, all before a campaign;       *)
 (*  - messages. A heartbeat changes nothing on disk, so a follower of a    *)
 (*    term that has a leader is taken to have heard it, and to say of its  *)
-(*    log what is true.                                                    *)
+(*    log what is true. A leader is taken to announce all that it may.     *)
 (* Writes are made durable later than asked for, one after the other, so   *)
 (* what memory was at each of them waits in a queue.                       *)
 (***************************************************************************)
@@ -50,6 +50,7 @@ TraceSays ==
                                   li |-> Len(log'[n])]}
                 ELSE asked
     /\ acked' = [m \in Server |-> IF m \in heard THEN TraceAcked(m) ELSE acked[m]]
+    /\ Announces(n)
 
 -----------------------------------------------------------------------------
 (* Events *)

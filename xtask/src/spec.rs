@@ -20,8 +20,22 @@ use tlc::{Tlc, Verdict};
 const MODELS: [&str; 8] =
     ["elections", "replication", "figure8", "snapshots", "handover", "membership", "reads", "dead"];
 /// Narrower models that reach deeper, mostly for mutants. These must also hold without mutants.
-const NARROW_MODELS: [&str; 7] =
-    ["durability", "conflicts", "rivals", "compaction", "succession", "terms", "stale"];
+const NARROW_MODELS: [&str; 8] = [
+    "durability",
+    "conflicts",
+    "rivals",
+    "compaction",
+    "succession",
+    "terms",
+    "stale",
+    "early_changes",
+];
+/// The model of early commits beside a change of members and an election, searched exhaustively.
+const EARLY_COMMITS: [&str; 1] = ["early"];
+/// The additional model of a long run.
+const MORE_EARLY_COMMITS: [&str; 1] = ["early_removal"];
+/// The models of read leases, searched exhaustively.
+const LEASES: [&str; 3] = ["leases", "lease_restarts", "lease_wipes"];
 /// The models of transactions over several shards, searched exhaustively.
 const TRANSACTIONS: [&str; 3] = ["transactions", "watches", "calls"];
 /// The additional models of a long run.
@@ -74,6 +88,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         Options { traces: true, .. } => traces::check(&tlc, options.spoil),
         Options { quick: true, .. } => {
             check_models(&tlc, "Raft", &MODELS, Some(QUICK_STATES))?;
+            check_models(&tlc, "Raft", &EARLY_COMMITS, None)?;
             check_models(&tlc, "Levels", &["levels"], None).map(drop)
         }
         Options { mutants: Some(words), .. } => mutants::refute(&tlc, &words.join(" ")),
@@ -87,8 +102,9 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 
 fn check(tlc: &Tlc, long: bool) -> anyhow::Result<()> {
     let states = if long {
-        check_initial_states(tlc)?;
+        check_reachable_states(tlc)?;
         let models: Vec<&str> = MODELS.into_iter().chain(NARROW_MODELS).collect();
+        check_models(tlc, "Raft", &MORE_EARLY_COMMITS, None)?;
         check_models(tlc, "Transactions", &MORE_TRANSACTIONS, None)?;
         check_models(tlc, "Elastic", &MORE_ELASTIC, None)?;
         check_models(tlc, "Moves", &MORE_MOVES, None)?;
@@ -96,11 +112,12 @@ fn check(tlc: &Tlc, long: bool) -> anyhow::Result<()> {
     } else {
         check_models(tlc, "Raft", &MODELS, Some(STATES))?
     };
+    check_models(tlc, "Raft", &EARLY_COMMITS, None)?;
     check_models(tlc, "Transactions", &TRANSACTIONS, None)?;
     check_models(tlc, "Elastic", &ELASTIC, None)?;
     check_models(tlc, "Levels", &["levels"], None)?;
     check_models(tlc, "Moves", &MOVES, None)?;
-    check_models(tlc, "Leases", &["leases", "lease_restarts"], None)?;
+    check_models(tlc, "Leases", &LEASES, None)?;
     let floor = if long { LONG_FLOOR } else { FLOOR };
     if states < floor {
         bail!("{states} distinct states, at least {floor} are wanted");
@@ -137,13 +154,19 @@ fn check_models(
     Ok(states)
 }
 
-/// Checks that the initial states with one or two leaders are reachable: TLC must refute the
-/// invariants that deny them.
-fn check_initial_states(tlc: &Tlc) -> anyhow::Result<()> {
-    for (model, invariant) in [("led", "NeverLed"), ("met", "NeverRivals")] {
+/// Checks that the states with which models begin, or for which they exist, are reachable: TLC must
+/// refute the invariants that deny them.
+fn check_reachable_states(tlc: &Tlc) -> anyhow::Result<()> {
+    let denials = [
+        ("led", "NeverLed"),
+        ("met", "NeverRivals"),
+        ("learner", "NeverLearner"),
+        ("overtaken", "NeverOvertaken"),
+    ];
+    for (model, invariant) in denials {
         let report = tlc.run(&directory(), "Raft", model, None)?;
         if report.verdict != Verdict::Broken(invariant.to_owned()) {
-            bail!("models begin with a state that is never reached\n{}", report.text);
+            bail!("{model}: the state that {invariant} denies is never reached\n{}", report.text);
         }
     }
     Ok(())

@@ -7,7 +7,10 @@ use std::time::Instant;
 use anyhow::bail;
 
 use super::tlc::{Report, Tlc, Verdict};
-use super::{NARROW_MODELS, STATES, check_initial_states, check_models, directory, read, scratch};
+use super::{
+    EARLY_COMMITS, NARROW_MODELS, STATES, check_models, check_reachable_states, directory, read,
+    scratch,
+};
 
 /// A text that occurs once in `spec/Raft.tla`, its replacement, and the model that exposes it.
 struct Mutant {
@@ -29,7 +32,7 @@ const fn mutant(
 /// A mutant survives if this many distinct states do not refute it.
 const STATES_MAX: u64 = 1_500_000;
 
-const MUTANTS: [Mutant; 22] = [
+const MUTANTS: [Mutant; 24] = [
     mutant(
         "a vote counts before it is on disk",
         "votes",
@@ -159,6 +162,18 @@ const MUTANTS: [Mutant; 22] = [
         "/\\ Quorum(Conf(log[read.n]), read.acks)",
         "/\\ TRUE",
     ),
+    mutant(
+        "early commits count by the new half of a joint configuration alone",
+        "early",
+        "Quorum(Conf(log'[n]), {n, m})",
+        "Majority({n, m}, Conf(log'[n]).v)",
+    ),
+    mutant(
+        "early commits count a learner's disk",
+        "early",
+        "Quorum(Conf(log'[n]), {n, m})",
+        "m \\in Members(Conf(log'[n]))",
+    ),
 ];
 
 /// The rules that `Transactions.tla` omits if its constant `Mut` names them, each with the model
@@ -218,7 +233,7 @@ const LEVEL_RULES: [Rule; 4] = [
 ];
 
 /// The same for `Leases.tla`.
-const LEASE_RULES: [Rule; 15] = [
+const LEASE_RULES: [Rule; 18] = [
     ("commit_index", "leases"),
     ("commit_uncovered", "leases"),
     ("announce_unsynced", "leases"),
@@ -234,6 +249,9 @@ const LEASE_RULES: [Rule; 15] = [
     ("clock_stands", "leases"),
     ("any_start", "lease_restarts"),
     ("old_grant", "lease_restarts"),
+    ("same_id", "lease_wipes"),
+    ("replaced_holder", "lease_wipes"),
+    ("replaced_exempt", "lease_wipes"),
 ];
 
 /// The same for `Moves.tla`.
@@ -286,8 +304,9 @@ pub(super) fn refute(tlc: &Tlc, words: &str) -> anyhow::Result<()> {
     let specification = read(&directory().join("Raft.tla"))?;
     if words.is_empty() {
         // A model that fails without a mutant proves nothing about the mutant.
-        check_initial_states(tlc)?;
+        check_reachable_states(tlc)?;
         check_models(tlc, "Raft", &NARROW_MODELS, Some(STATES))?;
+        check_models(tlc, "Raft", &EARLY_COMMITS, None)?;
     }
     println!("| what is broken | model | what TLC says | states | seconds |");
     println!("|---|---|---|--:|--:|");
