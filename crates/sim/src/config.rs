@@ -4,7 +4,9 @@ use flotilla_node::PortKind;
 use flotilla_shard::Layout;
 
 use crate::clock::{MILLI, Micros};
-use crate::family::{CALM, COPIES, IDLE, LATE, LOST_SEED, ORDERLY, PLANNING, RACES, SHORT, STAGED};
+use crate::family::{
+    CALM, COPIES, IDLE, LATE, LOST_SEED, ORDERLY, PAIRS, PLANNING, RACES, SHORT, STAGED,
+};
 use crate::fault::{Fault, Planned};
 use crate::features::{Feature, Features};
 use crate::forcing::Forcing;
@@ -16,6 +18,8 @@ use crate::scenario::Scenario;
 pub struct Config {
     /// The name of the family.
     pub family: &'static str,
+    /// The seed from which the family has drawn this configuration.
+    pub seed: u64,
     /// The features that were added to the family.
     pub features: Features,
     /// The nodes and shards.
@@ -50,6 +54,8 @@ pub struct Config {
     pub last_boot_delay: Micros,
     /// The share of machines that start with a program of an earlier feature level, percent.
     pub old_percent: u64,
+    /// The highest feature level that such a program knows.
+    pub old_level: u8,
     /// The number of further machines that may join. If there are any, all machines start as
     /// `serve` does, from a list of seeds.
     pub joiners: usize,
@@ -83,11 +89,17 @@ impl Config {
     /// Whether machines may move, join or leave in this run.
     pub(crate) fn changes_membership(&self) -> bool {
         matches!(self.family, "moving" | "elastic" | LATE | LOST_SEED | COPIES | PLANNING | ORDERLY)
+            || (self.family == PAIRS && self.joiners > 0)
     }
 
     /// Whether this is a short run of sessions.
     pub(crate) fn is_short(&self) -> bool {
         matches!(self.family, SHORT | RACES)
+    }
+
+    /// Whether the sessions and the operator have only a second or so to bring features together.
+    pub(crate) fn is_dense(&self) -> bool {
+        self.is_short() || self.family == PAIRS
     }
 
     /// Whether nothing fails in this run: nodes only stop, join and leave as an operator asks.
@@ -147,6 +159,7 @@ impl Tempo {
         Self { powered_on_by: 300 * MILLI, settled_by: 1_500 * MILLI, clients_from: 0, haste: 1 };
     pub(crate) const SHORT: Self =
         Self { powered_on_by: 1, settled_by: 150 * MILLI, clients_from: 150 * MILLI, haste: 4 };
+    pub(crate) const PAIRS: Self = Self { haste: 2, ..Self::SHORT };
 }
 
 /// The way in which log frames are written.
@@ -240,6 +253,10 @@ pub struct Workload {
     pub eager_percent: u64,
     /// Whether there are clients of queues and channels too.
     pub has_workers: bool,
+    /// A worker's usual pause between requests, microseconds.
+    pub worker_rest: Micros,
+    /// Whether the basic clients use keys, or only send `ECHO`.
+    pub uses_keys: bool,
 }
 
 /// A deliberate bug in the simulated drivers or clients, which the checkers must catch.

@@ -17,6 +17,8 @@ pub(crate) const SHORT: &str = "short";
 pub(crate) const RACES: &str = "races";
 /// A short run with a few scenarios of the family `idle`.
 pub(crate) const STAGED: &str = "staged";
+/// A short run with nearly all features, under a few rare faults.
+pub(crate) const PAIRS: &str = "pairs";
 /// A short run of a few consensus groups and logs, without nodes.
 pub(crate) const PARTS: &str = "parts";
 /// Nothing fails, so every wakeup and every message is due in time.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use flotilla_node::{LinkSecrets, PasswordHash};
+use flotilla_shard::FEATURE_LEVEL;
 
 use crate::clock::MILLI;
 use crate::config::Config;
@@ -166,6 +167,17 @@ impl Features {
         }
     }
 
+    /// Draws nearly all features. Flushes keep other clients away, and a run with upgrades or full
+    /// memory has weaker checks, so about half of the seeds lack each of these.
+    pub(crate) fn draw_most(seed: u64) -> Self {
+        let chances = Feature::ALL.map(|feature| match feature {
+            Feature::Flushes | Feature::Upgrades | Feature::Memory => (feature, 45),
+            Feature::Commands | Feature::Collections | Feature::Databases => (feature, 100),
+            _ => (feature, 90),
+        });
+        Self::NONE.with_some(&chances, &mut Random::new(seed ^ 0x9a15_u64 << 40))
+    }
+
     /// Adds each of these features with its chance in percent.
     fn with_some(self, chances: &[(Feature, u64)], random: &mut Random) -> Self {
         let drawn = chances.iter().filter(|(_, percent)| random.chance(*percent));
@@ -235,8 +247,8 @@ impl Features {
         }
         self.add_faults(config, random);
         self.configure_nodes(config, seed, random);
-        // These clients expect the latest feature level; sessions follow the level.
-        if config.old_percent == 0 {
+        // These clients know nothing of feature levels, so only the last two levels serve them.
+        if config.old_percent == 0 || config.old_level == FEATURE_LEVEL - 1 {
             self.widen_workload(config);
         }
         if self.has(Feature::Commands) {
@@ -244,8 +256,10 @@ impl Features {
         }
         if config.has_flushes() {
             let workload = &mut config.workload;
-            (workload.plain_clients, workload.cluster_clients) = (0, 0);
-            (workload.ballast, workload.has_workers) = (0, false);
+            // The slow reader is a basic client.
+            let reads_slowly = config.plan.iter().any(|it| it.fault == Fault::SlowReader);
+            (workload.plain_clients, workload.cluster_clients) = (reads_slowly.into(), 0);
+            (workload.ballast, workload.has_workers, workload.uses_keys) = (0, false, false);
         }
     }
 

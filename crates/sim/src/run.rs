@@ -8,7 +8,7 @@ use crate::clock::Micros;
 use crate::config::Config;
 use crate::counters::Counters;
 use crate::families::config_of;
-use crate::family::{GROUPS, HURT_GROUPS, LANES, PACKETS, PARTS, STAGED};
+use crate::family::{GROUPS, HURT_GROUPS, LANES, PACKETS, PAIRS, PARTS, STAGED};
 use crate::features::Features;
 use crate::groups;
 use crate::lanes;
@@ -104,7 +104,7 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
         let counters = phases::check_histories(world)?;
         let meetings = world.cluster.meetings();
         let mut report = Report { seed, family, digest: world.digest(), counters, meetings };
-        if is_short {
+        if is_short || family == PAIRS {
             report.counters = counters.of_short_run();
         } else {
             groups::run_beside(&mut report)?;

@@ -412,6 +412,9 @@ impl Commands {
 
     /// The next command.
     pub(crate) fn next(&mut self, random: &mut Random) -> Command {
+        if !self.options.uses_keys {
+            return Command::echo(&self.value(random));
+        }
         let mut command = self.next_plain(random);
         let percent = self.options.scripts_percent;
         let may_be_scripted = percent > 0

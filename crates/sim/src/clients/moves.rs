@@ -48,7 +48,7 @@ fn draw(cluster: &mut Cluster, keys: &[Vec<u8>]) -> Edit {
         cluster.config.ending == Ending::Whole || layout.shards[0].len() == layout.nodes.len();
     let most = if may_add { SHARDS_MAX } else { layout.shards.len() as u64 };
     let random = &mut cluster.random;
-    if cluster.config.is_short() && !keys.is_empty() && random.chance(80) {
+    if cluster.config.is_dense() && !keys.is_empty() && random.chance(80) {
         // A split would outlast the run's clients.
         let key = hashed_part(&keys[random.position(keys.len())]);
         let shard = ShardId(random.between(1, layout.shards.len() as u64) as u32);

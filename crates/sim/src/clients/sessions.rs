@@ -122,7 +122,7 @@ pub(crate) struct Sessions {
 impl Sessions {
     pub(super) fn new(seed: u64, config: &Config) -> Self {
         let mut composer = Composer::new(seed, config.features, config.workload.filler);
-        if config.is_short() {
+        if config.is_dense() {
             composer.shorten(config.family == RACES);
         }
         if config.forcing.shrinks(Limit::LongReplyBytes) {

@@ -34,8 +34,6 @@ const CHANNELS: [&str; 2] = ["news:0", "news:1"];
 const TIMEOUTS: [&str; 4] = ["0", "0.02", "0.4", "2"];
 /// The timeout at the end of a run.
 const LAST_TIMEOUT: &str = "0.05";
-/// A worker's usual pause between requests.
-const REST: Micros = 30 * MILLI;
 /// A worker's pause after an error or a disconnect.
 const ERROR_REST: Micros = 60 * MILLI;
 /// The share of requests after which a worker may disconnect without its reply, percent.
@@ -101,7 +99,7 @@ enum Asked {
     Listen,
     /// Reads the jobs of a queue.
     List,
-    /// Changes keys; any integer is a correct reply.
+    /// Changes or counts keys; any integer is a correct reply.
     Change,
 }
 
@@ -248,7 +246,12 @@ impl Workers {
             Role::Produces => {
                 let twins = *cluster.random.pick(&[QUEUES, RANKED, FEEDS, MOVED.map(|it| it.0)]);
                 let queue = *cluster.random.pick(&twins);
-                self.push(at, queue)
+                // A replica may serve this read by its lease, beside the workers that are blocked.
+                if cluster.config.features.has(Feature::Leases) && cluster.random.chance(25) {
+                    request(&format!("EXISTS {queue}"), Asked::Change)
+                } else {
+                    self.push(at, queue)
+                }
             }
             Role::Takes => {
                 let kind = cluster.random.below(6);
@@ -343,7 +346,7 @@ impl Workers {
         if reply.as_error().is_none() {
             self.all[at].record_act(cluster, &words, &asked);
         }
-        let mut rest = cluster.random.heavy_tailed(REST);
+        let mut rest = cluster.random.heavy_tailed(cluster.config.workload.worker_rest);
         let jobs = &mut self.jobs;
         let texts = jobs_in(reply);
         match (&asked, reply) {

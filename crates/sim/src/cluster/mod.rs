@@ -282,11 +282,10 @@ impl Cluster {
     /// Gives some machines a program that does not know the latest feature level.
     fn install_programs(&mut self, seed: u64) {
         // A generator apart from the cluster's.
-        let mut random = Random::new(seed ^ 0x01d_1e7e1);
-        let old_level = random.below(FEATURE_LEVEL.into()) as u8;
+        let mut random = Random::new(seed ^ 0x01d_ba5e);
         for machine in &mut self.machines {
             let is_old = self.config.old_percent > 0 && random.chance(self.config.old_percent);
-            machine.known_level = if is_old { old_level } else { FEATURE_LEVEL };
+            machine.known_level = if is_old { self.config.old_level } else { FEATURE_LEVEL };
         }
     }
 }

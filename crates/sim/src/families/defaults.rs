@@ -14,6 +14,8 @@ pub(super) const PACE: u64 = 60;
 const TURN_DELAY: Micros = 60;
 /// The sessions' usual pause, outside the families of the mixed workload.
 pub(super) const SESSION_REST: Micros = 250 * MILLI;
+/// A worker's usual pause between requests.
+pub(super) const WORKER_REST: Micros = 30 * MILLI;
 /// The default number of keys of each kind in use at a time.
 pub(super) const KEYS: usize = 3;
 /// The longest time to live of a key, milliseconds.
@@ -49,6 +51,7 @@ pub(super) fn usual(random: &mut Random) -> (Config, FaultMix) {
     };
     let config = Config {
         family: "",
+        seed: 0,
         features: Features::NONE,
         layout: layout(nodes, random),
         node,
@@ -65,6 +68,7 @@ pub(super) fn usual(random: &mut Random) -> (Config, FaultMix) {
         split_percent: *random.pick(&[0, 2, 15]),
         last_boot_delay: 0,
         old_percent: 0,
+        old_level: 0,
         joiners: 0,
         scenario: None,
         replica_counts: &[3],
@@ -121,5 +125,7 @@ fn workload(random: &mut Random) -> Workload {
         impatient_permille: *random.pick(&[0, 25, 60]),
         eager_percent: *random.pick(&[0, 0, 20]),
         has_workers: false,
+        worker_rest: WORKER_REST,
+        uses_keys: true,
     }
 }

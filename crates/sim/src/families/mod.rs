@@ -5,6 +5,7 @@ mod consensus;
 mod defaults;
 mod disks;
 mod membership;
+mod pairs;
 mod requests;
 mod sessions;
 mod short;
@@ -12,10 +13,12 @@ mod snapshots;
 mod swarm;
 mod transactions;
 
+use flotilla_shard::FEATURE_LEVEL;
+
 use crate::config::Config;
 use crate::family::{
     CALM, COPIES, GROUPS, HURT_GROUPS, IDLE, LANES, LATE, LOCKS, LOST_SEED, ORDERLY, PACKETS,
-    PARTS, PLANNING, RACES, RESTARTS, SHORT, SICKNESS, STAGED,
+    PAIRS, PARTS, PLANNING, RACES, RESTARTS, SHORT, SICKNESS, STAGED,
 };
 use crate::fault::FaultMix;
 use crate::features::{Feature, Features};
@@ -27,7 +30,7 @@ use crate::scenario::Scenario;
 pub const LONG_EVERY: u64 = 29;
 /// The seeds of short runs go to these families in turn.
 const SHORT_CYCLE: [&str; 10] =
-    [SHORT, RACES, STAGED, SHORT, RACES, PARTS, SHORT, RACES, STAGED, SHORT];
+    [SHORT, RACES, STAGED, SHORT, RACES, PARTS, SHORT, RACES, STAGED, PAIRS];
 /// Long runs go to the families in cycles of this length: a prime, so that the seeds of a family
 /// have all remainders.
 const CYCLE: u64 = 139;
@@ -36,7 +39,7 @@ const CYCLE: u64 = 139;
 const SCENARIO_EVERY: u64 = 5;
 
 /// All families. The order of the rows and their shares decide which family a seed gets.
-pub(crate) const FAMILIES: [Family; 53] = [
+pub(crate) const FAMILIES: [Family; 54] = [
     Family::new("founding", 1, consensus::founding),
     Family::new("leaders crash", 1, consensus::leaders_crash),
     Family::new("power loss", 2, consensus::power_loss),
@@ -89,6 +92,7 @@ pub(crate) const FAMILIES: [Family; 53] = [
     Family::new(SHORT, 0, short::short),
     Family::new(PARTS, 0, own_world).limit(no_features),
     Family::new(RACES, 0, short::races),
+    Family::new(PAIRS, 0, pairs::pairs),
     Family::new(STAGED, 0, short::staged).limit(only_zones),
     Family::new(IDLE, 0, transactions::idle).limit(only_zones),
     Family::new("speed", 0, swarm::speed),
@@ -139,14 +143,16 @@ impl Family {
         // A generator apart from the cluster's.
         let random = &mut Random::new(seed ^ 0x5ce0_a810);
         let (mut config, mut mix) = defaults::usual(random);
-        config.family = self.name;
+        let features = (self.limit)(features);
+        (config.family, config.seed, config.features) = (self.name, seed, features);
+        config.old_level = Random::new(seed ^ 0x01d_1e7e1).below(FEATURE_LEVEL.into()) as u8;
         config.forcing = Forcing::of_long_run(seed);
         config.scenario =
             (seed as usize).checked_rem(self.scenarios.len()).map(|at| self.scenarios[at]);
         (self.configure)(&mut config, &mut mix, random);
-        config.plan = mix.plan(config.faults_until, random);
+        config.plan.extend(mix.plan(config.faults_until, random));
         config.padding = *random.pick(&[2, 8, 64, 64, 64, 64]);
-        (self.limit)(features).apply(&mut config, seed);
+        features.apply(&mut config, seed);
         sessions::add_cluster_clients(&mut config, seed);
         config
     }
@@ -180,6 +186,7 @@ pub fn family(name: &str, seed: u64) -> Config {
     let features = match name {
         SHORT => Features::draw_few(seed),
         RACES => Features::draw_for_races(seed),
+        PAIRS => Features::draw_most(seed),
         // Clocks drift only in these families, and would seldom meet both features by chance.
         "clocks" | "swarm" if seed.is_multiple_of(3) => {
             usual().with(Feature::Leases).with(Feature::Zones)

@@ -119,7 +119,7 @@ impl Sessions {
             let is_tagged = level == 0 || composer.random().chance(percent);
             // A short run has few generations, whose keys would else always be in the same shards.
             let first =
-                if cluster.config.is_short() { 100 * composer.random().position(99) } else { 0 };
+                if cluster.config.is_dense() { 100 * composer.random().position(99) } else { 0 };
             let theme = composer.theme(Keys::new(first + generations.len(), is_tagged), level);
             let (operations, known_until) = (Vec::new(), Micros::MAX);
             generations.push(Generation {
