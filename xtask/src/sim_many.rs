@@ -20,7 +20,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, bail, ensure};
 use flotilla_sim::{
     Branch, Counters, Fault, Features, LONG_EVERY, Mark, PairCounts, Script, config_of, is_family,
-    lacking, run, shrink, trace_of,
+    lacking, run, shrink, trace_of, wrong_pairs,
 };
 
 use crate::{cargo, cores, cpu, none_failed, shown, target};
@@ -59,7 +59,7 @@ pub(crate) struct Options {
     /// Repeat this many of the seeds with a debug build, and require equal runs
     #[arg(long, default_value_t = 0)]
     same: u64,
-    /// Do not require a minimum count of each fault and mark
+    /// Do not require a minimum count of each fault, mark and pair
     #[arg(long)]
     few: bool,
     /// Run only this many of the short seeds behind each long one
@@ -162,7 +162,7 @@ pub(crate) struct Sum {
     digests: BTreeMap<u64, String>,
 }
 
-/// Runs the seeds. Fails if a run fails, or if a fault or mark occurred too rarely.
+/// Runs the seeds. Fails if a run fails, or if a fault, mark or pair occurred too rarely.
 pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
     let first = options.first()?;
     let program = build(OPTIMIZED)?;
@@ -181,6 +181,7 @@ pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
     if wrong.is_empty() && options.kind == Kind::default() {
         if !options.few {
             wrong = lacking(&sum.counters, sum.seeds);
+            wrong.extend(wrong_pairs(&sum.pairs, &sum.counters, sum.seeds));
         }
         let hours = sum.counters.busy_micros / 3_600_000_000;
         if hours < options.hours {
@@ -479,6 +480,8 @@ fn executable(messages: &str) -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_sim::Feature;
+
     use super::*;
 
     fn parse(line: &str) -> anyhow::Result<Options> {
@@ -503,6 +506,9 @@ mod tests {
     fn adds_up_what_workers_say() {
         let (mut sum, mut running) = (Sum::default(), None);
         let lines = ["begin 4", "ok 4", "counter reads 3", "fault Crash 2", "mark TornFrame 1"];
+        heard(&format!("met 3{}", ",0".repeat(Feature::ALL.len() - 1)), &mut running, &mut sum);
+        let (pair, runs) = sum.pairs.rarest_first().pop().expect("there are pairs");
+        assert_eq!((pair.to_string().as_str(), runs), ("commands + collections", 1));
         let others = ["cpu 7", "begin 6", "failed 6 it\\nis wrong", "cpu 5", "begin 8"];
         for line in lines.into_iter().chain(others) {
             heard(line, &mut running, &mut sum);

@@ -175,8 +175,6 @@ counters! {
     cached_checked,
     /// Cached values that an invalidation with their key has dropped.
     cached_dropped,
-    /// Keys that were evicted, as far as the last processes know.
-    keys_evicted,
     /// Replies to searches that their client has compared with its own documents.
     searches_checked,
     /// Committed moves of keys between shards.
@@ -241,7 +239,7 @@ counters! {
     watches_checked,
     /// Acknowledged changes of users, functions and loaded scripts.
     documents_changed,
-    /// Short runs: those of the families `short`, `races`, `staged` and `parts`.
+    /// Short runs: those of the families `short`, `races`, `staged`, `parts` and `pairs`.
     short_runs,
     /// Their reads by a lease.
     short_leased_reads,
@@ -344,8 +342,6 @@ counters! {
     /// The least of the early commits, overlapping writes and leased reads of a run with clocks
     /// that drift by more than a tenth.
     shortcuts_with_drift,
-    /// The same for a run with moves of keys.
-    shortcuts_with_moves,
     /// The same for a run in which the voters of a shard change.
     shortcuts_with_changes,
 }

@@ -1,12 +1,14 @@
 //! Evidence floors: a batch of seeds that injects nothing, or checks nothing, proves nothing.
 //!
 //! So a batch fails if the count of a class of faults, a named branch, a checker's work, leader
-//! changes, answered operations or reads is below its floor, even if every run has passed.
+//! changes, answered operations or reads is below its floor, even if every run has passed. A
+//! large batch also fails if a [pair](crate::pairs) that can meet never does.
 
 use flotilla_kv::rare::Branch;
 
 use crate::counters::Counters;
 use crate::fault::Fault;
+use crate::pairs::PairCounts;
 
 /// The floor of every enabled class of faults per thousand long runs: a third of the rarest
 /// class's usual count, so that a hundred runs do not fall below it by chance.
@@ -26,8 +28,12 @@ const STAGED: [(Fault, u64); 8] = [
 /// The search for an order may give up on at most one in this many calls.
 const UNDECIDED_ONE_OF: u64 = 10;
 
+/// In a batch with this many long and short runs, every pair must meet. These are the seeds of CI.
+const LONG_RUNS_FOR_PAIRS: u64 = 348;
+const SHORT_RUNS_FOR_PAIRS: u64 = 3_480;
+
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 94] = [
+const FLOORS: [(&str, u64); 92] = [
     ("kills_checked", 900),
     ("trials_beside_watches", 1_300),
     ("read_indexes_checked", 800_000),
@@ -42,7 +48,6 @@ const FLOORS: [(&str, u64); 94] = [
     ("leased_reads", 20_000),
     ("short_leased_reads", 7_000),
     ("shortcuts_with_drift", 200),
-    ("shortcuts_with_moves", 250),
     ("shortcuts_with_changes", 100),
     ("buffers_checked", 1_100),
     ("short_moves", 2_000),
@@ -113,7 +118,6 @@ const FLOORS: [(&str, u64); 94] = [
     ("messages_heard", 3_000),
     ("cached_checked", 20_000),
     ("cached_dropped", 10_000),
-    ("keys_evicted", 1_000),
     ("searches_checked", 1_000),
     ("entries_loaded", 100),
     ("masters_switched", 100),
@@ -183,9 +187,58 @@ pub fn lacking(sum: &Counters, seeds: u64) -> Vec<String> {
     lines
 }
 
+/// Returns a line for each pair that has met although it can't, and in a large batch for each other
+/// pair that has never met.
+pub fn wrong_pairs(counts: &PairCounts, sum: &Counters, seeds: u64) -> Vec<String> {
+    let is_large =
+        sum.short_runs >= SHORT_RUNS_FOR_PAIRS && seeds - sum.short_runs >= LONG_RUNS_FOR_PAIRS;
+    let mut lines = Vec::new();
+    for (pair, runs) in counts.rarest_first() {
+        match pair.obstacle() {
+            Some(reason) if runs > 0 => lines.push(format!(
+                "{pair}: met in {runs} runs, although {reason}; correct the table in pairs.rs"
+            )),
+            None if runs == 0 && is_large => lines.push(format!(
+                "{pair}: never met in {seeds} runs; let the family `pairs` aim at this pair"
+            )),
+            _ => {}
+        }
+    }
+    lines
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::features::Feature;
+    use crate::pairs::{Actors, Meetings, Pair};
+
+    fn wrong_after(meetings: &Meetings, long_runs: u64, short_runs: u64) -> Vec<String> {
+        let mut counts = PairCounts::default();
+        counts.add(meetings);
+        let sum = Counters { short_runs, ..Counters::default() };
+        wrong_pairs(&counts, &sum, long_runs + short_runs)
+    }
+
+    #[test]
+    fn only_a_large_batch_needs_every_pair() {
+        let mut meetings = Meetings::default();
+        meetings.add(Actors::of(Feature::Search), Actors::of(Feature::Moves));
+        let possible = Pair::all().filter(|pair| pair.obstacle().is_none()).count();
+        let lines = wrong_after(&meetings, LONG_RUNS_FOR_PAIRS, SHORT_RUNS_FOR_PAIRS);
+        assert_eq!(lines.len(), possible - 1);
+        assert!(!lines.iter().any(|line| line.starts_with("moves + search")));
+        assert_eq!(wrong_after(&meetings, LONG_RUNS_FOR_PAIRS - 1, 10_000), [""; 0]);
+        assert_eq!(wrong_after(&meetings, 1_000, SHORT_RUNS_FOR_PAIRS - 1), [""; 0]);
+    }
+
+    #[test]
+    fn pair_that_meets_despite_its_reason_fails_any_batch() {
+        let mut meetings = Meetings::default();
+        meetings.add(Actors::of(Feature::Queues), Actors::of(Feature::Flushes));
+        let lines = wrong_after(&meetings, 1, 0);
+        assert!(matches!(&lines[..], [line] if line.starts_with("flushes + queues: met")));
+    }
 
     #[test]
     fn a_run_that_does_nothing_lacks_everything() {

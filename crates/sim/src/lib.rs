@@ -84,7 +84,7 @@ mod world;
 pub use clock::Micros;
 pub use config::{Config, Driver, Ending, Mutant, Tempo, Workload};
 pub use counters::Counters;
-pub use evidence::lacking;
+pub use evidence::{lacking, wrong_pairs};
 pub use families::{LONG_EVERY, config_of, family, family_with, is_family};
 pub use fault::{Fault, NOT_SURVIVED_YET, Planned};
 pub use features::{Feature, Features};

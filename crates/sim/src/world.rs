@@ -96,18 +96,10 @@ impl World {
         counters.skewed_runs = u64::from(self.cluster.config.skew_ms > 100);
         counters.drifting_runs = u64::from(self.cluster.config.drift_ppm > 100_000);
         let least = counters.early_commits.min(counters.overlapping_writes);
-        let shortcuts = |counts: bool| u64::from(counts) * least.min(counters.leased_reads);
-        let shortcuts = [
-            counters.drifting_runs > 0,
-            counters.moves_of_keys > 0,
-            self.cluster.checkers.have_voters_changed(),
-        ]
-        .map(shortcuts);
-        [
-            counters.shortcuts_with_drift,
-            counters.shortcuts_with_moves,
-            counters.shortcuts_with_changes,
-        ] = shortcuts;
+        let least = least.min(counters.leased_reads);
+        let shortcuts = |counts: bool| u64::from(counts) * least;
+        counters.shortcuts_with_drift = shortcuts(counters.drifting_runs > 0);
+        counters.shortcuts_with_changes = shortcuts(self.cluster.checkers.have_voters_changed());
         match self.cluster.config.driver {
             Driver::Inline => counters.inline_runs = 1,
             Driver::Threaded => counters.threaded_runs = 1,

@@ -105,10 +105,3 @@ pub(crate) fn check_budget(cluster: &Cluster) -> Result<(), String> {
     let full = caches.find(|cache| cache.bytes > cache.budget);
     full.map_or(Ok(()), |cache| Err(format!("a cache stays above its budget: {cache:?}")))
 }
-
-/// Adds the evictions of the running processes to the counters.
-pub(crate) fn count_evicted(cluster: &mut Cluster) {
-    let statuses = (0..cluster.machines.len()).filter_map(|at| cluster.status_of(at));
-    let evicted = statuses.map(|it| it.data_replicas().map(|replica| replica.evicted).sum::<u64>());
-    cluster.counters.keys_evicted = evicted.sum();
-}

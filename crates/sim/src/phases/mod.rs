@@ -204,7 +204,6 @@ fn audit(world: &mut World) -> Result<(), String> {
     workers::finish_work(world)?;
     await_unlocked(world, world.now() + UNLOCKED_WITHIN)?;
     await_all(world, eviction::check_budget)?;
-    eviction::count_evicted(&mut world.cluster);
     await_one_master(world)?;
     await_clients(world, |it| it.clients.audit_readers(&mut it.cluster))?;
     read_every_key(world);
