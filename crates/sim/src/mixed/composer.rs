@@ -1,5 +1,7 @@
 //! Combines drawn commands into calls: alone, in scripts, and in transactions.
 
+mod chains;
+
 use std::collections::VecDeque;
 
 use flotilla_kv::command::{Flag, Spec, blocking_timeout};
@@ -7,7 +9,6 @@ use flotilla_shard::Gate;
 
 use super::arguments::{Arguments, Target};
 use super::call::{Call, Closing, Ending, Item, Script, Source, library, loaded_text};
-use super::chains::{self, Link};
 use super::focus::{Foci, Focus};
 use super::model::Model;
 use super::vocabulary::{DRAWN, Entry, TYPES, entry_named, is_among, is_enabled};
@@ -30,8 +31,6 @@ const LONG_SCRIPT_PERCENT: u64 = 25;
 const SCRIPT_STEPS_MAX: u64 = 12;
 /// The chance of a large value or member where those are wanted, percent.
 const LARGE_PERCENT: u64 = 20;
-/// The usual share of chains among scripts and transactions, percent.
-const CHAIN_PERCENT: u64 = 10;
 /// In a run with searches, this share of the themes has hashes or JSON documents, percent.
 const INDEXED_PERCENT: u64 = 75;
 
@@ -363,98 +362,6 @@ impl Composer {
             items.retain(|it| it.steps().iter().all(|step| step.spec.name != "swapdb"));
         }
         items
-    }
-
-    /// Now and then, the commands of a [chain](chains) for a script or a transaction.
-    fn chain(&mut self, caller: Caller, theme: &Theme, is_script: bool) -> Option<Vec<Step>> {
-        let percent = theme.foci.percent(Focus::Chains, CHAIN_PERCENT);
-        // Earlier levels refuse many such calls over several shards.
-        if !Gate::ExclusiveCalls.is_open(theme.level) || !self.random().chance(percent) {
-            return None;
-        }
-        let is_plain = caller.cluster_client.is_none();
-        let mut interludes = vec![Link::Read, Link::OfNode];
-        if is_plain || is_script {
-            interludes.extend([Link::SeveralKeys; 2]);
-        }
-        if (is_plain || is_script) && caller.role == Role::Default {
-            interludes.push(Link::Listing);
-            if self.features.has(Feature::Flushes) {
-                interludes.extend([Link::Flush; 5]);
-            }
-        }
-        if is_plain && self.features.has(Feature::Databases) {
-            interludes.extend([Link::Select; 2]);
-        }
-        // With low limits, a node refuses large values.
-        let may_be_large = !self.features.has(Feature::Limits);
-        let key = theme.own_key(caller).unwrap_or_else(|| self.random().position(theme.used_keys));
-        let mut selected = None;
-        let mut steps = Vec::new();
-        for link in chains::draw(&interludes, may_be_large, self.random()) {
-            if link == Link::Select {
-                selected = selected.is_none().then_some(1 - caller.database);
-            }
-            let database = selected.unwrap_or(caller.database);
-            steps.push(Step { selected, ..self.link(theme, link, key, database) });
-        }
-        Some(steps)
-    }
-
-    /// Draws one command of a chain on this key. The command runs in, or selects, `database`.
-    fn link(&mut self, theme: &Theme, link: Link, key: usize, database: u8) -> Step {
-        let is_callable = |spec: &Spec| {
-            spec.has_one_key() && !spec.has(Flag::NoScript) && !spec.has(Flag::Blocking)
-        };
-        let (.., creators) =
-            TYPES.iter().find(|it| it.0 == theme.types[key]).expect("a known type");
-        let creator = creators.split(' ').next().expect("a type has a command that creates it");
-        let is_drawn = self.random().chance(50);
-        let name = match link {
-            Link::Write if is_drawn => {
-                return self.step_on(theme, Some(key), |spec| is_callable(spec) && spec.is_write());
-            }
-            Link::Read if is_drawn => {
-                return self
-                    .step_on(theme, Some(key), |spec| is_callable(spec) && !spec.is_write());
-            }
-            Link::Read => return theme.read("DUMP", key),
-            Link::SeveralKeys => return self.beside_other_key(theme, key),
-            Link::OfNode => {
-                return step_of(self.random().pick::<&str>(&["TIME", "ECHO x", "INFO server"]));
-            }
-            Link::Select => return step_of(&format!("SELECT {database}")),
-            Link::Write | Link::LargeWrite => creator,
-            Link::Listing => self.random().pick::<&str>(&["dbsize", "keys", "randomkey"]),
-            Link::Flush => self.random().pick::<&str>(&["flushdb", "flushall", "swapdb"]),
-        };
-        let target = Target {
-            keys: &theme.keys,
-            preferred: &[key],
-            group: theme.types[key],
-            level: theme.level,
-            large_percent: if link == Link::LargeWrite { 100 } else { 0 },
-        };
-        loop {
-            if let Some(step) = self.arguments.fill(entry_named(name), &target) {
-                return step;
-            }
-        }
-    }
-
-    /// Draws a command on this key and another one, which fits values of any type.
-    fn beside_other_key(&mut self, theme: &Theme, key: usize) -> Step {
-        let other = (key + 1 + self.random().position(KEYS - 1)) % KEYS;
-        let (verb, option) = *self.random().pick(&[
-            ("COPY", Some("REPLACE")),
-            ("COPY", Some("REPLACE")),
-            ("RENAME", None),
-            ("EXISTS", None),
-        ]);
-        let (from, to) = if self.random().chance(60) { (key, other) } else { (other, key) };
-        let mut words = vec![verb.as_bytes(), &theme.keys.names[from], &theme.keys.names[to]];
-        words.extend(option.map(str::as_bytes));
-        Step { keys: 1 << key | 1 << other, ..Step::new(&words) }
     }
 
     /// Now and then, a long pipeline of one script on an undeclared key. A node sends such calls in

@@ -29,7 +29,7 @@ pub(super) enum Focus {
     LargeValues,
     /// Scripts that need a trial.
     Trials,
-    /// Scripts and transactions that are [chains](super::chains).
+    /// Scripts and transactions that are chains on one key.
     Chains,
     /// Searches.
     Searches,

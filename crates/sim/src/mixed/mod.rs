@@ -8,7 +8,7 @@
 //! | `arguments.rs` | fills the placeholders |
 //! | `focus.rs` | makes a few kinds of calls frequent |
 //! | `races.rs` | the few commands of sessions that contend |
-//! | `chains.rs` | the shapes of calls that read their own writes |
+//! | `composer/chains.rs` | calls that read their own writes |
 //! | `searches.rs` | searches, and their rows in the model |
 //! | `composer.rs` | combines commands into calls |
 //! | `call.rs` | a call and its bytes |
@@ -21,7 +21,6 @@
 
 pub(crate) mod arguments;
 pub(crate) mod call;
-mod chains;
 pub(crate) mod composer;
 mod focus;
 pub(crate) mod model;
