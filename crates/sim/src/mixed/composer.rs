@@ -187,9 +187,7 @@ impl Composer {
         let random = self.random();
         let foci = if is_short { Foci::draw_dense } else { Foci::draw }(features, random);
         if is_racing {
-            let (group, mut commands) = races::draw(features, random);
-            // The work of `LCS` grows with the square of the length.
-            commands.retain(|entry| !has_long_values || entry.spec.name != "lcs");
+            let (group, commands) = races::draw(features, has_long_values, random);
             let used_keys = *random.pick(&[2, 3, 3, KEYS, KEYS]);
             return Theme { keys, level, types: [group; KEYS], used_keys, commands, foci };
         }

@@ -26,8 +26,13 @@ const INDEXED: (&str, &str, &str) =
 /// The commands that some themes of every type have.
 const GENERIC: &str = "del exists copy rename pexpire pttl dbsize flushdb";
 
-/// Draws the type of a theme's keys, and its commands.
-pub(super) fn draw(features: Features, random: &mut Random) -> (&'static str, Vec<&'static Entry>) {
+/// Draws the type of a theme's keys, and its commands. With long values, the theme has many writes
+/// that reply with a value, and many that lock keys.
+pub(super) fn draw(
+    features: Features,
+    has_long_values: bool,
+    random: &mut Random,
+) -> (&'static str, Vec<&'static Entry>) {
     let (group, always, sometimes) = if features.has(Feature::Search) {
         INDEXED
     } else if features.has(Feature::Collections) {
@@ -40,6 +45,15 @@ pub(super) fn draw(features: Features, random: &mut Random) -> (&'static str, Ve
     names.extend(GENERIC.split(' ').filter(|_| random.chance(25)));
     names.extend(features.has(Feature::Expiry).then_some(["pexpire"; 3]).into_iter().flatten());
     names.extend(features.has(Feature::Flushes).then_some("flushdb"));
+    if has_long_values {
+        // The work of `LCS` grows with the square of the length.
+        names.retain(|name| *name != "lcs");
+        names.extend(match group {
+            "string" => &["getset", "getset", "getset", "getset", "mset", "mset", "mset"][..],
+            "list" => &["rpush", "lpop", "lmove", "lmove", "lmove"],
+            _ => &[],
+        });
+    }
     // A script that lists keys is an exclusive call, which renames a large value in its shard.
     if features.has(Feature::Scripts) && names.contains(&"dbsize") {
         names.extend(["rename", "copy"]);
