@@ -174,7 +174,6 @@ pub(super) fn pairs(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     config.workload.plain_clients = 2;
     config.workload.rest = 30 * MILLI;
     config.workload.pace = 0;
-    config.workload.expiring_percent = 10;
     config.workload.session_rest = 90 * MILLI;
     config.fault_duration_max = random.between(100, 300) * MILLI;
     config.faults_until = FAULTS_FROM + aim.span + LAST_FAULT_LASTS;

@@ -50,6 +50,8 @@ const SNAPSHOT_WITHIN: Micros = 60 * SECOND;
 const UNLOCKED_WITHIN: Micros = 2 * SECOND;
 /// All replicas agree within this time after the last request.
 const CONVERGED_WITHIN: Micros = 5 * SECOND;
+/// In the family `pairs`, all nodes run and have their links this long after the repair.
+const SETTLED_WITHIN: Micros = 300 * MILLI;
 /// Moves of keys end within this many times [`ANSWERED_WITHIN`], also on slow links.
 const MOVE_WAITS_MAX: u32 = 6;
 /// An upper bound of the clients' times to live.
@@ -108,6 +110,32 @@ pub(crate) fn run_short(world: &mut World) -> Result<(), String> {
     close_sessions(world)?;
     await_clients(world, |it| liveness::are_ready(it.view(), &it.cluster.lost_machines()).err())?;
     await_unlocked(world, world.now() + ANSWERED_WITHIN)?;
+    await_clients(world, |it| eviction::check_budget(&it.cluster).err())?;
+    await_clients(world, |it| it.clients.cachers.describe_stale())?;
+    await_clients(world, |it| it.clients.audit_readers(&mut it.cluster))?;
+    await_agreement(world, world.now() + CONVERGED_WITHIN)
+}
+
+/// Runs the phases of the family `pairs`. Its clients are those of a long run, whose fixed waits
+/// would take ten times as long as these faults.
+pub(crate) fn run_pairs(world: &mut World) -> Result<(), String> {
+    world.run_for(world.cluster.config.faults_until)?;
+    world.clients.stop_random_commands();
+    world.clients.workers.stop_producing();
+    world.faults.repair_all(&mut world.cluster);
+    // A damaged node may restart once more, and auditors bear no lost connection.
+    world.run_for(SETTLED_WITHIN)?;
+    await_repair(world, world.now() + REPAIRED_WITHIN)?;
+    await_members(world)?;
+    await_clients(world, |it| liveness::are_ready(it.view(), &it.cluster.lost_machines()).err())?;
+    await_latest_level(world)?;
+    await_moves(world)?;
+    await_answers(world, 0, world.now() + ANSWERED_WITHIN)?;
+    close_sessions(world)?;
+    workers::finish_jobs(world)?;
+    await_unlocked(world, world.now() + ANSWERED_WITHIN)?;
+    read_every_key(world);
+    await_answers(world, 0, world.now() + ANSWERED_WITHIN)?;
     await_clients(world, |it| eviction::check_budget(&it.cluster).err())?;
     await_clients(world, |it| it.clients.cachers.describe_stale())?;
     await_clients(world, |it| it.clients.audit_readers(&mut it.cluster))?;

@@ -12,6 +12,8 @@ use crate::world::World;
 const WITHIN: Micros = 10 * SECOND;
 /// Every node knows of a change after this time.
 const KNOWN_WITHIN: Micros = SECOND;
+/// Without faults, a blocked worker gets a waiting job within this time.
+const TAKEN_WITHIN: Micros = 350 * MILLI;
 /// A wait checks its condition this often.
 const POLL_INTERVAL: Micros = 20 * MILLI;
 /// The number of clients that block one after the other, and the time between them.
@@ -32,6 +34,23 @@ pub(super) fn finish_work(world: &mut World) -> Result<(), String> {
     release_waiters(world)?;
     serve_in_order(world)?;
     count_jobs(world)
+}
+
+/// Like [`finish_work`], but only counts the jobs.
+pub(super) fn finish_jobs(world: &mut World) -> Result<(), String> {
+    if world.clients.workers.is_empty() {
+        return Ok(());
+    }
+    await_workers(world, Workers::describe_unfinished)?;
+    // A worker that seems blocked may be about to get a job.
+    loop {
+        await_empty_queues(world)?;
+        let taken = world.cluster.counters.jobs_taken;
+        world.run_for(TAKEN_WITHIN)?;
+        if world.cluster.counters.jobs_taken == taken {
+            return count_jobs(world);
+        }
+    }
 }
 
 /// Waits until `describe_late` finds no worker.
