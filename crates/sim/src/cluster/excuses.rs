@@ -49,7 +49,7 @@ impl Cluster {
     pub(super) fn note_causes(&mut self, at: usize, has_tried_script: bool) {
         for cause in Cause::ALL {
             let is_present =
-                self.has_condition(at, cause) || (cause == Cause::LongScript && has_tried_script);
+                self.is_cause_true(at, cause) || (cause == Cause::LongScript && has_tried_script);
             self.machines[at].causes.observe(cause, is_present, self.now);
             if self.may_believe(at, cause) {
                 self.machines[at].causes.believe(cause, self.now);
@@ -57,7 +57,7 @@ impl Cluster {
         }
     }
 
-    fn has_condition(&self, at: usize, cause: Cause) -> bool {
+    fn is_cause_true(&self, at: usize, cause: Cause) -> bool {
         let machine = &self.machines[at];
         let Some(process) = &machine.process else { return false };
         match cause {
