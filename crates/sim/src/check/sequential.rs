@@ -108,6 +108,12 @@ impl State {
 /// A key or field that can expire: its cell, and the field's name.
 type Expiry = (usize, Option<Vec<u8>>);
 
+/// One run of a step: the positions of the operation and the step, and a hash of its cells.
+type StepRun = (usize, usize, u64);
+
+/// Whether a step has set fields, or why its reply does not fit; and the data after the step.
+type StepResult = (Result<bool, String>, Data);
+
 /// The search has used up its tries.
 struct Exhausted;
 
@@ -135,6 +141,7 @@ pub(crate) fn check(
         operations: &operations,
         order: Vec::new(),
         visited: BTreeSet::new(),
+        results: BTreeMap::new(),
         tries: 0,
         obstacle: None,
     };
@@ -168,6 +175,8 @@ struct Search<'a> {
     is_placed: Vec<bool>,
     order: Vec<usize>,
     visited: BTreeSet<u64>,
+    /// Most orders differ only in other keys, and so repeat a step on the same values.
+    results: BTreeMap<StepRun, StepResult>,
     tries: u64,
     /// The latest operation that was next and did not fit, the reason, and the order before it.
     obstacle: Option<(usize, String, Vec<usize>)>,
@@ -288,7 +297,7 @@ impl Search<'_> {
             );
         }
         let expired = next.changed(&state.data);
-        match self.apply(&mut next, &self.operations[at], expired) {
+        match self.apply(&mut next, at, expired) {
             Ok(()) => return Ok(Some(next)),
             Err(why)
                 if is_first && self.obstacle.as_ref().is_none_or(|(known, ..)| *known < at) =>
@@ -301,12 +310,8 @@ impl Search<'_> {
     }
 
     /// Applies an operation, just before which the cells `expired` have lost a key or a field.
-    fn apply(
-        &mut self,
-        state: &mut State,
-        operation: &Operation,
-        expired: CellSet,
-    ) -> Result<(), String> {
+    fn apply(&mut self, state: &mut State, at: usize, expired: CellSet) -> Result<(), String> {
+        let operation = &self.operations[at];
         let mut end_watch = |id| state.watches.remove(&id).unwrap_or_default().1;
         match operation.kind {
             Kind::Watch(id) => {
@@ -327,7 +332,7 @@ impl Search<'_> {
             Kind::Exec(id) if end_watch(id) == Health::Broken => {
                 Err("EXEC has succeeded, although a watched key was changed".to_owned())
             }
-            Kind::Exec(_) | Kind::Plain => self.run_steps(state, operation),
+            Kind::Exec(_) | Kind::Plain => self.run_steps(state, at),
             Kind::TimedOut => {
                 let step = &operation.steps[0].0;
                 let mut data = visible(&state.data, operation.view);
@@ -342,23 +347,20 @@ impl Search<'_> {
         }
     }
 
-    fn run_steps(&mut self, state: &mut State, operation: &Operation) -> Result<(), String> {
+    fn run_steps(&mut self, state: &mut State, at: usize) -> Result<(), String> {
+        let operation = &self.operations[at];
         let (before, view) = (state.data.clone(), cells_everywhere(operation.view));
         let mut breaking = 0;
-        for (step, reply) in &operation.steps {
+        for (position, (step, reply)) in operation.steps.iter().enumerate() {
             let (cells, mut data) = (cells_of(step), visible(&state.data, operation.view));
-            self.model.load(&data, cells);
-            let checked = if let Some(reply) = reply {
-                self.model.check(step, reply, operation.view).map(|()| has_set_fields(step, reply))
-            } else {
-                Ok(has_set_fields(step, &self.model.execute(&step.args)))
-            };
-            if step.spec.is_write() {
-                self.model.store(&mut data, cells);
-            }
-            let has_set = checked.map_err(|expected| {
-                format!("the model replies to `{}` with {}", step.text(), brief(&expected))
-            })?;
+            let digests = members(cells).map(|cell| data[cell].as_ref().map_or(0, |it| it.digest));
+            let digest = digests.fold(1, |sum, word| mixed(sum ^ word));
+            let (checked, after) = self
+                .results
+                .entry((at, position, digest))
+                .or_insert_with(|| run_step(&mut self.model, operation, position, data.clone()));
+            let has_set = checked.clone()?;
+            members(cells).for_each(|cell| data[cell].clone_from(&after[cell]));
             let changed = state.changed(&data) & view;
             if !is_among(step.spec, UNWATCHED) {
                 breaking |= changed;
@@ -395,6 +397,24 @@ impl Search<'_> {
         }
         text
     }
+}
+
+/// Runs an operation's step at this position in the model.
+fn run_step(model: &mut Model, operation: &Operation, at: usize, mut data: Data) -> StepResult {
+    let (step, reply) = &operation.steps[at];
+    let cells = cells_of(step);
+    model.load(&data, cells);
+    let checked = if let Some(reply) = reply {
+        model.check(step, reply, operation.view).map(|()| has_set_fields(step, reply))
+    } else {
+        Ok(has_set_fields(step, &model.execute(&step.args)))
+    };
+    if step.spec.is_write() {
+        model.store(&mut data, cells);
+    }
+    let describe =
+        |expected| format!("the model replies to `{}` with {}", step.text(), brief(&expected));
+    (checked.map_err(describe), data)
 }
 
 /// Whether `HSETEX` has stored its fields. With an expiry in the past, the command creates an
