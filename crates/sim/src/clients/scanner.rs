@@ -113,7 +113,9 @@ impl Scanner {
             self.round = None;
             return self.pollers.iter_mut().for_each(|poller| poller.hang_up(cluster));
         }
-        self.pollers[0].wake_after(cluster, PACE);
+        // Its peers take over a node's slots for only a part of the time that the node is down.
+        let pace = if lacks_node(cluster) { PACE / 4 } else { PACE };
+        self.pollers[0].wake_after(cluster, pace);
         if !self.has_keys {
             let machine = cluster.random.position(self.pollers.len());
             self.pollers[0].connect(cluster, machine, PortKind::Plain);
@@ -204,7 +206,7 @@ impl Scanner {
         let newest = cluster.checkers.slots.newest_epoch();
         let epoch_of = |at: &usize| cluster.node_at(*at)?.slot_maps().next().map(SlotMap::epoch);
         round.epoch = round.open.iter().all(|at| epoch_of(at) == Some(newest)).then_some(newest);
-        round.lacks_node = cluster.machines.iter().any(|it| it.founded && it.process.is_none());
+        round.lacks_node = lacks_node(cluster);
 
         let command = |line: &str, purpose| (line.to_owned(), purpose);
         let mut commands = vec![round.page_at("0")];
@@ -335,6 +337,11 @@ impl Round {
         }
         Ok(())
     }
+}
+
+/// Whether a member of the cluster is down.
+fn lacks_node(cluster: &Cluster) -> bool {
+    cluster.machines.iter().any(|machine| machine.founded && machine.process.is_none())
 }
 
 fn staying_keys() -> impl Iterator<Item = String> {

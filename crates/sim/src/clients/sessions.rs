@@ -322,7 +322,8 @@ impl Sessions {
         let generation = pinned.unwrap_or_else(|| self.present_generation(cluster));
         let Self { all, composer, generations, .. } = self;
         let (role, theme) = (all[at].role, &generations[generation].theme);
-        if let Some(calls) = composer.batch(role, theme) {
+        let calls = composer.batch(role, theme).or_else(|| composer.burst(all[at].caller(), theme));
+        if let Some(calls) = calls {
             generations[generation].calls += calls.len();
             for call in calls {
                 self.send_call(cluster, at, call, generation, bytes);

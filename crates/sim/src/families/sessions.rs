@@ -11,7 +11,8 @@ use crate::random::Random;
 
 /// Lets some sessions of a run use cluster ports, and may add the scanner.
 pub(super) fn add_cluster_clients(config: &mut Config, seed: u64) {
-    if !config.features.has(Feature::Commands) {
+    // Runs without either feature are meant to be quick, and to leave shards idle.
+    if !config.features.has(Feature::Commands) && !config.features.has(Feature::Collections) {
         return;
     }
     let random = &mut Random::new(seed ^ 0xc105_u64 << 40);
@@ -29,7 +30,7 @@ pub(super) fn add_cluster_clients(config: &mut Config, seed: u64) {
     }
     let is_changing = !config.plan.is_empty() || config.features.has(Feature::Moves);
     let percent = match (has_peers, is_changing) {
-        (true, true) => 70,
+        (true, true) => 85,
         (false, false) => 0,
         _ => 15,
     };

@@ -31,6 +31,8 @@ const LONG_SCRIPT_PERCENT: u64 = 25;
 const SCRIPT_STEPS_MAX: u64 = 12;
 /// The chance of a large value or member where those are wanted, percent.
 const LARGE_PERCENT: u64 = 20;
+/// With long values, the chance that a burst takes the place of a call, percent.
+const BURST_PERCENT: u64 = 15;
 /// In a run with searches, this share of the themes has hashes or JSON documents, percent.
 const INDEXED_PERCENT: u64 = 75;
 
@@ -362,6 +364,23 @@ impl Composer {
         items
     }
 
+    /// Now and then, a pipeline of writes with long replies on one key. If these writes wait for a
+    /// lock, their shard must postpone the later ones when the lock ends.
+    pub(crate) fn burst(&mut self, caller: Caller, theme: &Theme) -> Option<Vec<Call>> {
+        let is_wanted = caller.role == Role::Default && self.arguments.has_long_values;
+        if !is_wanted || self.has_one_shard || !self.random().chance(BURST_PERCENT) {
+            return None;
+        }
+        let key = theme.own_key(caller).unwrap_or_else(|| self.random().position(theme.used_keys));
+        let names = match theme.types[key] {
+            "string" => ["getset", "getset", "getset", "append"],
+            "list" => ["rpush", "lmove", "lmove", "rpush"],
+            _ => return None,
+        };
+        let steps = names.map(|name| self.named_step(theme, name, key, false));
+        Some(steps.map(|step| Call::Single(Item::Command(step))).into())
+    }
+
     /// Now and then, a long pipeline of one script on an undeclared key. A node sends such calls in
     /// batches once 16 of them have stayed in their shard.
     pub(crate) fn batch(&mut self, role: Role, theme: &Theme) -> Option<Vec<Call>> {
@@ -523,6 +542,22 @@ impl Composer {
                 && !preferred.is_empty()
                 && let Some(step) = self.arguments.fill(entry, &target)
             {
+                return step;
+            }
+        }
+    }
+
+    /// Draws the arguments of the command with this name, mostly for this key.
+    fn named_step(&mut self, theme: &Theme, name: &str, key: usize, is_large: bool) -> Step {
+        let target = Target {
+            keys: &theme.keys,
+            preferred: &[key],
+            group: theme.types[key],
+            level: theme.level,
+            large_percent: if is_large { 100 } else { 0 },
+        };
+        loop {
+            if let Some(step) = self.arguments.fill(entry_named(name), &target) {
                 return step;
             }
         }

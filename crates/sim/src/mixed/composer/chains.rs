@@ -9,10 +9,9 @@ use flotilla_shard::Gate;
 
 use super::{Caller, Composer, Role, Theme, step_of};
 use crate::features::Feature;
-use crate::mixed::arguments::Target;
 use crate::mixed::focus::Focus;
-use crate::mixed::vocabulary::{TYPES, entry_named};
-use crate::mixed::{KEYS, Step};
+use crate::mixed::vocabulary::TYPES;
+use crate::mixed::{ALL_KEYS, KEYS, Step};
 use crate::random::Random;
 
 /// The usual share of chains among scripts and transactions, percent.
@@ -51,7 +50,8 @@ impl Composer {
         theme: &Theme,
         is_script: bool,
     ) -> Option<Vec<Step>> {
-        let percent = theme.foci.percent(Focus::Chains, CHAIN_PERCENT);
+        let focus = if theme.foci.has(Focus::Flushes) { Focus::Flushes } else { Focus::Chains };
+        let percent = theme.foci.percent(focus, CHAIN_PERCENT);
         // Earlier levels refuse many such calls over several shards.
         if !Gate::ExclusiveCalls.is_open(theme.level) || !self.random().chance(percent) {
             return None;
@@ -108,22 +108,13 @@ impl Composer {
                 return step_of(self.random().pick::<&str>(&["TIME", "ECHO x", "INFO server"]));
             }
             Link::Select => return step_of(&format!("SELECT {database}")),
+            // After a swap, the earlier writes must still be there.
+            Link::Flush if is_drawn => return Step { keys: ALL_KEYS, ..step_of("SWAPDB 0 1") },
             Link::Write | Link::LargeWrite => creator,
             Link::Listing => self.random().pick::<&str>(&["dbsize", "keys", "randomkey"]),
-            Link::Flush => self.random().pick::<&str>(&["flushdb", "flushall", "swapdb"]),
+            Link::Flush => self.random().pick::<&str>(&["flushdb", "flushall"]),
         };
-        let target = Target {
-            keys: &theme.keys,
-            preferred: &[key],
-            group: theme.types[key],
-            level: theme.level,
-            large_percent: if link == Link::LargeWrite { 100 } else { 0 },
-        };
-        loop {
-            if let Some(step) = self.arguments.fill(entry_named(name), &target) {
-                return step;
-            }
-        }
+        self.named_step(theme, name, key, link == Link::LargeWrite)
     }
 
     /// Draws a command on this key and another one, which fits values of any type.
