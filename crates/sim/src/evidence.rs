@@ -33,7 +33,7 @@ const LONG_RUNS_FOR_PAIRS: u64 = 348;
 const SHORT_RUNS_FOR_PAIRS: u64 = 3_480;
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 92] = [
+const FLOORS: [(&str, u64); 108] = [
     ("kills_checked", 900),
     ("trials_beside_watches", 1_300),
     ("read_indexes_checked", 800_000),
@@ -42,6 +42,22 @@ const FLOORS: [(&str, u64); 92] = [
     ("lagging_replies_checked", 400),
     ("backlogs_replayed", 33_000),
     ("entries_loaded_to_send", 39_000),
+    ("entries_loaded_to_repair", 200),
+    ("entries_loaded_to_apply", 35_000),
+    ("session_searches", 10_000),
+    ("searches_across_moves", 500),
+    ("cluster_port_calls", 65_000),
+    ("sessions_redirected", 5_000),
+    ("reads_behind_writes", 6_000),
+    ("scans_checked", 2_000),
+    ("scans_without_a_node", 50),
+    ("scans_across_moves", 80),
+    ("reads_postponed_at_locks", 1_800),
+    ("writes_postponed_at_locks", 1_000),
+    ("queues_full_at_locks", 40_000),
+    ("large_writes_read", 4_000),
+    ("flushes_between_writes", 700),
+    ("databases_changed", 600),
     ("early_commits", 40_000),
     ("overlapping_writes", 60_000),
     ("crashes_in_overlap", 50),
@@ -132,10 +148,10 @@ const FLOORS: [(&str, u64); 92] = [
 fn branch_floor(branch: Branch) -> u64 {
     match branch {
         Branch::MoveSwitchesEarly => 10,
-        Branch::WritePostponed => 1,
-        Branch::WaitingWritePostponed => 2,
-        Branch::QueueFull => 3,
-        Branch::LeasedClusterRead => 4,
+        Branch::WritePostponed => 4_000,
+        Branch::WaitingWritePostponed => 40,
+        Branch::QueueFull => 130_000,
+        Branch::LeasedClusterRead => 7_000,
         Branch::MoveFails | Branch::BatchSplits => 30,
         Branch::LockRefused => 250,
         Branch::DecisionRepeated | Branch::InvalidationsOverflow => 900,
