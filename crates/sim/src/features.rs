@@ -167,17 +167,6 @@ impl Features {
         }
     }
 
-    /// Draws nearly all features. Flushes keep other clients away, and a run with upgrades or full
-    /// memory has weaker checks, so about half of the seeds lack each of these.
-    pub(crate) fn draw_most(seed: u64) -> Self {
-        let chances = Feature::ALL.map(|feature| match feature {
-            Feature::Flushes | Feature::Upgrades | Feature::Memory => (feature, 45),
-            Feature::Commands | Feature::Collections | Feature::Databases => (feature, 100),
-            _ => (feature, 90),
-        });
-        Self::NONE.with_some(&chances, &mut Random::new(seed ^ 0x9a15_u64 << 40))
-    }
-
     /// Adds each of these features with its chance in percent.
     fn with_some(self, chances: &[(Feature, u64)], random: &mut Random) -> Self {
         let drawn = chances.iter().filter(|(_, percent)| random.chance(*percent));

@@ -98,7 +98,7 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
         let is_short = world.cluster.config.is_short() || family == STAGED;
         match family {
             STAGED => phases::run_staged(world)?,
-            PAIRS if world.cluster.config.joiners == 0 => phases::run_pairs(world)?,
+            PAIRS => phases::run_pairs(world)?,
             _ if is_short => phases::run_short(world)?,
             _ => phases::run_all(world)?,
         }

@@ -2,7 +2,7 @@
 //! memory, and an earlier feature level.
 //!
 //! A fault acts on the machines that it has hit: while its condition holds on one of them, and for
-//! one more election timeout, in which the nodes notice the fault or recover from it.
+//! two more election timeouts, in which the nodes notice the fault and elect a leader.
 
 use flotilla_shard::FEATURE_LEVEL;
 
@@ -100,7 +100,7 @@ impl Cluster {
 
     fn act_of(&self, lasting: &Lasting) -> Act {
         let recovery = match lasting.actor {
-            Actor::Fault(_) => self.config.node.election_timeout_ms * MILLI,
+            Actor::Fault(_) => 2 * self.config.node.election_timeout_ms * MILLI,
             Actor::Feature(_) => 0,
         };
         Act {

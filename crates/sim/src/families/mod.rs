@@ -29,8 +29,10 @@ use crate::scenario::Scenario;
 /// The multiples of this prime are the seeds of long runs. All other runs are short.
 pub const LONG_EVERY: u64 = 29;
 /// The seeds of short runs go to these families in turn.
-const SHORT_CYCLE: [&str; 10] =
-    [SHORT, RACES, STAGED, SHORT, RACES, PARTS, SHORT, RACES, STAGED, PAIRS];
+const SHORT_CYCLE: [&str; 20] = [
+    SHORT, RACES, STAGED, SHORT, RACES, PARTS, SHORT, RACES, STAGED, SHORT, SHORT, RACES, STAGED,
+    SHORT, RACES, PARTS, SHORT, RACES, STAGED, PAIRS,
+];
 /// Long runs go to the families in cycles of this length: a prime, so that the seeds of a family
 /// have all remainders.
 const CYCLE: u64 = 139;
@@ -186,7 +188,7 @@ pub fn family(name: &str, seed: u64) -> Config {
     let features = match name {
         SHORT => Features::draw_few(seed),
         RACES => Features::draw_for_races(seed),
-        PAIRS => Features::draw_most(seed),
+        PAIRS => pairs::features_of(seed),
         // Clocks drift only in these families, and would seldom meet both features by chance.
         "clocks" | "swarm" if seed.is_multiple_of(3) => {
             usual().with(Feature::Leases).with(Feature::Zones)

@@ -40,7 +40,10 @@ pub(super) fn unmount(cluster: &mut Cluster, random: &mut Random) -> bool {
             processes::crash(cluster, at, random);
         }
     }
-    let lasts = cluster.fault_duration_from(random).max(random.below(AWAY_MAX));
+    let mut lasts = cluster.fault_duration_from(random);
+    if !cluster.config.is_dense() {
+        lasts = lasts.max(random.below(AWAY_MAX));
+    }
     cluster.after(lasts, FaultEvent::Mounted);
     true
 }

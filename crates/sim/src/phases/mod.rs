@@ -125,6 +125,9 @@ pub(crate) fn run_pairs(world: &mut World) -> Result<(), String> {
     world.faults.repair_all(&mut world.cluster);
     // A damaged node may restart once more, and auditors bear no lost connection.
     world.run_for(SETTLED_WITHIN)?;
+    if world.cluster.config.joiners > 0 {
+        await_balance(world)?;
+    }
     await_repair(world, world.now() + REPAIRED_WITHIN)?;
     await_members(world)?;
     await_clients(world, |it| liveness::are_ready(it.view(), &it.cluster.lost_machines()).err())?;
