@@ -33,13 +33,26 @@ const LONG_RUNS_FOR_PAIRS: u64 = 348;
 const SHORT_RUNS_FOR_PAIRS: u64 = 3_480;
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 108] = [
+const FLOORS: [(&str, u64); 121] = [
     ("kills_checked", 900),
     ("trials_beside_watches", 1_300),
     ("read_indexes_checked", 800_000),
     ("replies_checked", 800_000),
     ("idle_replies_checked", 19_000),
     ("lagging_replies_checked", 400),
+    ("read_clocks_checked", 140_000),
+    ("leased_clocks_checked", 20_000),
+    ("locked_reads_checked", 60_000),
+    ("trial_reads", 30_000),
+    ("confirmations_checked", 590_000),
+    ("lease_ends_checked", 20_000_000),
+    ("document_leases_checked", 35_000),
+    ("wakeups_checked", 5_000),
+    ("reservations_checked", 7_000),
+    ("positions_checked", 500_000),
+    ("versions_checked", 7_000),
+    ("single_rounds_checked", 2_000),
+    ("filters_checked", 39_000),
     ("backlogs_replayed", 33_000),
     ("entries_loaded_to_send", 39_000),
     ("entries_loaded_to_repair", 200),
