@@ -253,7 +253,7 @@ impl Raft {
             }
             (Follower, Body::TimeoutNow) => self.on_timeout_now(from, effects),
             (_, Body::FetchEntries { places }) => {
-                self.on_fetch(from, self.hard_state.term, places, effects)
+                self.on_fetch(from, self.hard_state.term, places, effects);
             }
             (_, Body::FetchSnapshot { at_least }) => {
                 self.on_fetch_snapshot(from, at_least, effects);
