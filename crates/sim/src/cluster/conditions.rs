@@ -166,7 +166,7 @@ impl Cluster {
             F::DiskStall => machine.disk_stalled_until > self.now,
             F::DiskHang | F::RepeatedWrite => machine.disk_fault.is_some(),
             F::NoSpace => machine.disk.is_limited(),
-            F::Unmounted => machine.away.is_some(),
+            F::Unmounted => machine.away.is_some() || process.is_none(),
             F::FrozenClock => machine.clocks.frozen_at.is_some(),
             F::ClocksAhead => machine.clocks.has_jumped(self.now),
             F::MemoryFull => process.is_some_and(|it| it.memory_full_since.is_some()),

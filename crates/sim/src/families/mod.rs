@@ -29,10 +29,11 @@ use crate::scenario::Scenario;
 /// The multiples of this prime are the seeds of long runs. All other runs are short.
 pub const LONG_EVERY: u64 = 29;
 /// The seeds of short runs go to these families in turn.
-const SHORT_CYCLE: [&str; 20] = [
-    SHORT, RACES, STAGED, SHORT, RACES, PARTS, SHORT, RACES, STAGED, SHORT, SHORT, RACES, STAGED,
-    SHORT, RACES, PARTS, SHORT, RACES, STAGED, PAIRS,
-];
+const SHORT_CYCLE: [&str; 10] =
+    [SHORT, RACES, STAGED, SHORT, RACES, PARTS, SHORT, RACES, STAGED, SHORT];
+/// One of this many short runs is of the family `pairs` instead: a prime, so that the workers of
+/// `sim-many` share these costly runs.
+const PAIRS_EVERY: u64 = 19;
 /// Long runs go to the families in cycles of this length: a prime, so that the seeds of a family
 /// have all remainders.
 const CYCLE: u64 = 139;
@@ -163,7 +164,8 @@ impl Family {
 /// Returns the configuration that a seed stands for.
 pub fn config_of(seed: u64) -> Config {
     if !seed.is_multiple_of(LONG_EVERY) {
-        return family(SHORT_CYCLE[seed as usize % SHORT_CYCLE.len()], seed);
+        let usual = SHORT_CYCLE[seed as usize % SHORT_CYCLE.len()];
+        return family(if seed.is_multiple_of(PAIRS_EVERY) { PAIRS } else { usual }, seed);
     }
     let long = seed / LONG_EVERY;
     if long.is_multiple_of(SCENARIO_EVERY) {

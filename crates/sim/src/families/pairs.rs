@@ -6,7 +6,7 @@
 
 use flotilla_shard::FEATURE_LEVEL;
 
-use super::SHORT_CYCLE;
+use super::PAIRS_EVERY;
 use super::sessions::calm;
 use crate::clock::{MILLI, Micros};
 use crate::config::{Config, Tempo};
@@ -69,10 +69,12 @@ const AIMS: [Aim; 8] = [
             (Fault::NoSpace, 1),
             (Fault::WriteError, 1),
             (Fault::ReadError, 2),
-            (Fault::DiskHang, 1),
             (Fault::DiskStall, 1),
             (Fault::LongPause, 1),
+            (Fault::DiskHang, 1),
+            (Fault::Unmounted, 2),
         ],
+        span: 2_400 * MILLI,
         prepare: take_many_snapshots,
         ..USUAL
     },
@@ -97,9 +99,9 @@ const AIMS: [Aim; 8] = [
     Aim { nodes: 5, faults: &[(Fault::Figure8, 50)], prepare: send_single_entries, ..USUAL },
     Aim {
         faults: &[
-            (Fault::TornTransfer, 3),
+            (Fault::TornTransfer, 8),
+            (Fault::TornTransfer, 8),
             (Fault::Vanish, 4),
-            (Fault::Unmounted, 3),
             (Fault::Downgrade, 1),
             (Fault::Upgrade, 3),
             (Fault::FinishUpgrade, 2),
@@ -116,11 +118,12 @@ const AIMS: [Aim; 8] = [
         faults: &[
             (Fault::Join, 1),
             (Fault::ChangeSetting, 2),
-            (Fault::Leave, 2),
+            (Fault::Leave, 4),
             (Fault::NewAddress, 1),
             (Fault::Stop, 20),
         ],
-        from: 900 * MILLI,
+        from: 500 * MILLI,
+        span: 2_400 * MILLI,
         prepare: |config| config.joiners = 1,
         ..USUAL
     },
@@ -150,7 +153,7 @@ const MILD_ATTEMPTS: u64 = 3;
 /// The features `memory` and `secrets` act only after a fault, so those faults come this often.
 const FREQUENT_ATTEMPTS: u64 = 12;
 /// Clients go on for this long after the span of the faults.
-const RECOVERY: Micros = 250 * MILLI;
+const RECOVERY: Micros = 350 * MILLI;
 
 /// Returns all features but three, whose combinations each aim gets in turn. Flushes keep other
 /// clients away, and a run with upgrades or full memory has weaker checks.
@@ -185,6 +188,8 @@ pub(super) fn pairs(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     (workload.rest, workload.pace, workload.pipeline_max) = (40 * MILLI, 0, 2);
     (workload.read_percent, workload.appends_percent) = (65, 25);
     workload.session_rest = 80 * MILLI;
+    // A lease may serve these reads of keys that have just changed.
+    workload.read_back_percent = 30;
     // Workers at their usual pace would take most of the CPU time.
     workload.worker_rest *= 5;
     if config.features.has(Feature::Upgrades) {
@@ -196,7 +201,7 @@ pub(super) fn pairs(config: &mut Config, mix: &mut FaultMix, random: &mut Random
 
 /// Counts the family's seeds.
 fn number_of(seed: u64) -> usize {
-    seed as usize / SHORT_CYCLE.len()
+    (seed / PAIRS_EVERY) as usize
 }
 
 fn plan_faults(config: &mut Config, aim: &Aim, random: &mut Random) {

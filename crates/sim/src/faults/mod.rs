@@ -199,9 +199,16 @@ impl Faults {
             }
         };
         if fired {
-            // A fault that leaves no new condition has hit the machine that was drawn.
             let hit = cluster.machines_under(fault).without(hit_before);
-            let hit = if hit.is_empty() { [any].into_iter().collect() } else { hit };
+            let hit = match fault {
+                // These change the cluster map or the feature level of every node.
+                Fault::Join | Fault::Leave | Fault::ChangeSetting | Fault::FinishUpgrade => {
+                    (0..cluster.machines.len()).collect()
+                }
+                // A fault that leaves no new condition has hit the machine that was drawn.
+                _ if hit.is_empty() => [any].into_iter().collect(),
+                _ => hit,
+            };
             cluster.fired_since(cluster.now, fault, hit);
         }
         cluster.note_unhealthy();

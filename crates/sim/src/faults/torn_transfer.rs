@@ -104,6 +104,11 @@ impl Faults {
     }
 }
 
+/// Draws the number of chunks until the next interruption. A dense run has small snapshots.
+fn chunks_until_tear(cluster: &Cluster, random: &mut Random) -> usize {
+    random.between(1, if cluster.config.is_dense() { 2 } else { MORE_MAX }) as usize
+}
+
 /// The index of a replica's snapshot.
 fn snapshot_of(cluster: &Cluster, at: usize, shard: ShardId) -> Option<u64> {
     let core = cluster.machines[at].process.as_ref()?.node.core(shard)?;
@@ -121,7 +126,7 @@ fn let_lag(cluster: &mut Cluster, state: &mut TornTransfer) -> bool {
         cluster.partition_into(&[]);
         state.lags = false;
         state.torn_at = cluster.checkers.transfers.stored(state.straggler, state.shard);
-        state.more = state.random.between(1, MORE_MAX) as usize;
+        state.more = chunks_until_tear(cluster, &mut state.random);
     }
     true
 }
@@ -140,8 +145,10 @@ fn tear(cluster: &mut Cluster, state: &mut TornTransfer) -> bool {
         return true;
     }
     state.tears -= 1;
-    (state.torn_at, state.more) = (stored, state.random.between(1, MORE_MAX) as usize);
-    cluster.fired(Fault::TornTransfer, [leader, state.straggler]);
+    state.torn_at = stored;
+    state.more = chunks_until_tear(cluster, &mut state.random);
+    let ends = [leader, state.straggler].into_iter().collect();
+    cluster.fired_since(state.since, Fault::TornTransfer, ends);
     let straggler = state.straggler;
     cluster
         .trace_line(|| format!("fault TornTransfer: node {} has {stored} chunks", straggler + 1));
