@@ -2,7 +2,7 @@
 //!
 //! A client sees a wrong order only if the commands conflict, or if a write falls between two
 //! reads. This check compares the *positions* at which the shard has executed the commands. It
-//! covers the commands that take one request, also postponed reads and those that a follower serves.
+//! covers the commands that take one request, also postponed reads and those of a follower.
 
 use std::collections::BTreeMap;
 
