@@ -253,8 +253,8 @@ pub struct Workload {
     pub eager_percent: u64,
     /// Whether there are clients of queues and channels too.
     pub has_workers: bool,
-    /// A worker's usual pause between requests, microseconds.
-    pub worker_rest: Micros,
+    /// The time that a worker adds to each pause during the faults, microseconds.
+    pub worker_delay: Micros,
     /// Whether the basic clients use keys, or only send `ECHO`.
     pub uses_keys: bool,
 }

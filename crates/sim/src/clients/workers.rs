@@ -34,6 +34,8 @@ const CHANNELS: [&str; 2] = ["news:0", "news:1"];
 const TIMEOUTS: [&str; 4] = ["0", "0.02", "0.4", "2"];
 /// The timeout at the end of a run.
 const LAST_TIMEOUT: &str = "0.05";
+/// A worker's usual pause between requests.
+const REST: Micros = 30 * MILLI;
 /// A worker's pause after an error or a disconnect.
 const ERROR_REST: Micros = 60 * MILLI;
 /// The share of requests after which a worker may disconnect without its reply, percent.
@@ -346,7 +348,10 @@ impl Workers {
         if reply.as_error().is_none() {
             self.all[at].record_act(cluster, &words, &asked);
         }
-        let mut rest = cluster.random.heavy_tailed(cluster.config.workload.worker_rest);
+        let mut rest = cluster.random.heavy_tailed(REST);
+        if cluster.is_in_fault_phase() {
+            rest += cluster.config.workload.worker_delay;
+        }
         let jobs = &mut self.jobs;
         let texts = jobs_in(reply);
         match (&asked, reply) {

@@ -14,8 +14,6 @@ pub(super) const PACE: u64 = 60;
 const TURN_DELAY: Micros = 60;
 /// The sessions' usual pause, outside the families of the mixed workload.
 pub(super) const SESSION_REST: Micros = 250 * MILLI;
-/// A worker's usual pause between requests.
-pub(super) const WORKER_REST: Micros = 30 * MILLI;
 /// The default number of keys of each kind in use at a time.
 pub(super) const KEYS: usize = 3;
 /// The longest time to live of a key, milliseconds.
@@ -125,7 +123,7 @@ fn workload(random: &mut Random) -> Workload {
         impatient_permille: *random.pick(&[0, 25, 60]),
         eager_percent: *random.pick(&[0, 0, 20]),
         has_workers: false,
-        worker_rest: WORKER_REST,
+        worker_delay: 0,
         uses_keys: true,
     }
 }

@@ -1,6 +1,6 @@
 //! Families that test the log on disks that fail, fill up or lose data.
 
-use super::defaults::{KEYS, LIVES_MAX_MS, PACE, SESSION_REST, WORKER_REST};
+use super::defaults::{KEYS, LIVES_MAX_MS, PACE, SESSION_REST};
 use crate::clock::{MILLI, SECOND};
 use crate::config::{Config, Workload};
 use crate::fault::{Fault, FaultMix};
@@ -139,7 +139,7 @@ pub(super) fn sectors(config: &mut Config, mix: &mut FaultMix, _: &mut Random) {
         impatient_permille: 0,
         eager_percent: 0,
         has_workers: false,
-        worker_rest: WORKER_REST,
+        worker_delay: 0,
         uses_keys: true,
     };
     mix.weights.clear();

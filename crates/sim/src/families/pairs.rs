@@ -20,8 +20,8 @@ use crate::random::Random;
 struct Aim {
     /// The nodes at the start.
     nodes: usize,
-    /// Each fault gets an equal part of the span, with so many attempts. Many attempts fail, such as
-    /// those to damage a busy disk.
+    /// Each fault gets an equal part of the span, with so many attempts. Many attempts fail, such
+    /// as those to damage a busy disk.
     faults: &'static [(Fault, u64)],
     /// The start of the first fault, and the time for all.
     from: Micros,
@@ -191,7 +191,7 @@ pub(super) fn pairs(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     // A lease may serve these reads of keys that have just changed.
     workload.read_back_percent = 30;
     // Workers at their usual pace would take most of the CPU time.
-    workload.worker_rest *= 5;
+    workload.worker_delay = 120 * MILLI;
     if config.features.has(Feature::Upgrades) {
         begin_at_previous_level(config);
     }
