@@ -113,8 +113,10 @@ pub(super) struct Topology<'a> {
 
 impl<'a> Topology<'a> {
     /// Builds the topology for a client that connected to `dialled` (`ip:port`).
-    pub(super) fn new(status: &'a Status, ranges: Vec<Share>, dialled: &'a str) -> Self {
-        let nodes = status.nodes.iter().map(|node| (node.id, node)).collect();
+    pub(super) fn new(status: &'a Status, mut ranges: Vec<Share>, dialled: &'a str) -> Self {
+        let nodes: SmallMap<_, _> = status.nodes.iter().map(|node| (node.id, node)).collect();
+        // Clients read a range's first node as its master. Without one, the slots are unassigned.
+        ranges.retain(|range| nodes.get(&range.node.0).is_some());
         let masters = ranges.iter().map(|range| range.node.0).collect();
         Self { status, dialled, nodes, ranges, masters }
     }

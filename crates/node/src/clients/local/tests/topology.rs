@@ -68,6 +68,14 @@ fn slots_are_complete_without_a_leader() {
 }
 
 #[test]
+fn slots_omits_the_ranges_of_an_unknown_master() {
+    let mut world = world();
+    world.status.nodes.retain(|node| node.id != 2);
+    let slots = ask(&mut client_with_protocol(PortKind::Cluster, 2), &world, "CLUSTER SLOTS");
+    assert!(slots.starts_with("*3\r\n") && !slots.contains(":5461\r\n"), "{slots}");
+}
+
+#[test]
 fn before_the_founding_there_are_no_slots() {
     let mut world = world();
     world.status = Status { me: 1, ..Status::default() };
