@@ -35,6 +35,7 @@ pub struct Report {
 
 impl Report {
     /// The report of a run in which no pair has met.
+    #[expect(clippy::large_types_passed_by_value, reason = "the report keeps the counters")]
     pub(crate) fn new(seed: u64, family: &'static str, digest: u64, counters: Counters) -> Self {
         Self { seed, family, digest, counters, meetings: Meetings::default() }
     }

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use flotilla_kv::command::{Family, awaits_idle_entries, entry_of};
+use flotilla_kv::command::{Family, Spec, awaits_idle_entries, entry_of};
 use flotilla_kv::{Args, ArgsBuf, Machine, Readiness, awaited_keys};
 use flotilla_node::Node;
 use flotilla_node::probe::{BlockedClient, Reply};
@@ -209,7 +209,7 @@ impl Client {
 
 /// Whether a blocking command removes elements, and only an entry can give it any.
 fn takes_elements(args: Args<'_>) -> bool {
-    entry_of(args).is_some_and(|spec| spec.is_write()) && !awaits_idle_entries(args)
+    entry_of(args).is_some_and(Spec::is_write) && !awaits_idle_entries(args)
 }
 
 fn has_data(table: &Machine, args: Args<'_>) -> bool {

@@ -28,7 +28,8 @@ const ON_UNDECLARED_KEY: &str = "return redis.call('INCR', KEYS[1] .. ':job')";
 
 /// Checks both costs on clusters with the timings of `config`.
 pub(super) fn check_costs(seed: u64, config: &Config) -> Result<(), String> {
-    let [mut one, mut many] = [quiet_world(seed, config, 1)?, quiet_world(seed, config, 16)?];
+    let mut one = quiet_world(seed, config, 1)?;
+    let mut many = quiet_world(seed, config, 16)?;
     let commits = [commits_per_pipeline(&mut one)?, commits_per_pipeline(&mut many)?];
     if commits[0].iter().zip(commits[1]).any(|(one, many)| many > one + 1) {
         return Err(format!("the commits of a pipeline grow with the shards: {commits:?}"));
