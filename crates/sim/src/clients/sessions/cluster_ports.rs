@@ -7,6 +7,7 @@ use flotilla_resp::Value;
 use super::{Pending, Sessions};
 use crate::cluster::Cluster;
 use crate::features::Feature;
+use crate::layout::CLUSTER_PORT;
 use crate::mixed::call::{Call, Item};
 use crate::mixed::composer::ClusterClient;
 use crate::mixed::replies::code;
@@ -66,8 +67,13 @@ impl Sessions {
         let [_, slot, address] = error.split(' ').collect::<Vec<_>>()[..] else {
             return Err("the redirection is malformed".to_owned());
         };
-        let Some((machine, PortKind::Cluster)) = cluster.machine_at(address) else {
-            return Err("the redirection names no cluster port".to_owned());
+        let may_be_outdated =
+            !cluster.is_calm_at(pending.sent) && address.ends_with(&format!(":{CLUSTER_PORT}"));
+        let machine = match cluster.machine_at(address) {
+            Some((machine, PortKind::Cluster)) => machine,
+            // The machine has restarted with a new address, which the node can't know yet.
+            None if may_be_outdated => return Ok(()),
+            _ => return Err("the redirection names no cluster port".to_owned()),
         };
         let is_settled =
             cluster.is_calm_at(pending.sent) && !cluster.config.features.has(Feature::Moves);
