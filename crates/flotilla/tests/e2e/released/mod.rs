@@ -2,11 +2,13 @@
 //!
 //! Their nodes are bound to their addresses, so that they run in a network namespace of their own.
 
+mod indexes;
+
 use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 
-use flotilla_shard::FEATURE_LEVEL;
+use flotilla_shard::{FEATURE_LEVEL, Gate};
 use tempfile::TempDir;
 
 use crate::archive::wait_until_printed;
@@ -28,6 +30,7 @@ const DIGEST: &str = "local key, parts = KEYS[1], {}
     local kind = call('TYPE').ok
     add({key, kind, call('PEXPIRETIME')})
     if kind == 'string' then add(call('GET'))
+    elseif kind == 'ReJSON-RL' then add(call('JSON.GET'))
     elseif kind == 'list' then add(call('LRANGE', 0, -1))
     elseif kind == 'set' then add(sorted(call('SMEMBERS')))
     elseif kind == 'zset' then add(call('ZRANGE', 0, -1, 'WITHSCORES'))
@@ -47,6 +50,10 @@ const CONTENTS_OF_708B51F: (usize, u64) = (1_104, 153_794_173_538_620_691);
 /// The archive of 0.3.0, as that program restores it. Unlike the backup, it has an extra consumer
 /// for the entries that `XNACK` has released.
 const CONTENTS_OF_ARCHIVE: (usize, u64) = (1_488, 203_422_662_563_455_139);
+
+/// The archive of 0.4.0 at its end, as that program restores it, and before `doc:new:` was written.
+const CONTENTS_OF_ARCHIVE_2: (usize, u64) = (1_894, 259_685_102_200_578_815);
+const EARLIER_CONTENTS_OF_ARCHIVE_2: (usize, u64) = (1_691, 231_481_293_422_910_129);
 
 const ZONES: [&str; 3] = [" --zone a", " --zone b", " --zone c"];
 
@@ -70,6 +77,12 @@ const VERSION_0_3: Release = Release {
     commit: "1f39582",
     level: 3,
     contents: (1_488, 203_435_881_040_091_121),
+    settings: &["reads: lease", "leader-zone: b"],
+};
+const VERSION_0_4: Release = Release {
+    commit: "b6c83ea",
+    level: 4,
+    contents: (1_894, 259_378_762_229_195_105),
     settings: &["reads: lease", "leader-zone: b"],
 };
 
@@ -266,6 +279,12 @@ fn data_of_level_3_opens_in_namespaces_and_is_upgraded() {
     open_and_upgrade(&VERSION_0_3);
 }
 
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn data_of_level_4_opens_in_namespaces_and_is_upgraded() {
+    open_and_upgrade(&VERSION_0_4);
+}
+
 fn open_and_upgrade(release: &Release) {
     let data = unpack(&format!("written-by-{}.tar.xz", release.commit));
     let mut network = Network::new(&format!("level-{}", release.level));
@@ -299,14 +318,44 @@ fn an_archive_of_level_3_is_restored_in_namespaces() {
     });
 }
 
-/// Restores a folder of a release's fixture into a new cluster.
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn a_backup_of_level_4_is_restored_in_namespaces() {
+    restore_and_check(&VERSION_0_4, "backup", assert_contents);
+}
+
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn an_archive_of_level_4_is_restored_in_namespaces() {
+    restore_and_check(&VERSION_0_4, "archive", |release, network, port| {
+        assert_eq!(network.digest(port), CONTENTS_OF_ARCHIVE_2);
+        assert_all_but_keys(release, network, port);
+    });
+}
+
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn a_moment_of_an_archive_of_level_4_is_restored_in_namespaces() {
+    let moment = ["--time", "2027-01-02T16:10:59Z"];
+    let (_data, network) = restore_anew("moment", &VERSION_0_4, "archive", &moment);
+    assert_eq!(network.digest(5962), EARLIER_CONTENTS_OF_ARCHIVE_2);
+    indexes::assert_ages(&network, 5962, &["old"]);
+}
+
 fn restore_and_check(release: &Release, folder: &str, check: fn(&Release, &Network, u16)) {
+    let (_data, network) = restore_anew(folder, release, folder, &[]);
+    check(release, &network, 5962);
+}
+
+/// Restores a folder of a release's fixture into a new cluster, in a network with this name.
+fn restore_anew(name: &str, release: &Release, folder: &str, flags: &[&str]) -> (TempDir, Network) {
     let data = unpack(&format!("backup-by-{}.tar.xz", release.commit));
-    let mut network = Network::new(&format!("{folder}-{}", release.level));
+    let mut network = Network::new(&format!("{name}-{}", release.level));
     network.serve_from(data.path(), 5961, ZONES);
     let from = data.path().join(folder).display().to_string();
-    network.ask(program(), &["restore", "--from", &from, "--at", "127.0.0.1:5961"]);
-    check(release, &network, 5962);
+    let restore = ["restore", "--from", &from, "--at", "127.0.0.1:5961"];
+    network.ask(program(), &[&restore, flags].concat());
+    (data, network)
 }
 
 #[test]
@@ -328,6 +377,13 @@ fn directory_of_redis_server_of_level_3_opens() {
 
 fn assert_contents(release: &Release, network: &Network, port: u16) {
     assert_eq!(network.digest(port), release.contents);
+    assert_all_but_keys(release, network, port);
+}
+
+fn assert_all_but_keys(release: &Release, network: &Network, port: u16) {
+    if Gate::Modules.is_open(release.level) {
+        indexes::assert_ages(network, port, &["old", "new"]);
+    }
     let settings = network.ask(program(), &["set", "-p", &port.to_string()]);
     for line in release.settings {
         assert!(settings.contains(line), "{line} is not in {settings}");
@@ -351,6 +407,7 @@ fn one_data_directory_of_each_release_gives_a_backup() {
         ("written-by-708b51f.tar.xz", CONTENTS_OF_708B51F.0, true),
         ("written-by-6b6893b.tar.xz", 1_963, true),
         ("written-by-1f39582.tar.xz", 1_964, true),
+        ("written-by-b6c83ea.tar.xz", 2_369, true),
     ] {
         let data = unpack(archive);
         let backup = data.path().join("backup");
