@@ -32,8 +32,7 @@ const UNDECIDED_ONE_OF: u64 = 10;
 const LONG_RUNS_FOR_PAIRS: u64 = 348;
 const SHORT_RUNS_FOR_PAIRS: u64 = 3_480;
 /// The known gaps: these pairs can meet, but do not in the seeds of CI.
-const UNMET_PAIRS: [&str; 4] =
-    ["limits + Rot", "memory + OlderDisk", "memory + LyingSync", "memory + Stop"];
+const UNMET_PAIRS: [&str; 2] = ["limits + Rot", "memory + Stop"];
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
 const FLOORS: [(&str, u64); 121] = [
