@@ -30,6 +30,8 @@ fn notes(world: &mut World) -> Result<String, String> {
 #[ignore = "slow"]
 fn nodes_that_join_one_by_one_form_a_trio_without_a_copy() -> Result<(), String> {
     let world = &mut world_with_joiners(3)?;
+    // In this family, the checkers follow changes of the voters.
+    world.cluster.config.family = PLANNING;
     edit_sharding(world, &Edit::Shards(ShardCount::Auto))?;
     edit_sharding(world, &Edit::SplitAfter(100))?;
     for missing in [Some("needs 2 more machines"), Some("needs 1 more machine"), None] {
