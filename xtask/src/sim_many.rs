@@ -6,6 +6,8 @@
 //! written to `target/sim`.
 #![expect(clippy::print_stdout, reason = "what a run has seen is what was asked for")]
 
+mod pairs;
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
@@ -33,8 +35,6 @@ const DEBUG: &str = "dev";
 const SHRUNK_MAX: usize = 3;
 /// The maximum number of runs to shrink one failure.
 const SHRINK_RUNS: usize = 300;
-/// The number of pairs that are listed without `--pairs`.
-const RAREST_PAIRS: usize = 20;
 /// The upper bound of a first seed that comes from the clock.
 const SEEDS: u64 = 1 << 40;
 
@@ -167,9 +167,14 @@ pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
     let first = options.first()?;
     let program = build(OPTIMIZED)?;
     eprintln!("seeds from {first} on, {} at a time", options.jobs);
-    let sum = run_workers(&program, options, first);
+    let mut sum = run_workers(&program, options, first);
     report(&sum);
-    report_pairs(&sum.pairs, options.pairs);
+    // The runs that aim at pairs fill no floor.
+    let below_floors = lacking(&sum.counters, sum.seeds);
+    if options.kind == Kind::default() && !options.few {
+        sum = pairs::pursue(&program, options, sum)?;
+    }
+    pairs::report(&sum.pairs, options.pairs);
     let mut wrong: Vec<String> = Vec::new();
     for (number, (seed, reason)) in sum.failures.iter().enumerate() {
         println!("\nseed {seed} has failed: {reason}");
@@ -180,7 +185,7 @@ pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
     }
     if wrong.is_empty() && options.kind == Kind::default() {
         if !options.few {
-            wrong = lacking(&sum.counters, sum.seeds);
+            wrong = below_floors;
             wrong.extend(wrong_pairs(&sum.pairs, &sum.counters, sum.seeds));
         }
         let hours = sum.counters.busy_micros / 3_600_000_000;
@@ -389,20 +394,6 @@ fn report(sum: &Sum) {
     }
     let unreached: Vec<&str> = counters.marks.unreached().map(Mark::name).collect();
     println!("marks never reached: {unreached:?}");
-}
-
-fn report_pairs(counts: &PairCounts, lists_all: bool) {
-    let counts = counts.rarest_first().into_iter();
-    let (apart, others): (Vec<_>, Vec<_>) = counts.partition(|it| it.0.obstacle().is_some());
-    let met = others.iter().filter(|(_, runs)| *runs > 0).count();
-    println!("pairs: {met} of {} have met, and {} more can't", others.len(), apart.len());
-    println!("runs in which pairs met, the rarest first:");
-    for (pair, runs) in others.iter().take(if lists_all { usize::MAX } else { RAREST_PAIRS }) {
-        println!("{pair:>34} {runs:>6}");
-    }
-    for (pair, runs) in apart.iter().filter(|_| lists_all) {
-        println!("{pair:>34} {runs:>6}   can't meet: {}", pair.obstacle().unwrap_or_default());
-    }
 }
 
 /// Has the optimized `program` shrink a failed run, which takes a debug build many minutes.

@@ -8,7 +8,7 @@ use flotilla_kv::rare::Branch;
 
 use crate::counters::Counters;
 use crate::fault::Fault;
-use crate::pairs::PairCounts;
+use crate::pairs::{Pair, PairCounts};
 
 /// The floor of every enabled class of faults per thousand long runs: a third of the rarest
 /// class's usual count, so that a hundred runs do not fall below it by chance.
@@ -31,8 +31,6 @@ const UNDECIDED_ONE_OF: u64 = 10;
 /// In a batch with this many long and short runs, every pair must meet. These are the seeds of CI.
 const LONG_RUNS_FOR_PAIRS: u64 = 348;
 const SHORT_RUNS_FOR_PAIRS: u64 = 3_480;
-/// The known gaps: these pairs can meet, but do not in the seeds of CI.
-const UNMET_PAIRS: [&str; 2] = ["limits + Rot", "memory + Stop"];
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
 const FLOORS: [(&str, u64); 121] = [
@@ -218,23 +216,28 @@ pub fn lacking(sum: &Counters, seeds: u64) -> Vec<String> {
     lines
 }
 
-/// Returns a line for each pair that has met although it can't, and in a large batch for each other
-/// pair that has never met.
-pub fn wrong_pairs(counts: &PairCounts, sum: &Counters, seeds: u64) -> Vec<String> {
+/// The pairs that a batch still has to bring together. A small batch owes none.
+pub fn missing_pairs(counts: &PairCounts, sum: &Counters, seeds: u64) -> Vec<Pair> {
     let is_large =
         sum.short_runs >= SHORT_RUNS_FOR_PAIRS && seeds - sum.short_runs >= LONG_RUNS_FOR_PAIRS;
+    let unmet = counts.rarest_first().into_iter().take_while(|(_, runs)| *runs == 0);
+    unmet.map(|(pair, _)| pair).filter(|pair| is_large && pair.obstacle().is_none()).collect()
+}
+
+/// Returns a line for each pair that has met although it can't, and for each missing pair.
+pub fn wrong_pairs(counts: &PairCounts, sum: &Counters, seeds: u64) -> Vec<String> {
     let mut lines = Vec::new();
     for (pair, runs) in counts.rarest_first() {
-        let must_meet = is_large && !UNMET_PAIRS.contains(&pair.to_string().as_str());
-        match pair.obstacle() {
-            Some(reason) if runs > 0 => lines.push(format!(
+        if let Some(reason) = pair.obstacle().filter(|_| runs > 0) {
+            lines.push(format!(
                 "{pair}: met in {runs} runs, although {reason}; correct the table in pairs.rs"
-            )),
-            None if runs == 0 && must_meet => lines.push(format!(
-                "{pair}: never met in {seeds} runs; let the family `pairs` aim at this pair"
-            )),
-            _ => {}
+            ));
         }
+    }
+    for pair in missing_pairs(counts, sum, seeds) {
+        lines.push(format!(
+            "{pair}: never met in {seeds} runs; let the family `pairs` aim at this pair"
+        ));
     }
     lines
 }
@@ -243,7 +246,7 @@ pub fn wrong_pairs(counts: &PairCounts, sum: &Counters, seeds: u64) -> Vec<Strin
 mod tests {
     use super::*;
     use crate::features::Feature;
-    use crate::pairs::{Actors, Meetings, Pair};
+    use crate::pairs::{Actors, Meetings};
 
     fn wrong_after(meetings: &Meetings, long_runs: u64, short_runs: u64) -> Vec<String> {
         let mut counts = PairCounts::default();
@@ -258,7 +261,7 @@ mod tests {
         meetings.add(Actors::of(Feature::Search), Actors::of(Feature::Moves));
         let possible = Pair::all().filter(|pair| pair.obstacle().is_none()).count();
         let lines = wrong_after(&meetings, LONG_RUNS_FOR_PAIRS, SHORT_RUNS_FOR_PAIRS);
-        assert_eq!(lines.len(), possible - 1 - UNMET_PAIRS.len());
+        assert_eq!(lines.len(), possible - 1);
         assert!(!lines.iter().any(|line| line.starts_with("moves + search")));
         assert_eq!(wrong_after(&meetings, LONG_RUNS_FOR_PAIRS - 1, 10_000), [""; 0]);
         assert_eq!(wrong_after(&meetings, 1_000, SHORT_RUNS_FOR_PAIRS - 1), [""; 0]);

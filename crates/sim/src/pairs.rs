@@ -6,6 +6,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::config::Config;
 use crate::fault::Fault;
 use crate::features::Feature::{
     self, Appends, Blocking, Commands, Databases, Eviction, Expiry, Flushes, Functions, Queues,
@@ -58,6 +59,15 @@ impl Pair {
                 || (*feature == other && others.contains(&one))
         });
         row.map(|(.., reason)| *reason)
+    }
+
+    /// Whether a run has both features, or the feature and an attempt of the fault.
+    pub(crate) fn is_planned_in(self, config: &Config) -> bool {
+        let has_other = match self.1 {
+            Actor::Feature(feature) => config.features.has(feature),
+            Actor::Fault(fault) => config.plan.iter().any(|planned| planned.fault == fault),
+        };
+        has_other && config.features.has(self.0)
     }
 }
 

@@ -25,6 +25,7 @@ use crate::features::{Feature, Features};
 use crate::forcing::Forcing;
 use crate::random::Random;
 use crate::scenario::Scenario;
+pub use pairs::seed_aimed_at;
 
 /// The multiples of this prime are the seeds of long runs. All other runs are short.
 pub const LONG_EVERY: u64 = 29;

@@ -6,13 +6,15 @@
 
 use flotilla_shard::FEATURE_LEVEL;
 
-use super::PAIRS_EVERY;
 use super::sessions::calm;
+use super::{PAIRS_EVERY, config_of};
 use crate::clock::{MILLI, Micros};
 use crate::config::{Config, Tempo};
+use crate::family::PAIRS;
 use crate::fault::{Fault, FaultMix, Planned};
 use crate::features::{Feature, Features};
 use crate::layout::local;
+use crate::pairs::Pair;
 use crate::random::Random;
 
 /// The faults of a run, and the cluster that they need.
@@ -23,6 +25,9 @@ struct Aim {
     /// Each fault gets an equal part of the span, with so many attempts. Many attempts fail, such
     /// as those to damage a busy disk.
     faults: &'static [(Fault, u64)],
+    /// Whether the faults need their order. Otherwise each is the first in some runs, since an
+    /// earlier fault often prevents the later ones.
+    is_ordered: bool,
     /// The start of the first fault, and the time for all.
     from: Micros,
     span: Micros,
@@ -30,8 +35,14 @@ struct Aim {
 }
 
 /// Clients have connected, and have made their users and functions, by this time.
-const USUAL: Aim =
-    Aim { nodes: 3, faults: &[], from: 400 * MILLI, span: 2_000 * MILLI, prepare: |_| {} };
+const USUAL: Aim = Aim {
+    nodes: 3,
+    faults: &[],
+    is_ordered: false,
+    from: 400 * MILLI,
+    span: 2_000 * MILLI,
+    prepare: |_| {},
+};
 
 const AIMS: [Aim; 8] = [
     Aim {
@@ -106,6 +117,7 @@ const AIMS: [Aim; 8] = [
             (Fault::Upgrade, 3),
             (Fault::FinishUpgrade, 2),
         ],
+        is_ordered: true,
         span: 2_400 * MILLI,
         prepare: |config| {
             begin_at_previous_level(config);
@@ -114,7 +126,7 @@ const AIMS: [Aim; 8] = [
         ..USUAL
     },
     Aim {
-        // A stop suspends all other faults.
+        // A stop suspends all later faults.
         faults: &[
             (Fault::Join, 1),
             (Fault::ChangeSetting, 2),
@@ -152,6 +164,10 @@ const MILD_PERCENT: u64 = 22;
 const MILD_ATTEMPTS: u64 = 3;
 /// The features `memory` and `secrets` act only after a fault, so those faults come this often.
 const FREQUENT_ATTEMPTS: u64 = 12;
+/// With the feature `memory`, the chance that an attempt finds its node's memory full, percent.
+const FULL_MEMORY_PERCENT: u64 = 20;
+/// The seeds of the family in which [`seed_aimed_at`] looks.
+const SEARCHED_SEEDS: usize = 2_000;
 /// Clients go on for this long after the span of the faults.
 const RECOVERY: Micros = 350 * MILLI;
 
@@ -199,15 +215,36 @@ pub(super) fn pairs(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     plan_faults(config, aim, random);
 }
 
+/// The first seed from `first` on in which a pair has a good chance to meet; `None` if no aim has
+/// the pair's fault.
+pub fn seed_aimed_at(pair: Pair, first: u64) -> Option<u64> {
+    let seeds = (first.next_multiple_of(PAIRS_EVERY)..).step_by(PAIRS_EVERY as usize);
+    seeds.take(SEARCHED_SEEDS).find(|seed| {
+        let config = config_of(*seed);
+        config.family == PAIRS && pair.is_planned_in(&config)
+    })
+}
+
 /// Counts the family's seeds.
 fn number_of(seed: u64) -> usize {
     (seed / PAIRS_EVERY) as usize
 }
 
 fn plan_faults(config: &mut Config, aim: &Aim, random: &mut Random) {
-    let part = aim.span / aim.faults.len() as u64;
-    for (number, (fault, attempts)) in (0..).zip(aim.faults) {
-        config.plan.extend(spread(*fault, *attempts, aim.from + number * part, part, random));
+    let mut faults = aim.faults.to_vec();
+    if !aim.is_ordered {
+        faults.rotate_left(random.position(aim.faults.len()));
+    }
+    let part = aim.span / faults.len() as u64;
+    for (number, (fault, attempts)) in (0..).zip(faults) {
+        for attempt in spread(fault, attempts, aim.from + number * part, part, random) {
+            if config.features.has(Feature::Memory) && random.chance(FULL_MEMORY_PERCENT) {
+                // The same word draws the same node.
+                let at = attempt.at - MILLI;
+                config.plan.push(Planned { at, fault: Fault::MemoryFull, ..attempt });
+            }
+            config.plan.push(attempt);
+        }
     }
     for fault in MILD {
         if random.chance(MILD_PERCENT) {
@@ -261,4 +298,28 @@ fn send_snapshots_slowly(config: &mut Config) {
 /// Old entries can then reach a majority before those of the new term.
 fn send_single_entries(config: &mut Config) {
     config.node.max_append_bytes = 64;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_pair_that_can_meet_is_planned_in_some_seed() {
+        let configs: Vec<Config> = (0..200).map(|it| config_of(it * PAIRS_EVERY)).collect();
+        let aimed = || configs.iter().filter(|config| config.family == PAIRS);
+        for pair in Pair::all().filter(|pair| pair.obstacle().is_none()) {
+            assert!(aimed().any(|config| pair.is_planned_in(config)), "{pair}");
+        }
+    }
+
+    #[test]
+    fn aimed_seed_has_the_feature_and_the_fault() {
+        let pair = Pair::all().find(|it| it.to_string() == "memory + Stop").expect("it is a pair");
+        let seed = seed_aimed_at(pair, 10_000).expect("an aim has stops");
+        let config = config_of(seed);
+        assert!(seed >= 10_000 && config.features.has(Feature::Memory));
+        assert!(config.plan.iter().any(|planned| planned.fault == Fault::Stop));
+        assert!(seed_aimed_at(pair, seed + 1) > Some(seed));
+    }
 }
