@@ -3,6 +3,7 @@
 use flotilla_kv::changes::numbers_item;
 use flotilla_kv::feed::{Tag, push_args, push_item, take_item};
 use flotilla_kv::{Args, Loss, Server};
+use flotilla_rdb::shown;
 use flotilla_resp::{encode, encode_command};
 use flotilla_shard::ShardId;
 use smallvec::SmallVec;
@@ -34,8 +35,8 @@ pub(super) struct Output {
     pub(super) shows_settings: bool,
     /// The slots of a Redis replica that does not get all.
     pub(super) filter: Option<ReplicaSlots>,
-    /// A key of these slots whose change no command can tell. The step must then not be sent.
-    pub(super) inseparable_key: Option<Vec<u8>>,
+    /// A change of these slots that no command can tell. The step must then not be sent.
+    pub(super) untold_change: Option<String>,
     pub(super) bytes: Vec<u8>,
     pub(super) losses: Vec<KeyLoss>,
     /// The database of the last `SELECT` in this step.
@@ -100,7 +101,13 @@ impl Output {
                 commands.len()
             }
             Part::Inseparable(key) => {
-                self.inseparable_key = Some(key.to_vec());
+                let key = shown(key);
+                self.untold_change =
+                    Some(format!("has joined the key {key} with a key of another primary"));
+                0
+            }
+            Part::Swap => {
+                self.untold_change = Some("has swapped two databases".to_owned());
                 0
             }
         }

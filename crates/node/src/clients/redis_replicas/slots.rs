@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use flotilla_kv::command::{entry_of, split};
+use flotilla_kv::command::{Role, Route, entry_of, split};
 use flotilla_kv::{Args, ArgsBuf, SlotSet};
 use flotilla_raft::Time;
 use flotilla_shard::{SLOTS, Slot, slot_of};
@@ -25,6 +25,8 @@ const CHANGED: &str = "NOMASTERLINK this node's slots have changed since the cli
     read the cluster's map again, and begin anew";
 const PRIMARY_WITHOUT_PORT: &str = "NOMASTERLINK another primary has no cluster port or is down, \
     so copies of all primaries would not add up: copy all keys from one plain port";
+const SEVERAL_PRIMARIES: &str = "NOMASTERLINK this node replicates several primaries, so its copy \
+    would be that of none: copy from the primaries, or all keys from one plain port";
 /// So many of a replication id's 20 bytes name its slots. Clients can't guess the others.
 const FINGERPRINT_BYTES: usize = 8;
 
@@ -56,7 +58,14 @@ impl AnnouncedSlots {
             return Err(CHANGED);
         }
         let slots = ReplicaSlots(Arc::clone(&self.slots));
-        let mut others: Vec<_> = shards.primaries(cx).iter().map(|range| range.node).collect();
+        let primaries = shards.primaries(cx);
+        // The map lists a node without slots behind each range of its shards.
+        let is_primary = primaries.iter().any(|range| range.node == cx.me);
+        let mut replicated = primaries.iter().filter(|it| shards.replicas.get(it.shard).is_some());
+        if !is_primary && replicated.any(|range| !slots.0.contains(range.first)) {
+            return Err(SEVERAL_PRIMARIES);
+        }
+        let mut others: Vec<_> = primaries.iter().map(|range| range.node).collect();
         others.retain(|node| *node != cx.me);
         others.sort_unstable();
         others.dedup();
@@ -86,6 +95,8 @@ pub(super) enum Part<'a> {
     /// The command joins this key of the replica with a foreign one, as `RENAME` can. No stream has
     /// the value that crosses over.
     Inseparable(&'a [u8]),
+    /// `SWAPDB`, which a copier must not repeat for each primary.
+    Swap,
 }
 
 impl ReplicaSlots {
@@ -105,10 +116,14 @@ impl ReplicaSlots {
         hash.into_iter().take(FINGERPRINT_BYTES).collect()
     }
 
-    /// The replica's part of an effect. As in a Redis Cluster, every primary sends the commands
-    /// without keys: flushes, and changes of functions.
+    /// The replica's part of an effect. As in a Redis Cluster, every primary sends flushes and
+    /// changes of functions.
     pub(super) fn part_of<'a>(&self, command: Args<'a>) -> Part<'a> {
         let Some(spec) = entry_of(command) else { return Part::Whole };
+        let is_flush = matches!(spec.role, Role::FlushDatabase | Role::FlushAll);
+        if matches!(spec.route, Route::EveryShard(_)) && !is_flush {
+            return Part::Swap;
+        }
         let keys = || spec.keys(command).into_iter().flatten().map(|(_, key)| key);
         if keys().all(|key| self.has_key(key)) {
             return Part::Whole;

@@ -22,7 +22,6 @@ use flotilla_kv::feed::{Cursor, FeedRequests, Page, Tag, push_item};
 use flotilla_kv::rare::Branch;
 use flotilla_kv::{DocumentKind, Documents};
 use flotilla_raft::Time;
-use flotilla_rdb::shown;
 use flotilla_shard::sharding::from_json;
 use flotilla_shard::{Gate, META};
 
@@ -431,11 +430,10 @@ impl Transfer {
                 self.phase = Phase::Lost(ABOVE_LIMIT.to_owned());
                 return;
             }
-            if let Some(key) = &out.inseparable_key {
+            if let Some(change) = &out.untold_change {
                 self.phase = Phase::Lost(format!(
-                    "a command has joined the key {} with a key of another primary, so the replica \
-                     needs a new copy; one plain port sends all keys, and such commands too",
-                    shown(key)
+                    "a command {change}, so the replica needs a new copy; one plain port sends \
+                     all keys, and such commands too"
                 ));
                 return;
             }

@@ -213,3 +213,17 @@ fn a_command_that_joins_keys_of_two_primaries_ends_their_streams() -> Result<(),
     assert_eq!(again.keys, primaries[&0][1..]);
     Ok(())
 }
+
+/// A copier that repeated the swap of each primary would swap three times.
+#[test]
+fn a_swap_of_databases_ends_the_streams_of_all_primaries() -> Result<(), String> {
+    let world = &mut world_of_one_shard()?;
+    fill(world, 0)?;
+    let whole = Copier::start(world, 0, "REPLCONF capa all-slots\r\nPSYNC ? -1")?;
+    let part = Copier::start(world, 1, "PSYNC ? -1")?;
+    write(world, &["SWAPDB", "0", "1"])?;
+    assert_eq!(whole.received(world).changes, ["SWAPDB 0 1"]);
+    assert_eq!(part.received(world).changes, [""; 0]);
+    assert!(!part.is_open(world));
+    Ok(())
+}
