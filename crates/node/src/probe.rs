@@ -33,7 +33,7 @@ pub enum Step<'a> {
     Delivered(Delivery),
     /// The read over several shards with this number begins, and needs this shard.
     ReadBegan(u64),
-    /// That read ends after one round, with this mark of the shard.
+    /// The read with this number ends after one round, with this mark of the shard.
     ReadUnvalidated(u64, &'a [u8]),
     /// The node withholds a message from a peer, under a filter lease. The step names shard 0.
     Filtered(NodeId, &'a Message),

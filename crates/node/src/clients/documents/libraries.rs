@@ -60,7 +60,7 @@ impl LibraryChanges {
                     self.deleted.claim_all();
                 }
                 let claimed = codes.iter().filter_map(|code| self.claim_load(code)).count();
-                if claimed < codes.len() {
+                if claimed < codes.len() || !codes.iter().all(|code| self.is_stored(code)) {
                     return None;
                 }
                 encode::ok(&mut reply);
@@ -76,6 +76,10 @@ impl LibraryChanges {
             _ => return None,
         }
         Some(reply)
+    }
+
+    fn is_stored(&self, code: &[u8]) -> bool {
+        library_name(code).is_ok_and(|name| self.hashes.get(&name) == Some(&sha1(code)))
     }
 
     /// Claims the load of exactly this code, and returns the library's name.

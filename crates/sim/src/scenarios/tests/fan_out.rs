@@ -130,6 +130,27 @@ fn every_primary_restores_the_same_functions_once() -> Result<(), String> {
 }
 
 #[test]
+fn a_refused_restore_fails_if_one_of_its_libraries_is_gone() -> Result<(), String> {
+    const STORE: &str = "#!lua name=store\nredis.register_function('stock', function() end)";
+    let world = &mut world_of_one_shard()?;
+    let setup: [&[&str]; 4] = [
+        &["FUNCTION", "LOAD", SHOP],
+        &["FUNCTION", "LOAD", STORE],
+        &["FUNCTION", "DUMP"],
+        &["FUNCTION", "DELETE", "store"],
+    ];
+    let dump = Conversation::open(world, 0)?.ask(world, &setup)?.remove(2);
+    let restore = [b"FUNCTION", &b"RESTORE"[..], dump.as_bytes().expect("a dump")];
+    let at = world.clients.scripted.dial(&mut world.cluster, 1, PortKind::Cluster);
+    world.run_for(SECOND / 4)?;
+    world.clients.scripted.send(&mut world.cluster, at, &[&restore]);
+    world.run_for(SECOND / 2)?;
+    let reply = words(&world.clients.scripted.take_replies(at)[0]);
+    assert_eq!(reply, "ERR Library shop already exists");
+    Ok(())
+}
+
+#[test]
 fn every_node_accepts_a_change_of_users_once() -> Result<(), String> {
     let world = &mut world_of_one_shard()?;
     for is_concurrent in [false, true] {
