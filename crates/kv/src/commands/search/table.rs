@@ -41,11 +41,8 @@ const SET_ALIAS: Spec =
 const SOME_OPTIONS: &str = "Refuses [some options](#missing-commands) by name. \
     [Some results](search.md#differences-from-redis) differ.";
 
-const CONFIG: Spec = Spec {
-    flag_list: &[Flag::NoScript],
-    categories: &[Category::Admin, Category::Search, Category::Slow],
-    ..READ
-};
+const CONFIG: Spec =
+    Spec { flag_list: &[Flag::NoScript], categories: &[Category::Search, Category::Slow], ..READ };
 
 const CONFIG_SUBCOMMANDS: &[Spec] = &[
     Spec {
@@ -82,7 +79,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.0.0",
         complexity: "O(N) in the number of indexes",
         flag_list: &[Flag::NoScript],
-        categories: &[Category::Read, Category::Admin, Category::Search, Category::Slow],
+        categories: &[Category::Read, Category::Search, Category::Slow],
         route: Route::Meta,
         run: Run::Read(list),
         ..READ

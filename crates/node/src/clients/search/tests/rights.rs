@@ -157,9 +157,6 @@ fn categories_forbid_what_they_forbid_in_redis() {
     for (category, command) in [
         ("dangerous", "FT.TAGVALS i t"),
         ("dangerous", "FT.DROPINDEX i"),
-        ("admin", "FT._LIST"),
-        ("admin", "FT.CONFIG GET *"),
-        ("admin", "FT.CONFIG SET DEFAULT_DIALECT 1"),
         ("read", "FT.SEARCH i *"),
         ("read", "JSON.DEBUG MEMORY k"),
         ("read", "JSON.DEBUG HELP"),
@@ -171,6 +168,17 @@ fn categories_forbid_what_they_forbid_in_redis() {
         }
     }
     assert_eq!(wrong, [""; 0]);
+}
+
+/// Redis 8 forbids this, but users of 0.4.0 rely on it.
+#[test]
+fn user_without_admin_lists_indexes() {
+    let host = &mut host(FEATURE_LEVEL);
+    ask(host, "ACL SETUSER u ~* +@all -@admin");
+    for command in ["FT._LIST", "FT.CONFIG GET *"] {
+        host.ask_as(OTHER, command);
+        assert!(!host.take_answer_of(OTHER).starts_with('-'), "{command}");
+    }
 }
 
 #[test]
