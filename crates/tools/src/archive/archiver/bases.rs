@@ -26,6 +26,8 @@ const READ_BYTES_MAX: u64 = 4 << 20;
 /// The pause after a failed base doubles between these limits, since a base may cost much.
 const BACKOFF_MIN: Duration = Duration::from_secs(2);
 const BACKOFF_MAX: Duration = Duration::from_mins(2);
+/// A base may take until the next one is due, and at least this long.
+const BASE_TIME_MIN: Duration = Duration::from_mins(10);
 
 #[derive(Default)]
 pub(super) struct Bases {
@@ -61,6 +63,8 @@ impl Task for Bases {
             return shared.note_duty(Duty::Base, Ok(())).map(|()| 4 * IDLE);
         }
         let Some(start) = self.next_start(shared) else { return Ok(4 * IDLE) };
+        let time_max = Duration::from_millis(base_every_ms(shared)).max(BASE_TIME_MIN);
+        shared.state().duties.begin_base(&*shared.store.host, time_max);
         let taken = self.take(shared, start);
         self.backoff = match taken {
             Ok(()) => Duration::ZERO,
@@ -151,7 +155,7 @@ impl Newest {
         let path = archive.catalog.segments_after(base.start());
         let bytes: u64 = path.iter().map(|segment| archive.catalog.segments[segment]).sum();
         let age_ms = path.last().map_or(0, |last| last.time_ms.saturating_sub(base.time_ms));
-        let every_ms = shared.options.keep_ms.unwrap_or(DAY_MS).min(DAY_MS);
+        let every_ms = base_every_ms(shared);
         let allowed_bytes = base.bytes.max(CHANGED_BYTES_MIN).saturating_sub(bytes);
         Self {
             base,
@@ -159,6 +163,10 @@ impl Newest {
             due_bytes: shared.state().changed_bytes + allowed_bytes,
         }
     }
+}
+
+fn base_every_ms(shared: &Shared) -> u64 {
+    shared.options.keep_ms.unwrap_or(DAY_MS).min(DAY_MS)
 }
 
 /// Lists the segments since the newest base, reads some that are new or have changed their size,

@@ -40,6 +40,8 @@ pub(super) struct History {
     pub(super) reader: Option<ReaderStatus>,
     pub(super) address: &'static str,
     pub(super) is_away: bool,
+    /// Whether a backup neither ends nor fails.
+    pub(super) stalls_backups: bool,
     /// The cluster has forgotten the changes up to this tick.
     forgotten: u64,
     last_id: u64,
@@ -137,6 +139,9 @@ impl Cluster for Model {
     fn back_up(&self, to: &Path) -> anyhow::Result<Manifest> {
         let mut manifest = Manifest::new(ID, "b1", 1, self.machine.wall_ms());
         self.machine.sleep(2 * TICK_EVERY);
+        while self.history().stalls_backups {
+            self.machine.sleep(TICK_EVERY);
+        }
         std::fs::create_dir_all(to)?;
         let file = snapshot(&self.history().value(), self.machine.wall_ms());
         std::fs::write(to.join("shard-1.snap"), file)?;

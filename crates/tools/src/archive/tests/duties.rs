@@ -46,3 +46,20 @@ fn renewals_that_keep_failing_are_reported() {
     let strike = |faults: &mut Faults| faults.unwritable = Some("archive.json");
     assert_reported_while_it_lasts(strike, "can't renew the lease");
 }
+
+#[test]
+fn base_that_does_not_end_is_reported() {
+    let mut world = World::new(0);
+    world.options.keep_ms = Some(5_000);
+    let process = world.start(0);
+    world.wait(20);
+    world.cluster.history().stalls_backups = true;
+    world.wait(500);
+    assert_eq!(reported_failure(&world), None, "a base may take long");
+    world.wait(130);
+    assert!(reported_failure(&world).is_some_and(|it| it.contains("a base is under way")));
+    world.cluster.history().stalls_backups = false;
+    world.wait(10);
+    assert_eq!(reported_failure(&world), None);
+    world.kill(process);
+}
