@@ -245,8 +245,8 @@ pub struct Restore {
     #[arg(long, value_name = "N", conflicts_with = "again")]
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
     pub(crate) db: Option<u8>,
-    /// Restore into a cluster in use, and overwrite the keys and search indexes that exist there;
-    /// otherwise they stay
+    /// Restore into a cluster in use, and overwrite the keys that exist there; otherwise they stay.
+    /// If all keys are selected, also overwrite search indexes and aliases
     #[arg(long, conflicts_with = "again")]
     pub(crate) replace: bool,
     /// List the keys that a restore into a cluster in use would write, without changing anything

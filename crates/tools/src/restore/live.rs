@@ -218,7 +218,7 @@ impl Task<'_> {
             writeln!(out, "{verb} {item}")?;
         }
         for item in &indexes.kept {
-            writeln!(out, "{item} differs, and stays (--replace overwrites it)")?;
+            writeln!(out, "{item} differs, and stays (--replace --match '*' overwrites it)")?;
         }
         write!(out, "{}", contents.remarks())?;
         for warning in warnings {

@@ -2,7 +2,8 @@
 //!
 //! An index comes back if all keys that it could cover are selected. A flush has dropped every
 //! index, so before a flush one selected key is enough. A restore of a few keys leaves an index
-//! alone that may have been dropped on purpose, and only names that index.
+//! alone that may have been dropped on purpose, and only names that index. Likewise, only a restore
+//! of all keys replaces a newer index or alias.
 
 use flotilla_cli::progress::Progress;
 
@@ -18,6 +19,7 @@ pub(super) struct LiveIndexes {
     selected: Indexes,
     others: Indexes,
     is_before_flush: bool,
+    has_all_keys: bool,
 }
 
 impl LiveIndexes {
@@ -33,7 +35,7 @@ impl LiveIndexes {
         let whole: Names = whole.map(|(name, _)| name.clone()).collect();
         let selected = others.split_off(|name| whole.contains(name));
         let is_before_flush = contents.moment.as_ref().is_some_and(|it| it.is_before_flush);
-        Ok(Self { selected, others, is_before_flush })
+        Ok(Self { selected, others, is_before_flush, has_all_keys: selection.has_all_under(b"") })
     }
 
     /// Notes a selected key.
@@ -55,7 +57,8 @@ impl LiveIndexes {
         pipe: &mut Pipe,
         progress: &mut Progress,
     ) -> Outcome {
-        let copier = Copier { replaces: restore.replace, is_dry_run: restore.dry_run };
+        let replaces = restore.replace && self.has_all_keys;
+        let copier = Copier { replaces, is_dry_run: restore.dry_run };
         copier.copy_and_build(&self.selected, pipe, progress)
     }
 

@@ -82,6 +82,16 @@ fn undo_keeps_a_newer_index_and_fails_for_a_name_that_is_taken() {
     assert_eq!(colors(&scene, "fleet"), "red");
 }
 
+#[test]
+fn replacing_some_keys_leaves_a_newer_index_alone() {
+    let scene = flushed();
+    let mut wire = scene.nodes.wire(1);
+    assert_eq!(wire.say("FT.CREATE boats PREFIX 1 boat: SCHEMA size TAG"), "OK");
+    let undo = ["--before-flush", "--match", "boat:*", "--replace"];
+    scene.restore(&undo, 0, &["the index 'boats' differs, and stays"]);
+    assert!(wire.say("FT.INFO boats").contains("size"));
+}
+
 /// A program may name its next document by the count in `FT.INFO`.
 #[test]
 fn restore_ends_when_its_indexes_are_built() {
