@@ -11,7 +11,7 @@ use flotilla_search::Definition;
 use serde::Serialize;
 
 use super::{Indexes, Names, creation, entry, index_name_in, names_in};
-use crate::restore::Pipe;
+use crate::restore::{Pipe, key_count};
 
 /// The time between two looks at a build.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -213,8 +213,11 @@ fn await_build(name: &[u8], pipe: &mut Pipe, progress: &mut Progress) -> anyhow:
             advanced_at = Instant::now();
         } else if advanced_at.elapsed() > STALL_MAX {
             // Only a search tells why a build has paused.
-            order(&[b"FT.SEARCH", name, b"*", b"LIMIT", b"0", b"0"], None, pipe)
-                .with_context(not_built)?;
+            let search = [b"FT.SEARCH", name, b"*", b"LIMIT", b"0", b"0"];
+            let reply = ask_during_build(&search, pipe).with_context(not_built)?;
+            if let Some(error) = reply.as_error() {
+                bail!("{}: {error}", not_built());
+            }
         }
         std::thread::sleep(LOOK_EVERY);
     }
@@ -223,10 +226,20 @@ fn await_build(name: &[u8], pipe: &mut Pipe, progress: &mut Progress) -> anyhow:
 
 /// The reply to `FT.INFO`, if an index or an alias has this name.
 fn info_of(name: &[u8], pipe: &mut Pipe) -> anyhow::Result<Option<Value>> {
-    match pipe.ask(&[b"FT.INFO", name])? {
+    match ask_during_build(&[b"FT.INFO", name], pipe)? {
         Value::Error(error) if error == UNKNOWN_INDEX => Ok(None),
         Value::Error(error) => bail!("{error}"),
         info => Ok(Some(info)),
+    }
+}
+
+/// Sends a read that may wait for a build, for as long as all shards answer other reads.
+fn ask_during_build(words: &[&[u8]], pipe: &mut Pipe) -> anyhow::Result<Value> {
+    loop {
+        let reply = pipe.ask(words);
+        if reply.is_ok() || key_count(pipe).is_err() {
+            return reply;
+        }
     }
 }
 
@@ -248,5 +261,58 @@ fn order(words: &[&[u8]], if_repeated: Option<&str>, pipe: &mut Pipe) -> anyhow:
     match pipe.ask(words)?.as_error() {
         Some(error) if Some(error) != if_repeated => bail!("{error}"),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::net::{TcpListener, TcpStream};
+
+    use flotilla_cli::login::Login;
+    use flotilla_resp::parse_value;
+
+    use super::*;
+
+    /// A pipe to a server whose first three `FT.INFO` time out, and which answers `DBSIZE` so.
+    fn pipe_to_a_slow_build(size: &'static str) -> Pipe {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = listener.local_addr().expect("it is bound").to_string();
+        std::thread::spawn(move || {
+            let mut timeouts = 0..3;
+            for stream in listener.incoming().flatten() {
+                let _ = serve(stream, &mut |name| match name {
+                    b"FT.INFO" if timeouts.next().is_some() => "-CLUSTERDOWN",
+                    b"FT.INFO" => "*2\r\n+indexing\r\n:0",
+                    b"DBSIZE" => size,
+                    _ => "+OK",
+                });
+            }
+        });
+        Pipe::new(vec![address], Login::default(), 0).without_patience()
+    }
+
+    fn serve(
+        mut stream: TcpStream,
+        reply_to: &mut dyn FnMut(&[u8]) -> &'static str,
+    ) -> std::io::Result<()> {
+        let mut input = Vec::new();
+        let mut buffer = [0; 1024];
+        while let count @ 1.. = stream.read(&mut buffer)? {
+            input.extend_from_slice(&buffer[..count]);
+            while let Ok(Some((Value::Array(words), length))) = parse_value(&input) {
+                input.drain(..length);
+                write!(stream, "{}\r\n", reply_to(words[0].as_bytes().unwrap_or_default()))?;
+            }
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn build_may_outlast_all_timeouts_while_the_cluster_serves() {
+        let ends_well = |size| {
+            await_build(b"boats", &mut pipe_to_a_slow_build(size), &mut Progress::new()).is_ok()
+        };
+        assert_eq!([":0", "-CLUSTERDOWN"].map(ends_well), [true, false]);
     }
 }

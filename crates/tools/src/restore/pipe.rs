@@ -27,6 +27,7 @@ pub(crate) struct Pipe {
     next: usize,
     open: Option<Client>,
     token: u64,
+    patience: Duration,
 }
 
 /// The encoded commands of requests that are sent together. A request may have several commands.
@@ -58,7 +59,13 @@ impl Requests {
 impl Pipe {
     /// Creates an unconnected pipe, which starts with the address at index `first`.
     pub(crate) fn new(addresses: Vec<String>, login: Login, first: usize) -> Self {
-        Self { addresses, login, next: first, open: None, token: 0 }
+        Self { addresses, login, next: first, open: None, token: 0, patience: PATIENCE }
+    }
+
+    /// Makes the pipe give up at the first transient error.
+    #[cfg(test)]
+    pub(crate) fn without_patience(self) -> Self {
+        Self { patience: Duration::ZERO, ..self }
     }
 
     /// Makes each connection that of the importer with this token, unless the token is 0.
@@ -106,14 +113,15 @@ impl Pipe {
         take: &mut dyn FnMut(usize, &[Value]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut open: Vec<usize> = (0..count).collect();
-        let mut until = Instant::now() + PATIENCE;
+        let mut until = Instant::now() + self.patience;
         while !open.is_empty() {
             let before = open.len();
             let Some(trouble) = self.attempt(&mut open, build, take)? else { continue };
             if open.len() < before {
-                until = Instant::now() + PATIENCE;
+                until = Instant::now() + self.patience;
             } else if Instant::now() >= until {
-                bail!("no request has succeeded for {} seconds: {trouble}", PATIENCE.as_secs());
+                let seconds = self.patience.as_secs();
+                bail!("no request has succeeded for {seconds} seconds: {trouble}");
             }
             std::thread::sleep(ATTEMPT_EVERY);
         }
