@@ -135,7 +135,7 @@ fn import(source: &Path, config: &Config) -> anyhow::Result<()> {
     let password = random_secret()?;
     let ((started, has_started), (ended, outcome)) = (channel(), channel());
     let node = Config { started: Some(started), ..private(config, &address, &password)? };
-    let flags = ["--no-auth-warning", "--at", &address, "--pass", &password];
+    let flags = ["--warn-of-modules", "--no-auth-warning", "--at", &address, "--pass", &password];
     let words = ["flotilla", "import"].into_iter().chain(flags).map(OsString::from);
     let words: Vec<OsString> = words.chain([source.into()]).collect();
     let login = Login::of_server("", &password, None)?;

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use super::{Machine, named};
-use crate::support::{Cluster, PortRange, RedisServer, wait_for};
+use crate::support::{Cluster, PortRange, RedisServer, request, wait_for};
 
 #[test]
 fn dump_has_the_earlier_writes_and_starts_another_node() {
@@ -26,6 +26,19 @@ fn dump_has_the_earlier_writes_and_starts_another_node() {
     other.write("dump.rdb", machine.read("dump.rdb"));
     let (_node, mut wire) = other.start("");
     assert_eq!(["GET k", "JSON.GET j"].map(|command| wire.say(command)), ["v", "[1]"]);
+}
+
+#[test]
+fn first_start_names_the_indexes_that_it_leaves_out() {
+    let machine = Machine::new();
+    let commands = ["SET k v", "FT.CREATE boats SCHEMA name TEXT"].map(|line| {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        request(&words)
+    });
+    machine.write("appendonly.aof", commands.concat());
+    let (node, mut wire) = machine.start("--appendonly yes");
+    assert_eq!(wire.say("GET k"), "v");
+    assert!(node.printed().contains("change search indexes"), "{}", node.printed());
 }
 
 #[test]
