@@ -20,6 +20,8 @@ pub(crate) struct Found {
     pub(crate) unsupported: Vec<String>,
     /// The error of `FT._LIST`, unless the error means that the server has no search.
     pub(crate) refusal: Option<String>,
+    /// Whether the server has an index whose definition it does not tell.
+    pub(crate) is_incomplete: bool,
     /// Whether the aliases are only those among the candidates.
     pub(crate) has_guessed_aliases: bool,
 }
@@ -57,6 +59,7 @@ impl Found {
             ensure!(is_dropped, "{index} can't be read: {error}");
             return Ok(());
         }
+        self.is_incomplete |= info.as_error().is_some();
         match definition_in(&info) {
             Ok(definition) => _ = self.indexes.definitions.insert(name.to_vec(), definition),
             Err(error) => {

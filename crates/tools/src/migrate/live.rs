@@ -271,6 +271,11 @@ impl Offsets {
         self.field("indexes_version").parse().ok()
     }
 
+    /// Whether the source is a cluster of Flotilla 0.4.0, which tells of no change of its indexes.
+    pub(super) fn hides_index_changes(&self) -> bool {
+        !self.field("importing").is_empty() && self.indexes_version().is_none()
+    }
+
     pub(super) fn is_master(&self) -> bool {
         self.field("role") == "master"
     }

@@ -64,7 +64,7 @@ impl Modules {
     /// Notes the answers of the running servers, after their snapshots.
     pub(super) fn add_answers(&mut self, answers: Vec<Found>, warnings: &mut Findings) {
         let mut is_any_seen = false;
-        for Found { indexes, unsupported, refusal, has_guessed_aliases } in answers {
+        for Found { indexes, unsupported, refusal, has_guessed_aliases, .. } in answers {
             is_any_seen |= !indexes.is_empty() || !unsupported.is_empty() || refusal.is_some();
             if let Some(error) = refusal {
                 let loss = format!("no indexes are copied, since FT._LIST fails: {error}");

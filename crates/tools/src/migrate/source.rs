@@ -93,7 +93,12 @@ impl Sources {
         for mut url in self.sources.iter().filter_map(|path| Url::parse(path.to_str()?)) {
             // The copy of the keys has already said that the number is ignored.
             url.database.clear();
-            answers.push(Live::new(&url, &self.source_login)?.indexes(candidates)?);
+            let found = Live::new(&url, &self.source_login)?.indexes(candidates);
+            // The user may consent to an import of the keys alone.
+            answers.push(found.unwrap_or_else(|error| Found {
+                unsupported: vec![format!("{error:#}")],
+                ..Found::default()
+            }));
         }
         Ok(answers)
     }

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::{Scene, ask, check};
-use crate::support::{PortRange, RedisServer, Wire, wait_for};
+use crate::support::{Cluster, PortRange, RedisServer, Wire, wait_for};
 
 const KEYS: usize = 60;
 
@@ -80,6 +80,27 @@ fn tools_get_each_key_once_at_a_cluster_port() {
     }
 }
 
+/// The map lists that node behind each primary, so a copier would ask it once for each.
+#[test]
+#[ignore = "slow"]
+fn replica_of_several_primaries_refuses_a_copy() {
+    let mut nodes = Cluster::of_serve();
+    nodes.set_flag("--shards", 1);
+    for (place, zone) in [(1, "--zone=a"), (2, "--zone=a"), (3, "--zone=b")] {
+        nodes.start_node_with(place, &[zone]);
+    }
+    nodes.wait_until_ready();
+    let set = ["set", "leader-zone", "a"];
+    wait_for("the planner knows the zone", || (nodes.run(&set).0 == Some(0)).then_some(()));
+    let replica = || Wire::connect(nodes.port(3) + 1_000).expect("it listens");
+    wait_for("two primaries", || {
+        let map = ask(&mut replica(), "CLUSTER NODES");
+        (map.contains("myself,slave") && map.matches("master").count() == 2).then_some(())
+    });
+    let answer = ask(&mut replica(), "PSYNC ? -1");
+    assert!(answer.contains("replicates several primaries"), "{answer}");
+}
+
 #[test]
 #[ignore = "needs redis-cli"]
 fn cluster_backup_of_redis_cli_has_each_key_once() {
@@ -126,5 +147,6 @@ fn master_with_keys_of_another_masters_slot_is_refused() {
     let refusal = "has sent the key 'foo', whose slot 12182 belongs to another master";
     wait_for("the refusal", || importer.printed().contains(refusal).then_some(()));
     assert_eq!(scene.ask(0, "GET foo"), "1");
+    wait_for("longer pauses", || importer.printed().contains("again in 2 s").then_some(()));
     scene.run(&format!("import --check {url}"), false, &[refusal]);
 }

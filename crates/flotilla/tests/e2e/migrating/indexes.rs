@@ -1,13 +1,16 @@
 //! The definitions of search indexes go through every way in and out.
 
 use super::{Scene, check};
-use crate::support::flotilla;
+use crate::support::{Cluster, flotilla, released_program};
 
 const CREATE: &str = "FT.CREATE boats PREFIX 1 boat: SCHEMA name TEXT WEIGHT 2 color TAG";
 const FOUND: &str = "1 boat:1";
 
 fn scene_with_boats() -> Scene {
-    let scene = Scene::new(1, 2);
+    with_boats(Scene::new(1, 2))
+}
+
+fn with_boats(scene: Scene) -> Scene {
     scene.ask(0, "HSET boat:1 name sailing color red");
     assert_eq!([CREATE, "FT.ALIASADD fleet boats"].map(|line| scene.ask(0, line)), ["OK"; 2]);
     scene
@@ -44,6 +47,21 @@ fn standby_follows_the_indexes_and_aliases_of_a_cluster() {
     standby.run("import --cut-over", true, &[]);
     assert_eq!(search(&standby, "any"), FOUND);
     assert_eq!(search(&standby, "fleet"), "-ERR fleet: no such index");
+}
+
+/// That release tells no version of its indexes.
+#[test]
+#[ignore = "needs the last release in FLOTILLA_LEVEL_4"]
+fn standby_follows_the_indexes_of_the_release_of_level_4() {
+    let mut nodes = Cluster::of_shards(1, 1);
+    nodes.program = released_program(4);
+    let directory = tempfile::tempdir().expect("a directory for the test");
+    let source = with_boats(Scene { nodes: nodes.start(), directory });
+    let standby = Scene::new(1, 1);
+    let _importer = standby.follow(&format!("redis://{}", source.address()));
+    assert_eq!(source.ask(0, "FT.CREATE all SCHEMA name TEXT"), "OK");
+    standby.run("import --cut-over", true, &[]);
+    assert_eq!(search(&standby, "all"), FOUND);
 }
 
 #[test]

@@ -41,6 +41,7 @@ struct SearchServer {
     has_synonyms: bool,
     has_filter: bool,
     hides_indexes: bool,
+    rejects_synonyms: bool,
 }
 
 impl SearchServer {
@@ -84,6 +85,7 @@ impl SearchServer {
             ["FT.SYNDUMP", "boats"] if self.has_synonyms => {
                 encode::value(&mut out, &Value::Array(vec![text("ship"), list("group")]));
             }
+            ["FT.SYNDUMP", _] if self.rejects_synonyms => encode::error(&mut out, "ERR not here"),
             ["FT.SYNDUMP", "boats"] => encode::array_header(&mut out, 0),
             _ => encode::error(&mut out, "ERR unknown command"),
         }
@@ -140,6 +142,7 @@ fn synonyms_and_indexes_that_cannot_be_copied_need_consent() {
         (SearchServer { has_synonyms: true, ..plain }, "the index 'boats' has synonyms"),
         (SearchServer { has_filter: true, ..plain }, "the index 'boats' can't be copied"),
         (SearchServer { hides_indexes: true, ..plain }, "FT._LIST fails: NOPERM"),
+        (SearchServer { rejects_synonyms: true, ..plain }, "can't be read: ERR not here"),
     ] {
         needs_consent(&scene, &server.start(), finding);
     }

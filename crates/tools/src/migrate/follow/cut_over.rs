@@ -30,8 +30,15 @@ pub(in crate::migrate) fn run(import: &Import) -> anyhow::Result<ExitCode> {
     );
     if let Some(first) = marker.as_ref().filter(|_| !import.force) {
         marker = await_quiet(&mut cluster, first)?;
+        let quiet_at = Instant::now();
         await_builds(&mut cluster.pipe, &mut Progress::new())
             .context("the cluster has not cut over; --force does not wait for indexes")?;
+        // During a long build, the source may have taken a write that the cluster lacks.
+        if quiet_at.elapsed() > CHECK_EVERY
+            && let Some(present) = cluster.read()?
+        {
+            marker = await_quiet(&mut cluster, &present)?;
+        }
     }
     cluster.release()?;
     let is_copied = marker.as_ref().is_none_or(|marker| !marker.sources.is_empty());

@@ -48,7 +48,10 @@ impl Importer<'_> {
             self.warn(&format!("no indexes are copied, since FT._LIST fails: {error}"));
             return Ok(());
         }
-        target::drop_others(&found.indexes, candidates, pipe)?;
+        // A source at its memory limit may fail to describe an index that it still has.
+        if !found.is_incomplete {
+            target::drop_others(&found.indexes, candidates, pipe)?;
+        }
         let outcome = Copier::REPLACING.copy(&found.indexes, pipe);
         outcome.say_created(&mut self.progress);
         *candidates = found.indexes.aliases.into_keys().collect();

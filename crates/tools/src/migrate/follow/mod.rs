@@ -33,6 +33,9 @@ use crate::indexes::Names;
 /// The interval at which the importer measures its lag, and stores it.
 const CHECK_EVERY: Duration = Duration::from_millis(400);
 const RECONNECT_EVERY: Duration = Duration::from_millis(500);
+/// After each snapshot with a stray key, the pause doubles up to this time. The key may stay for
+/// good, and each copy burdens the source.
+const STRAY_KEY_PAUSE_MAX: Duration = Duration::from_mins(5);
 const IS_REPLICA: &str = "the source is a replica: start the import with its master's URL";
 /// A new copy of a Redis Cluster waits until no slot has moved for this long.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
@@ -41,6 +44,11 @@ const SETTLED_AFTER: Duration = Duration::from_secs(3);
 #[derive(Debug, thiserror::Error)]
 #[error("can't follow the source")]
 struct Interrupted;
+
+/// The context of a snapshot that has a key of another master's slot.
+#[derive(Debug, thiserror::Error)]
+#[error("can't copy the source")]
+struct StrayKey;
 
 /// The source's host hides `PSYNC`.
 #[derive(Debug, thiserror::Error)]
@@ -102,16 +110,28 @@ impl Importer<'_> {
             self.cluster.check_empty()?;
         }
         let mut may_resume = true;
+        let mut pause = RECONNECT_EVERY;
         loop {
             let Err(error) = self.follow_masters(may_resume);
-            may_resume = !error.is::<NeedsCopy>();
-            let is_of_source = error.is::<Interrupted>() || error.is::<NoReplication>();
+            let has_stray_key = error.is::<StrayKey>();
+            // A stray key leaves the cluster as much in need of a copy as before.
+            if !has_stray_key {
+                may_resume = !error.is::<NeedsCopy>();
+            }
+            let is_of_source =
+                has_stray_key || error.is::<Interrupted>() || error.is::<NoReplication>();
             if !self.cluster.is_claimed() || (may_resume && !is_of_source) {
                 return Err(error);
             }
-            self.warn(&format!("{error:#}; trying again"));
+            if has_stray_key {
+                pause = STRAY_KEY_PAUSE_MAX.min(2 * pause);
+                self.warn(&format!("{error:#}; trying again in {} s", pause.as_secs()));
+            } else {
+                pause = RECONNECT_EVERY;
+                self.warn(&format!("{error:#}; trying again"));
+            }
             self.cluster.commit(&[], |marker| marker.quiet_checks = 0)?;
-            std::thread::sleep(RECONNECT_EVERY);
+            std::thread::sleep(pause);
         }
     }
 
@@ -210,7 +230,7 @@ impl Importer<'_> {
             let position = Position { slots: hash_of(&masters[address]), id, offset, database: 0 };
             followed.insert(address, self.start(masters, address, link, position)?);
             if masters.len() > 1 {
-                check_snapshot(&file, &masters[address]).context(Interrupted)?;
+                check_snapshot(&file, &masters[address]).context(StrayKey)?;
             }
             files.push(vec![file]);
         }
@@ -351,7 +371,8 @@ impl Importer<'_> {
             (lag_bytes, is_quiet) = (lag_bytes + lag, is_quiet && is_settled);
         }
         let indexes_version = streams.first().and_then(|it| it.offsets.indexes_version());
-        if indexes_version != self.mirror.version {
+        let may_hide_changes = streams.iter().any(|it| it.offsets.hides_index_changes());
+        if indexes_version != self.mirror.version || may_hide_changes {
             self.mirror_indexes()?;
             self.mirror.version = indexes_version;
         }
