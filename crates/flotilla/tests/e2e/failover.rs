@@ -145,3 +145,39 @@ fn the_lead_comes_back_to_the_node_that_was_away() {
     nodes.start_node(1);
     wait_for("the first node leads again", || (nodes.leader(1) == 1).then_some(()));
 }
+
+/// A program may name its next document by the count in `FT.INFO`.
+#[test]
+#[ignore = "slow"]
+fn info_of_an_index_waits_for_the_build_of_a_new_leader() {
+    const DOCUMENTS: usize = 4_000;
+    const PER_SCRIPT: usize = 500;
+    /// A node builds its oldest index last, so that build outlasts an election.
+    const INDEXES: usize = 12;
+    const FILL: &str =
+        "for n = ARGV[1] + 1, ARGV[1] + ARGV[2] do redis.call('HSET', n, 't', n .. ARGV[3]) end";
+
+    let mut nodes = Cluster::of_run(3).keeping_slow_leaders().start();
+    let mut wire = nodes.wire(1);
+    let words: Vec<String> = (0..150).map(|number| format!(" word{number}")).collect();
+    let text = words.concat();
+    let count = PER_SCRIPT.to_string();
+    for first in (0..DOCUMENTS).step_by(PER_SCRIPT) {
+        let first = first.to_string();
+        let fill = ["EVAL", FILL, "0", &first, &count, &text].map(str::as_bytes);
+        wire.ask(&fill).expect("the node answers");
+    }
+    assert_eq!(wire.say("DBSIZE"), DOCUMENTS.to_string());
+    for number in 0..INDEXES {
+        assert_eq!(wire.say(&format!("FT.CREATE texts{number} SCHEMA t TEXT")), "OK");
+    }
+
+    let leader = nodes.leader(1);
+    nodes.kill(leader);
+    let mut wire = nodes.wire(leader % 3 + 1);
+    let info = wait_for("a new leader answers", || {
+        Some(wire.say("FT.INFO texts0")).filter(|reply| !reply.starts_with('-'))
+    });
+    assert!(info.contains(&format!("num_docs {DOCUMENTS} ")), "{info}");
+    assert!(info.contains(" indexing 0 "), "{info}");
+}
