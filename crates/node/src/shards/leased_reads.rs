@@ -263,6 +263,18 @@ mod tests {
     }
 
     #[test]
+    fn a_warning_counts_for_a_replica_that_starts_after_it() {
+        let mut host = holder();
+        let now = host.now;
+        let crate::Node { shards, cx, .. } = &mut host.node;
+        let earlier = shards.replicas.remove(SHARD).expect("it exists");
+        shards.on_waking_keys(SHARD, &[bucket_of(b"c") as u16], now.time);
+        shards.start_replica(cx, SHARD, (earlier.id, &[]), now);
+        let replica = shards.replicas.get(SHARD).expect("it has started");
+        assert!(replica.unapplied.warnings.covers(b"c", now.time));
+    }
+
+    #[test]
     fn an_unapplied_eviction_leaves_only_its_keys_to_the_leader() {
         for (victim, is_served) in [("c", false), ("{c}other", true)] {
             let mut host = holder();

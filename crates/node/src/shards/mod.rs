@@ -83,6 +83,8 @@ pub(crate) struct Shards {
     /// Entries repaired since this boot.
     pub(crate) repaired: u64,
 
+    /// The end of the latest [warning](wake_warnings) from a peer, for replicas that start later.
+    warned_until: Time,
     pub(crate) leaders: Leaders,
     election_log: ElectionLog,
     /// The wall clocks of other nodes.
@@ -148,6 +150,7 @@ impl Shards {
             holes: BTreeMap::new(),
             retired: BTreeSet::new(),
             garbage: Vec::new(),
+            warned_until: Time(0),
             repaired: 0,
             leaders: Leaders::default(),
             election_log: ElectionLog::default(),
@@ -186,7 +189,9 @@ impl Shards {
         now: Now,
     ) {
         let Some(record) = cx.record.take() else { return };
-        let replica = self.replica(cx, &record, shard, (id, first_voters), now);
+        let mut replica = self.replica(cx, &record, shard, (id, first_voters), now);
+        // The leader takes this node for warned, and repeats nothing for a while.
+        replica.unapplied.warnings = wake_warnings::Warnings::missed_until(self.warned_until);
         cx.record = Some(record);
         self.replicas.insert(shard, replica);
         if self.stateless.remove(&shard) {

@@ -84,6 +84,11 @@ pub(super) struct Warnings {
 }
 
 impl Warnings {
+    /// The warnings of a new replica, which has missed those that count until this time.
+    pub(super) fn missed_until(any_key_until: Time) -> Self {
+        Self { any_key_until, ..Self::default() }
+    }
+
     /// Records a warning about these buckets.
     pub(super) fn add(&mut self, buckets: &[u16], now: Time) {
         self.latest = now + WARNING_MICROS;
@@ -107,6 +112,7 @@ impl Warnings {
 impl Shards {
     /// Records a warning about all keys of these shards: one of feature level 3, or a lost one.
     pub(crate) fn on_waking(&mut self, concerns: impl Fn(ShardId) -> bool, now: Time) {
+        self.warned_until = now + WARNING_MICROS;
         for replica in self.replicas.values_mut().filter(|replica| concerns(replica.shard)) {
             replica.unapplied.warnings.any_key_until = now + WARNING_MICROS;
         }
@@ -114,6 +120,7 @@ impl Shards {
 
     /// Records a warning about some keys of a shard.
     pub(crate) fn on_waking_keys(&mut self, shard: ShardId, buckets: &[u16], now: Time) {
+        self.warned_until = now + WARNING_MICROS;
         if let Some(replica) = self.replicas.get_mut(shard) {
             replica.unapplied.warnings.add(buckets, now);
         }
