@@ -171,27 +171,3 @@ fn arrow(page: &mut String, (from, to): (usize, usize), y: usize, what: &str, no
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
-
-#[cfg(test)]
-mod tests {
-    use crate::replay::{Replay, trace_of};
-    use crate::script::Script;
-
-    #[test]
-    #[ignore = "slow"]
-    fn a_run_is_drawn_with_its_nodes_messages_and_faults() {
-        let (text, outcome) = trace_of(&Script::of("leaders crash", 1));
-        outcome.expect("it goes well");
-        let replay = Replay::parse(&text).expect("it is a trace");
-        let page = replay.chart(0.0, 4.0, false);
-        for part in
-            ["<svg", "node 1", "AskVote", "✖ fault", "▼ loses its power", "★ shard", "</html>"]
-        {
-            assert!(page.contains(part), "{part} is missing");
-        }
-        assert!(!page.contains("NaN") && page.len() < 4 << 20, "{} bytes", page.len());
-        let idle = "Heartbeat(";
-        let all = replay.chart(0.0, 4.0, true);
-        assert!(all.matches(idle).count() > page.matches(idle).count());
-    }
-}

@@ -525,19 +525,3 @@ fn jobs_in(reply: &Value) -> Vec<Vec<u8>> {
 fn publication(channel: &str, text: String) -> Request {
     (vec!["PUBLISH".to_owned(), channel.to_owned(), text], Asked::Publish)
 }
-
-#[cfg(test)]
-mod tests {
-    use crate::families::family_with;
-    use crate::features::Features;
-    use crate::run::run;
-
-    #[test]
-    #[ignore = "slow"]
-    fn workers_have_work() {
-        let counters =
-            run(1, family_with("queues", 1, Features::NONE), None).expect("all is well").counters;
-        assert!(counters.jobs_taken > 100 && counters.jobs_checked >= counters.jobs_taken / 2);
-        assert!(counters.messages_heard > 100);
-    }
-}

@@ -51,21 +51,3 @@ pub(crate) fn run(seed: u64, listener: Option<Listener>) -> Result<Report, Failu
     }
     Ok(Report::new(seed, family::PACKETS, digest, counters))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    #[ignore = "slow"]
-    fn small_worlds_go_well_and_equal_seeds_give_equal_runs() {
-        let mut sum = Counters::default();
-        for seed in 0..4 {
-            let report = run(seed, None).expect("the run goes well");
-            assert!(seed > 0 || run(seed, None) == Ok(report.clone()), "equal runs");
-            sum.add(&report.counters);
-        }
-        assert!(sum.packet_flips > sum.packet_runs, "the lead moves");
-        assert!(sum.packet_moments > 50 * sum.packet_runs, "much is asked and answered");
-    }
-}

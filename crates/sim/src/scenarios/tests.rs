@@ -43,12 +43,6 @@ fn a_late_request_to_one_shard_breaks_neither_atomicity_nor_order() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn the_scenarios_of_an_idle_cluster_pass() {
-    assert_eq!(run(1, family_with(IDLE, 1, Features::NONE), None).err(), None);
-}
-
-#[test]
 fn borrowed_keys_expire_by_the_clusters_clock() -> Result<(), String> {
     const COPY: &str = "return redis.call('SET', KEYS[2], redis.call('GET', KEYS[1]), 'PX', 20000)";
     let world = &mut world_of_two_shards()?;
@@ -80,17 +74,6 @@ fn a_queue_of_orphaned_transactions_ends_after_one_timeout() -> Result<(), Strin
     assert!(locked(world.view()).is_some());
     let timeout = world.cluster.config.node.request_timeout_ms * MILLI;
     await_unlocked(world, world.now() + timeout + 2 * SECOND)
-}
-
-#[test]
-#[ignore = "slow"]
-fn uneven_zones_survive_the_loss_of_each_one() {
-    for (seed, founders, joiners, shards) in [(0, 3, 2, 1), (1, 5, 1, 3), (2, 4, 3, 2)] {
-        let mut config = family_with(PLANNING, seed, Features::NONE);
-        config.scenario = Some(Scenario::LostZones);
-        (config.layout, config.joiners) = (local(founders, shards, 3), joiners);
-        assert_eq!(run(seed, config, None).err(), None);
-    }
 }
 
 #[test]

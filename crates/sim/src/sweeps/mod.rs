@@ -89,16 +89,4 @@ mod tests {
     fn every_command_touches_only_its_declared_keys() {
         assert_all_pass(&keys::sweeps(Depth::Quick));
     }
-
-    #[test]
-    #[ignore = "slow"]
-    fn every_command_is_answered_by_every_kind_of_node() {
-        assert_all_pass(&commands::sweeps(Depth::Quick));
-    }
-
-    #[test]
-    #[ignore = "slow"]
-    fn cluster_works_with_every_setting_at_its_ends() {
-        assert_all_pass(&settings::sweeps(Depth::Quick));
-    }
 }

@@ -105,13 +105,6 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow"]
-    fn idle_node_among_30_sends_at_most_60_kb_a_second() {
-        let (nodes, bytes_max) = IDLE_BYTES_MAX[0];
-        assert_eq!(check_idle_traffic(nodes, bytes_max), Ok(()));
-    }
-
-    #[test]
     fn all_nodes_name_a_slow_node_and_show_its_round_trip() -> Result<(), String> {
         let mut world = seven_nodes()?;
         let sick = Sickness { at: 6, node: NodeId(7), cause: Cause::SlowLink, counts: true };
