@@ -69,6 +69,17 @@ impl Shard {
         self.apply(node, lines).into_iter().map(|(_, reply)| reply).collect()
     }
 
+    /// The entry that a leader proposes when no key has room.
+    fn eviction_entry(&self, settings: &CacheSettings) -> Vec<u8> {
+        let excess = self.machine.excess(settings, 1).expect("the key has no room");
+        let mut evictor = Evictor::default();
+        let entry = (0..100).find_map(|_| match evictor.choose(&self.machine, excess) {
+            Choice::Entry(entry) => Some(entry),
+            _ => None,
+        });
+        entry.expect("the key is chosen")
+    }
+
     fn snapshot(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.machine.start_snapshot();
@@ -185,6 +196,14 @@ fn aborted_transaction_waits_for_no_lock() {
     assert_eq!(shard.replies(2, &["FLOTILLA RESOLVE 1 1 6"]), [":0 "]);
     shard.apply(2, &["FLOTILLA HOLD 2 1 1 9 WAIT 0", "GET a"]);
     let late = shard.replies(1, &["FLOTILLA RUN 1 1 6 0 2", "SET a 2"]);
+    assert_eq!(late, ["-ABORTED the transaction was taken for dead ", "_ "]);
+}
+
+#[test]
+fn snapshot_without_locks_or_commits_keeps_an_abort() {
+    let mut shard = Shard::new();
+    assert_eq!(shard.replies(2, &["FLOTILLA RESOLVE 1 1 6"]), [":0 "]);
+    let late = shard.restored().replies(1, &["FLOTILLA RUN 1 1 6 0 2", "SET a 2"]);
     assert_eq!(late, ["-ABORTED the transaction was taken for dead ", "_ "]);
 }
 
@@ -378,17 +397,29 @@ fn an_eviction_spares_a_key_that_was_locked_or_rewritten_since_its_choice() {
     for (meanwhile, left) in [(&["GET a"][..], 0), (&[HOLD, "APPEND a 2"], 1), (&["SET a 2"], 1)] {
         let mut shard = Shard::new();
         shard.apply(1, &["SET a 1"]);
-        let excess = shard.machine.excess(&settings, 1).expect("the key has no room");
-        let mut evictor = Evictor::default();
-        let entry = (0..100).find_map(|_| match evictor.choose(&shard.machine, excess) {
-            Choice::Entry(entry) => Some(entry),
-            _ => None,
-        });
+        let entry = shard.eviction_entry(&settings);
         shard.apply(1, meanwhile);
-        let (entry, answers) = (entry.expect("the key is chosen"), &mut Answers::default());
+        let answers = &mut Answers::default();
         shard.machine.apply(shard.index + 1, &entry, answers).expect("nobody diverges");
         assert_eq!(shard.machine.key_count(), left, "{meanwhile:?}");
     }
+}
+
+/// An incremental snapshot reuses the parts of unchanged slots, with all their keys.
+#[test]
+fn eviction_directly_after_a_snapshot_marks_its_slot_as_changed() {
+    let policy = Policy::parse(b"allkeys-random").expect("it is a policy");
+    let settings = CacheSettings { policy, ..CacheSettings::default() };
+    let mut shard = Shard::new();
+    shard.apply(1, &["SET a 1"]);
+    let snapshot_index = shard.index;
+    assert!(shard.machine.unchanged_since(snapshot_index).contains(slot_of(b"a")));
+
+    let entry = shard.eviction_entry(&settings);
+    let applied = shard.machine.apply(snapshot_index + 1, &entry, &mut Answers::default());
+    applied.expect("nobody diverges");
+    assert_eq!(shard.machine.key_count(), 0);
+    assert!(!shard.machine.unchanged_since(snapshot_index).contains(slot_of(b"a")));
 }
 
 #[test]
@@ -429,6 +460,23 @@ fn a_script_waits_behind_its_connections_write_to_a_locked_key() {
     let script = ScriptCall { keys: vec![b"b"], ..ScriptCall::new(b"return 7") };
     assert_eq!(shard.apply_args(2, &[script.to_args()]), []);
     assert_eq!(shard.replies(1, &[COMMIT]), ["+OK ", ":2 ", ":7 "]);
+}
+
+#[test]
+fn resumed_script_writes_no_undeclared_key_that_a_later_transaction_holds() {
+    let mut shard = Shard::new();
+    shard.apply(1, &[HOLD, "SET a 1"]);
+    let text = b"return redis.call('INCR', 'u')";
+    let script = ScriptCall { keys: vec![b"a"], ..ScriptCall::new(text) };
+    assert_eq!(shard.apply_args(2, &[script.to_args()]), []);
+    let prepared = shard.replies(3, &["FLOTILLA HOLD 3 1 1 9 WAIT 0", "INCR u"]);
+    assert_eq!(prepared, ["+OK ", ":1 "]);
+
+    let replies = shard.replies(1, &[COMMIT]);
+    assert_eq!(replies.len(), 2, "the commit resumes the script");
+    assert!(!shard.machine.contains_key(0, b"u"), "{replies:?}");
+    shard.apply(3, &["FLOTILLA FINISH 3 1 1 COMMIT"]);
+    assert_eq!(shard.replies(1, &["GET u"]), ["$1 1 "]);
 }
 
 /// Reads `MGET a b` in a read batch. Returns the shard's index, and the mark unless it is skipped.

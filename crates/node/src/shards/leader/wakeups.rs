@@ -553,3 +553,60 @@ pub(crate) fn send_wakeups(cx: &mut Context, shard: ShardId, clients: Vec<Blocke
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use flotilla_kv::{ChunkHead, ChunkWriter, EntryWriter, Origin, TABLE_VERSION};
+    use flotilla_shard::{FEATURE_LEVEL, SLOTS, Slot, slot_of};
+
+    use super::*;
+
+    const NODE: NodeId = NodeId(2);
+
+    /// Applies an entry that pushes one element to a list.
+    fn push(machine: &mut Machine, key: &[u8]) {
+        let index = machine.applied_index() + 1;
+        let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
+        let unsettled = (index == 1).then(Vec::new);
+        let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled };
+        let mut chunk = ChunkWriter::begin(&head);
+        let args = ArgsBuf::from_slices(&[b"RPUSH", key, b"element"]);
+        chunk.push(index, slot_of(key).0, 0, false, args.as_args());
+        let mut entry = EntryWriter::new(TABLE_VERSION, 1_000, None);
+        entry.push_chunk(&chunk.finish());
+        let applied = machine.apply(index, &entry.finish(), &mut Answers::default());
+        applied.expect("the entry names no checkpoint");
+    }
+
+    /// The clients that a check at this time wakes.
+    fn woken(
+        wakeups: &mut WakeupRegistry,
+        machine: &mut Machine,
+        time: Time,
+    ) -> Vec<BlockedClient> {
+        wakeups.collect_wakeups(machine, (Now { time, wall_ms: 1_000 }, FEATURE_LEVEL))
+    }
+
+    #[test]
+    fn passed_over_client_is_woken_when_its_silent_node_answers() {
+        let mut machine = Machine::new(1, &[(Slot(0), Slot(SLOTS - 1))]);
+        let mut wakeups = WakeupRegistry::default();
+        let first = (BlockedId { at_ms: 0, number: 1 }, NODE);
+        let second = (BlockedId { at_ms: 0, number: 2 }, NODE);
+        for (client, key) in [(first, b"a"), (second, b"b")] {
+            let args = ArgsBuf::from_slices(&[b"BLPOP", key, b"0"]);
+            wakeups.register(&mut machine, client, (args, true));
+        }
+        push(&mut machine, b"a");
+        assert_eq!(woken(&mut wakeups, &mut machine, Time(0)), [first]);
+
+        // The node leaves that wakeup unanswered.
+        let late = Time(WAKEUP_TIMEOUT_MICROS);
+        assert_eq!(woken(&mut wakeups, &mut machine, late), []);
+        push(&mut machine, b"b");
+        assert_eq!(woken(&mut wakeups, &mut machine, late), [], "the node is silent");
+
+        wakeups.on_heard(NODE);
+        assert_eq!(woken(&mut wakeups, &mut machine, late), [second]);
+    }
+}
