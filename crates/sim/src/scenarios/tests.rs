@@ -22,11 +22,8 @@ use crate::check::locks::locked;
 use crate::clock::{MILLI, SECOND};
 use crate::cluster::Loss;
 use crate::families::family_with;
-use crate::family::{IDLE, LOCKS, LOST_SEED, PLANNING};
+use crate::family::{LOCKS, LOST_SEED};
 use crate::features::Features;
-use crate::layout::local;
-use crate::run::run;
-use crate::scenario::Scenario;
 use crate::wait::{await_balance, await_leader, await_unlocked};
 use crate::world::World;
 
