@@ -34,6 +34,8 @@ pub(crate) struct Hosts {
     pub(crate) cluster: Option<String>,
     /// The machines that have lost a link, each with the node at its other end.
     pub(crate) links_lost: BTreeSet<(usize, NodeId)>,
+    /// The number of times that a node has lost a link.
+    pub(crate) link_losses: u64,
 }
 
 impl Hosts {
@@ -49,6 +51,7 @@ impl Hosts {
             command_lines: BTreeMap::new(),
             cluster: None,
             links_lost: BTreeSet::new(),
+            link_losses: 0,
         }
     }
 

@@ -10,6 +10,9 @@
 //! | `KEYS` | lists each key that stays, and no key twice; judged unless keys move meanwhile |
 //! | `DBSIZE` | counts each key that stays; in `MULTI`, just the keys that `KEYS` lists |
 //!
+//! A lost link can give slots to another primary and back between two equal maps. Such a round
+//! judges only `SCAN`.
+//!
 //! In some runs the scanner uses plain ports, where one node has all keys.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,6 +77,8 @@ struct Round {
     epoch: Option<u64>,
     /// Whether a machine was down when the primaries were asked.
     lacks_node: bool,
+    /// The number of links that nodes had lost by then.
+    link_losses: u64,
     /// The `COUNT` of each page.
     page_keys: u64,
     /// Whether the scanner pauses between two pages.
@@ -207,6 +212,7 @@ impl Scanner {
         let epoch_of = |at: &usize| cluster.node_at(*at)?.slot_maps().next().map(SlotMap::epoch);
         round.epoch = round.open.iter().all(|at| epoch_of(at) == Some(newest)).then_some(newest);
         round.lacks_node = lacks_node(cluster);
+        round.link_losses = cluster.hosts.link_losses;
 
         let command = |line: &str, purpose| (line.to_owned(), purpose);
         let mut commands = vec![round.page_at("0")];
@@ -322,7 +328,8 @@ impl Round {
         cluster.counters.scans_checked += 1;
         cluster.counters.scans_without_a_node += u64::from(self.lacks_node);
         cluster.counters.scans_across_moves += u64::from(has_moved);
-        if has_moved && !self.map.is_empty() {
+        let has_lost_link = self.link_losses != cluster.hosts.link_losses;
+        if (has_moved || has_lost_link) && !self.map.is_empty() {
             return Ok(());
         }
         let mut listed = BTreeSet::new();

@@ -413,7 +413,10 @@ impl Sessions {
         let role = session.role;
         if role == Role::Subscriber && self.messages.receive(id, &reply)? {
             cluster.counters.messages_heard += 1;
-            cluster.record_now_on_machine(Feature::Channels, session.connection.machine);
+            let machine = session.connection.machine;
+            cluster.record_now_on_machine(Feature::Channels, machine);
+            let keys = key_events::key_in(&reply).into_iter().collect();
+            cluster.record_now_on_keys(Feature::Channels, keys, machine);
             return Ok(());
         }
         let waiting = &mut session.connection.waiting;

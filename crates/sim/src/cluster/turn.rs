@@ -284,7 +284,10 @@ impl Cluster {
             Notice::Fatal(reason) => self.fail(format!("node {} exits: {reason}", at + 1)),
             Notice::Halted { shard, index, reason } => self
                 .fail(format!("node {} shard {shard} halted at entry {index}: {reason}", at + 1)),
-            Notice::Link { node, up: false } => drop(self.hosts.links_lost.insert((at, *node))),
+            Notice::Link { node, up: false } => {
+                self.hosts.links_lost.insert((at, *node));
+                self.hosts.link_losses += 1;
+            }
             Notice::Founded { cluster } => {
                 if self.hosts.cluster.get_or_insert_with(|| cluster.clone()) != cluster {
                     self.fail(format!("node {} is in a second cluster", at + 1));

@@ -6,11 +6,21 @@ use std::collections::BTreeMap;
 
 use flotilla_resp::Value;
 
+use crate::acts::Key;
 use crate::clock::Micros;
 use crate::mixed::{PREFIX, Step};
 
 /// Each of these commands has one event of its own name, which no other command has.
 const COUNTED: [&str; 3] = ["append", "hincrby", "lset"];
+
+/// The key of a message from a keyspace channel.
+pub(super) fn key_in(message: &Value) -> Option<Key> {
+    let Value::Array(parts) = message else { return None };
+    let [.., channel, _event] = &parts[..] else { return None };
+    let rest = str::from_utf8(channel.as_bytes()?).ok()?.strip_prefix("__keyspace@")?;
+    let (database, name) = rest.split_once("__:")?;
+    Some(Key::new(database.parse().ok()?, name))
+}
 
 #[derive(Debug, Default)]
 pub(super) struct KeyEvents {
