@@ -12,6 +12,7 @@ mod cpu;
 mod gates;
 mod joined;
 mod mutants;
+mod one_node;
 mod package;
 mod program;
 mod replay;
@@ -69,6 +70,8 @@ enum Verb {
     Mutants(mutants::Options),
     #[command(hide = true)]
     MutantsWorker(mutants::WorkerOptions),
+    /// Compare one node with one Valkey, for docs/performance.md
+    OneNode(one_node::Options),
     /// Build a tarball, a Debian package and an OCI image into target/package
     Package(package::Options),
     /// Step through a trace of the simulator (`h` lists the commands), or draw it
@@ -129,6 +132,7 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::Memory(options) => gates::memory(&options),
         Verb::Mutants(options) => mutants::run(&options),
         Verb::MutantsWorker(options) => mutants::worker(&options),
+        Verb::OneNode(options) => one_node::run(&options),
         Verb::Package(options) => package::run(&options),
         Verb::Replay(options) => replay::run(&options),
         Verb::Sectors(options) => sectors::run(&options),
