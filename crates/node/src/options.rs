@@ -75,6 +75,8 @@ pub struct Options {
     /// An entry that may process more elements than this is applied by a job, off the event loop.
     /// For a read the limit is a fifth of this.
     pub max_inline_elements: usize,
+    /// The number of jobs that the driver runs side by side.
+    pub job_threads: usize,
     /// The Lua instructions after which a script fails that no client has killed.
     pub max_script_instructions: u64,
     /// The largest value, bytes.
@@ -225,6 +227,7 @@ impl Default for Options {
             max_entry_bytes: 4 << 20,
             max_write_bytes: 2 << 20,
             max_inline_elements: 50_000,
+            job_threads: 1,
             max_script_instructions: flotilla_kv::limits::LONG_INSTRUCTIONS_MAX,
             max_value_bytes: LARGE_VALUE_BYTES_MAX,
             max_request_bytes: LARGE_WRITE_BYTES_MAX,

@@ -140,6 +140,8 @@ gates! {
     ScanReports = 4,
     /// Shard 0 checks that a change of a search index concerns keys that its user may read.
     CheckedIndexChanges = 5,
+    /// Nodes name the reads that need no order or no answer, and store the size of their indexes.
+    SlowWork = 5,
 }
 
 impl Gate {

@@ -29,7 +29,12 @@ pub const ELEMENT_BYTES: usize = 5;
 /// Under a lowered limit, a reply may have this many bytes for each element allowed.
 const REPLY_BYTES_PER_ELEMENT: usize = 100;
 
+/// The work of one byte of an entry or of a reply, in the units of [`charge`].
+#[doc(hidden)]
+pub const WORK_PER_BYTE: u64 = 8;
+
 thread_local! {
+    static CHARGED: Cell<u64> = const { Cell::new(0) };
     static WORK: Cell<u64> = const { Cell::new(0) };
     /// The running command's feature level.
     static LEVEL: Cell<u8> = const { Cell::new(0) };
@@ -122,6 +127,20 @@ pub(crate) fn record_work(elements: usize) {
 #[inline]
 pub fn take_work() -> u64 {
     WORK.take()
+}
+
+/// Adds finished work to this thread's sum, in units of about a nanosecond of an optimized build.
+#[doc(hidden)]
+#[inline]
+pub fn charge(work: u64) {
+    CHARGED.set(CHARGED.get().wrapping_add(work));
+}
+
+/// The sum of all work on this thread. A driver takes the difference around a turn or a job: the
+/// simulator lets that much time pass, and the cost sweep compares the work with the CPU time.
+#[doc(hidden)]
+pub fn charged() -> u64 {
+    CHARGED.get()
 }
 
 /// Counts the work, and fails if `elements` exceeds [`work_max`].

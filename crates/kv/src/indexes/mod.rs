@@ -59,6 +59,17 @@ pub enum Upkeep {
     Behind,
 }
 
+/// An index that a replica has yet to complete.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct BuildProgress {
+    /// The index.
+    pub index: IndexId,
+    /// The share of the keys that the index has read, from 0 to 1.
+    pub done: f64,
+    /// Whether the build waits for memory.
+    pub is_paused: bool,
+}
+
 /// The indexes of one replica.
 #[derive(Debug, Default)]
 pub(crate) struct Indexes {
@@ -170,6 +181,21 @@ impl Machine {
     #[doc(hidden)]
     pub fn has_index_backlog(&self) -> bool {
         self.state.keyspace.dirty_keys().is_some_and(DirtyKeys::has_backlog)
+    }
+
+    /// The unfinished builds.
+    #[doc(hidden)]
+    pub fn index_builds(&self) -> Vec<BuildProgress> {
+        let Some(indexes) = &self.indexes else { return Vec::new() };
+        let progress = |(id, local): (&IndexId, &LocalIndex)| {
+            let build = local.build.as_ref()?;
+            Some(BuildProgress {
+                index: *id,
+                done: f64::from(build.cursor.slot) / f64::from(flotilla_shard::SLOTS + 1),
+                is_paused: !indexes.may_build && !build.unread.is_empty(),
+            })
+        };
+        indexes.all.iter().filter_map(progress).collect()
     }
 
     /// The memory of the indexes, bytes.

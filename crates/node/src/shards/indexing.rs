@@ -4,7 +4,7 @@
 //! to a job, and the replica applies nothing meanwhile. That is back pressure: writes can't outrun
 //! their indexes. A build goes on in the next turn instead, so that writes need not wait for it.
 
-use flotilla_kv::index_catalog::Catalog;
+use flotilla_kv::index_catalog::{Catalog, NamedIndex};
 use flotilla_kv::indexes::{Allowance, Upkeep, WORK_PER_ELEMENT};
 use flotilla_kv::rare::Limit;
 use flotilla_kv::{Documents, Machine};
@@ -29,6 +29,7 @@ pub(crate) struct Indexing {
     pub(crate) has_work: bool,
     /// The shard that gets the next turn's allowance first.
     next: ShardId,
+    write_room: Option<usize>,
 }
 
 impl Indexing {
@@ -56,6 +57,19 @@ impl Shards {
             self.indexing.follow(documents);
             self.update_indexes(cx);
         }
+    }
+
+    /// The work that the indexes spend on each byte of a write to this key; 0 if none covers it.
+    pub(crate) fn index_work_per_byte(&self, key: &[u8]) -> u64 {
+        let covers = |index: &&NamedIndex| index.definition.covers(key);
+        self.indexing.catalog.indexes().filter(covers).count() as u64 * 30
+    }
+
+    /// The bytes of writes that this node may have under way, so that their indexing fits into the
+    /// memory; `usize::MAX` without indexes.
+    #[inline]
+    pub(crate) fn index_write_room(&self) -> usize {
+        self.indexing.write_room.unwrap_or(usize::MAX)
     }
 
     /// Does one turn's work on the indexes.

@@ -6,6 +6,7 @@
 //!
 //! Invariant: nothing is applied between the checks of a read and the job that serves the read.
 
+use flotilla_kv::indexes::BuildProgress;
 use flotilla_kv::machine::{Answers, TrialVerdict};
 use flotilla_kv::{AwaitedKey, Machine, SlotSet};
 use flotilla_lua::Interrupt;
@@ -64,6 +65,8 @@ pub(crate) struct TableStats {
     pub(crate) memory: u64,
     /// The part of `memory` that search indexes take.
     pub(crate) index_bytes: u64,
+    /// The unfinished builds of search indexes.
+    pub(crate) index_builds: Vec<BuildProgress>,
     /// The key lookups by reads, and the hits.
     pub(crate) lookups: (u64, u64),
     /// The changes to keys since the last snapshot began.
@@ -223,6 +226,7 @@ impl Replica {
                 bytes: machine.bytes(),
                 memory: machine.memory(),
                 index_bytes: machine.index_bytes(),
+                index_builds: machine.index_builds(),
                 lookups: machine.lookups(),
                 changes: machine.changes_since_snapshot(),
                 ahead_ms: machine.ahead_ms(),
