@@ -11,6 +11,7 @@ use crate::transport::codec::{
     Packet, PacketKind, Purpose, ReplicaAssignment, Sniff, decode_raft, pulse, sniff,
 };
 use crate::transport::links::{Link, NewConnection};
+use crate::transport::peers::Peer;
 
 /// The maximum number of bytes that a link may send before its hello is complete.
 const HELLO_BYTES_MAX: usize = 64 << 10;
@@ -312,6 +313,11 @@ impl Node {
                 cluster.compare_options(cx, node);
             }
             (Control::LongRead(shard), Some(_)) => clients.requests_mut().on_long_read(cx, shard),
+            (Control::Abandoned(shard, ids), Some(node)) => {
+                if let Some(origin) = cx.peers.map.get(&node).and_then(Peer::origin) {
+                    shards.abandon_reads(shard, origin, &ids);
+                }
+            }
             (Control::Allowances(allowances), Some(node)) => {
                 shards.on_allowances(node, &allowances, now.time);
             }

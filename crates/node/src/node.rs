@@ -8,6 +8,7 @@
 //! [`Shards`], and [`Cluster`] may call [`Shards`]; none calls upwards. Only the node knows them
 //! all.
 
+use flotilla_kv::execute::{WORK_PER_BYTE, charge};
 use flotilla_kv::rare::Branch;
 use flotilla_raft::Input;
 use flotilla_shard::{Gate, NodeId};
@@ -47,7 +48,10 @@ impl Node {
             }
             Event::Dialed { conn, connected } => self.on_dialed(conn, connected, now),
             Event::Tcp { conn, state } => cx.on_tcp(conn, state, now.time),
-            Event::Received { conn, bytes } => self.on_received(conn, bytes, now),
+            Event::Received { conn, bytes } => {
+                charge(bytes.len() as u64 * WORK_PER_BYTE);
+                self.on_received(conn, bytes, now);
+            }
             Event::Closed { conn }
                 if clients.connections_mut().outlives_connection(conn, now.time) => {}
             Event::Closed { conn } => self.on_closed(conn, now),
@@ -146,6 +150,7 @@ impl Node {
             shards.evict(cx, now);
             shards.propose(cx, now);
             shards.serve_reads(cx, now, |cx| clients.connections().reply_room(cx, 0) > 0);
+            shards.begin_heavy_turns(cx);
             served += shards.replies.bytes.len() + shards.replies.work;
             self.deliver_replies(now);
             if !self.has_work()
@@ -155,6 +160,7 @@ impl Node {
                 break;
             }
         }
+        charge(served as u64 * WORK_PER_BYTE);
     }
 
     /// Returns a read-only view of all parts at `now`.

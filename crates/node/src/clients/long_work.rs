@@ -6,7 +6,7 @@
 
 use flotilla_kv::command::{Local, Route, ScriptVerb, Spec};
 use flotilla_raft::{Term, Time};
-use flotilla_shard::{Gate, META, NodeId};
+use flotilla_shard::{Gate, META, NodeId, ShardId};
 
 use crate::clients::Clients;
 use crate::clients::connection::{Start, Wait};
@@ -15,7 +15,11 @@ use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::requests::{ReplyTo, RequestKind};
 use crate::shards::Shards;
-use crate::transport::codec::{Activity, BusyReport, Reply, ReplyEncoder};
+use crate::transport::codec::{Activity, BusyReport, Control, Reply, ReplyEncoder};
+
+/// A closed connection looks like one whose client has only stopped sending, as `nc` does. Such a
+/// client's reads wait this long for a busy leader, microseconds.
+const ENDED_MICROS_MAX: u64 = 1_000_000;
 
 impl Clients {
     /// Starts a client's `SCRIPT KILL` or `FUNCTION KILL`.
@@ -142,6 +146,7 @@ impl Clients {
             self.kills.on_answer(cx, number, outcome, now);
         } else if let Reply::Busy(report) = reply {
             self.requests.on_busy(cx, shards, report, now);
+            self.abandon_reads(cx, shards, report.shard, now);
             // Recovery must not abort a transaction whose coordinator is still computing.
             if report.activity == Activity::Computation {
                 self.coordinator.keep_locks_until(now + cx.options.request_timeout_ms * 1_000);
@@ -151,6 +156,27 @@ impl Clients {
             for (shard, failures) in failed {
                 self.fail_all(cx, shards, shard, failures);
             }
+        }
+    }
+
+    /// Tells a busy leader of the reads whose clients have gone.
+    fn abandon_reads(&self, cx: &mut Context, shards: &mut Shards, shard: ShardId, now: Time) {
+        let has_gone = |conn| {
+            self.connections.get(conn).is_none_or(|caller| {
+                caller.has_ended() && now.since(caller.client.last_input_at()) >= ENDED_MICROS_MAX
+            })
+        };
+        let ids = self.requests.reads_for(shard, |to| match to {
+            ReplyTo::Client { conn, .. } | ReplyTo::Part { conn, .. } => has_gone(conn),
+            ReplyTo::Search { conn } => has_gone(conn) && !self.searches.deletes_keys(conn),
+            _ => false,
+        });
+        match shards.target_of(cx, shard).filter(|_| !ids.is_empty()) {
+            Some((_, leader)) if leader == cx.me => shards.abandon_reads(shard, cx.origin, &ids),
+            Some((_, leader)) if cx.has(Gate::SlowWork) => {
+                cx.queue_control(leader, &Control::Abandoned(shard, ids));
+            }
+            _ => {}
         }
     }
 }

@@ -11,7 +11,7 @@ use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
 use super::completion::with_errors;
-use super::{Failure, Requests, errors};
+use super::{Failure, ReplyTo, Requests, errors};
 use crate::context::Context;
 use crate::shards::Shards;
 use crate::transport::codec::{Activity, BusyReport};
@@ -89,6 +89,15 @@ impl Requests {
         for queue in self.queues.values_mut().filter(|queue| !queue.is_lost()) {
             queue.postpone_timeouts(cx.timeouts_from);
         }
+    }
+
+    /// The numbers of a shard's reads whose destination matches.
+    pub(crate) fn reads_for(
+        &self,
+        shard: ShardId,
+        is_wanted: impl Fn(ReplyTo) -> bool,
+    ) -> BTreeSet<u64> {
+        self.queues.get(shard).map(|queue| queue.reads_for(is_wanted)).unwrap_or_default()
     }
 
     /// Fails the commands for a shard whose script has run for `threshold_micros`; 0 means never.

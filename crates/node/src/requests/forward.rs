@@ -102,6 +102,7 @@ impl Requests {
                 slot: read.slot,
                 generation: read.generation,
                 after_writes: read.after_writes,
+                is_alone: read.is_alone,
                 joined: read.joined,
                 sender: read.sender,
                 args: read.args.into(),
@@ -123,6 +124,7 @@ impl Requests {
         now: Time,
     ) {
         let (origin, names_senders) = (cx.origin, cx.has(Gate::Transactions));
+        let marks_lone_reads = cx.has(Gate::SlowWork);
         let (confirming_term, mut first) = (shards.confirming_term_of(shard), true);
         let Some(queue) = self.queues.get_mut(shard) else { return };
         if queue.has_reads() {
@@ -156,6 +158,7 @@ impl Requests {
                 slot: read.slot,
                 generation: read.generation,
                 after_writes: read.after_writes,
+                is_alone: read.is_alone && marks_lone_reads,
                 joined: read.joined,
                 sender: if names_senders { read.sender } else { 0 },
                 command: read.args.bytes(),

@@ -20,6 +20,11 @@ impl Requests {
         self.queues.active().map(RequestQueue::bytes).sum()
     }
 
+    /// Whether a request for a log is pending.
+    pub(crate) fn has_writes(&self) -> bool {
+        self.queues.active().any(|queue| queue.lowest_pending().is_some())
+    }
+
     /// Postpones a read if its reply of this size has no room. Returns whether so.
     #[cold]
     pub(crate) fn postpones(

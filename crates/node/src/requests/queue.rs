@@ -19,7 +19,7 @@ mod postponed;
 mod read_table;
 mod sending;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use flotilla_kv::entry::WHOLE_SHARD;
@@ -172,6 +172,7 @@ impl RequestQueue {
         open: &mut OpenRequests,
         last_seq: &mut u64,
     ) {
+        let is_first_read = open.reads == 0;
         open.begin(kind);
         let generation = match submission.reply_to {
             // The attempt has chosen its shards by an older map, so the shard must refuse it.
@@ -181,8 +182,10 @@ impl RequestQueue {
         if kind == RequestKind::Read {
             let after_seq = if open.logged > 0 { open.last_logged } else { 0 };
             let Submission { slot, joined, args, reply_to, deadline } = submission;
-
-            let read = Read { slot, generation, joined, after_seq, args, reply_to, deadline };
+            let is_alone =
+                is_first_read && matches!(reply_to, ReplyTo::Client { .. } | ReplyTo::Part { .. });
+            let read =
+                Read { slot, generation, joined, after_seq, is_alone, args, reply_to, deadline };
             self.push_read(read);
         } else {
             *last_seq += 1;
@@ -260,6 +263,12 @@ impl RequestQueue {
         self.bytes += read.args.as_args().bytes().len();
         self.reads.insert(id, read);
         self.unsent_reads.push_back(id);
+    }
+
+    /// The numbers of the reads whose destination matches.
+    pub(crate) fn reads_for(&self, is_wanted: impl Fn(ReplyTo) -> bool) -> BTreeSet<u64> {
+        let matches = |id: &u64| self.reads.get(*id).is_some_and(|read| is_wanted(read.reply_to));
+        self.reads.ids().filter(matches).collect()
     }
 
     /// The number that the next read gets.

@@ -194,14 +194,15 @@ impl Replica {
             && self.machine().is_some()
     }
 
-    /// Whether the replica leads, and has a job or deferred scripts. On a full disk, deferred
-    /// scripts get no entry.
+    /// Whether the replica leads, and has a job, heavy reads or deferred scripts. On a full disk,
+    /// deferred scripts get no entry.
     #[inline]
     pub(crate) fn is_busy(&self) -> bool {
         let Some(lead) = &self.lead else { return false };
         let has_deferred = |it: &Machine| it.has_deferred() && lead.shortage == Shortage::None;
         self.is_offloaded()
             || self.needs_job()
+            || !lead.heavy_queue.is_empty()
             || lead.trials.blocks_proposals()
             || self.machine().is_some_and(has_deferred)
     }

@@ -133,7 +133,9 @@ impl Shards {
             Effect::Restore(meta) => {
                 let waiting =
                     replica.lead.as_mut().map(|lead| lead.wakeups.end(&mut replica.state));
-                if let Some(lead) = replica.lead.as_mut().filter(|it| it.heavy_reads.is_some()) {
+                if let Some(lead) = &mut replica.lead
+                    && (lead.heavy_reads.is_some() || !lead.heavy_queue.is_empty())
+                {
                     // Their checks were made on the table that goes.
                     lead.refuse_waiting(shard, &mut self.replies);
                 }

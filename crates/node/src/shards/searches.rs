@@ -1,4 +1,4 @@
-//! A leader's heavy searches, and the scans of vectors that run outside their shard (P39).
+//! The leaders' heavy reads and searches, and the scans that run outside their shard (P39).
 //!
 //! A heavy search is a job with the shard's table, like any heavy read. If most of its work is a
 //! scan of vectors, that job only shares the vectors, copy on write, and returns the table. The
@@ -8,21 +8,22 @@
 //!
 //! Later reads overtake the scan. None is of the same client, since a search runs alone.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use flotilla_kv::indexes::{NotReady, Searched};
 use flotilla_kv::rare::Limit;
 use flotilla_kv::{Machine, Origin};
-use flotilla_raft::Term;
+use flotilla_lua::Interrupt;
 use flotilla_search::{Distances, Scan};
 use flotilla_shard::ShardId;
 
+use crate::context::Context;
 use crate::shards::Shards;
+use crate::shards::leader::LeaderRead;
 use crate::shards::leader::reads::HeavyReads;
-use crate::shards::leader::{LeaderRead, refuse};
 
-/// The most scans under way on a node. Each keeps old vectors alive, and its read must not time out
-/// behind the others. The origin of a further search asks again.
+/// The most scans under way on a node. Each keeps old vectors alive. The origin of a further search
+/// asks again.
 const SCANS_MAX: usize = 8;
 
 /// The scans of a node's leaders.
@@ -33,6 +34,8 @@ pub(crate) struct Scans {
     under_way: usize,
     /// The latest results whose reads are not answered. A read that finds none scans again.
     results: VecDeque<(ReadKey, Distances)>,
+    /// The shard whose heavy read gets the next free thread.
+    next_shard: ShardId,
 }
 
 /// Identifies a read, also after its origin has sent it again.
@@ -50,10 +53,9 @@ pub(super) struct HeavySearch {
 /// The scan of one search.
 #[derive(Debug)]
 pub(crate) struct ScanJob {
-    shard: ShardId,
-    /// The term in which the read was confirmed.
-    term: Term,
-    read: LeaderRead,
+    read: ReadKey,
+    /// Raised once nobody waits for the result.
+    interrupt: Interrupt,
     scan: Option<Box<Scan>>,
     distances: Option<Distances>,
 }
@@ -81,7 +83,8 @@ impl HeavySearch {
 
 impl ScanJob {
     pub(crate) fn run(&mut self) {
-        self.distances = self.scan.take().map(|scan| scan.run());
+        let is_wanted = || !self.interrupt.is_raised();
+        self.distances = self.scan.take().and_then(|scan| scan.run_while(&is_wanted));
     }
 }
 
@@ -100,29 +103,62 @@ impl Shards {
             return;
         };
         // Without its heavy reads, the leader has rejected the search meanwhile.
-        if lead.heavy_reads.take().is_some() {
-            let read = reads.first().clone();
-            let job = ScanJob { shard, term: lead.term, read, scan, distances: None };
-            self.scans.due.push_back(Box::new(job));
+        if lead.end_heavy_turn() {
+            let read = key_of(shard, reads.first());
+            let interrupt = lead.heavy_queue.begin_scan(reads.first().clone());
+            self.scans.due.push_back(Box::new(ScanJob { read, interrupt, scan, distances: None }));
             self.scans.under_way += 1;
         }
     }
 
-    /// Returns the read of a finished scan to its leader.
+    /// Gives the result of a scan to its search, if that one still waits.
     pub(crate) fn finish_scan(&mut self, job: ScanJob) {
-        let ScanJob { shard, term, read, distances, .. } = job;
         self.scans.under_way -= 1;
-        let key = key_of(shard, &read);
-        if let Some(replica) = self.replicas.get_mut(shard)
-            && let Some(lead) = replica.lead.as_mut().filter(|lead| lead.term == term)
+        let (shard, origin, id) = job.read;
+        if let Some(distances) = job.distances
+            && let Some(lead) = self.replicas.get_mut(shard).and_then(|it| it.lead.as_mut())
+            && lead.heavy_queue.end_scan(origin, id)
         {
-            lead.serve_again(read, replica.applied);
             self.scans.results.truncate(2 * SCANS_MAX);
-            if let Some(distances) = distances {
-                self.scans.results.push_front((key, distances));
+            self.scans.results.push_front((job.read, distances));
+        }
+    }
+
+    /// Gives the waiting heavy reads their turns, as far as threads are free: a table that waits
+    /// for a thread serves nothing.
+    #[inline]
+    pub(crate) fn begin_heavy_turns(&mut self, cx: &Context) {
+        if self.replicas.summary().is_busy {
+            self.share_threads(cx.options.job_threads);
+        }
+    }
+
+    #[cold]
+    fn share_threads(&mut self, threads: usize) {
+        let leads = self.replicas.values().filter_map(|replica| replica.lead.as_ref());
+        let mut free = threads.saturating_sub(leads.filter(|it| it.has_heavy_turn()).count());
+        let mut shards = self.replicas.shards_of(|it| it.is_busy);
+        let first = shards.partition_point(|shard| *shard < self.scans.next_shard);
+        shards.rotate_left(first);
+        for shard in shards {
+            let Some(replica) = self.replicas.get_mut(shard) else { continue };
+            if replica.machine().is_none() {
+                continue;
             }
-        } else {
-            refuse(shard, read.origin, read.epoch, u64::MAX, &mut self.replies);
+            let (applied, last) = (replica.applied, replica.raft.last_index());
+            let Some(lead) = &mut replica.lead else { continue };
+            if lead.is_heavy_turn_due(applied, last) && free > 0 {
+                lead.begin_heavy_turn();
+                free -= 1;
+                self.scans.next_shard = ShardId(shard.0.wrapping_add(1));
+            }
+        }
+    }
+
+    /// Handles an origin's notice that the clients of these reads have gone.
+    pub(crate) fn abandon_reads(&mut self, shard: ShardId, origin: Origin, ids: &BTreeSet<u64>) {
+        if let Some(lead) = self.replicas.get_mut(shard).and_then(|it| it.lead.as_mut()) {
+            lead.abandon_reads(shard, origin, ids, &mut self.replies);
         }
     }
 }

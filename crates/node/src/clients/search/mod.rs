@@ -131,6 +131,11 @@ impl Searches {
         self.part_bytes - own_bytes < bytes_max
     }
 
+    /// Whether a client's search deletes the keys that it finds.
+    pub(crate) fn deletes_keys(&self, conn: ConnId) -> bool {
+        self.running.get(&conn).is_some_and(|(_, search)| search.deletes_keys())
+    }
+
     /// The end of the next pause.
     #[inline]
     pub(crate) fn deadline(&self) -> Time {

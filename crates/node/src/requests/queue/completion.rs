@@ -29,7 +29,9 @@ impl RequestQueue {
             let Write { seq, slot, generation, joined, args, reply_to, deadline, .. } = write;
             clients.push(reply_to.conn());
             let after_seq = seq;
-            let read = Read { slot, generation, joined, after_seq, args, reply_to, deadline };
+            let is_alone = false;
+            let read =
+                Read { slot, generation, joined, after_seq, is_alone, args, reply_to, deadline };
             self.push_read(read);
         }
         clients

@@ -225,6 +225,7 @@ impl RequestQueue {
             slot: WHOLE_SHARD,
             generation: self.generation,
             after_writes: false,
+            is_alone: false,
             joined: false,
             sender: 0,
             args: args.as_args(),

@@ -81,6 +81,8 @@ pub(crate) struct Read {
     pub(crate) joined: bool,
     /// The seq of the connection's last open write in this shard when the read arrived, or 0.
     pub(crate) after_seq: u64,
+    /// Whether the read is a client's, and follows no open read of that client in this shard.
+    pub(crate) is_alone: bool,
     /// The command.
     pub(crate) args: ArgsBuf,
     /// The destination of the reply.
@@ -131,6 +133,8 @@ pub(crate) struct ReadToSend<'a> {
     pub(crate) generation: u32,
     /// Whether the read must see the writes sent before it in this epoch.
     pub(crate) after_writes: bool,
+    /// Whether the read may overtake the reads of its sender that wait for a job.
+    pub(crate) is_alone: bool,
     /// Whether this read and the next are served from the same state.
     pub(crate) joined: bool,
     /// The client's hash, from [`ReplyTo::sender`].

@@ -143,10 +143,11 @@ impl RequestQueue {
                 after_writes = false;
             }
             self.started = true;
-            let Read { slot, generation, joined, .. } = *read;
+            let Read { slot, generation, joined, is_alone, .. } = *read;
             let args = read.args.as_args();
             let sender = read.reply_to.sender();
-            let read = ReadToSend { id, slot, generation, after_writes, joined, sender, args };
+            let read =
+                ReadToSend { id, slot, generation, after_writes, is_alone, joined, sender, args };
             send(self.epoch, read);
         }
     }

@@ -48,7 +48,16 @@ fn read_of_generation(queue: &mut RequestQueue, generation: u32, after_seq: u64)
     let args = ArgsBuf::from_slices(&[b"GET", b"k"]);
     let (slot, deadline) = (flotilla_shard::slot_of(b"k").0, Time(TIMEOUT));
     let (joined, reply_to) = (false, to(99));
-    queue.push_read(Read { slot, generation, joined, after_seq, args, reply_to, deadline });
+    queue.push_read(Read {
+        slot,
+        generation,
+        joined,
+        after_seq,
+        is_alone: false,
+        args,
+        reply_to,
+        deadline,
+    });
 }
 
 /// Epoch, list of pending writes, and the writes of the next batch.
@@ -185,7 +194,16 @@ fn only_reads_behind_their_own_write_wait_for_disk_space() {
     let args = ArgsBuf::from_slices(&[b"GET", b"k"]);
     let (slot, generation, joined, after_seq, deadline) = (1, 0, false, 2, Time(TIMEOUT));
     let reply_to = ReplyTo::Client { conn: ConnId(2), place: 1 };
-    queue.push_read(Read { slot, generation, joined, after_seq, args, reply_to, deadline });
+    queue.push_read(Read {
+        slot,
+        generation,
+        joined,
+        after_seq,
+        is_alone: false,
+        args,
+        reply_to,
+        deadline,
+    });
     let mut gone = Vec::new();
     queue.send_reads(Time(2), |_, read| gone.push((read.id, read.after_writes)));
     assert_eq!(gone, [(2, false)]);
@@ -513,7 +531,16 @@ fn a_follower_serves_all_parts_of_a_read_or_none() {
     for (key, joined) in [(&b"k"[..], true), (b"list", false)] {
         let (slot, args) = (flotilla_shard::slot_of(key).0, ArgsBuf::from_slices(&[b"GET", key]));
         let (reply_to, deadline) = (to(99), Time(TIMEOUT));
-        queue.push_read(Read { slot, generation, joined, after_seq: 0, args, reply_to, deadline });
+        queue.push_read(Read {
+            slot,
+            generation,
+            joined,
+            after_seq: 0,
+            is_alone: false,
+            args,
+            reply_to,
+            deadline,
+        });
     }
     assert_eq!(served_and_sent(&host, &mut queue), (0, vec![7]));
     let (index, mut reply) = (flotilla_raft::Index(1), Vec::new());

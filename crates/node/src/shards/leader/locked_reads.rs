@@ -99,7 +99,7 @@ impl LockedReads {
 
 impl LeaderRead {
     /// The node and connection that sent the read.
-    fn from(&self) -> (u32, u8) {
+    pub(super) fn from(&self) -> (u32, u8) {
         (self.origin.node, self.sender)
     }
 
@@ -111,7 +111,7 @@ impl LeaderRead {
 }
 
 /// The end (exclusive) of the run of joined reads that starts at `at`.
-fn end_of_joined(reads: &[LeaderRead], at: usize) -> usize {
+pub(super) fn end_of_joined(reads: &[LeaderRead], at: usize) -> usize {
     let last = reads[at..].iter().position(|read| !read.joined);
     last.map_or(reads.len(), |last| at + last + 1)
 }

@@ -8,6 +8,7 @@ mod early_replies;
 pub(crate) mod epoch_gate;
 pub(crate) mod eviction;
 pub(crate) mod group_commit;
+mod heavy_queue;
 pub(crate) mod hot_keys;
 pub(crate) mod idle_entry;
 pub(crate) mod locked_reads;
@@ -33,6 +34,7 @@ use crate::shards::leader::clock::{Reading, ShardClock};
 use crate::shards::leader::epoch_gate::EpochGate;
 use crate::shards::leader::eviction::Eviction;
 use crate::shards::leader::group_commit::InFlight;
+use crate::shards::leader::heavy_queue::HeavyQueue;
 use crate::shards::leader::hot_keys::HotKeys;
 use crate::shards::leader::locked_reads::LockedReads;
 use crate::shards::leader::trackers::Trackers;
@@ -97,7 +99,8 @@ pub(crate) struct LeaderState {
     /// Confirmed reads that wait to be served. Each node's reads are in arrival order.
     ready: VecDeque<ReadGroup>,
     locked: LockedReads,
-    /// The reads that wait for a job or are in one. All later reads wait for them.
+    pub(crate) heavy_queue: HeavyQueue,
+    /// The reads whose job has the table, or is about to get it. All other reads wait for them.
     pub(crate) heavy_reads: Option<HeavyReads>,
     /// The wakeup registrations of clients blocked on this shard's keys.
     pub(crate) wakeups: WakeupRegistry,
@@ -143,6 +146,7 @@ impl LeaderState {
             rounds: BTreeMap::new(),
             ready: VecDeque::new(),
             locked: LockedReads::default(),
+            heavy_queue: HeavyQueue::default(),
             heavy_reads: None,
             wakeups: WakeupRegistry::default(),
             trackers: Trackers::default(),
@@ -234,7 +238,7 @@ impl LeaderState {
     /// Removes the reads that wait for locks or for a job.
     fn take_set_aside_reads(&mut self) -> Vec<LeaderRead> {
         let heavy = self.heavy_reads.take().into_iter().flat_map(|heavy| heavy.reads);
-        heavy.chain(self.locked.take()).collect()
+        heavy.chain(self.heavy_queue.take()).chain(self.locked.take()).collect()
     }
 
     /// Whether staged batches can be proposed now.

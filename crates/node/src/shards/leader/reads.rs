@@ -4,15 +4,18 @@
 //! completes a quorum (P6). A read also waits for the entries with earlier writes of its
 //! connection.
 //!
-//! The leader serves each node's reads in arrival order. Of two reads of one connection only the
-//! first may have to wait for an entry, and the second must not see an older state.
+//! The leader serves each connection's reads in arrival order. Of two such reads only the first may
+//! have to wait for an entry, and the second must not see an older state.
 
+use std::collections::BTreeSet;
 use std::mem;
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Cost, Role, entry_of, resolve};
 use flotilla_kv::entry::{Origin, WHOLE_SHARD};
-use flotilla_kv::execute::{MAX_REPLY_BYTES, reply_too_long, with_reply_limit};
+use flotilla_kv::execute::{
+    MAX_REPLY_BYTES, WORK_PER_BYTE, charge, reply_too_long, with_reply_limit,
+};
 use flotilla_kv::indexes::Query;
 use flotilla_kv::machine::{LOOKED_AT, Machine, ReadOutcome};
 use flotilla_kv::rare::Limit;
@@ -21,7 +24,9 @@ use flotilla_resp::encode;
 use flotilla_shard::{META, NodeId, ShardId};
 
 use super::access_times::AccessTimes;
+use super::heavy_queue::Pause;
 use super::hot_keys::HotKeys;
+use super::locked_reads::end_of_joined;
 use super::reservations::ReadWait;
 use super::{LeaderState, PENDING_CLOCK_ENTRY, refuse};
 use crate::options::SERVED_BYTES_PER_TURN;
@@ -35,6 +40,11 @@ pub(crate) const SERVED_BYTES: usize = 4 << 20;
 /// The cost of a `KEYS` and of a `SCAN` or a search, in reply bytes.
 const KEYS_BYTES: usize = SERVED_BYTES_PER_TURN;
 const SCAN_BYTES: usize = 256 << 10;
+/// The same for an attempt at a read that turns out to be heavy.
+const ATTEMPT_BYTES: usize = 128 << 10;
+
+const ABANDONED: &[u8] = b"-ERR the client has closed its side of the connection while this read \
+    waited for long work; keep the connection open until the reply\r\n";
 
 /// A pending read at the leader.
 #[derive(Clone, Debug)]
@@ -51,6 +61,8 @@ pub(crate) struct LeaderRead {
     pub(crate) generation: u32,
     /// Whether the read must see earlier writes of its connection.
     pub(crate) after_writes: bool,
+    /// Whether the connection is known to have no earlier read open in this shard.
+    pub(crate) is_alone: bool,
     /// Whether this read and the next are served from the same state.
     pub(crate) joined: bool,
     /// A hash of the client's connection on the origin, if known.
@@ -97,6 +109,10 @@ pub(super) struct ReadGroup {
     /// Whether the reads have passed the locks once. They then precede the locked reads of their
     /// connections; the reads of all other groups follow those.
     has_passed_locks: bool,
+    /// Whether the first read is heavy, and may have the table for its job.
+    has_turn: bool,
+    /// Whether the reads have waited for a job, and so precede the next one.
+    goes_first: bool,
 }
 
 impl ReadGroup {
@@ -111,6 +127,8 @@ impl ReadGroup {
             has_clock_entry: false,
             wait: ReadWait::default(),
             has_passed_locks: false,
+            has_turn: false,
+            goes_first: false,
         }
     }
 
@@ -140,6 +158,11 @@ pub(crate) struct HeavyReads {
 }
 
 impl HeavyReads {
+    fn new(reads: Vec<LeaderRead>, now_ms: u64) -> Self {
+        let results = Vec::new();
+        Self { reads, now_ms, bytes_max: MAX_REPLY_BYTES, scan_work_max: u64::MAX, results }
+    }
+
     /// The node that has sent the reads.
     pub(crate) fn origin(&self) -> NodeId {
         NodeId(self.reads[0].origin.node)
@@ -172,14 +195,16 @@ impl HeavyReads {
         let mut bytes = 0;
         for LeaderRead { args, slot, generation, .. } in &self.reads {
             let mut reply = Vec::new();
+            let mut work = 0;
             let outcome = if bytes > self.bytes_max {
                 reply = reply_too_long(self.bytes_max);
                 ReadOutcome::Done
             } else {
-                with_reply_limit(self.bytes_max, || {
-                    machine.read(args.as_args(), *slot, *generation, self.now_ms, &mut reply)
-                })
+                let read =
+                    || machine.read(args.as_args(), *slot, *generation, self.now_ms, &mut reply);
+                count_work(&mut work, || with_reply_limit(self.bytes_max, read))
             };
+            charge((reply.len() + work) as u64 * WORK_PER_BYTE);
             bytes += reply.len();
             self.results.push((outcome, reply));
         }
@@ -203,6 +228,9 @@ impl LeaderState {
                 .is_none_or(|last| (last.origin, last.epoch) != (origin, epoch))
             {
                 self.pending_reads.retain(|read| read.origin != origin || read.epoch >= epoch);
+            }
+            if !self.heavy_queue.is_empty() && self.heavy_queue.on_read(&read) {
+                return;
             }
             read.before = if read.after_writes { self.next_batch } else { 0 };
             self.pending_reads.push(read);
@@ -305,7 +333,7 @@ impl LeaderState {
 
     /// Serves the reads whose index is applied, in order, up to a byte budget. If a read's key
     /// expires between the applied clock and the leader's clock, the read's group first waits for
-    /// one clock entry (P9). A read of more than `elements_max` elements is left for a job.
+    /// one clock entry (P9). A read of more than `elements_max` elements is set aside for a job.
     pub(crate) fn serve(
         &mut self,
         shard: ShardId,
@@ -348,12 +376,21 @@ impl LeaderState {
                 group.index = PENDING_CLOCK_ENTRY;
                 return;
             }
+            if mem::take(&mut group.has_turn) && !group.reads.is_empty() {
+                let reads = group.reads.drain(..end_of_joined(&group.reads, 0)).collect();
+                self.heavy_reads = Some(HeavyReads::new(reads, now_ms));
+            }
             let (mut served, mut joined) = (0, false);
-            while let Some(read) = group.reads.get(served) {
-                // Joined reads need one state, so a job serves those beyond the budget.
+            // Where the present run of joined reads begins, in the group and in the replies.
+            let mut run = (0, 0, 0);
+            while let Some(read) = group.reads.get(served).filter(|_| self.heavy_reads.is_none()) {
+                // Joined reads need one state, so a job serves a run that exceeds the budget.
                 let is_over = replies.bytes.len() + work >= Limit::ServedBytes.of(SERVED_BYTES, 16);
-                if is_over && !joined {
-                    break;
+                if !joined {
+                    if is_over {
+                        break;
+                    }
+                    run = (served, replies.items.len(), replies.bytes.len());
                 }
                 if served.is_multiple_of(LOOKED_AT) && served + 1 < group.reads.len() {
                     let next = group.reads[served..].iter().take(LOOKED_AT);
@@ -364,7 +401,9 @@ impl LeaderState {
                 if read.slot == WHOLE_SHARD
                     && let Some((known, samples)) = parse_request(args)
                 {
-                    if !has_locks && self.access_times.on_unknown_reads(now_ms) {
+                    let would_overtake =
+                        has_locks || self.heavy_queue.holds_back_node(read.origin.node);
+                    if !would_overtake && self.access_times.on_unknown_reads(now_ms) {
                         samples.for_each(|sample| self.hot_keys.sample(sample, now_ms));
                         let lagging = read.confirming_term.filter(|_| known < applied);
                         self.lagging_readers.extend(lagging.map(|it| it.replica));
@@ -388,18 +427,20 @@ impl LeaderState {
                         machine.try_read(args, place, now_ms, elements_max, out)
                     })
                 };
-                let Some(outcome) = (!is_over || shard == META).then(read_now).flatten() else {
-                    let rest = group.reads[served..].iter().take_while(|read| read.joined).count();
-                    let end = group.reads.len().min(served + rest + 1);
-                    let reads = group.reads.drain(served..end).collect();
-                    self.heavy_reads = Some(HeavyReads {
-                        reads,
-                        now_ms,
-                        bytes_max: MAX_REPLY_BYTES,
-                        scan_work_max: u64::MAX,
-                        results: Vec::new(),
-                    });
-                    break;
+                let is_held_back = !joined && self.heavy_queue.holds_back(read);
+                let may_read = !is_held_back && (!is_over || shard == META);
+                let Some(outcome) = may_read.then(read_now).flatten() else {
+                    let (first, items, bytes) = run;
+                    // An attempt gives up at its limit at the latest.
+                    let wasted =
+                        usize::from(may_read) * ATTEMPT_BYTES + replies.bytes.len() - bytes;
+                    (work, replies.work) = (work + wasted, replies.work + wasted);
+                    replies.items.truncate(items);
+                    replies.bytes.truncate(bytes);
+                    let end = end_of_joined(&group.reads, first);
+                    self.heavy_queue.push(group.reads.drain(first..end).collect());
+                    (served, joined) = (first, false);
+                    continue;
                 };
                 if let Some(probe) = probe::installed() {
                     probe(shard, read.replied(machine, now_ms, &replies.bytes[start..]));
@@ -446,9 +487,58 @@ impl LeaderState {
         }
     }
 
-    /// Takes back a read that was confirmed in this term, and whose index is `applied` by now.
-    pub(crate) fn serve_again(&mut self, read: LeaderRead, applied: Index) {
-        self.ready.push_back(ReadGroup::new(vec![read], applied, applied));
+    /// Whether a heavy read has the table, or its turn to get it.
+    pub(crate) fn has_heavy_turn(&self) -> bool {
+        self.heavy_reads.is_some() || self.ready.iter().any(|group| group.has_turn)
+    }
+
+    /// Whether a heavy read waits, and the short requests that go first are served. `last` is the
+    /// log's last index.
+    pub(crate) fn is_heavy_turn_due(&mut self, applied: Index, last: Index) -> bool {
+        if self.has_heavy_turn() {
+            return false;
+        }
+        if let Pause::Begins = self.heavy_queue.pause {
+            self.heavy_queue.pause = Pause::Until(last);
+            self.rounds.values_mut().chain(&mut self.ready).for_each(|it| it.goes_first = true);
+        }
+        if let Pause::Until(index) = self.heavy_queue.pause {
+            // A group that waits for a woken client may depend on a heavy read.
+            let servable = self.ready.front().filter(|_| self.has_servable(applied));
+            if applied < index || self.rounds.values().chain(servable).any(|it| it.goes_first) {
+                return false;
+            }
+            self.heavy_queue.pause = Pause::None;
+        }
+        self.heavy_queue.has_turns()
+    }
+
+    /// Makes the next heavy read servable, ahead of the later reads of its connection.
+    pub(crate) fn begin_heavy_turn(&mut self) {
+        if let Some(reads) = self.heavy_queue.next_turn() {
+            let group = ReadGroup::new(reads, Index(0), Index(0));
+            self.ready.push_front(ReadGroup { has_passed_locks: true, has_turn: true, ..group });
+        }
+    }
+
+    /// Ends the turn of the heavy reads. Returns false if they were rejected meanwhile.
+    pub(crate) fn end_heavy_turn(&mut self) -> bool {
+        self.heavy_queue.pause = Pause::Begins;
+        self.heavy_reads.take().is_some()
+    }
+
+    /// Answers with an error those of these reads that wait for their turn or their scan.
+    pub(crate) fn abandon_reads(
+        &mut self,
+        shard: ShardId,
+        origin: Origin,
+        ids: &BTreeSet<u64>,
+        replies: &mut Replies,
+    ) {
+        for LeaderRead { id, epoch, .. } in self.heavy_queue.take_some(origin, ids) {
+            let reply = Some(replies.store(ABANDONED));
+            replies.push(shard, origin, ShardAnswer::Read { id, epoch, reply });
+        }
     }
 
     /// Whether reads can be served now.
@@ -476,7 +566,7 @@ impl LeaderState {
         done: HeavyReads,
         replies: &mut Replies,
     ) {
-        if self.heavy_reads.take().is_none() {
+        if !self.end_heavy_turn() {
             return;
         }
         replies.have_room = true;

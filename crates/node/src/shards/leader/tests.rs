@@ -42,6 +42,7 @@ fn read(id: u64) -> LeaderRead {
         slot,
         generation,
         after_writes,
+        is_alone: false,
         joined,
         sender: 0,
         args,
@@ -222,8 +223,12 @@ fn parts_of_a_command_are_served_at_one_moment() {
     lead.on_read_ready(round, Index(0));
     replies.bytes = vec![b'x'; SERVED_BYTES - 1];
     lead.serve(SHARD, Index(0), &machine, (None, usize::MAX), &mut replies);
+    replies.bytes.clear();
+    assert!(served(&mut replies).is_empty() && lead.is_heavy_turn_due(Index(0), Index(0)));
+    lead.begin_heavy_turn();
+    lead.serve(SHARD, Index(0), &machine, (None, usize::MAX), &mut replies);
     // No entry is applied while a job has the table.
-    let mut rest = lead.heavy_reads.clone().expect("a job serves the parts beyond the budget");
+    let mut rest = lead.heavy_reads.clone().expect("a job serves a run beyond the budget");
     rest.execute(&machine);
     lead.answer_heavy_reads(SHARD, rest, &mut replies);
     assert_eq!(served(&mut replies), [1, 2, 3]);

@@ -33,6 +33,8 @@ pub(crate) enum Control {
     Lease(LeaseMessage),
     /// A job executes a read of the receiver in this shard; only from feature level 2 on.
     LongRead(ShardId),
+    /// The clients of these reads of the sender have gone; only from feature level 5 on.
+    Abandoned(ShardId, BTreeSet<u64>),
     /// A long value is on its way, and turns may take this many microseconds.
     LongTurns(u64),
     /// The next entries of this shard may wake blocked clients; with read leases at level 3.

@@ -6,9 +6,11 @@
 //! |---|---|---|
 //! | 1 | writes | shard: number, batch: bytes |
 //! | 2 | read | shard, epoch, read id, slot, generation: numbers |
-//! | | | after writes: flag, joined and sender: byte, command: bytes |
+//! | | | order: byte, joined and sender: byte, command: bytes |
 //! | 3 | confirming term | shard, replica, term: numbers |
 //! | 4 | kill, from level 3 on | 0, the number of the request: numbers, of a function: flag |
+//!
+//! In a read's order, 1 means after writes, and 2, from level 5 on, alone.
 //!
 //! Batches and commands are opaque here: only the key-value machine interprets them.
 
@@ -48,6 +50,8 @@ pub(crate) enum Request<'a> {
         generation: u32,
         /// Whether the read's connection has earlier writes in this queue, which the read must see.
         after_writes: bool,
+        /// Whether that connection is known to have no earlier read open in this shard.
+        is_alone: bool,
         /// Whether the next item is a part of the same command, to be read at the same moment.
         joined: bool,
         /// A number below 128 that stands for the read's connection.
@@ -113,6 +117,7 @@ impl<'a> RequestEncoder<'a> {
                 slot,
                 generation,
                 after_writes,
+                is_alone,
                 joined,
                 sender,
                 command,
@@ -123,7 +128,7 @@ impl<'a> RequestEncoder<'a> {
                 put_number(out, read_id);
                 put_number(out, u64::from(slot));
                 put_number(out, u64::from(generation));
-                out.push(u8::from(after_writes));
+                out.push(u8::from(after_writes) | u8::from(is_alone) << 1);
                 out.push(u8::from(joined) | sender << 1);
                 put_bytes(out, command);
             }
@@ -182,7 +187,10 @@ fn decode<'a>(reader: &mut Reader<'a>) -> Result<Request<'a>, LinkError> {
                 _ => return Err(LinkError::Value { field: "slot of a read" }),
             };
             let generation = reader.small("generation of a read")?;
-            let after_writes = reader.flag("order of a read")?;
+            let (after_writes, is_alone) = match reader.byte("order of a read")? {
+                order @ 0..=3 => (order & 1 > 0, order & 2 > 0),
+                _ => return Err(LinkError::Value { field: "order of a read" }),
+            };
             let marks = reader.byte("join and sender of a read")?;
             let (joined, sender) = (marks & 1 > 0, marks >> 1);
             let command = reader.bytes("command of a read")?;
@@ -193,6 +201,7 @@ fn decode<'a>(reader: &mut Reader<'a>) -> Result<Request<'a>, LinkError> {
                 slot,
                 generation,
                 after_writes,
+                is_alone,
                 joined,
                 sender,
                 command,

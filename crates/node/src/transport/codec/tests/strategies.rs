@@ -202,6 +202,7 @@ pub(super) fn request() -> impl Strategy<Value = Request<'static>> {
                 slot,
                 generation,
                 after_writes,
+                is_alone: read_id % 2 == 0,
                 joined,
                 sender,
                 command,
