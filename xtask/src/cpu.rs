@@ -4,8 +4,13 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// The CPU time of this thread, in microseconds.
 pub(crate) fn of_thread() -> u64 {
+    nanos_of_thread() / 1_000
+}
+
+/// The same in nanoseconds.
+pub(crate) fn nanos_of_thread() -> u64 {
     let taken = clock_gettime(ClockId::ThreadCPUTime);
-    taken.tv_sec as u64 * 1_000_000 + taken.tv_nsec as u64 / 1_000
+    taken.tv_sec as u64 * 1_000_000_000 + taken.tv_nsec as u64
 }
 
 /// The CPU time of a process in microseconds, or 0 if unknown. Works for an exited process until it

@@ -3,6 +3,7 @@
 //! Plain `cargo` is enough to build and test. The verbs are shortcuts, measurements, and the checks
 //! that CI runs after the tests.
 
+mod allocator;
 mod bench_vs;
 mod checks;
 mod connection;
@@ -29,10 +30,6 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, ensure};
 use clap::Parser;
-
-/// The server's allocator: the simulator allocates as often as a node does.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Flotilla's automation
 #[derive(Debug, Parser)]
@@ -90,7 +87,7 @@ enum Verb {
     Soak(soak::Options),
     /// Check the TLA+ specifications with TLC; by default, every short model
     Spec(spec::Options),
-    /// Simulate every command on every kind of node, and every setting at its ends
+    /// Simulate every command on every kind of node, every setting at its ends, and their costs
     Sweeps(sweeps::Options),
     #[command(hide = true)]
     SweepsWorker(sweeps::Options),
@@ -254,7 +251,7 @@ mod tests {
             "spec --long",
             "spec --mutants two words",
             "spec --traces --spoil",
-            "sweeps-worker --jobs 2 --largest -- lanes",
+            "sweeps-worker --jobs 2 --margin 3 --largest -- lanes",
         ] {
             Verb::try_parse_from(["xtask"].into_iter().chain(line.split(' '))).expect(line);
         }

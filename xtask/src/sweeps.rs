@@ -9,20 +9,29 @@ use std::thread;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
-use flotilla_sim::{Depth, Sweep};
+use flotilla_sim::{Depth, Meter, Sweep};
 
 use crate::sim_many::{OPTIMIZED, build};
-use crate::{cores, none_failed};
+use crate::{allocator, cores, cpu, none_failed};
+
+const METER: Meter = Meter {
+    cpu_nanos: cpu::nanos_of_thread,
+    live_bytes: allocator::live_bytes,
+    take_peak_bytes: allocator::take_peak_bytes,
+};
 
 /// The options after the verb.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Run only the parts whose names contain this text, such as commands/hash or settings
+    /// Run only the parts whose names contain this text, such as commands/hash or costs
     #[arg(default_value = "")]
     filter: String,
-    /// Run the clusters with the most shards, lanes and nodes, which are otherwise left out
+    /// Run the clusters with the most shards, lanes and nodes, and the largest scenes of costs
     #[arg(long)]
     largest: bool,
+    /// The factor by which a CPU time may exceed its bound; use 1 on a quiet machine
+    #[arg(long, default_value_t = 3.0)]
+    margin: f64,
     /// The number of threads
     #[arg(long, default_value_t = cores())]
     jobs: NonZeroUsize,
@@ -32,6 +41,7 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let mut worker = Command::new(build(OPTIMIZED)?);
     worker.args(["sweeps-worker", "--jobs", &options.jobs.to_string()]);
+    worker.args(["--margin", &options.margin.to_string()]);
     worker.args(options.largest.then_some("--largest")).args(["--", &options.filter]);
     ensure!(worker.status().context("can't start the worker")?.success(), "the sweeps have failed");
     Ok(())
@@ -40,6 +50,8 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 /// Runs the sweeps in this process, and prints a line for each part.
 pub(crate) fn worker(options: &Options) -> anyhow::Result<()> {
     let mut sweeps = if options.largest { Sweep::largest() } else { Sweep::all(Depth::Full) };
+    let costs = if options.largest { Sweep::largest_costs } else { Sweep::costs };
+    sweeps.extend(costs(METER, options.margin));
     sweeps.retain(|sweep| sweep.name.contains(&options.filter));
     ensure!(!sweeps.is_empty(), "no part has '{}' in its name", options.filter);
     let next = AtomicUsize::new(0);

@@ -173,7 +173,7 @@ const PURE_DEPENDENCIES: [&str; 20] = [
 const ALONE: [&str; 2] = ["flotilla-raft", "flotilla-resp"];
 
 /// Files in which `unsafe` may stand, each block with its reason: calls of C and of the kernel.
-const UNSAFE: [&str; 8] = [
+const UNSAFE: [&str; 9] = [
     "crates/server/src/allocator.rs",
     "crates/server/src/network/tcp_info.rs",
     "crates/lua/src/heap.rs",
@@ -182,6 +182,7 @@ const UNSAFE: [&str; 8] = [
     "crates/lua/src/vm/callbacks.rs",
     "crates/lua/src/vm/ffi.rs",
     "crates/lua/src/vm/stack.rs",
+    "xtask/src/allocator.rs",
 ];
 
 /// A file that is longer holds more than one idea.

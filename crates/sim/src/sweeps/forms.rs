@@ -182,11 +182,7 @@ impl Form {
 
     /// The keys that the command table declares for the request.
     pub(super) fn declared_keys(&self) -> Vec<Key> {
-        let args = encoded(&self.words);
-        let Ok(spec) = resolve(args.as_args()) else { return Vec::new() };
-        let named = spec.keys(args.as_args()).into_iter().flatten().map(|(_, key)| (0, key));
-        let all = named.chain(key_in_other_database(args.as_args()));
-        all.map(|(database, key)| (database, key.to_vec())).collect()
+        declared_keys(&self.words)
     }
 
     /// The request for a failure's message.
@@ -199,6 +195,15 @@ impl Form {
     pub(super) fn key_positions(&self) -> impl DoubleEndedIterator<Item = usize> {
         (0..self.words.len()).filter(|at| KEY_PLACEHOLDERS.contains(&self.meanings[*at]))
     }
+}
+
+/// The keys that the command table declares for a request.
+pub(super) fn declared_keys(words: &Words) -> Vec<Key> {
+    let args = encoded(words);
+    let Ok(spec) = resolve(args.as_args()) else { return Vec::new() };
+    let named = spec.keys(args.as_args()).into_iter().flatten().map(|(_, key)| (0, key));
+    let all = named.chain(key_in_other_database(args.as_args()));
+    all.map(|(database, key)| (database, key.to_vec())).collect()
 }
 
 /// The keywords in a command's syntax.

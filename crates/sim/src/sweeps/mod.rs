@@ -12,9 +12,11 @@
 //! | `ranges.rs` | finds the ends of a setting's range by asking its parser |
 //! | `settings.rs` | founds, grows and fails over a cluster with each of those values |
 //! | `sizes.rs` | checks the traffic and the health of large clusters, and grows one to the limit |
+//! | `costs/` | compares the true time and memory of each command with the estimates |
 //! | `deployment.rs` | starts machines as `serve` and `run` do |
 
 mod commands;
+mod costs;
 mod deployment;
 mod exchange;
 mod forms;
@@ -27,6 +29,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::run::panic_text;
 
+pub use costs::Meter;
 pub use ranges::numeric_ends;
 pub use settings::{START_FLAGS, StartFlag};
 
@@ -54,7 +57,7 @@ impl Sweep {
         Self { name, cases: Box::new(cases) }
     }
 
-    /// All parts but the largest.
+    /// All parts but the largest, and but those of [`Self::costs`].
     pub fn all(depth: Depth) -> Vec<Self> {
         let kinds = [settings::sweeps, commands::sweeps, keys::sweeps, sizes::sweeps];
         kinds.into_iter().flat_map(|sweeps| sweeps(depth)).collect()

@@ -1,0 +1,168 @@
+//! The bounds on costs, the findings of one part, and the findings that are known and accepted.
+
+use super::meter::{Cost, Meter};
+use super::scenes::is_listed;
+
+/// The promised time of a turn.
+const TURN_NANOS_MAX: u64 = 50_000_000;
+/// The time of one turn or job that may go uncounted.
+const UNCOUNTED_NANOS_MAX: u64 = 10_000_000;
+/// A start may take this long beyond twice the load of its data.
+const REPLAY_NANOS_MAX: u64 = 2_000_000_000;
+
+/// The rule that a finding breaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rule {
+    /// No turn takes longer than promised.
+    Turn,
+    /// The counted work explains the time of each turn and job.
+    Work,
+    /// A command's time grows with the scene only if it does in Redis.
+    Growth,
+    /// The node's count explains its memory, the peak stays in the margin, and memory returns.
+    Memory,
+    /// A start takes at most twice the load of the data, and a fixed time.
+    Start,
+}
+
+/// Commands that may break a rule. Both lists are those of [`is_listed`].
+struct Exception {
+    scenes: &'static str,
+    commands: &'static str,
+    rule: Rule,
+    reason: &'static str,
+}
+
+const EXCEPTIONS: &[Exception] = &[Exception {
+    scenes: "json",
+    commands: "json.*",
+    rule: Rule::Growth,
+    reason: "a document is one text, which each command scans",
+}];
+
+/// A broken rule, with the figures.
+pub(super) type Breach = (Rule, String);
+
+/// Judges CPU times. All bounds stretch with the machine's slowness at that moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Judge {
+    pub(super) meter: Meter,
+    /// The factor by which a time may exceed its bound.
+    pub(super) margin: f64,
+}
+
+impl Judge {
+    pub(super) fn exceeds(self, nanos: u64, bound: u64) -> bool {
+        let ratio = nanos as f64 / bound as f64 / self.margin;
+        ratio > 1.0 && ratio > self.meter.slowness()
+    }
+
+    /// Checks the longest turn, and the counted work.
+    pub(super) fn steps(self, cost: &Cost) -> Vec<Breach> {
+        let mut breaches = Vec::new();
+        if self.exceeds(cost.longest_turn_nanos, TURN_NANOS_MAX) {
+            breaches
+                .push((Rule::Turn, format!("a turn takes {}", millis(cost.longest_turn_nanos))));
+        }
+        if self.exceeds(cost.uncounted_nanos, UNCOUNTED_NANOS_MAX) {
+            let text = format!("{} count as {}", millis(cost.cpu_nanos), millis(cost.work));
+            breaches.push((Rule::Work, text));
+        }
+        breaches
+    }
+
+    /// Checks a start, given the time in which clients have written the data once.
+    pub(super) fn start(self, cost: &Cost, load_nanos: u64) -> Vec<Breach> {
+        let mut breaches = self.steps(cost);
+        if self.exceeds(cost.cpu_nanos, 2 * load_nanos + REPLAY_NANOS_MAX) {
+            breaches.push((Rule::Start, format!("the start takes {}", millis(cost.cpu_nanos))));
+        }
+        breaches
+    }
+}
+
+/// The findings in one scene.
+#[derive(Debug)]
+pub(super) struct Findings {
+    scene: &'static str,
+    cases: usize,
+    lines: Vec<String>,
+}
+
+impl Findings {
+    /// A rule is broken only if so many attempts in a row break it.
+    const ATTEMPTS: usize = 3;
+
+    pub(super) fn new(scene: &'static str) -> Self {
+        Self { scene, cases: 0, lines: Vec::new() }
+    }
+
+    /// Runs a case, and records the rules that each attempt breaks.
+    pub(super) fn check(
+        &mut self,
+        command: &str,
+        case: &str,
+        mut attempt: impl FnMut() -> Result<Vec<Breach>, String>,
+    ) -> Result<(), String> {
+        self.cases += 1;
+        let mut attempt = || attempt().map_err(|reason| format!("{case}: {reason}"));
+        let mut breaches = attempt()?;
+        breaches.retain(|(rule, _)| excuse(self.scene, command, *rule).is_none());
+        for _ in 1..Self::ATTEMPTS {
+            if !breaches.is_empty() {
+                let again = attempt()?;
+                breaches.retain(|(rule, _)| again.iter().any(|(other, _)| other == rule));
+            }
+        }
+        self.lines.extend(breaches.iter().map(|(rule, text)| format!("{rule:?}: {case}: {text}")));
+        Ok(())
+    }
+
+    /// The number of cases, or all findings.
+    pub(super) fn into_result(self) -> Result<usize, String> {
+        if self.lines.is_empty() {
+            return Ok(self.cases);
+        }
+        Err(format!("{} findings\n    {}", self.lines.len(), self.lines.join("\n    ")))
+    }
+}
+
+/// The reason why a command may break a rule in a scene.
+fn excuse(scene: &str, command: &str, rule: Rule) -> Option<&'static str> {
+    let applies = |it: &&Exception| {
+        it.rule == rule && is_listed(it.scenes, scene) && is_listed(it.commands, command)
+    };
+    EXCEPTIONS.iter().find(applies).map(|exception| exception.reason)
+}
+
+pub(super) fn millis(nanos: u64) -> String {
+    format!("{:.2} ms", nanos as f64 / 1e6)
+}
+
+pub(super) fn mebibytes(bytes: i64) -> String {
+    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn result_of(command: &str, rules: &[Rule]) -> Result<usize, String> {
+        let mut findings = Findings::new("json");
+        let mut rules = rules.iter();
+        findings.check(command, "case", || Ok(vec![(*rules.next().unwrap(), "slow".into())]))?;
+        findings.into_result()
+    }
+
+    #[test]
+    fn only_a_breach_in_every_attempt_is_a_finding() {
+        assert!(result_of("ttl", &[Rule::Turn; 3]).unwrap_err().contains("Turn: case: slow"));
+        assert_eq!(result_of("ttl", &[Rule::Turn, Rule::Turn, Rule::Work]), Ok(1));
+    }
+
+    #[test]
+    fn exception_covers_only_its_commands() {
+        assert_eq!(result_of("json.get", &[Rule::Growth]), Ok(1));
+        assert!(result_of("ttl", &[Rule::Growth; 3]).is_err());
+    }
+}

@@ -1,0 +1,241 @@
+//! Drives one real node as the server's event loop does, and measures each turn and job.
+//!
+//! The node's time passes by its counted work, so a run does not depend on the machine.
+
+use flotilla_node::{ConnId, Event, Job, MemoryUse, Node, Notice, Now, Output, PortKind};
+use flotilla_raft::Time;
+use flotilla_resp::encode_command;
+
+use super::disk::Disk;
+use super::meter::{Account, Cost, Meter, Step};
+use crate::clock::{MILLI, Micros, SECOND};
+use crate::layout::address;
+use crate::sweeps::forms::Words;
+
+/// The server reads this much from a client in one turn, in pieces of `READ_BYTES`.
+const READ_PER_TURN_BYTES: usize = 256 << 10;
+const READ_BYTES: usize = 64 << 10;
+/// The server measures its memory this often.
+const MEASURE_EVERY: Micros = 50 * MILLI;
+/// The time of a turn without counted work.
+const TURN_MICROS: Micros = 50;
+const PATIENCE: Micros = 300 * SECOND;
+const WALL_MS: u64 = 1_700_000_000_000;
+/// This unknown command ends each pipeline. Its error repeats its name.
+const LAST_COMMAND: &str = "end-of-pipeline";
+/// The rig looks at so many bytes at each end of a piece of the replies.
+const SEEN_BYTES: usize = 200;
+
+/// The outcome of a pipeline.
+#[derive(Debug, Default)]
+pub(super) struct Outcome {
+    pub(super) cost: Cost,
+    pub(super) reply_bytes: usize,
+    /// The first reply, if that is an error.
+    pub(super) error: Option<String>,
+    is_complete: bool,
+}
+
+/// A node, its disk, and a client that reads all replies at once.
+pub(super) struct Rig {
+    node: Node,
+    disk: Disk,
+    pub(super) account: Account,
+    limit_bytes: u64,
+    time: Time,
+    measured_at: Time,
+    /// The inputs of the next turn.
+    events: Vec<Event<'static>>,
+    finished_jobs: Vec<Job>,
+    client: ConnId,
+    is_paused: bool,
+    outcome: Outcome,
+}
+
+impl Rig {
+    /// Starts a blank node with this memory limit.
+    pub(super) fn new(meter: Meter, limit_bytes: u64) -> Result<Self, String> {
+        let mut rig = Self::boot(meter, limit_bytes, Disk::default(), Time(1));
+        rig.await_start()?;
+        Ok(rig)
+    }
+
+    fn boot(meter: Meter, limit_bytes: u64, disk: Disk, time: Time) -> Self {
+        let mut account = Account::new(meter);
+        let node = account.book(|| Node::new(disk.boot(), now_at(time)));
+        Self {
+            node: node.expect("the disk is the node's own"),
+            disk,
+            account,
+            limit_bytes,
+            time,
+            measured_at: Time(0),
+            events: Vec::new(),
+            finished_jobs: Vec::new(),
+            client: ConnId(0),
+            is_paused: false,
+            outcome: Outcome::default(),
+        }
+    }
+
+    /// Restarts the node as after a power loss. Returns the cost until the node serves keys.
+    pub(super) fn restart(&mut self) -> Result<Cost, String> {
+        let disk = std::mem::take(&mut self.disk);
+        *self = Self::boot(self.account.meter, self.limit_bytes, disk, self.time);
+        self.await_start()
+    }
+
+    fn await_start(&mut self) -> Result<Cost, String> {
+        self.run_until(&[], |rig| rig.node.has_started(now_at(rig.time)))?;
+        let cost = self.account.take_cost();
+        self.settle()?;
+        Ok(cost)
+    }
+
+    /// Sends a pipeline on a new connection, which stays open. The cost includes the work that the
+    /// node does right after the replies.
+    pub(super) fn ask_and_stay(&mut self, pipeline: &[Words]) -> Result<Outcome, String> {
+        let mut bytes = Vec::new();
+        for words in pipeline {
+            encode_command(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut bytes);
+        }
+        encode_command(&[LAST_COMMAND.as_bytes()], &mut bytes);
+        self.client.0 += 1;
+        self.is_paused = false;
+        let accepted = self.account.book(|| Event::Accepted {
+            conn: self.client,
+            port_kind: PortKind::Plain,
+            remote: "127.0.0.1:5".to_owned(),
+            local: address(0),
+        });
+        self.events.push(accepted);
+        self.account.take_cost();
+        self.outcome = Outcome::default();
+        self.run_until(&bytes, |rig| rig.outcome.is_complete)?;
+        self.settle()?;
+        Ok(Outcome { cost: self.account.take_cost(), ..std::mem::take(&mut self.outcome) })
+    }
+
+    /// The same, and then the client hangs up.
+    pub(super) fn ask(&mut self, pipeline: &[Words]) -> Result<Outcome, String> {
+        let outcome = self.ask_and_stay(pipeline)?;
+        self.events.push(Event::Closed { conn: self.client });
+        self.settle()?;
+        Ok(outcome)
+    }
+
+    /// Lets time pass, and returns its cost.
+    pub(super) fn wait(&mut self, micros: Micros) -> Result<Cost, String> {
+        let until = self.time + micros;
+        self.run_until(&[], |rig| rig.time >= until)?;
+        Ok(self.account.take_cost())
+    }
+
+    fn settle(&mut self) -> Result<(), String> {
+        self.run_until(&[], Self::is_idle)
+    }
+
+    fn run_until(
+        &mut self,
+        mut unsent: &[u8],
+        is_done: impl Fn(&Self) -> bool,
+    ) -> Result<(), String> {
+        let until = self.time + PATIENCE;
+        while !is_done(self) {
+            if self.time > until {
+                return Err("the node hangs".to_owned());
+            }
+            let length = if self.is_paused { 0 } else { unsent.len().min(READ_PER_TURN_BYTES) };
+            if length == 0 && self.is_idle() {
+                self.time = self.node.deadline().min(self.time + MEASURE_EVERY);
+            }
+            self.turn(&unsent[..length])?;
+            unsent = &unsent[length..];
+        }
+        Ok(())
+    }
+
+    fn turn(&mut self, received: &[u8]) -> Result<(), String> {
+        if self.time.since(self.measured_at) >= MEASURE_EVERY {
+            self.measured_at = self.time;
+            let used_bytes = self.account.bytes.max(0) as u64;
+            let memory =
+                MemoryUse { used_bytes, max_bytes: self.limit_bytes, ..Default::default() };
+            self.events.push(Event::Memory(memory));
+        }
+        let now = now_at(self.time);
+        let work_before = self.account.cost.work;
+        let Self { node, account, events, finished_jobs, client, .. } = self;
+        let mut outputs = Vec::new();
+        let write = account.measure(Step::Turn, || {
+            finished_jobs.drain(..).for_each(|job| node.finish_job(now, job));
+            events.drain(..).for_each(|event| node.handle(now, event));
+            for bytes in received.chunks(READ_BYTES) {
+                node.handle(now, Event::Received { conn: *client, bytes });
+            }
+            if node.deadline() <= now.time {
+                node.handle(now, Event::Wake);
+            }
+            let write = node.end_turn(now, &mut outputs);
+            node.note_turn(now, 0);
+            write
+        });
+        while let Some(mut job) = account.book(|| node.take_job()) {
+            account.measure(Step::Job, || job.run());
+            finished_jobs.push(job);
+        }
+        // A longer step would skip the heartbeats that a server sends beside a job.
+        let micros = (account.cost.work - work_before) / 1_000;
+        self.time = self.time + TURN_MICROS + micros.min(MEASURE_EVERY);
+        outputs.iter().try_for_each(|output| self.carry_out(output))?;
+        self.events.extend(write.as_ref().map(|batch| self.disk.write(batch)));
+        self.account.book(|| drop((outputs, write)));
+        Ok(())
+    }
+
+    fn carry_out(&mut self, output: &Output) -> Result<(), String> {
+        match output {
+            Output::Send { conn, bytes } if *conn == self.client => self.outcome.record(bytes),
+            Output::Close { conn } | Output::Abort { conn } if *conn == self.client => {
+                self.outcome.is_complete = true;
+            }
+            Output::Pause { conn } if *conn == self.client => self.is_paused = true,
+            Output::Resume { conn } if *conn == self.client => self.is_paused = false,
+            Output::Notice(Notice::Fatal(reason) | Notice::Halted { reason, .. }) => {
+                return Err(reason.clone());
+            }
+            _ => self.events.extend(self.disk.carry_out(output, &mut self.account)),
+        }
+        Ok(())
+    }
+
+    fn is_idle(&self) -> bool {
+        self.events.is_empty() && self.finished_jobs.is_empty() && self.node.deadline() > self.time
+    }
+
+    /// The memory that the node holds beyond the buffers that it knows of.
+    pub(super) fn data_bytes(&self) -> i64 {
+        self.account.bytes - self.node.memory_share().buffers as i64
+    }
+
+    /// The node's own count of its tables and indexes.
+    pub(super) fn counted_bytes(&self) -> i64 {
+        self.node.memory_share().tables as i64
+    }
+}
+
+impl Outcome {
+    fn record(&mut self, bytes: &[u8]) {
+        let seen = bytes.len().min(SEEN_BYTES);
+        if self.reply_bytes == 0 && bytes.starts_with(b"-") {
+            self.error = String::from_utf8_lossy(&bytes[..seen]).lines().next().map(str::to_owned);
+        }
+        self.reply_bytes += bytes.len();
+        let end = String::from_utf8_lossy(&bytes[bytes.len() - seen..]);
+        self.is_complete |= end.contains(LAST_COMMAND);
+    }
+}
+
+fn now_at(time: Time) -> Now {
+    Now { time, wall_ms: WALL_MS + time.0 / MILLI }
+}
