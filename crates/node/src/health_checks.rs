@@ -85,6 +85,7 @@ impl Node {
             self.update_findings(now);
             self.shards.hand_over_if_slow(&mut self.cx, now);
             self.shards.tune_replicas(&mut self.cx, now);
+            self.cluster.founding.note_index_bytes(self.shards.note_index_bytes());
             self.log_health_change(now);
         }
     }

@@ -117,8 +117,8 @@ pub use status::figures::{Figures, SlowCommand};
 pub use status::inspect::Inspection;
 pub use status::readers::ReaderStatus;
 pub use status::{
-    CacheDatabase, CacheStatus, IoActivity, MoveStatus, NodeStatus, Process, ReplicaStatus,
-    SentinelStatus, ShardStatus, Status, TrackingStatus,
+    CacheDatabase, CacheStatus, IndexBuildStatus, IoActivity, MoveStatus, NodeStatus, Process,
+    ReplicaStatus, SentinelStatus, ShardStatus, Status, TrackingStatus,
 };
 pub use timeouts::Timeouts;
 pub use transport::codec::{PREFACE as LINK_PREFACE, describe_link};

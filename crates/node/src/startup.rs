@@ -13,6 +13,7 @@ use crate::event::Now;
 use crate::log_writes::LogWrites;
 use crate::node::Node;
 use crate::shards::Shards;
+use crate::shards::readiness::Readiness;
 
 impl Node {
     /// Starts a node.
@@ -54,7 +55,8 @@ impl Node {
             clients: Clients::new(&cx, access),
             cx,
         };
-        let Self { cx, shards, clients, .. } = &mut node;
+        let Self { cx, shards, cluster, clients } = &mut node;
+        shards.readiness = Readiness::new(cluster.founding.index_bytes());
         clients.apply_first_settings(cx, shards, now).map_err(BootError::Refused)?;
         if let Some(record) = node.cluster.founding.record().cloned() {
             node.join(record, now);

@@ -106,7 +106,7 @@ fn watch(status: &Status, login: &Login) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// The moves that are under way and the planner's notes, a line each.
+/// The moves and the builds that are under way, and the planner's notes, a line each.
 pub(crate) fn progress(view: &ClusterView) -> Vec<String> {
     let line = |change: &MoveStatus| {
         let shard = view.shards.iter().find(|shard| shard.id == change.shard);
@@ -118,6 +118,9 @@ pub(crate) fn progress(view: &ClusterView) -> Vec<String> {
             }
             (Some(percent), _) => format!("copying, {percent} %"),
             (None, Some(target)) if target.applied == 0 => "waits for its turn".to_owned(),
+            (None, Some(target)) if !target.index_builds.is_empty() => {
+                "building its indexes".to_owned()
+            }
             (None, Some(_)) => "catching up".to_owned(),
             (None, None) => "changing the voters".to_owned(),
         };
@@ -129,7 +132,26 @@ pub(crate) fn progress(view: &ClusterView) -> Vec<String> {
         let reason = format!("{:?}", change.reason).to_lowercase();
         format!("shard {}{from}{to} ({reason}): {step}", change.shard)
     };
-    view.moves.iter().map(line).chain(view.planner_notes.iter().cloned()).collect()
+    let moves = view.moves.iter().map(line);
+    moves.chain(builds(view)).chain(view.planner_notes.iter().cloned()).collect()
+}
+
+/// The progress of the builds, a line for each index and node.
+fn builds(view: &ClusterView) -> Vec<String> {
+    let mut steps: BTreeMap<(&str, u32), Vec<String>> = BTreeMap::new();
+    for shard in &view.shards {
+        for replica in &shard.replicas {
+            for build in &replica.index_builds {
+                let pause = if build.is_paused { " (waits for memory)" } else { "" };
+                let step = format!("shard {} at {} %{pause}", shard.id, build.percent);
+                steps.entry((&build.name, replica.node)).or_default().push(step);
+            }
+        }
+    }
+    let lines = steps.iter().map(|((name, node), steps)| {
+        format!("node {node} builds the index {}: {}", name.escape_debug(), steps.join(", "))
+    });
+    lines.collect()
 }
 
 /// The sick nodes, the failures that the cluster would survive, and the health, a line each.
@@ -497,6 +519,16 @@ mod tests {
             Ok(busy(commit))
         });
         assert!(view.expect("the node answers").has_caught_up());
+    }
+
+    #[test]
+    fn progress_shows_each_build() {
+        let mut view = busy(1);
+        let build =
+            flotilla_node::IndexBuildStatus { name: "i".into(), percent: 40, is_paused: true };
+        view.shards[0].replicas[0].index_builds.push(build);
+        let line = "node 1 builds the index i: shard 0 at 40 % (waits for memory)";
+        assert_eq!(progress(&view), [line]);
     }
 
     #[test]

@@ -148,6 +148,9 @@ pub(crate) struct ReplicaView {
     pub(crate) lag: Option<u64>,
     /// Whether the replica has persisted and applied all entries committed at the first poll.
     pub(crate) caught_up: bool,
+    /// The search indexes that the replica is building.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) index_builds: Vec<flotilla_node::IndexBuildStatus>,
 }
 
 impl ClusterView {
@@ -434,6 +437,7 @@ impl ReplicaView {
             last_transaction: own.last_transaction,
             lag: if own.role == "leader" { Some(0) } else { lag },
             caught_up: false,
+            index_builds: own.index_builds.clone(),
         }
     }
 }

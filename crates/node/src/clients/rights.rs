@@ -124,6 +124,7 @@ impl Clients {
             self.apply_users(cx, shards, cluster);
         }
         if self.documents.is_current() {
+            shards.readiness.knows_catalog = true;
             if let Some(documents) = documents(shards) {
                 self.acl.store_first_users(cx, &mut self.requests, documents);
             }

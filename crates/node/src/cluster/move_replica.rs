@@ -10,9 +10,9 @@
 //!
 //! Invariants: a leader follows a placement only if the placement was made for the current voters,
 //! so that an old map changes nothing; a learner votes only after its node has reported a loaded
-//! table and free disk space; a joint change begins only while a majority of the new voters reports
-//! to the leader, and a smaller set of voters keeps no dead voter in place of a live one; a replica
-//! is deleted by its id, and is durably marked dead first.
+//! table with its indexes, and free disk space; a joint change begins only while a majority of the
+//! new voters reports to the leader, and a smaller set of voters keeps no dead voter in place of a
+//! live one; a replica is deleted by its id, and is durably marked dead first.
 
 use flotilla_raft::{Input, ReplicaId, Time};
 use flotilla_shard::{META, Membership, NodeId, Placement, ShardId};

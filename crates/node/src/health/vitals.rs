@@ -135,7 +135,7 @@ pub(crate) struct LinkVitals {
 /// The reason why a replica could not stand in for another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Unfit {
-    /// The replica votes, but loads its table or lacks entries.
+    /// The replica votes, but loads its table, recovers its indexes or lacks entries.
     CatchingUp,
     /// The replica is lost, and its successor does not vote yet (P4).
     Lost,

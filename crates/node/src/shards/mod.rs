@@ -1,6 +1,6 @@
 //! The shards with a replica on this node: Raft cores, tables, leader state, and snapshots.
 
-mod buffers;
+pub(crate) mod buffers;
 pub(crate) mod cache;
 pub(crate) mod disk_full;
 mod election_log;
@@ -19,6 +19,7 @@ mod progress;
 pub(crate) mod raft_driver;
 pub(crate) mod read_guard;
 pub(crate) mod read_index;
+pub(crate) mod readiness;
 pub(crate) mod repair;
 pub(crate) mod replica;
 pub(crate) mod replicas;
@@ -53,6 +54,7 @@ use crate::shards::leader::preferred::Handbacks;
 use crate::shards::leader_table::Leaders;
 use crate::shards::progress::Progress;
 use crate::shards::raft_driver::APPLIED_PER_TURN;
+use crate::shards::readiness::Readiness;
 use crate::shards::replica::{Member, Replica, node_in};
 use crate::shards::replicas::Replicas;
 use crate::shards::replies::Replies;
@@ -113,6 +115,7 @@ pub(crate) struct Shards {
     /// The number of jobs that tables were lent to in this boot.
     jobs: u64,
     pub(crate) indexing: Indexing,
+    pub(crate) readiness: Readiness,
     pub(crate) scans: Scans,
 
     pub(crate) snapshots: Snapshots,
@@ -167,6 +170,7 @@ impl Shards {
             effect_pool: Vec::new(),
             jobs: 0,
             indexing: Indexing::default(),
+            readiness: Readiness::default(),
             scans: Scans::default(),
             snapshots: Snapshots::default(),
             catch_up: CatchUp::default(),
@@ -194,6 +198,7 @@ impl Shards {
         replica.unapplied.warnings = wake_warnings::Warnings::missed_until(self.warned_until);
         cx.record = Some(record);
         self.replicas.insert(shard, replica);
+        self.readiness.on_new_replica();
         if self.stateless.remove(&shard) {
             self.lose_state(cx, shard, "its file can't be used", now);
         }

@@ -92,11 +92,13 @@ impl Shards {
 
     /// Sends every peer its packets of this turn.
     pub(crate) fn flush_peers(&mut self, cx: &mut Context, now: Now) {
+        self.watch_recoveries(cx, now);
         let lead = |replica: &Replica| Some((replica.shard, replica.lead.as_ref()?.term));
         let leads = || self.replicas.values().filter_map(lead);
         let (capacities, place) = (self.growth.own, self.growth.place());
         let has_room = !self.is_disk_full && capacities.disk != Capacity::Full;
-        let fit = has_room && !cx.is_stopping && !self.replicas.summary().is_partial;
+        let has_indexes = self.readiness.shards_without_indexes().is_empty();
+        let fit = has_room && has_indexes && !cx.is_stopping && !self.replicas.summary().is_partial;
         let announced = (cx.announcement.fit, cx.announcement.capacities, cx.announcement.place);
         if (fit, capacities, place) != announced
             || !leads().eq(cx.announcement.leads.iter().copied())

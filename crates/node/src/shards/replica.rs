@@ -10,9 +10,9 @@ mod apply;
 use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_kv::machine::{Answers, Machine};
-use flotilla_kv::snapshot::{DetachedPart, Restorer};
+use flotilla_kv::snapshot::Restorer;
 use flotilla_raft::{Entry, Index, Raft, ReplicaId, SnapshotMeta, Term, Time};
-use flotilla_shard::{Membership, NodeId, ShardId};
+use flotilla_shard::{META, Membership, NodeId, ShardId};
 
 use crate::event::SnapshotChunk;
 use crate::shards::buffers::LogShare;
@@ -22,6 +22,8 @@ use crate::shards::lease_backoff::LeaseBackoff;
 use crate::shards::leased_reads::Unapplied;
 use crate::shards::offload::{Offloaded, TableChange};
 use crate::shards::repair::Backoff;
+use crate::shards::snapshots::ReplayWork;
+use crate::shards::snapshots::load::Loading;
 
 pub(crate) use apply::{Applied, Halt, apply_entry, panic_text, payload_of};
 
@@ -58,9 +60,6 @@ pub(crate) fn later_id(term: Term, serial: u64, node: NodeId) -> Option<ReplicaI
 pub(crate) fn first_id(node: NodeId, disk: u64) -> ReplicaId {
     ReplicaId((disk % NODE_MASK + 1) << SERIAL_SHIFT | u64::from(node.0))
 }
-
-/// The event loop builds the tables of a snapshot's part itself while jobs have this many parts.
-const DETACHED_PARTS_MAX: usize = 4;
 
 const TERM_SHIFT: u32 = 32;
 const SERIAL_SHIFT: u32 = 16;
@@ -115,6 +114,8 @@ pub(crate) struct Replica {
     pub(crate) ready_at: BTreeMap<ReplicaId, Time>,
     /// The newest durable snapshot here.
     pub(crate) snapshot: SnapshotMeta,
+    /// The work of the entries that were applied since that snapshot.
+    pub(crate) replay_work: ReplayWork,
     /// Whether that snapshot has become unreadable on disk.
     pub(crate) snapshot_damaged: bool,
     /// Committed entries that were only on disk when they were damaged, ascending.
@@ -139,6 +140,9 @@ pub(crate) struct Replica {
     pub(crate) heavy_entry: Option<Entry>,
     /// Whether the search indexes have more work than the event loop may do.
     pub(crate) needs_index_job: bool,
+    /// Whether the table may lack indexes that the shard's other replicas have, since it is new or
+    /// was loaded from a snapshot. [`super::readiness`] ends the recovery.
+    pub(crate) is_recovering_indexes: bool,
     pub(super) log_share: LogShare,
     /// Whether followers commit early, and read rounds overlap (P36).
     pub(crate) saves_round_trips: bool,
@@ -186,6 +190,7 @@ impl Replica {
             transaction_at: Index(snapshot.index.0.saturating_sub(1)),
             cut: None,
             snapshot,
+            replay_work: ReplayWork::default(),
             snapshot_damaged: false,
             lost_entries: Vec::new(),
             next_attempt: Backoff::default(),
@@ -193,6 +198,7 @@ impl Replica {
             deferred_until: None,
             heavy_entry: None,
             needs_index_job: false,
+            is_recovering_indexes: shard != META,
             answers: Answers::default(),
             log_share: LogShare::default(),
             saves_round_trips: false,
@@ -395,6 +401,7 @@ impl Replica {
     pub(crate) fn restore(&mut self, meta: SnapshotMeta) {
         self.queue.clear();
         self.heavy_entry = None;
+        self.is_recovering_indexes = self.shard != META;
         // A leader may receive the state that it lost, including the first entry of its term.
         if let Some(lead) = &mut self.lead {
             lead.open |= meta.term >= lead.term;
@@ -403,6 +410,7 @@ impl Replica {
         self.applied = meta.index;
         (self.transaction_at, self.cut) = (Index(meta.index.0.saturating_sub(1)), None);
         self.snapshot = meta.clone();
+        self.replay_work = ReplayWork::default();
         self.snapshot_damaged = false;
         self.next_attempt = Backoff::default();
         let bytes_before = self.known_bytes();
@@ -467,7 +475,7 @@ impl Replica {
         match &self.state {
             State::Loading { .. } => !self.raft.lacks_state(),
             State::Serving(_) | State::Offloaded(_) => {
-                self.applied < self.found_until() && self.has_unapplied()
+                self.is_replaying() && self.has_unapplied()
             }
             State::Halted => false,
         }
@@ -476,6 +484,11 @@ impl Replica {
     /// Whether the table is loaded, including all entries found at startup.
     pub(crate) fn is_loaded(&self) -> bool {
         self.has_table() && !self.is_loading()
+    }
+
+    /// Whether entries that were in the log at startup are still to be applied.
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.applied < self.found_until()
     }
 
     /// The last index found at startup, or the log's last index if the log was truncated below it.
@@ -501,14 +514,14 @@ impl Replica {
     }
 
     /// Loads chunk `number` of a snapshot with `of` chunks. Returns the number of the next chunk,
-    /// or `None` when the table is complete. May leave the chunk to a job, in `detached`.
+    /// or `None` when the table is complete. May leave the chunk to a job, in `jobs`.
     pub(crate) fn load(
         &mut self,
         index: Index,
         number: u32,
         of: u32,
         chunk: Option<SnapshotChunk>,
-        detached: &mut Vec<(ShardId, DetachedPart)>,
+        jobs: &mut Loading,
     ) -> Result<Option<u32>, String> {
         let State::Loading { restorer, meta, next, chunks, .. } = &mut self.state else {
             return Ok(None);
@@ -518,9 +531,9 @@ impl Replica {
         }
         *chunks = of;
         if let Some(SnapshotChunk { slots, mut content }) = chunk {
-            let has_room = slots.is_some() && restorer.detached() < DETACHED_PARTS_MAX;
+            let has_room = slots.is_some() && restorer.detached() < jobs.detached_max;
             match has_room.then(|| restorer.detach(&mut content)).flatten() {
-                Some(part) => detached.push((self.shard, part)),
+                Some(part) => jobs.detached.push((self.shard, part)),
                 None => restorer.chunk(&content).map_err(|error| error.to_string())?,
             }
             *next += 1;

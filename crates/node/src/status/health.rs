@@ -111,6 +111,9 @@ impl Overview<'_> {
             vitals.stopped_readers.push(ReaderStatus::evidence_of_failure(name, cause));
         }
         shards.progress.describe(cx, &shards.replicas, &mut vitals);
+        for shard in shards.readiness.shards_without_indexes() {
+            vitals.unfit.entry(*shard).or_insert(Unfit::CatchingUp);
+        }
         for (shard, living) in self.cluster.pending_replicas(cx, shards) {
             // After a restart, a sound replica learns only from a leader that it is still a member.
             let voters = shards.replicas.get(shard).map(|it| &it.raft.configuration().voters);

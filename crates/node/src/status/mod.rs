@@ -29,7 +29,7 @@ pub struct Status {
     pub me: u32,
     /// The number of boots of this node.
     pub incarnation: u64,
-    /// Whether every shard with a replica here has a leader and is readable.
+    /// Whether every shard with a replica here has a leader, is readable and has its indexes.
     pub ready: bool,
     /// The reasons why the node is not ready, as text.
     pub waiting_for: Vec<String>,
@@ -385,9 +385,23 @@ pub struct ReplicaStatus {
     /// The number of keys that the replica has evicted as leader since this boot.
     #[serde(default)]
     pub evicted: u64,
+    /// The search indexes that the replica is building.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub index_builds: Vec<IndexBuildStatus>,
     /// On a leader: the number of entries by which each follower's node lags.
     pub lag: Vec<(u32, u64)>,
     /// On a leader: the number of voters that the shard can lose and stay available.
     #[serde(default)]
     pub survivable_losses: Option<u32>,
+}
+
+/// A replica's build of a search index.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexBuildStatus {
+    /// The index's name.
+    pub name: String,
+    /// The share of the keys that the index has read.
+    pub percent: u8,
+    /// Whether the build waits for memory.
+    pub is_paused: bool,
 }

@@ -1,6 +1,7 @@
 //! The node's view of itself and the cluster.
 
 use flotilla_kv::cache_settings::Policy;
+use flotilla_kv::index_catalog::NamedIndex;
 use flotilla_raft::{FollowerState, FollowerStatus, RoleName, Status as RaftStatus, Time};
 use flotilla_shard::{META, NodeId, Placement, ShardId, SlotMap};
 
@@ -15,7 +16,8 @@ use crate::shards::snapshots::Sending;
 use crate::small_map::SmallMap;
 use crate::transport::codec::Capacity;
 use crate::{
-    CacheDatabase, CacheStatus, MoveStatus, NodeStatus, ReplicaStatus, ShardStatus, Status,
+    CacheDatabase, CacheStatus, IndexBuildStatus, MoveStatus, NodeStatus, ReplicaStatus,
+    ShardStatus, Status,
 };
 
 /// The default offset of a node's cluster port from its plain port.
@@ -38,7 +40,7 @@ impl Overview<'_> {
     /// Returns the reply of `FLOTILLA STATUS`.
     pub(crate) fn report(&self) -> Status {
         let now = self.now;
-        let unready = self.unready(now.time);
+        let unready = [self.unready(now.time), self.missing_indexes()].concat();
         let waiting_for = [unready.clone(), self.alerts()].concat();
         Status {
             cluster: self.cluster.founding.cluster().map(|id| id.to_string()).unwrap_or_default(),
@@ -134,15 +136,15 @@ impl Overview<'_> {
 
     /// Whether the node waits for nothing.
     pub(crate) fn is_ready(&self) -> bool {
-        self.unready(self.now.time).is_empty() && self.alerts().is_empty()
+        self.is_serving() && self.missing_indexes().is_empty() && self.alerts().is_empty()
     }
 
-    /// Whether the node serves clients, perhaps with alerts such as full memory.
+    /// Whether the node serves clients, perhaps with alerts or without its search indexes.
     pub(crate) fn is_serving(&self) -> bool {
         self.unready(self.now.time).is_empty()
     }
 
-    /// Returns the reasons why this node is not ready, a line each; empty if the node is ready.
+    /// Returns the reasons why this node does not serve clients, a line each.
     fn unready(&self, now: Time) -> Vec<String> {
         if self.cx.map.is_none() {
             if let Some(obstacle) = self.cluster.founding.obstacle() {
@@ -211,6 +213,37 @@ impl Overview<'_> {
         }
         reasons.extend(self.unfit_for_clients().map(str::to_owned));
         reasons
+    }
+
+    /// Returns the shards whose voter on this node recovers its search indexes, a line each. The
+    /// lines name no index, since they need no login.
+    fn missing_indexes(&self) -> Vec<String> {
+        let line = |shard: &ShardId| {
+            let builds = self.shards.replicas.get(*shard).map(|it| self.index_builds(it));
+            let builds = builds.unwrap_or_default();
+            let all = self.shards.indexing.catalog.indexes().count().max(builds.len());
+            let missing: usize = builds.iter().map(|it| 100 - usize::from(it.percent)).sum();
+            if builds.is_empty() {
+                return format!("shard {shard}: its search indexes are not up to date yet");
+            }
+            let percent = 100 - missing.div_ceil(all);
+            format!("shard {shard}: its search indexes are being built, {percent} %")
+        };
+        self.shards.readiness.shards_without_indexes().iter().map(line).collect()
+    }
+
+    /// Returns a replica's unfinished builds, by name.
+    fn index_builds(&self, replica: &Replica) -> Vec<IndexBuildStatus> {
+        let builds = replica.table_figures().index_builds;
+        let status = |index: &NamedIndex| {
+            let build = builds.iter().find(|build| build.index == index.id)?;
+            Some(IndexBuildStatus {
+                name: String::from_utf8_lossy(&index.name).into_owned(),
+                percent: (0..100).rfind(|it| f64::from(*it) <= build.done * 100.0).unwrap_or(0),
+                is_paused: build.is_paused,
+            })
+        };
+        self.shards.indexing.catalog.indexes().filter_map(status).collect()
     }
 
     /// Returns the shards without a leader, a line each. They are no reason to send clients
@@ -366,6 +399,7 @@ impl Overview<'_> {
             found: replica.lookups().1,
             expired: replica.expired,
             evicted: replica.evicted,
+            index_builds: self.index_builds(replica),
             lag: lag.collect(),
             survivable_losses: self.survivable_losses(replica, &raft),
         }

@@ -6,8 +6,10 @@ mod dead_links;
 mod fan_out;
 mod late_frames;
 mod leased_mixes;
+mod recovering_indexes;
 mod sick_holders;
 mod slot_shares;
+mod slow_reads;
 mod splits;
 
 use flotilla_node::PortKind;

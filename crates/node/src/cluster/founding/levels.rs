@@ -4,7 +4,7 @@
 //! the next level. From then on the node also refuses links with such binaries, whatever their
 //! disk. So no binary receives data in a format that it does not know.
 
-use flotilla_shard::{ClusterMap, FoundingRecord};
+use flotilla_shard::{ClusterMap, FoundingRecord, Gate};
 
 use super::{Founding, Peer};
 use crate::transport::codec::{Hello, Levels};
@@ -49,6 +49,19 @@ impl Founding {
     pub(crate) fn note_users(&mut self, version: u64) {
         self.state.users = version;
         self.log();
+    }
+
+    /// Returns the stored size of the node's search indexes, bytes.
+    pub(crate) fn index_bytes(&self) -> u64 {
+        self.state.index_bytes
+    }
+
+    /// Records the size of the search indexes, unless an older binary may still read this disk.
+    pub(crate) fn note_index_bytes(&mut self, bytes: u64) {
+        if bytes != self.state.index_bytes && Gate::SlowWork.is_open(self.state.least_level) {
+            self.state.index_bytes = bytes;
+            self.log();
+        }
     }
 
     /// Checks that the binaries at both ends of a link can be in one cluster. An error names the

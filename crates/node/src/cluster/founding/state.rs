@@ -74,11 +74,14 @@ pub(crate) struct NodeState {
     /// The first voters of each added shard that this disk has founded with them (P14).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) first_voters: BTreeMap<ShardId, Vec<u64>>,
+    /// The memory that the node's search indexes take, bytes. Zero below feature level 5.
+    #[serde(default, skip_serializing_if = "is_none")]
+    pub(crate) index_bytes: u64,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes fields so")]
-fn is_none(version: &u64) -> bool {
-    *version == 0
+fn is_none(number: &u64) -> bool {
+    *number == 0
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes fields so")]
@@ -120,6 +123,7 @@ impl NodeState {
             addresses: BTreeMap::new(),
             displaced: BTreeSet::new(),
             first_voters: BTreeMap::new(),
+            index_bytes: 0,
         }
     }
 

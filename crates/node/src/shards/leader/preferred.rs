@@ -105,8 +105,11 @@ impl Shards {
         // A node that transfers leadership because it stops wants its shards back after a restart.
         let peer = replica.node_of(preferred_leader).and_then(|node| cx.peers.map.get(&node));
         let has_stopped = peer.is_some_and(|peer| peer.stop_ticket.is_some());
+        // So does a node that recovers its indexes.
+        let may_recover = !self.indexing.catalog.is_empty() && peer.is_some_and(|it| !it.is_fit);
         // Where leaders are spread, one stall must not unbalance the cluster for long.
-        let stays = was_handed && !has_stopped && !cx.members.settings.spreads_leaders;
+        let stays =
+            was_handed && !has_stopped && !may_recover && !cx.members.settings.spreads_leaders;
         if first > 0 {
             self.handbacks.begin(shard, stays, first, now.time);
         }

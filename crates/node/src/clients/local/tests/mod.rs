@@ -286,6 +286,7 @@ fn replica(shard: u32, role: &str, applied: u64, keys: u64) -> ReplicaStatus {
         last: applied + 1,
         durable: applied,
         last_transaction: 0,
+        index_builds: Vec::new(),
         snapshot: 0,
         keys,
         expiring_keys: keys / 5,
