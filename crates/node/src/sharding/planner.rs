@@ -28,6 +28,7 @@ use crate::log_line::{LogLine, LogTopic};
 use crate::requests::queue::Submission;
 use crate::requests::shard_reply::bulk_in;
 use crate::requests::{ReplyTo, RequestKind, ShardReply};
+use crate::shards::Shards;
 
 /// The most edits that wait; their senders repeat the others.
 const EDITS_MAX: usize = 512;
@@ -41,6 +42,9 @@ const LASTING_TICKS: u64 = 75;
 /// A node that has both shards needs no room for a move up to this size, so that a new node can
 /// relieve a full cluster.
 const SMALL_MOVE_BYTES: u64 = 64 << 20;
+/// A step moves keys with about this much index. The receiver's entries and searches wait until it
+/// has indexed those keys, which takes some tens of milliseconds.
+const STEP_INDEX_BYTES: u64 = 2 << 20;
 const TOO_LARGE: &str =
     "keys that are used together fill two thirds of a node's memory: see `flotilla groups`";
 
@@ -318,12 +322,9 @@ impl Planner {
             return Stage::Idle;
         };
         let number = env.requests.next_number();
-        submit(
-            env,
-            whole.from,
-            number,
-            moves::measure_within(&whole, env.cx.options.move_keys, env.cx.budget.move_share()),
-        );
+        let bytes = env.cx.budget.move_share().min(indexed_step_bytes(env.shards, whole.from));
+        let measure = moves::measure_within(&whole, env.cx.options.move_keys, bytes);
+        submit(env, whole.from, number, measure);
         Stage::Measuring(number, whole)
     }
 
@@ -360,6 +361,22 @@ impl Planner {
     }
 }
 
+/// The bytes of a sender's keys that have about [`STEP_INDEX_BYTES`] of index. Without a replica of
+/// the sender, this node judges by its other replicas.
+fn indexed_step_bytes(shards: &Shards, sender: ShardId) -> u64 {
+    if shards.indexing.catalog.is_empty() {
+        return u64::MAX;
+    }
+    let tables = shards.replicas.values().filter(|it| it.shard != META);
+    let tables = tables.map(|replica| (replica.shard, replica.table_figures()));
+    // An unfinished index says little about its size.
+    let known = tables.filter(|(_, table)| table.keys > 0 && table.index_builds.is_empty());
+    let best = known.max_by_key(|(shard, table)| (*shard == sender, table.index_bytes));
+    let Some((_, table)) = best else { return STEP_INDEX_BYTES };
+    let key_bytes = table.memory.saturating_sub(table.index_bytes);
+    (STEP_INDEX_BYTES.saturating_mul(key_bytes) / table.index_bytes.max(1)).max(1)
+}
+
 /// Whether an edit comes from a node's samples, and not from the operator.
 fn is_found(edit: &Edit) -> bool {
     matches!(edit, Edit::Add(group) if group.reason != GroupReason::Operator)
@@ -383,4 +400,21 @@ fn slot_count(ranges: &[(Slot, Slot)]) -> u16 {
 
 fn purpose(reason: MoveReason) -> &'static str {
     if reason == MoveReason::Group { "for a group" } else { "to even out the shares" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Host;
+
+    #[test]
+    fn each_index_shortens_the_steps_of_a_move() {
+        let mut host = Host::with_shards(1, None, <_>::default());
+        let commands = ["HSET d t x", "FT.CREATE i SCHEMA t TAG", "FT.CREATE j SCHEMA t TAG"];
+        let [none, one, two] = commands.map(|command| {
+            host.ask(command);
+            indexed_step_bytes(&host.node.shards, ShardId(1))
+        });
+        assert!(none == u64::MAX && one < none && two < one, "{one} {two}");
+    }
 }
