@@ -33,6 +33,8 @@ pub(crate) struct TableJob {
     number: u64,
     machine: Box<Machine>,
     task: Task,
+    /// Whether the indexes need another job before the next entry.
+    is_behind: bool,
 }
 
 #[derive(Debug)]
@@ -94,12 +96,12 @@ impl TableJob {
                 *applied = Some(apply_entry(&mut self.machine, entry, |_| true, answers));
                 // A series of heavy entries leaves the indexes no job of their own.
                 if applied.as_ref().is_some_and(|applied| applied.failure.is_none()) {
-                    update_in_job(&mut self.machine);
+                    self.is_behind = update_in_job(&mut self.machine);
                 }
             }
             Task::Read(reads) => reads.execute(&self.machine),
             Task::Search(search) => search.execute(&mut self.machine),
-            Task::Index => update_in_job(&mut self.machine),
+            Task::Index => self.is_behind = update_in_job(&mut self.machine),
             Task::Trial(trial, result) => *result = Some(trial.execute(&mut self.machine)),
         }
     }
@@ -134,7 +136,7 @@ impl Shards {
 
     /// Takes a table back, and delivers the results of its job.
     pub(crate) fn finish_job(&mut self, cx: &mut Context, job: TableJob, now: Now) {
-        let TableJob { shard, number, mut machine, task } = job;
+        let TableJob { shard, number, mut machine, task, is_behind } = job;
         let is_owner = |replica: &&mut Replica| match &replica.state {
             State::Offloaded(away) => away.job == number,
             _ => false,
@@ -145,6 +147,7 @@ impl Shards {
             return self.garbage.push(*machine);
         };
         replica.raft.report_applying(now.time);
+        replica.needs_index_job |= is_behind;
         if let State::Offloaded(away) =
             std::mem::replace(&mut replica.state, State::Serving(machine))
         {
@@ -263,7 +266,7 @@ impl Replica {
         if is_tracked && matches!(task, Task::Apply { .. }) {
             machine.record_changed_keys();
         }
-        Some(Box::new(TableJob { shard: self.shard, number, machine, task }))
+        Some(Box::new(TableJob { shard: self.shard, number, machine, task, is_behind: false }))
     }
 }
 
