@@ -18,6 +18,11 @@ use crate::value::Value;
 use crate::vector::{Space, Vector};
 use crate::work::{BYTE, INDEXED_BYTE, INSERTION, NEW_WORD, STEP, Work};
 
+/// The most memory of a word or a tag that is new to its index, beyond its text.
+const NEW_WORD_BYTES: usize = 220;
+/// The memory of a number or a place in an index.
+const NUMBER_BYTES: usize = 48;
+
 #[derive(Debug)]
 pub(crate) struct Content<'a> {
     /// The values of each field of the schema.
@@ -40,7 +45,8 @@ pub(crate) struct Values<'a> {
 }
 
 impl<'a> Content<'a> {
-    /// Also counts the work of indexing the content. No result depends on `seed`.
+    /// Also counts the work of indexing the content. No result depends on `seed`. After an error,
+    /// work is left unless the limit has caused the error.
     pub(crate) fn of(
         schema: &Schema,
         document: Document<'a>,
@@ -52,10 +58,13 @@ impl<'a> Content<'a> {
                 Ok(content)
             }
             Err(error) if work.left() > 0 => Err(error),
-            _ => Err(Error::new(
-                "the document has too many words or values to index; split the document, or index \
-                 fewer fields",
-            )),
+            _ => {
+                work.give_up();
+                Err(Error::new(
+                    "the document has too many words or values to index; split the document, or \
+                     index fewer fields",
+                ))
+            }
         }
     }
 
@@ -77,8 +86,7 @@ impl<'a> Content<'a> {
     ///
     /// The words that an index does know depend on its shard, so those must not decide.
     fn has_room_for_words(&self, stop_words: &StopWords, seed: u64, work: &mut Work) -> bool {
-        let texts = self.fields.iter().flat_map(|values| &values.texts);
-        let bytes: usize = texts.map(|text| text.len() + 1).sum();
+        let bytes = self.text_bytes();
         // A word with its separator has two bytes or more, so most documents need no count.
         if bytes as u64 / 2 * NEW_WORD <= work.left() {
             return true;
@@ -86,7 +94,25 @@ impl<'a> Content<'a> {
         if work.spend(bytes, 2 * STEP).is_err() {
             return false;
         }
-        let words_max = work.left() / NEW_WORD;
+        self.has_words_at_most(work.left() / NEW_WORD, stop_words, seed)
+    }
+
+    /// Whether this much memory suffices even if the index knows none of the words and tags.
+    pub(crate) fn fits(&self, bytes_max: usize, stop_words: &StopWords, seed: u64) -> bool {
+        // The cell has four bytes for each word.
+        let text_bytes = self.text_bytes();
+        let bytes = 2 * text_bytes + self.fields.iter().map(Values::other_bytes).sum::<usize>();
+        let Some(left) = bytes_max.checked_sub(bytes) else { return false };
+        let words_max = left / NEW_WORD_BYTES;
+        text_bytes / 2 <= words_max || self.has_words_at_most(words_max as u64, stop_words, seed)
+    }
+
+    fn text_bytes(&self) -> usize {
+        self.fields.iter().flat_map(|values| &values.texts).map(|text| text.len() + 1).sum()
+    }
+
+    /// Counts the distinct words of each field.
+    fn has_words_at_most(&self, words_max: u64, stop_words: &StopWords, seed: u64) -> bool {
         let mut words = 0;
         for values in &self.fields {
             let mut seen: HashSet<Vec<u8>, _> = HashSet::with_hasher(FixedState::with_seed(seed));
@@ -125,6 +151,13 @@ impl<'a> Values<'a> {
             }
         }
         Ok(values)
+    }
+
+    /// The most memory of the indexed values that are no texts.
+    fn other_bytes(&self) -> usize {
+        let tags: usize = self.tags.iter().map(|tag| NEW_WORD_BYTES + tag.len()).sum();
+        let vectors: usize = self.vectors.iter().map(|vector| vector.bytes.len()).sum();
+        tags + vectors + (self.numbers.len() + self.places.len()) * NUMBER_BYTES
     }
 
     fn add(&mut self, field: &Field, item: Item<'a>, work: &mut Work) -> Result<()> {

@@ -45,7 +45,7 @@ mod work;
 pub use definition::{Definition, KeyType};
 pub use document::{Document, Documents};
 pub use error::Error;
-pub use index::{Distances, Estimate, Index, Inputs, Scan};
+pub use index::{Distances, Estimate, Excess, Index, Inputs, Scan};
 pub use matcher::{matches, reply_without_index};
 pub use part::Part;
 pub use request::{Request, Verb};

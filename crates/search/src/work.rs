@@ -38,6 +38,11 @@ impl Work {
         if self.done.saturating_add(units) > self.max { Err(self.exhausted()) } else { Ok(()) }
     }
 
+    /// Lowers the limit to the work that is done.
+    pub(crate) fn give_up(&mut self) {
+        self.max = self.max.min(self.done);
+    }
+
     pub(crate) fn done(&self) -> u64 {
         self.done
     }

@@ -77,6 +77,12 @@ impl Definition {
         &self.schema.prefixes
     }
 
+    /// Whether this definition is `earlier` with further fields, as after `FT.ALTER`.
+    pub fn extends(&self, earlier: &Self) -> bool {
+        let added = self.schema.fields.strip_prefix(earlier.schema.fields.as_slice());
+        self.words.starts_with(&earlier.words) && added.is_some_and(|added| !added.is_empty())
+    }
+
     /// Whether `key` has one of the prefixes.
     pub fn covers(&self, key: &[u8]) -> bool {
         self.prefixes().iter().any(|prefix| key.starts_with(prefix))

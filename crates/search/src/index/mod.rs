@@ -32,7 +32,7 @@ use crate::info::Summary;
 use crate::limits::WORK_MAX;
 use crate::part::Writer;
 use crate::value::Value;
-use crate::work::{INDEXED_BYTE, LOOKUP, STEP, Work};
+use crate::work::{INDEXED_BYTE, LOOKUP, NEW_WORD, STEP, Work};
 
 /// The bytes of a shared key in a B-tree, beyond its text: its counts and its slot in a node.
 const TREE_KEY_BYTES: usize = 64;
@@ -58,6 +58,15 @@ pub struct Index {
     /// The number of words in all documents.
     words: u64,
     bytes: usize,
+}
+
+/// The limit that a document might exceed in [`Index::put_within`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Excess {
+    /// The limit of work.
+    Work,
+    /// The limit of memory.
+    Memory,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -98,17 +107,39 @@ impl Index {
     /// A key that the definition does not cover gets no entry. A document with a value of the wrong
     /// type matches no search, and counts as a failure until its key changes.
     pub fn put(&mut self, key: &[u8], document: Document<'_>) -> u64 {
-        let removal = self.remove(key);
+        self.put_within(key, document, u64::MAX, usize::MAX).expect("there is no limit")
+    }
+
+    /// Like [`Self::put`], but changes nothing if the new entry might take more than `work_max`
+    /// or `bytes_max`. The removal of the old entry comes on top: see [`Self::removal_work_max`].
+    pub fn put_within(
+        &mut self,
+        key: &[u8],
+        document: Document<'_>,
+        work_max: u64,
+        bytes_max: usize,
+    ) -> Result<u64, Excess> {
         if !self.definition.covers(key) || document.key_type() != self.definition.key_type() {
-            return removal;
+            return Ok(self.remove(key));
         }
+        let schema = &self.definition.schema;
+        let mut work = Work::up_to(work_max.min(WORK_MAX));
+        let content = Content::of(schema, document, self.seed, &mut work);
+        match &content {
+            // Only the full limit decides whether a document fails, so that all replicas agree.
+            Err(_) if work_max < WORK_MAX && work.left() == 0 => return Err(Excess::Work),
+            Ok(content) if !content.fits(bytes_max, &schema.stop_words, self.seed) => {
+                return Err(Excess::Memory);
+            }
+            _ => {}
+        }
+        let removal = self.remove(key);
         let key: Arc<[u8]> = key.into();
         let document_bytes = document.bytes().try_into().unwrap_or(u32::MAX);
         let entry = Entry { key: key.clone(), document_bytes, ..Entry::default() };
         let id = self.entries.insert(entry);
         self.ids.insert(key.clone(), id);
-        let mut work = Work::up_to(WORK_MAX);
-        let filling = match Content::of(&self.definition.schema, document, self.seed, &mut work) {
+        let filling = match content {
             Ok(content) => self.fill(id, content),
             Err(error) => {
                 self.bytes += TREE_KEY_BYTES + error.0.len();
@@ -117,7 +148,7 @@ impl Index {
             }
         };
         self.bytes += self.entries[id].bytes();
-        removal + KEY_WORK + work.done().min(WORK_MAX) + filling
+        Ok(removal + KEY_WORK + work.done().min(WORK_MAX) + filling)
     }
 
     /// Returns the work for the values that are new to their columns.
@@ -205,6 +236,13 @@ impl Index {
             cursor += 1;
         }
         None
+    }
+
+    /// About the most work that the removal of `key` takes: all its words may leave the index.
+    pub fn removal_work_max(&self, key: &[u8]) -> u64 {
+        let Some(&id) = self.ids.get(key) else { return 0 };
+        let bytes: usize = self.entries[id].cells.iter().map(|(_, cell)| cell.bytes()).sum();
+        u64::from(self.entries[id].words) * NEW_WORD + bytes as u64 * INDEXED_BYTE
     }
 
     /// The definition of the index.

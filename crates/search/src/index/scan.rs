@@ -45,7 +45,16 @@ impl Scan {
 
     /// Measures the distances.
     pub fn run(self) -> Distances {
-        Distances(self.0.into_iter().map(|(probe, snapshot)| (probe, snapshot.measure())).collect())
+        self.run_while(&|| true).expect("nothing stops the scan")
+    }
+
+    /// Measures the distances, or stops early once the result is no longer wanted.
+    pub fn run_while(self, is_wanted: &dyn Fn() -> bool) -> Option<Distances> {
+        let mut measured = Vec::new();
+        for (probe, snapshot) in self.0 {
+            measured.push((probe, snapshot.measure(is_wanted)?));
+        }
+        Some(Distances(measured))
     }
 }
 

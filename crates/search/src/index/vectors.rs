@@ -205,12 +205,15 @@ impl Snapshot {
         self.slots.len() as u64 * self.result.from.space.distance_work()
     }
 
-    pub(super) fn measure(self) -> Measured {
+    pub(super) fn measure(self, is_wanted: &dyn Fn() -> bool) -> Option<Measured> {
         let Self { mut chunks, mut slots, mut result } = self;
         slots.sort_unstable();
         result.distances = vec![f64::NAN; slots.last().map_or(0, |&last| last as usize + 1)];
         let per_chunk = chunks.slots_per_chunk;
         for neighbours in slots.chunk_by(|a, b| a / per_chunk == b / per_chunk) {
+            if !is_wanted() {
+                return None;
+            }
             let per_stream = neighbours.len() / STREAMS;
             for step in 0..per_stream {
                 let batch = array::from_fn(|stream| neighbours[stream * per_stream + step]);
@@ -225,7 +228,7 @@ impl Snapshot {
             // Later writes to this chunk need no copy.
             chunks.release(neighbours[0]);
         }
-        result
+        Some(result)
     }
 }
 

@@ -18,6 +18,7 @@ use crate::limits::{QUERY_BYTES_MAX, ROWS_MAX, WORK_MAX};
 use crate::part::Reader;
 use crate::query::Query;
 use crate::score::Scorer;
+use crate::text::{is_word_byte, unescaped};
 use crate::words::{Words, unknown_argument};
 
 /// A command that reads an index on every shard.
@@ -68,6 +69,27 @@ impl Request {
             Some(word) => Err(unknown_argument(word)),
             None => Ok(Self { definition: definition.clone(), action, work_max: WORK_MAX }),
         }
+    }
+
+    /// Parses the words for an index of the `earlier` definition, which `altered` extends. The
+    /// parts of this request merge like those of the request under `altered`.
+    ///
+    /// Returns `None` if the words may name an added field, or are wrong.
+    pub fn parse_before_alteration(
+        verb: Verb,
+        earlier: &Definition,
+        altered: &Definition,
+        words: &[&[u8]],
+    ) -> Option<Self> {
+        let added = altered.schema.fields.get(earlier.schema.fields.len()..)?;
+        let is_named = |name: &[u8]| words.iter().skip(1).any(|word| mentions(word, name));
+        if added.iter().any(|field| is_named(&field.name)) {
+            return None;
+        }
+        let request = Self::parse(verb, earlier, words).ok()?;
+        // The statistics of all shards have one count for each term.
+        let terms = |request: &Self| request.search().map(|search| search.query.terms.len());
+        (terms(&request) == terms(&Self::parse(verb, altered, words).ok()?)).then_some(request)
     }
 
     /// The same request, of which each step fails beyond `work_max`.
@@ -187,6 +209,19 @@ impl Search {
         }
         Ok(())
     }
+}
+
+/// Whether an argument has `name` as a whole word, with or without escapes.
+fn mentions(argument: &[u8], name: &[u8]) -> bool {
+    let is_in = |text: &[u8]| {
+        let is_border = |at: usize| text.get(at).is_none_or(|byte| !is_word_byte(*byte));
+        (0..=text.len()).any(|at| {
+            (at == 0 || is_border(at - 1))
+                && is_border(at + name.len())
+                && text[at..].starts_with(name)
+        })
+    };
+    is_in(argument) || (argument.contains(&b'\\') && is_in(&unescaped(argument)))
 }
 
 fn tag_field(schema: &Schema, words: &mut Words<'_>) -> Result<usize> {
