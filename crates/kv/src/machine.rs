@@ -65,6 +65,9 @@ pub const PURGED_PER_ENTRY: usize = 128;
 /// Maximum number of removed keys that one entry frees.
 pub const FREED_PER_ENTRY: usize = 1_024;
 
+/// After an entry that has examined so many elements, if only of strings, entries are estimated.
+const LONG_SCAN_ELEMENTS: usize = 256;
+
 /// The replicated state of a shard.
 #[derive(Debug)]
 pub struct Machine {
@@ -211,7 +214,19 @@ impl Machine {
     /// Returns and resets the bytes that entries generated beyond their payload: work that the
     /// length of an entry does not show.
     pub fn take_padded(&mut self) -> usize {
-        std::mem::take(&mut self.state.context.generated_bytes)
+        let context = &mut self.state.context;
+        std::mem::take(&mut context.generated_bytes) + std::mem::take(&mut context.computed_bytes)
+    }
+
+    /// Returns and resets the work of scripts and of the elements that this thread has examined, in
+    /// bytes of payload that take as long. [`Machine::take_padded`] then has only copied bytes.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_computed(&mut self) -> usize {
+        if self.state.context.note_examined() >= LONG_SCAN_ELEMENTS {
+            self.state.keyspace.has_had_large_value = true;
+        }
+        std::mem::take(&mut self.state.context.computed_bytes)
     }
 
     /// The timestamp of the last applied entry, on the shard's clock: Unix milliseconds plus

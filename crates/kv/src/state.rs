@@ -36,6 +36,8 @@ pub(crate) struct EntryContext {
     pub(crate) is_aborted: bool,
     /// Bytes generated beyond the commands' payload, since the counter was last taken.
     pub(crate) generated_bytes: usize,
+    /// The work of scripts and of examined elements, in bytes of payload that take as long.
+    pub(crate) computed_bytes: usize,
     /// Instructions that the entry's scripts have run.
     pub(crate) script_work: u64,
     /// The SHA-1s of the scripts whose compilation is part of `script_work`.
@@ -228,7 +230,18 @@ impl EntryContext {
     /// Accounts for `work` instructions that a script has run.
     pub(crate) fn note_script(&mut self, work: u64) {
         self.script_work += work;
-        self.generated_bytes += work as usize;
+        self.computed_bytes += work as usize;
+    }
+
+    /// Accounts for the elements that commands have examined since the last call, and returns their
+    /// number. A script resets their counter.
+    #[inline]
+    pub(crate) fn note_examined(&mut self) -> usize {
+        /// Examining an element takes about as long as applying this many bytes of payload.
+        const EXAMINED_ELEMENT_BYTES: usize = 16;
+        let elements = crate::execute::take_work() as usize;
+        self.computed_bytes += elements * EXAMINED_ELEMENT_BYTES;
+        elements
     }
 
     /// Accounts for the compilation of a script, unless this entry has done so.

@@ -153,12 +153,12 @@ impl Execution<'_> {
     /// Runs one command. Returns false if the command has failed at a limit.
     fn run_command(&mut self, args: Args<'_>, is_long: bool, out: &mut Vec<u8>) -> bool {
         let now_ms = self.clock_ms;
+        self.state.context.note_examined();
         if is_script(args) {
             let owned = &self.ownership.owned;
             self.state.write(&Scope { slot: None, now_ms, ttl_clock_ms: now_ms, owned }, args, out);
             return true;
         }
-        take_work();
         let keys = pattern_keys(self.state, args, now_ms, elements_max(is_long));
         let Some(keys) = keys else { return is_long && self.write_anywhere(args, true, out) };
         for key in keys {

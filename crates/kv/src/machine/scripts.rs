@@ -152,6 +152,7 @@ impl Execution<'_> {
             } else if self.is_reply_cache_full(command) {
                 encode::error(out, REPLY_CACHE_FULL);
             } else if let Some(scope) = scope_of(self.ownership, slot, generation, self.clock_ms) {
+                self.state.context.note_examined();
                 if is_short && !is_script(args) {
                     fits &= self.state.write_within(&scope, args, SHORT_ELEMENTS_MAX, out);
                 } else if fits {

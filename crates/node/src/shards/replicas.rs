@@ -44,6 +44,8 @@ pub(crate) struct Summary {
     pub(crate) due: Time,
     /// Bytes of the log's entries; the sum of several.
     pub(crate) log_bytes: u64,
+    /// The work of their replay beyond those bytes; the sum of several.
+    pub(crate) replay_bytes: u64,
     /// Committed entries wait to be applied.
     pub(crate) has_backlog: bool,
     /// Whether a heavy entry or read waits for a job.
@@ -83,6 +85,7 @@ impl Summary {
     const NOTHING: Self = Self {
         due: Time::NEVER,
         log_bytes: 0,
+        replay_bytes: 0,
         has_backlog: false,
         needs_job: false,
         is_busy: false,
@@ -108,6 +111,7 @@ impl Summary {
         let of_follower = Self {
             due: if replica.is_halted() { Time::NEVER } else { due },
             log_bytes: replica.raft.log_bytes(),
+            replay_bytes: replica.replay_work.bytes(),
             has_backlog: replica.has_backlog(),
             needs_job: replica.needs_job(),
             is_busy: replica.is_busy(),
@@ -139,6 +143,7 @@ impl Summary {
         Self {
             due: self.due.min(other.due),
             log_bytes: self.log_bytes + other.log_bytes,
+            replay_bytes: self.replay_bytes + other.replay_bytes,
             has_backlog: self.has_backlog | other.has_backlog,
             needs_job: self.needs_job | other.needs_job,
             is_busy: self.is_busy | other.is_busy,

@@ -18,6 +18,7 @@ use crate::shards::snapshots::{
 /// The size of a log that makes snapshots due, and its thresholds, bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogSize {
+    /// The bytes of the log, and the work of their replay.
     log: u64,
     /// The snapshot threshold: the log size at which snapshots are due.
     due: u64,
@@ -25,8 +26,8 @@ pub(crate) struct LogSize {
     tables: u64,
     /// Whether snapshots are due only because capacity is low, and a snapshot frees some.
     is_early: bool,
-    /// The size at which the log is full. `None` while a table loads for the first time, since the
-    /// data size, and so the limit, is unknown then.
+    /// The limit on the log's bytes alone, if they have reached it. `None` while a table loads for
+    /// the first time, since the data size, and so the limit, is unknown then.
     full: Option<u64>,
 }
 
@@ -52,7 +53,7 @@ impl LogSize {
     /// snapshots of those replicas free the most. Only committed bytes count, because a snapshot
     /// can cover them without further entries; a replica under repair may need more entries.
     fn full_from(&self, replicas: u64) -> Option<u64> {
-        self.full.filter(|full| self.log >= *full)?.checked_div(replicas)
+        self.full?.checked_div(replicas)
     }
 }
 
@@ -198,12 +199,13 @@ impl Shards {
     /// let the log grow by as much again.
     #[inline]
     pub(crate) fn log_size(&self, cx: &Context) -> Option<LogSize> {
-        let log = self.replicas.summary().log_bytes.max(self.snapshots.on_disk.grown());
+        let summary = self.replicas.summary();
+        let log = summary.log_bytes.max(self.snapshots.on_disk.grown());
         let (least, room) =
             (cx.options.snapshot_log_bytes, self.growth.log_budget.unwrap_or(u64::MAX));
         // With low capacity, deleted data that snapshots still hold counts too.
         let may_be_early = log > 0 && log + self.growth.stale_bytes(0) >= room;
-        if log < least && !may_be_early {
+        if log + summary.replay_bytes < least && !may_be_early {
             return None;
         }
         self.size_of_long_log(log, (least, room), may_be_early)
@@ -212,7 +214,7 @@ impl Shards {
     #[inline(never)]
     fn size_of_long_log(
         &self,
-        log: u64,
+        stored: u64,
         (least, room): (u64, u64),
         may_be_early: bool,
     ) -> Option<LogSize> {
@@ -220,8 +222,11 @@ impl Shards {
         let tables: u64 = self.replicas.values().filter_map(Replica::table_bytes).sum();
         let known = self.replicas.values().map(Replica::known_bytes).sum::<Option<u64>>();
         let (usual, full) = (limit(tables), known.map(|data| limit(data) * FULL_FACTOR));
+        let full = full.filter(|full| stored >= *full);
+        let log = stored + self.replicas.summary().replay_bytes;
         let is_early = log < usual;
-        let is_due = !is_early || (may_be_early && log + self.growth.stale_bytes(tables) >= room);
+        let is_due =
+            !is_early || (may_be_early && stored + self.growth.stale_bytes(tables) >= room);
         // A transfer to a follower delays the snapshot only while the disk is not full.
         let due = if is_early && self.growth.is_out_of_space() { 0 } else { usual.min(log) };
         is_due.then_some(LogSize { log, due, tables, is_early, full })
@@ -266,6 +271,7 @@ impl Shards {
             let is_free = !is_deferred && self.abort_abandoned(cx, shard, now);
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
             if let Some(meta) = replica.cut.take_if(|_| is_free) {
+                replica.replay_work.on_snapshot_begun();
                 self.snapshots.creating = Some(Creating::new(shard, meta.clone(), false));
                 return cx.outputs.push(Output::SnapshotBegin {
                     shard,
@@ -280,6 +286,7 @@ impl Shards {
             }
             let State::Serving(machine) = &mut replica.state else { continue };
             machine.start_snapshot_in_parts(cx.options.snapshot_part_bytes);
+            replica.replay_work.on_snapshot_begun();
             let since = replica.snapshot.index;
             // An incremental snapshot also retains the obsolete data in the files that it reuses.
             let is_whole = self.growth.is_out_of_space() && !self.snapshots.prefers_incremental;

@@ -77,6 +77,7 @@ impl Shards {
         {
             self.snapshots.on_disk.reset();
             replica.snapshot = creating.meta.clone();
+            replica.replay_work.on_snapshot_durable();
             replica.snapshot_damaged = false;
             self.step(cx, shard, Input::Compact { meta: Box::new(creating.meta) }, now);
         }
@@ -269,7 +270,7 @@ impl Shards {
     ) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         let loaded = result.and_then(|read| {
-            replica.load(index, number, read.chunks, read.chunk, &mut self.loading.detached)
+            replica.load(index, number, read.chunks, read.chunk, &mut self.loading)
         });
         match loaded {
             Ok(Some(_)) => self.request_chunks(cx, shard),

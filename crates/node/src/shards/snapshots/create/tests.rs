@@ -48,6 +48,34 @@ fn a_log_of_small_writes_counts_with_what_it_takes_on_disk() {
     assert_eq!(made(&host), SHARDS, "but each may take blocks of its own");
 }
 
+#[test]
+fn short_entries_with_much_work_make_snapshots_due() {
+    let document = format!("JSON.SET {{k}}a $ [{}1]", "1,".repeat(10_000));
+    let members = (0..1_000).map(|number| format!("1 {number}")).collect::<Vec<_>>().join(" ");
+    let members = format!("ZADD {{k}}a {members}");
+    let text = format!("SET {{k}}a {}", "v".repeat(100_000));
+    for (value, command, times) in [
+        (&document, "JSON.NUMINCRBY {k}a $[0] 1", 110),
+        (&members, "ZUNIONSTORE {k}b 1 {k}a", 70),
+        (&members, "SORT {k}a STORE {k}b", 70),
+        (&members, "EVAL return#redis.call('ZUNION',1,KEYS[1]) 1 {k}a", 70),
+        (&text, "COPY {k}a {k}b REPLACE", 700),
+    ] {
+        let mut host = host();
+        for line in std::iter::once(value.as_str()).chain(std::iter::repeat_n(command, times)) {
+            host.ask(line);
+            let answer = host.take_answer();
+            assert!(!answer.starts_with('-'), "{command}: {answer}");
+            if !made(&host).is_empty() {
+                break;
+            }
+        }
+        host.wait(1_000_000);
+        assert_eq!(made(&host), SHARDS, "{command}");
+        assert!(host.node.shards.log_size(&host.node.cx).is_none(), "{command}");
+    }
+}
+
 /// The sender has died without closing its connection, and the log has brought the entries.
 #[test]
 fn a_node_is_ready_beside_a_snapshot_that_the_log_has_overtaken() {
