@@ -1,16 +1,18 @@
 //! Estimates the work of an entry before it is applied, so that a host can apply a heavy entry off
 //! its event loop (P15). The estimate changes no state and has no effect on any result.
 
+use std::collections::BTreeMap;
+
 use flotilla_shard::{Gate, slot_of};
 
 use super::Machine;
 use super::trial::runs_script;
 use crate::args::Args;
-use crate::command::{Cost, Role, Spec, entry_of};
+use crate::command::{Cost, Family, Role, Spec, entry_of};
 use crate::commands;
 use crate::entry::{Chunk, EntryView};
 use crate::execute::home_call::{commands_of, is_long_call};
-use crate::execute::{ELEMENT_BYTES, compound};
+use crate::execute::{BYTES_PER_ELEMENT, ELEMENT_BYTES, compound};
 use crate::parse::parse_i64;
 use crate::scripts::{ScriptCall, is_long, level_of_call};
 use crate::transactions::LockQueue;
@@ -21,6 +23,10 @@ const PACKED_ARGUMENT_ELEMENTS: usize = 16;
 
 /// A long script counts as more elements than any host processes on its event loop.
 const LONG_SCRIPT_ELEMENTS: usize = u32::MAX as usize;
+
+/// The growth of values within an entry is followed only if it could raise the entry's work to this
+/// multiple of the limit, since that takes a map of the keys.
+const GROWTH_FACTOR: usize = 4;
 
 impl Machine {
     /// Whether applying this entry may process more than `elements` elements of collections.
@@ -43,21 +49,73 @@ impl Machine {
             return LONG_SCRIPT_ELEMENTS;
         }
         let Ok(entry) = EntryView::parse_header(entry) else { return 0 };
-        let queued = self.state.lock_queue().into_iter().flat_map(LockQueue::groups);
-        let batches = entry.chunks().chain(queued.map(Chunk::validated));
-        let mut sum = 0;
-        for command in batches.flat_map(|batch| batch.commands()) {
-            sum +=
-                if command.args.len() > enough { enough + 1 } else { self.cost_of(command.args) };
+        let commands = || {
+            let queued = self.state.lock_queue().into_iter().flat_map(LockQueue::groups);
+            let batches = entry.chunks().chain(queued.map(Chunk::validated));
+            batches.flat_map(|batch| batch.commands()).map(|command| command.args)
+        };
+        let (mut sum, mut scans) = (0, 0);
+        for args in commands() {
+            let Some(spec) = entry_of(args) else { continue };
+            sum += if args.len() > enough { enough + 1 } else { self.cost_as(spec, args) };
             if sum > enough {
-                break;
+                return sum;
+            }
+            if scans_values(spec) {
+                scans += if spec.role == Role::Pack { args.len() / 2 } else { 1 };
             }
         }
-        sum
+        if scans.saturating_mul(sum) / GROWTH_FACTOR <= enough {
+            return sum;
+        }
+        let mut growth = BTreeMap::new();
+        commands().fold(sum, |sum, args| sum.saturating_add(self.cost_of_growth(args, &mut growth)))
+    }
+
+    /// A command's work on the elements that earlier commands of its entry have added to its keys.
+    /// Adds the command's own elements to that `growth`.
+    fn cost_of_growth<'a>(&self, args: Args<'a>, growth: &mut BTreeMap<&'a [u8], usize>) -> usize {
+        let Some(spec) = entry_of(args) else { return 0 };
+        if spec.role == Role::Pack {
+            let packed = compound::commands(args).flatten();
+            return packed.map(|(_, args)| self.cost_of_growth(args, growth)).sum();
+        }
+        if matches!(spec.family, Family::String | Family::Bitmap) {
+            return 0;
+        }
+        let keys = || spec.keys(args).into_iter().flatten().map(|(_, key)| key);
+        let grown: usize = keys().filter_map(|key| growth.get(key)).sum();
+        if spec.is_write() {
+            // A command that stores a result may give one key the elements of another.
+            let size =
+                |key| self.elements_in(args, [key].into_iter()) + growth.get(key).unwrap_or(&0);
+            let stores = spec.cost == Cost::Values && !spec.has_one_key();
+            let stored = if stores { keys().map(size).max().unwrap_or(0) } else { 0 };
+            let added = match spec.cost {
+                Cost::Paths => args.bytes().len() / json::ELEMENT_BYTES,
+                Cost::Payload => args.bytes().len() / ELEMENT_BYTES,
+                Cost::Values => 0,
+                _ => args.len().saturating_sub(2),
+            };
+            let share = added / keys().count().max(1);
+            for key in keys() {
+                let elements = growth.entry(key).or_default();
+                *elements = stored.max(*elements + share);
+            }
+        }
+        match spec.cost {
+            Cost::Paths if grown > 0 => commands::json::work::estimate(spec, args, grown),
+            Cost::Values => grown,
+            _ => 0,
+        }
     }
 
     fn cost_of(&self, args: Args<'_>) -> usize {
-        let Some(spec) = entry_of(args) else { return 0 };
+        entry_of(args).map_or(0, |spec| self.cost_as(spec, args))
+    }
+
+    #[inline]
+    fn cost_as(&self, spec: &Spec, args: Args<'_>) -> usize {
         let values =
             || self.elements_in(args, spec.keys(args).into_iter().flatten().map(|it| it.1));
         args.len()
@@ -65,6 +123,7 @@ impl Machine {
                 _ if spec.role == Role::Transfer && !spec.is_of_meta() => {
                     self.moves.commit_work(&self.state.keyspace)
                 }
+                Cost::Arguments if scans_strings(spec) => values(),
                 Cost::Arguments | Cost::Page => self.cost_by_options(spec, args).unwrap_or(0),
                 Cost::Values if spec.reads_pattern_keys(args) => values() * args.len(),
                 Cost::Values if spec.role == Role::Pack => {
@@ -115,13 +174,14 @@ impl Machine {
         Some(spec.keys(args).ok()?.filter_map(|(_, key)| work_at(key)).sum())
     }
 
-    /// The number of elements in the large collections and documents at these keys.
+    /// The number of elements in the large collections, documents and strings at these keys.
     fn elements_in<'a>(&self, args: Args<'_>, keys: impl Iterator<Item = &'a [u8]>) -> usize {
         let elements = |key| {
             let at = self.state.keyspace.table(slot_of(key), args.database());
             match self.state.keyspace.find(at, key, self.clock_ms).map(|entry| entry.value) {
                 Some(Value::Large(large)) => large.len(),
                 Some(Value::Packed(Kind::Json, text)) => text.len() / json::ELEMENT_BYTES,
+                Some(Value::String(text)) => text.len() / BYTES_PER_ELEMENT,
                 _ => 0,
             }
         };
@@ -129,10 +189,79 @@ impl Machine {
     }
 }
 
+/// Whether a command may go through the whole collections or documents at its keys.
+fn scans_values(spec: &Spec) -> bool {
+    matches!(spec.cost, Cost::Values | Cost::Paths)
+}
+
+/// Whether a command may go through the whole strings at its keys.
+fn scans_strings(spec: &Spec) -> bool {
+    spec.family == Family::Bitmap && matches!(spec.name, "bitcount" | "bitpos" | "bitop")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::args::ArgsBuf;
+    use crate::command::TABLE_VERSION;
+    use crate::entry::{ChunkHead, ChunkWriter, EntryWriter, Origin};
+    use crate::scope::{Scope, SlotSet};
+
+    fn command(line: &str) -> ArgsBuf {
+        ArgsBuf::from_slices(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+    }
+
+    fn run(machine: &mut Machine, line: &str) {
+        let slot = Some(slot_of(b"k"));
+        let scope = Scope { slot, now_ms: 1, ttl_clock_ms: 1, owned: SlotSet::all() };
+        let mut reply = Vec::new();
+        machine.state.set_level(flotilla_shard::FEATURE_LEVEL);
+        machine.state.write(&scope, command(line).as_args(), &mut reply);
+        assert_ne!(reply[0], b'-', "{line}");
+    }
+
+    /// An entry with the command `first`, and then `times` the command `line`.
+    fn entry(first: &str, line: &str, times: u64) -> Vec<u8> {
+        let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
+        let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled: None };
+        let mut chunk = ChunkWriter::begin(&head);
+        for seq in 1..=1 + times {
+            let args = command(if seq == 1 { first } else { line });
+            chunk.push(seq, slot_of(b"k").0, 0, false, args.as_args());
+        }
+        let mut entry = EntryWriter::new(TABLE_VERSION, 1, None);
+        entry.push_chunk(&chunk.finish());
+        entry.finish()
+    }
+
+    #[test]
+    fn many_commands_on_a_medium_value_are_heavy_also_if_their_entry_creates_it() {
+        let document = format!("JSON.SET k $ [{}1]", "1,".repeat(10_000));
+        let members: Vec<String> = (0..1_000).map(|number| format!("1 {number}")).collect();
+        let members = format!("ZADD k {}", members.join(" "));
+        for (value, line) in [(&document, "JSON.NUMINCRBY k $[0] 1"), (&members, "ZUNION 1 k")] {
+            let machine = &mut Machine::new(1, &[]);
+            run(machine, "JSON.SET {k}other $ 1");
+            let copy = ("COPY k {k}copy", line.replace(" k", " {k}copy"));
+            assert!(machine.is_heavy(&entry(value, line, 500), 50_000), "{line}");
+            assert!(!machine.is_heavy(&entry(value, line, 5), 50_000), "{line}");
+            run(machine, value);
+            assert!(machine.is_heavy(&entry(line, line, 500), 50_000), "{line}");
+            assert!(machine.is_heavy(&entry(copy.0, &copy.1, 500), 50_000), "{line}");
+            assert!(!machine.is_heavy(&entry(line, line, 5), 50_000), "{line}");
+        }
+    }
+
+    #[test]
+    fn many_scans_of_a_long_string_are_heavy() {
+        let machine = &mut Machine::new(1, &[]);
+        run(machine, "SETBIT k 8000000 1");
+        let line = "BITOP NOT {k}copy k";
+        run(machine, line);
+        machine.take_computed();
+        assert!(machine.is_heavy(&entry(line, line, 100), 50_000));
+        assert!(!machine.is_heavy(&entry(line, "SETBIT k 1 1", 100), 50_000));
+    }
 
     #[test]
     fn a_pack_costs_more_than_its_arguments() {
