@@ -105,6 +105,10 @@ counters! {
     threaded_runs,
     /// Runs whose nodes write several frames at once.
     asynchronous_runs,
+    /// Jobs whose work took 50 ms or more.
+    slow_jobs,
+    /// The scans and merges of searches among those jobs.
+    slow_search_jobs,
     /// Times a replica began to lead.
     elections,
     /// Elections in a shard that had had a leader before.
@@ -360,6 +364,8 @@ impl Counters {
             short_faults: self.faults.iter().sum(),
             short_calls_checked: self.calls_checked,
             short_calls_undecided: self.calls_undecided,
+            slow_jobs: self.slow_jobs,
+            slow_search_jobs: self.slow_search_jobs,
             marks: self.marks,
             branches: self.branches,
             short_moves: self.moves_of_keys,

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `boot.rs` | starts and ends processes |
 //! | `turn.rs` | runs one turn of a node and carries out its outputs |
+//! | `work.rs` | says how long the work of turns and jobs takes |
 //! | `disks.rs`, `maintenance.rs` | write the log; run background disk work |
 //! | `links.rs` | dials, sends and delivers bytes |
 //! | `meters.rs` | reports on links and idle disks, for the nodes' health |
@@ -37,6 +38,7 @@ mod operator;
 mod queries;
 mod trace_lines;
 mod turn;
+mod work;
 
 use std::collections::BTreeSet;
 
@@ -93,6 +95,7 @@ pub(crate) struct Cluster {
     pub(crate) counters: Counters,
     /// The time that a job takes beyond the usual, if a client could kill its script.
     pub(crate) trial_micros: Micros,
+    pub(crate) work_time: work::WorkTime,
     /// Numbers the partitions, so that a scheduled heal ends only its own.
     partition: u64,
     /// Machines that stay off.
@@ -117,9 +120,10 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Creates the machines and schedules their first boot.
-    pub(crate) fn new(seed: u64, config: Config, listener: Option<Listener>) -> Self {
+    pub(crate) fn new(seed: u64, mut config: Config, listener: Option<Listener>) -> Self {
         let mut random = Random::new(seed);
         config.forcing.begin(seed);
+        let work_time = work::WorkTime::draw(seed, &mut config, BEGIN);
         let nodes = config.layout.nodes.len() + config.joiners;
         let machines = (0..nodes).map(|_| Machine::new(clocks(&config, &mut random))).collect();
         let mut cluster = Self {
@@ -132,6 +136,7 @@ impl Cluster {
             checkers: Checkers::new(&config),
             counters: Counters::default(),
             trial_micros: 0,
+            work_time,
             partition: 0,
             armed_crashes: Default::default(),
             acts: Acts::default(),

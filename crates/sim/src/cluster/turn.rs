@@ -1,11 +1,13 @@
 //! Runs a node turn by turn, as the server's event loop does, and carries out its outputs.
 
+use flotilla_kv::execute::charged;
 use flotilla_node::{Notice, Output, Unchanged};
 use flotilla_raft::{Index, SnapshotMeta, Time};
 use flotilla_shard::{NodeId, ShardId};
 use flotilla_storage::BuildOn;
 
 use super::Cluster;
+use super::work::{Pool, SLOW_JOB_MICROS};
 use crate::causes::Cause;
 use crate::clock::Micros;
 use crate::event::{ClusterEvent, Event};
@@ -68,6 +70,7 @@ impl Cluster {
         self.checkers.shortcuts.begin_turn(at, now);
         let mut inbox = std::mem::take(&mut process.inbox);
         let mut has_tried_script = false;
+        let charged_before = charged();
         for incoming in inbox.drain(..) {
             match &incoming {
                 Incoming::Received { peer: Some((peer, postmark)), .. } => {
@@ -86,6 +89,8 @@ impl Cluster {
         }
         let mut outputs = std::mem::take(&mut process.outputs);
         let write = process.node.end_turn(read, &mut outputs);
+        let work = charged().wrapping_sub(charged_before);
+        let duration = self.work_time.of_turn(work, now);
         process.node.note_turn(read, 0);
         let (freshness, _) = process.node.users_freshness();
         match self.checkers.shortcuts.end_turn(&process.node, read.time, &mut self.counters) {
@@ -130,7 +135,7 @@ impl Cluster {
         self.feed_meters(at, boot);
         self.run_jobs(at, boot);
         self.schedule_wake(at, boot);
-        self.take_time(at);
+        self.take_time(at, duration);
     }
 
     /// Runs the node's jobs, and returns each some time later.
@@ -138,8 +143,13 @@ impl Cluster {
         while let Some(mut job) =
             self.machines[at].process_of(boot).and_then(|it| it.node.take_job())
         {
+            let charged_before = charged();
             job.run();
-            let extra = if job.is_killable() { self.trial_micros } else { 0 };
+            let work = charged().wrapping_sub(charged_before);
+            let extra = match Pool::of(at, boot, &job) {
+                Some(pool) => self.queue_job(pool, work),
+                None => self.trial_micros,
+            };
             let delay = self.delay(self.config.latency) + extra;
             if job.is_killable() {
                 self.machines[at].causes.extend(Cause::LongScript, self.now + delay);
@@ -152,8 +162,24 @@ impl Cluster {
         }
     }
 
-    /// Keeps a slow machine busy for a while after its turn.
-    fn take_time(&mut self, at: usize) {
+    /// Returns the time until a thread of the pool has done this work.
+    fn queue_job(&mut self, pool: Pool, work: u64) -> Micros {
+        let threads = self.config.node.job_threads;
+        let (wait, duration) = self.work_time.queue_job(pool, threads, work, self.now);
+        if duration >= SLOW_JOB_MICROS {
+            self.counters.slow_jobs += 1;
+            self.counters.slow_search_jobs += u64::from(pool.is_of_search);
+            self.trace_line(|| format!("a job in {pool:?} waits {wait} µs, takes {duration} µs"));
+        }
+        wait + duration
+    }
+
+    /// Keeps a machine busy for the duration of its turn, and a slow machine for a while.
+    fn take_time(&mut self, at: usize, duration: Micros) {
+        if duration > 0 {
+            let machine = &mut self.machines[at];
+            machine.paused_until = machine.paused_until.max(self.now + duration);
+        }
         let most = self.machines[at].turn_micros;
         if most > 0 {
             let busy = self.now + self.random.between(1, most);
