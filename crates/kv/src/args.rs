@@ -10,6 +10,8 @@
 //! All integers are little-endian. Bytes are validated once, by [`Args::parse`]; after that,
 //! looking at an argument can't fail.
 
+use std::ops::Range;
+
 use thiserror::Error;
 
 /// Input bytes that are malformed.
@@ -253,6 +255,26 @@ impl ArgsBuf {
         let mut buf = Self::with_capacity(length);
         buf.set(args.iter().copied());
         buf
+    }
+
+    /// A command of the arguments at these ascending ranges of `bytes`, in the same allocation.
+    /// Panics unless four bytes precede each argument, and four more the first one.
+    #[doc(hidden)]
+    pub fn in_place(
+        mut bytes: Vec<u8>,
+        ranges: impl ExactSizeIterator<Item = Range<usize>>,
+    ) -> Self {
+        bytes[..4].copy_from_slice(&length_field(ranges.len()));
+        let mut end = 4;
+        for range in ranges {
+            let start = end + 4;
+            assert!(start <= range.start, "no argument is overwritten before it has moved");
+            bytes[end..start].copy_from_slice(&length_field(range.len()));
+            end = start + range.len();
+            bytes.copy_within(range, start);
+        }
+        bytes.truncate(end);
+        Self { bytes }
     }
 
     /// Sets the command's database, which must be below 16.

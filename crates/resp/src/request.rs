@@ -165,6 +165,16 @@ impl RequestDecoder {
         core::mem::take(&mut self.start)
     }
 
+    /// The length that the buffer needs for the argument being read, as its header declares; 0
+    /// outside an argument.
+    #[doc(hidden)]
+    pub fn declared_bytes(&self) -> usize {
+        match self.state {
+            State::Body { length, .. } => self.position + length as usize + 2,
+            _ => 0,
+        }
+    }
+
     /// Frees all memory unless a request is partly read. Call this when the buffer is empty.
     pub fn rest(&mut self) {
         if matches!(self.state, State::Start | State::Done) {
@@ -328,6 +338,13 @@ pub struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
+    /// The positions of the arguments in the buffer; `None` for an inline command, whose arguments
+    /// are unquoted elsewhere.
+    #[doc(hidden)]
+    pub fn ranges_in(&self, buffer: &[u8]) -> Option<&'a [Range<u32>]> {
+        core::ptr::eq(self.bytes, buffer).then_some(self.args)
+    }
+
     /// The number of bytes at the front of the buffer that the request occupies.
     pub fn consumed(&self) -> usize {
         self.consumed

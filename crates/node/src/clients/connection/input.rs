@@ -14,6 +14,11 @@ const POOLED_ARGS_BYTES_MAX: usize = 1 << 10;
 /// A buffer that grew beyond this many bytes for one big request is released afterwards.
 const IDLE_BUFFER_BYTES_MAX: usize = 256 << 10;
 
+/// A request of at least this many bytes keeps its buffer, since each page of a copy costs a fault.
+const LONG_BYTES: usize = 1 << 20;
+/// A declared length is trusted for this many times the bytes that have arrived.
+const TRUST_FACTOR: usize = 8;
+
 /// The result of polling a connection for its next command.
 #[derive(Clone, Copy, Debug)]
 pub enum Next {
@@ -43,7 +48,29 @@ impl Client {
             self.buffer.drain(..self.start);
             self.start = 0;
         }
+        if self.buffer.capacity() - self.buffer.len() < bytes.len() {
+            self.grow_buffer(self.buffer.len() + bytes.len());
+        }
         self.buffer.extend_from_slice(bytes);
+    }
+
+    /// Grows the buffer towards a long argument's declared end, in a few steps of which the last is
+    /// the largest. Doubling would copy as many bytes as the argument has.
+    #[cold]
+    fn grow_buffer(&mut self, needed: usize) {
+        let declared = self.start + self.decoder.declared_bytes();
+        if declared < LONG_BYTES {
+            return;
+        }
+        // The bytes behind the argument must not cause one more copy.
+        let mut capacity = declared + IDLE_BUFFER_BYTES_MAX;
+        while capacity > needed.saturating_mul(TRUST_FACTOR) {
+            capacity /= TRUST_FACTOR;
+        }
+        // A request of many arguments still needs amortized growth.
+        if capacity >= needed.max(2 * self.buffer.capacity()) {
+            self.buffer.reserve_exact(capacity - self.buffer.len());
+        }
     }
 
     /// Decodes the next command for a cluster at feature level `level`. Answers any earlier
@@ -94,8 +121,21 @@ impl Client {
         let (taken, is_whole) = if let Some(taken) = whole {
             (taken, true)
         } else if let Some(request) = self.decoder.decode(arrived)? {
+            let taken = request.consumed();
+            // The bytes behind a long request are copied instead, so they must be fewer.
+            if taken >= LONG_BYTES.max(arrived.len() / 2)
+                && let Some(ranges) = request.ranges_in(arrived)
+            {
+                let ranges = ranges.to_vec();
+                let start = std::mem::take(&mut self.start);
+                let rest = self.buffer.split_off(start + taken);
+                let ranges =
+                    ranges.iter().map(|it| start + it.start as usize..start + it.end as usize);
+                self.args = ArgsBuf::in_place(std::mem::replace(&mut self.buffer, rest), ranges);
+                return Ok(true);
+            }
             args.set(request.args());
-            (request.consumed(), true)
+            (taken, true)
         } else {
             (self.decoder.take_skipped(), false)
         };
@@ -142,5 +182,44 @@ impl Client {
     /// Bytes that arrived and are not decoded yet.
     pub fn unread(&self) -> usize {
         self.buffer.len() - self.start
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_access::Users;
+    use flotilla_raft::Time;
+    use flotilla_resp::encode_command;
+
+    use super::*;
+    use crate::{Connected, PortKind};
+
+    #[test]
+    fn long_request_is_decoded_in_the_buffer_that_received_it() {
+        let now = Now { time: Time(1), wall_ms: 1 };
+        let (remote, local) = (String::new(), String::new());
+        let connected = Connected { id: 1, port_kind: PortKind::Plain, remote, local };
+        let mut client = Client::new(connected, &Options::default(), &Users::default(), now);
+        let value = b"0123456".repeat(LONG_BYTES);
+        let words: [&[u8]; 5] = [b"MSET", b"", &value, b"k", b"v"];
+        let mut input = b"\r\n".to_vec();
+        encode_command(&words, &mut input);
+        input.extend(b"PING\r\n");
+
+        let (mut copied, mut block) = (0, std::ptr::null());
+        for piece in input.chunks(50_000) {
+            assert_eq!(client.decode(), Ok(false));
+            let (len, capacity) = (client.buffer.len(), client.buffer.capacity());
+            client.feed(piece, now);
+            copied += if client.buffer.capacity() == capacity { 0 } else { len };
+            assert!(client.buffer.capacity() <= TRUST_FACTOR * client.buffer.len());
+            block = client.buffer.as_ptr();
+        }
+        assert!(copied < value.len() / 4, "growth has copied {copied} bytes");
+        assert_eq!(client.decode(), Ok(true));
+        assert!(client.args == ArgsBuf::from_slices(&words));
+        assert_eq!(client.args().bytes().as_ptr(), block);
+        assert_eq!(client.decode(), Ok(true));
+        assert_eq!(client.args, ArgsBuf::from_slices(&[b"PING"]));
     }
 }
