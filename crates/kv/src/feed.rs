@@ -33,6 +33,10 @@ use crate::values::serialize::{Loss, Server};
 /// A shard ends a feed that nobody has acknowledged for this long, by the shard's clock.
 pub const LEASE_MS: u64 = 30_000;
 
+/// The start of the id of a feed for `SAVE` or `BGSAVE`. All other ids are hexadecimal.
+#[doc(hidden)]
+pub const SAVE_ID_PREFIX: &str = "save";
+
 /// The servers by their numbers in a request.
 pub(crate) const SERVERS: [Server; 5] =
     [Server::Redis7, Server::Redis8, Server::Valkey9, Server::Redis74, Server::Valkey90];

@@ -74,6 +74,9 @@ const OLD_VALUES: ElasticShare =
 /// A snapshot hurries at half of the least [`OLD_VALUES`], well before writes have to wait.
 const HURRY_OF_WRITES: Fraction = Fraction(1, 8);
 
+/// Writes wait for a save long before its feed is dropped.
+const SAVE_OF_FEEDS: Fraction = Fraction(1, 3);
+
 /// One short command must not take all free memory.
 const PADDING_OF_FREE: Fraction = Fraction(1, 2);
 /// Even a full node with a small limit can pad a string, or feed a value, of this size.
@@ -184,6 +187,12 @@ impl Budget {
     pub(crate) fn feeds_share(&self) -> u64 {
         // Without the headroom, one long value would disconnect the replica of a full cache.
         self.readers_share + self.headroom.max(LONG_VALUE_BYTES)
+    }
+
+    /// The old values beyond which writes wait for a save. The rest of [`Budget::feeds_share`]
+    /// takes the writes that are under way, and those that go on beside a slow save.
+    pub(crate) fn save_share(&self) -> u64 {
+        SAVE_OF_FEEDS.of(self.feeds_share())
     }
 
     /// The longest request whose copies fit into the memory.

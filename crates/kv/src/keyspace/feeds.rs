@@ -29,7 +29,7 @@ use super::item::ItemView;
 use super::watches::Watched;
 use super::{Keyspace, TableId};
 use crate::args::{Args, ArgsBuf};
-use crate::feed::{Cursor, LEASE_MS, Page, Tag, push_args, push_words};
+use crate::feed::{Cursor, LEASE_MS, Page, SAVE_ID_PREFIX, Tag, push_args, push_words};
 use crate::limits::{BACKLOG_BYTES_MAX, FEEDS_MAX};
 use crate::scope::SlotSet;
 use crate::values::hash::each_expiry;
@@ -251,6 +251,12 @@ impl Keyspace {
     pub(crate) fn feed_bytes(&self) -> u64 {
         let of_feeds = self.feeds().map_or(0, |feeds| feeds.open.values().map(Feed::memory).sum());
         of_feeds + self.backlog().map_or(0, Backlog::bytes) as u64
+    }
+
+    pub(crate) fn save_bytes(&self) -> u64 {
+        let feeds = self.feeds().into_iter().flat_map(|feeds| &feeds.open);
+        let saves = feeds.filter(|(id, _)| id.starts_with(SAVE_ID_PREFIX.as_bytes()));
+        saves.map(|(_, feed)| feed.memory()).sum()
     }
 
     pub(crate) fn outgoing_bytes(&self) -> u64 {

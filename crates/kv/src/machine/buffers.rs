@@ -12,6 +12,11 @@ impl Machine {
         self.state.keyspace.feed_bytes()
     }
 
+    /// The part of [`Machine::feed_bytes`] that `SAVE` and `BGSAVE` need.
+    pub fn save_bytes(&self) -> u64 {
+        self.state.keyspace.save_bytes()
+    }
+
     /// The entries whose effects this replica's backlog has, if there is a backlog.
     pub fn backlog_span(&self) -> Option<Span> {
         self.state.keyspace.backlog().map(Backlog::span)

@@ -33,6 +33,7 @@ impl Clients {
             cx.pending_bytes_at_start.min(budget.in_flight() as usize / queues);
         cx.options.affordable_request_bytes = budget.request_max();
         cx.options.affordable_padding_bytes = budget.padding_max();
+        self.write_limits.measure(cx);
         self.scripts.shrink_cache(budget.scripts_share() as usize);
         self.tracking.set_bytes_max(readers_share);
         self.connections.limit_long_requests(readers_share);

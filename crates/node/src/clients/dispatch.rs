@@ -39,6 +39,7 @@ use crate::clients::pubsub::message_of;
 use crate::clients::replication::changes_data;
 use crate::clients::stats::Stats;
 use crate::clients::users::audit;
+use crate::clients::write_limits::WriteLimits;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
@@ -117,7 +118,7 @@ impl Clients {
                     continue;
                 }
                 NodeCheck::Run if is_current => {
-                    fast_path.start(cx, &mut self.requests, &mut caller, spec)
+                    fast_path.start(cx, &mut self.requests, &self.write_limits, &mut caller, spec)
                 }
                 NodeCheck::Run => None,
                 NodeCheck::Wait(why) => Some(Start::Wait(why)),
@@ -324,6 +325,7 @@ impl<'a> FastPath<'a> {
         &self,
         cx: &mut Context,
         requests: &mut Requests,
+        limits: &WriteLimits,
         caller: &mut Caller,
         spec: &Spec,
     ) -> Option<Start> {
@@ -337,9 +339,17 @@ impl<'a> FastPath<'a> {
             return None;
         }
         let Caller { client, open, .. } = caller;
-        let is_admitted = requests.admits(client.args().bytes().len());
-        let mut queue = requests.queue(shard)?;
+        let bytes = client.args().bytes().len();
+        let is_admitted = requests.admits(bytes);
         let open = open.get_or_insert(shard, OpenRequests::default);
+        if u64::from(open.logged) * bytes as u64 >= limits.free_bytes(self.shards)
+            && spec.is_write()
+            && let Some(why) =
+                limits.wait_of_write(self.shards, requests, client.args(), open.logged)
+        {
+            return Some(Start::Wait(why));
+        }
+        let mut queue = requests.queue(shard)?;
         let has_short_replies = client.expects_short_replies();
         let is_full = !is_admitted || queue.is_full(self.commands_max, self.bytes_max);
         let kind = open.kind_of(spec.is_write(), has_short_replies);

@@ -58,6 +58,7 @@ mod transactions;
 mod turn;
 pub(crate) mod users;
 mod wakeups;
+mod write_limits;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -115,6 +116,7 @@ pub(crate) struct Clients {
     /// The clients that wait for the driver to write a file, in the order of their tasks.
     file_writers: VecDeque<WaitingClient>,
     saves: saves::Saves,
+    write_limits: write_limits::WriteLimits,
     stats: Stats,
 }
 
@@ -143,6 +145,7 @@ impl Clients {
             first_settings: FirstSettings::DueAt(Time(0)),
             file_writers: VecDeque::new(),
             saves: saves::Saves::default(),
+            write_limits: write_limits::WriteLimits::default(),
             stats: Stats::new(&Settings::default()),
         }
     }

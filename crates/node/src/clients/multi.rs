@@ -34,6 +34,11 @@ impl Clients {
         conn: ConnId,
     ) -> Start {
         let Some(plan) = self.plan_transaction(cx, shards, conn) else { return Start::Done };
+        if plan.is_write
+            && let Some(why) = self.wait_of_writes(shards, conn, &plan.requests)
+        {
+            return Start::Wait(why);
+        }
         if let Some(why) = self.must_wait(cx, conn, plan.is_write, &plan.requests) {
             return Start::Wait(why);
         }

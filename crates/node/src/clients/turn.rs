@@ -21,12 +21,17 @@ impl Clients {
     ) {
         self.follow_documents(cx, shards, cluster, now.time);
         self.pubsub.confirm_subscriptions(&mut self.connections, now.time);
+        self.pace_for_saves(cx, shards, now.time);
         while let Some(conn) = self.connections.next_ready() {
+            let queued_bytes = self.connections.has_long_requests().then(|| self.requests.bytes());
             self.drain(cx, shards, cluster, conn, now);
-            if self.connections.has_long_requests() {
+            if let Some(earlier_bytes) = queued_bytes {
                 self.connections.account_long_request(conn);
                 let arriving = self.connections.get(conn).filter(|caller| !caller.is_waiting());
-                cx.expect_long_turns(arriving.map_or(0, |it| it.client.unread()), now.time);
+                let arriving_bytes = arriving.map_or(0, |it| it.client.unread());
+                // A request may have waited for longer than the period that its arrival has begun.
+                let started_bytes = self.requests.bytes().saturating_sub(earlier_bytes);
+                cx.expect_long_turns(arriving_bytes.max(started_bytes), now.time);
             }
         }
         self.drive_long_work(cx, shards, now);

@@ -101,3 +101,24 @@ impl Context {
         now.since(peer.heard_at) < self.grace_period.micros(now)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use flotilla_resp::encode_command;
+
+    use super::*;
+    use crate::event::Event;
+    use crate::testing::{CLIENT, Host};
+
+    #[test]
+    fn long_write_that_starts_begins_a_period() {
+        let mut host = Host::start(None, BTreeMap::new());
+        let mut bytes = Vec::new();
+        encode_command(&[b"SET", b"k", &vec![0; LONG_VALUE_BYTES]], &mut bytes);
+        host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: &bytes });
+        let _never_durable = host.node.end_turn(host.now, &mut Vec::new());
+        assert!(host.node.cx.grace_period.is_active(host.now.time));
+    }
+}

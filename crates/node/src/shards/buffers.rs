@@ -38,12 +38,23 @@ pub(crate) struct LogShare {
     in_flight: u64,
 }
 
-/// Makes writes wait while the old values of snapshots exceed their share.
+/// Makes writes wait while the old values of snapshots, or of saves, exceed their share.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotPace {
     held_since: Option<Time>,
     /// The old values when writes last went on although there were too many.
     forgiven: u64,
+}
+
+impl SnapshotPace {
+    /// Decides whether writes wait for `old` bytes of old values. A wait lasts `held_micros_max`.
+    pub(crate) fn holds(&mut self, old: u64, limit: u64, held_micros_max: u64, now: Time) -> bool {
+        let is_overdue = self.held_since.is_some_and(|since| now.since(since) >= held_micros_max);
+        self.forgiven = if is_overdue { old } else { self.forgiven.min(old) };
+        let holds = old > limit.max(self.forgiven + limit / REGROWTH_PARTS);
+        self.held_since = holds.then(|| self.held_since.unwrap_or(now));
+        holds
+    }
 }
 
 impl Shards {
@@ -129,6 +140,13 @@ impl Shards {
         self.replicas.values().filter_map(Replica::machine).map(Machine::copied_bytes).sum()
     }
 
+    /// The old values that saves need. While a job hides a table, at least the `earlier` bytes.
+    pub(crate) fn save_bytes(&self, earlier: u64) -> u64 {
+        let machines = self.replicas.values().filter_map(Replica::machine);
+        let bytes = machines.map(Machine::save_bytes).sum();
+        if self.replicas.values().any(Replica::is_offloaded) { earlier.max(bytes) } else { bytes }
+    }
+
     /// Lets leaders stop proposing, and followers stop applying, while snapshots must catch up.
     #[inline]
     pub(crate) fn pace_writes(&mut self, cx: &Context, now: Time) {
@@ -138,17 +156,12 @@ impl Shards {
     }
 
     fn hold_writes(&mut self, cx: &Context, now: Time) {
-        let old = self.old_value_bytes();
+        let old = if self.snapshots.is_creating() { self.old_value_bytes() } else { 0 };
         let limit = cx.budget.old_values_hard_limit();
-        let pace = &mut self.snapshot_pace;
-        let is_overdue = pace.held_since.is_some_and(|since| now.since(since) >= HELD_MICROS_MAX);
-        pace.forgiven = if is_overdue { old } else { pace.forgiven.min(old) };
-        let allowed = limit.max(pace.forgiven + limit / REGROWTH_PARTS);
-        let holds = self.snapshots.is_creating() && old > allowed;
-        let since = pace.held_since.take();
-        pace.held_since = holds.then(|| since.unwrap_or(now));
+        let has_held = self.snapshot_pace.held_since.is_some();
+        let holds = self.snapshot_pace.holds(old, limit, HELD_MICROS_MAX, now);
         // No replica waits, and none has to be released.
-        if !holds && since.is_none() {
+        if !holds && !has_held {
             return;
         }
         for replica in self.replicas.values_mut() {

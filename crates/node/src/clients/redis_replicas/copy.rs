@@ -226,6 +226,8 @@ impl RdbCopy {
         effects_of: impl Fn(&ShardId) -> Cursor,
     ) {
         let bytes_max = Limit::FeedAckBytes.of(ACK_BYTES, 1).min(feed.bytes_max / ACKS_PER_LIMIT);
+        // Writes may wait for the old values of a save, so each of its pages frees some.
+        let bytes_max = if io.client.is_dump_writer() { 0 } else { bytes_max };
         if self.ack_at <= io.now() || self.unacknowledged > bytes_max {
             self.ack_at = io.now() + ACK_EVERY_MICROS;
             self.unacknowledged = 0;

@@ -36,7 +36,7 @@ mod transfer;
 use std::collections::BTreeMap;
 
 use flotilla_kv::changes;
-use flotilla_kv::feed::FeedRequests;
+use flotilla_kv::feed::{FeedRequests, SAVE_ID_PREFIX};
 use flotilla_kv::{ArgsBuf, Documents, Server, WHOLE_SHARD};
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, META, ShardId};
@@ -201,9 +201,13 @@ impl RedisReplicas {
         let mut id = hash.map(|byte| format!("{byte:02x}")).concat();
         let fingerprint = handshake.fingerprint();
         id.replace_range(id.len() - fingerprint.len().., &fingerprint);
+        if client.is_dump_writer() {
+            id.replace_range(..SAVE_ID_PREFIX.len(), SAVE_ID_PREFIX);
+        }
         let page_bytes = (cx.options.max_batch_bytes / 2).max(PAGE_BYTES_MIN) as u64;
         // `client-output-buffer-limit` applies only to Redis replicas.
-        let bytes_max = if handshake.is_native { u64::MAX } else { bytes_max };
+        let is_redis = !handshake.is_native && !client.is_dump_writer();
+        let bytes_max = if is_redis { bytes_max } else { u64::MAX };
         let feed = FeedRequests { id, bytes_max, page_bytes, server: handshake.server };
         let transfer = Transfer::new(cx, feed, handshake, resume);
         self.due_at = Time(0);
@@ -262,6 +266,11 @@ impl RedisReplicas {
             };
             match transfer.advance(io, documents) {
                 Ok(due_at) => self.due_at = self.due_at.min(due_at),
+                Err(why) if client.is_dump_writer() => {
+                    let warning = format!("ending an attempt of SAVE or BGSAVE: {why}");
+                    cx.notice(Notice::Warning(warning));
+                    failed.push(*conn);
+                }
                 Err(why) => {
                     let remote = client.remote();
                     cx.notice(Notice::Warning(format!(

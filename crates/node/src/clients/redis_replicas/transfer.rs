@@ -14,7 +14,7 @@
 //! - The file has exactly the writes before the mark, and the stream those after it.
 //! - A reader whose next effects are gone is disconnected, and skips nothing.
 //! - The node reads only as fast as the reader's socket takes bytes. The rest waits in the shards,
-//!   and no writer waits for a reader.
+//!   and no writer waits for a reader, except for a save.
 
 use flotilla_kv::changes::{self, ArchiveState, Reader};
 use flotilla_kv::entry::WHOLE_SHARD;
@@ -48,6 +48,8 @@ const HEARTBEAT_EVERY_MICROS: u64 = 500_000;
 const UNSENT_BYTES_MAX: usize = 1 << 20;
 const ABOVE_LIMIT: &str =
     "the writes of one step exceed the node's memory budget, or client-output-buffer-limit";
+const SAVE_LOST: &str = "the keys as of the save's start are gone: their old values have exceeded \
+                         the free memory, a large database was flushed, or a node has restarted";
 const REPLACED: &str = "the reader was dropped, and the stream of changes has begun anew";
 const OTHER_SLOTS: &str = "this node's slots have changed, so a copier must read the map again";
 const TOO_MANY: &str = "ERR the cluster has too many readers of changes: drop one of them";
@@ -207,6 +209,7 @@ impl Transfer {
         let is_transient = matches!(reply.kind, ReplyKind::Refused | ReplyKind::Uncertain);
         if reply.is_error() && !is_transient {
             let text = String::from_utf8_lossy(split_code(reply.bytes).1.trim_ascii());
+            let text = if client.is_dump_writer() { SAVE_LOST } else { &text };
             self.phase = Phase::Lost(format!("shard {}: {text}", reply.shard));
             return;
         }
