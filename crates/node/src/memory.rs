@@ -39,7 +39,8 @@ impl Node {
         let data_bytes = overhead.table_bytes + overhead.data_bytes(memory);
         let Self { cx, shards, clients, .. } = self;
         shards.growth.overhead = Some(overhead);
-        shards.growth.data_bytes = data_bytes;
+        shards.growth.reserved_bytes = shards.readiness.reserved_index_bytes();
+        shards.growth.data_bytes = data_bytes + shards.growth.reserved_bytes;
 
         let nodes = u64::from(memory.other_nodes) + 1;
         cx.budget = Budget::new(memory.max_bytes / nodes, data_bytes / nodes, used);

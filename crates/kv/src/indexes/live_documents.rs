@@ -3,16 +3,12 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use flotilla_search::{Document, Documents, Index};
+use flotilla_search::{Document, Documents};
 use flotilla_shard::slot_of;
 
-use super::WORK_PER_ELEMENT;
 use crate::keyspace::{Entry, Keyspace};
 use crate::values::hash::each_expiry;
 use crate::values::{Element, Hash, Kind, json};
-
-/// The work of indexing one byte of text, which is the most expensive type of field.
-const INDEXING_WORK_PER_BYTE: u64 = 30;
 
 /// The keys of database 0 at one time of the shard's clock.
 pub(super) struct LiveDocuments<'a> {
@@ -66,37 +62,16 @@ impl Documents for LiveDocuments<'_> {
 }
 
 impl LiveValue<'_> {
-    /// The most work that one index takes for the value.
-    pub(super) fn indexing_work(&self) -> u64 {
-        self.bytes() * INDEXING_WORK_PER_BYTE
-    }
-
-    /// Replaces the key's document in those indexes that cover the key. Returns the work.
-    pub(super) fn put_into<'i>(
-        &self,
-        indexes: impl IntoIterator<Item = &'i mut Index>,
-        hidden_expiries: &mut BTreeMap<Vec<u8>, u64>,
-    ) -> u64 {
+    /// Notes when the value must be read again, if the keyspace won't tell.
+    pub(super) fn note_hidden_expiry(&self, hidden_expiries: &mut BTreeMap<Vec<u8>, u64>) {
         // A build reads for one index, so the others may still need an earlier time.
         if let Some(due_ms) = self.hidden_expiry_ms() {
             let known_ms = hidden_expiries.entry(self.key.to_vec()).or_insert(due_ms);
             *known_ms = due_ms.min(*known_ms);
         }
-        self.with_document(|document| {
-            let mut work = self.bytes();
-            for index in indexes {
-                work += WORK_PER_ELEMENT;
-                work += match document {
-                    _ if !index.definition().covers(self.key) => 0,
-                    Some(document) => index.put(self.key, document),
-                    None => index.remove(self.key),
-                };
-            }
-            work
-        })
     }
 
-    fn with_document<R>(&self, visit: impl FnOnce(Option<Document<'_>>) -> R) -> R {
+    pub(super) fn with_document<R>(&self, visit: impl FnOnce(Option<Document<'_>>) -> R) -> R {
         let Some(Entry { value, .. }) = self.entry else { return visit(None) };
         let Some(hash) = Hash::of(self.keyspace.hasher(), value, self.now_ms) else {
             return visit(json::json_of(value).map(|root| Document::Json(root.text())));
@@ -124,7 +99,7 @@ impl LiveValue<'_> {
         of_field.into_iter().chain(entry.expires_at_ms).min()
     }
 
-    fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.entry.map_or(0, |entry| entry.value.bytes())
     }
 }

@@ -8,21 +8,25 @@
 //! Invariant: an index without a build holds the live value of each key that it covers, except for
 //! the dirty keys and those that have expired since `expired_until_ms`. A search first removes both
 //! exceptions. An index with a build answers nothing, except that `FT.INFO` shows the progress of a
-//! build before which no client can have seen the index complete.
+//! build before which no client can have seen the index complete. After `FT.ALTER`, the invariant
+//! also holds for the build's predecessor, which answers in the index's place.
 
 mod audit;
 mod live_documents;
+mod local_index;
 mod query;
 mod searching;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use flotilla_search::{Definition, Index};
+use flotilla_search::{Definition, Excess, Index};
 
 use self::live_documents::LiveDocuments;
+use self::local_index::{Build, LocalIndex, Reading};
+use crate::execute::charge;
 use crate::index_catalog::{Catalog, IndexId};
-use crate::keyspace::{BuildCursor, DirtyKeys, Keyspace};
+use crate::keyspace::{DirtyKeys, Keyspace};
 use crate::machine::Machine;
 use crate::rare::is_simulated;
 
@@ -35,6 +39,12 @@ pub const WORK_PER_ELEMENT: u64 = 100;
 const BUILD_PART_OF_JOB: u64 = 4;
 /// A dropped index with more memory is freed in steps.
 const FREED_AT_ONCE_BYTES: usize = 1 << 20;
+/// The work of freeing a byte of an index at once.
+const FREEING_WORK_PER_BYTE: u64 = 1;
+/// The most work of finding the fields in a byte of a value.
+const DECODING_WORK_PER_BYTE: u64 = 15;
+/// A build gets only this part of [`Allowance::per_document`]: no client waits for that document.
+const BUILD_PART_OF_DOCUMENT: u64 = 3;
 
 /// The work that one call of [`Machine::update_indexes`] may do.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +54,7 @@ pub struct Allowance {
     /// The same for building and freeing indexes. With one sum for both, steady writes would
     /// starve a build, and one shard's build would send another shard's dirty keys to a job.
     pub for_builds: u64,
-    /// The call stops before a document that would take more work.
+    /// The call stops before a document that might take more work in all its indexes.
     pub per_document: u64,
 }
 
@@ -70,6 +80,31 @@ pub struct BuildProgress {
     pub is_paused: bool,
 }
 
+/// The work that indexes have spent on changed documents.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct IndexingCost {
+    /// The work in all indexes.
+    pub work: u64,
+    /// The size of the documents with their keys.
+    pub bytes: u64,
+}
+
+/// The memory that the node leaves to a replica's indexes.
+#[derive(Clone, Copy, Debug)]
+struct Room {
+    /// Whether the node has memory for builds.
+    may_build: bool,
+    /// The most by which the indexes may grow.
+    bytes: u64,
+}
+
+impl Default for Room {
+    fn default() -> Self {
+        Self { may_build: false, bytes: u64::MAX }
+    }
+}
+
 /// The indexes of one replica.
 #[derive(Debug, Default)]
 pub(crate) struct Indexes {
@@ -79,8 +114,11 @@ pub(crate) struct Indexes {
     dropped: Vec<(Index, u32)>,
     /// Whether an index has panicked. The replica then has no index until the catalog changes.
     has_failed: bool,
-    /// Whether the node has memory for builds.
-    may_build: bool,
+    room: Room,
+    /// Whether the builds restore the indexes from before a start or a snapshot.
+    is_recovering: bool,
+    /// The cost since the host has last asked.
+    cost: IndexingCost,
     /// The replica has led its shard since the catalog had this version.
     led_since: Option<u64>,
     /// The keys that have expired up to this time are dirty, or were read since.
@@ -90,33 +128,32 @@ pub(crate) struct Indexes {
     hidden_expiries: BTreeMap<Vec<u8>, u64>,
 }
 
-#[derive(Debug)]
-struct LocalIndex {
-    index: Index,
-    /// `None` once the index has read all keys.
-    build: Option<Build>,
-}
-
-/// The progress of a walk over all keys. A key that changes behind the cursor is dirty.
-#[derive(Debug, Default)]
-struct Build {
-    cursor: BuildCursor,
-    /// The unread keys of the last table before the cursor.
-    unread: Vec<Vec<u8>>,
-    /// Whether this replica has had no earlier index of that name.
-    is_first: bool,
-}
-
 impl Machine {
     /// Creates and drops indexes until the replica has those of the catalog. Builds pause unless
     /// the node `has_room`.
     #[doc(hidden)]
     pub fn follow_catalog(&mut self, catalog: &Catalog, has_room: bool) {
         let indexes = self.indexes.get_or_insert_default();
-        indexes.may_build = has_room;
+        indexes.room.may_build = has_room;
         if indexes.catalog_version != catalog.version() {
             indexes.follow(catalog, &mut self.state.keyspace);
         }
+    }
+
+    /// Lets the indexes grow by at most `bytes`. A replica that `is_recovering` builds its oldest
+    /// index first, so that a new index which never fitted takes no room from the older ones.
+    #[doc(hidden)]
+    pub fn limit_indexes(&mut self, bytes: u64, is_recovering: bool) {
+        if let Some(indexes) = &mut self.indexes {
+            indexes.room.bytes = bytes;
+            indexes.is_recovering = is_recovering;
+        }
+    }
+
+    /// The cost of the dirty keys that were read since the last call.
+    #[doc(hidden)]
+    pub fn take_indexing_cost(&mut self) -> IndexingCost {
+        self.indexes.as_mut().map(|it| std::mem::take(&mut it.cost)).unwrap_or_default()
     }
 
     /// Tells the reads that follow since which version of the catalog this replica has led its
@@ -153,18 +190,26 @@ impl Machine {
         let Some(indexes) = &mut self.indexes else { return Upkeep::Done };
         let keyspace = &mut self.state.keyspace;
         let is_clean = indexes.read_dirty_keys(keyspace, self.clock_ms, allowance);
-        let freeing_work = if indexes.dropped.is_empty() { 0 } else { allowance.for_builds / 2 };
-        allowance.spend_on_builds(freeing_work);
-        let is_freed = indexes.free(freeing_work);
+        if !indexes.dropped.is_empty() && allowance.for_builds > 0 {
+            let freeing_work = allowance.for_builds.div_ceil(2);
+            allowance.spend_on_builds(freeing_work);
+            indexes.free(freeing_work);
+        }
         let upkeep = indexes.build(&LiveDocuments::new(keyspace, self.clock_ms), allowance);
         if !is_clean {
             return Upkeep::Behind;
         }
-        if upkeep == Upkeep::Done && !is_freed {
+        if upkeep == Upkeep::Done && !indexes.dropped.is_empty() {
             return Upkeep::Background;
         }
         self.indexes.take_if(|indexes| indexes.all.is_empty() && !indexes.has_failed);
         upkeep
+    }
+
+    /// Whether the replica has the indexes of this catalog, built or not.
+    #[doc(hidden)]
+    pub fn has_catalog(&self, catalog: &Catalog) -> bool {
+        self.indexes.as_ref().is_some_and(|it| it.catalog_version == catalog.version())
     }
 
     /// Whether the indexes lag behind the catalog or the keys, or have memory to free.
@@ -189,11 +234,8 @@ impl Machine {
         let Some(indexes) = &self.indexes else { return Vec::new() };
         let progress = |(id, local): (&IndexId, &LocalIndex)| {
             let build = local.build.as_ref()?;
-            Some(BuildProgress {
-                index: *id,
-                done: f64::from(build.cursor.slot) / f64::from(flotilla_shard::SLOTS + 1),
-                is_paused: !indexes.may_build && !build.unread.is_empty(),
-            })
+            let is_paused = build.is_paused(indexes.room);
+            Some(BuildProgress { index: *id, done: build.done(), is_paused })
         };
         indexes.all.iter().filter_map(progress).collect()
     }
@@ -202,53 +244,77 @@ impl Machine {
     #[doc(hidden)]
     pub fn index_bytes(&self) -> u64 {
         let Some(indexes) = &self.indexes else { return 0 };
-        let present = indexes.all.values().map(|local| &local.index);
-        let dropped = indexes.dropped.iter().map(|(index, _)| index);
-        present.chain(dropped).map(|index| index.bytes() as u64).sum()
+        let present = indexes.all.values().map(LocalIndex::bytes);
+        let dropped = indexes.dropped.iter().map(|(index, _)| index.bytes());
+        present.chain(dropped).sum::<usize>() as u64
     }
 }
 
 impl Indexes {
     /// Keeps the indexes that the catalog still has, and begins to build its other ones.
     pub(crate) fn follow(&mut self, catalog: &Catalog, keyspace: &mut Keyspace) {
-        let mut earlier = std::mem::take(&mut self.all);
+        let is_kept = |id: &IndexId, local: &LocalIndex| {
+            catalog.find(&local.name).is_some_and(|named| named.id == *id)
+        };
+        let outdated = self.all.extract_if(.., |id, local| !is_kept(id, local));
+        let mut earlier: BTreeMap<_, _> = outdated.map(|(_, it)| (it.name.clone(), it)).collect();
         let mut prefixes = Vec::new();
         for named in catalog.indexes() {
-            let build = || Build { is_first: !catalog.is_successor(named.id), ..Build::default() };
-            let new = || LocalIndex::new(&named.definition, keyspace, build());
-            self.all.insert(named.id, earlier.remove(&named.id).unwrap_or_else(new));
             prefixes.extend_from_slice(named.definition.prefixes());
+            if self.all.contains_key(&named.id) {
+                continue;
+            }
+            let namesake = earlier.remove(&named.name);
+            let predecessor = namesake.and_then(|it| self.retire(it, &named.definition));
+            let build = Build::new(!catalog.is_successor(named.id), predecessor);
+            let local = LocalIndex::new(named.name.clone(), &named.definition, keyspace, build);
+            self.all.insert(named.id, local);
         }
-        for local in earlier.into_values() {
-            self.drop_index(local.index);
-        }
+        self.drop_indexes(earlier.into_values().flat_map(LocalIndex::into_indexes));
         keyspace.mark_keys_under(prefixes);
         self.has_failed = false;
         self.catalog_version = catalog.version();
     }
 
+    /// Drops an index that `altered` replaces, but returns the part that can answer meanwhile.
+    fn retire(&mut self, local: LocalIndex, altered: &Definition) -> Option<Index> {
+        let mut complete = match local.build {
+            Some(build) => {
+                self.drop_indexes([local.index]);
+                build.predecessor
+            }
+            None => Some(local.index),
+        };
+        self.drop_indexes(complete.take_if(|index| !altered.extends(index.definition())));
+        complete
+    }
+
     /// Frees a part of the dropped indexes. Returns whether all are freed.
-    pub(crate) fn free(&mut self, work: u64) -> bool {
-        if let Some((mut index, cursor)) = self.dropped.pop()
-            && let Some(next) = index.retain(cursor, work, &mut |_| false)
+    pub(crate) fn free(&mut self, mut work: u64) -> bool {
+        while work > 0
+            && let Some((mut index, cursor)) = self.dropped.pop()
         {
-            self.dropped.push((index, next));
+            if index.bytes() > FREED_AT_ONCE_BYTES {
+                let next = index.retain(cursor, work, &mut |_| false);
+                self.dropped.extend(next.map(|next| (index, next)));
+                break;
+            }
+            work = work.saturating_sub(index.bytes() as u64 * FREEING_WORK_PER_BYTE);
         }
         self.dropped.is_empty()
     }
 
-    fn drop_index(&mut self, index: Index) {
-        if index.bytes() > FREED_AT_ONCE_BYTES {
-            self.dropped.push((index, 0));
-        }
+    fn drop_indexes(&mut self, indexes: impl IntoIterator<Item = Index>) {
+        self.dropped.extend(indexes.into_iter().map(|index| (index, 0)));
     }
 
     /// Replaces each index by an empty one, and begins its build.
     fn start_over(&mut self, keyspace: &Keyspace) {
         for (id, old) in std::mem::take(&mut self.all) {
-            self.all
-                .insert(id, LocalIndex::new(old.index.definition(), keyspace, Build::default()));
-            self.drop_index(old.index);
+            let definition = old.index.definition();
+            let new = LocalIndex::new(old.name.clone(), definition, keyspace, Build::default());
+            self.all.insert(id, new);
+            self.drop_indexes(old.into_indexes());
         }
         self.hidden_expiries.clear();
     }
@@ -274,15 +340,16 @@ impl Indexes {
             self.start_over(keyspace);
         }
         while let Some(key) = keyspace.dirty_keys().and_then(DirtyKeys::first) {
-            let value = LiveDocuments::new(keyspace, now_ms).value_of(key);
-            let covering = self.all.values().filter(|it| it.index.definition().covers(key));
-            let work = value.indexing_work() * covering.count() as u64;
-            if allowance.for_dirty_keys == 0 || work > allowance.per_document {
+            if allowance.for_dirty_keys == 0 {
                 return false;
             }
-            self.hidden_expiries.remove(key);
-            let indexes = self.all.values_mut().map(|local| &mut local.index);
-            allowance.spend_on_dirty_keys(value.put_into(indexes, &mut self.hidden_expiries));
+            let documents = LiveDocuments::new(keyspace, now_ms);
+            let Ok(work) = self.read_dirty_key(&documents, key, allowance.per_document) else {
+                // The attempt may have taken as long as the allowance.
+                allowance.spend_on_dirty_keys(allowance.for_dirty_keys);
+                return false;
+            };
+            allowance.spend_on_dirty_keys(work);
             if let Some(dirty) = keyspace.dirty_keys_mut() {
                 dirty.remove_first();
             }
@@ -290,27 +357,73 @@ impl Indexes {
         true
     }
 
-    /// Goes on with the builds, the newest index first: a client is likely to wait for that one.
+    /// Reads a changed key into the indexes that need the key, and returns the work. Fails if that
+    /// might be more than `work_max`; some indexes may have the new value by then.
+    fn read_dirty_key(
+        &mut self,
+        documents: &LiveDocuments<'_>,
+        key: &[u8],
+        work_max: u64,
+    ) -> Result<u64, Excess> {
+        let place = documents.keyspace.place_of(key);
+        let finding_work = (1 + self.all.len() as u64) * WORK_PER_ELEMENT;
+        self.hidden_expiries.remove(key);
+        let mut due = self.all.values_mut().filter(|it| it.needs_change(key, place)).peekable();
+        if due.peek().is_none() {
+            return Ok(finding_work);
+        }
+        let value = documents.value_of(key);
+        if value.bytes() * DECODING_WORK_PER_BYTE > work_max {
+            return Err(Excess::Work);
+        }
+        value.note_hidden_expiry(&mut self.hidden_expiries);
+        let work_left = value.with_document(|document| {
+            let mut reading = Reading { key, document, work_left: work_max, room: &mut self.room };
+            due.try_for_each(|local| local.read_change(&mut reading, place, &mut self.dropped))?;
+            Ok(reading.work_left)
+        })?;
+        let work = finding_work + value.bytes() + (work_max - work_left);
+        if value.bytes() > 0 {
+            self.cost.work += work;
+            self.cost.bytes += key.len() as u64 + value.bytes();
+        }
+        Ok(work)
+    }
+
+    /// Goes on with the builds. Except in a recovery the newest index is first: a client is likely
+    /// to wait for that one.
     fn build(&mut self, documents: &LiveDocuments<'_>, allowance: &mut Allowance) -> Upkeep {
-        for local in self.all.values_mut().rev() {
-            while let Some(build) = &mut local.build {
-                if !build.unread.is_empty() && !self.may_build {
+        let work_max = allowance.per_document / BUILD_PART_OF_DOCUMENT;
+        let mut locals = self.all.values_mut();
+        while let Some(local) = if self.is_recovering { locals.next() } else { locals.next_back() }
+        {
+            while let Some(build) = &local.build {
+                if build.is_paused(self.room) {
+                    local.make_room(&mut self.dropped);
                     break;
                 }
                 if allowance.for_builds == 0 {
                     return Upkeep::Background;
                 }
-                let Some(key) = build.unread.last() else {
-                    allowance.spend_on_builds(local.list_next_keys(documents.keyspace));
+                let Some(key) = &build.unread.last().cloned() else {
+                    let work = local.list_next_keys(documents.keyspace, &mut self.dropped);
+                    allowance.spend_on_builds(work);
                     continue;
                 };
                 let value = documents.value_of(key);
-                if value.indexing_work() > allowance.per_document {
+                if value.bytes() * DECODING_WORK_PER_BYTE > work_max {
                     return Upkeep::Behind;
                 }
-                let work = value.put_into([&mut local.index], &mut self.hidden_expiries);
-                allowance.spend_on_builds(work);
-                build.unread.pop();
+                value.note_hidden_expiry(&mut self.hidden_expiries);
+                let room = &mut self.room;
+                let Ok(work) = value.with_document(|document| {
+                    let mut reading = Reading { key, document, work_left: work_max, room };
+                    local.read(&mut reading).map(|()| work_max - reading.work_left)
+                }) else {
+                    allowance.spend_on_builds(allowance.for_builds);
+                    return Upkeep::Behind;
+                };
+                allowance.spend_on_builds(WORK_PER_ELEMENT + value.bytes() + work);
             }
         }
         Upkeep::Done
@@ -330,32 +443,6 @@ impl Indexes {
     }
 }
 
-impl LocalIndex {
-    fn new(definition: &Definition, keyspace: &Keyspace, build: Build) -> Self {
-        let index = Index::new(definition.clone(), keyspace.hash_seed());
-        Self { index, build: Some(build) }
-    }
-
-    /// Lists the covered keys of the next table, or ends the build. Returns the work.
-    fn list_next_keys(&mut self, keyspace: &Keyspace) -> u64 {
-        let Some(build) = &mut self.build else { return 0 };
-        let mut work = WORK_PER_ELEMENT;
-        let next = keyspace.visit_next_table(build.cursor, &mut |key| {
-            work += WORK_PER_ELEMENT;
-            if self.index.definition().covers(key) {
-                build.unread.push(key.to_vec());
-            }
-        });
-        // The order within a table differs between processes, and a simulation must repeat.
-        build.unread.sort_unstable();
-        match next {
-            Some(cursor) => build.cursor = cursor,
-            None => self.build = None,
-        }
-        work
-    }
-}
-
 impl Allowance {
     /// About this much work on dirty keys and a part of that on builds, for documents of any size.
     pub fn of_job(work: u64) -> Self {
@@ -364,10 +451,14 @@ impl Allowance {
     }
 
     fn spend_on_dirty_keys(&mut self, work: u64) {
+        charge(work);
         self.for_dirty_keys = self.for_dirty_keys.saturating_sub(work);
     }
 
-    fn spend_on_builds(&mut self, work: u64) {
+    /// Counts work that the builds must do without.
+    #[doc(hidden)]
+    pub fn spend_on_builds(&mut self, work: u64) {
+        charge(work);
         self.for_builds = self.for_builds.saturating_sub(work);
     }
 }

@@ -3,15 +3,15 @@
 //! A host first tries the query on its event loop. That attempt changes nothing, and gives up if
 //! the query is heavy or the index is not current. A job then calls [`Machine::search`], which
 //! brings the index up to date first. No entry is applied meanwhile, so writers can't starve a
-//! search.
+//! search. Behind a long backlog of dirty keys the job declines, so that other reads go on.
 
 use flotilla_resp::encode;
 use flotilla_search::{Distances, Error, Index, Inputs, Request, Scan, Verb};
-use flotilla_shard::SLOTS;
 
 use super::live_documents::LiveDocuments;
 use super::{Allowance, NotReady, Query, Round, WORK_PER_ELEMENT};
 use crate::args::Args;
+use crate::execute::charge;
 use crate::machine::Machine;
 
 const MALFORMED: &[u8] = b"-ERR the request for a shard's part of a search is malformed\r\n";
@@ -22,6 +22,10 @@ const NO_ROOM: &[u8] = b"-OOM the index is not built, since a node has no memory
 
 /// The work of copying a byte of a document into a reply, with the search for its fields.
 const LOADING_WORK_PER_BYTE: u64 = 4;
+/// The usual work of parsing a query, of its estimate, and of its statistics.
+const QUERY_WORK: u64 = 10_000;
+/// The most work on dirty keys before a search, about 50 ms. One turn's writes seldom cause more.
+const CATCH_UP_WORK: u64 = 50_000_000;
 
 /// The outcome of [`Machine::search`].
 #[derive(Debug)]
@@ -37,6 +41,8 @@ pub(super) struct OpenQuery<'a> {
     pub(super) query: Query<'a>,
     pub(super) request: Request,
     index: &'a Index,
+    /// The progress of the build, if `index` is only its predecessor.
+    built: Option<f64>,
 }
 
 impl Machine {
@@ -53,7 +59,9 @@ impl Machine {
         if let Some(indexes) = &mut self.indexes {
             indexes.mark_expired(&mut self.state.keyspace, self.clock_ms);
         }
-        self.contain_panic(Self::read_all_dirty_keys);
+        if self.contain_panic(Self::catch_up) == Some(false) {
+            return Searched::Reply(NotReady::Busy.reply().to_vec());
+        }
         let open = match self.open_query(args) {
             Ok(open) => open,
             Err(reply) => return Searched::Reply(reply),
@@ -70,11 +78,11 @@ impl Machine {
         Searched::Reply(reply.unwrap_or_else(|error| error_reply(&error)))
     }
 
-    fn read_all_dirty_keys(&mut self) {
-        if let Some(indexes) = &mut self.indexes {
-            let unlimited = &mut Allowance::of_job(u64::MAX);
-            indexes.read_dirty_keys(&mut self.state.keyspace, self.clock_ms, unlimited);
-        }
+    /// Reads dirty keys for a search. Returns whether none is left.
+    fn catch_up(&mut self) -> bool {
+        let Some(indexes) = &mut self.indexes else { return true };
+        let allowance = &mut Allowance::of_job(CATCH_UP_WORK);
+        indexes.read_dirty_keys(&mut self.state.keyspace, self.clock_ms, allowance)
     }
 
     /// Answers a query if its index is current, and the work is that of at most `elements`.
@@ -104,7 +112,8 @@ impl Machine {
         Some(reply)
     }
 
-    /// Parses a query and finds its index. Fails with the reply, unless the index is built.
+    /// Parses a query and finds its index. Fails with the reply, unless the index is built or its
+    /// predecessor can answer.
     pub(super) fn open_query<'a>(&'a self, args: Args<'a>) -> Result<OpenQuery<'a>, Vec<u8>> {
         let query = Query::decode(args).ok_or(MALFORMED)?;
         let indexes = self.indexes.as_ref().ok_or(NotReady::UnknownIndex.reply())?;
@@ -114,18 +123,27 @@ impl Machine {
         let local = indexes.all.get(&query.index).ok_or(NotReady::UnknownIndex.reply())?;
         let index = &local.index;
         if let Some(build) = &local.build {
-            let done = f64::from(build.cursor.slot) / f64::from(SLOTS + 1);
-            let is_paused = !indexes.may_build && !build.unread.is_empty();
+            let done = build.done();
+            if let Some(predecessor) = &build.predecessor
+                && let Some(request) = Request::parse_before_alteration(
+                    query.verb,
+                    predecessor.definition(),
+                    index.definition(),
+                    &query.words,
+                )
+            {
+                return Ok(OpenQuery { query, request, index: predecessor, built: Some(done) });
+            }
             return Err(match query.verb {
                 Verb::Info if indexes.may_show_progress(query.index, build) => {
                     bulk_reply(&index.info_while_building(done))
                 }
-                _ if is_paused => NO_ROOM.to_vec(),
+                _ if build.is_paused(indexes.room) => NO_ROOM.to_vec(),
                 _ => NotReady::Busy.reply().to_vec(),
             });
         }
         match Request::parse(query.verb, index.definition(), &query.words) {
-            Ok(request) => Ok(OpenQuery { query, request, index }),
+            Ok(request) => Ok(OpenQuery { query, request, index, built: None }),
             Err(error) => Err(error_reply(&error)),
         }
     }
@@ -138,11 +156,19 @@ impl OpenQuery<'_> {
         distances: Option<&Distances>,
         bytes_max: usize,
     ) -> Result<Vec<u8>, Error> {
+        if let Some(done) = self.built
+            && self.query.verb == Verb::Info
+        {
+            return Ok(bulk_reply(&self.index.info_while_building(done)));
+        }
+        charge(QUERY_WORK);
         let bytes = match self.query.round {
             Round::Statistics => self.index.statistics(&self.request)?,
             Round::Part(statistics) => {
                 let inputs = Inputs { statistics, distances, bytes_max: Some(bytes_max) };
-                self.index.search(&self.request, documents, inputs)?.bytes
+                let part = self.index.search(&self.request, documents, inputs)?;
+                charge(part.work);
+                part.bytes
             }
         };
         Ok(bulk_reply(&bytes))

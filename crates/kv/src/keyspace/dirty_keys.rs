@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_shard::Slot;
+use flotilla_shard::{SLOTS, Slot, slot_of};
 
 use super::slot_table::SlotTable;
 use super::sub_table::SubTable;
@@ -122,13 +122,23 @@ impl DirtyKeys {
 
 /// The place of a walk over the keys of database 0. Like a cursor of `SCAN`, the place stays valid
 /// while tables split and merge.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BuildCursor {
     pub(crate) slot: u16,
     hash: u64,
 }
 
+impl BuildCursor {
+    /// The place after all keys.
+    pub(crate) const END: Self = Self { slot: SLOTS, hash: 0 };
+}
+
 impl Keyspace {
+    /// The place of a key in a walk. A walk whose cursor is not past that place will visit the key.
+    pub(crate) fn place_of(&self, key: &[u8]) -> BuildCursor {
+        BuildCursor { slot: slot_of(key).0, hash: self.hasher.hash(key) }
+    }
+
     /// Marks the changed keys under these prefixes from now on. Without prefixes, marks no keys.
     pub(crate) fn mark_keys_under(&mut self, mut prefixes: Vec<Vec<u8>>) {
         let observers = self.observers.get_or_insert_default();

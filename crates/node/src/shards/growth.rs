@@ -97,6 +97,8 @@ pub(crate) struct Growth {
     pub(crate) memory: Option<MemoryUse>,
     /// The [data](crate::memory) of the process, bytes.
     pub(crate) data_bytes: u64,
+    /// The part of `data_bytes` that is only reserved for recovering indexes.
+    pub(crate) reserved_bytes: u64,
     pub(crate) overhead: Option<Overhead>,
     /// The highest measured memory use, bytes.
     pub(crate) memory_peak: u64,
@@ -243,7 +245,18 @@ impl Shards {
         };
         self.growth.memory = Some(memory);
         self.growth.memory_peak = self.growth.memory_peak.max(memory.used_bytes);
+        self.limit_indexes();
         self.on_measurement(cx, now);
+    }
+
+    /// Refuses writes at once if indexes have taken the data to its limit since the measurement.
+    pub(super) fn on_index_growth(&mut self, cx: &mut Context, data_bytes: u64) {
+        let is_full = self.growth.memory.is_some_and(|memory| data_bytes >= memory.data_max());
+        if is_full && self.growth.own.memory != Capacity::Full && !self.cache.settings.evicts() {
+            self.growth.own.memory = Capacity::Full;
+            // The next measurement warns the operator, with its figures.
+            self.update_growth_limits(cx, cx.last_now);
+        }
     }
 
     /// The disk space reserved for snapshots, bytes, including those of other nodes on the same

@@ -1,5 +1,6 @@
 //! Searches on a whole node: each kind of change reaches the index, and no search goes too early.
 
+mod costs;
 mod rebuilds;
 mod rights;
 
@@ -120,7 +121,7 @@ fn too_many_dirty_keys_make_a_new_build() {
 }
 
 #[test]
-fn one_job_reads_a_backlog_of_dirty_keys() {
+fn jobs_read_dirty_keys_in_slices() {
     simulate(None, &[Limit::DirtyBytes, Limit::IndexWork]);
     let host = &mut host(1, 0);
     host.node.cx.options.max_inline_elements = 0;
@@ -128,7 +129,10 @@ fn one_job_reads_a_backlog_of_dirty_keys() {
     ask(host, "MULTI;HSET d0 t x;HSET d1 t x;HSET d2 t x;EXEC");
     host.tell(Event::Wake);
     run_job(host);
-    assert!(host.jobs.is_empty());
+    assert!(!host.jobs.is_empty());
+    host.holds_jobs = false;
+    assert_eq!(after_ms(host, 1), ":1 :1 :1");
+    assert_eq!(ask(host, COUNT), ":3");
 }
 
 #[test]
@@ -136,7 +140,7 @@ fn search_reads_the_dirty_keys_first() {
     simulate(None, &[Limit::IndexWork]);
     let host = &mut host(1, 0);
     let large = "y".repeat(200_000);
-    host.ask(&format!("HSET source t x padding {large}"));
+    host.ask(&format!("HSET source t x w {large}"));
     let copies: Vec<_> = (0..5).map(|number| format!("COPY source d{number}")).collect();
     let replies = ask(host, &format!("MULTI;{};EXEC;{COUNT}", copies.join(";")));
     assert!(replies.ends_with(" :5"), "{replies}");
@@ -148,7 +152,7 @@ fn search_waits_for_a_build_while_writes_go_on() {
     let host = &mut host(1, 40);
     host.node.cx.options.max_inline_elements = 0;
     host.holds_jobs = true;
-    assert_eq!(ask(host, &format!("FT.ALTER i SCHEMA ADD n NUMERIC;{COUNT}")), "+OK");
+    assert_eq!(ask(host, &format!("FT.ALTER i SCHEMA ADD n NUMERIC;{COUNT} SORTBY n")), "+OK");
     for _ in 0..10 {
         run_job(host);
     }

@@ -1,13 +1,15 @@
 //! `FT.INFO` shows the progress of an index's first build, and waits for every later build.
+//! After `FT.ALTER` the old index answers.
 
 use flotilla_kv::rare::{Limit, simulate};
 use flotilla_shard::{META, ShardId};
 
-use super::{CREATE, after_ms, ask, host, run_job};
+use super::{COUNT, CREATE, after_ms, ask, host, run_job};
 use crate::event::{Event, MemoryUse};
 use crate::testing::Host;
 
 const DOCUMENTS: usize = 300;
+const ALTER: &str = "FT.ALTER i SCHEMA ADD n NUMERIC";
 const COMPLETE: &str = "num_docs :300 indexing :0";
 
 /// A node with the index `i`, whose builds take many turns.
@@ -95,20 +97,58 @@ fn info_waits_for_the_build_after_a_restart() {
     assert_eq!(progress_in(&after_ms(host, 100)), COMPLETE);
 }
 
-#[test]
-fn info_fails_while_the_build_after_a_restart_lacks_memory() {
+/// The reply to `FT.INFO` after a restart with this much data under a limit of 200 MiB.
+fn info_after_a_restart_with(used_bytes: u64) -> String {
     let host = &mut restarted_before_its_load();
     host.may_warn = true;
-    let full = MemoryUse { used_bytes: 200 << 20, max_bytes: 200 << 20, ..MemoryUse::default() };
-    host.tell(Event::Memory(full));
+    host.tell(Event::Memory(MemoryUse {
+        used_bytes,
+        max_bytes: 200 << 20,
+        ..MemoryUse::default()
+    }));
     load(host);
-    let reply = ask(host, "FT.INFO i") + &after_ms(host, 100);
+    ask(host, "FT.INFO i") + &after_ms(host, 100)
+}
+
+#[test]
+fn full_node_builds_its_indexes_after_a_restart() {
+    assert_eq!(progress_in(&info_after_a_restart_with(200 << 20)), COMPLETE);
+}
+
+#[test]
+fn info_fails_while_the_build_after_a_restart_lacks_memory() {
+    let reply = info_after_a_restart_with(220 << 20);
     assert!(reply.starts_with("-OOM the index is not built"), "{reply}");
 }
 
 #[test]
-fn info_waits_for_the_build_after_an_alteration() {
-    assert_eq!(progress_after(&mut slow_host(2), "FT.ALTER i SCHEMA ADD n NUMERIC"), COMPLETE);
+fn info_waits_for_the_build_after_an_alteration_of_an_incomplete_index() {
+    let commands = format!("SWAPDB 0 1;SWAPDB 0 1;{ALTER}");
+    assert_eq!(progress_after(&mut slow_host(2), &commands), COMPLETE);
+}
+
+#[test]
+fn info_shows_the_old_counts_during_an_alteration() {
+    let host = &mut slow_host(2);
+    assert_eq!(progress_after(host, ALTER), "num_docs :300 indexing :1");
+    assert_eq!(progress_after(host, "PING"), COMPLETE);
+}
+
+#[test]
+fn old_index_stays_current_while_the_altered_one_lacks_memory() {
+    let host = &mut host(2, 5);
+    ask(host, "HSET d0 n 1 a-b c");
+    host.may_warn = true;
+    let full = MemoryUse { used_bytes: 200 << 20, max_bytes: 200 << 20, ..MemoryUse::default() };
+    host.tell(Event::Memory(full));
+    ask(host, &format!("{ALTER};FT.ALTER i SCHEMA ADD a-b TAG;DEL d1;HDEL d2 t"));
+    assert_eq!(ask(host, COUNT), ":3");
+    let searches = ["FT.SEARCH i '@n:[1 1]' NOCONTENT", r"FT.SEARCH i @a\-b:{c} NOCONTENT"];
+    for search in searches {
+        assert!(ask(host, search).starts_with("-OOM the index is not built"), "{search}");
+    }
+    host.tell(Event::Memory(MemoryUse { max_bytes: 1 << 30, ..full }));
+    assert_eq!(searches.map(|search| ask(host, search)), [":1 d0"; 2]);
 }
 
 #[test]
