@@ -39,7 +39,7 @@ pub(crate) use changes::OWNER_OF_RELEASED;
 pub(crate) use content::StreamContent;
 pub use encode::FrameSize;
 pub(super) use encode::StreamEncoder;
-pub(crate) use entries::{Entries, Head};
+pub(crate) use entries::{Entries, Head, Measured};
 pub(crate) use group::{Consumer, Delivery, Group};
 pub(crate) use id::StreamId;
 pub(crate) use idempotence::{Idempotence, Message, Window};
@@ -315,6 +315,11 @@ impl StreamEdit {
         if let Some(entries) = self.stream.entries.remove_front(count) {
             self.free_later(StreamTree { entries, ..StreamTree::default() });
         }
+    }
+
+    /// Keeps a measure of the first entries for later trims. The stream does not count as changed.
+    pub(crate) fn set_measured(&mut self, measured: Measured) {
+        self.stream.entries.measured = measured;
     }
 
     /// Has the stream stored even if it equals a new one.

@@ -6,7 +6,8 @@
 //! `DELREF` or `ACKED`, as in Redis, the blocks round only the limit.
 //!
 //! From level 3 on, blocks end at 4 KiB if the first or the last entry is longer. A stream does not
-//! store their boundaries, so a trim measures the entries from the first one on.
+//! store their boundaries, so a trim measures the entries from the first one on. The stream keeps
+//! the measure of its first block, since most trims end within that block and remove nothing.
 
 use flotilla_shard::Gate;
 
@@ -18,8 +19,8 @@ use crate::args::{Args, ArgsBuf, ArgsIter};
 use crate::execute::Failure;
 use crate::execute::number::integer;
 use crate::parse::parse_i64;
-use crate::values::stream::{Entries, Fields, StreamId};
-use crate::values::{Element, StreamEdit, StreamTree};
+use crate::values::stream::{Entries, Fields, Measured, StreamId};
+use crate::values::{StreamEdit, StreamTree};
 
 /// Number of entries in a block.
 pub(super) const BLOCK: usize = 100;
@@ -203,7 +204,9 @@ impl<'a> Trimming<'a> {
                 && (1..len).contains(&all.min(limit))
                 && (is_long(0) || is_long(len - 1))
         };
+        let is_in_first_block = all.min(limit) < block.min(entries.measured().entries.into());
         match self.references.unwrap_or_default() {
+            References::Keep if is_in_first_block && whole_blocks(all.min(limit)) == 0 => 0,
             References::Keep if ends_by_size() => start_of_block(entries, all.min(limit), block),
             References::Keep => whole_blocks(all.min(limit)),
             References::Delete | References::Respect => all.min(whole_blocks(limit)),
@@ -212,6 +215,9 @@ impl<'a> Trimming<'a> {
 
     /// Removes the excess entries, and returns their number.
     pub(super) fn trim(self, stream: &mut StreamEdit) -> usize {
+        if let Some(block) = self.block {
+            stream.set_measured(measure(stream.view().entries(), block));
+        }
         let excess = self.excess(stream.view().entries());
         match self.references.unwrap_or_default() {
             _ if excess == 0 => return 0,
@@ -264,6 +270,9 @@ impl<'a> Trimming<'a> {
 /// The position at which the block of the entry at `position` begins, if blocks end after `block`
 /// entries or before an entry that does not fit.
 fn start_of_block(entries: &Entries, position: usize, block: usize) -> usize {
+    if position < block.min(entries.measured().entries.into()) {
+        return 0;
+    }
     let (mut start, mut bytes) = (position.saturating_sub(MEASURED_MAX), 0);
     for (at, (_, fields)) in (start..=position).zip(entries.from(start)) {
         let sizes = Sizes::of(fields);
@@ -273,6 +282,26 @@ fn start_of_block(entries: &Entries, position: usize, block: usize) -> usize {
         bytes += sizes.entry;
     }
     start
+}
+
+/// Extends the measure of a stream's first block, up to `block` entries.
+fn measure(entries: &Entries, block: usize) -> Measured {
+    let mut measured = entries.measured();
+    let known = usize::from(measured.entries);
+    if known >= block.min(entries.len()) {
+        return measured;
+    }
+    for (_, fields) in entries.from(known).take(block - known) {
+        let sizes = Sizes::of(fields);
+        let is_first = measured.entries == 0;
+        let bytes = if is_first { sizes.head } else { measured.bytes.into() };
+        if !is_first && bytes + sizes.texts >= BLOCK_BYTES {
+            break;
+        }
+        measured.entries += 1;
+        measured.bytes = (bytes + sizes.entry).min(BLOCK_BYTES) as u16;
+    }
+    measured
 }
 
 /// About the bytes that an entry has in Redis. They depend only on the entry's texts, so that a
@@ -288,10 +317,9 @@ struct Sizes {
 
 impl Sizes {
     fn of(fields: Fields<'_>) -> Self {
-        let len = |element: Element<'_>| element.text(&mut [0; 20]).len();
         let stored = |len: usize| len + 2 + usize::from(len >= 64) + usize::from(len >= 126);
         let mut sizes = Self { texts: 0, head: BLOCK_HEAD_BYTES, entry: ENTRY_HEAD_BYTES };
-        for (name, value) in fields.map(|(name, value)| (len(name), len(value))) {
+        for (name, value) in fields.map(|(name, value)| (name.text_len(), value.text_len())) {
             sizes.texts += name + value;
             sizes.head += stored(name);
             sizes.entry += stored(value);
@@ -330,4 +358,40 @@ pub fn with_trimming_block(args: Args<'_>, entries: u64) -> Option<ArgsBuf> {
     let mut words: Vec<&[u8]> = args.iter().collect();
     words[at + 1] = sign.as_bytes();
     Some(ArgsBuf::from_slices(&words).with_context_of(args))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hashing::{KeyHasher, hash_words};
+    use crate::values::{Collection, Form};
+
+    #[test]
+    fn kept_measure_does_not_change_a_trim() {
+        let open = || StreamEdit::open(&KeyHasher::new(1), Form::Packed(Vec::new()));
+        let (mut stream, mut twin) = (open(), open());
+        let mut shortened = 0;
+        for ms in 1..3_000 {
+            let random = |salt, end: u64| hash_words(ms, salt, 0) % end;
+            let longest = [5, 100, 400, 6_000][ms as usize / 250 % 4];
+            let value = vec![b'v'; random(0, longest) as usize];
+            let trimming = Trimming {
+                threshold: Some(Threshold::Len(60 + random(1, 3) as usize)),
+                block: Some(if random(2, 40) == 0 { 7 } else { BLOCK }),
+                level: Gate::BlocksBySize.level(),
+                ..Trimming::default()
+            };
+            for it in [&mut stream, &mut twin] {
+                it.append(StreamId { ms, seq: 0 }, [(&b"field"[..], &value[..])].into_iter());
+                if random(3, 8) == 0 {
+                    it.remove(StreamId { ms: ms.saturating_sub(random(4, 120)), seq: 0 });
+                }
+            }
+            shortened += usize::from(stream.view().entries().measured().entries > 1);
+            let excess = trimming.excess(twin.view().entries());
+            twin.remove_front(excess);
+            assert_eq!(trimming.trim(&mut stream), excess, "entry {ms}");
+        }
+        assert!(shortened > 1_000, "{shortened}");
+    }
 }

@@ -17,6 +17,17 @@ pub(crate) struct Entries {
     pub(in crate::values) records: Summed,
     pub(super) shapes: Shapes,
     pub(super) head: Head,
+    /// Not replicated state: the measure only saves time. Each removal resets it.
+    pub(super) measured: Measured,
+}
+
+/// The first entries of a stream that are known to fit into one block of Redis.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Measured {
+    /// The number of these entries.
+    pub(crate) entries: u16,
+    /// The size of their block.
+    pub(crate) bytes: u16,
 }
 
 /// The metadata of a stream.
@@ -48,6 +59,11 @@ impl Entries {
     /// The stream's metadata.
     pub(crate) fn head(&self) -> Head {
         self.head
+    }
+
+    /// The first entries, as far as trims have measured them.
+    pub(crate) fn measured(&self) -> Measured {
+        self.measured
     }
 
     /// Number of entries.
@@ -119,6 +135,7 @@ impl Entries {
         let shape = self.records.remove(place, |record| record[0]);
         if let Some(shape) = shape {
             self.shapes.release(shape.into(), 1);
+            self.measured = Measured::default();
         }
         shape.is_some()
     }
@@ -130,6 +147,7 @@ impl Entries {
             let _ = count == 1 && self.remove_at(Place::At(0));
             return None;
         }
+        self.measured = Measured::default();
         let gone = self.records.take_front(count);
         let is_rest_smaller = self.records.len() < gone.len();
         let counted = if is_rest_smaller { &self.records } else { &gone };
