@@ -9,7 +9,7 @@ use super::string::range::write_part;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
 use crate::limits::SOURCE_BYTES_MAX;
 use flotilla_resp::encode;
-use sketch::{Corrupted, REGISTERS, Registers, Sketch};
+use sketch::{Corrupted, REGISTERS, Registers, Sketch, register_of};
 
 const NO_SKETCH: Failure = Failure::Text(b"WRONGTYPE Key is not a valid HyperLogLog string value.");
 const CORRUPTED: Failure = Failure::Text(b"INVALIDOBJ Corrupted HLL object detected");
@@ -17,9 +17,6 @@ const CORRUPTED: Failure = Failure::Text(b"INVALIDOBJ Corrupted HLL object detec
 fn corrupted(_: Corrupted) -> Failure {
     CORRUPTED
 }
-
-/// Maximum number of changes to a dense string that are written in place, one by one.
-const SINGLE_CHANGES_MAX: usize = 64;
 
 /// Maximum number of keys in one command: each key costs as much as `REGISTERS` source bytes.
 const KEYS_MAX: usize = SOURCE_BYTES_MAX / REGISTERS;
@@ -36,24 +33,29 @@ pub(crate) fn pfadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
         Some(found) => Sketch::open(found.value).ok_or(NO_SKETCH)?,
         None => Sketch::new(),
     };
-    let was_dense = sketch.is_dense();
-    let mut changes = Vec::new();
-    for element in call.args.iter().skip(2) {
-        if let Some(change) = sketch.add(element).map_err(corrupted)? {
-            is_changed = true;
-            changes.push(change);
+    let mut registers = call.args.iter().skip(2).map(register_of);
+    // A change of one register needs no copy of the string. Each write hashes the whole string for
+    // the digest, so several changes are written at once.
+    if sketch.is_dense() && sketch.is_count_stale() {
+        let Some(patch) = registers.find_map(|(index, value)| sketch.patch(index, value)) else {
+            encode::integer(out, 0);
+            return Ok(());
+        };
+        if registers.clone().all(|(index, value)| sketch.patch(index, value).is_none()) {
+            write_part(call, key, patch.offset, patch.bytes())?;
+            encode::integer(out, 1);
+            return Ok(());
         }
+        sketch.apply(patch);
+        is_changed = true;
+    }
+    for (index, value) in registers {
+        is_changed |= sketch.raise(index, value).map_err(corrupted)?;
     }
     if is_changed {
-        changes.push(sketch.invalidate_count());
+        sketch.invalidate_count();
         let bytes = sketch.into_bytes();
-        if was_dense && changes.len() <= SINGLE_CHANGES_MAX {
-            for change in changes {
-                write_part(call, key, change.start, &bytes[change])?;
-            }
-        } else {
-            call.set_string(key, &bytes, expires_at_ms);
-        }
+        call.set_string(key, &bytes, expires_at_ms);
     }
     encode::integer(out, i64::from(is_changed));
     Ok(())
@@ -120,4 +122,46 @@ fn union_of<'a>(
         }
     }
     Ok((union, is_dense))
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_shard::slot_of;
+
+    use super::*;
+    use crate::scope::{Scope, SlotSet};
+    use crate::{ArgsBuf, ShardState};
+
+    #[test]
+    fn writes_in_place_equal_those_to_a_copy() {
+        let slot = slot_of(b"p");
+        let scope = Scope { slot: Some(slot), now_ms: 1, ttl_clock_ms: 1, owned: SlotSet::all() };
+        let mut state = ShardState::new(1);
+        let mut run = |words: &[&[u8]]| {
+            let mut out = Vec::new();
+            state.write(&scope, ArgsBuf::from_slices(words).as_args(), &mut out);
+            out
+        };
+        let mut twin = Sketch::new();
+        twin.make_dense().expect("an empty sketch is valid");
+        run(&[b"SET", b"p", &twin.clone().into_bytes()]);
+        let of_last_register =
+            (0_u32..).find(|it| register_of(&it.to_le_bytes()).0 == REGISTERS - 1);
+        let last = of_last_register.expect("some element has that register");
+        for numbers in [&[1][..], &[1], &[2], &[2, 3, 1], &[4, 4], &[5, 6, 7], &[last], &[]] {
+            let elements: Vec<_> = numbers.iter().map(|it| it.to_le_bytes()).collect();
+            let mut words: Vec<&[u8]> = vec![b"PFADD", b"p"];
+            let mut is_changed = false;
+            for element in &elements {
+                let (index, value) = register_of(element);
+                is_changed |= twin.raise(index, value).expect("the sketch is valid");
+                words.push(element);
+            }
+            twin.invalidate_count();
+            assert_eq!(run(&words), if is_changed { b":1\r\n" } else { b":0\r\n" });
+            let mut expected = Vec::new();
+            encode::bulk(&mut expected, twin.clone().into_bytes());
+            assert!(run(&[b"GET", b"p"]) == expected, "{numbers:?}");
+        }
+    }
 }

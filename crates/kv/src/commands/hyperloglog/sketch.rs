@@ -20,7 +20,6 @@
 //! same string.
 
 use std::borrow::Cow;
-use std::ops::Range;
 
 /// Number of registers; the lowest 14 bits of an element's hash choose one.
 pub(super) const REGISTERS: usize = 1 << INDEX_BITS;
@@ -32,6 +31,9 @@ const VALUE_BITS: u32 = 64 - INDEX_BITS;
 
 const HEADER: usize = 16;
 const DENSE_BYTES: usize = HEADER + REGISTERS * 6 / 8;
+
+/// The bit of the header's last byte that marks the cached count as stale.
+const STALE: u8 = 0x80;
 
 /// A sparse string that would exceed this many bytes becomes dense.
 const SPARSE_BYTES_MAX: usize = 3_000;
@@ -53,6 +55,20 @@ pub(super) struct Corrupted;
 
 /// The values of all registers.
 pub(super) struct Registers(Box<[u8; REGISTERS]>);
+
+/// The new bytes of a dense string around one register.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Patch {
+    pub(super) offset: usize,
+    pair: [u8; 2],
+}
+
+impl Patch {
+    /// Two bytes, or one for the last register.
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.pair[..self.pair.len().min(DENSE_BYTES - self.offset)]
+    }
+}
 
 /// A run of equal registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,43 +132,49 @@ impl<'a> Sketch<'a> {
         self.bytes[4] == 0
     }
 
-    /// Adds an element. Returns the range of changed bytes, if any.
-    pub(super) fn add(&mut self, element: &[u8]) -> Result<Option<Range<usize>>, Corrupted> {
-        let hash = hash_of(element);
-        let index = hash as usize % REGISTERS;
-        let value = (hash >> INDEX_BITS | 1 << VALUE_BITS).trailing_zeros() as u8 + 1;
-        self.raise(index, value)
+    /// Whether the cached count is marked as stale.
+    pub(super) fn is_count_stale(&self) -> bool {
+        self.bytes[HEADER - 1] & STALE != 0
     }
 
-    /// Raises a register to `value`, if the register is lower.
-    pub(super) fn raise(
-        &mut self,
-        index: usize,
-        value: u8,
-    ) -> Result<Option<Range<usize>>, Corrupted> {
+    /// Raises a register to `value`. Returns whether the register was lower.
+    pub(super) fn raise(&mut self, index: usize, value: u8) -> Result<bool, Corrupted> {
         if !self.is_dense() {
             if let Some(is_changed) = self.raise_sparse(index, value)? {
-                return Ok(is_changed.then_some(0..self.bytes.len()));
+                return Ok(is_changed);
             }
             self.make_dense()?;
         }
-        let (at, shift) = (HEADER + index * 6 / 8, index * 6 % 8);
+        let Some(patch) = self.patch(index, value) else { return Ok(false) };
+        self.apply(patch);
+        Ok(true)
+    }
+
+    /// The patch that raises a register of a dense string to `value`, if the register is lower.
+    pub(super) fn patch(&self, index: usize, value: u8) -> Option<Patch> {
         if self.dense(index) >= value {
-            return Ok(None);
+            return None;
         }
-        let bytes = self.bytes.to_mut();
-        let end = (at + 2).min(bytes.len());
-        let mut pair = [0; 2];
-        pair[..end - at].copy_from_slice(&bytes[at..end]);
-        let word = u16::from_le_bytes(pair) & !(0x3F << shift) | u16::from(value) << shift;
-        bytes[at..end].copy_from_slice(&word.to_le_bytes()[..end - at]);
-        Ok(Some(at..end))
+        let (offset, shift) = (HEADER + index * 6 / 8, index * 6 % 8);
+        let word = self.word_at(offset) & !(0x3F << shift) | u16::from(value) << shift;
+        Some(Patch { offset, pair: word.to_le_bytes() })
+    }
+
+    /// Applies a patch that was made for the present bytes.
+    pub(super) fn apply(&mut self, patch: Patch) {
+        let new = patch.bytes();
+        self.bytes.to_mut()[patch.offset..][..new.len()].copy_from_slice(new);
     }
 
     fn dense(&self, index: usize) -> u8 {
-        let (at, shift) = (HEADER + index * 6 / 8, index * 6 % 8);
-        let next = self.bytes.get(at + 1).copied().unwrap_or(0);
-        (u16::from_le_bytes([self.bytes[at], next]) >> shift & 0x3F) as u8
+        let (offset, shift) = (HEADER + index * 6 / 8, index * 6 % 8);
+        (self.word_at(offset) >> shift & 0x3F) as u8
+    }
+
+    #[inline]
+    fn word_at(&self, offset: usize) -> u16 {
+        let next = self.bytes.get(offset + 1).copied().unwrap_or(0);
+        u16::from_le_bytes([self.bytes[offset], next])
     }
 
     /// Raises a register of a sparse string. Returns whether the string changed, or `None` if the
@@ -208,10 +230,9 @@ impl<'a> Sketch<'a> {
         Ok(())
     }
 
-    /// Marks the cached count as stale, and returns the range of the changed byte.
-    pub(super) fn invalidate_count(&mut self) -> Range<usize> {
-        self.bytes.to_mut()[HEADER - 1] |= 0x80;
-        HEADER - 1..HEADER
+    /// Marks the cached count as stale.
+    pub(super) fn invalidate_count(&mut self) {
+        self.bytes.to_mut()[HEADER - 1] |= STALE;
     }
 
     /// The estimated number of elements; `None` if the string is corrupted.
@@ -322,6 +343,13 @@ fn tau(mut x: f64) -> f64 {
             return sum / 3.0;
         }
     }
+}
+
+/// The index of an element's register, and the value to which the element raises that register.
+pub(super) fn register_of(element: &[u8]) -> (usize, u8) {
+    let hash = hash_of(element);
+    let value = (hash >> INDEX_BITS | 1 << VALUE_BITS).trailing_zeros() as u8 + 1;
+    (hash as usize % REGISTERS, value)
 }
 
 /// MurmurHash64A with the seed of Redis.
