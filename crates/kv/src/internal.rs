@@ -176,12 +176,13 @@ impl Internal {
     }
 
     /// Whether `args` are this command, spelled as nodes spell it.
-    #[inline]
+    // With a constant verb, the comparison needs no call of `memcmp`.
+    #[inline(always)]
     pub(crate) fn matches_exactly(self, args: Args<'_>) -> bool {
         self.matches_by(args, <[u8]>::eq)
     }
 
-    #[inline]
+    #[inline(always)]
     fn matches_by(self, args: Args<'_>, is_same: impl Fn(&[u8], &[u8]) -> bool) -> bool {
         let Some(name) = args.name().filter(|name| name.len() == NAME.len()) else { return false };
         // The verb comes first, since it tells the internal commands apart.

@@ -38,7 +38,7 @@ pub(crate) use all_keys::option;
 pub(crate) use attempt::{Attempt, eval};
 pub(crate) use budget::Budget;
 pub(crate) use cache::ScriptCache;
-pub use call::{ScriptCall, declared_keys};
+pub use call::{CallView, CallWords, ScriptCall, declared_keys};
 pub(crate) use call::{declared_keys_at, is_script};
 pub use calls::{CallCount, CallReport, ScriptCalls};
 pub use needs::{Message, ScriptNeeds, ScriptOutput, ScriptReply};

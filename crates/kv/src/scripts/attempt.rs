@@ -8,9 +8,10 @@ use std::mem;
 
 use flotilla_shard::{Gate, slot_of};
 
+use super::run::run_call;
 use super::{
-    ScriptAccess, ScriptCall, ScriptHost, ScriptNeeds, ScriptNotes, ScriptOutput, ScriptReply,
-    ScriptSetting, Stop, run_script_with,
+    CallView, CallWords, ScriptAccess, ScriptHost, ScriptNeeds, ScriptNotes, ScriptOutput,
+    ScriptReply, ScriptSetting, Stop,
 };
 use crate::args::{Args, ArgsBuf};
 use crate::command::Spec;
@@ -206,7 +207,8 @@ impl ScriptAccess for Access<'_> {
 /// current attempt.
 pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     const MALFORMED: Failure = Failure::Text(b"ERR this is no call of a script");
-    let script = ScriptCall::of(call.args()).ok_or(MALFORMED)?;
+    let mut words = CallWords::new();
+    let script = CallView::of(call.args(), &mut words).ok_or(MALFORMED)?;
     let mut setting = ScriptSetting::of(call.args());
     let (scope, database) = (call.scope(), call.args().database());
     let state = &mut *call.state;
@@ -214,7 +216,7 @@ pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     setting.is_long |= attempt.is_long;
     let text = state.scripts.take(&script.sha1, script.text, scope.now_ms);
     if let Some(text) = text {
-        let script = ScriptCall { text: Some(&text), ..script };
+        let script = CallView { text: Some(&text), ..script };
         let level = attempt.level;
         // The script sees the keys of other shards as absent, and requests them.
         let (slots, now_ms) = (SlotSet::all(), scope.now_ms);
@@ -225,7 +227,7 @@ pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         let (owned, answers) = (scope.owned, &setting.answers[..]);
         let mut access = Access { attempt: &mut attempt, owned, lock_queue, answers, query: None };
         let host = ScriptHost { state, slots, now_ms, database, level };
-        let mut run = run_script_with(host, &script, &setting, &mut access);
+        let mut run = run_call(host, &script, &setting, &mut access);
         run.notes.questions.extend(access.query);
         state.transactions = transactions;
         let (reply, to_publish) = (run.reply, run.to_publish);

@@ -11,12 +11,14 @@
 
 use flotilla_lua::sha1;
 use flotilla_shard::FEATURE_LEVEL;
+use smallvec::SmallVec;
 
 use super::{Named, ScriptSetting};
 use crate::args::{Args, ArgsBuf};
 use crate::command::entry_of;
 use crate::internal::Internal;
 use crate::parse::parse_i64;
+use crate::values::Element;
 
 /// Index of the argument `how`.
 pub(super) const HOW_AT: usize = 2;
@@ -41,6 +43,28 @@ pub struct ScriptCall<'a> {
     pub args: Vec<&'a [u8]>,
 }
 
+/// A [`ScriptCall`] that borrows its lists of keys and arguments.
+#[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
+pub struct CallView<'a> {
+    /// The SHA-1 of the text.
+    pub sha1: [u8; 20],
+    /// The text of the script, or the code of the function's library; `None` if it is cached.
+    pub text: Option<&'a [u8]>,
+    /// The function's name, as it was registered.
+    pub function: Option<&'a str>,
+    /// Whether the script is forbidden to write.
+    pub is_read_only: bool,
+    /// The declared keys.
+    pub keys: &'a [&'a [u8]],
+    /// The other arguments.
+    pub args: &'a [&'a [u8]],
+}
+
+/// The keys and then the arguments of a call. Most calls need no allocation for them.
+#[doc(hidden)]
+pub type CallWords<'a> = SmallVec<[&'a [u8]; 8]>;
+
 impl<'a> ScriptCall<'a> {
     /// A call of a script.
     pub fn new(text: &'a [u8]) -> Self {
@@ -49,33 +73,19 @@ impl<'a> ScriptCall<'a> {
 
     /// Encodes the call as a command for a shard, in the form of feature level 1.
     pub fn to_args(&self) -> ArgsBuf {
-        self.encode(&[self.mode()])
+        self.view().to_args()
     }
 
     /// Encodes the call with its setting, which needs feature level 2.
     #[doc(hidden)]
     pub fn to_args_with(&self, setting: &ScriptSetting<'_>) -> ArgsBuf {
-        let mut how = Vec::with_capacity(2);
-        how.push(self.mode());
-        setting.write_to(&mut how);
-        self.encode(&how)
+        self.view().to_args_with(setting)
     }
 
-    fn mode(&self) -> u8 {
-        if self.is_read_only { b'R' } else { b'W' }
-    }
-
-    fn encode(&self, how: &[u8]) -> ArgsBuf {
-        let count = self.keys.len().to_string();
-        let text: &[u8] = match self.text {
-            // An empty word stands for a cached text, for which the shard would ask without end.
-            Some([]) => b" ",
-            text => text.unwrap_or_default(),
-        };
-        let function = self.function.unwrap_or_default();
-        let head: [&[u8]; KEYS_AT - 2] =
-            [how, &self.sha1, text, function.as_bytes(), count.as_bytes()];
-        Internal::Eval.encode_lists(&[&head, &self.keys, &self.args])
+    /// Borrows the call.
+    pub(super) fn view(&self) -> CallView<'_> {
+        let Self { sha1, text, function, is_read_only, .. } = *self;
+        CallView { sha1, text, function, is_read_only, keys: &self.keys, args: &self.args }
     }
 
     /// Parses a script call; `None` for another command or a malformed call.
@@ -117,6 +127,48 @@ impl<'a> ScriptCall<'a> {
         let count = usize::try_from(parse_i64(words.next()?)?).ok()?;
         (args.len() - KEYS_AT).checked_sub(count)?;
         Some((Self { sha1, text, function, is_read_only, ..Self::default() }, count, words))
+    }
+}
+
+impl<'a> CallView<'a> {
+    /// Like [`ScriptCall::of`]. The empty list `words` receives the keys and arguments.
+    pub(super) fn of<'b: 'a>(args: Args<'b>, words: &'a mut CallWords<'b>) -> Option<Self> {
+        let (head, count, rest) = ScriptCall::head_of(args)?;
+        let ScriptCall { sha1, text, function, is_read_only, .. } = head;
+        words.extend(rest);
+        let (keys, args) = words.split_at_checked(count)?;
+        Some(Self { sha1, text, function, is_read_only, keys, args })
+    }
+
+    /// Like [`ScriptCall::to_args`].
+    pub fn to_args(&self) -> ArgsBuf {
+        self.encode(&[self.mode()])
+    }
+
+    /// Like [`ScriptCall::to_args_with`].
+    pub fn to_args_with(&self, setting: &ScriptSetting<'_>) -> ArgsBuf {
+        let head = [self.mode(), setting.flags()];
+        match setting.records() {
+            None => self.encode(&head),
+            Some(records) => self.encode(&[&head, records.as_args().bytes()].concat()),
+        }
+    }
+
+    fn mode(&self) -> u8 {
+        if self.is_read_only { b'R' } else { b'W' }
+    }
+
+    fn encode(&self, how: &[u8]) -> ArgsBuf {
+        let mut digits = [0; 20];
+        let count = Element::Integer(self.keys.len() as i64).text(&mut digits);
+        let text: &[u8] = match self.text {
+            // An empty word stands for a cached text, for which the shard would ask without end.
+            Some([]) => b" ",
+            text => text.unwrap_or_default(),
+        };
+        let function = self.function.unwrap_or_default();
+        let head: [&[u8]; KEYS_AT - 2] = [how, &self.sha1, text, function.as_bytes(), count];
+        Internal::Eval.encode_lists(&[&head, self.keys, self.args])
     }
 }
 

@@ -9,6 +9,7 @@
 //! | `M` | a command for monitors |
 
 use flotilla_resp::Value;
+use smallvec::SmallVec;
 
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Spec, by_full_name};
@@ -112,11 +113,13 @@ impl ScriptCalls {
 
     /// Passes the tag and the text of each note to `put`.
     pub(super) fn write(&self, put: &mut impl FnMut([&[u8]; 2])) {
-        let mut text = Vec::with_capacity(64);
+        let mut text = SmallVec::<[u8; 64]>::new();
         for CallCount { name, calls, rejected, failed } in &self.counts {
             text.clear();
-            text.extend([calls, rejected, failed].map(|count| count.to_le_bytes()).as_flattened());
-            text.extend(name.as_bytes());
+            text.extend_from_slice(
+                [calls, rejected, failed].map(|count| count.to_le_bytes()).as_flattened(),
+            );
+            text.extend_from_slice(name.as_bytes());
             put([b"N", &text]);
         }
         for (code, errors) in &self.errors {

@@ -1,6 +1,6 @@
 //! Running a script, and executing its commands.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::mem;
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use flotilla_shard::{FEATURE_LEVEL, Gate, Slot, slot_of};
 use super::all_keys::Listing;
 use super::node_commands::is_allowed;
 use super::{
-    CallReport, INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, Message, SHORT_INSTRUCTIONS_MAX,
+    CallReport, CallView, INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, Message, SHORT_INSTRUCTIONS_MAX,
     ScriptCall, ScriptNotes, ScriptSetting,
 };
 use crate::args::{Args, ArgsBuf};
@@ -54,7 +54,8 @@ const TOO_MUCH_GROWTH: &str = "ERR script stopped: it added more than 2 GiB of d
 
 const TOO_MUCH_PUBLISHED: &str = "ERR script stopped: it published more than 64 MiB";
 
-/// The initial size of the buffers for a script's commands and for their replies.
+/// The initial size of the buffers for a script's commands and for their replies. Buffers that have
+/// not grown serve the next script.
 const BUFFER_BYTES: usize = 512;
 
 /// The initial size of the buffer for the script's own reply.
@@ -68,6 +69,8 @@ const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 thread_local! {
     /// The engine keeps no state from earlier scripts.
     static ENGINE: RefCell<Option<Engine>> = const { RefCell::new(None) };
+    /// The last script's buffers for commands and for their replies.
+    static BUFFERS: Cell<Option<(ArgsBuf, Vec<u8>)>> = const { Cell::new(None) };
 }
 
 /// Runs `work` with this thread's Lua engine. Panics if there is no memory to create the engine,
@@ -174,6 +177,16 @@ pub fn run_script_with(
     setting: &ScriptSetting<'_>,
     access: &mut dyn ScriptAccess,
 ) -> ScriptRun {
+    run_call(host, &call.view(), setting, access)
+}
+
+/// Like [`run_script_with`], for a borrowed call.
+pub(super) fn run_call(
+    host: ScriptHost<'_>,
+    call: &CallView<'_>,
+    setting: &ScriptSetting<'_>,
+    access: &mut dyn ScriptAccess,
+) -> ScriptRun {
     let (level, is_short) =
         (host.level, Gate::ScriptBudgets.is_open(host.level) && !setting.is_long);
     let is_seeded = Gate::ScriptSettings.is_open(level) || call.function.is_some();
@@ -183,7 +196,7 @@ pub fn run_script_with(
         if setting.may_suspend { Some(budget.left(setting)) } else { setting.instructions_max };
     let long_limit = long_limit.unwrap_or(u64::MAX).min(LONG_INSTRUCTIONS_MAX);
     let interrupt = budget.interrupt.clone();
-    let ScriptCall { text, function, keys, args, is_read_only, .. } = call;
+    let CallView { text, function, keys, args, is_read_only, .. } = call;
     let script = text.unwrap_or_default();
     let for_loading = (script.len() as u64 * LOADING_WORK_PER_BYTE).min(LOADING_WORK_MAX);
     let limit = if is_short { SHORT_INSTRUCTIONS_MAX + for_loading } else { long_limit };
@@ -201,6 +214,7 @@ pub fn run_script_with(
         let loading = if is_discounted { engine.spent_loading() } else { 0 };
         (reply, engine.spent() - loading, loading, engine.stopped())
     });
+    runner.keep_buffers();
     let Runner { host: ScriptHost { state, .. }, mut run, limit_error, .. } = runner;
     state.context.is_in_script = false;
     // Such a run has reached no limit: its caller asks for the input.
@@ -241,6 +255,7 @@ pub(super) struct Runner<'a, 'b> {
     /// Reused buffers for a command's arguments and its reply.
     args: Option<ArgsBuf>,
     reply: Vec<u8>,
+    longest_command_bytes: usize,
     /// The messages and notes so far.
     pub(super) run: ScriptRun,
     pub(super) published_bytes: usize,
@@ -263,6 +278,9 @@ impl<'a, 'b> Runner<'a, 'b> {
         setting: &'b ScriptSetting<'b>,
         access: &'b mut dyn ScriptAccess,
     ) -> Self {
+        let (args, reply) = BUFFERS.take().unwrap_or_else(|| {
+            (ArgsBuf::with_capacity(BUFFER_BYTES), Vec::with_capacity(BUFFER_BYTES))
+        });
         let cache = &mut host.state.scripts;
         Self {
             permissions: setting.permissions.map(|it| cache.take_permissions(it, host.now_ms)),
@@ -270,8 +288,9 @@ impl<'a, 'b> Runner<'a, 'b> {
             host,
             setting,
             access,
-            args: Some(ArgsBuf::with_capacity(BUFFER_BYTES)),
-            reply: Vec::with_capacity(BUFFER_BYTES),
+            args: Some(args),
+            reply,
+            longest_command_bytes: 0,
             run: ScriptRun::default(),
             published_bytes: 0,
             time_micros: None,
@@ -279,6 +298,13 @@ impl<'a, 'b> Runner<'a, 'b> {
             has_written: false,
             limit_error: None,
             guessing: (0, 0),
+        }
+    }
+
+    /// Leaves the buffers to this thread's next script, unless they have grown.
+    fn keep_buffers(&mut self) {
+        if self.longest_command_bytes.max(self.reply.capacity()) <= BUFFER_BYTES {
+            BUFFERS.set(self.args.take().map(|args| (args, mem::take(&mut self.reply))));
         }
     }
 
@@ -294,6 +320,7 @@ impl<'a, 'b> Runner<'a, 'b> {
             let work = if self.is_at_limit() { LONG_INSTRUCTIONS_MAX + 1 } else { copied };
             command.work.set(command.work.get() + work);
         }
+        self.longest_command_bytes = self.longest_command_bytes.max(buffer.as_args().bytes().len());
         self.args = Some(buffer);
         reply.unwrap_or_else(|text| Value::Error(text.to_owned()))
     }

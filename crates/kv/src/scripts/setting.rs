@@ -118,7 +118,9 @@ impl<'a> ScriptSetting<'a> {
             subscriptions: (flags & HAS_SUBSCRIPTIONS != 0).then(Vec::new),
             ..Self::default()
         };
-        if let Ok(records) = Args::parse(records) {
+        if !records.is_empty()
+            && let Ok(records) = Args::parse(records)
+        {
             let mut words = records.iter();
             while let (Some(tag), Some(name), Some(value)) =
                 (words.next(), words.next(), words.next())
@@ -158,18 +160,20 @@ impl<'a> ScriptSetting<'a> {
         }
     }
 
-    /// Appends the encoded setting.
-    pub(super) fn write_to(&self, out: &mut Vec<u8>) {
+    /// The byte of flags.
+    pub(super) fn flags(&self) -> u8 {
         let flag = |is_set: bool, flag| if is_set { flag } else { 0 };
-        out.push(
-            flag(self.is_long, IS_LONG)
-                | flag(self.may_suspend, MAY_SUSPEND)
-                | flag(self.is_suspended, IS_SUSPENDED)
-                | flag(self.may_ask_for_receivers, MAY_ASK)
-                | flag(self.report != CallReport::Nothing, COUNTS_CALLS)
-                | flag(self.report == CallReport::Commands, SHOWS_CALLS)
-                | flag(self.subscriptions.is_some(), HAS_SUBSCRIPTIONS),
-        );
+        flag(self.is_long, IS_LONG)
+            | flag(self.may_suspend, MAY_SUSPEND)
+            | flag(self.is_suspended, IS_SUSPENDED)
+            | flag(self.may_ask_for_receivers, MAY_ASK)
+            | flag(self.report != CallReport::Nothing, COUNTS_CALLS)
+            | flag(self.report == CallReport::Commands, SHOWS_CALLS)
+            | flag(self.subscriptions.is_some(), HAS_SUBSCRIPTIONS)
+    }
+
+    /// The encoded records, if there are any.
+    pub(super) fn records(&self) -> Option<ArgsBuf> {
         let mut records: Option<ArgsBuf> = None;
         let mut put = |words: [&[u8]; 3]| {
             let records = records.get_or_insert_default();
@@ -192,7 +196,7 @@ impl<'a> ScriptSetting<'a> {
         for (question, reply) in &self.answers {
             put([b"A", question.bytes(), reply]);
         }
-        out.extend(records.map(ArgsBuf::into_bytes).unwrap_or_default());
+        records
     }
 
     /// The node's reply to a command, if the call has it.

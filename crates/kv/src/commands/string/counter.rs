@@ -38,7 +38,7 @@ fn add(call: &mut WriteCall<'_>, increment: i64, out: &mut Vec<u8>) -> Result<()
         None => (0, None),
     };
     let number = number.checked_add(increment).ok_or(Failure::CounterOverflow)?;
-    call.set_string(key, number.to_string().as_bytes(), expires_at_ms);
+    call.set_string(key, Element::Integer(number).text(&mut [0; 20]), expires_at_ms);
     encode::integer(out, number);
     Ok(())
 }

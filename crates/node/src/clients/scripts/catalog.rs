@@ -10,7 +10,7 @@ use std::sync::Arc;
 use flotilla_kv::command::{Flag, Role, Route, ScriptSource, Spec};
 use flotilla_kv::functions::{Functions, library_code, loaded_script, script_flushes};
 use flotilla_kv::rare::Limit;
-use flotilla_kv::scripts::ScriptCall;
+use flotilla_kv::scripts::{CallView, CallWords};
 use flotilla_kv::{Args, DocumentKind, Documents};
 use flotilla_lua::{Flags, sha1};
 use flotilla_resp::{encode, parse_i64};
@@ -198,17 +198,24 @@ impl Script {
         Ok(Self { sha1, text: Some(text), function: None, is_read_only: false, flags })
     }
 
-    /// The call of this script with the keys and arguments of a client's command.
-    pub(super) fn call<'a>(&'a self, command: Args<'a>) -> ScriptCall<'a> {
-        let mut words = command.iter();
-        let count = words.nth(2).and_then(|count| usize::try_from(parse_i64(count)?).ok());
-        ScriptCall {
+    /// The call of this script with the keys and arguments of a client's command. The empty list
+    /// `words` receives them.
+    pub(super) fn call<'a, 'b>(
+        &'a self,
+        command: Args<'b>,
+        words: &'a mut CallWords<'b>,
+    ) -> CallView<'a> {
+        let mut rest = command.iter();
+        let count = rest.nth(2).and_then(|count| usize::try_from(parse_i64(count)?).ok());
+        words.extend(rest);
+        let (keys, args) = words.split_at(count.unwrap_or(0).min(words.len()));
+        CallView {
             sha1: self.sha1,
             text: self.text.as_ref().map(Text::bytes),
             function: self.function.as_deref(),
             is_read_only: self.is_read_only,
-            keys: words.by_ref().take(count.unwrap_or(0)).collect(),
-            args: words.collect(),
+            keys,
+            args,
         }
     }
 }
@@ -326,9 +333,10 @@ mod tests {
             let script = find(&documents, &call).expect("the script is loaded");
             let documents = apply(documents, &flush);
             assert!(matches!(find(&documents, &call), Err(ScriptError::Unknown(_))));
-            let call = script.call(call.as_args());
+            let mut words = CallWords::new();
+            let call = script.call(call.as_args(), &mut words);
             assert_eq!(call.text, Some(text.as_bytes()));
-            assert_eq!((call.keys, call.args), (vec![&b"key"[..]], vec![&b"arg"[..]]));
+            assert_eq!([call.keys, call.args], [[b"key"], [b"arg"]]);
         }
     }
 

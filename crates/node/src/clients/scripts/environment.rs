@@ -5,7 +5,7 @@ use flotilla_access::User;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::following::READ_ONLY;
 use flotilla_kv::scripts::{
-    CallReport, INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX, ScriptCall,
+    CallReport, CallView, INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX,
     ScriptSetting, Subscription, SubscriptionKind, UNTRIED_INSTRUCTIONS_MAX, receivers_question,
 };
 use flotilla_lua::Flags;
@@ -89,6 +89,16 @@ impl<'a> NodeView<'a> {
         Some(String::from_utf8_lossy(error_text(&reply)).trim_end().to_owned())
     }
 
+    /// The receivers of the keys and arguments of a call, which may name its channels.
+    fn guessed_receivers(&self, call: &CallView<'_>) -> FetchedReplies {
+        let words = call.keys.iter().chain(call.args);
+        let guesses = words.filter(|word| word.len() <= CHANNEL_BYTES_MAX);
+        let reply = |channel: &&[u8]| {
+            (receivers_question(channel, false), self.pubsub.publish_reply(false, channel))
+        };
+        guesses.take(GUESSED_CHANNELS_MAX).map(reply).collect()
+    }
+
     /// All subscriptions that the node knows, unless they are too many for a script's call.
     fn subscriptions(&self, habits: Habits) -> Option<Vec<Subscription<'a>>> {
         let bytes_max = if habits.publishes { SUBSCRIPTIONS_BYTES_MAX } else { 0 };
@@ -111,19 +121,15 @@ impl<'a> CallEnvironment<'a> {
     /// Collects the facts for a call that runs in the `concerned` shards.
     pub(super) fn new(
         view: &'a NodeView<'a>,
-        call: &ScriptCall<'_>,
+        call: &CallView<'_>,
         habits: Habits,
         flags: Option<Flags>,
         concerned: &[ShardId],
     ) -> Self {
         let subscriptions = view.subscriptions(habits);
         let is_guessing = habits.publishes && subscriptions.is_none();
-        let words = call.keys.iter().chain(&call.args).filter(|_| is_guessing);
-        let guesses = words.filter(|word| word.len() <= CHANNEL_BYTES_MAX);
-        let reply = |channel: &&[u8]| {
-            (receivers_question(channel, false), view.pubsub.publish_reply(false, channel))
-        };
-        let receivers = guesses.take(GUESSED_CHANNELS_MAX).map(reply).collect();
+        let receivers =
+            if is_guessing { view.guessed_receivers(call) } else { FetchedReplies::new() };
         let growth_error = view.growth_error(concerned, flags.unwrap_or_default());
         Self { view, report: view.report, growth_error, subscriptions, receivers }
     }
@@ -148,8 +154,9 @@ impl<'a> CallEnvironment<'a> {
         setting.permissions = user.permissions_of_scripts();
         setting.growth_error = self.growth_error.as_deref();
         setting.subscriptions.clone_from(&self.subscriptions);
-        let replies = replies.iter().chain(&self.receivers);
-        setting.answers = replies.map(|(command, reply)| (command.as_args(), &reply[..])).collect();
+        for (command, reply) in replies.iter().chain(&self.receivers) {
+            setting.answers.push((command.as_args(), reply));
+        }
         setting
     }
 }

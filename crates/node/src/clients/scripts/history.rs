@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_kv::command::{Route, Spec, find};
-use flotilla_kv::scripts::{Named, ScriptCall};
+use flotilla_kv::scripts::{CallView, Named};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
@@ -105,11 +105,13 @@ impl History {
     }
 
     /// The habits of a script in this call. A library may pass a command's name as an argument.
-    pub(super) fn habits(&self, call: &ScriptCall<'_>) -> Habits {
+    pub(super) fn habits(&self, call: &CallView<'_>) -> Habits {
         let known = self.texts.get(&call.sha1).map(|text| text.habits);
         let mut habits = known.unwrap_or_else(|| Habits::of(call.text.unwrap_or_default()));
-        habits.publishes |= call.args.iter().any(|arg| is_publish(arg));
-        habits.feeds_queue |= call.args.iter().any(|arg| feeds_queue(arg));
+        for spec in call.args.iter().filter_map(|arg| find(arg)) {
+            habits.publishes |= matches!(spec.route, Route::Publish(_));
+            habits.feeds_queue |= spec.may_feed_queue();
+        }
         habits
     }
 
@@ -122,7 +124,7 @@ impl History {
     }
 
     /// Searches a script's text for undeclared keys, once.
-    pub(super) fn record_text(&mut self, call: &ScriptCall<'_>) {
+    pub(super) fn record_text(&mut self, call: &CallView<'_>) {
         let known = self.entry(call.sha1);
         if !std::mem::replace(&mut known.is_searched, true) {
             known.uses_undeclared_keys |= call.text.is_some_and(may_use_undeclared_keys);
@@ -130,7 +132,7 @@ impl History {
     }
 
     /// Whether a script's text shows that the script can't write. Searches the text once.
-    pub(super) fn only_reads(&mut self, call: &ScriptCall<'_>) -> bool {
+    pub(super) fn only_reads(&mut self, call: &CallView<'_>) -> bool {
         *self.entry(call.sha1).only_reads.get_or_insert_with(|| call.text.is_some_and(only_reads))
     }
 

@@ -9,7 +9,7 @@ use std::mem;
 use flotilla_access::User;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::home_call::Keys;
-use flotilla_kv::scripts::{Message, Named, ScriptNeeds, ScriptNotes, ScriptReply};
+use flotilla_kv::scripts::{CallWords, Message, Named, ScriptNeeds, ScriptNotes, ScriptReply};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, ShardId, SlotMap};
@@ -373,7 +373,9 @@ struct Encoder<'a> {
 impl Encoder<'_> {
     /// Encodes a call for the job's shard, without the texts that the shard has cached.
     fn encode(&mut self, script: &Script, command: Args<'_>) -> ArgsBuf {
-        let (job, shard, mut call) = (self.job, self.job.shard(), script.call(command));
+        let (job, shard) = (self.job, self.job.shard());
+        let mut words = CallWords::new();
+        let mut call = script.call(command, &mut words);
         let habits = self.history.habits(&call);
         if self.view.cx.data_shards.len() > 1 {
             self.history.record_text(&call);

@@ -4,7 +4,7 @@ use flotilla_access::User;
 use flotilla_kv::command::{Route, Spec, entry_of};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::functions::documents_after;
-use flotilla_kv::scripts::{Named, ScriptCall};
+use flotilla_kv::scripts::{CallView, CallWords, Named};
 use flotilla_kv::{Args, ArgsBuf, Documents};
 use flotilla_lua::Flags;
 use flotilla_shard::{Gate, META, ShardId, SlotMap};
@@ -65,7 +65,8 @@ impl Scripts {
         let (args, sent) = (client.args(), self.catalog.cache(spec, client.args()));
         check_founded(view)?;
         let script = self.catalog.resolve(documents(view.shards), spec, args, sent)?;
-        let call = script.call(args);
+        let mut words = CallWords::new();
+        let call = script.call(args, &mut words);
         let shard = self.place(view, client, &call, script.flags)?;
         let pipelining = match shard {
             Some(shard) if self.may_pipeline(view, &call, client.user(), shard) => {
@@ -104,7 +105,7 @@ impl Scripts {
         &self,
         view: &NodeView<'_>,
         client: &Client,
-        call: &ScriptCall<'_>,
+        call: &CallView<'_>,
         flags: Option<Flags>,
     ) -> Result<Option<ShardId>, ScriptError> {
         let cx = view.cx;
@@ -125,7 +126,7 @@ impl Scripts {
     }
 
     /// Whether a call with undeclared keys will probably run in its shard without a restart.
-    fn may_batch(&self, view: &NodeView<'_>, call: &ScriptCall<'_>) -> bool {
+    fn may_batch(&self, view: &NodeView<'_>, call: &CallView<'_>) -> bool {
         view.cx.has(Gate::ScriptBatches)
             && view.cx.data_shards.len() > 1
             && self.history.has_stayed_in_shard(&call.sha1)
@@ -136,7 +137,7 @@ impl Scripts {
     fn may_pipeline(
         &self,
         view: &NodeView<'_>,
-        call: &ScriptCall<'_>,
+        call: &CallView<'_>,
         user: &User,
         shard: ShardId,
     ) -> bool {
@@ -177,7 +178,9 @@ impl TransactionScripts {
         } else {
             check_founded(view)?;
             let script = scripts.catalog.resolve(documents(view.shards), spec, args, None)?;
-            let shard = scripts.place(view, client, &script.call(args), script.flags)?;
+            let mut words = CallWords::new();
+            let shard =
+                scripts.place(view, client, &script.call(args, &mut words), script.flags)?;
             (script, shard)
         };
         self.scripts.push((requests.len(), script));
@@ -229,7 +232,8 @@ impl ScriptCommands {
     /// Whether any call declares a key.
     pub(super) fn declares_keys(&self) -> bool {
         let declares = |(request, script): (&Request, Option<&Script>)| {
-            script.is_some_and(|script| !script.call(request.args()).keys.is_empty())
+            let mut words = CallWords::new();
+            script.is_some_and(|script| !script.call(request.args(), &mut words).keys.is_empty())
         };
         self.iter().any(declares)
     }
@@ -252,11 +256,15 @@ impl ScriptCommands {
     ) -> RequestList {
         for (index, script) in &self.scripts {
             let args = self.requests[*index].args();
-            let call = script.call(args);
-            let (habits, shards) = (history.habits(&call), &view.cx.data_shards);
-            let mut environment = CallEnvironment::new(view, &call, habits, script.flags, shards);
-            environment.sample(Sampled::CrossShardScripts);
-            let call = call.to_args_with(&environment.setting(user, &[]));
+            let call = {
+                let mut words = CallWords::new();
+                let call = script.call(args, &mut words);
+                let (habits, shards) = (history.habits(&call), &view.cx.data_shards);
+                let mut environment =
+                    CallEnvironment::new(view, &call, habits, script.flags, shards);
+                environment.sample(Sampled::CrossShardScripts);
+                call.to_args_with(&environment.setting(user, &[]))
+            };
             self.requests[*index] = request_to(None, call.with_context_of(args));
         }
         self.requests
