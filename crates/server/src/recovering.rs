@@ -14,8 +14,8 @@ const SEGMENT_SUFFIX: &str = ".log";
 /// The interval between progress lines.
 const LOG_EVERY: Duration = Duration::from_secs(1);
 
-/// A disk wrapper that counts the log bytes read. Recovery reads each segment twice: to find the
-/// end of the log, and to replay it. Skipped bytes make the last step of progress larger.
+/// A disk wrapper that counts the log bytes read. Recovery reads each segment once. Skipped bytes
+/// make the last step of progress larger.
 #[derive(Debug)]
 pub(crate) struct ObservedDisk<'a> {
     disk: &'a mut FileDisk,
@@ -34,7 +34,7 @@ impl<'a> ObservedDisk<'a> {
     ) -> Result<Self, DiskError> {
         let mut total = 0;
         for name in disk.list()?.iter().filter(|name| name.ends_with(SEGMENT_SUFFIX)) {
-            total += 2 * disk.size(name)?;
+            total += disk.size(name)?;
         }
         let (shared, logged_at) = (Arc::clone(shared), Instant::now());
         Ok(Self { disk, shared, read: 0, total, logged_at })
@@ -88,8 +88,8 @@ mod tests {
             shared.recovered()
         };
         assert_eq!(read("shard-1.snap", 4_096), 0);
-        assert_eq!(read("segment-000001.log", 4_096), 25);
-        assert_eq!(read("segment-000001.log", 8_192), 75);
+        assert_eq!(read("segment-000001.log", 4_096), 50);
+        assert_eq!(read("segment-000001.log", 2_048), 75);
         assert_eq!(read("segment-000001.log", 8_192), 100, "never more than all");
     }
 }

@@ -9,6 +9,7 @@
 
 use crate::disk::Disk;
 use crate::error::RecoverError;
+use crate::outline::outlines;
 use crate::recovery::Cut;
 use crate::scan::{Claim, Found, Head, Scan, read_claim, read_head, scan};
 use crate::segment::file_number;
@@ -135,10 +136,12 @@ pub(crate) struct Search<'a> {
     pub(crate) cut: Option<Cut>,
     /// The bytes of the segments scanned so far.
     kept_bytes: u64,
+    /// Whether the payloads of the data shards stay on disk.
+    pub(crate) streams: bool,
 }
 
 /// The maximum bytes of segments, newest first, to keep in memory until replay. The rest of a
-/// longer log is read twice.
+/// longer log is read twice, unless its payloads stay on disk.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
 
 impl<'a> Search<'a> {
@@ -155,6 +158,7 @@ impl<'a> Search<'a> {
             highest_number: numbers.chain(claims().map(|c| c.segment)).max().unwrap_or(0),
             cut: None,
             kept_bytes: 0,
+            streams: false,
         }
     }
 
@@ -223,7 +227,9 @@ impl<'a> Search<'a> {
     fn scan(&mut self, disk: &mut dyn Disk, found: &Found) -> Result<Scan, RecoverError> {
         let mut scan = scan(disk, found)?;
         self.kept_bytes += found.size;
-        if self.kept_bytes > KEPT_BYTES_MAX {
+        if let Some(image) = scan.image.take_if(|_| self.streams) {
+            scan.outlines = outlines(&image.bytes, &scan.slots, found.id().entries_max);
+        } else if self.kept_bytes > KEPT_BYTES_MAX {
             scan.image = None;
         }
         self.attested = self.attested.max(scan.attests);

@@ -226,9 +226,4 @@ impl<'a> Payloads<'a> {
             Entry { index, term, kind, payload: Payload::view(block, start..at) }
         }))
     }
-
-    /// Whether all payloads have been read.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.rest.is_empty()
-    }
 }

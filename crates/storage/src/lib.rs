@@ -116,6 +116,7 @@ mod live;
 mod load;
 mod log;
 mod maintenance;
+mod outline;
 mod recovery;
 mod relocation;
 mod replay;

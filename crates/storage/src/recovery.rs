@@ -49,7 +49,7 @@ use crate::frame::read_frame;
 use crate::image::Image;
 use crate::live::{Live, Place, ShardLog};
 use crate::log::{Log, Options, Parts};
-use crate::replay::{Frame, Replay};
+use crate::replay::{Body, Frame, Replay};
 use crate::scan::{Content, Found, Slot};
 use crate::segment::{FreeFile, Segment, Segments};
 use crate::snapshot::{SnapshotError, SnapshotFile, SnapshotReader, StoredSnapshot};
@@ -185,7 +185,8 @@ impl Recovery {
         let mut tracking = ErrorTrackingDisk { disk, first_error: None };
         let survey = Survey::take(&mut tracking)?;
         let mut search = Search::new(&survey);
-        let (chain, replay, mut lane) = read(&mut tracking, &mut search, streams)?;
+        search.streams = streams;
+        let (chain, replay, mut lane) = read(&mut tracking, &mut search)?;
         let gives_up = replay.loses || replay.in_doubt;
         if let Some(error) = tracking.first_error.filter(|_| gives_up) {
             return Err(error.into());
@@ -243,7 +244,7 @@ impl Log {
 /// Returns the state that a recovery would find, without changing any file or opening a segment.
 pub fn examine(disk: &mut dyn Disk) -> Result<RecoveredLane, RecoverError> {
     let survey = Survey::take(disk)?;
-    let (_, replay, mut lane) = read(disk, &mut Search::new(&survey), false)?;
+    let (_, replay, mut lane) = read(disk, &mut Search::new(&survey))?;
     hand_over(replay, &mut Live::default(), &mut lane);
     Ok(lane)
 }
@@ -252,14 +253,12 @@ pub fn examine(disk: &mut dyn Disk) -> Result<RecoveredLane, RecoverError> {
 fn read(
     disk: &mut dyn Disk,
     search: &mut Search<'_>,
-    streams: bool,
 ) -> Result<(Chain, Replay, RecoveredLane), RecoverError> {
     let mut chain = search.find_chain(disk)?;
     if chain.links.is_empty() {
         check_blank(search.survey, &chain)?;
     }
     let mut reading = Reading::default();
-    reading.replay.streams = streams;
     reading.chain(disk, search.survey, &mut chain)?;
     let Reading { replay, damage } = reading;
     let mut lane = RecoveredLane {
@@ -328,18 +327,25 @@ impl Reading {
         }
         for link in &mut chain.links {
             let found = &survey.found[link.position];
+            let outlines = link.scan.outlines.take();
             let image = match link.scan.image.take() {
-                Some(image) => image,
-                None => Image::read(disk, &found.file, 0, found.size as usize)?,
+                None if outlines.is_none() => {
+                    Some(Image::read(disk, &found.file, 0, found.size as usize)?)
+                }
+                image => image,
             };
             let last = link.scan.slots.last().map_or(0, |slot| slot.last);
             for slot in &link.scan.slots {
                 at = (found.file.to_string(), slot.offset);
-                if slot.content == Content::Whole && !image.is_whole() {
-                    check_still_whole(&image.bytes, found, slot)?;
-                }
-                self.slot(&image.bytes, found, slot, last)
-                    .map_err(|detail| inconsistent(&at, detail))?;
+                let parts = match (&slot.content, &outlines, &image) {
+                    (Content::Whole, Some(outlines), _) => {
+                        let outline = &outlines[&slot.offset];
+                        Some((&outline.table[..], Body::Outlined(&outline.body)))
+                    }
+                    (Content::Whole, None, Some(image)) => Some(read_again(image, found, slot)?),
+                    _ => None,
+                };
+                self.slot(parts, found, slot, last).map_err(|detail| inconsistent(&at, detail))?;
             }
         }
         if let Some(reason) = &chain.missing_after {
@@ -348,7 +354,14 @@ impl Reading {
         self.replay.check().map_err(|detail| inconsistent(&at, detail))
     }
 
-    fn slot(&mut self, bytes: &[u8], found: &Found, slot: &Slot, last: u64) -> Result<(), String> {
+    /// Replays a slot. `parts` are the table and the body of an intact frame.
+    fn slot(
+        &mut self,
+        parts: Option<(&[u8], Body<'_>)>,
+        found: &Found,
+        slot: &Slot,
+        last: u64,
+    ) -> Result<(), String> {
         let id = found.id();
         let place = Place { segment: id.number, offset: slot.offset };
         let is_checkpoint = slot.first == found.header.first_sequence;
@@ -373,11 +386,8 @@ impl Reading {
                 self.replay.frame(&frame, place)
             }
             Content::Whole => {
-                let rest = &bytes[slot.offset as usize..];
-                let read = read_frame(rest, slot.offset, id).map_err(|flaw| {
-                    format!("it was readable earlier, but now: {}", flaw.describe())
-                })?;
-                (frame.table, frame.body) = (read.table, Some(read.body));
+                let (table, body) = parts.expect("an intact frame has been read");
+                (frame.table, frame.body) = (table, Some(body));
                 self.replay.frame(&frame, place)
             }
         }
@@ -417,17 +427,24 @@ impl Reading {
     }
 }
 
-/// Fails if a frame that was readable during the scan is now unreadable. Recovery must not write to
-/// such an unreliable medium.
-fn check_still_whole(bytes: &[u8], found: &Found, slot: &Slot) -> Result<(), RecoverError> {
-    if read_frame(&bytes[slot.offset as usize..], slot.offset, found.id()).is_ok() {
-        Ok(())
-    } else {
-        let (file, offset) = (&found.file, slot.offset);
-        Err(DiskError::Failed(format!(
-            "{file}: offset {offset} was readable earlier, but no longer is"
-        ))
-        .into())
+/// Returns the table and the body of a frame that was intact during the scan. Fails if the frame no
+/// longer is: recovery must not write to such an unreliable medium.
+fn read_again<'a>(
+    image: &'a Image,
+    found: &Found,
+    slot: &Slot,
+) -> Result<(&'a [u8], Body<'a>), RecoverError> {
+    let (file, offset) = (&found.file, slot.offset);
+    match read_frame(&image.bytes[offset as usize..], offset, found.id()) {
+        Ok(frame) => Ok((frame.table, Body::Whole(frame.body))),
+        Err(flaw) if image.is_whole() => {
+            let detail = format!("it was readable earlier, but now: {}", flaw.describe());
+            Err(inconsistent(&(file.to_string(), offset), detail))
+        }
+        Err(_) => {
+            let text = format!("{file}: offset {offset} was readable earlier, but no longer is");
+            Err(DiskError::Failed(text).into())
+        }
     }
 }
 

@@ -15,13 +15,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_raft::{Entry, EntryKind, HardState, Index, Payload, Recovered, SnapshotMeta, Term};
-use flotilla_shard::{META, ShardId};
+use flotilla_raft::{Entry, HardState, Index, Payload, Recovered, SnapshotMeta, Term};
+use flotilla_shard::ShardId;
 
 use crate::entries::{Entries, Spot};
-use crate::format::ENTRY_HEAD;
-use crate::frame::Payloads;
+use crate::format::{ENTRY_HEAD, Take};
 use crate::live::{Extent, Live, Place, ShardLog};
+use crate::outline::stays_on_disk;
 use crate::snapshot::SnapshotFile;
 use crate::table::{Identities, Record, ShardCheckpoint, read_table};
 
@@ -29,10 +29,35 @@ use crate::table::{Identities, Record, ShardCheckpoint, read_table};
 pub(crate) struct Frame<'a> {
     pub(crate) table: &'a [u8],
     /// `None` if the body is damaged.
-    pub(crate) body: Option<&'a [u8]>,
+    pub(crate) body: Option<Body<'a>>,
     pub(crate) is_checkpoint: bool,
     /// The maximum number of entries in the frame.
     pub(crate) entries_max: u64,
+}
+
+/// The unread part of a frame's body.
+#[derive(Clone, Copy)]
+pub(crate) enum Body<'a> {
+    Whole(&'a [u8]),
+    /// The body of an [`Outline`](crate::outline::Outline).
+    Outlined(&'a [u8]),
+}
+
+impl<'a> Body<'a> {
+    /// Reads the next payload: its length in the frame, and the bytes that replay keeps.
+    fn next_payload(&mut self, stays_on_disk: bool) -> Option<(u32, &'a [u8])> {
+        let is_left_out = stays_on_disk && matches!(self, Self::Outlined(_));
+        let (Self::Whole(rest) | Self::Outlined(rest)) = self;
+        let mut take = Take(rest);
+        let length = take.u32()?;
+        let payload = take.bytes(if is_left_out { 0 } else { length as usize })?;
+        *rest = take.0;
+        Some((length, payload))
+    }
+
+    fn is_empty(self) -> bool {
+        matches!(self, Self::Whole([]) | Self::Outlined([]))
+    }
 }
 
 /// The state of a lane while its log is replayed.
@@ -51,8 +76,6 @@ pub(crate) struct Replay {
     /// Whether data that is unreadable now has cost a shard. Earlier recoveries' losses don't
     /// count.
     pub(crate) loses: bool,
-    /// Whether the payloads of the data shards stay on disk.
-    pub(crate) streams: bool,
 }
 
 /// One shard's log while it is replayed.
@@ -79,7 +102,7 @@ impl Replay {
     /// Replays one frame.
     pub(crate) fn frame(&mut self, frame: &Frame<'_>, place: Place) -> Result<(), Contradiction> {
         let records = read_table(frame.table, frame.entries_max).ok_or("the table is malformed")?;
-        let mut payloads = frame.body.map(Payloads::new);
+        let mut payloads = frame.body;
         let begins = self.frames == 0 && !self.in_doubt;
         if frame.is_checkpoint {
             self.incomplete = false;
@@ -115,10 +138,9 @@ impl Replay {
         &mut self,
         record: Record<'_>,
         place: Place,
-        payloads: &mut Option<Payloads<'_>>,
+        payloads: &mut Option<Body<'_>>,
         is_checkpoint: bool,
     ) -> Result<(), Contradiction> {
-        let streams = self.streams && record.shard() != Some(META);
         match record {
             Record::Incomplete => self.incomplete = true,
             Record::Node(state) => {
@@ -143,16 +165,16 @@ impl Replay {
             Record::Entries { shard, previous_term, identities } => {
                 let log = self.shard(shard)?;
                 log.make_way(shard, previous_term, identities.first)?;
-                each(&identities, payloads, (place, streams), |entry, spot| {
+                each(shard, &identities, payloads, place, |entry, spot| {
                     log.append(entry, spot);
                     Ok(())
                 })?;
             }
             Record::Relocated { shard, identities } => {
-                self.shard(shard)?.relocate(shard, &identities, payloads, (place, streams))?;
+                self.shard(shard)?.relocate(shard, &identities, payloads, place)?;
             }
             Record::Holes { shard, identities } => {
-                self.shard(shard)?.relocate(shard, &identities, &mut None, (place, streams))?;
+                self.shard(shard)?.relocate(shard, &identities, &mut None, place)?;
             }
             Record::Reset { shard, keeps_later, to } => {
                 let (meta, file) = *to;
@@ -225,9 +247,10 @@ impl Replay {
 
 /// Calls `give` for each entry. Payloads are empty if the frame's body is damaged.
 fn each(
+    shard: ShardId,
     identities: &Identities,
-    payloads: &mut Option<Payloads<'_>>,
-    (place, streams): (Place, bool),
+    payloads: &mut Option<Body<'_>>,
+    place: Place,
     mut give: impl FnMut(Entry, Spot) -> Result<(), Contradiction>,
 ) -> Result<(), Contradiction> {
     let Some(payloads) = payloads else {
@@ -240,13 +263,11 @@ fn each(
             )
         });
     };
-    let mut entries = payloads.take(identities).ok_or("the body is shorter than its table says")?;
-    entries.try_for_each(|mut entry| {
-        let spot = Spot { place, whole: true, bytes: entry.payload.len() as u32 };
-        // A view would keep its whole frame in memory.
-        let is_dropped = streams && entry.kind == EntryKind::Normal;
-        entry.payload = Payload::new(if is_dropped { &[] } else { entry.payload.bytes() }.to_vec());
-        give(entry, spot)
+    identities.iter().try_for_each(|(index, term, kind)| {
+        let next = payloads.next_payload(stays_on_disk(shard, kind));
+        let (bytes, payload) = next.ok_or("the body is shorter than its table says")?;
+        let entry = Entry { index, term, kind, payload: Payload::new(payload.to_vec()) };
+        give(entry, Spot { place, whole: true, bytes })
     })
 }
 
@@ -286,11 +307,11 @@ impl ReplayedShard {
         &mut self,
         shard: ShardId,
         identities: &Identities,
-        payloads: &mut Option<Payloads<'_>>,
-        source: (Place, bool),
+        payloads: &mut Option<Body<'_>>,
+        place: Place,
     ) -> Result<(), Contradiction> {
         let mut missing = Vec::new();
-        each(identities, payloads, source, |mut entry, spot| {
+        each(shard, identities, payloads, place, |mut entry, spot| {
             let (index, term) = (entry.index, entry.term);
             let known = self.term_at(index);
             let inside = index > self.snapshot.index && index <= self.last.0;
@@ -470,7 +491,7 @@ mod tests {
             file: None,
             lost: false,
         };
-        let spot = (Place { segment: 3, offset: 8192 }, false);
+        let spot = Place { segment: 3, offset: 8192 };
         let relocate = |log: &mut ReplayedShard, index| {
             let identity = (Index(index), Term(2), EntryKind::Normal);
             let relocated = log.relocate(said.shard, &Identities::of([identity]), &mut None, spot);

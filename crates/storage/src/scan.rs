@@ -4,7 +4,7 @@
 //! segment's next header. The search is safe because forging a header requires the secret nonce. A
 //! damaged frame's metadata comes from its own table or from the copy in the next frame.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::disk::{Disk, DiskError};
@@ -13,6 +13,7 @@ use crate::format::{
 };
 use crate::frame::{Flaw, SegmentId, frame_length, read_frame, read_header, read_tables};
 use crate::image::Image;
+use crate::outline::Outline;
 
 /// A segment file with a readable header.
 #[derive(Clone, Debug)]
@@ -70,6 +71,8 @@ pub(crate) struct Scan {
     unreadable: BTreeSet<usize>,
     /// The file's content, cached for replay.
     pub(crate) image: Option<Image>,
+    /// The outlines of the intact frames by their offsets, if they replace the content.
+    pub(crate) outlines: Option<BTreeMap<u64, Outline>>,
     /// The table of the last frame before this segment, if the checkpoint repeats it.
     pub(crate) repeated: Option<Vec<u8>>,
     /// The highest sequence that a frame of this segment attests.
@@ -127,6 +130,7 @@ pub(crate) fn scan(disk: &mut dyn Disk, found: &Found) -> Result<Scan, DiskError
         is_short: found.size < found.header.bytes,
         unreadable: image.unreadable.clone(),
         image: None,
+        outlines: None,
         repeated: None,
         attests: 0,
         highest_sequence: 0,

@@ -462,3 +462,27 @@ fn segments_turn_over_without_a_file_being_made() {
     }
     assert!(begun > 30, "{begun} segments");
 }
+
+/// The outlines that replace a second read must give what the frames give, also beside damage.
+#[test]
+fn recovery_without_payloads_finds_the_same_state() {
+    let mut lane = run(24, |_, _| {});
+    for name in files(&mut lane.disk, ".log") {
+        for offset in (0..lane.disk.size(&name).expect("it is there")).step_by(3 * BLOCK + 150) {
+            let mut disk = lane.disk.clone();
+            disk.flip(&name, offset, 0);
+            let mut expected = Recovery::read(&mut disk, small(), 1).map(|(_, found)| found);
+            if let Ok(found) = &mut expected {
+                let shards = found.shards.iter_mut().chain(&mut found.lost);
+                let data = shards.filter(|(shard, _)| **shard != flotilla_shard::META);
+                for entry in data.flat_map(|(_, shard)| &mut shard.entries) {
+                    if entry.kind == flotilla_raft::EntryKind::Normal {
+                        entry.payload = flotilla_raft::Payload::new(Vec::new());
+                    }
+                }
+            }
+            let found = Recovery::read_without_payloads(&mut disk, small(), 1);
+            assert_eq!(found.map(|(_, found)| found), expected, "{name} at {offset}");
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Outlines of frames, with which a recovery that leaves payloads on disk reads the log only once.
+//!
+//! The scan goes from the newest segment to the oldest, and the replay the other way. In between,
+//! recovery keeps each frame's table, and its body without the payloads that stay on disk.
+
+use std::collections::BTreeMap;
+
+use flotilla_raft::EntryKind;
+use flotilla_shard::{META, ShardId};
+
+use crate::format::{FRAME_HEADER, FrameHeader, Put as _, Take};
+use crate::scan::{Content, Slot};
+use crate::table::{Record, read_table};
+
+/// The parts of an intact frame that its replay needs.
+#[derive(Clone, Debug)]
+pub(crate) struct Outline {
+    pub(crate) table: Vec<u8>,
+    /// The frame's body, in which a payload that [`stays_on_disk`] has only its length.
+    pub(crate) body: Vec<u8>,
+}
+
+impl Outline {
+    /// Outlines the intact frame at the start of `bytes`. Returns `None` if the body does not fit
+    /// the table.
+    fn of(bytes: &[u8], entries_max: u64) -> Option<Self> {
+        let header = FrameHeader::decode(bytes)?;
+        let mut frame = Take(bytes.get(FRAME_HEADER..)?);
+        let table = frame.bytes(header.table_length as usize)?;
+        frame.bytes(header.previous_length as usize)?;
+        let mut rest = Take(frame.bytes(usize::try_from(header.body_length).ok()?)?);
+        let mut body = Vec::new();
+        for record in read_table(table, entries_max)? {
+            let (Record::Entries { shard, identities, .. }
+            | Record::Relocated { shard, identities }) = record
+            else {
+                continue;
+            };
+            for (_, _, kind) in identities.iter() {
+                let length = rest.u32()?;
+                let payload = rest.bytes(length as usize)?;
+                body.put_u32(length);
+                if !stays_on_disk(shard, kind) {
+                    body.put(payload);
+                }
+            }
+        }
+        rest.is_empty().then(|| Self { table: table.to_vec(), body })
+    }
+}
+
+/// The outlines of a segment's intact frames, by offset; `None` if a frame is malformed.
+pub(crate) fn outlines(
+    segment: &[u8],
+    slots: &[Slot],
+    entries_max: u64,
+) -> Option<BTreeMap<u64, Outline>> {
+    let outline = |slot: &Slot| {
+        Some((slot.offset, Outline::of(&segment[slot.offset as usize..], entries_max)?))
+    };
+    slots.iter().filter(|slot| slot.content == Content::Whole).map(outline).collect()
+}
+
+/// Whether a recovery without payloads leaves this entry's payload on disk.
+pub(crate) fn stays_on_disk(shard: ShardId, kind: EntryKind) -> bool {
+    shard != META && kind == EntryKind::Normal
+}
