@@ -149,7 +149,7 @@ mod tests {
 
     use super::*;
     use crate::budget::{Budget, Buffers};
-    use crate::event::Event;
+    use crate::event::{Event, MemoryUse};
     use crate::testing::{CLIENT, Host};
 
     const DEPTH: usize = 12;
@@ -195,6 +195,16 @@ mod tests {
         };
         assert!(started(indexed(), "HSET d t", 30_000) < DEPTH);
         assert_eq!(started(indexed(), "HSET other t", 30_000), DEPTH);
+    }
+
+    #[test]
+    fn full_node_with_an_index_admits_few_writes_at_a_time() {
+        let mut host = host();
+        host.may_warn = true;
+        host.ask("FT.CREATE i PREFIX 1 d SCHEMA t TEXT");
+        let full = MemoryUse { used_bytes: 2 << 30, max_bytes: 1 << 30, ..MemoryUse::default() };
+        host.tell(Event::Memory(full));
+        assert_eq!(started(host, "HDEL other", 30_000), 3);
     }
 
     #[test]
