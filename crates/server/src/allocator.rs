@@ -1,6 +1,7 @@
 //! The allocator: mimalloc with a count of its bytes. An idle node makes it return unused memory.
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::cell::Cell;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
@@ -75,7 +76,26 @@ unsafe fn return_block(block: *mut u8, bytes: usize) {
 
 /// Memory that this process has allocated and not freed, with the allocator's rounding, bytes.
 pub(crate) fn used_memory() -> u64 {
-    USED.load(Relaxed) as u64
+    let counters = OWN_COUNTERS.iter().chain([&SHARED_COUNTER]);
+    let sum = counters.map(|counter| counter.0.load(Relaxed)).fold(0, usize::wrapping_add);
+    // The sum may have a block's release without its allocation.
+    sum.cast_signed().max(0) as u64
+}
+
+/// Gives the calling thread a counter of its own, while there are any. An atomic addition waits for
+/// all earlier stores, and threads that share a counter take its cache line from each other.
+pub(crate) fn count_separately() {
+    OWN_COUNTER.set(OWN_COUNTERS.get(OWN_COUNTERS_TAKEN.fetch_add(1, Relaxed)));
+}
+
+/// Adds bytes to the used memory, with wrapping.
+#[inline]
+fn count(bytes: usize) {
+    if let Some(Counter(own)) = OWN_COUNTER.get() {
+        own.store(own.load(Relaxed).wrapping_add(bytes), Relaxed);
+    } else {
+        SHARED_COUNTER.0.fetch_add(bytes, Relaxed);
+    }
 }
 
 /// The size of the block that holds `bytes`. The allocator has four sizes for each doubling.
@@ -88,7 +108,19 @@ pub(crate) fn block_bytes(bytes: usize) -> usize {
 /// Each block has this alignment. A request that names an alignment takes a slower path.
 const BLOCK_ALIGNMENT: usize = size_of::<usize>();
 
-static USED: AtomicUsize = AtomicUsize::new(0);
+/// The bytes that threads have allocated less those that they have freed, with wrapping.
+#[repr(align(128))]
+struct Counter(AtomicUsize);
+
+static OWN_COUNTERS: [Counter; 64] = [const { Counter(AtomicUsize::new(0)) }; _];
+static OWN_COUNTERS_TAKEN: AtomicUsize = AtomicUsize::new(0);
+static SHARED_COUNTER: Counter = Counter(AtomicUsize::new(0));
+
+thread_local! {
+    /// The counter that only this thread changes.
+    static OWN_COUNTER: Cell<Option<&'static Counter>> = const { Cell::new(None) };
+}
+
 static RETURNS_BLOCKS: AtomicBool = AtomicBool::new(false);
 
 #[global_allocator]
@@ -101,7 +133,7 @@ struct Counting;
 #[expect(unsafe_code, reason = "the interface of an allocator")]
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        USED.fetch_add(block_bytes(layout.size()), Relaxed);
+        count(block_bytes(layout.size()));
         if layout.align() <= BLOCK_ALIGNMENT {
             return unsafe { libmimalloc_sys::mi_malloc(layout.size()) }.cast();
         }
@@ -109,12 +141,12 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        USED.fetch_add(block_bytes(layout.size()), Relaxed);
+        count(block_bytes(layout.size()));
         unsafe { MiMalloc.alloc_zeroed(layout) }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        USED.fetch_sub(block_bytes(layout.size()), Relaxed);
+        count(block_bytes(layout.size()).wrapping_neg());
         if layout.size() >= RETURNED_BYTES_MIN {
             unsafe { return_block(block, layout.size()) };
         }
@@ -122,7 +154,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        USED.fetch_add(block_bytes(bytes).wrapping_sub(block_bytes(layout.size())), Relaxed);
+        count(block_bytes(bytes).wrapping_sub(block_bytes(layout.size())));
         unsafe { MiMalloc.realloc(block, layout, bytes) }
     }
 }
@@ -130,6 +162,20 @@ unsafe impl GlobalAlloc for Counting {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_block_counts_until_another_thread_frees_it() {
+        // Far more than other tests allocate meanwhile. The block is never touched.
+        const BYTES: usize = 1 << 30;
+        let allocate = || {
+            count_separately();
+            Vec::<u8>::with_capacity(BYTES)
+        };
+        let block = std::thread::spawn(allocate).join().expect("no panic");
+        assert!(used_memory() >= BYTES as u64);
+        drop(std::hint::black_box(block));
+        assert!(used_memory() < BYTES as u64);
+    }
 
     #[test]
     #[expect(unsafe_code, reason = "the interface of a C library")]

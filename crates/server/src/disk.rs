@@ -13,11 +13,13 @@ use std::time::{Duration, Instant};
 use flotilla_storage::{AlignedBuffer, BLOCK, Disk, DiskError};
 use rustix::fs::{
     Advice, FlockOperation, IFlags, fadvise, flock, fstatfs, ioctl_getflags, ioctl_setflags,
+    statvfs,
 };
 
 use crate::config::ServerError;
 use crate::preallocation::{AllocationRate, CreateFile, allocate, fill};
 use crate::probe::{WriteMode, open_direct};
+use crate::worker::spawn;
 
 const BTRFS: u32 = 0x9123_683e;
 
@@ -28,6 +30,11 @@ const FREE_BYTES: u64 = 256 << 10;
 const FREE_STEPS_MAX: u64 = 256;
 /// The pause after each step, which leaves the disk to the log.
 const FREE_PAUSE: Duration = Duration::from_micros(500);
+
+/// With this much free space, a start need not wait for the space of the files that it removes.
+const AMPLE_BYTES: u64 = 4 << 30;
+/// Freeing a file of this size takes about a tenth of a second.
+const LARGE_FILE_BYTES: u64 = 64 << 20;
 
 /// Creates the data directory if it is missing, and locks it against other processes while the
 /// returned file stays open.
@@ -80,6 +87,8 @@ pub(crate) struct FileDisk {
     /// The last file used, kept open because reads and writes come in runs.
     open: Option<(String, Access, File)>,
     preallocation: AllocationRate,
+    /// Whether a removal leaves freeing the space of a large file to another thread.
+    frees_later: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,12 +105,19 @@ impl FileDisk {
             mode,
             open: None,
             preallocation: AllocationRate::default(),
+            frees_later: false,
         }
     }
 
     /// Returns another handle for the same directory, for another thread.
     pub(crate) fn another(&self) -> Self {
         Self::new(&self.directory, self.mode)
+    }
+
+    /// Returns a handle for a start, whose removals wait only for space that may be needed.
+    pub(crate) fn for_start(&self) -> Self {
+        let free = statvfs(&self.directory).map_or(0, |disk| disk.f_bavail * disk.f_frsize);
+        Self { frees_later: free >= AMPLE_BYTES, ..self.another() }
     }
 
     /// Opens a segment of the log for durable writes.
@@ -138,6 +154,18 @@ impl FileDisk {
         }
         let (_, _, file) = self.open.as_ref().expect("the file was just opened");
         Ok(file)
+    }
+
+    /// Fills an aligned buffer of whole blocks, from an offset that is a multiple of [`BLOCK`].
+    pub(crate) fn read_into(
+        &mut self,
+        name: &str,
+        offset: u64,
+        buffer: &mut AlignedBuffer,
+    ) -> Result<(), DiskError> {
+        let path = self.path(name);
+        let file = self.opened(name, Access::Read)?;
+        file.read_exact_at(buffer, offset).map_err(|error| failed(&path, "read", &error))
     }
 
     /// Like [`Disk::create`], but skips zero-filling because a frame waits for the file.
@@ -219,7 +247,7 @@ impl Disk for FileDisk {
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         self.forget(name);
         let path = self.path(name);
-        remove(&path).map_err(|error| failed(&path, "remove", &error))
+        remove(&path, self.frees_later).map_err(|error| failed(&path, "remove", &error))
     }
 
     fn sync_directory(&mut self) -> Result<(), DiskError> {
@@ -291,13 +319,24 @@ fn read_blocks(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
 
 /// Unlinks a file, then frees its space in steps. A missing file is no error: a full disk may have
 /// prevented its creation.
-fn remove(path: &Path) -> io::Result<()> {
+fn remove(path: &Path, frees_later: bool) -> io::Result<()> {
     let file = match OpenOptions::new().write(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         file => file?,
     };
-    let mut bytes = file.metadata()?.len();
+    let bytes = file.metadata()?.len();
     std::fs::remove_file(path)?;
+    if frees_later && bytes >= LARGE_FILE_BYTES {
+        // Without a thread the file is closed, which frees all its space at once.
+        let _ = spawn("file remover", move || free(&file, bytes));
+    } else {
+        free(&file, bytes);
+    }
+    Ok(())
+}
+
+/// Truncates a file of `bytes` bytes in steps.
+fn free(file: &File, mut bytes: u64) {
     let step = FREE_BYTES.max(bytes.div_ceil(FREE_STEPS_MAX));
     while bytes > step {
         bytes -= step;
@@ -307,7 +346,6 @@ fn remove(path: &Path) -> io::Result<()> {
         }
         thread::sleep(FREE_PAUSE);
     }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use flotilla_storage::{
 
 use crate::config::ServerError;
 use crate::disk::FileDisk;
+use crate::read_ahead::ReadAhead;
 use crate::worker::{Wake, Worker};
 
 /// A job for a helper thread.
@@ -82,7 +83,8 @@ pub(crate) fn start(
     disk: FileDisk,
     waker: Arc<dyn Wake>,
 ) -> Result<Helper, ServerError> {
-    let mut work = Work { disk, writers: BTreeMap::new(), readers: BTreeMap::new() };
+    let snapshots = ReadAhead::new(disk.another());
+    let mut work = Work { disk, snapshots, writers: BTreeMap::new(), readers: BTreeMap::new() };
     Worker::start(name, waker, move |job| {
         work.execute(job).unwrap_or_else(|error| Some(Answer::Failed(error.to_string())))
     })
@@ -96,6 +98,8 @@ const SYNC_BYTES: u64 = 1 << 20;
 #[derive(Debug)]
 struct Work {
     disk: FileDisk,
+    /// The disk for reading the chunks of snapshots.
+    snapshots: ReadAhead,
     writers: BTreeMap<ShardId, Unfinished>,
     /// Each shard's last read snapshot, kept open for its chunk index.
     readers: BTreeMap<ShardId, SnapshotReader>,
@@ -113,6 +117,10 @@ struct Unfinished {
 
 impl Work {
     fn execute(&mut self, job: Job) -> Result<Option<Answer>, DiskError> {
+        // A transfer that was given up leaves its file open, which would keep the file's space.
+        if matches!(job, Job::Finish { .. }) {
+            self.snapshots.stop();
+        }
         match job {
             Job::Chore(mut chore) => match chore.run(&mut self.disk) {
                 Ok(()) => Ok(Some(Answer::ChoreDone(chore))),
@@ -199,7 +207,11 @@ impl Work {
             self.readers.insert(shard, reader.map_err(|error| error.to_string())?);
         }
         let reader = &self.readers[&shard];
-        let content = reader.read(&mut self.disk, number).map_err(|error| error.to_string())?;
+        let content = reader.read(&mut self.snapshots, number);
+        if !matches!(content, Ok(Some(_))) {
+            self.snapshots.stop();
+        }
+        let content = content.map_err(|error| error.to_string())?;
         let slots = reader.slots(number);
         let chunk = content.map(|content| SnapshotChunk { slots, content });
         Ok(ReadChunk { digest: reader.digest(), chunks: reader.chunks(), chunk })

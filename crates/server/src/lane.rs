@@ -26,6 +26,7 @@ use crate::console::{Console, Level, log_line, set_log_level};
 use crate::dump::DumpWriter;
 use crate::frames::Frames;
 use crate::helper::{Answer, Helper, Job};
+use crate::job_pool::JobPool;
 use crate::memory::Memory;
 use crate::network::Network;
 use crate::opening::Opening;
@@ -47,6 +48,9 @@ const PUBLISH_EVERY: Duration = Duration::from_millis(200);
 const LATE_TIMER_MICROS: u64 = 1_000;
 /// The most turns for which a very late timer waits until the peer sockets are drained.
 const LATE_TURNS_MAX: u32 = 16;
+/// The time for which a turn handles the events that its own writes cause, before the lane polls
+/// again. Commands that run one by one cause such events for as long as their pipeline lasts.
+const FOLLOW_UP_MICROS: u64 = 1_000;
 /// The interval between scrubs, which check that a part of the cold data is still readable.
 const SCRUB_EVERY: Duration = Duration::from_secs(1);
 /// The approximate size of one scrub, bytes: a gigabyte in a quarter of an hour.
@@ -60,7 +64,7 @@ const DRAIN_SLACK: Duration = Duration::from_millis(500);
 /// The time allowed for those replies while a shard has no leader, as when the whole cluster stops.
 const LEADERLESS_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The thread that runs the node's jobs.
+/// A thread that runs one kind of the node's jobs.
 type Executor = Worker<flotilla_node::Job, flotilla_node::Job>;
 /// The thread that writes configuration files.
 type FileWriter = Worker<Box<FileTask>, Result<FileOutcome, String>>;
@@ -75,7 +79,7 @@ pub(crate) struct Lane {
     helper: Helper,
     file_maker: Helper,
     remover: Helper,
-    executor: Executor,
+    executor: JobPool<flotilla_node::Job>,
     disk_probe: Worker<(), ()>,
     script_executor: Executor,
     /// Runs the jobs for which only one search waits.
@@ -104,6 +108,8 @@ pub(crate) struct Lane {
     memory: Option<Memory>,
     /// The node's next deadline, as of the end of the last turn.
     due: Time,
+    /// Whether the node has handled events since it last ended a turn.
+    is_turn_open: bool,
     /// A timer later than this waits until the peer sockets are drained, microseconds.
     late_micros: u64,
     late_turns: u32,
@@ -132,8 +138,8 @@ pub(crate) struct Parts {
     pub(crate) file_maker: Helper,
     /// The thread that removes files, which frees their space slowly.
     pub(crate) remover: Helper,
-    /// The thread for commands that are too heavy for the lane.
-    pub(crate) executor: Executor,
+    /// The threads for commands that are too heavy for the lane.
+    pub(crate) executor: JobPool<flotilla_node::Job>,
     /// The thread that syncs a block while the log is idle.
     pub(crate) disk_probe: Worker<(), ()>,
     /// The thread for scripts that may run until a client kills them.
@@ -214,6 +220,7 @@ impl Lane {
             space,
             memory,
             due: Time(0),
+            is_turn_open: false,
             late_micros,
             late_turns: 0,
             release_at: Instant::now(),
@@ -250,7 +257,10 @@ impl Lane {
         self.shared.count_turn();
         let now = self.clock.now();
         self.collect_file_results(now)?;
-        for executor in [&mut self.executor, &mut self.script_executor, &mut self.search_executor] {
+        while let Some(job) = self.executor.take()? {
+            self.node.finish_job(now, job);
+        }
+        for executor in [&mut self.script_executor, &mut self.search_executor] {
             while let Some(job) = executor.take()? {
                 self.node.finish_job(now, job);
             }
@@ -348,9 +358,11 @@ impl Lane {
         self.node.handle(now, Event::Wake);
     }
 
-    /// Ends the turn and executes the node's outputs, until no more events follow. The most urgent
-    /// work comes first: packets to nodes, then the log, then replies to clients.
+    /// Ends the turn and executes the node's outputs, until no more events follow or the sockets
+    /// are due. The most urgent work comes first: packets to nodes, then the log, then replies to
+    /// clients.
     fn finish_turn(&mut self, mut now: Now) -> Result<(), ServerError> {
+        let mut follows_up_since = None;
         loop {
             let mut outputs = std::mem::take(&mut self.outputs);
             let write = self.node.end_turn(now, &mut outputs);
@@ -359,14 +371,13 @@ impl Lane {
             self.outputs = outputs;
             carried_out?;
             while let Some(job) = self.node.take_job() {
-                let executor = if job.is_killable() {
-                    &self.script_executor
+                if job.is_killable() {
+                    self.script_executor.enqueue(job)?;
                 } else if job.is_of_search() {
-                    &self.search_executor
+                    self.search_executor.enqueue(job)?;
                 } else {
-                    &self.executor
-                };
-                executor.enqueue(job)?;
+                    self.executor.enqueue(job)?;
+                }
             }
             self.network.flush_peers();
             if let Some(batch) = &write {
@@ -383,11 +394,16 @@ impl Lane {
             let node = &mut self.node;
             let mut more = self.network.deliver_pending(&mut |event| node.handle(now, event));
             more |= self.notify_written(now);
+            self.is_turn_open = more;
             if !more {
                 self.due = self.node.deadline();
                 return Ok(());
             }
             now = self.clock.now();
+            if now.time.since(*follows_up_since.get_or_insert(now.time)) > FOLLOW_UP_MICROS {
+                self.due = Time(0);
+                return Ok(());
+            }
         }
     }
 
@@ -753,8 +769,11 @@ impl Lane {
             let is_served = lane.node.reaches_leaders();
             began.elapsed() < if is_served { timeout } else { LEADERLESS_DRAIN_TIMEOUT }
         };
-        let owes =
-            |lane: &Self| lane.network.has_pending_requests() || lane.node.has_pending_requests();
+        let owes = |lane: &Self| {
+            lane.is_turn_open
+                || lane.network.has_pending_requests()
+                || lane.node.has_pending_requests()
+        };
         while owes(&self) && has_time(&self) {
             self.turn()?;
         }

@@ -16,7 +16,8 @@
 //! | file maker | new segments, for which the log may wait |
 //! | file remover | removing obsolete files |
 //! | helper | snapshot files, and other slow work that no client waits for |
-//! | job | commands on many elements, for which only their own shard waits |
+//! | read-ahead | the next parts of a long snapshot file, while the helper reads that file |
+//! | jobs (up to one for each core) | commands on many elements, for which only their own shard waits; the tables of a snapshot |
 //! | script | scripts that may run until a client kills them |
 //! | search | scans of vectors and merges of long results, for which no shard waits |
 //! | settings writer | the files of `CONFIG REWRITE` and `ACL SAVE`, if the node has such files |
@@ -48,6 +49,7 @@ mod frames;
 mod helper;
 mod http_log;
 mod io_threads;
+mod job_pool;
 mod lane;
 mod limits;
 mod memory;
@@ -62,6 +64,7 @@ mod preallocation;
 mod probe;
 mod process;
 mod process_setup;
+mod read_ahead;
 mod recovering;
 mod space;
 mod start;

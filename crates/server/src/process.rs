@@ -74,6 +74,7 @@ fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
     }
     let run = |(node, network, shared): (Config, Network, Arc<SharedState>)| {
         let all_end = EndAll(&lanes);
+        crate::allocator::count_separately();
         // `up` names the node in front of a line of text, but passes JSON on as it is.
         let has_label = several || (parent.is_some() && console::is_json());
         console::enter_node(has_label.then_some(node.me), node.options.log_level);

@@ -17,6 +17,7 @@ use crate::config::{Config, ConfigFiles, ServerError};
 use crate::console::{Level, log_line};
 use crate::disk::{FileDisk, lock_directory, overwrite_in_place};
 use crate::frames::Frames;
+use crate::job_pool::{JobPool, job_threads};
 use crate::lane::{Lane, Parts};
 use crate::memory::Memory;
 use crate::network::Network;
@@ -110,7 +111,7 @@ pub(crate) fn run_node(
     report_recovery(&lane);
     // Create the node first, so that data which the node rejects stays unmodified.
     let node = start_node(config, &ports, &probe, lane, clock)?;
-    let log = recovery.begin(&mut disk).map_err(failed)?;
+    let log = recovery.begin(&mut disk.for_start()).map_err(failed)?;
     // Other versions, and copies of a data directory, leave files that everybody can read.
     if let Err(error) = for_own_files(&config.data, make_private) {
         log_line(Level::Warning, format_args!("can't make the data files private: {error}"));
@@ -122,7 +123,7 @@ pub(crate) fn run_node(
         job.run();
         Some(job)
     };
-    let executor = Worker::start("job thread", network.waker(), run)?;
+    let executor = JobPool::start(node.options().job_threads, network.waker(), run)?;
     let script_executor = Worker::start("script thread", network.waker(), run)?;
     let search_executor = Worker::start("search thread", network.waker(), run)?;
     let disk_probe = crate::probe::start_thread(&config.data, network.waker())?;
@@ -255,6 +256,7 @@ fn start_node(
         durable: probe.durability,
         options: NodeOptions {
             former_disk_is_lost: config.data.join(FORMER_DISK_IS_LOST).exists(),
+            job_threads: job_threads(),
             serve,
             startup: dump::with_place(config),
             ..config.options.clone()

@@ -56,7 +56,7 @@ pub(crate) fn batch(sequence: u64) -> WriteBatch {
 }
 
 /// Polls `look` until it returns a value; panics if that takes too long.
-fn wait_for<T>(mut look: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn wait_for<T>(mut look: impl FnMut() -> Option<T>) -> T {
     let until = Instant::now() + Duration::from_secs(20);
     loop {
         if let Some(found) = look() {

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::allocator::release_empty_pages;
+use crate::allocator::{count_separately, release_empty_pages};
 use crate::config::ServerError;
 use crate::console::inherit_node;
 use crate::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
@@ -81,6 +81,7 @@ impl<J: Send + 'static, A: Send + 'static> Worker<J, A> {
         let (jobs, to_do) = channel();
         let (done, answers) = to_lane(waker);
         spawn(name, move || {
+            count_separately();
             while let Some(job) = next_job(&to_do) {
                 if let Some(answer) = work(job)
                     && done.send(answer).is_err()

@@ -20,6 +20,8 @@ use crate::shards::replica::{Replica, State};
 /// The number of chunks requested before they are needed, so that the disk and the decompressing
 /// thread work while the lane loads.
 const READ_AHEAD: u32 = 8;
+/// The parts that a job thread builds or has waiting, so that it stays busy during a turn.
+const PARTS_OF_THREAD: usize = 4;
 /// The loading time after which clients get `LOADING`, microseconds. Shorter than the silence after
 /// which a request queue considers its leader unreachable.
 const REJECT_AFTER_MICROS: u64 = 500_000;
@@ -35,6 +37,8 @@ pub(crate) struct Loading {
     reported_at: Option<Time>,
     /// The parts that jobs are to build.
     pub(crate) detached: Vec<(ShardId, DetachedPart)>,
+    /// The event loop builds the tables of a part itself while jobs have this many parts.
+    pub(crate) detached_max: usize,
 }
 
 impl Shards {
@@ -53,6 +57,7 @@ impl Shards {
     /// Requests the read-ahead chunks of the snapshot being loaded.
     pub(crate) fn request_chunks(&mut self, cx: &mut Context, shard: ShardId) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
+        self.loading.detached_max = PARTS_OF_THREAD * cx.options.job_threads;
         while let Some((index, number)) = replica.next_chunk_to_read(READ_AHEAD) {
             cx.outputs.push(Output::SnapshotRead { shard, index, number });
         }
