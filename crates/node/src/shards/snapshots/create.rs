@@ -60,6 +60,8 @@ impl LogSize {
 impl Shards {
     /// Serializes one slice of the current snapshot, or begins the next one that is due.
     pub(crate) fn walk_snapshot(&mut self, cx: &mut Context, now: Now) {
+        let log = self.replicas.summary().log_bytes.max(self.snapshots.on_disk.grown());
+        self.snapshots.log_growth.note(log, now.time);
         let size = self.log_size(cx);
         let replicas = self.replicas.len() as u64;
         let waits = self.snapshots.creating.is_none() && now.time < self.snapshots.not_before;
@@ -127,8 +129,9 @@ impl Shards {
             let is_unthrottled = self.log_size(cx).is_some_and(|size| {
                 size.is_early || size.outruns(self.snapshots.begun_at, self.unwritten_bytes())
             });
+            let is_idle = self.idle_log_size(now.time).is_some();
             if let Some(creating) = &mut self.snapshots.creating {
-                creating.is_unthrottled = is_unthrottled;
+                creating.is_unthrottled = is_unthrottled || is_idle;
             }
         }
     }
@@ -169,7 +172,7 @@ impl Shards {
             let loaded = self.replicas.values().filter(|it| it.has_table() && it.is_loaded());
             return self.snapshots.due.extend(loaded.map(|it| it.shard));
         }
-        let Some(size) = size else { return };
+        let Some(size) = size.or_else(|| self.idle_log_size(now.time)) else { return };
         for replica in self.replicas.values() {
             let shard = replica.shard;
             let is_deferred = self.waits_for_transfer(cx, shard, size, now.time);
@@ -230,6 +233,14 @@ impl Shards {
         // A transfer to a follower delays the snapshot only while the disk is not full.
         let due = if is_early && self.growth.is_out_of_space() { 0 } else { usual.min(log) };
         is_due.then_some(LogSize { log, due, tables, is_early, full })
+    }
+
+    /// The log's size, if snapshots are due because a long log has stopped growing.
+    #[inline]
+    fn idle_log_size(&self, now: Time) -> Option<LogSize> {
+        let tables = || self.replicas.values().filter_map(Replica::table_bytes).sum();
+        let log = self.snapshots.log_growth.long_and_idle_bytes(now, tables)?;
+        Some(LogSize { log, due: log, tables: tables(), is_early: false, full: None })
     }
 
     /// An upper bound on the bytes that the due snapshots have yet to write.

@@ -10,6 +10,7 @@
 
 pub(crate) mod catch_up;
 pub(crate) mod create;
+pub(crate) mod idle;
 pub(crate) mod load;
 pub(crate) mod on_request;
 pub(crate) mod receive;
@@ -22,6 +23,7 @@ use flotilla_shard::{NodeId, ShardId};
 
 use crate::event::{ConnId, SnapshotChunk};
 use crate::shards::replica::Replica;
+use crate::shards::snapshots::idle::LogGrowth;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{Snapshot, SnapshotOutcome, SnapshotReply};
 
@@ -424,6 +426,8 @@ pub(crate) struct Snapshots {
     stale_appends: SmallMap<ShardId, u32>,
     /// The log's growth on disk, where small entries take more space than their payloads.
     pub(crate) on_disk: LogOnDisk,
+    /// The last growth of the log.
+    pub(crate) log_growth: LogGrowth,
     /// Set while the log is full: replicas with at least this many committed bytes above their
     /// snapshots accept no entries.
     pub(crate) full_from: Option<u64>,

@@ -49,6 +49,21 @@ fn a_log_of_small_writes_counts_with_what_it_takes_on_disk() {
 }
 
 #[test]
+fn a_long_log_is_replaced_at_full_speed_once_writes_stop() {
+    let mut host = host();
+    let options = &mut host.node.cx.options;
+    (options.snapshot_log_bytes, options.snapshot_write_bytes_per_second) = (1 << 30, 1);
+    options.snapshot_part_bytes = 1;
+    for megabytes in 300..305 {
+        host.node.note_log_on_disk(megabytes << 20);
+        host.wait(500_000);
+    }
+    assert!(!host.node.shards.snapshots.is_creating() && made(&host).is_empty());
+    host.wait(1_000_000);
+    assert!(!made(&host).is_empty());
+}
+
+#[test]
 fn short_entries_with_much_work_make_snapshots_due() {
     let document = format!("JSON.SET {{k}}a $ [{}1]", "1,".repeat(10_000));
     let members = (0..1_000).map(|number| format!("1 {number}")).collect::<Vec<_>>().join(" ");
