@@ -301,7 +301,11 @@ impl SubTable {
     #[inline(always)]
     pub(super) fn likely_item(&self, hash: u64) -> Option<&[u8]> {
         let Self { refs, arena, large } = self;
-        let item_ref = refs.find(spread(hash), |_| true)?;
+        let Some(item_ref) = refs.find(spread(hash), |_| true) else {
+            // A new key with a long value would go to the end of this list.
+            std::hint::black_box(large.last().map(std::mem::discriminant));
+            return None;
+        };
         Some(match item_ref.large() {
             None => arena.rest(item_ref.offset()),
             Some(number) => large[number].bytes(),
