@@ -49,6 +49,8 @@ fn restarted_node_reserves_the_memory_of_its_indexes_until_they_are_built() {
     while !host.reads.is_empty() {
         host.read();
     }
+    // The node asks again for the current version of the catalog.
+    host.wait(500_000);
     assert!(host.status().ready, "{:?}", host.status().waiting_for);
     assert_eq!(host.node.shards.readiness.reserved_index_bytes(), 0);
 

@@ -71,6 +71,7 @@ fn preferred_leader_is_unready_and_follows_until_its_index_is_built() -> Result<
 /// With one of the two followers, the recovering replica wins the election.
 #[test]
 fn elected_replica_without_its_index_hands_over() -> Result<(), String> {
+    let mut handovers = 0;
     for distance in [1, 2] {
         let world = &mut indexed_world(0)?;
         let leader = await_leader(world, SHARD)?;
@@ -80,7 +81,9 @@ fn elected_replica_without_its_index_hands_over() -> Result<(), String> {
         world.cluster.process_ends(leader, Loss::Nothing);
         await_step(world, "the fit voter leads", |it| it.leader_of(SHARD) == Some(fit))?;
         assert!(is_building(&world.cluster, recovering));
+        handovers += world.cluster.node_at(recovering).map_or(0, |it| it.figures().elections_won);
     }
+    assert!(handovers > 0);
     Ok(())
 }
 
