@@ -19,6 +19,8 @@ const LIMIT_BYTES: u64 = 4 << 30;
 const COPIES_MAX: u64 = 100;
 /// The memory that may go unexplained, such as that of interpreters.
 const SLACK_BYTES: i64 = 4 << 20;
+/// The count leaves out the heads of the slots' tables, which the node measures as overhead.
+const SLOT_HEADS_BYTES: i64 = 4 << 20;
 /// A request may briefly hold this many copies of its scene and of its replies.
 const TRANSIENT_COPIES_MAX: i64 = 8;
 /// A request whose time is multiplied by this at ten times the size grows with the scene.
@@ -180,7 +182,8 @@ impl Stage {
     /// Compares the scene's memory with the node's own count.
     fn check_count(&self) -> Vec<Breach> {
         let counted = self.rig.counted_bytes();
-        let is_wrong = self.scene.is_data && self.scene_bytes > counted * 3 / 2 + SLACK_BYTES;
+        let explained = counted * 3 / 2 + SLOT_HEADS_BYTES + SLACK_BYTES;
+        let is_wrong = self.scene.is_data && self.scene_bytes > explained;
         let text = format!("{} count as {}", mebibytes(self.scene_bytes), mebibytes(counted));
         Vec::from_iter(is_wrong.then_some((Rule::Memory, text)))
     }

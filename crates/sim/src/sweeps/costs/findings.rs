@@ -6,7 +6,7 @@ use super::scenes::is_listed;
 /// The promised time of a turn.
 const TURN_NANOS_MAX: u64 = 50_000_000;
 /// The time of one turn or job that may go uncounted.
-const UNCOUNTED_NANOS_MAX: u64 = 10_000_000;
+const UNCOUNTED_NANOS_MAX: u64 = 5_000_000;
 /// A start may take this long beyond twice the load of its data.
 const REPLAY_NANOS_MAX: u64 = 2_000_000_000;
 
@@ -64,7 +64,7 @@ impl Judge {
             breaches
                 .push((Rule::Turn, format!("a turn takes {}", millis(cost.longest_turn_nanos))));
         }
-        if self.exceeds(cost.uncounted_nanos, UNCOUNTED_NANOS_MAX) {
+        if self.exceeds(cost.worst_step_nanos, cost.explained_nanos + UNCOUNTED_NANOS_MAX) {
             let text = format!("{} count as {}", millis(cost.cpu_nanos), millis(cost.work));
             breaches.push((Rule::Work, text));
         }

@@ -28,8 +28,11 @@ pub(super) static OF_MEMORY: [Flood; 6] = [
     Flood { name: "replies", setup: long_string, requests: || numbered("GET big", 200) },
     Flood {
         name: "unions",
-        setup: || numbered(&format!("SADD big #{}", "x".repeat(1_000)), 1_000),
-        requests: || numbered("SUNIONSTORE k# big", 200),
+        setup: || {
+            let big = numbered(&format!("SADD big #{}", "x".repeat(1_000)), 1_000);
+            [big, vec![line("SADD small 1")]].concat()
+        },
+        requests: || numbered("SUNIONSTORE k# big small", 200),
     },
     Flood {
         name: "words",

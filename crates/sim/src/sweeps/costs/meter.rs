@@ -12,7 +12,7 @@ const REFERENCE_INSERTS: usize = 20_000;
 /// The time of that work in an optimized build on a quiet machine.
 const REFERENCE_NANOS: f64 = 2e6;
 /// A step may take this many nanoseconds for each unit of counted work. A unit stands for one.
-const NANOS_PER_WORK_MAX: u64 = 10;
+const NANOS_PER_WORK_MAX: u64 = 5;
 
 /// The instruments for the calling thread. The simulator has no clock and no allocator of its own.
 #[derive(Clone, Copy, Debug)]
@@ -46,8 +46,9 @@ pub(super) struct Cost {
     /// The work that the node has counted.
     pub(super) work: u64,
     pub(super) longest_turn_nanos: u64,
-    /// The most time of one turn or job that its counted work does not explain.
-    pub(super) uncounted_nanos: u64,
+    /// The time of the turn or job that its counted work explains least, and the explained time.
+    pub(super) worst_step_nanos: u64,
+    pub(super) explained_nanos: u64,
     /// The most memory that the node has held.
     pub(super) peak_bytes: i64,
 }
@@ -93,8 +94,12 @@ impl Account {
         let cost = &mut self.cost;
         cost.cpu_nanos += nanos;
         cost.work += work;
-        let uncounted = nanos.saturating_sub(work.saturating_mul(NANOS_PER_WORK_MAX));
-        cost.uncounted_nanos = cost.uncounted_nanos.max(uncounted);
+        let explained = work.saturating_mul(NANOS_PER_WORK_MAX);
+        let worst = cost.worst_step_nanos.saturating_sub(cost.explained_nanos);
+        if nanos.saturating_sub(explained) > worst {
+            cost.worst_step_nanos = nanos;
+            cost.explained_nanos = explained;
+        }
         if step == Step::Turn {
             cost.longest_turn_nanos = cost.longest_turn_nanos.max(nanos);
         }

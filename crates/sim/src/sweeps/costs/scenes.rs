@@ -68,7 +68,7 @@ pub(super) static SCENES: [Scene; 21] = [
         name: "keys",
         build: |size| numbered("SET key:# value EX 9999999", size),
         groups: "*",
-        growing: "keys flushall flushdb",
+        growing: "keys flushall flushdb ft.create",
         ..KEYS
     },
     Scene {
@@ -242,7 +242,7 @@ pub(super) static SCENES: [Scene; 21] = [
     },
     Scene {
         name: "users",
-        build: |size| numbered("ACL SETUSER u# on >password +@read", size / 20),
+        build: |size| numbered("ACL SETUSER u# on >password +@read", size / 100),
         requests: &["SET k v", "AUTH u1 password", "ACL SETUSER u1 +get", "ACL LIST", "INFO"],
         growing: "acl|list",
         ..NO_DATA
