@@ -90,15 +90,16 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     if trimmed > 0 {
         call.report("xtrim");
     }
-    let id = id.to_string();
+    let mut text = [0; StreamId::TEXT_BYTES_MAX];
+    let id = id.text(&mut text);
     if let Some(feeds) = call.state.keyspace.feeds_mut().filter(|feeds| feeds.awaits_entry) {
         let (database, len) = (call.args.database(), old_len + 1 - trimmed);
         let kept = (trimmed > 0).then(|| len.to_string());
         let trim = kept.iter().flat_map(|len| [b"MAXLEN", len.as_bytes()]);
-        let head = [b"XADD", key].into_iter().chain(trim).chain([id.as_bytes()]);
+        let head = [b"XADD", key].into_iter().chain(trim).chain([id]);
         feeds.push_words(Tag::Command, database, head.chain(fields));
         if let Some(Message { producer, name }) = message.filter(|_| len > 0) {
-            let words = [b"XIDMPRECORD", key, producer, name, id.as_bytes()];
+            let words = [b"XIDMPRECORD", key, producer, name, id];
             feeds.push(Tag::Producers, database, &words);
         } else if message.is_some() {
             // `XIDMPRECORD` needs the entry, and the trim has removed that entry.

@@ -88,7 +88,7 @@ fn write_claimed(id: StreamId, fields: Fields<'_>, numbers: [u64; 2], out: &mut 
 }
 
 fn write_id_and_fields(id: StreamId, fields: Fields<'_>, out: &mut Vec<u8>) {
-    encode::bulk(out, id.to_string());
+    encode::bulk(out, id.text(&mut [0; StreamId::TEXT_BYTES_MAX]));
     encode::array_header(out, 2 * fields.len());
     for (name, value) in fields {
         name.write_to(out);

@@ -288,7 +288,7 @@ fn start_of_block(entries: &Entries, position: usize, block: usize) -> usize {
 fn measure(entries: &Entries, block: usize) -> Measured {
     let mut measured = entries.measured();
     let known = usize::from(measured.entries);
-    if known >= block.min(entries.len()) {
+    if known >= block.min(entries.len()) || usize::from(measured.bytes) == BLOCK_BYTES {
         return measured;
     }
     for (_, fields) in entries.from(known).take(block - known) {
@@ -296,6 +296,7 @@ fn measure(entries: &Entries, block: usize) -> Measured {
         let is_first = measured.entries == 0;
         let bytes = if is_first { sizes.head } else { measured.bytes.into() };
         if !is_first && bytes + sizes.texts >= BLOCK_BYTES {
+            measured.bytes = BLOCK_BYTES as u16;
             break;
         }
         measured.entries += 1;

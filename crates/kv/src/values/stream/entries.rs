@@ -26,7 +26,7 @@ pub(crate) struct Entries {
 pub(crate) struct Measured {
     /// The number of these entries.
     pub(crate) entries: u16,
-    /// The size of their block.
+    /// The size of their block; the largest size once the block is full.
     pub(crate) bytes: u16,
 }
 

@@ -22,11 +22,22 @@ pub(crate) struct StreamId {
 }
 
 impl StreamId {
+    /// The length of the longest id as a text: two numbers of 20 digits, and a dash.
+    pub(crate) const TEXT_BYTES_MAX: usize = 41;
+
     /// The lowest id, which no entry has.
     pub(crate) const ZERO: Self = Self { ms: 0, seq: 0 };
 
     /// The highest id.
     pub(crate) const MAX: Self = Self { ms: u64::MAX, seq: u64::MAX };
+
+    /// The same text as `to_string`, in a fraction of the time.
+    pub(crate) fn text(self, buffer: &mut [u8; Self::TEXT_BYTES_MAX]) -> &[u8] {
+        let dash = put_digits(self.seq, buffer) - 1;
+        buffer[dash] = b'-';
+        let start = put_digits(self.ms, &mut buffer[..dash]);
+        &buffer[start..]
+    }
 
     /// The next higher id, if there is any.
     pub(crate) fn next(self) -> Option<Self> {
@@ -48,6 +59,19 @@ impl StreamId {
 impl fmt::Display for StreamId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.ms, self.seq)
+    }
+}
+
+/// Writes a decimal number at the end of `buffer`, and returns its start.
+fn put_digits(mut number: u64, buffer: &mut [u8]) -> usize {
+    let mut at = buffer.len();
+    loop {
+        at -= 1;
+        buffer[at] = b'0' + (number % 10) as u8;
+        number /= 10;
+        if number == 0 {
+            return at;
+        }
     }
 }
 
@@ -105,6 +129,13 @@ mod tests {
         }
         for wrong in [&[][..], &[248], &[248, 3], &[249, 0, 255], &[5, 5]] {
             assert_eq!(read::<1>(wrong), None, "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn text_equals_the_displayed_id() {
+        for id in [StreamId::ZERO, StreamId { ms: 1_200, seq: 10 }, StreamId::MAX] {
+            assert_eq!(id.text(&mut [0; StreamId::TEXT_BYTES_MAX]), id.to_string().as_bytes());
         }
     }
 
