@@ -33,6 +33,7 @@ use crate::args::{Args, Malformed, Reader};
 use crate::command::{TABLE_VERSION, table_version};
 use crate::entry::{Chunk, Origin};
 use crate::execute::home_call::{HomeCall, HomeReply, commands_of, is_home_call, is_long_call};
+use crate::execute::{WORK_PER_BYTE, charge};
 use crate::scripts::{
     Attempt, Budget, SHORT_INSTRUCTIONS_MAX, ScriptCall, is_long, is_script, is_suspended,
 };
@@ -168,6 +169,7 @@ impl Machine {
         // A group that is gone spends nothing, and its verdict will run nothing.
         let used = self.run_trial(place, seed, level, budget).unwrap_or_default();
         assert_eq!(self.state_hash(), hash_before, "a trial leaves the replicated state as it was");
+        charge(used.spent * WORK_PER_BYTE);
         // Only a kill or a limit fails the group. A script's own error is an ordinary result.
         if let Some(error) = used.error {
             return TrialVerdict::Fail(error);

@@ -1,9 +1,10 @@
 //! Snapshots in progress: created here, sent to a lagging follower, or received from a leader.
 //!
-//! Creation: when the log of all shards together has grown enough, the node snapshots every shard
-//! with new entries, one at a time. Each turn serializes a slice of the table (P11) and skips the
-//! slots that have not changed since the last snapshot. Transfer: chunk by chunk on a dedicated
-//! connection, into a file that is valid only once complete and durable.
+//! Creation: when the log of all shards together has grown enough, in bytes or in the work of its
+//! replay, the node snapshots every shard with new entries, one at a time. Each turn serializes a
+//! slice of the table (P11) and skips the slots that have not changed since the last snapshot.
+//! Transfer: chunk by chunk on a dedicated connection, into a file that is valid only once complete
+//! and durable.
 //!
 //! Invariant: a node writes at most one snapshot file per shard at a time. A received snapshot
 //! replaces one being created, but never one being finished.

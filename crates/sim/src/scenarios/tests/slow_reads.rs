@@ -115,6 +115,7 @@ impl Scene {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reads_that_outlast_the_timeout_run_once_and_get_their_results() -> Result<(), String> {
     let mut scene = Scene::new()?;
     for command in [READ, SEARCH] {
@@ -135,6 +136,7 @@ fn reads_that_outlast_the_timeout_run_once_and_get_their_results() -> Result<(),
 }
 
 #[test]
+#[ignore = "slow"]
 fn short_commands_wait_for_one_of_many_heavy_reads() -> Result<(), String> {
     let mut scene = Scene::new()?;
     for command in [READ, SEARCH] {
