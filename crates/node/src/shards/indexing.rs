@@ -34,6 +34,12 @@ const CATALOG_WORK_PER_INDEX: u64 = 500;
 /// The hard stop lies above the limit by one in so many parts, and by at least so many bytes.
 const HARD_STOP_PARTS: u64 = 24;
 const HARD_STOP_BYTES_MIN: u64 = 16 << 20;
+/// Data and all other memory together may exceed the limit by this part, or by these bytes. The
+/// rest of the margin of the resident size is left to the allocator.
+const ALLOCATED_PARTS: u64 = 10;
+const ALLOCATED_BYTES_MIN: u64 = 40 << 20;
+/// Other memory leaves the indexes at least this part of their room above the most data.
+const KEPT_ROOM_PARTS: u64 = 4;
 /// A byte of unique words takes up to 32 bytes in an index, and three nodes may write at once.
 const ROOM_PER_WRITTEN_BYTE: u64 = 96;
 /// The cost that counts as measured under a new catalog: that of unique words.
@@ -233,7 +239,11 @@ impl Shards {
     }
 
     fn room_below_hard_stop(&self, data_bytes: u64) -> u64 {
-        self.growth.memory.map_or(u64::MAX, |it| hard_stop(it).saturating_sub(data_bytes))
+        let growth = &self.growth;
+        let Some(memory) = growth.memory else { return u64::MAX };
+        let measured_data = growth.data_bytes - growth.reserved_bytes;
+        let other_bytes = memory.used_bytes.saturating_sub(measured_data);
+        hard_stop(memory, other_bytes).saturating_sub(data_bytes)
     }
 
     /// The data of the process, without reservations. Indexes grow by much between measurements.
@@ -267,7 +277,24 @@ pub(super) fn update_in_job(machine: &mut Machine) -> bool {
     machine.update_indexes(&mut allowance) == Upkeep::Behind
 }
 
-/// The data of the process beyond which no index grows, bytes.
-fn hard_stop(memory: MemoryUse) -> u64 {
-    memory.max_bytes.saturating_add((memory.max_bytes / HARD_STOP_PARTS).max(HARD_STOP_BYTES_MIN))
+/// The data of the process beyond which no index grows, bytes. The stop is lower while the process
+/// has many `other_bytes`, such as the copies of a long transaction.
+fn hard_stop(memory: MemoryUse, other_bytes: u64) -> u64 {
+    let limit = memory.max_bytes;
+    let highest = limit.saturating_add((limit / HARD_STOP_PARTS).max(HARD_STOP_BYTES_MIN));
+    let lowest = memory.data_max() + (highest - memory.data_max()) / KEPT_ROOM_PARTS;
+    let allocated_max = limit.saturating_add((limit / ALLOCATED_PARTS).max(ALLOCATED_BYTES_MIN));
+    allocated_max.saturating_sub(other_bytes).clamp(lowest, highest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_buffers_lower_the_hard_stop() {
+        let memory = MemoryUse { max_bytes: 128 << 20, ..MemoryUse::default() };
+        let stops = [0, 24, 40, 500].map(|other: u64| hard_stop(memory, other << 20) >> 20);
+        assert_eq!(stops, [144, 144, 128, 126]);
+    }
 }
