@@ -12,7 +12,10 @@ pub(crate) fn loses_majority(view: View<'_>, at: usize, stopping: &BTreeSet<usiz
     let status = view.status_of(at)?;
     let is_linked = |node: u32| status.nodes.iter().any(|it| it.id == node && it.linked);
     let machine = |node: u32| view.hosts.machines.get(&NodeId(node)).copied();
-    let runs = |node: &&u32| machine(**node).is_some_and(|at| view.machines[at].process.is_some());
+    // The end of a process takes a moment to reach its peers.
+    let runs = |node: &&u32| {
+        is_linked(**node) || machine(**node).is_some_and(|at| view.machines[at].process.is_some())
+    };
     let stays = |node: &u32| machine(*node).is_some_and(|at| !stopping.contains(&at));
     let needs = status.shards.iter().find(|shard| {
         let running: Vec<&u32> = shard.voters.iter().filter(runs).collect();
