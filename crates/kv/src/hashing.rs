@@ -26,12 +26,48 @@ pub(crate) const fn chain(start: u64, bytes: &[u8]) -> u64 {
         word = fold(a ^ word, b ^ MIX_CONSTANTS[1]);
         rest = behind;
     }
+    let (a, b) = last_factors(bytes);
+    fold(a ^ word, b)
+}
+
+/// Writes `part` into `bytes` at `offset`, and returns their [`chain`] before and after. The two
+/// chains share their steps up to the part. Behind it they advance side by side, which takes about
+/// the time of one chain, since each step waits for the multiplication of the step before.
+pub(crate) fn chain_around_write(
+    start: u64,
+    bytes: &mut [u8],
+    offset: usize,
+    part: &[u8],
+) -> (u64, u64) {
+    let step = |word: u64, sixteen: &[u8; 16]| {
+        let (a, b) = halves(*sixteen);
+        fold(a ^ word, b ^ MIX_CONSTANTS[1])
+    };
+    let steps = bytes.len().saturating_sub(1) / 16;
+    let end = offset + part.len();
+    let changed = (offset / 16).min(steps)..end.div_ceil(16).min(steps);
+    let shared = bytes.as_chunks().0[..changed.start].iter().fold(start ^ MIX_CONSTANTS[0], step);
+    let mut before = bytes.as_chunks().0[changed.clone()].iter().fold(shared, step);
+    let old_last = last_factors(bytes);
+    bytes[offset..end].copy_from_slice(part);
+    let mut after = bytes.as_chunks().0[changed.clone()].iter().fold(shared, step);
+    for sixteen in &bytes.as_chunks().0[changed.end..steps] {
+        before = step(before, sixteen);
+        after = step(after, sixteen);
+    }
+    let last = last_factors(bytes);
+    (fold(old_last.0 ^ before, old_last.1), fold(last.0 ^ after, last.1))
+}
+
+/// The inputs of the last step of a [`chain`]: the last bytes, and the length.
+#[inline(always)]
+const fn last_factors(bytes: &[u8]) -> (u64, u64) {
     let (a, b) = match bytes.last_chunk() {
         Some(&last) => halves(last),
         None => ends(bytes),
     };
     let length = (bytes.len() as u64).wrapping_mul(MIX_CONSTANTS[3]);
-    fold(a ^ word, b ^ MIX_CONSTANTS[2] ^ length)
+    (a, b ^ MIX_CONSTANTS[2] ^ length)
 }
 
 /// The first and last eight bytes, or four, or all bytes of a shorter input. The two integers cover
@@ -90,6 +126,19 @@ mod tests {
                 let mut other = bytes.clone();
                 other[at] = 1;
                 assert!(!are_equal(&bytes, &other), "{len} {at}");
+            }
+        }
+    }
+
+    #[test]
+    fn chains_around_a_write_equal_two_plain_chains() {
+        for len in 0..70 {
+            let old: Vec<u8> = (0..len).collect();
+            for (offset, end) in (0..=old.len()).flat_map(|end| (0..=end).map(move |at| (at, end)))
+            {
+                let mut new = old.clone();
+                let both = chain_around_write(7, &mut new, offset, &[0xFF; 70][offset..end]);
+                assert_eq!(both, (chain(7, &old), chain(7, &new)), "{len} {offset} {end}");
             }
         }
     }

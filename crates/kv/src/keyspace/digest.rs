@@ -7,7 +7,7 @@
 
 use super::item::Flat;
 use super::totals::factor;
-use crate::hashing::{KeyHasher, MIX_CONSTANTS, chain, hash_words};
+use crate::hashing::{KeyHasher, MIX_CONSTANTS, chain, chain_around_write, hash_words};
 use crate::values::Value;
 
 /// Bytes of a value that add one hash to the digest.
@@ -80,14 +80,48 @@ pub(crate) fn of_value(key_hash: u64, value: &[u8], first: usize) -> u64 {
 fn of_blocks(key_hash: u64, value: &[u8], first: usize) -> u64 {
     let blocks = value.chunks(BLOCK).enumerate().skip(first);
     blocks.fold(0, |sum, (number, block)| {
-        let start = key_hash.wrapping_add((number as u64).wrapping_mul(MIX_CONSTANTS[1]));
-        sum.wrapping_add(chain(start, block))
+        sum.wrapping_add(chain(start_of_block(key_hash, number), block))
     })
+}
+
+/// Writes `part` into `value` at `offset`, and returns the amount to add to the digest. Hashes only
+/// the affected blocks.
+pub(super) fn overwrite(key_hash: u64, value: &mut [u8], offset: usize, mut part: &[u8]) -> u64 {
+    let mut change = 0_u64;
+    let mut within = offset % BLOCK;
+    for (number, block) in value.chunks_mut(BLOCK).enumerate().skip(offset / BLOCK) {
+        if part.is_empty() {
+            break;
+        }
+        let (here, rest) = part.split_at(part.len().min(BLOCK - within));
+        let start = start_of_block(key_hash, number);
+        let (before, after) = chain_around_write(start, block, within, here);
+        change = change.wrapping_sub(before).wrapping_add(after);
+        part = rest;
+        within = 0;
+    }
+    change
+}
+
+fn start_of_block(key_hash: u64, number: usize) -> u64 {
+    key_hash.wrapping_add((number as u64).wrapping_mul(MIX_CONSTANTS[1]))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn overwrite_returns_the_change_of_the_digest() {
+        let mut value = vec![0; 2 * BLOCK + 5];
+        let parts = [(0, 1), (BLOCK - 1, 2), (9, 2 * BLOCK - 4), (BLOCK, BLOCK)];
+        for (byte, (offset, len)) in (1..).zip(parts) {
+            let before = of_value(3, &value, 0);
+            let change = overwrite(3, &mut value, offset, &vec![byte; len]);
+            assert_eq!(value[offset..offset + len], vec![byte; len]);
+            assert_eq!(before.wrapping_add(change), of_value(3, &value, 0));
+        }
+    }
 
     /// Swapping values between two keys, or blocks within a value, changes the digest.
     #[test]

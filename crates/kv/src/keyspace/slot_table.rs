@@ -243,13 +243,8 @@ impl SlotTable {
         else {
             return false;
         };
-        // Rehash only the affected blocks.
-        let (first, end) = (offset / digest::BLOCK, offset + part.len());
-        let touched = end.next_multiple_of(digest::BLOCK).min(value.len());
-        let before = digest::of_value(hash, &value[..touched], first);
-        value[offset..end].copy_from_slice(part);
-        let after = digest::of_value(hash, &value[..touched], first);
-        self.totals.digest = self.totals.digest.wrapping_sub(before).wrapping_add(after);
+        let change = digest::overwrite(hash, value, offset, part);
+        self.totals.digest = self.totals.digest.wrapping_add(change);
         true
     }
 
