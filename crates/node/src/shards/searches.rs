@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use flotilla_kv::execute::charge;
 use flotilla_kv::indexes::{NotReady, Searched};
 use flotilla_kv::rare::Limit;
 use flotilla_kv::{Machine, Origin};
@@ -83,6 +84,7 @@ impl HeavySearch {
 
 impl ScanJob {
     pub(crate) fn run(&mut self) {
+        charge(self.scan.as_ref().map_or(0, |scan| scan.work()));
         let is_wanted = || !self.interrupt.is_raised();
         self.distances = self.scan.take().and_then(|scan| scan.run_while(&is_wanted));
     }

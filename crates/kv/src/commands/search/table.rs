@@ -140,7 +140,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Adds fields to an index.",
         syntax: "index SCHEMA ADD field [AS name] TEXT|TAG|NUMERIC|GEO|VECTOR [option ...]",
         complexity: "O(N) in the number of keys, in the background",
-        difference: "Builds the index anew; searches wait for that.",
+        difference: "Builds the index anew. Meanwhile the old index answers, and a search that \
+            names a new field waits.",
         run: Run::Write(alter),
         ..CHANGE
     },
