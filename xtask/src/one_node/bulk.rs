@@ -83,7 +83,8 @@ fn load(connection: &mut Connection, keys: u64) -> anyhow::Result<()> {
         let mut commands = 0;
         while commands < DEPTH && next < keys {
             let end = keys.min(next + KEYS_PER_MSET);
-            let names: Vec<String> = (next..end).map(|number| format!("key:{number:016}")).collect();
+            let names: Vec<String> =
+                (next..end).map(|number| format!("key:{number:016}")).collect();
             let mut words = vec![&b"MSET"[..]];
             for name in &names {
                 let start = random.usize(..text.len() - VALUE_BYTES);

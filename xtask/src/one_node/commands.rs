@@ -18,21 +18,22 @@ const NUMBERS: u64 = 10_000;
 const LIMITER: &str = "local n = redis.call('INCR', KEYS[1]) \
     if n == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return n";
 
-/// A read follows the write that fills its keys. `LIMITER` stands for that script's SHA-1.
+/// A read follows the write that fills its keys. Valkey logs only the writes that change data, so
+/// most writes here do. `LIMITER` stands for that script's SHA-1.
 const COMMANDS: [&str; 22] = [
     "SET s# V",
     "GET s#",
     "MGET s# s# s# s# s# s# s# s# s# s#",
     "INCR n#",
     "EXPIRE s# 1000",
-    "SETBIT b # 1",
+    "SETBIT b# # 1",
     "HSET h# a V b 1",
     "HGETALL h#",
     "LPUSH l V",
     "LRANGE l 0 9",
     "RPOPLPUSH l l",
-    "SADD t #",
-    "SISMEMBER t #",
+    "SADD t #:#",
+    "SISMEMBER t #:#",
     "ZADD z # m#",
     "ZRANGE z 0 9",
     "GEOADD g 13.# 52.# m#",
