@@ -24,7 +24,7 @@ use crate::shards::Shards;
 use crate::shards::buffers::SnapshotPace;
 
 /// The work that a client may have open in a shard if commits are quick, about nanoseconds.
-const OPEN_WORK: u64 = 6_000_000;
+const OPEN_WORK: u64 = 4_000_000;
 /// A node without memory for indexing still admits so many bytes, so that deletions share commits.
 const ROOM_BYTES_MIN: usize = 64 << 10;
 /// Writes wait for a save at most this long at a time, so a save that hangs fails in the end.
@@ -35,7 +35,7 @@ const SAVE_CHECK_MICROS: u64 = 5_000;
 /// The limits on pipelined writes.
 #[derive(Debug, Default)]
 pub(super) struct WriteLimits {
-    /// The time of a commit without load, nanoseconds. A client with less open work than that
+    /// The time of a commit on the network, nanoseconds. A client with less open work than that
     /// would leave its shard idle.
     commit_nanos: u64,
     /// The old values of saves at the last check, and the time of the next check.
@@ -47,11 +47,12 @@ pub(super) struct WriteLimits {
 }
 
 impl WriteLimits {
-    /// Adapts the limits to the speed of the disk and the distance of the peers.
+    /// Adapts the limits to the distance of the peers. The time of a sync does not count: that time
+    /// grows with the open writes, so a bulk load would raise its own limit.
     pub(super) fn measure(&mut self, cx: &Context) {
         let round_trips = cx.peers.map.values().map(|peer| peer.meter.vitals().baseline_micros);
         // A write travels to the leader, and on to a follower.
-        let commit_micros = 2 * round_trips.max().unwrap_or(0) + cx.health.disk.sync_micros();
+        let commit_micros = 2 * round_trips.max().unwrap_or(0);
         self.commit_nanos = commit_micros * 1_000;
     }
 
@@ -182,8 +183,8 @@ mod tests {
     #[test]
     fn client_opens_only_some_milliseconds_of_writes() {
         assert_eq!(started(host(), "SET k", 1_000), DEPTH);
-        assert_eq!(started(host(), "SET k", 140_000), 6);
-        assert_eq!(started(host(), "MSET {k}a 1 {k}b", 140_000), 6);
+        assert_eq!(started(host(), "SET k", 140_000), 4);
+        assert_eq!(started(host(), "MSET {k}a 1 {k}b", 140_000), 4);
     }
 
     #[test]
