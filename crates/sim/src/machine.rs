@@ -235,6 +235,8 @@ pub(crate) struct Process {
     pub(crate) lacks_files: bool,
     /// Whether the node was told that the log takes no more writes of clients.
     pub(crate) lacks_room: bool,
+    /// Whether a scenario has told the node that its disk is full.
+    pub(crate) is_told_full: bool,
     /// The last report of disk space to the node; `None` while the disk has no limit.
     pub(crate) space: Option<DiskSpace>,
     /// The buffer for outputs, reused across turns.
@@ -304,6 +306,7 @@ impl Process {
             whole_with: None,
             lacks_files: false,
             lacks_room: false,
+            is_told_full: false,
             space: None,
             outputs: Vec::new(),
             has_turn_scheduled: false,

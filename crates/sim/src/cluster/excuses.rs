@@ -64,7 +64,8 @@ impl Cluster {
             Cause::LongScript => self.config.has_scripts() && has_suspended_script(&process.node),
             Cause::FullMemory => process.memory_full_since.is_some(),
             Cause::FullDisk => {
-                machine.disk.is_limited() || process.lacks_room || process.space.is_some()
+                let is_full = process.lacks_room || process.is_told_full;
+                machine.disk.is_limited() || is_full || process.space.is_some()
             }
         }
     }

@@ -159,6 +159,9 @@ fn fill_disks_under_locks(world: &mut World) -> Result<(), String> {
 
 pub(super) fn report_disk_full(world: &mut World, is_full: bool) {
     for at in 0..world.cluster.machines.len() {
+        if let Some(process) = &mut world.cluster.machines[at].process {
+            process.is_told_full = is_full;
+        }
         world.cluster.notify_node(
             at,
             world.cluster.machines[at].boots,
