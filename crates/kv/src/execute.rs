@@ -40,9 +40,9 @@ pub use crate::commands::string::range::padding;
 pub use crate::compat::commands::{read, write};
 pub use crate::limits::{MAX_REPLY_BYTES, MAX_VALUE_BYTES};
 pub use crate::parse::Glob;
-pub(crate) use work::{full_reply_max, value_max};
 #[doc(hidden)]
 pub use work::{WORK_PER_BYTE, charge, charged, reply_too_long, take_work, with_reply_limit};
+pub(crate) use work::{full_reply_max, value_max};
 
 use crate::args::Args;
 use crate::command::{Family, Rejected, Role, Run, Spec, entry_of, find};

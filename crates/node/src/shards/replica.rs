@@ -474,9 +474,7 @@ impl Replica {
     pub(crate) fn is_loading(&self) -> bool {
         match &self.state {
             State::Loading { .. } => !self.raft.lacks_state(),
-            State::Serving(_) | State::Offloaded(_) => {
-                self.is_replaying() && self.has_unapplied()
-            }
+            State::Serving(_) | State::Offloaded(_) => self.is_replaying() && self.has_unapplied(),
             State::Halted => false,
         }
     }
