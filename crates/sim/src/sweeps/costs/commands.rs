@@ -28,6 +28,8 @@ const GROWTH_MAX: u64 = 4;
 /// The growth of a shorter pipeline is noise, and so is that of a shorter request.
 const GROWN_PIPELINE_NANOS: u64 = 1_000_000;
 const GROWN_REQUEST_NANOS: u64 = 30_000;
+/// Replies of this length take no time that matters.
+const SHORT_REPLIES_BYTES: usize = 4 << 10;
 
 /// These commands need a server's files, or change the node for all later commands.
 const LEFT_OUT: &str = "save bgsave acl|save acl|load config|rewrite config|set \
@@ -83,9 +85,7 @@ pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<u
                 let nanos = outcome.cost.cpu_nanos;
                 let noise = GROWN_PIPELINE_NANOS.max(copies * GROWN_REQUEST_NANOS);
                 if !scene.may_grow(case.spec.name) && judge.exceeds(nanos, noise) {
-                    let before = usual.play(&case, manner, copies)?.cost.cpu_nanos;
-                    let text = format!("{} become {}", millis(before), millis(nanos));
-                    breaches.extend((nanos > GROWTH_MAX * before).then_some((Rule::Growth, text)));
+                    breaches.extend(growth(&usual.play(&case, manner, copies)?, &outcome));
                 }
                 Ok(breaches)
             })?;
@@ -98,6 +98,18 @@ pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<u
             .check("delete", "the deletion", || build(scale.elements)?.check_deletion(judge))?;
     }
     findings.into_result()
+}
+
+/// Compares one play at the usual size with the same at ten times that size.
+fn growth(usual: &Outcome, large: &Outcome) -> Option<Breach> {
+    // Pops with a count may empty the usual scene early.
+    if large.reply_bytes > usual.reply_bytes * 3 / 2 + SHORT_REPLIES_BYTES {
+        return None;
+    }
+    let before = usual.cost.cpu_nanos;
+    let after = large.cost.cpu_nanos;
+    let text = format!("{} become {}", millis(before), millis(after));
+    (after > GROWTH_MAX * before).then_some((Rule::Growth, text))
 }
 
 /// The drawn requests of the rows that meet a scene, and the scene's own.

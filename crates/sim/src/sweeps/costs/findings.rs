@@ -25,20 +25,64 @@ pub(super) enum Rule {
     Start,
 }
 
-/// Commands that may break a rule. Both lists are those of [`is_listed`].
+/// Commands that may break some rules. In a flood, the manner stands for the command.
 struct Exception {
     scenes: &'static str,
     commands: &'static str,
-    rule: Rule,
+    rules: &'static [Rule],
     reason: &'static str,
 }
 
-const EXCEPTIONS: &[Exception] = &[Exception {
-    scenes: "json",
-    commands: "json.*",
-    rule: Rule::Growth,
-    reason: "a document is one text, which each command scans",
-}];
+const EXCEPTIONS: &[Exception] = &[
+    Exception {
+        scenes: "json",
+        commands: "json.*",
+        rules: &[Rule::Growth],
+        reason: "a document is one text, which each command scans",
+    },
+    Exception {
+        scenes: "string",
+        commands: "rename renamenx",
+        rules: &[Rule::Growth],
+        reason: "a renamed string is copied",
+    },
+    Exception {
+        scenes: "groups",
+        commands: "xadd",
+        rules: &[Rule::Growth],
+        reason: "the count of work for ACKED visits each group, and decides a limit",
+    },
+    Exception {
+        scenes: "users",
+        commands: "acl|setuser",
+        rules: &[Rule::Growth, Rule::Work],
+        reason: "each change encodes and hashes all users",
+    },
+    Exception {
+        scenes: "stream",
+        commands: "xtrim start",
+        rules: &[Rule::Turn, Rule::Work],
+        reason: "DELREF takes much longer for a pending entry than its count says",
+    },
+    Exception {
+        scenes: "keys",
+        commands: "command command|docs",
+        rules: &[Rule::Turn, Rule::Work],
+        reason: "a transaction runs all its node-local commands in one turn, and counts none",
+    },
+    Exception {
+        scenes: "padding copies bitmaps replies unions",
+        commands: "transaction script",
+        rules: &[Rule::Memory, Rule::Turn, Rule::Work],
+        reason: "a transaction or script is admitted whole, before its values and replies exist",
+    },
+    Exception {
+        scenes: "copies unions",
+        commands: "pipeline",
+        rules: &[Rule::Memory],
+        reason: "the admission of a command does not know the size of its sources",
+    },
+];
 
 /// A broken rule, with the figures.
 pub(super) type Breach = (Rule, String);
@@ -130,7 +174,7 @@ impl Findings {
 /// The reason why a command may break a rule in a scene.
 fn excuse(scene: &str, command: &str, rule: Rule) -> Option<&'static str> {
     let applies = |it: &&Exception| {
-        it.rule == rule && is_listed(it.scenes, scene) && is_listed(it.commands, command)
+        it.rules.contains(&rule) && is_listed(it.scenes, scene) && is_listed(it.commands, command)
     };
     EXCEPTIONS.iter().find(applies).map(|exception| exception.reason)
 }

@@ -20,7 +20,7 @@ pub(super) struct Flood {
     requests: fn() -> Vec<Words>,
 }
 
-/// Each of these floods asks for about 200 MB.
+/// Each of these floods asks for 200 MB or more.
 pub(super) static OF_MEMORY: [Flood; 6] = [
     Flood { name: "padding", setup: Vec::new, requests: || numbered("SETRANGE k# 999999 x", 200) },
     Flood { name: "copies", setup: long_string, requests: || numbered("COPY big k#", 200) },
@@ -28,11 +28,8 @@ pub(super) static OF_MEMORY: [Flood; 6] = [
     Flood { name: "replies", setup: long_string, requests: || numbered("GET big", 200) },
     Flood {
         name: "unions",
-        setup: || {
-            let big = numbered(&format!("SADD big #{}", "x".repeat(1_000)), 1_000);
-            [big, vec![line("SADD small 1")]].concat()
-        },
-        requests: || numbered("SUNIONSTORE k# big small", 200),
+        setup: || numbered(&format!("ZADD big 1 #{}", "x".repeat(1_000)), 1_000),
+        requests: || numbered("ZUNIONSTORE k# 1 big WEIGHTS 2", 200),
     },
     Flood {
         name: "words",
@@ -72,7 +69,8 @@ impl Flood {
         let mut findings = Findings::new(self.name);
         for manner in Manner::ALL {
             let pipeline = manner.wrap((self.requests)());
-            findings.check("flood", &format!("{manner:?}"), || {
+            let name = format!("{manner:?}").to_lowercase();
+            findings.check(&name, &name, || {
                 let mut rig = Rig::new(judge.meter, LIMIT_BYTES as u64)?;
                 rig.ask(&(self.setup)())?;
                 let cost = rig.ask(&pipeline)?.cost;

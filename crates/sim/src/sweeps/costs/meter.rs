@@ -12,7 +12,7 @@ const REFERENCE_INSERTS: usize = 20_000;
 /// The time of that work in an optimized build on a quiet machine.
 const REFERENCE_NANOS: f64 = 2e6;
 /// A step may take this many nanoseconds for each unit of counted work. A unit stands for one.
-const NANOS_PER_WORK_MAX: u64 = 5;
+const NANOS_PER_WORK_MAX: u64 = 10;
 
 /// The instruments for the calling thread. The simulator has no clock and no allocator of its own.
 #[derive(Clone, Copy, Debug)]

@@ -40,7 +40,7 @@ struct Scale {
     case_nanos: u64,
 }
 
-const DEFAULT: Scale = Scale { elements: 20_000, forms: 3, case_nanos: 20_000_000 };
+const DEFAULT: Scale = Scale { elements: 20_000, forms: 3, case_nanos: 8_000_000 };
 const LARGEST: Scale = Scale { elements: 190_000, forms: 6, case_nanos: 250_000_000 };
 
 impl Sweep {
