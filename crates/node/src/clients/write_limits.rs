@@ -157,7 +157,7 @@ mod tests {
 
     /// A node that has learnt that its client's replies are short, and so pipelines deeply.
     fn host() -> Host {
-        let mut host = Host::start(None, BTreeMap::new());
+        let mut host = Host::with_shards(1, None, BTreeMap::new());
         (0..40).for_each(|_| host.ask("SET k 0"));
         host
     }
@@ -185,6 +185,8 @@ mod tests {
         assert_eq!(started(host(), "SET k", 1_000), DEPTH);
         assert_eq!(started(host(), "SET k", 140_000), 4);
         assert_eq!(started(host(), "MSET {k}a 1 {k}b", 140_000), 4);
+        let of_many_slots: Vec<_> = (0..200).map(|key| format!("k{key} 1")).collect();
+        assert_eq!(started(host(), &format!("MSET {} k", of_many_slots.join(" ")), 140_000), 4);
     }
 
     #[test]
