@@ -58,9 +58,10 @@ fn a_long_log_is_replaced_at_full_speed_once_writes_stop() {
         host.node.note_log_on_disk(megabytes << 20);
         host.wait(500_000);
     }
-    assert!(!host.node.shards.snapshots.is_creating() && made(&host).is_empty());
+    let has_snapshot = |host: &Host| host.disk.values().any(|kept| !kept.chunks.is_empty());
+    assert!(!host.node.shards.snapshots.is_creating() && !has_snapshot(&host));
     host.wait(1_000_000);
-    assert!(!made(&host).is_empty());
+    assert!(has_snapshot(&host) && host.node.shards.snapshots.due.len() < SHARDS.len());
 }
 
 #[test]
