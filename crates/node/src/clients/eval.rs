@@ -62,6 +62,9 @@ impl Clients {
             let requests = scripts.for_node(&view, client.user(), call);
             return self.start_cross_shard(cx, shards, conn, spec, requests, None);
         }
+        if let Some(why) = self.wait_of_writes(shards, conn, call.requests()) {
+            return Start::Wait(why);
+        }
         if let Some(why) = self.must_wait(cx, conn, true, call.requests()) {
             return Start::Wait(why);
         }
