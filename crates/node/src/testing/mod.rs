@@ -31,6 +31,8 @@ pub(crate) struct StoredShard {
     snapshot: SnapshotMeta,
     pub(crate) chunks: Vec<SnapshotChunk>,
     pub(crate) entries: Vec<Entry>,
+    /// The entries that snapshots have replaced, which a transcript may have yet to show.
+    compacted: Vec<Entry>,
 }
 
 impl StoredShard {
@@ -274,7 +276,7 @@ impl Host {
                 let (snapshot, chunks) = self.creating.remove(&shard).expect("begun");
                 let kept = self.disk.get_mut(&shard).expect("the shard has a log");
                 let index = snapshot.index;
-                kept.entries.retain(|entry| entry.index > index);
+                kept.compacted.extend(kept.entries.extract_if(.., |entry| entry.index <= index));
                 (kept.snapshot, kept.chunks) = (snapshot, chunks);
                 Event::SnapshotStored { shard, index }
             }

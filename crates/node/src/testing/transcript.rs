@@ -113,7 +113,9 @@ impl Transcript {
                 self.count(&text, reply_bytes).then(|| format!("reads {text} => {reply_bytes} B"))
             }
             Seen::Entry { index } => {
-                let entry = host.disk[&shard].entries.iter().rfind(|it| it.index.0 == index)?;
+                let stored = &host.disk[&shard];
+                let mut entries = stored.compacted.iter().chain(&stored.entries);
+                let entry = entries.rfind(|it| it.index.0 == index)?;
                 let mut commands = commands_in(payload_of(entry));
                 commands.retain(|(text, bytes)| self.count(text, *bytes));
                 let texts: Vec<String> = commands.into_iter().map(|(text, _)| text).collect();
