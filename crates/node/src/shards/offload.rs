@@ -255,7 +255,8 @@ impl Replica {
             Some(Task::Apply { entry, answers: Answers::default(), applied: None })
         });
         let task = task.or_else(|| Some(Task::Trial(self.lead.as_mut()?.trials.take_run()?, None)));
-        let task = task.or(std::mem::take(&mut self.needs_index_job).then_some(Task::Index))?;
+        let task =
+            task.or_else(|| std::mem::take(&mut self.needs_index_job).then_some(Task::Index))?;
         let away = Offloaded { job: number, figures: self.table_figures(), deferred: Vec::new() };
         let State::Serving(mut machine) =
             std::mem::replace(&mut self.state, State::Offloaded(away))

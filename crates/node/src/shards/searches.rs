@@ -131,12 +131,13 @@ impl Shards {
     #[inline]
     pub(crate) fn begin_heavy_turns(&mut self, cx: &Context) {
         if self.replicas.summary().is_busy {
-            self.share_threads(cx.options.job_threads);
+            self.share_threads(cx);
         }
     }
 
     #[cold]
-    fn share_threads(&mut self, threads: usize) {
+    fn share_threads(&mut self, cx: &Context) {
+        let threads = cx.options.job_threads;
         let leads = self.replicas.values().filter_map(|replica| replica.lead.as_ref());
         let mut free = threads.saturating_sub(leads.filter(|it| it.has_heavy_turn()).count());
         let mut shards = self.replicas.shards_of(|it| it.is_busy);
@@ -149,7 +150,7 @@ impl Shards {
             }
             let (applied, last) = (replica.applied, replica.raft.last_index());
             let Some(lead) = &mut replica.lead else { continue };
-            if lead.is_heavy_turn_due(applied, last) && free > 0 {
+            if lead.is_heavy_turn_due(applied, last, cx.last_now.time) && free > 0 {
                 lead.begin_heavy_turn();
                 free -= 1;
                 self.scans.next_shard = ShardId(shard.0.wrapping_add(1));

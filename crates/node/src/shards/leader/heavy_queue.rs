@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use flotilla_kv::entry::Origin;
 use flotilla_kv::indexes::Query;
 use flotilla_lua::Interrupt;
-use flotilla_raft::Index;
+use flotilla_raft::{Index, Time};
 
 use super::LeaderRead;
 
@@ -33,8 +33,9 @@ pub(super) enum Pause {
     None,
     /// A job has ended, and the leader has yet to propose and confirm the waiting requests.
     Begins,
-    /// The entries up to this index go first, and so do the marked groups of reads.
-    Until(Index),
+    /// The entries up to this index go first, and so do the marked groups of reads. A log that
+    /// stalls ends the pause at this time.
+    Until(Index, Time),
 }
 
 impl HeavyQueue {
@@ -131,7 +132,7 @@ impl HeavyQueue {
 }
 
 /// Several connections share each sender. A search runs alone on its connection.
-fn may_share_connection(one: &LeaderRead, other: &LeaderRead) -> bool {
+pub(super) fn may_share_connection(one: &LeaderRead, other: &LeaderRead) -> bool {
     one.from() == other.from() && !is_search(one) && !is_search(other)
 }
 

@@ -19,12 +19,12 @@ use flotilla_kv::execute::{
 use flotilla_kv::indexes::Query;
 use flotilla_kv::machine::{LOOKED_AT, Machine, ReadOutcome};
 use flotilla_kv::rare::Limit;
-use flotilla_raft::{Index, RequestId};
+use flotilla_raft::{Index, RequestId, Time};
 use flotilla_resp::encode;
 use flotilla_shard::{META, NodeId, ShardId};
 
 use super::access_times::AccessTimes;
-use super::heavy_queue::Pause;
+use super::heavy_queue::{Pause, may_share_connection};
 use super::hot_keys::HotKeys;
 use super::locked_reads::end_of_joined;
 use super::reservations::ReadWait;
@@ -42,6 +42,8 @@ const KEYS_BYTES: usize = SERVED_BYTES_PER_TURN;
 const SCAN_BYTES: usize = 256 << 10;
 /// The same for an attempt at a read that turns out to be heavy.
 const ATTEMPT_BYTES: usize = 128 << 10;
+/// A heavy read waits at most this long for the writes that go first, microseconds.
+const PAUSE_MICROS_MAX: u64 = 500_000;
 
 const ABANDONED: &[u8] = b"-ERR the client has closed its side of the connection while this read \
     waited for long work; keep the connection open until the reply\r\n";
@@ -437,7 +439,7 @@ impl LeaderState {
                     (work, replies.work) = (work + wasted, replies.work + wasted);
                     replies.items.truncate(items);
                     replies.bytes.truncate(bytes);
-                    let end = end_of_joined(&group.reads, first);
+                    let end = end_of_pipeline(&group.reads, first);
                     self.heavy_queue.push(group.reads.drain(first..end).collect());
                     (served, joined) = (first, false);
                     continue;
@@ -494,18 +496,19 @@ impl LeaderState {
 
     /// Whether a heavy read waits, and the short requests that go first are served. `last` is the
     /// log's last index.
-    pub(crate) fn is_heavy_turn_due(&mut self, applied: Index, last: Index) -> bool {
+    pub(crate) fn is_heavy_turn_due(&mut self, applied: Index, last: Index, now: Time) -> bool {
         if self.has_heavy_turn() {
             return false;
         }
         if let Pause::Begins = self.heavy_queue.pause {
-            self.heavy_queue.pause = Pause::Until(last);
+            self.heavy_queue.pause = Pause::Until(last, now + PAUSE_MICROS_MAX);
             self.rounds.values_mut().chain(&mut self.ready).for_each(|it| it.goes_first = true);
         }
-        if let Pause::Until(index) = self.heavy_queue.pause {
+        if let Pause::Until(index, end) = self.heavy_queue.pause {
             // A group that waits for a woken client may depend on a heavy read.
             let servable = self.ready.front().filter(|_| self.has_servable(applied));
-            if applied < index || self.rounds.values().chain(servable).any(|it| it.goes_first) {
+            let awaits_entries = applied < index && now < end;
+            if awaits_entries || self.rounds.values().chain(servable).any(|it| it.goes_first) {
                 return false;
             }
             self.heavy_queue.pause = Pause::None;
@@ -515,7 +518,13 @@ impl LeaderState {
 
     /// Makes the next heavy read servable, ahead of the later reads of its connection.
     pub(crate) fn begin_heavy_turn(&mut self) {
-        if let Some(reads) = self.heavy_queue.next_turn() {
+        if let Some(mut reads) = self.heavy_queue.next_turn() {
+            // If the heavy read meets a lock, the connection's later reads must wait behind it.
+            for group in self.ready.iter_mut().filter(|group| group.has_passed_locks) {
+                let later = group.reads.extract_if(.., |read| may_follow(&reads[0], read));
+                let later: Vec<LeaderRead> = later.collect();
+                reads.extend(later);
+            }
             let group = ReadGroup::new(reads, Index(0), Index(0));
             self.ready.push_front(ReadGroup { has_passed_locks: true, has_turn: true, ..group });
         }
@@ -576,6 +585,20 @@ impl LeaderState {
             answer(shard, read, (outcome, start), uses, None, replies);
         }
     }
+}
+
+/// Whether a read may be a later one of this heavy read's connection.
+fn may_follow(heavy: &LeaderRead, read: &LeaderRead) -> bool {
+    may_share_connection(heavy, read) && parse_request(read.args.as_args()).is_none()
+}
+
+/// The end of the reads that must wait with the one at `first`, as far as they are its neighbours.
+fn end_of_pipeline(reads: &[LeaderRead], first: usize) -> usize {
+    let mut end = end_of_joined(reads, first);
+    while reads.get(end).is_some_and(|next| !next.is_alone && may_follow(&reads[first], next)) {
+        end = end_of_joined(reads, end);
+    }
+    end
 }
 
 /// The extra cost of a read, in reply bytes: a short reply may follow a scan of many keys.

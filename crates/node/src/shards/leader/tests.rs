@@ -224,7 +224,7 @@ fn parts_of_a_command_are_served_at_one_moment() {
     replies.bytes = vec![b'x'; SERVED_BYTES - 1];
     lead.serve(SHARD, Index(0), &machine, (None, usize::MAX), &mut replies);
     replies.bytes.clear();
-    assert!(served(&mut replies).is_empty() && lead.is_heavy_turn_due(Index(0), Index(0)));
+    assert!(served(&mut replies).is_empty() && lead.is_heavy_turn_due(Index(0), Index(0), Time(0)));
     lead.begin_heavy_turn();
     lead.serve(SHARD, Index(0), &machine, (None, usize::MAX), &mut replies);
     // No entry is applied while a job has the table.
