@@ -264,7 +264,9 @@ impl Indexes {
             if self.all.contains_key(&named.id) {
                 continue;
             }
-            let namesake = earlier.remove(&named.name);
+            // With a change in between, the namesake may have been dropped instead of altered.
+            let is_next_change = named.id.0 == self.catalog_version + 1;
+            let namesake = is_next_change.then(|| earlier.remove(&named.name)).flatten();
             let predecessor = namesake.and_then(|it| self.retire(it, &named.definition));
             let build = Build::new(!catalog.is_successor(named.id), predecessor);
             let local = LocalIndex::new(named.name.clone(), &named.definition, keyspace, build);

@@ -136,6 +136,9 @@ impl Shards {
         }
         readiness.is_recovered =
             readiness.knows_catalog && !replicas.values().any(|it| it.is_recovering_indexes);
+        if readiness.knows_catalog && catalog.is_empty() {
+            readiness.noted_bytes = 0;
+        }
         self.readiness.reserved_bytes = match self.readiness.noted_bytes {
             noted if noted == 0 || self.readiness.is_recovered => 0,
             noted => noted.saturating_sub(self.index_bytes()),
