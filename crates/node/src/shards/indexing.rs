@@ -16,6 +16,7 @@ use flotilla_kv::index_catalog::Catalog;
 use flotilla_kv::indexes::{Allowance, IndexingCost, Upkeep, WORK_PER_ELEMENT};
 use flotilla_kv::rare::Limit;
 use flotilla_kv::{Documents, Machine};
+use flotilla_search::Definition;
 use flotilla_shard::{META, ShardId};
 
 use crate::context::Context;
@@ -75,7 +76,7 @@ impl Indexing {
         self.has_work = true;
         self.cost = ASSUMED_COST;
         let definitions = self.catalog.indexes().map(|index| &index.definition);
-        let mut prefixes: Vec<_> = definitions.flat_map(|it| it.prefixes()).collect();
+        let mut prefixes: Vec<_> = definitions.flat_map(Definition::prefixes).collect();
         prefixes.sort_unstable();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
         self.prefixes = prefixes.into_iter().cloned().collect();

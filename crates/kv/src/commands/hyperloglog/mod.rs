@@ -146,7 +146,7 @@ mod tests {
         twin.make_dense().expect("an empty sketch is valid");
         run(&[b"SET", b"p", &twin.clone().into_bytes()]);
         let of_last_register =
-            (0_u32..).find(|it| register_of(&it.to_le_bytes()).0 == REGISTERS - 1);
+            (0..u32::MAX).find(|it| register_of(&it.to_le_bytes()).0 == REGISTERS - 1);
         let last = of_last_register.expect("some element has that register");
         for numbers in [&[1][..], &[1], &[2], &[2, 3, 1], &[4, 4], &[5, 6, 7], &[last], &[]] {
             let elements: Vec<_> = numbers.iter().map(|it| it.to_le_bytes()).collect();

@@ -127,7 +127,9 @@ fn cases(scene: &Scene, scale: Scale) -> Vec<Case> {
         }
     }
     for request in scene.requests.iter().map(|text| line(text)) {
-        let spec = resolve(encoded(&request).as_args()).ok().expect("a scene's request is valid");
+        let Ok(spec) = resolve(encoded(&request).as_args()) else {
+            unreachable!("a scene's request is valid")
+        };
         let setup = declared_keys(&request).into_iter().map(|(_, key)| copy(key)).collect();
         cases.push(Case { spec, request, setup });
     }

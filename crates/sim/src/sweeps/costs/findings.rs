@@ -194,13 +194,16 @@ mod tests {
     fn result_of(command: &str, rules: &[Rule]) -> Result<usize, String> {
         let mut findings = Findings::new("json");
         let mut rules = rules.iter();
-        findings.check(command, "case", || Ok(vec![(*rules.next().unwrap(), "slow".into())]))?;
+        findings
+            .check(command, "case", || Ok(vec![(*rules.next().expect("a rule"), "slow".into())]))?;
         findings.into_result()
     }
 
     #[test]
     fn only_a_breach_in_every_attempt_is_a_finding() {
-        assert!(result_of("ttl", &[Rule::Turn; 3]).unwrap_err().contains("Turn: case: slow"));
+        assert!(
+            result_of("ttl", &[Rule::Turn; 3]).is_err_and(|it| it.contains("Turn: case: slow"))
+        );
         assert_eq!(result_of("ttl", &[Rule::Turn, Rule::Turn, Rule::Work]), Ok(1));
     }
 
