@@ -11,6 +11,7 @@ mod bulk;
 mod commands;
 mod server;
 
+use std::num::NonZeroU8;
 use std::path::PathBuf;
 
 use crate::program;
@@ -27,8 +28,8 @@ pub(crate) struct Options {
     #[arg(long, global = true)]
     program: Option<PathBuf>,
     /// The number of interleaved runs
-    #[arg(long, global = true, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
-    rounds: u8,
+    #[arg(long, global = true, default_value = "3")]
+    rounds: NonZeroU8,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -52,8 +53,8 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     program::use_or_build(options.program.as_deref())?;
     let programs = [server::Program::Flotilla, server::Program::Valkey(options.valkey.clone())];
     match &options.figure {
-        Figure::Commands { filter } => commands::run(&programs, filter, options.rounds),
-        Figure::Bulk { keys } => bulk::run(&programs, *keys, options.rounds),
+        Figure::Commands { filter } => commands::run(&programs, filter, options.rounds.get()),
+        Figure::Bulk { keys } => bulk::run(&programs, *keys, options.rounds.get()),
     }
 }
 

@@ -8,7 +8,7 @@ use flotilla_shard::{Gate, slot_of};
 use super::Machine;
 use super::trial::runs_script;
 use crate::args::Args;
-use crate::command::{Cost, Family, Role, Spec, entry_of};
+use crate::command::{Cost, Family, Flag, Role, Spec, entry_of};
 use crate::commands;
 use crate::entry::{Chunk, EntryView};
 use crate::execute::home_call::{commands_of, is_long_call};
@@ -196,7 +196,9 @@ fn scans_values(spec: &Spec) -> bool {
 
 /// Whether a command may go through the whole strings at its keys.
 fn scans_strings(spec: &Spec) -> bool {
-    spec.family == Family::Bitmap && matches!(spec.name, "bitcount" | "bitpos" | "bitop")
+    // The other commands of the family touch single bits or fields.
+    spec.family == Family::Bitmap
+        && if spec.is_write() { !spec.has_one_key() } else { !spec.has(Flag::Fast) }
 }
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ impl HeavyQueue {
         interrupt
     }
 
-    /// Gives the next turn to a search whose scan has ended. Returns whether the search still waits.
+    /// Gives the next turn to a search whose scan has ended. Returns whether that search waits.
     pub(crate) fn end_scan(&mut self, origin: Origin, id: u64) -> bool {
         let is_own = |(read, _): &(LeaderRead, _)| read.origin == origin && read.id == id;
         let Some(place) = self.scanning.iter().position(is_own) else { return false };
@@ -66,8 +66,8 @@ impl HeavyQueue {
         true
     }
 
-    /// Handles a read of an origin's latest epoch, which replaces that origin's older reads. Returns
-    /// whether a scan under way answers this read too.
+    /// Handles a read of an origin's latest epoch, which replaces that origin's older reads.
+    /// Returns whether a scan under way answers this read too.
     #[cold]
     pub(super) fn on_read(&mut self, new: &LeaderRead) -> bool {
         let is_older = |read: &LeaderRead| read.origin == new.origin && read.epoch < new.epoch;

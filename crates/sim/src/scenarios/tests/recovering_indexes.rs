@@ -3,9 +3,9 @@
 use flotilla_node::Options;
 use flotilla_shard::{NodeId, Request, ShardId};
 
+use super::family_with;
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::{Cluster, Loss};
-use crate::families::family_with;
 use crate::family::{LOCKS, PLANNING};
 use crate::features::Features;
 use crate::scenarios::conversation::Conversation;

@@ -4,8 +4,8 @@ use flotilla_node::Options;
 use flotilla_resp::Value;
 use flotilla_shard::{NodeId, ShardId};
 
+use super::family_with;
 use crate::clock::{MILLI, Micros, SECOND};
-use crate::families::family_with;
 use crate::family::LOCKS;
 use crate::features::Features;
 use crate::scenarios::conversation::Conversation;
