@@ -62,6 +62,8 @@ impl Dialogue {
         // No keys move unless a script asks for that, and a trial begins after a short run.
         options.recurrence_ms = 0;
         options.max_script_instructions = 10_000_000;
+        // The work of such a script makes no snapshot due, so a restart replays the log.
+        options.snapshot_log_bytes = crate::Options::default().snapshot_log_bytes;
         options.max_batch_bytes = number("batch").unwrap_or(options.max_batch_bytes);
         options.max_inline_elements = number("inline").unwrap_or(options.max_inline_elements);
         options.busy_commands = number("busy").unwrap_or(options.busy_commands);
