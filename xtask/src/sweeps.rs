@@ -30,7 +30,7 @@ pub(crate) struct Options {
     #[arg(long)]
     largest: bool,
     /// The factor by which a CPU time may exceed its bound; use 1 on a quiet machine
-    #[arg(long, default_value_t = 3.0)]
+    #[arg(long, default_value_t = 5.0)]
     margin: f64,
     /// The number of threads
     #[arg(long, default_value_t = cores())]

@@ -47,6 +47,18 @@ const EXCEPTIONS: &[Exception] = &[
         reason: "a renamed string is copied",
     },
     Exception {
+        scenes: "sorted-set",
+        commands: "zmpop",
+        rules: &[Rule::Growth],
+        reason: "a pop of many members takes about five times as long in the large set",
+    },
+    Exception {
+        scenes: "aliases",
+        commands: "ft.alias*",
+        rules: &[Rule::Growth],
+        reason: "each change copies all aliases into the node's catalog",
+    },
+    Exception {
         scenes: "groups",
         commands: "xadd",
         rules: &[Rule::Growth],
