@@ -57,13 +57,10 @@ impl<'a> Content<'a> {
             Ok(content) if content.has_room_for_words(&schema.stop_words, seed, work) => {
                 Ok(content)
             }
-            Err(error) if work.left() > 0 => Err(error),
+            Err(error) if !error.is_out_of_work() => Err(error),
             _ => {
                 work.give_up();
-                Err(Error::new(
-                    "the document has too many words or values to index; split the document, or \
-                     index fewer fields",
-                ))
+                Err(Error::DocumentTooLarge)
             }
         }
     }
@@ -71,7 +68,8 @@ impl<'a> Content<'a> {
     fn read(schema: &Schema, document: Document<'a>, work: &mut Work) -> Result<Self> {
         let mut fields = Vec::with_capacity(schema.fields.len());
         for field in &schema.fields {
-            let named = |Error(cause)| Error(format!("field `{}`: {cause}", shown(&field.name)));
+            let named =
+                |cause| Error::InField { field: shown(&field.name), cause: Box::new(cause) };
             fields.push(Values::of(field, document, work).map_err(named)?);
         }
         let mut score = schema.score;
@@ -165,7 +163,7 @@ impl<'a> Values<'a> {
         work.spend(item.bytes().len(), if is_blob { BYTE } else { INDEXED_BYTE })?;
         work.spend(1, INSERTION)?;
         let invalid =
-            || Error(format!("Invalid {} value `{}`", field.kind.name(), shown(item.bytes())));
+            || Error::InvalidValue { kind: field.kind.name(), value: shown(item.bytes()) };
         let is_indexed = |text: &[u8]| field.flags.index_empty || !text.is_empty();
         match field.kind {
             Kind::Text { .. } => {
@@ -214,7 +212,7 @@ impl Field {
 
 fn vector(space: Space, item: Item<'_>) -> Result<Vector> {
     let Item::Json(array) = item else { return space.vector(item.bytes()) };
-    let invalid = || Error(format!("Invalid vector: use an array of {} numbers", space.dimensions));
+    let invalid = || Error::VectorArray(space.dimensions);
     let mut bytes = Vec::with_capacity(space.vector_bytes());
     for element in array.elements().take(space.dimensions + 1) {
         space.element.append(element.as_f64().ok_or_else(invalid)?, &mut bytes)?;
@@ -224,7 +222,7 @@ fn vector(space: Space, item: Item<'_>) -> Result<Vector> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Content, Document, NEW_WORD, Work};
+    use super::{Content, Document, Error, NEW_WORD, Work};
     use crate::Definition;
 
     #[test]
@@ -235,6 +233,6 @@ mod tests {
             Content::of(&definition.schema, Document::Hash(&[(b"t", text)]), 0, work).map(drop)
         };
         assert_eq!(index(b"1 2 1 2 1 2"), Ok(()));
-        assert!(index(b"1 2 3 4 5 6").is_err_and(|error| error.0.contains("too many words")));
+        assert!(index(b"1 2 3 4 5 6").is_err_and(|error| error == Error::DocumentTooLarge));
     }
 }

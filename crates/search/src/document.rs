@@ -50,7 +50,7 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) fn parse(identifier: &[u8], key_type: KeyType) -> Result<Self> {
-        let invalid = |error| Error(format!("Invalid JSONPath `{}`: {error}", shown(identifier)));
+        let invalid = |cause| Error::InvalidPath { path: shown(identifier), cause };
         let path = match key_type {
             KeyType::Hash => None,
             KeyType::Json => Some(Path::parse(identifier).map_err(invalid)?),
@@ -74,7 +74,7 @@ impl Source {
                 let mut budget = Budget::for_bytes(text.len()).at_most(work.left() as usize);
                 let matches = path.select_within(Json::new(text), &mut budget);
                 work.spend(budget.spent(), 1)?;
-                let matches = matches.map_err(|error| Error(error.to_string()))?;
+                let matches = matches.map_err(Error::Path)?;
                 // Callers walk through an array, even if all its elements are null.
                 let arrays = matches.iter().filter(|it| it.kind() == Kind::Array);
                 work.spend(arrays.map(|array| array.text().len()).sum(), BYTE)?;

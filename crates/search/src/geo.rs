@@ -22,9 +22,7 @@ impl Place {
             (Some(longitude @ -180.0..=180.0), Some(latitude @ -90.0..=90.0)) => {
                 Ok(Self { longitude, latitude })
             }
-            _ => {
-                Err(Error(format!("Invalid geo string `{}`: use longitude,latitude", shown(text))))
-            }
+            _ => Err(Error::InvalidPoint(shown(text))),
         }
     }
 

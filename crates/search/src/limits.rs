@@ -54,3 +54,6 @@ pub const ROWS_MAX: usize = 1_000_000;
 ///
 /// The search fails, or the document counts as an indexing failure. Other commands wait meanwhile.
 pub const WORK_MAX: u64 = 1_000_000_000;
+
+/// The work that takes about a millisecond.
+pub const WORK_PER_MS: u64 = 1_000_000;

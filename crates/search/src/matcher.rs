@@ -33,7 +33,7 @@ pub fn reply_without_index(
     for &(key, document) in documents {
         match Candidate::new(request, key, document) {
             Ok(candidate) => candidates.extend(candidate),
-            Err(error) => failures.push((key, error.0)),
+            Err(error) => failures.push((key, error.to_string())),
         }
     }
     match &request.action {

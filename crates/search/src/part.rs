@@ -92,9 +92,7 @@ impl Writer {
 
     pub(crate) fn check_size(&self, bytes_max: Option<usize>) -> Result<()> {
         match bytes_max {
-            Some(max) if self.0.len() > max => Err(Error(format!(
-                "the result is larger than {max} bytes; ask for fewer rows or fields"
-            ))),
+            Some(max) if self.0.len() > max => Err(Error::ResultTooLarge(max)),
             _ => Ok(()),
         }
     }
@@ -105,7 +103,7 @@ pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Reader<'a> {
     pub(crate) fn count(&mut self) -> Result<u64> {
-        let (bytes, rest) = self.0.split_first_chunk().ok_or_else(malformed)?;
+        let (bytes, rest) = self.0.split_first_chunk().ok_or(Error::MalformedPart)?;
         self.0 = rest;
         Ok(u64::from_le_bytes(*bytes))
     }
@@ -116,7 +114,7 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn text(&mut self) -> Result<&'a [u8]> {
         let length = self.count()? as usize;
-        self.0.split_off(..length).ok_or_else(malformed)
+        self.0.split_off(..length).ok_or(Error::MalformedPart)
     }
 
     pub(crate) fn row(&mut self) -> Result<Row> {
@@ -144,15 +142,11 @@ impl<'a> Reader<'a> {
             Some(NULL) => Ok(Value::Null),
             Some(NUMBER) => Ok(Value::Number(self.number()?)),
             Some(TEXT) => Ok(Value::Text(self.text()?.to_vec())),
-            _ => Err(malformed()),
+            _ => Err(Error::MalformedPart),
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
-}
-
-pub(crate) fn malformed() -> Error {
-    Error::new("a node sent a malformed part of the search; check the versions of the nodes")
 }

@@ -4,8 +4,8 @@
 //! stem, or a pattern with all its expansions, is one term. The statistics are integers, so their
 //! sum over any partition into shards gives the same scores.
 
-use crate::error::Result;
-use crate::part::{Reader, Writer, malformed};
+use crate::error::{Error, Result};
+use crate::part::{Reader, Writer};
 
 /// BM25's saturation: with a higher value, repetitions of a term add more to the score.
 const K1: f64 = 1.2;
@@ -67,11 +67,11 @@ impl Statistics {
 
 /// Adds up the results of [`crate::Index::statistics`] on all shards.
 pub fn merge_statistics(parts: &[&[u8]]) -> Result<Vec<u8>> {
-    let (first, others) = parts.split_first().ok_or_else(malformed)?;
+    let (first, others) = parts.split_first().ok_or(Error::MalformedPart)?;
     let mut sum = Statistics::decode(first)?;
     for part in others {
         if part.len() != first.len() {
-            return Err(malformed());
+            return Err(Error::MalformedPart);
         }
         let part = Statistics::decode(part)?;
         sum.documents = sum.documents.saturating_add(part.documents);

@@ -54,7 +54,12 @@ impl Element {
                 vector.extend((number.round() as i8).to_le_bytes());
             }
             Self::Uint8 if (0.0..=255.0).contains(&number) => vector.push(number.round() as u8),
-            _ => return Err(Error(format!("{number:?} is out of range for {}", self.name()))),
+            _ => {
+                return Err(Error::ElementRange {
+                    number: format!("{number:?}"),
+                    element: self.name(),
+                });
+            }
         }
         Ok(())
     }
@@ -130,21 +135,19 @@ impl Space {
     /// Checks the size and the elements of a client's vector.
     pub(crate) fn vector(self, bytes: &[u8]) -> Result<Vector> {
         if bytes.len() != self.vector_bytes() {
-            return Err(Error(format!(
-                "vector blob size ({}) does not match index's expected size ({}): use {} \
-                 elements of {}",
-                bytes.len(),
-                self.vector_bytes(),
-                self.dimensions,
-                self.element.name()
-            )));
+            return Err(Error::VectorSize {
+                bytes: bytes.len(),
+                expected_bytes: self.vector_bytes(),
+                dimensions: self.dimensions,
+                element: self.element.name(),
+            });
         }
         let squared_norm = self.element.sum(Metric::InnerProduct, bytes, bytes);
         // `L2` needs no norm, and only finite elements have the distance 0 from themselves.
         let needs_no_norm =
             || self.metric == Metric::L2 && self.element.sum(Metric::L2, bytes, bytes) == 0.0;
         if !squared_norm.is_finite() && !needs_no_norm() {
-            return Err(Error::new("vector has an element that is NaN, infinite or too large"));
+            return Err(Error::VectorNotFinite);
         }
         Ok(Vector { space: self, bytes: bytes.to_vec(), squared_norm })
     }

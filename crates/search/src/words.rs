@@ -46,11 +46,11 @@ pub(crate) fn keyword(word: &[u8]) -> String {
 }
 
 pub(crate) fn bad_arguments(option: &str, cause: &str) -> Error {
-    Error(format!("Bad arguments for {option}: {cause}"))
+    Error::BadArguments { option: option.to_owned(), cause: cause.to_owned() }
 }
 
 pub(crate) fn unknown_argument(word: &[u8]) -> Error {
-    Error(format!("Unknown argument `{}`", shown(word)))
+    Error::UnknownArgument(shown(word))
 }
 
 pub(crate) fn count(word: &[u8], option: &str) -> Result<usize> {

@@ -35,7 +35,11 @@ impl Work {
 
     /// Fails if `units` more would pass the limit.
     pub(crate) fn check_room(&self, units: u64) -> Result<()> {
-        if self.done.saturating_add(units) > self.max { Err(self.exhausted()) } else { Ok(()) }
+        if self.done.saturating_add(units) > self.max {
+            Err(Error::OutOfWork(self.max))
+        } else {
+            Ok(())
+        }
     }
 
     /// Lowers the limit to the work that is done.
@@ -49,14 +53,5 @@ impl Work {
 
     pub(crate) fn left(&self) -> u64 {
         self.max.saturating_sub(self.done)
-    }
-
-    #[cold]
-    fn exhausted(&self) -> Error {
-        Error(format!(
-            "Timeout limit was reached: the work would take more than about {} ms; use a narrower \
-             filter, or fewer rows and fields",
-            self.max / 1_000_000
-        ))
     }
 }

@@ -183,6 +183,6 @@ fn bulk_reply(bytes: &[u8]) -> Vec<u8> {
 
 pub(super) fn error_reply(error: &Error) -> Vec<u8> {
     let mut reply = Vec::new();
-    encode::error(&mut reply, error.to_string());
+    encode::error(&mut reply, error.reply_text());
     reply
 }

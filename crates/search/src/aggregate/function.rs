@@ -81,12 +81,12 @@ impl Function {
 pub(super) fn numeric(value: &Value) -> Result<f64> {
     match value.number() {
         Some(number) => Ok(number),
-        None => Err(Error(format!("Could not convert `{}` to a number", shown(&text(value)?)))),
+        None => Err(Error::NotNumber(shown(&text(value)?))),
     }
 }
 
 fn text(value: &Value) -> Result<Cow<'_, [u8]>> {
-    value.text().ok_or_else(|| Error::new("a list is neither a text nor a number"))
+    value.text().ok_or(Error::UnexpectedList)
 }
 
 fn string(value: &Value) -> Result<String> {

@@ -218,5 +218,5 @@ pub(crate) fn property(word: &[u8]) -> &[u8] {
 }
 
 pub(crate) fn unknown_property(name: &[u8]) -> Error {
-    Error(format!("Property `{}` not loaded nor in schema", shown(name)))
+    Error::UnknownProperty(shown(name))
 }

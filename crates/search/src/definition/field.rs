@@ -58,12 +58,7 @@ impl Field {
             "GEO" => Kind::Geo,
             "VECTOR" => parse_vector(words)?,
             "GEOSHAPE" => return Err(Error::unsupported("GEOSHAPE")),
-            _ => {
-                return Err(Error(format!(
-                    "Invalid field type for field `{}`: use TEXT, TAG, NUMERIC, GEO or VECTOR",
-                    shown(name)
-                )));
-            }
+            _ => return Err(Error::FieldType(shown(name))),
         };
         let source = Source::parse(identifier, key_type)?;
         let mut field = Self { name: name.to_vec(), source, kind, flags: Flags::default() };

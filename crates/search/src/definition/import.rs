@@ -19,7 +19,7 @@ const OPTIONS: [(&str, &str); 7] = [
 impl Definition {
     /// Reads a reply to `FT.INFO` in RESP2. Unsupported options fail as in [`Self::parse`].
     pub fn from_info(info: &Value) -> Result<Self> {
-        let required = |pairs, name| entry(pairs, name).ok_or_else(unexpected);
+        let required = |pairs, name| entry(pairs, name).ok_or(Error::UnknownInfo);
         let info = array(info)?;
         let definition = array(required(info, "index_definition")?)?;
         let mut words = texts(required(info, "index_options")?)?;
@@ -41,7 +41,9 @@ impl Definition {
 }
 
 fn field_words(attribute: &[Vec<u8>]) -> Result<Vec<Vec<u8>>> {
-    let [_, identifier, _, name, _, kind, rest @ ..] = attribute else { return Err(unexpected()) };
+    let [_, identifier, _, name, _, kind, rest @ ..] = attribute else {
+        return Err(Error::UnknownInfo);
+    };
     let mut words = vec![identifier.clone(), "AS".into(), name.clone(), kind.clone()];
     match rest {
         [option, none, flags @ ..] if option == b"SEPARATOR" && none.is_empty() => {
@@ -68,7 +70,7 @@ fn entry<'a>(pairs: &'a [Value], name: &str) -> Option<&'a Value> {
 }
 
 fn array(value: &Value) -> Result<&[Value]> {
-    if let Value::Array(values) = value { Ok(values) } else { Err(unexpected()) }
+    if let Value::Array(values) = value { Ok(values) } else { Err(Error::UnknownInfo) }
 }
 
 fn texts(value: &Value) -> Result<Vec<Vec<u8>>> {
@@ -78,10 +80,6 @@ fn texts(value: &Value) -> Result<Vec<Vec<u8>>> {
 fn text(value: &Value) -> Result<Vec<u8>> {
     match value {
         Value::Integer(integer) => Ok(integer.to_string().into()),
-        _ => value.as_bytes().map(<[u8]>::to_vec).ok_or_else(unexpected),
+        _ => value.as_bytes().map(<[u8]>::to_vec).ok_or(Error::UnknownInfo),
     }
-}
-
-fn unexpected() -> Error {
-    Error::new("the reply to FT.INFO has an unknown shape; create the index with FT.CREATE")
 }

@@ -127,7 +127,7 @@ impl Schema {
         };
         let mut score_field = None;
         while !words.take("SCHEMA") {
-            let word = words.next().ok_or_else(|| Error::new("No schema found: add SCHEMA"))?;
+            let word = words.next().ok_or(Error::NoSchema)?;
             let option = keyword(word);
             match option.as_str() {
                 "ON" if words.take("HASH") => schema.key_type = KeyType::Hash,
@@ -171,7 +171,7 @@ fn parse_fields(mut words: Words<'_>, key_type: KeyType) -> Result<Vec<Field>> {
     while !words.is_empty() {
         let field = Field::parse(&mut words, key_type)?;
         if fields.iter().any(|known| known.name == field.name) {
-            return Err(Error(format!("Duplicate field in schema - {}", shown(&field.name))));
+            return Err(Error::DuplicateField(shown(&field.name)));
         }
         if fields.len() == FIELDS_MAX {
             return Err(Error::too_many("fields", FIELDS_MAX));

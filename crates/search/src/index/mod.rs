@@ -142,8 +142,9 @@ impl Index {
         let filling = match content {
             Ok(content) => self.fill(id, content),
             Err(error) => {
-                self.bytes += TREE_KEY_BYTES + error.0.len();
-                self.failures.insert(key, error.0);
+                let message = error.to_string();
+                self.bytes += TREE_KEY_BYTES + message.len();
+                self.failures.insert(key, message);
                 0
             }
         };

@@ -5,7 +5,7 @@ use super::select::Selection;
 use super::{Distances, Index};
 use crate::document::{Document, Documents};
 use crate::error::{Error, Result, shown};
-use crate::part::{Part, Row, Writer, malformed};
+use crate::part::{Part, Row, Writer};
 use crate::query::Query;
 use crate::request::{Action, Found, Request, Search};
 use crate::score::Statistics;
@@ -62,7 +62,7 @@ impl Index {
     /// A request names fields by their positions, which only its own definition explains.
     pub(super) fn check_definition(&self, request: &Request) -> Result<()> {
         if request.definition != self.definition {
-            return Err(Error::new("the index was redefined during the search; try again"));
+            return Err(Error::Redefined);
         }
         Ok(())
     }
@@ -91,7 +91,7 @@ impl<'a> Selection<'a> {
             None => Some(self.statistics()?),
         };
         if statistics.as_ref().is_some_and(|it| it.frequencies.len() != self.terms.len()) {
-            return Err(malformed());
+            return Err(Error::MalformedPart);
         }
         let hits = self.best(search, matches, statistics.as_ref(), documents)?;
         for hit in hits {
@@ -126,7 +126,5 @@ pub(super) fn read<T>(
 ) -> Result<T> {
     let mut result = None;
     documents.read(key, &mut |document| result = Some(reader(document)));
-    result.ok_or_else(|| {
-        Error(format!("the indexed key `{}` is missing; report this bug", shown(key)))
-    })?
+    result.ok_or_else(|| Error::MissingKey(shown(key)))?
 }

@@ -98,6 +98,6 @@ impl<'a> Cursor<'a> {
 
     pub(crate) fn expected(&self, wanted: &str) -> Error {
         let near = if self.rest().is_empty() { "the end".to_owned() } else { shown(self.rest()) };
-        Error(format!("Syntax error at offset {} near {near}: expected {wanted}", self.offset))
+        Error::Syntax { offset: self.offset, near, wanted: wanted.to_owned() }
     }
 }

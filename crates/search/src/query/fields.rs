@@ -42,10 +42,7 @@ impl Parser<'_> {
             Some(field) if self.schema.fields[field].flags.index_missing => {
                 Ok(Filter::Missing { field })
             }
-            _ => Err(Error(format!(
-                "'ismissing' requires field '{}' to be defined with 'INDEXMISSING'",
-                shown(&name)
-            ))),
+            _ => Err(Error::MissingNotIndexed(shown(&name))),
         }
     }
 
@@ -187,7 +184,7 @@ impl Parser<'_> {
 }
 
 pub(super) fn unknown_field(name: &[u8], kind: &str) -> Error {
-    Error(format!("Unknown field `{}`: the index has no {kind} field of that name", shown(name)))
+    Error::UnknownField { name: shown(name), kind: kind.to_owned() }
 }
 
 /// Parses a bound. An exclusive bound becomes the next number `inward`, if there is one.

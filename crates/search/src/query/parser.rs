@@ -223,7 +223,7 @@ impl<'a> Parser<'a> {
         self.cursor.expect("$")?;
         let name = self.cursor.word()?;
         let Some(&value) = self.options.parameters.get(name.as_slice()) else {
-            return Err(Error(format!("No such parameter `{}`", shown(&name))));
+            return Err(Error::UnknownParameter(shown(&name)));
         };
         self.bytes += value.len();
         if self.bytes > QUERY_BYTES_MAX {

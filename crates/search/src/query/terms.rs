@@ -100,9 +100,7 @@ impl Parser<'_> {
             return Ok(());
         }
         if !fields.iter().any(|&it| self.schema.fields[it].flags.index_empty) {
-            return Err(Error::new(
-                "Use `INDEXEMPTY` in field creation in order to index and query for empty strings",
-            ));
+            return Err(Error::EmptyNotIndexed);
         }
         Ok(())
     }

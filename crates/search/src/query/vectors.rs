@@ -62,9 +62,8 @@ impl Parser<'_> {
         if self.query.probes.len() == PROBES_MAX {
             return Err(Error::too_many("vectors in the query", PROBES_MAX));
         }
-        let vector = space.vector(self.parameter()?).map_err(|Error(cause)| {
-            Error(format!("Error parsing vector similarity query: query {cause}"))
-        })?;
+        let vector =
+            space.vector(self.parameter()?).map_err(|cause| Error::QueryVector(Box::new(cause)))?;
         self.query.probes.push(Probe { field, vector, radius, name: None });
         Ok(self.query.probes.len() - 1)
     }

@@ -4,7 +4,7 @@ use super::{Load, Loads, Order, Search};
 use crate::aggregate::{self, Stage, property};
 use crate::definition::Schema;
 use crate::error::{Error, Result, shown};
-use crate::limits::{FIELDS_MAX, ROWS_MAX, WORK_MAX};
+use crate::limits::{FIELDS_MAX, ROWS_MAX, WORK_MAX, WORK_PER_MS};
 use crate::query::{Options, Query};
 use crate::score::Scorer;
 use crate::text::Language;
@@ -12,7 +12,6 @@ use crate::words::{Words, bad_arguments, keyword, unknown_argument};
 
 /// The rows of a search without `LIMIT`.
 const DEFAULT_COUNT: usize = 10;
-const WORK_PER_MS: u64 = 1_000_000;
 
 pub(super) fn search(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
     let text = words.value("FT.SEARCH")?;
@@ -45,7 +44,7 @@ pub(super) fn search(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
         }
     }
     if search.offset.saturating_add(search.count) > ROWS_MAX {
-        return Err(Error(format!("LIMIT exceeds maximum of {ROWS_MAX} rows with its offset")));
+        return Err(Error::PageTooFar(ROWS_MAX));
     }
     search.query = Query::parse(text, schema, &options)?;
     search.order = order(schema, &search.query, sort_by)?;
@@ -124,7 +123,7 @@ fn shared_option<'a>(
             let mut pairs = Words(words.list(&option)?);
             while let Some(name) = pairs.next() {
                 if options.parameters.insert(name, pairs.value(&option)?).is_some() {
-                    return Err(Error(format!("Duplicate parameter `{}`", shown(name))));
+                    return Err(Error::DuplicateParameter(shown(name)));
                 }
             }
         }

@@ -228,7 +228,7 @@ fn tag_field(schema: &Schema, words: &mut Words<'_>) -> Result<usize> {
     let name = words.value("FT.TAGVALS")?;
     match schema.position(name) {
         Some(field) if matches!(schema.fields[field].kind, Kind::Tag { .. }) => Ok(field),
-        Some(_) => Err(Error(format!("Not a tag field: `{}`", shown(name)))),
-        None => Err(Error(format!("No such field `{}`", shown(name)))),
+        Some(_) => Err(Error::NotTagField(shown(name))),
+        None => Err(Error::NoSuchField(shown(name))),
     }
 }

@@ -15,7 +15,7 @@ fn scripts_give_their_output() {
     flotilla_golden::run(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts"), || {
         let mut session =
             Session { cluster: Cluster::new(&definition(HASHES), SHARDS), resp3: false };
-        move |command: &Command| session.run(command).map_err(|error| error.to_string())
+        move |command: &Command| session.run(command).map_err(|error| error.reply_text())
     });
 }
 

@@ -38,14 +38,14 @@ fn create(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
             return Err(rejected(text));
         }
     }
-    let definition = Definition::parse(&options_of(args)).map_err(rejected)?;
+    let definition = Definition::parse(&options_of(args)).map_err(refused)?;
     store(call, name, definition, out)
 }
 
 /// `FT.ALTER index SCHEMA ADD …`
 fn alter(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let index = named_index(call).ok_or(Failure::Text(UNKNOWN_INDEX.as_bytes()))?;
-    let definition = index.definition.alter(&options_of(call.args())).map_err(rejected)?;
+    let definition = index.definition.alter(&options_of(call.args())).map_err(refused)?;
     store(call, &index.name, definition, out)
 }
 
@@ -236,4 +236,8 @@ fn unknown_option(args: Args<'_>, option: &str) -> Option<Vec<u8>> {
 
 fn rejected(error: impl std::fmt::Display) -> Failure {
     Failure::Rejected(error.to_string().into_bytes())
+}
+
+fn refused(error: flotilla_search::Error) -> Failure {
+    rejected(error.reply_text())
 }

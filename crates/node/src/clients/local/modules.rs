@@ -1,7 +1,7 @@
 //! The modules of Redis whose commands are built in, and the settings of the one for search.
 
 use flotilla_resp::encode;
-use flotilla_search::limits::{ROWS_MAX, WORK_MAX};
+use flotilla_search::limits::{ROWS_MAX, WORK_MAX, WORK_PER_MS};
 use flotilla_shard::Gate;
 
 use crate::clients::connection::{Client, Protocol};
@@ -11,9 +11,6 @@ const MODULES: &[(&str, i64)] = &[("search", 21_005), ("ReJSON", 20_803)];
 
 /// The only pattern that `FT.CONFIG GET` takes.
 const ALL_OPTIONS: &[u8] = b"*";
-
-/// The work of a search that takes about a millisecond.
-const WORK_PER_MS: u64 = 1_000_000;
 
 /// The name and version of each module of a cluster at this feature level.
 pub(super) fn at_level(level: u8) -> &'static [(&'static str, i64)] {

@@ -15,7 +15,7 @@ use flotilla_kv::{ArgsBuf, internal};
 use flotilla_search::{Definition, Verb};
 use flotilla_shard::Gate;
 
-use super::{Search, compat, error_reply};
+use super::{Search, compat, error_reply, refusal};
 use crate::clients::connection::{Client, Protocol};
 use crate::context::Context;
 
@@ -40,7 +40,7 @@ pub(crate) fn admit_search(
     check_rights(client, spec, &index.definition, KeyUse { reads: true, writes: false })?;
     let options: Vec<&[u8]> = client.args().iter().skip(2).collect();
     let is_resp3 = client.protocol() == Protocol::Resp3;
-    Search::for_reply(index, verb, &options, is_resp3).map_err(error_reply)
+    Search::for_reply(index, verb, &options, is_resp3).map_err(refusal)
 }
 
 /// Admits the client's command, which changes an index or an alias. Returns the search for the keys
@@ -60,7 +60,7 @@ pub(crate) fn admit_change(
     // The node itself rejects an unknown index: shard 0 may have a new one, with unchecked keys.
     let find = |name, error: &str| catalog.find(name).ok_or_else(|| error_reply(error));
     match change {
-        IndexChange::Create => check(&Definition::parse(&options).map_err(error_reply)?, false)?,
+        IndexChange::Create => check(&Definition::parse(&options).map_err(refusal)?, false)?,
         IndexChange::Alter => check(&find(name, UNKNOWN_INDEX)?.definition, false)?,
         IndexChange::Alias => {
             match catalog.find_by_alias(name) {
@@ -78,7 +78,7 @@ pub(crate) fn admit_change(
             let index = find(name, UNKNOWN_DROPPED_INDEX)?;
             check(&index.definition, deletes_keys)?;
             if deletes_keys {
-                return Search::for_deletion(index).map(Some).map_err(error_reply);
+                return Search::for_deletion(index).map(Some).map_err(refusal);
             }
         }
     }

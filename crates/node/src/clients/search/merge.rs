@@ -3,7 +3,7 @@
 use flotilla_kv::execute::reply_too_long;
 use flotilla_search::{Error, Request};
 
-use super::{Env, Progress, error_reply};
+use super::{Env, Progress, refusal};
 use crate::event::ConnId;
 
 /// The work of merging one byte of a part.
@@ -54,7 +54,7 @@ impl MergeJob {
     }
 
     pub(crate) fn run(&mut self) {
-        self.reply = self.merge(&self.request).unwrap_or_else(error_reply);
+        self.reply = self.merge(&self.request).unwrap_or_else(refusal);
         self.parts.clear();
     }
 

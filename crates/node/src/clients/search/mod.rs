@@ -143,8 +143,12 @@ impl Searches {
     }
 }
 
-fn error_reply(error: impl std::fmt::Display) -> Vec<u8> {
+fn error_reply(text: impl AsRef<[u8]>) -> Vec<u8> {
     let mut reply = Vec::new();
-    encode::error(&mut reply, error.to_string());
+    encode::error(&mut reply, text);
     reply
+}
+
+fn refusal(error: flotilla_search::Error) -> Vec<u8> {
+    error_reply(error.reply_text())
 }

@@ -27,7 +27,7 @@ use flotilla_search::{Error, Request as SearchRequest, Verb, merge_statistics};
 use flotilla_shard::{Gate, META, ShardId, slot_of};
 use smallvec::smallvec;
 
-use super::{Env, MergeJob, Progress, compat, error_reply};
+use super::{Env, MergeJob, Progress, compat, error_reply, refusal};
 use crate::requests::shard_reply::{KEYS_MOVED, bulk_in, is_error, is_refusal};
 use crate::requests::{Intent, ReplyTo, Request, RequestList};
 use crate::shards::replies::is_long_or_postponed;
@@ -154,7 +154,7 @@ impl Search {
                 *self = deletion;
                 self.begin(env)
             }
-            Some(Err(error)) => Progress::Done(error_reply(error)),
+            Some(Err(error)) => Progress::Done(refusal(error)),
             None => Progress::Done(error_reply(UNKNOWN_DROPPED_INDEX)),
         }
     }
@@ -241,7 +241,7 @@ impl Search {
         match (&self.stage, self.goal) {
             (Stage::Statistics, _) => match merge_statistics(&slices) {
                 Ok(merged) => self.ask_all(env, Stage::Parts { statistics: Some(merged) }),
-                Err(error) => Progress::Done(error_reply(error)),
+                Err(error) => Progress::Done(refusal(error)),
             },
             (Stage::Parts { .. }, Goal::Reply { is_resp3 }) => {
                 let job = MergeJob::new(env, self.request.clone(), parts, is_resp3);
@@ -277,7 +277,7 @@ impl Search {
     fn delete_keys(&mut self, env: &mut Env<'_>, parts: &[&[u8]]) -> Progress {
         let mut page = Vec::new();
         if let Err(error) = self.request.merge(parts, false, &mut page) {
-            return Progress::Done(error_reply(error));
+            return Progress::Done(refusal(error));
         }
         let Ok(Some((Value::Array(rows), _))) = parse_value(&page) else {
             return Progress::Done(error_reply("ERR the keys of the index can't be listed"));
