@@ -8,6 +8,7 @@
 
 mod column;
 mod dictionary;
+mod nearest;
 mod postings;
 mod rank;
 mod scan;

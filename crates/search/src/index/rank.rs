@@ -9,11 +9,10 @@ use super::search::read;
 use super::select::{CELL_WORK, Selection, set_of};
 use crate::document::Documents;
 use crate::error::Result;
-use crate::query::Nearest;
 use crate::request::{Order, Search};
 use crate::score::{Scorer, Statistics};
 use crate::value::Value;
-use crate::work::{LOOKUP, STEP};
+use crate::work::STEP;
 
 /// The work of ranking a match, without its score.
 pub(super) const HIT_WORK: u64 = CELL_WORK;
@@ -40,39 +39,6 @@ impl<'a> Selection<'a> {
             });
         }
         Ok(Statistics { documents: self.index.live.len(), words: self.index.words, frequencies })
-    }
-
-    pub(super) fn nearest(
-        &mut self,
-        nearest: Nearest,
-        within: &RoaringBitmap,
-    ) -> Result<RoaringBitmap> {
-        self.check_scan(nearest.probe, within)?;
-        let entries = &self.index.entries;
-        // Keeps the nearest, and returns a distance beyond which no candidate can join them.
-        let prune = |found: &mut Vec<(f64, u32)>| {
-            let (_, &mut (bound, _), _) = found.select_nth_unstable_by(nearest.count, |a, b| {
-                a.0.total_cmp(&b.0).then_with(|| entries[a.1].key.cmp(&entries[b.1].key))
-            });
-            found.truncate(nearest.count);
-            bound
-        };
-        let mut found = Vec::new();
-        let mut bound = f64::INFINITY;
-        for id in within {
-            match self.distance(nearest.probe, id)? {
-                Some(distance) if distance <= bound => found.push((distance, id)),
-                _ => continue,
-            }
-            self.work.spend(1, LOOKUP)?;
-            if found.len() > 2 * nearest.count {
-                bound = prune(&mut found);
-            }
-        }
-        if found.len() > nearest.count {
-            prune(&mut found);
-        }
-        Ok(set_of(found.into_iter().map(|(_, id)| id).collect(), within))
     }
 
     /// Drops the matches that can't be among the shard's rows, if that is cheaper than ranking.

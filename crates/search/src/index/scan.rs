@@ -7,8 +7,9 @@
 use roaring::RoaringBitmap;
 
 use super::Index;
+use super::nearest::CANDIDATE_WORK;
 use super::rank::HIT_WORK;
-use super::select::{CANDIDATE_WORK, CELL_WORK, Selection};
+use super::select::{CELL_WORK, Selection};
 use super::vectors::{Measured, Snapshot};
 use crate::error::Result;
 use crate::query::Probe;

@@ -8,9 +8,9 @@ use std::ops::RangeInclusive;
 use roaring::RoaringBitmap;
 
 use super::column::Cell;
+use super::nearest::Probing;
 use super::postings::Postings;
-use super::vectors::Measured;
-use super::{Distances, Entry, Index, KEY_WORK};
+use super::{Entry, Index, KEY_WORK};
 use crate::error::Result;
 use crate::pattern::Pattern;
 use crate::query::{Filter, Query};
@@ -23,8 +23,6 @@ const COUNTED_MAX: usize = 256;
 const ID_WORK: u64 = 8 * STEP;
 /// The work of finding a document's cell.
 pub(super) const CELL_WORK: u64 = 3 * LOOKUP;
-/// The work for a candidate of a vector clause, beyond the distance.
-pub(super) const CANDIDATE_WORK: u64 = 6 * STEP;
 
 /// The words of one field that a term matches: at least one, in ascending order.
 pub(super) struct Expansion {
@@ -51,8 +49,8 @@ pub(super) struct Selection<'a> {
     pub(super) work: &'a mut Work,
     /// The expansions of each term, in the order of their fields.
     pub(super) terms: Vec<Vec<Expansion>>,
-    /// The distances that a scan has measured for each probe.
-    measured: Vec<Option<&'a Measured>>,
+    /// The distances that are known so far.
+    pub(super) probing: Probing<'a>,
     /// Only while planning: each vector clause notes its probe and candidates, and passes them all.
     pub(super) planned: Option<Vec<(usize, RoaringBitmap)>>,
 }
@@ -71,23 +69,7 @@ impl<'a> Selection<'a> {
             }
             terms.push(expansions);
         }
-        Ok(Self {
-            index,
-            query,
-            work,
-            terms,
-            measured: vec![None; query.probes.len()],
-            planned: None,
-        })
-    }
-
-    pub(super) fn reuse(&mut self, distances: &'a Distances) {
-        for (position, measured) in &distances.0 {
-            let Some(probe) = self.query.probes.get(*position) else { continue };
-            if self.index.columns[probe.field].vectors().can_use(measured, &probe.vector) {
-                self.measured[*position] = Some(measured);
-            }
-        }
+        Ok(Self { index, query, work, terms, probing: Probing::default(), planned: None })
     }
 
     /// The documents that pass the query's filter.
@@ -357,30 +339,6 @@ impl<'a> Selection<'a> {
         }
         let is_wanted = |word| expansions.iter().any(|it| it.contains(word));
         Ok((0..text.len()).filter(|&position| is_wanted(text[position])).collect())
-    }
-
-    fn in_radius(&mut self, probe: usize, within: &RoaringBitmap) -> Result<RoaringBitmap> {
-        if let Some(planned) = &mut self.planned {
-            planned.push((probe, within.clone()));
-            return Ok(within.clone());
-        }
-        self.check_scan(probe, within)?;
-        self.those(within, &|this, id| Ok(this.distance(probe, id)?.is_some()))
-    }
-
-    /// Fails before a scan that would pass the limit on work.
-    pub(super) fn check_scan(&self, probe: usize, candidates: &RoaringBitmap) -> Result<()> {
-        self.work.check_room(self.index.scan_work(&self.query.probes[probe], candidates))
-    }
-
-    /// The distance of a document that is within the probe's radius.
-    pub(super) fn distance(&mut self, probe: usize, id: u32) -> Result<Option<f64>> {
-        self.work.spend(1, CANDIDATE_WORK)?;
-        let measured = self.measured[probe];
-        let probe = &self.query.probes[probe];
-        let vectors = self.index.columns[probe.field].vectors();
-        let distance = vectors.distance(id, &probe.vector, measured, self.work)?;
-        Ok(distance.filter(|&distance| distance <= probe.radius))
     }
 }
 
