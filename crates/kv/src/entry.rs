@@ -9,7 +9,8 @@
 //! | bytes | field of an entry |
 //! |---|---|
 //! | 1 | format, 1 |
-//! | 2 | version of the command table (P12) |
+//! | 1 | version of the command table (P12) |
+//! | 1 | the [`Room`] of each batch from level 5 on; 0 for no limit |
 //! | 8 | timestamp, Unix milliseconds (P9) |
 //! | 8 + 8 | index and state hash of a checkpoint of the leader; or 0 and a clock offset (below) |
 //! | 4 | number of batches |
@@ -44,6 +45,7 @@ pub const WHOLE_SHARD: u16 = 0xFFFF;
 
 const FORMAT: u8 = 1;
 const NO_LIST: u32 = u32::MAX;
+const ROOM_AT: usize = 2;
 const CHECK_AT: usize = 11;
 const COUNT_AT: usize = 27;
 /// Offset of the number of pending positions in a batch.
@@ -263,6 +265,38 @@ impl<'a> Chunk<'a> {
     }
 }
 
+/// The memory that a leader grants to each batch of an entry (P35).
+///
+/// The byte of an entry has the binary logarithm of the bytes in bits 0 to 5, a one in bit 6, and
+/// `is_full` in bit 7.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Room {
+    /// The bytes by which a batch may grow the table beyond its own payload. An entry rounds them
+    /// down to a power of two.
+    pub bytes: u64,
+    /// Whether a replica is at its memory limit, so that waiting would bring no more room.
+    pub is_full: bool,
+}
+
+impl Room {
+    const PRESENT: u8 = 1 << 6;
+    const FULL: u8 = 1 << 7;
+
+    fn encode(self) -> u8 {
+        let exponent = self.bytes.max(1).ilog2() as u8;
+        exponent | Self::PRESENT | if self.is_full { Self::FULL } else { 0 }
+    }
+
+    #[inline]
+    fn decode(byte: u8) -> Option<Self> {
+        if byte & Self::PRESENT == 0 {
+            return None;
+        }
+        Some(Self { bytes: 1 << (byte % Self::PRESENT), is_full: byte & Self::FULL != 0 })
+    }
+}
+
 /// Builds the payload of an entry.
 #[derive(Clone, Debug)]
 pub struct EntryWriter {
@@ -303,6 +337,12 @@ impl EntryWriter {
         self.bytes[CHECK_AT..COUNT_AT].copy_from_slice(fields.as_flattened());
     }
 
+    /// Limits the growth that each batch may cause. Only entries from level 5 on may have a limit.
+    #[doc(hidden)]
+    pub fn set_room(&mut self, room: Room) {
+        self.bytes[ROOM_AT] = room.encode();
+    }
+
     /// Adds a batch that was validated or built here.
     pub fn push_chunk(&mut self, chunk: &[u8]) {
         self.bytes.extend_from_slice(&length(chunk.len()).to_le_bytes());
@@ -334,6 +374,7 @@ pub struct EntryView<'a> {
     /// The new offset of the shard's clock from the wall clock, in milliseconds, if this entry
     /// changes the offset.
     pub ahead_ms: Option<u64>,
+    pub(crate) room: Option<Room>,
     chunks: &'a [u8],
     count: u32,
 }
@@ -357,7 +398,8 @@ impl<'a> EntryView<'a> {
         if reader.u8("format of an entry")? != FORMAT {
             return Err(Malformed::new("format of an entry"));
         }
-        let version = reader.u16("version of the command table")?;
+        let version = reader.u8("version of the command table")?.into();
+        let room = Room::decode(reader.u8("room of the batches")?);
         let stamp_ms = reader.u64("timestamp")?;
         let check = (reader.u64("checkpoint index")?, reader.u64("checkpoint hash")?);
         let count = reader.u32("number of batches")?;
@@ -366,7 +408,7 @@ impl<'a> EntryView<'a> {
             (0, word) => (None, word.checked_sub(1)),
             check => (Some(check), None),
         };
-        Ok(Self { version, stamp_ms, check, ahead_ms, chunks, count })
+        Ok(Self { version, stamp_ms, check, ahead_ms, room, chunks, count })
     }
 
     /// Returns the entry's batches, in order.

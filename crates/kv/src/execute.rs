@@ -67,6 +67,10 @@ pub(crate) use work::{
 pub const REPLY_TOO_LONG: &[u8] =
     b"-ERR the reply would be longer than 64 MiB: ask for fewer keys at once\r\n";
 
+/// The text of the error for a command that needs memory at the memory limit.
+#[doc(hidden)]
+pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+
 /// A function that answers without changing anything.
 pub(crate) type ReadFn = fn(&ReadCall<'_>, &mut Vec<u8>) -> Result<(), Failure>;
 

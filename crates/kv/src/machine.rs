@@ -17,6 +17,7 @@ mod buffers;
 mod cost;
 mod expiring;
 mod groups;
+mod growth;
 mod history;
 mod home;
 mod locks;
@@ -159,7 +160,7 @@ impl Machine {
             let chunks = view.chunks();
             let mut executed = 0;
             for chunk in chunks {
-                executed += self.apply_batch(&chunk, &is_answered, answers);
+                executed += self.apply_batch(&chunk, view.room, &is_answered, answers);
                 if self.state.lock_queue().is_some() {
                     self.resume_unlocked(&is_answered, answers);
                 }

@@ -99,6 +99,10 @@ points! {
         QueueFull,
         /// A client of the cluster port reads by a lease.
         LeasedClusterRead,
+        /// A shard skips the rest of a batch that has used its room.
+        GrowthPostponed,
+        /// A full shard refuses a command beyond the room of its batch.
+        GrowthRefused,
     }
 }
 

@@ -44,6 +44,8 @@ pub(crate) struct EntryContext {
     compiled: Vec<[u8; 20]>,
     /// Whether a script of level 2 or later is running.
     pub(crate) is_in_script: bool,
+    /// Whether the running group lies beyond the room of its batch, in a full shard.
+    pub(crate) is_out_of_memory: bool,
     /// Whether the commands come from the append-only file of a Redis.
     pub(crate) is_replay: bool,
     /// The current attempt to run scripts, if any.

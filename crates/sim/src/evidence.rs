@@ -161,6 +161,7 @@ const FLOORS: [(&str, u64); 121] = [
 fn branch_floor(branch: Branch) -> u64 {
     match branch {
         Branch::MoveSwitchesEarly => 10,
+        Branch::GrowthPostponed | Branch::GrowthRefused => 1,
         Branch::WritePostponed => 4_000,
         Branch::WaitingWritePostponed => 40,
         Branch::QueueFull => 130_000,

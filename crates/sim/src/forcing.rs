@@ -76,7 +76,9 @@ impl Forcing {
                 Branch::WritePostponed
                 | Branch::WaitingWritePostponed
                 | Branch::QueueFull
-                | Branch::LeasedClusterRead => continue,
+                | Branch::LeasedClusterRead
+                | Branch::GrowthPostponed
+                | Branch::GrowthRefused => continue,
                 _ => (25, [50, 300]),
             };
             if random.chance(share) {

@@ -60,8 +60,8 @@ impl Answers {
         &self.bytes
     }
 
-    /// The epochs that the shard has closed because their replies pile up. Each origin must resend
-    /// its unanswered commands in a new epoch.
+    /// The epochs that the shard has closed, since their replies or their new values pile up. Each
+    /// origin must resend its unanswered commands in a new epoch.
     pub fn closed_epochs(&self) -> &[(Origin, u64)] {
         &self.closed_epochs
     }

@@ -8,10 +8,11 @@ use flotilla_shard::Slot;
 
 use super::Machine;
 use super::answers::{AnswerSink, Answers, Outcome};
+use super::growth::{Excess, GrowthLimit};
 use super::moves::Moves;
 use super::postponed;
 use crate::args::Args;
-use crate::entry::{Chunk, ChunkCommand, EntryView, Origin, WHOLE_SHARD};
+use crate::entry::{Chunk, ChunkCommand, EntryView, Origin, Room, WHOLE_SHARD};
 use crate::execute;
 use crate::keyspace::{LOOKED_AT, Writer};
 use crate::scope::{Ownership, Scope};
@@ -30,6 +31,7 @@ impl Machine {
     pub(super) fn apply_batch(
         &mut self,
         chunk: &Chunk<'_>,
+        room: Option<Room>,
         answers_origin: &dyn Fn(Origin) -> bool,
         answers: &mut Answers,
     ) -> usize {
@@ -55,6 +57,7 @@ impl Machine {
                 let mut follows_group = false;
                 let mut is_within_group = false;
                 let reply_bytes_max = postponed::threshold_bytes();
+                let growth = GrowthLimit::new(at.state, chunk, room);
                 while commands.len() > 0 {
                     let prefetches = commands.len() >= PREFETCH_MIN
                         && at.state.lock_queue().is_none()
@@ -71,6 +74,13 @@ impl Machine {
                             && at.postpones_rest(command, commands.clone(), &mut sink)
                         {
                             return chunk.count();
+                        }
+                        if growth.is_exceeded(at.state) && !is_within_group {
+                            match at.on_excess(growth, command, sender, &mut commands, &mut sink) {
+                                Excess::Postponed => return chunk.count(),
+                                Excess::Answered => follows_group = true,
+                            }
+                            break;
                         }
                         if command.slot == WHOLE_SHARD || at.state.lock_queue().is_some() {
                             at.execute_joined(command, sender, &mut commands, &mut sink);

@@ -45,7 +45,12 @@ impl Execution<'_> {
     }
 
     /// Executes a group, or queues it if it has to wait for locks.
-    fn execute_group(&mut self, group: &Group<'_>, sender: u8, sink: &mut AnswerSink<'_>) {
+    pub(super) fn execute_group(
+        &mut self,
+        group: &Group<'_>,
+        sender: u8,
+        sink: &mut AnswerSink<'_>,
+    ) {
         self.set_writer(&group[0], false, sink);
         let last = group.last().map_or(0, |last| last.seq);
         if !matches!(self.session.position(last), Position::New(_)) {

@@ -38,11 +38,20 @@ impl Execution<'_> {
             return false;
         }
         Branch::WritePostponed.note();
-        for command in group.into_iter().chain(others.map(|(command, _)| command)) {
+        self.postpone(group.into_iter().chain(others.map(|(command, _)| command)), sink);
+        true
+    }
+
+    /// Skips these commands, which end their batch, and all later batches of the epoch.
+    pub(super) fn postpone<'a>(
+        &mut self,
+        rest: impl Iterator<Item = ChunkCommand<'a>>,
+        sink: &mut AnswerSink<'_>,
+    ) {
+        for command in rest {
             sink.report(command.seq, Outcome::Void);
         }
         sink.report_closed(self.session.close_epoch());
-        true
     }
 
     /// Skips a group that leaves the lock queue if it has no room for its replies. Returns whether

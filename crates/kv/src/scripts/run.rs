@@ -19,7 +19,7 @@ use crate::command::{
     Combine, Cost, Family, Flag, PartReply, Rejected, Role, Spec, entry_of, find, resolve, split,
 };
 use crate::commands::generic::sort;
-use crate::execute::{set_level, take_work, with_limit};
+use crate::execute::{OUT_OF_MEMORY, set_level, take_work, with_limit};
 use crate::keyspace::{DATABASES, Keyspace};
 use crate::limits::{GROWTH_BYTES_MAX, PUBLISHED_BYTES_MAX, SHORT_ELEMENTS_MAX};
 use crate::permissions::{Permissions, Refusal};
@@ -458,7 +458,8 @@ impl<'a, 'b> Runner<'a, 'b> {
             return Some("ERR Write commands are not allowed from read-only scripts.".to_owned());
         }
         // As in Redis, a script that has written goes on, since stopping would leave half of it.
-        let growth_error = self.setting.growth_error.filter(|_| !self.has_written);
+        let of_shard = self.host.state.context.is_out_of_memory.then_some(OUT_OF_MEMORY);
+        let growth_error = self.setting.growth_error.or(of_shard).filter(|_| !self.has_written);
         let refuses = |text: &&str| {
             spec.has(Flag::DenyOom) || (spec.is_write() && text.starts_with("READONLY "))
         };

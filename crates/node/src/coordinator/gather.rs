@@ -8,13 +8,15 @@
 use std::ops::Range;
 
 use flotilla_kv::command::{Combine, Merge, PartReply, is_null};
-use flotilla_kv::execute::{MAX_REPLY_BYTES, compound, reply_too_long};
+use flotilla_kv::execute::{MAX_REPLY_BYTES, OUT_OF_MEMORY, compound, reply_too_long};
 
 use flotilla_resp::encode;
 
 use crate::id_map::IdMap;
-use crate::requests::errors::PARTLY_APPLIED;
-use crate::requests::shard_reply::{ErrorCode, KEYS_MOVED, is_refusal, is_uncertain};
+use crate::requests::errors::{ABORTED, PARTLY_APPLIED};
+use crate::requests::shard_reply::{
+    ErrorCode, KEYS_MOVED, error_text, is_error, is_refusal, is_uncertain,
+};
 
 /// The replies to a batch of reads may be as long as those of this many single commands.
 const FULL_REPLIES_MAX: usize = 4;
@@ -325,6 +327,13 @@ fn answer_members(
 ) {
     if let Some(refused) = parts.iter().find(|part| is_refusal(part.reply)) {
         return out.extend_from_slice(refused.reply);
+    }
+    // A full shard has refused the whole transaction (P35).
+    let is_out_of_memory = |part: &PartReply<'_>| {
+        is_error(part.reply) && error_text(part.reply).trim_ascii_end() == OUT_OF_MEMORY.as_bytes()
+    };
+    if !parts.is_empty() && parts.iter().all(is_out_of_memory) {
+        return out.extend([ABORTED, error_text(parts[0].reply)].concat());
     }
     if has_check && let Some((check, rest)) = parts.split_first() {
         // The shard has skipped the commands; for a broken watch the reply is null.

@@ -29,6 +29,9 @@ pub(crate) const MIXED_KEYSPACE_COMMANDS: &[u8] =
     transaction can do only one of these: list or count keys, flush or swap databases, or run a \
     command such as RENAME or SINTERSTORE with keys in two shards\r\n";
 
+/// The prefix of the error for a transaction that is rejected for lack of space.
+pub(crate) const ABORTED: &[u8] = b"-EXECABORT Transaction discarded because of: ";
+
 /// The reply of a write over several shards of which only some have applied their part.
 pub(crate) const PARTLY_APPLIED: &[u8] = b"-UNCERTAIN only a part of the command was applied, \
     because a shard was unreachable\r\n";

@@ -15,6 +15,9 @@
 //!   node would be killed, and then the next one. A node that can evict keys ([`super::cache`])
 //!   blocks nothing.
 //!
+//! A short command may build a large value, so admission alone bounds nothing. Each entry therefore
+//! names the memory that one of its batches may take ([`Growth::room_of_batches`]).
+//!
 //! A node repeats its report while it is full. Peers ignore the report of a full node that has
 //! fallen silent, as they ignore a node without a link.
 //!
@@ -22,8 +25,11 @@
 //! at which snapshots are due ([`Growth::log_budget`]).
 
 use flotilla_kv::command::{Flag, Spec};
+use flotilla_kv::entry::Room;
+use flotilla_kv::execute::OUT_OF_MEMORY;
+use flotilla_kv::rare::Limit;
 use flotilla_raft::{ReplicaId, Time};
-use flotilla_shard::{Gate, NodeId, ShardId};
+use flotilla_shard::{Gate, META, NodeId, ShardId};
 
 use crate::budget::overhead::Overhead;
 use crate::context::Context;
@@ -50,6 +56,13 @@ const TRANSFER_EVERY_MICROS: u64 = 10_000_000;
 const REVIEW_EVERY_MICROS: u64 = SILENT_MICROS / 4;
 /// The minimum overhead of a snapshot beyond its table, bytes.
 const SNAPSHOT_BYTES_MIN: u64 = 256 << 10;
+/// A batch gets one in so many parts of its shard's free memory, since each node may have several
+/// batches under way.
+const ROOM_PARTS: u64 = 4;
+/// The room of a batch near the memory limit, bytes. Each room costs its batch a round trip.
+const ROOM_BYTES_MIN: u64 = 1 << 20;
+/// A shard usually has this many replicas.
+const COPIES_MAX: i64 = 3;
 
 /// The reason for refusing a command that can grow the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,6 +125,10 @@ pub(crate) struct Growth {
     reported: Capacities,
     /// Shards that can't grow.
     short: SmallMap<ShardId, Shortage>,
+    /// The room of a batch in a shard that is led here, bytes; `None` before a measurement.
+    room_bytes: Option<u64>,
+    /// Whether a peer is near its memory limit.
+    has_tight_peer: bool,
     /// The log size that justifies a snapshot, bytes; `None` while there is no limit.
     pub(crate) log_budget: Option<u64>,
     /// The earliest time of the next leadership transfer.
@@ -148,15 +165,23 @@ impl Growth {
     ) -> Option<Vec<u8>> {
         let mut shortages = shards.filter_map(|shard| self.short.get(&shard));
         Some(match shortages.find(|it| !(allows_oom && matches!(it, Shortage::Memory)))? {
-            Shortage::Memory => {
-                b"-OOM command not allowed when used memory > 'maxmemory'.\r\n".to_vec()
-            }
+            Shortage::Memory => format!("-{OUT_OF_MEMORY}\r\n").into_bytes(),
             Shortage::Disk(node) => format!(
                 "-MISCONF the disk of node {node} has no room for more data: the command was not \
                  applied; delete keys to free space\r\n"
             )
             .into_bytes(),
         })
+    }
+
+    /// The memory that each batch of a shard's next entry may take; `None` for no limit.
+    #[inline]
+    pub(super) fn room_of_batches(&self, cx: &Context, shard: ShardId) -> Option<Room> {
+        if !cx.has(Gate::SlowWork) || shard == META {
+            return None;
+        }
+        let bytes = Limit::Budget.of(self.room_bytes, Some(1))?;
+        Some(Room { bytes, is_full: self.short.get(&shard) == Some(&Shortage::Memory) })
     }
 
     /// The bytes of deleted data that snapshots still hold, given the total size of the `tables`.
@@ -249,14 +274,38 @@ impl Shards {
         self.on_measurement(cx, now);
     }
 
-    /// Refuses writes at once if indexes have taken the data to its limit since the measurement.
-    pub(super) fn on_index_growth(&mut self, cx: &mut Context, data_bytes: u64) {
+    /// Takes the tables' growth since the last measurement into account, before a leader proposes
+    /// more writes.
+    pub(super) fn follow_growth(&mut self, cx: &mut Context) {
+        let Some(memory) = self.growth.memory else { return };
+        let data_bytes = self.present_data_bytes();
+        self.on_data_growth(cx, data_bytes);
+        // This node knows a peer's free memory only by that peer's warning.
+        let free =
+            if self.growth.has_tight_peer { 0 } else { self.room_below_hard_stop(data_bytes) };
+        let tables = self.replicas.len() as u64 * (u64::from(memory.other_nodes) + 1);
+        self.growth.room_bytes = Some((free / (ROOM_PARTS * tables)).max(ROOM_BYTES_MIN));
+    }
+
+    /// Refuses writes at once if the data has reached its limit since the last measurement.
+    pub(super) fn on_data_growth(&mut self, cx: &mut Context, data_bytes: u64) {
         let is_full = self.growth.memory.is_some_and(|memory| data_bytes >= memory.data_max());
         if is_full && self.growth.own.memory != Capacity::Full && !self.cache.settings.evicts() {
             self.growth.own.memory = Capacity::Full;
             // The next measurement warns the operator, with its figures.
             self.update_growth_limits(cx, cx.last_now);
         }
+    }
+
+    /// The data of the process, without reservations. Tables grow by much between measurements.
+    pub(super) fn present_data_bytes(&self) -> u64 {
+        let growth = &self.growth;
+        let Some((memory, measured)) = growth.memory.zip(growth.overhead) else { return 0 };
+        let measured_tables = measured.table_bytes - memory.others.tables;
+        let own_growth = self.tables_memory() as i64 - measured_tables as i64;
+        // The other nodes of the process apply the same writes.
+        let copies = i64::from(memory.other_nodes + 1).min(COPIES_MAX);
+        (growth.data_bytes - growth.reserved_bytes).saturating_add_signed(own_growth * copies)
     }
 
     /// The disk space reserved for snapshots, bytes, including those of other nodes on the same
@@ -365,6 +414,8 @@ impl Shards {
             }
         }
         self.growth.short = short;
+        let is_tight = |peer: &Peer| peer.capacities.memory != Capacity::Ample;
+        self.growth.has_tight_peer = cx.peers.map.values().any(is_tight);
         let is_full = |peer: &Peer| peer.report(now.time).is_some_and(Capacities::has_full);
         if self.growth.own.has_full() || cx.peers.map.values().any(is_full) {
             self.growth.review_at.get_or_insert(now.time + REVIEW_EVERY_MICROS);

@@ -173,7 +173,7 @@ impl Shards {
         }
         self.indexing.allowance = Some(allowance);
         self.set_index_write_room(data_bytes);
-        self.on_index_growth(cx, data_bytes);
+        self.on_data_growth(cx, data_bytes);
     }
 
     /// Works on one replica's indexes, and returns their growth in bytes.
@@ -239,20 +239,12 @@ impl Shards {
         data_bytes < if self.cache.settings.evicts() { memory.max_bytes } else { memory.data_max() }
     }
 
-    fn room_below_hard_stop(&self, data_bytes: u64) -> u64 {
+    pub(super) fn room_below_hard_stop(&self, data_bytes: u64) -> u64 {
         let growth = &self.growth;
         let Some(memory) = growth.memory else { return u64::MAX };
         let measured_data = growth.data_bytes - growth.reserved_bytes;
         let other_bytes = memory.used_bytes.saturating_sub(measured_data);
         hard_stop(memory, other_bytes).saturating_sub(data_bytes)
-    }
-
-    /// The data of the process, without reservations. Indexes grow by much between measurements.
-    fn present_data_bytes(&self) -> u64 {
-        let growth = &self.growth;
-        let Some((memory, measured)) = growth.memory.zip(growth.overhead) else { return 0 };
-        let tables = self.tables_memory() + memory.others.tables;
-        (growth.data_bytes + tables).saturating_sub(measured.table_bytes + growth.reserved_bytes)
     }
 }
 

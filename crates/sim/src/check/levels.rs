@@ -6,7 +6,7 @@ use flotilla_kv::cluster::map_in;
 use flotilla_kv::command::{entry_of, table_version};
 use flotilla_node::WriteBatch;
 use flotilla_raft::EntryKind;
-use flotilla_shard::{ClusterMap, MemberState, NodeId};
+use flotilla_shard::{ClusterMap, Gate, MemberState, NodeId};
 use flotilla_storage::{MemoryDisk, examine};
 
 use super::View;
@@ -24,6 +24,8 @@ pub(crate) fn check(batch: &WriteBatch, known: u8) -> Result<(), String> {
                 return Err(of(format!("a cluster map of level {}", map.level)));
             }
         } else if let Some(&[low, high]) = payload.get(1..3) {
+            // A program that knows no rooms takes that byte for a part of the version.
+            let high = if Gate::SlowWork.is_open(known) { 0 } else { high };
             let version = u16::from_le_bytes([low, high]);
             if version > table_version(known) {
                 return Err(of(format!("an entry of version {version}")));

@@ -90,6 +90,7 @@ pub(crate) fn fingerprint(table: &Machine) -> u64 {
     let derived = [
         table.generation(Slot(0)).into(),
         table.expiring_count(),
+        table.bytes(),
         table.backlog_span().map_or(u64::MAX, |span| span.last),
         table.backlog_opened_at().unwrap_or(0),
     ];

@@ -25,7 +25,7 @@ use crate::coordinator::gather::{Gather, Member};
 use crate::coordinator::scan::count_of;
 use crate::coordinator::shards_of;
 use crate::event::PortKind;
-use crate::requests::errors::{MIXED_KEYSPACE_COMMANDS, SEVERAL_SLOTS};
+use crate::requests::errors::{ABORTED, MIXED_KEYSPACE_COMMANDS, SEVERAL_SLOTS};
 use crate::requests::plan::{Plan, Planner, ScanScope};
 use crate::requests::shard_reply::{ErrorCode, error_text, is_refusal};
 use crate::requests::{Request, RequestList, WatchChecks, commands, positions_of};
@@ -47,9 +47,6 @@ const SORT_BESIDE_FLUSH: &[u8] =
     these: flush or swap databases, or run SORT with patterns\r\n";
 /// The reply of `EXEC` if a watched key was or may have been modified.
 const WATCH_FAILED: &[u8] = b"_\r\n";
-/// The prefix of the error for a transaction that is rejected for lack of space.
-const ABORTED: &[u8] = b"-EXECABORT Transaction discarded because of: ";
-
 /// The plan of a transaction.
 pub(super) struct ExecPlan {
     pub(super) requests: RequestList,

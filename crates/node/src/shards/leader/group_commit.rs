@@ -58,6 +58,9 @@ impl Shards {
         if !is_busy(&self.replicas.summary()) {
             return;
         }
+        if self.replicas.summary().has_staged {
+            self.follow_growth(cx);
+        }
         for shard in self.replicas.shards_of(is_busy) {
             if self.may_propose(shard) {
                 self.propose_entry(cx, shard, now);
@@ -83,12 +86,13 @@ impl Shards {
         let (clock, level) = (self.shard_clock(cx, shard, now), cx.level);
         let needs_clock_entry =
             self.clock_entry_is_due(shard, clock.map(|clock| clock.clock_ms), now);
+        let room = self.growth.room_of_batches(cx, shard);
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         let Some(lead) = &mut replica.lead else { return };
         let State::Serving(machine) = &replica.state else { return };
         let proposes = needs_clock_entry || lead.has_staged();
         if proposes {
-            let (id, entry) = lead.entry(clock, machine, level);
+            let (id, entry) = lead.entry(clock, machine, level, room);
             let payload = Payload::new(entry);
             let before = replica.raft.last_index();
             let early = (replica.saves_round_trips || replica.raft.configuration().lease > 0)

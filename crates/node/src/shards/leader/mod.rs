@@ -22,7 +22,7 @@ pub(crate) mod wakeups;
 use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_kv::command::table_version;
-use flotilla_kv::entry::{Chunk, EntryWriter, Origin};
+use flotilla_kv::entry::{Chunk, EntryWriter, Origin, Room};
 use flotilla_kv::machine::Machine;
 use flotilla_raft::{Index, ReplicaId, RequestId, Term, Time};
 use flotilla_shard::{NodeId, ShardId};
@@ -269,6 +269,7 @@ impl LeaderState {
         clock: Option<Reading>,
         machine: &Machine,
         level: u8,
+        room: Option<Room>,
     ) -> (RequestId, Vec<u8>) {
         if !self.wakeups.reservations.is_empty() {
             self.stage_attempts_first();
@@ -285,6 +286,9 @@ impl LeaderState {
         let mut entry = EntryWriter::with_room(version, timestamp, check, (count, bytes));
         if let Some(ahead_ms) = ahead_ms {
             entry.set_ahead_ms(ahead_ms);
+        }
+        if let Some(room) = room {
+            entry.set_room(room);
         }
         if self.wakeups.reservations.is_empty() {
             self.staged[..count].iter().for_each(|staged| entry.push_chunk(&staged.bytes));

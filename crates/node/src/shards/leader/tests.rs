@@ -67,13 +67,13 @@ fn a_batch_waits_for_a_busy_core_and_is_not_sent_again() {
     let mut lead = LeaderState::new(Term(1), usize::MAX);
     let mut replies = Replies::default();
     lead.stage_batch(SHARD, ORIGIN, batch(true), &mut replies);
-    let (_, entry) = lead.entry(None, &machine, 0);
+    let (_, entry) = lead.entry(None, &machine, 0, None);
     lead.on_busy();
     assert!(replies.items.is_empty(), "its origin would send everything again");
     assert!(!lead.has_staged(), "the core is still busy");
     lead.unblock();
     assert!(lead.has_staged());
-    assert_eq!(lead.entry(None, &machine, 0).1, entry);
+    assert_eq!(lead.entry(None, &machine, 0, None).1, entry);
 }
 
 /// Meta's leader proposes cluster maps between the entries of its clients.
@@ -82,13 +82,13 @@ fn another_proposal_removes_no_batch() {
     let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
     let mut lead = LeaderState::new(Term(1), usize::MAX);
     lead.stage_batch(SHARD, ORIGIN, batch(true), &mut Replies::default());
-    let (id, _) = lead.entry(None, &machine, 0);
+    let (id, _) = lead.entry(None, &machine, 0, None);
     lead.on_proposed(id, Index(1), Time(0));
     let map = lead.next_id();
     lead.on_proposed(map, Index(2), Time(0));
 
     lead.stage_batch(SHARD, ORIGIN, batch(false), &mut Replies::default());
-    let _refused_as_busy = lead.entry(None, &machine, 0);
+    let _refused_as_busy = lead.entry(None, &machine, 0, None);
     let map = lead.next_id();
     lead.on_proposed(map, Index(3), Time(0));
     assert_eq!(lead.staged.iter().map(|it| it.commands).sum::<usize>(), 1);
@@ -181,7 +181,7 @@ fn reads_wait_for_no_writes_but_their_own() {
     assert_eq!(served(&mut replies), [1]);
     assert!(!lead.has_reads_to_confirm(), "its write is not in the log");
     write(&mut lead, false);
-    let (id, _) = lead.entry(None, &machine, 0);
+    let (id, _) = lead.entry(None, &machine, 0, None);
     lead.on_proposed(id, Index(8), Time(0));
     assert!(lead.has_staged() && lead.has_reads_to_confirm(), "the other write came later");
     let round = lead.begin_round(Index(8));

@@ -88,12 +88,6 @@ const EXCEPTIONS: &[Exception] = &[
         rules: &[Rule::Memory, Rule::Turn, Rule::Work],
         reason: "a transaction or script is admitted whole, before its values and replies exist",
     },
-    Exception {
-        scenes: "copies unions",
-        commands: "pipeline",
-        rules: &[Rule::Memory],
-        reason: "the admission of a command does not know the size of its sources",
-    },
 ];
 
 /// A broken rule, with the figures.

@@ -67,9 +67,7 @@ impl Flood {
     /// Checks that the node's memory stays within its limit and the margin.
     pub(super) fn check_memory(&self, judge: Judge) -> Result<usize, String> {
         let mut findings = Findings::new(self.name);
-        for manner in Manner::ALL {
-            let pipeline = manner.wrap((self.requests)());
-            let name = format!("{manner:?}").to_lowercase();
+        for (name, pipeline) in self.pipelines() {
             findings.check(&name, &name, || {
                 let mut rig = Rig::new(judge.meter, LIMIT_BYTES as u64)?;
                 rig.ask(&(self.setup)())?;
@@ -84,6 +82,20 @@ impl Flood {
             })?;
         }
         findings.into_result()
+    }
+
+    /// The flood in each manner, and as a pipeline of many short transactions and scripts.
+    fn pipelines(&self) -> Vec<(String, Vec<Words>)> {
+        let mut pipelines = Vec::new();
+        for manner in Manner::ALL {
+            let name = format!("{manner:?}").to_lowercase();
+            if manner != Manner::Pipeline {
+                let each = (self.requests)().into_iter().flat_map(|it| manner.wrap(vec![it]));
+                pipelines.push((format!("{name}s"), each.collect()));
+            }
+            pipelines.push((name, manner.wrap((self.requests)())));
+        }
+        pipelines
     }
 
     /// Checks that a start does not repeat a long history.
