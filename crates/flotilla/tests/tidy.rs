@@ -131,6 +131,7 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("flotilla-explore", &["flotilla-raft"]),
+    ("flotilla-differ", &["flotilla-client", "flotilla-resp"]),
     (
         "xtask",
         &["flotilla-client", "flotilla-resp", "flotilla-shard", "flotilla-sim", "flotilla-testkit"],

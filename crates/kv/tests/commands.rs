@@ -159,7 +159,10 @@ fn scripts_are_answered_exactly() {
 #[test]
 fn the_page_of_differences_is_the_table() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/COMPAT.md");
-    let page = command::compat_markdown();
+    // The differ generates the last section.
+    let old = std::fs::read_to_string(&path).expect("the page exists");
+    let listed = old.find("## Listed differences").expect("the page has the differ's section");
+    let page = command::compat_markdown() + &old[listed..];
     assert_eq!(
         checked_in(&path, &page, "UPDATE_COMPAT"),
         page,

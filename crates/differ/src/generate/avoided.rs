@@ -1,0 +1,34 @@
+//! Commands that the generators leave out, because they crash RedisJSON 2.8 or RediSearch 2.10.
+
+use crate::Command;
+
+/// Whether a case must not contain this command. `first` is the case's first command.
+pub(super) fn is_avoided(command: &Command, first: &Command) -> bool {
+    replaces_nested_matches(command)
+        || highlights_without_words(command, first)
+        || optimizes_aggregation(command)
+}
+
+/// A write that changes a container, and then a match inside that container.
+fn replaces_nested_matches(command: &Command) -> bool {
+    let replaces = ["JSON.SET", "JSON.MSET", "JSON.MERGE"].iter().any(|name| command.is(name));
+    let shortens =
+        ["JSON.ARRPOP", "JSON.ARRTRIM", "JSON.CLEAR"].iter().any(|name| command.is(name));
+    let path = command.text(2);
+    let matches_elements = path.contains("..") && path.contains(['*', '[']);
+    matches_elements && (shortens || (replaces && command.text(3).starts_with('[')))
+}
+
+/// Highlights in JSON documents, or in matches of a vector or a shape.
+fn highlights_without_words(command: &Command, create: &Command) -> bool {
+    let query = command.text(2);
+    (command.has("HIGHLIGHT") || command.has("SUMMARIZE"))
+        && (create.has("JSON") || query.contains("@v") || query.contains("@s"))
+}
+
+/// Dialect 4 stops a sort early, also where a cursor or groups need all rows.
+fn optimizes_aggregation(command: &Command) -> bool {
+    command.is("FT.AGGREGATE")
+        && command.option("DIALECT") == Some("4")
+        && (command.has("WITHCURSOR") || (command.has("GROUPBY") && command.has("SORTBY")))
+}

@@ -1,0 +1,134 @@
+//! The listed differences: the only ways in which our replies may differ from Redis's.
+//!
+//! A difference belongs here only if Redis's answer is a plain bug, if that answer depends on
+//! history or on shards, or if the manual promises a more complete or exact answer. A rule should
+//! remove just that difference, so that the rest of the replies is still compared.
+
+mod aggregate;
+mod general;
+mod info;
+mod json;
+mod search;
+
+use std::fmt::Write as _;
+
+use flotilla_resp::Value;
+
+use crate::Command;
+
+/// A listed difference.
+#[derive(Debug)]
+pub struct Rule {
+    /// The name in reports and in `docs/COMPAT.md`.
+    pub name: &'static str,
+    /// The difference, as `docs/COMPAT.md` tells it to users.
+    pub(crate) text: &'static str,
+    pub(crate) effect: Effect,
+    /// Whether the servers' data differs afterwards, so that later replies can't be compared.
+    pub(crate) ends_case: bool,
+}
+
+/// How a rule treats two different replies.
+#[derive(Debug)]
+pub(crate) enum Effect {
+    /// Removes the listed difference from the replies. The rules of a table apply in order.
+    Adjusts(fn(&mut Exchange<'_>)),
+    /// Returns whether the replies may differ in any way. Applies only after all adjustments failed.
+    Excuses(fn(&Exchange<'_>) -> bool),
+}
+
+/// A command and its two replies, whose rows have RESP3's names in both protocols.
+#[derive(Clone, Debug)]
+pub(crate) struct Exchange<'a> {
+    pub(crate) command: &'a Command,
+    /// The case's commands before this one.
+    pub(crate) earlier: &'a [Command],
+    pub(crate) ours: Value,
+    pub(crate) theirs: Value,
+    /// See [`crate::Answer::ranking`].
+    pub(crate) our_ranking: &'a Value,
+    pub(crate) their_ranking: &'a Value,
+}
+
+impl Rule {
+    const fn adjusting(
+        name: &'static str,
+        text: &'static str,
+        change: fn(&mut Exchange<'_>),
+    ) -> Self {
+        Self { name, text, effect: Effect::Adjusts(change), ends_case: false }
+    }
+
+    const fn excusing(
+        name: &'static str,
+        text: &'static str,
+        applies: fn(&Exchange<'_>) -> bool,
+    ) -> Self {
+        Self { name, text, effect: Effect::Excuses(applies), ends_case: false }
+    }
+
+    const fn ending_case(self) -> Self {
+        Self { ends_case: true, ..self }
+    }
+}
+
+impl Exchange<'_> {
+    /// Our reply and theirs.
+    fn both(&mut self) -> [&mut Value; 2] {
+        [&mut self.ours, &mut self.theirs]
+    }
+}
+
+/// The rules for the commands of one kind.
+struct Table {
+    title: &'static str,
+    covers: fn(&Command) -> bool,
+    rules: &'static [Rule],
+}
+
+static TABLES: [Table; 5] = [
+    Table { title: "All replies", covers: |_| true, rules: general::RULES },
+    Table {
+        title: "JSON replies",
+        covers: |command| command.name().starts_with("JSON."),
+        rules: json::RULES,
+    },
+    Table {
+        title: "Replies of indexes and searches",
+        covers: |command| command.name().starts_with("FT."),
+        rules: search::RULES,
+    },
+    Table {
+        title: "Replies of aggregations",
+        covers: |command| command.is("FT.AGGREGATE"),
+        rules: aggregate::RULES,
+    },
+    Table {
+        title: "Replies about indexes and settings",
+        covers: |command| command.name().starts_with("FT."),
+        rules: info::RULES,
+    },
+];
+
+/// The rules that may apply to a command, in order.
+pub(crate) fn rules(command: &Command) -> impl Iterator<Item = &'static Rule> {
+    TABLES.iter().filter(|table| (table.covers)(command)).flat_map(|table| table.rules)
+}
+
+/// The last section of `docs/COMPAT.md`, which lists all rules.
+pub fn compat_section() -> String {
+    let mut section = String::from(
+        "## Listed differences of JSON and search\n\n\
+         [The differ](testing.md#the-differ) compares generated commands with Redis 7.4, \
+         RediSearch 2.10 and RedisJSON 2.8,\nand allows only these differences. \
+         `UPDATE_COMPAT=1 cargo test -p flotilla-differ` generates this section.\n",
+    );
+    for Table { title, rules, .. } in &TABLES {
+        let mut write = |line: &str| writeln!(section, "{line}").expect("a string takes any text");
+        write(&format!("\n### {title}\n\n| subject | difference |\n|---|---|"));
+        for Rule { name, text, .. } in *rules {
+            write(&format!("| {name} | {} |", text.replace('|', "\\|")));
+        }
+    }
+    section
+}
