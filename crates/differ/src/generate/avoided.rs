@@ -6,7 +6,7 @@ use crate::Command;
 pub(super) fn is_avoided(command: &Command, first: &Command) -> bool {
     replaces_nested_matches(command)
         || highlights_without_words(command, first)
-        || optimizes_aggregation(command)
+        || uses_optimizer(command)
 }
 
 /// A write that changes a container, and then a match inside that container.
@@ -26,9 +26,8 @@ fn highlights_without_words(command: &Command, create: &Command) -> bool {
         && (create.has("JSON") || query.contains("@v") || query.contains("@s"))
 }
 
-/// Dialect 4 stops a sort early, also where a cursor or groups need all rows.
-fn optimizes_aggregation(command: &Command) -> bool {
-    command.is("FT.AGGREGATE")
-        && command.option("DIALECT") == Some("4")
-        && (command.has("WITHCURSOR") || (command.has("GROUPBY") && command.has("SORTBY")))
+/// Dialect 4 has an optimizer for sorts and cursors, which `WITHCOUNT` turns off in a search.
+fn uses_optimizer(command: &Command) -> bool {
+    command.option("DIALECT") == Some("4")
+        && (command.has("WITHCURSOR") || (command.has("SORTBY") && !command.has("WITHCOUNT")))
 }

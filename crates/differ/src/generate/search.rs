@@ -31,7 +31,7 @@ pub(super) fn commands(random: &mut Random) -> Vec<Command> {
 pub(super) fn simple(random: &mut Random, index: &Index) -> Command {
     let mut query = Query::new(random, index);
     let mut search = Command::new("FT.SEARCH i");
-    search.arg(query.text(0)).words("NOCONTENT SORTBY id LIMIT 0 20");
+    search.arg(query.text(0)).words("NOCONTENT SORTBY id WITHCOUNT LIMIT 0 20");
     search.args.extend(query.options());
     search
 }
