@@ -299,11 +299,11 @@ impl ElasticShare {
 
 /// A numerator and a denominator.
 #[derive(Clone, Copy)]
-struct Fraction(u64, u64);
+pub(crate) struct Fraction(pub(crate) u64, pub(crate) u64);
 
 impl Fraction {
     #[inline]
-    fn of(self, bytes: u64) -> u64 {
+    pub(crate) fn of(self, bytes: u64) -> u64 {
         let Self(numerator, denominator) = self;
         // Dividing first avoids an overflow with the largest limits.
         bytes / denominator * numerator

@@ -19,6 +19,7 @@ use flotilla_kv::{Documents, Machine};
 use flotilla_search::Definition;
 use flotilla_shard::{META, ShardId};
 
+use crate::budget::Fraction;
 use crate::context::Context;
 use crate::event::MemoryUse;
 use crate::shards::Shards;
@@ -35,10 +36,13 @@ const CATALOG_WORK_PER_INDEX: u64 = 500;
 /// The hard stop lies above the limit by one in so many parts, and by at least so many bytes.
 const HARD_STOP_PARTS: u64 = 24;
 const HARD_STOP_BYTES_MIN: u64 = 16 << 20;
-/// Data and all other memory together may exceed the limit by this part, or by these bytes. The
-/// rest of the margin of the resident size is left to the allocator.
-const ALLOCATED_PARTS: u64 = 10;
-const ALLOCATED_BYTES_MIN: u64 = 40 << 20;
+/// The resident size may exceed the limit by this margin, and by at least these bytes.
+const MARGIN: Fraction = Fraction(15, 100);
+const MARGIN_BYTES_MIN: u64 = 64 << 20;
+/// The program and its stacks take this much of the margin.
+const PROGRAM_BYTES: u64 = 16 << 20;
+/// This part of the rest may be allocated. The allocator needs the remainder for its sparse pages.
+const ALLOCATED_OF_MARGIN: Fraction = Fraction(3, 5);
 /// Other memory leaves the indexes at least this part of their room above the most data.
 const KEPT_ROOM_PARTS: u64 = 4;
 /// A byte of unique words takes up to 32 bytes in an index, and three nodes may write at once.
@@ -276,7 +280,8 @@ fn hard_stop(memory: MemoryUse, other_bytes: u64) -> u64 {
     let limit = memory.max_bytes;
     let highest = limit.saturating_add((limit / HARD_STOP_PARTS).max(HARD_STOP_BYTES_MIN));
     let lowest = memory.data_max() + (highest - memory.data_max()) / KEPT_ROOM_PARTS;
-    let allocated_max = limit.saturating_add((limit / ALLOCATED_PARTS).max(ALLOCATED_BYTES_MIN));
+    let margin = MARGIN.of(limit).max(MARGIN_BYTES_MIN);
+    let allocated_max = limit.saturating_add(ALLOCATED_OF_MARGIN.of(margin - PROGRAM_BYTES));
     allocated_max.saturating_sub(other_bytes).clamp(lowest, highest)
 }
 
@@ -287,7 +292,7 @@ mod tests {
     #[test]
     fn large_buffers_lower_the_hard_stop() {
         let memory = MemoryUse { max_bytes: 128 << 20, ..MemoryUse::default() };
-        let stops = [0, 24, 40, 500].map(|other: u64| hard_stop(memory, other << 20) >> 20);
-        assert_eq!(stops, [144, 144, 128, 126]);
+        let stops = [0, 12, 26, 500].map(|other: u64| hard_stop(memory, other << 20) >> 20);
+        assert_eq!(stops, [144, 144, 130, 126]);
     }
 }
