@@ -142,6 +142,8 @@ gates! {
     CheckedIndexChanges = 5,
     /// Nodes name the reads that need no order or no answer, and store the size of their indexes.
     SlowWork = 5,
+    /// Shard 0 stores the goal of a split or a merge.
+    KeptGoals = 5,
 }
 
 impl Gate {

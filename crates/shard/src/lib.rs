@@ -8,8 +8,8 @@
 //! [`partitions`] parses the list of lists passed to `flotilla run`.
 //!
 //! Every function here is pure: the same arguments give the same result on every node and in every
-//! version. The planner ([`next_steps`]) places replicas on the nodes of a [`Membership`]. A second
-//! planner, in `sharding`, moves keys between shards.
+//! version. The planner ([`next_steps`]) places replicas on the nodes of a [`Membership`].
+//! `sharding` turns each [`plan`] of the slots into moves of keys.
 
 pub mod partitions;
 #[doc(hidden)]

@@ -7,6 +7,9 @@
 //! with too few, so the number of moved slots is minimal. The planner picks the slots so that the
 //! map keeps few ranges.
 //!
+//! A running cluster takes the goal of each split and merge from here too. The slots of its groups
+//! of keys stay out of the plan.
+//!
 //! Invariants: a shard with weight `w` of a total `W` owns `16384 × w / W` slots, rounded up or
 //! down. The result depends only on the arguments, and golden tests pin it, because a cluster's
 //! first map must be the same on every node.
@@ -48,9 +51,32 @@ pub fn plan(shards: &[(ShardId, u32)], previous: Option<&SlotMap>) -> SlotMap {
         Some(previous) => Slot::all().map(|slot| previous.owner(slot)).collect(),
         None => proposal(&weights),
     };
-    let mut draft = Draft::new(&weights, &owners);
+    next_map(previous, &replan(&owners, &weights, &BTreeMap::new()))
+}
+
+/// The owners that give each shard its share of some slots, with the fewest changes. `owners` has
+/// the present owner of each of these slots, in their order. A shard's `displaced` slots count
+/// towards its share, since other data takes their place.
+pub(crate) fn replan(
+    owners: &[Option<ShardId>],
+    weights: &BTreeMap<ShardId, u32>,
+    displaced: &BTreeMap<ShardId, u32>,
+) -> Vec<Option<ShardId>> {
+    let mut draft = Draft::new(owners, weights, displaced);
     draft.settle();
-    next_map(previous, &draft.owners())
+    draft.owners()
+}
+
+/// The number of slots that each owner has above its share, or lacks if negative.
+pub(crate) fn surpluses(
+    mut held: BTreeMap<Option<ShardId>, i32>,
+    weights: &BTreeMap<ShardId, u32>,
+    displaced: &BTreeMap<ShardId, u32>,
+) -> BTreeMap<Option<ShardId>, i32> {
+    for (shard, share) in shares_beside(displaced, weights, &held) {
+        *held.entry(Some(shard)).or_insert(0) -= share;
+    }
+    held
 }
 
 fn next_map(previous: Option<&SlotMap>, owners: &[Option<ShardId>]) -> SlotMap {
@@ -120,16 +146,18 @@ struct Step {
 }
 
 impl Draft {
-    fn new(weights: &BTreeMap<ShardId, u32>, slots: &[Option<ShardId>]) -> Self {
+    fn new(
+        slots: &[Option<ShardId>],
+        weights: &BTreeMap<ShardId, u32>,
+        displaced: &BTreeMap<ShardId, u32>,
+    ) -> Self {
         let mut held: BTreeMap<Option<ShardId>, i32> =
             weights.keys().map(|&shard| (Some(shard), 0)).collect();
         for run in slots.chunk_by(|left, right| left == right) {
             *held.entry(run[0]).or_insert(0) += run.len() as i32;
         }
-        let shares = shares(weights, &held);
-        let share = |owner: &Option<ShardId>| owner.and_then(|shard| shares.get(&shard).copied());
-        let owners: Vec<Option<ShardId>> = held.keys().copied().collect();
-        let surplus = held.iter().map(|(owner, held)| held - share(owner).unwrap_or(0)).collect();
+        let (owners, surplus): (Vec<_>, _) =
+            surpluses(held, weights, displaced).into_iter().unzip();
         let run = |chunk: &[Option<ShardId>]| Run {
             owner: owners.binary_search(&chunk[0]).expect("every owner is listed"),
             length: chunk.len(),
@@ -230,7 +258,33 @@ impl Rank {
     }
 }
 
-/// The number of slots that each shard should own.
+/// The number of the `held` slots that each shard should own beside its `displaced` ones.
+fn shares_beside(
+    displaced: &BTreeMap<ShardId, u32>,
+    weights: &BTreeMap<ShardId, u32>,
+    held: &BTreeMap<Option<ShardId>, i32>,
+) -> BTreeMap<ShardId, i32> {
+    let displaced_in = |shard: ShardId| displaced.get(&shard).map_or(0, |&slots| slots as i32);
+    let mut weights = weights.clone();
+    loop {
+        let mut load = held.clone();
+        for &shard in weights.keys() {
+            *load.entry(Some(shard)).or_insert(0) += displaced_in(shard);
+        }
+        let mut shares = shares(&weights, &load);
+        for (&shard, share) in &mut shares {
+            *share -= displaced_in(shard);
+        }
+        if shares.values().all(|&share| share >= 0) {
+            return shares;
+        }
+        // Such a shard is full without any slot, so the others share all slots. The shares add up
+        // to the held slots, so some shard always remains.
+        weights.retain(|shard, _| shares[shard] >= 0);
+    }
+}
+
+/// The number of the `held` slots that each shard should own.
 ///
 /// Shares are rounded down, and the remaining slots are handed out one per shard. Shards that
 /// already hold more than their share come first, so that rounding moves no slot. Ties go to the
@@ -240,7 +294,8 @@ fn shares(
     held: &BTreeMap<Option<ShardId>, i32>,
 ) -> BTreeMap<ShardId, i32> {
     let total: u64 = weights.values().map(|&weight| u64::from(weight)).sum();
-    let exact = |weight: u32| u64::from(SLOTS) * u64::from(weight);
+    let slots: i32 = held.values().sum();
+    let exact = |weight: u32| slots as u64 * u64::from(weight);
     let mut shares: BTreeMap<ShardId, i32> =
         weights.iter().map(|(&shard, &weight)| (shard, (exact(weight) / total) as i32)).collect();
     let mut claims: Vec<(bool, u64, ShardId)> = Vec::new();
@@ -252,7 +307,7 @@ fn shares(
         }
     }
     claims.sort_unstable();
-    let remainder = i32::from(SLOTS) - shares.values().sum::<i32>();
+    let remainder = slots - shares.values().sum::<i32>();
     for &(_, _, shard) in &claims[..remainder as usize] {
         *shares.entry(shard).or_insert(0) += 1;
     }

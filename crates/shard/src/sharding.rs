@@ -5,6 +5,7 @@
 //! [next move](Sharding::next_move) until there is none.
 
 mod finder;
+mod goal;
 mod groups;
 mod moves;
 mod placement;
@@ -16,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{MAX_SHARDS, ShardId, SlotMap};
+use crate::{MAX_SHARDS, ShardId, Slot, SlotMap};
 pub use finder::{Call, Finder};
 pub use groups::{Group, GroupReason, MEMBERS_MAX, Members, NAME_BYTES_MAX};
 pub use moves::{Move, MoveReason};
@@ -57,6 +58,10 @@ pub struct Sharding {
     pub moves: u64,
     /// The move that is under way.
     pub moving: Option<Move>,
+    /// The owners of the slots at the end of the present split or merge; only from feature level 5
+    /// on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub goal: Option<Vec<(Slot, Slot, ShardId)>>,
 }
 
 /// The setting `shards`.
@@ -111,6 +116,7 @@ impl Sharding {
             displaced: BTreeMap::new(),
             moves: 0,
             moving: None,
+            goal: None,
         }
     }
 

@@ -1,8 +1,8 @@
 //! `flotilla plan`: shows the slots of each shard, and the slots that adding or removing shards
 //! would move.
 //!
-//! The subcommand changes nothing. It runs the planner that also lays out new clusters, on the
-//! slot map of a running cluster or of a hypothetical new one.
+//! The subcommand changes nothing. It runs the cluster's own planner, on the slot map and the
+//! groups of a running cluster, or on the map of a hypothetical new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -11,6 +11,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_cli::login::Login;
+use flotilla_shard::sharding::Sharding;
 use flotilla_shard::{MAX_SHARDS, SLOTS, ShardId, SlotMap};
 use serde::Serialize;
 
@@ -46,7 +47,7 @@ pub fn run(plan: &Plan) -> anyhow::Result<ExitCode> {
 
 /// The current shards, each of weight 1, and their slot map.
 struct Known {
-    map: SlotMap,
+    sharding: Sharding,
     /// The nodes with a replica of each shard; empty for a hypothetical cluster.
     shards: BTreeMap<ShardId, Vec<u32>>,
 }
@@ -55,7 +56,8 @@ impl Known {
     fn new_cluster(count: u32) -> anyhow::Result<Self> {
         check_count(u64::from(count))?;
         let shards: BTreeMap<_, _> = (1..=count).map(|shard| (ShardId(shard), vec![])).collect();
-        Ok(Self { map: flotilla_shard::plan(&equal_weights(shards.keys()), None), shards })
+        let weights: Vec<_> = shards.keys().map(|&shard| (shard, 1)).collect();
+        Ok(Self { sharding: Sharding::founded(flotilla_shard::plan(&weights, None)), shards })
     }
 
     fn running(at: &str, login: &Login) -> anyhow::Result<Self> {
@@ -64,7 +66,13 @@ impl Known {
         let nodes = data.map(|shard| {
             (ShardId(shard.id), shard.replicas.iter().map(|replica| replica.node).collect())
         });
-        Ok(Self { map: view.slot_map()?, shards: nodes.collect() })
+        let map = view.slot_map()?;
+        // A cluster of an early level has no groups, and some users may not read them.
+        let sharding = match crate::sharding::report(&view, login) {
+            Ok(report) => Sharding { map, ..report.sharding },
+            Err(_) => Sharding::founded(map),
+        };
+        Ok(Self { sharding, shards: nodes.collect() })
     }
 
     /// Plans adding `count` shards with the next free ids.
@@ -98,9 +106,9 @@ impl Known {
         remove: Vec<ShardId>,
         members: &BTreeSet<ShardId>,
     ) -> Change {
-        let next = flotilla_shard::plan(&equal_weights(members), Some(&self.map));
+        let next = self.sharding.planned_for(members.iter().copied());
         let mut moves: BTreeMap<(Option<ShardId>, Option<ShardId>), Ranges> = BTreeMap::new();
-        for run in self.map.changes(&next) {
+        for run in self.sharding.map.changes(&next) {
             moves.entry((run.from, run.to)).or_default().push((run.first.0, run.last.0));
         }
         let moves: Vec<Move> = moves
@@ -111,14 +119,17 @@ impl Known {
             add,
             remove,
             moved: moves.iter().map(|part| part.slots).sum(),
-            least: least_moved(&self.map, members),
+            least: least_moved(&self.sharding.map, members),
             moves,
             after: Shape::new(&next, members.iter().map(|&shard| (shard, self.nodes_of(shard)))),
         }
     }
 
     fn shape(&self) -> Shape {
-        Shape::new(&self.map, self.shards.keys().map(|&shard| (shard, self.nodes_of(shard))))
+        Shape::new(
+            &self.sharding.map,
+            self.shards.keys().map(|&shard| (shard, self.nodes_of(shard))),
+        )
     }
 
     fn nodes_of(&self, shard: ShardId) -> Vec<u32> {
@@ -131,10 +142,6 @@ fn check_count(shards: u64) -> anyhow::Result<()> {
         bail!("{shards} shards are too many: the limit is {MAX_SHARDS}");
     }
     Ok(())
-}
-
-fn equal_weights<'a>(shards: impl IntoIterator<Item = &'a ShardId>) -> Vec<(ShardId, u32)> {
-    shards.into_iter().map(|&shard| (shard, 1)).collect()
 }
 
 fn slots_in(ranges: &Ranges) -> u32 {

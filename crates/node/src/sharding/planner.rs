@@ -274,6 +274,7 @@ impl Planner {
                 next.moving = None;
                 if result.is_committed {
                     next.map = moving.next;
+                    keep_goal(env.cx, next);
                 }
                 (Stage::Ended(result), None)
             }
@@ -356,8 +357,16 @@ impl Planner {
         }
         self.obstacle.take_if(|_| self.failures == 0);
         self.begun_at = now;
+        keep_goal(env.cx, next);
         (next.moves, next.moving) = (planned.number, Some(planned.clone()));
         Stage::Recording(planned, bytes)
+    }
+}
+
+/// Stores the goal of the slots. At an earlier level, each move follows a new plan.
+fn keep_goal(cx: &Context, sharding: &mut Sharding) {
+    if cx.has(Gate::KeptGoals) {
+        sharding.keep_goal();
     }
 }
 

@@ -1,6 +1,6 @@
-//! Plans the next move of keys: first the groups, then the slots that make the shares equal.
+//! Chooses the next move of keys: first the groups, then the slots towards their [goal](super::goal).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -8,9 +8,6 @@ use super::Sharding;
 use super::groups::overlap;
 use crate::map::{Owners, Pin, all_slots, overlay};
 use crate::{SLOTS, ShardId, Slot, SlotMap};
-
-/// A shard may differ from its share by one slot in this many, so a new group moves no other keys.
-const TOLERANCE: i64 = 64;
 
 /// A move of keys from one shard to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,17 +64,16 @@ impl Sharding {
         if let Some(shards) = pairs.map(|range| range.2).find(is_due) {
             return Some(self.move_towards(&goal, shards, MoveReason::Group));
         }
-        let ([from, to], count) = self.imbalance(is_ready)?;
+        let slots = self.goal_of_slots()?;
+        let pairs = overlay(self.map.ranges(), &slots, |from, to| [from, to]).into_iter();
+        let is_due = |[from, to]: &[ShardId; 2]| from != to && is_ready(*from) && is_ready(*to);
+        let [from, to] = pairs.map(|range| range.2).filter(is_due).min()?;
         if blocked.contains(&[from, to]) {
             goal.pins
                 .iter_mut()
                 .for_each(|(pin, then)| then.clone_from(self.map.owners_under(pin)));
         }
-        let grouped = self.grouped_slots();
-        let is_free =
-            |slot: &Slot| self.map.owner(*slot) == Some(from) && !grouped.contains_key(slot);
-        goal.slots =
-            self.slots_with(&Slot::all().filter(is_free).take(count).map(|it| (it, to)).collect());
+        goal.slots = slots;
         Some(self.move_towards(&goal, [from, to], MoveReason::Balance))
     }
 
@@ -125,7 +121,8 @@ impl Sharding {
         Goal { slots, pins }
     }
 
-    fn grouped_slots(&self) -> BTreeMap<Slot, ShardId> {
+    /// The slots that groups need, each with the shard of its group.
+    pub(super) fn grouped_slots(&self) -> BTreeMap<Slot, ShardId> {
         let slots = self.groups.iter().flat_map(|group| {
             group.members.slots().filter_map(|it| Some((it, group.shard.or(self.map.owner(it))?)))
         });
@@ -164,33 +161,5 @@ impl Sharding {
         let next = self.map.after_move(shards, layers.remove(0), pins);
         let slots = changed.iter().filter(|range| range.2).map(|it| (it.0, it.1)).collect();
         Move { number: self.moves + 1, from: shards[0], to: shards[1], slots, next, reason }
-    }
-
-    /// A shard above its share, one below, and the number of slots to move. The slots of groups
-    /// count for no share.
-    fn imbalance(&self, is_ready: impl Fn(ShardId) -> bool) -> Option<([ShardId; 2], usize)> {
-        let mut free = self.map.slot_counts();
-        for shard in self.grouped_slots().keys().filter_map(|slot| self.map.owner(*slot)) {
-            free.entry(shard).and_modify(|count| *count -= 1);
-        }
-        let is_wanted = |shard: ShardId| shard.0 <= self.shards;
-        let slots = |shard| i64::from(free.get(&shard).copied().unwrap_or(0));
-        let displaced = |shard| i64::from(self.displaced.get(&shard).copied().unwrap_or(0));
-        let all: BTreeSet<ShardId> = self.wanted_shards().chain(free.keys().copied()).collect();
-        let total: i64 =
-            all.iter().copied().map(slots).chain(self.wanted_shards().map(displaced)).sum();
-        let count = i64::from(self.shards);
-        let surplus = |shard: ShardId| {
-            let share = (total + count - i64::from(shard.0)) / count - displaced(shard);
-            slots(shard) - if is_wanted(shard) { share.max(0) } else { 0 }
-        };
-        let is_off = |shard| !is_wanted(shard) || surplus(shard).abs() * TOLERANCE * count > total;
-        // Taking the shards in order keeps the ranges few.
-        let first = |sign: i64| {
-            let fitting = all.iter().copied().filter(|it| sign * surplus(*it) > 0 && is_ready(*it));
-            fitting.min_by_key(|shard| !is_off(*shard))
-        };
-        let (from, to) = (first(1)?, first(-1)?);
-        (is_off(from) || is_off(to)).then(|| ([from, to], surplus(from).min(-surplus(to)) as usize))
     }
 }
