@@ -184,3 +184,35 @@ fn the_report_of_a_full_peer_ends_when_the_peer_falls_silent() {
     peer.hello.iter_mut().for_each(|hello| hello.levels.known = 1);
     assert!(counts(&peer, SILENT_MICROS), "a program of level 1 does not repeat its report");
 }
+
+/// Pipelines 100 requests that each copy a value of 1 MB, at a limit of 16 MiB that no further
+/// measurement follows. Returns the replies, and the number of copies that exist afterwards.
+fn flood_with_copies(request: &str) -> (String, u64) {
+    let mut host = host();
+    host.tell(Event::Memory(MemoryUse { max_bytes: 16 * MIB, ..MemoryUse::default() }));
+    answer(&mut host, "SETRANGE {k} 999999 x");
+    // The node learns that its client's replies are short, and so pipelines deeply.
+    (0..40).for_each(|_| host.ask("SET n 0"));
+    host.take_answer();
+    let requests = (0..100).map(|number| request.replace('#', &number.to_string()));
+    let pipeline = requests.collect::<String>();
+    host.tell(Event::Received { conn: crate::testing::CLIENT, bytes: pipeline.as_bytes() });
+    host.wait(1_000_000);
+    let replies = host.take_answer();
+    let keys = answer(&mut host, "DBSIZE");
+    (replies, keys.trim_matches([':', '\r', '\n']).parse::<u64>().expect("a count") - 2)
+}
+
+#[test]
+fn pipeline_of_copies_stops_near_the_memory_limit() {
+    for (request, refusal) in [
+        ("COPY {k} {k}#\r\n", "-OOM command not allowed"),
+        ("MULTI\r\nCOPY {k} {k}#\r\nEXEC\r\n", "-EXECABORT Transaction discarded because of: OOM"),
+        ("EVAL \"return redis.call('COPY',KEYS[1],KEYS[2])\" 2 {k} {k}#\r\n", "-OOM command not"),
+    ] {
+        let (replies, copies) = flood_with_copies(request);
+        assert!((15..24).contains(&copies), "{request}: {copies} copies");
+        assert_eq!(replies.matches(":1\r\n").count() as u64, copies, "{request}");
+        assert_eq!(replies.matches(refusal).count() as u64, 100 - copies, "{request}: {replies}");
+    }
+}
