@@ -1,5 +1,6 @@
 //! The errors of texts, paths and edits.
 
+use crate::limits::{AUTOMATON_BYTES_MAX, PATTERN_BYTES_MAX};
 use crate::{BYTES_MAX, DEPTH_MAX, FILTER_DEPTH_MAX, MATCHES_MAX, PATH_BYTES_MAX};
 
 /// The reason why a text, a path or an edit is refused. Each message is one line for a client.
@@ -37,9 +38,21 @@ pub enum Error {
          and parentheses"
     )]
     PathTooLarge,
-    /// The path has the operator `=~`.
+    /// The path has the operator `=~`, at feature level 4.
     #[error("regular expressions (=~) are not supported in JSON paths: use ==, < or >")]
     RegularExpression,
+    /// A regular expression or its automaton exceeds its limit.
+    #[error(
+        "a regular expression has at most {PATTERN_BYTES_MAX} bytes, and {AUTOMATON_BYTES_MAX} \
+         when compiled: use lower counts of repetitions, or narrower classes"
+    )]
+    PatternTooLarge,
+    /// The regular expressions have used up their part of the [`Budget`](crate::Budget).
+    #[error(
+        "the regular expressions of the JSON path take too long: use simpler ones, or test fewer \
+         strings"
+    )]
+    PatternTooSlow,
     /// The path exceeds [`MATCHES_MAX`].
     #[error("the JSON path selects more than {MATCHES_MAX} values: use a narrower path")]
     TooManyMatches,

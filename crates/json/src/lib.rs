@@ -12,9 +12,10 @@
 //! - A document has at most [`BYTES_MAX`] bytes, and [`DEPTH_MAX`] nested arrays and objects.
 //! - Results and errors depend only on the arguments: replicas compute them independently.
 //!
-//! Paths follow RedisJSON 2.8, which differs from RFC 9535. Regular expressions are left out.
+//! Paths follow RedisJSON 2.8, which differs from RFC 9535.
 
 mod cbor;
+mod compat;
 mod document;
 mod edit;
 mod error;

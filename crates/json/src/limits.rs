@@ -22,6 +22,21 @@ pub const PATH_BYTES_MAX: usize = 64 << 10;
 /// A deeper path is an error. Each level takes room on the stack.
 pub const FILTER_DEPTH_MAX: usize = 16;
 
+/// Size of a regular expression in a path.
+///
+/// A longer one is an error. Each command compiles its regular expressions anew.
+pub(crate) const PATTERN_BYTES_MAX: usize = 4 << 10;
+
+/// Size of a compiled regular expression.
+///
+/// A larger one is an error. Each repetition in `\w{1,99}` takes 18 KiB, and `[a-z]` far less.
+pub(crate) const AUTOMATON_BYTES_MAX: usize = 4 << 20;
+
+/// Work of the regular expressions of one path, in bytes of text that take as long to match.
+///
+/// The command fails and changes nothing. That much work stops a shard for up to a second.
+pub(crate) const PATTERN_WORK_BYTES_MAX: usize = 256 << 20;
+
 /// Values that one step of a path selects.
 ///
 /// The command fails and changes nothing. Each value takes 24 bytes of memory.

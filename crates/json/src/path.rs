@@ -10,13 +10,16 @@
 //! | `.*`, `[*]` | all members or elements |
 //! | `..` | the value and everything inside it, for the next step |
 //! | `[?(@.a>1 && $.b)]` | the members or elements that pass; a scalar is tested itself |
+//! | `[?(@.a=~"^x")]` | those with a string that a [regular expression](pattern) matches |
 
 mod budget;
 mod parse;
+mod pattern;
 mod select;
 
 pub use budget::Budget;
 
+use crate::compat::Rules;
 use crate::{Error, Json};
 
 /// A parsed path.
@@ -24,13 +27,18 @@ use crate::{Error, Json};
 pub struct Path {
     steps: Vec<Step>,
     is_legacy: bool,
+    rules: Rules,
 }
 
 impl Path {
     /// Parses a path of either kind.
     pub fn parse(text: &[u8]) -> Result<Self, Error> {
+        Self::parse_by(text, Rules::Latest)
+    }
+
+    pub(crate) fn parse_by(text: &[u8], rules: Rules) -> Result<Self, Error> {
         let is_legacy = is_legacy(text);
-        Ok(Self { steps: parse::steps(text, is_legacy)?, is_legacy })
+        Ok(Self { steps: parse::steps(text, is_legacy, rules)?, is_legacy, rules })
     }
 
     /// Removes the last step, and returns its name as a compact text if the step has one.
@@ -71,7 +79,7 @@ impl Path {
         root: Json<'a>,
         budget: &mut Budget,
     ) -> Result<Vec<Json<'a>>, Error> {
-        select::matches(&self.steps, root, budget)
+        select::matches(self, root, budget)
     }
 }
 
@@ -96,6 +104,8 @@ enum Filter {
     All(Vec<Filter>),
     Exists(Operand),
     Compare(Operand, Comparison, Operand),
+    /// A string of the document, and a regular expression.
+    Match(Operand, Operand),
 }
 
 /// A side of a comparison. A path has a value only if it has exactly one match.

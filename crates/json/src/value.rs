@@ -1,6 +1,7 @@
 //! A view of one value inside a compact text.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::ops::Range;
 
 use crate::{Budget, Error, Number, scan};
@@ -142,6 +143,32 @@ impl<'a> Json<'a> {
             }
         }
         Ok(true)
+    }
+
+    /// Like [`Json::equals`], but `1` equals `1.0`.
+    pub(crate) fn equals_by_value(
+        self,
+        other: Json<'_>,
+        budget: &mut Budget,
+    ) -> Result<bool, Error> {
+        if self.kind() != other.kind() {
+            return Ok(false);
+        }
+        budget.spend(self.text.len() + other.text.len())?;
+        if let Some((left, right)) = self.as_number().zip(other.as_number()) {
+            return Ok(left.compare(right) == Some(Ordering::Equal));
+        }
+        if !self.is_container() {
+            return Ok(self.text == other.text);
+        }
+        let mut others = other.sorted_items();
+        for left in self.sorted_items() {
+            let Some(right) = others.next() else { return Ok(false) };
+            if !left.equals_by_value(right, budget)? {
+                return Ok(false);
+            }
+        }
+        Ok(others.next().is_none())
     }
 
     /// The text between the quotes or brackets.

@@ -53,7 +53,7 @@ impl Source {
         let invalid = |cause| Error::InvalidPath { path: shown(identifier), cause };
         let path = match key_type {
             KeyType::Hash => None,
-            KeyType::Json => Some(Path::parse(identifier).map_err(invalid)?),
+            KeyType::Json => Some(Path::parse_at_level_4(identifier).map_err(invalid)?),
         };
         Ok(Self { identifier: identifier.to_vec(), path })
     }

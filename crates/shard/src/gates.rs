@@ -144,6 +144,8 @@ gates! {
     SlowWork = 5,
     /// Shard 0 stores the goal of a split or a merge.
     KeptGoals = 5,
+    /// JSON paths have `=~` and no unknown escapes, and are checked when RedisJSON checks them.
+    JsonPaths = 5,
 }
 
 impl Gate {

@@ -1,6 +1,6 @@
 //! The bound on the work of paths. A short path such as `$..*..*..*` can take exponential time.
 
-use crate::limits::{PASSES_MAX, WORK_BYTES_MAX};
+use crate::limits::{PASSES_MAX, PATTERN_WORK_BYTES_MAX, WORK_BYTES_MAX};
 use crate::{Error, PATH_BYTES_MAX};
 
 /// The work that even the shortest document allows.
@@ -12,8 +12,13 @@ const VALUE_WORK: usize = 8;
 /// Counts work in bytes read. Time would differ between replicas.
 #[derive(Clone, Debug)]
 pub struct Budget {
+    /// The work of reading the document.
     spent: usize,
     limit: usize,
+    /// The work of regular expressions, whose limit does not depend on the document.
+    spent_on_patterns: usize,
+    /// The caller's limit on both kinds of work together.
+    total_limit: usize,
 }
 
 impl Budget {
@@ -22,6 +27,8 @@ impl Budget {
         Self {
             spent: 0,
             limit: len.saturating_mul(PASSES_MAX).clamp(WORK_BYTES_MIN, WORK_BYTES_MAX),
+            spent_on_patterns: 0,
+            total_limit: usize::MAX,
         }
     }
 
@@ -29,6 +36,9 @@ impl Budget {
     pub fn estimate(path: &[u8], len: usize) -> usize {
         let path = &path[..path.len().min(PATH_BYTES_MAX)];
         let limit = Self::for_bytes(len).limit;
+        if path.windows(2).any(|pair| pair == b"=~") {
+            return limit + PATTERN_WORK_BYTES_MAX;
+        }
         // Only these steps select a byte more than once.
         if path.contains(&b',') || path.windows(2).any(|pair| pair == b"..") {
             return limit;
@@ -44,13 +54,13 @@ impl Budget {
 
     /// Lowers the limit.
     pub fn at_most(self, bytes: usize) -> Self {
-        Self { limit: self.limit.min(bytes), ..self }
+        Self { total_limit: self.total_limit.min(bytes), ..self }
     }
 
     /// Accounts for one value, of which `bytes` are read.
     pub fn spend(&mut self, bytes: usize) -> Result<(), Error> {
         self.spent += VALUE_WORK + bytes;
-        if self.spent > self.limit {
+        if self.spent > self.limit || self.spent() > self.total_limit {
             return Err(Error::TooMuchWork);
         }
         Ok(())
@@ -58,6 +68,26 @@ impl Budget {
 
     /// The work so far.
     pub fn spent(&self) -> usize {
-        self.spent
+        self.spent + self.spent_on_patterns
+    }
+
+    /// Accounts for work that a regular expression is about to do.
+    pub(super) fn spend_on_patterns(&mut self, work: usize) -> Result<(), Error> {
+        let left = self.left_for_patterns();
+        // Refused work is not done, so only its part up to the limit counts.
+        self.spent_on_patterns += work.min(left + 1);
+        if work <= left {
+            Ok(())
+        } else if self.spent() > self.total_limit {
+            Err(Error::TooMuchWork)
+        } else {
+            Err(Error::PatternTooSlow)
+        }
+    }
+
+    /// The work that regular expressions may still do.
+    pub(super) fn left_for_patterns(&self) -> usize {
+        let left = PATTERN_WORK_BYTES_MAX.saturating_sub(self.spent_on_patterns);
+        left.min(self.total_limit.saturating_sub(self.spent()))
     }
 }

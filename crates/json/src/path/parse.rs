@@ -6,16 +6,20 @@
 //! bracket  = "[" ( "*" | strings | integers | slice | "?" any ) "]"
 //! any      = all { "||" all }
 //! all      = test { "&&" test }
-//! test     = "(" any ")" | operand [ comparison operand ]
-//! operand  = "@" steps | "$" steps | string | number | "true" | "false" | "null"
+//! test     = "(" any ")" | operand [ ( comparison | "=~" ) operand ]
+//! operand  = ( "@" | "$" ) [ name | "*" ] steps | string | number | "true" | "false" | "null"
 //! ```
 
 use super::{Comparison, Filter, Operand, Step};
+use crate::compat::Rules;
 use crate::document::write_string;
 use crate::{Error, FILTER_DEPTH_MAX, Number, PATH_BYTES_MAX};
 
 /// The bytes that end a name without quotes.
 const DELIMITERS: &[u8] = b" .[]()*,?'\"=!<>&|";
+
+const ESCAPES: &str =
+    "a backslash only before the string's quote or a backslash: write other characters as they are";
 
 /// A token precedes its prefixes.
 const COMPARISONS: [(&str, Comparison); 6] = [
@@ -28,7 +32,7 @@ const COMPARISONS: [(&str, Comparison); 6] = [
 ];
 
 /// Parses a whole path.
-pub(super) fn steps(text: &[u8], is_legacy: bool) -> Result<Vec<Step>, Error> {
+pub(super) fn steps(text: &[u8], is_legacy: bool, rules: Rules) -> Result<Vec<Step>, Error> {
     if text.len() > PATH_BYTES_MAX {
         return Err(Error::PathTooLarge);
     }
@@ -40,7 +44,7 @@ pub(super) fn steps(text: &[u8], is_legacy: bool) -> Result<Vec<Step>, Error> {
     if text == b"." {
         return Ok(steps);
     }
-    let mut parser = Parser { text, at: usize::from(!is_legacy), depth: 0 };
+    let mut parser = Parser { text, at: usize::from(!is_legacy), depth: 0, rules };
     if is_legacy && !text.starts_with(b".") {
         steps.push(parser.selector()?);
     }
@@ -56,6 +60,7 @@ struct Parser<'a> {
     at: usize,
     /// The filters and parentheses that are open.
     depth: usize,
+    rules: Rules,
 }
 
 impl<'a> Parser<'a> {
@@ -79,7 +84,8 @@ impl<'a> Parser<'a> {
             let step = self.inside_brackets()?;
             return if self.eat("]") { Ok(step) } else { Err(self.expected("']'")) };
         }
-        match self.take_while(|byte| !DELIMITERS.contains(&byte)) {
+        let rules = self.rules;
+        match self.take_while(|byte| is_of_name(byte, rules)) {
             [] => Err(self.expected("a name, '*' or '['")),
             name => Ok(Step::Names(vec![quoted(name)])),
         }
@@ -134,7 +140,10 @@ impl<'a> Parser<'a> {
         }
         let left = self.operand()?;
         if self.eat("=~") {
-            return Err(Error::RegularExpression);
+            if self.rules == Rules::Level4 {
+                return Err(Error::RegularExpression);
+            }
+            return Ok(Filter::Match(left, self.operand()?));
         }
         match COMPARISONS.iter().find(|(token, _)| self.eat(token)) {
             Some(&(_, comparison)) => Ok(Filter::Compare(left, comparison, self.operand()?)),
@@ -144,10 +153,10 @@ impl<'a> Parser<'a> {
 
     fn operand(&mut self) -> Result<Operand, Error> {
         if self.eat("@") {
-            return self.steps().map(Operand::Relative);
+            return self.steps_of_operand().map(Operand::Relative);
         }
         if self.eat("$") {
-            return Ok(Operand::Absolute { position: self.at, steps: self.steps()? });
+            return Ok(Operand::Absolute { position: self.at, steps: self.steps_of_operand()? });
         }
         if matches!(self.peek(), Some(b'"' | b'\'')) {
             return self.string().map(Operand::Literal);
@@ -161,7 +170,18 @@ impl<'a> Parser<'a> {
         Ok(Operand::Literal(Number::parse(&word).ok_or(error)?.to_string().into_bytes()))
     }
 
-    /// Returns the string's compact text. A backslash escapes only a quote and itself.
+    /// The steps after `@` or `$`. The first one may lack its dot.
+    fn steps_of_operand(&mut self) -> Result<Vec<Step>, Error> {
+        let mut steps = Vec::new();
+        let lacks_dot = self.peek().is_some_and(|it| it == b'*' || is_of_name(it, self.rules));
+        if lacks_dot && self.rules == Rules::Latest {
+            steps.push(self.selector()?);
+        }
+        steps.extend(self.steps()?);
+        Ok(steps)
+    }
+
+    /// Returns the string's compact text. A backslash escapes only the string's quote and itself.
     fn string(&mut self) -> Result<Vec<u8>, Error> {
         let Some(quote @ (b'"' | b'\'')) = self.peek() else {
             return Err(self.expected("a string in quotes"));
@@ -171,6 +191,12 @@ impl<'a> Parser<'a> {
             self.at += 1;
             match self.text[self.at..] {
                 [] => return Err(self.expected("a closing quote")),
+                // Otherwise `\u00e9` or `\n` would name another member than the client means.
+                [b'\\', escaped, ..]
+                    if self.rules == Rules::Latest && escaped != quote && escaped != b'\\' =>
+                {
+                    return Err(self.expected(ESCAPES));
+                }
                 [b'\\', escaped @ (b'\\' | b'"' | b'\''), ..] => {
                     string.push(escaped);
                     self.at += 1;
@@ -237,6 +263,14 @@ impl<'a> Parser<'a> {
     fn expected(&self, expected: &'static str) -> Error {
         Error::PathSyntax { position: self.at, expected }
     }
+}
+
+/// Whether a name without quotes may have this byte.
+fn is_of_name(byte: u8, rules: Rules) -> bool {
+    if DELIMITERS.contains(&byte) {
+        return false;
+    }
+    rules == Rules::Level4 || (byte != b'\\' && !byte.is_ascii_control())
 }
 
 fn quoted(string: &[u8]) -> Vec<u8> {

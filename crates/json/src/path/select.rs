@@ -3,23 +3,34 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use super::{Budget, Comparison, Filter, Operand, Step};
+use super::pattern::Patterns;
+use super::{Budget, Comparison, Filter, Operand, Path, Step};
+use crate::compat::Rules;
 use crate::{Error, Json, Kind, MATCHES_MAX};
 
-/// The values that the steps select, from the root on.
+/// The values that the path selects, from the root on.
 pub(super) fn matches<'a>(
-    steps: &[Step],
+    path: &Path,
     root: Json<'a>,
     budget: &mut Budget,
 ) -> Result<Vec<Json<'a>>, Error> {
-    Selector { root, budget, absolutes: BTreeMap::new() }.follow(steps, root)
+    let mut selector = Selector {
+        root,
+        rules: path.rules,
+        budget,
+        absolutes: BTreeMap::new(),
+        patterns: Patterns::default(),
+    };
+    selector.follow(&path.steps, root)
 }
 
 struct Selector<'a, 'b> {
     root: Json<'a>,
+    rules: Rules,
     budget: &'b mut Budget,
     /// The values of the operands that begin at `$`: they are the same for every tested value.
     absolutes: BTreeMap<usize, Option<Json<'a>>>,
+    patterns: Patterns,
 }
 
 impl<'a> Selector<'a, '_> {
@@ -125,9 +136,40 @@ impl<'a> Selector<'a, '_> {
                     return Ok(*comparison == Comparison::NotEqual);
                 };
                 self.budget.spend(left.text().len() + right.text().len())?;
-                comparison.holds(left, right, self.budget)
+                self.holds(left, *comparison, right)
+            }
+            // As in RedisJSON, only a string of the document can match.
+            Filter::Match(Operand::Literal(_), _) => Ok(false),
+            Filter::Match(text, pattern) => {
+                let text = self.evaluate(text, value)?;
+                let pattern = self.evaluate(pattern, value)?;
+                let Some((text, pattern)) = text.zip(pattern) else { return Ok(false) };
+                self.budget.spend(text.text().len() + pattern.text().len())?;
+                match text.as_str().zip(pattern.as_str()) {
+                    Some((text, pattern)) => self.patterns.is_match(&pattern, &text, self.budget),
+                    None => Ok(false),
+                }
             }
         }
+    }
+
+    fn holds(
+        &mut self,
+        left: Json<'_>,
+        comparison: Comparison,
+        right: Json<'_>,
+    ) -> Result<bool, Error> {
+        let order = order_of(left, right);
+        Ok(match comparison {
+            Comparison::Equal if order.is_some() => order == Some(Ordering::Equal),
+            Comparison::Equal if self.rules == Rules::Level4 => left.equals(right, self.budget)?,
+            Comparison::Equal => left.equals_by_value(right, self.budget)?,
+            Comparison::NotEqual => !self.holds(left, Comparison::Equal, right)?,
+            Comparison::Less => order.is_some_and(Ordering::is_lt),
+            Comparison::LessOrEqual => order.is_some_and(Ordering::is_le),
+            Comparison::Greater => order.is_some_and(Ordering::is_gt),
+            Comparison::GreaterOrEqual => order.is_some_and(Ordering::is_ge),
+        })
     }
 
     fn any_gives(
@@ -170,21 +212,6 @@ impl<'a> Selector<'a, '_> {
             [only] => Ok(Some(only)),
             _ => Ok(None),
         }
-    }
-}
-
-impl Comparison {
-    fn holds(self, left: Json<'_>, right: Json<'_>, budget: &mut Budget) -> Result<bool, Error> {
-        let order = order_of(left, right);
-        Ok(match self {
-            Self::Equal if order.is_none() => left.equals(right, budget)?,
-            Self::Equal => order.is_some_and(Ordering::is_eq),
-            Self::NotEqual => !Self::Equal.holds(left, right, budget)?,
-            Self::Less => order.is_some_and(Ordering::is_lt),
-            Self::LessOrEqual => order.is_some_and(Ordering::is_le),
-            Self::Greater => order.is_some_and(Ordering::is_gt),
-            Self::GreaterOrEqual => order.is_some_and(Ordering::is_ge),
-        })
     }
 }
 

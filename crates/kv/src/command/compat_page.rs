@@ -68,13 +68,14 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ),
     (
         "JSON",
-        "The `JSON.*` commands follow RedisJSON 2.8. Paths have no \
-         regular expressions (`=~`). A deletion keeps the order of members. A write selects its \
-         matches first and changes each once, or none if it fails; a change inside a replaced or \
-         removed match is dropped. Surplus arguments, and text after a value, are errors. Errors \
-         begin with `ERR` or `WRONGTYPE`, and some have other words. A filter on an object's \
-         members also works in writes. Doubles are read exactly; RedisJSON may change the last \
-         digit.",
+        "The `JSON.*` commands follow RedisJSON 2.8. Paths may also have names without quotes \
+         such as `$.José` and `$.@type`, numbers such as `1e3`, `+1` and `01`, and `TRUE` for \
+         `true`. The escapes in a filter's strings and regular expressions work; RedisJSON's then \
+         match nothing. A deletion keeps the order of members. A write selects its matches first \
+         and changes each once, or none if it fails; a change inside a replaced or removed match \
+         is dropped. Surplus arguments, and text after a value, are errors. Errors begin with \
+         `ERR` or `WRONGTYPE`, and some have other words. A filter on an object's members also \
+         works in writes. Doubles are read exactly; RedisJSON may change the last digit.",
     ),
     (
         "Search",
@@ -134,7 +135,7 @@ const MISSING_OF_LATER_SERVERS: &str = "\
 | vector sets | `VADD` and the other `V…` commands |
 | time series | `TS.*` |
 | probabilistic types | `BF.*`, `CF.*`, `CMS.*`, `TDIGEST.*`, `TOPK.*` |
-| parts of JSON | `=~` in paths, `FORMAT` of `JSON.GET` and `JSON.SET`, `FPHA` of `JSON.SET` |
+| parts of JSON | `FORMAT` of `JSON.GET` and `JSON.SET`, `FPHA` of `JSON.SET` |
 | statistics | `HOTKEYS`, `CLUSTER SLOT-STATS`, `COMMANDLOG` |
 | migration of slots | `TRIMSLOTS`, and the `CLUSTER` subcommands `MIGRATION`, `SYNCSLOTS`, \
 `MIGRATESLOTS`, `GETSLOTMIGRATIONS`, `CANCELSLOTMIGRATIONS` and `FLUSHSLOT` |

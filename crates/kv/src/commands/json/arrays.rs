@@ -25,7 +25,7 @@ pub(super) fn insert(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
 /// `JSON.ARRPOP key [path [index]]`
 pub(super) fn pop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     check_argument_count(call.args, 4)?;
-    let path = PathArgument::after_key(call.args)?;
+    let path = PathArgument::after_key(call.args, call.level())?;
     let index = call.args.get(3).map_or(Ok(-1), integer)?;
     edit_each(call, &path, Work::default(), Kind::Array, out, |edit, array, out| {
         match array.elements().nth(nearest(index, array.elements().count())) {
@@ -41,7 +41,7 @@ pub(super) fn pop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 
 /// `JSON.ARRTRIM key path start stop`: `stop` is inclusive.
 pub(super) fn trim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let path = PathArgument::after_key(call.args)?;
+    let path = PathArgument::after_key(call.args, call.level())?;
     let start = integer(call.arg(3))?;
     let stop = integer(call.arg(4))?;
     edit_each(call, &path, Work::default(), Kind::Array, out, |edit, array, out| {
@@ -56,7 +56,7 @@ pub(super) fn trim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 /// `JSON.ARRINDEX key path value [start [stop]]`: `stop` is exclusive, and 0 means the end.
 pub(super) fn index(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     check_argument_count(call.args, 6)?;
-    let path = PathArgument::after_key(call.args)?;
+    let path = PathArgument::after_key(call.args, call.level())?;
     let mut work = Work::default();
     let wanted = work.parse(call.arg(3))?;
     let start = call.args.get(4).map_or(Ok(0), integer)?;
@@ -85,7 +85,7 @@ fn insert_values(
     index: Option<i64>,
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
-    let path = PathArgument::after_key(call.args)?;
+    let path = PathArgument::after_key(call.args, call.level())?;
     let mut work = Work::default();
     let texts = call.args.iter().skip(if index.is_some() { 4 } else { 3 });
     let values = texts.map(|text| work.parse(text)).collect::<Result<Vec<_>, _>>()?;

@@ -24,8 +24,11 @@ pub(super) fn get(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     let work = &mut Work::default();
     let mut text = match paths[..] {
         [] => Cow::Borrowed(root.text()),
-        [path] => required_text(root, path, is_legacy(path), work)?,
-        _ => Cow::Owned(object_of_paths(root, &paths, work)?),
+        [path] => {
+            let path = PathArgument::parse(path, call.level())?;
+            required_text(root, &path, path.is_legacy(), work)?
+        }
+        _ => Cow::Owned(object_of_paths(root, &paths, call.level(), work)?),
     };
     if layout != Layout::default() {
         work.add(text.len())?;
@@ -40,14 +43,16 @@ pub(super) fn get(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
 pub(super) fn mget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let count = call.args.len() - 2;
     check_work(count)?;
-    let path = PathArgument::parse(call.arg(count + 1))?;
+    let path = PathArgument::parse(call.arg(count + 1), call.level())?;
     let mut work = Work::default();
     let start = out.len();
     encode::array_header(out, count);
     for key in call.args.iter().skip(1).take(count) {
         let text = match call.json(key) {
-            Ok(Some(root)) => text_of(&work.select(&path, root)?, path.is_legacy())?,
-            Ok(None) | Err(_) => None,
+            Ok(Some(root)) if !path.is_malformed() => {
+                text_of(&work.select(&path, root)?, path.is_legacy())?
+            }
+            _ => None,
         };
         match text {
             Some(text) => encode::bulk(out, text),
@@ -78,15 +83,26 @@ fn arguments<'a>(call: &ReadCall<'a>) -> Result<(Layout<'a>, Vec<&'a [u8]>), Fai
     Ok((layout, paths))
 }
 
-/// An object with a member for each path. One `$` path makes all of them reply with arrays.
-fn object_of_paths(root: Json<'_>, paths: &[&[u8]], work: &mut Work) -> Result<Vec<u8>, Failure> {
+/// An object with a member for each valid path. One `$` path makes all of them reply with arrays.
+fn object_of_paths(
+    root: Json<'_>,
+    paths: &[&[u8]],
+    level: u8,
+    work: &mut Work,
+) -> Result<Vec<u8>, Failure> {
     let are_legacy = paths.iter().all(|path| is_legacy(path));
     let mut seen = BTreeSet::new();
-    let mut object = Vec::new();
+    let mut object = vec![b'{'];
     for path in paths.iter().filter(|path| seen.insert(**path)) {
-        let text = required_text(root, path, are_legacy, work)?;
-        object.push(if object.is_empty() { b'{' } else { b',' });
-        write_string(path, &mut object);
+        let path = PathArgument::parse(path, level)?;
+        if path.is_malformed() {
+            continue;
+        }
+        let text = required_text(root, &path, are_legacy, work)?;
+        if object.len() > 1 {
+            object.push(b',');
+        }
+        write_string(path.text, &mut object);
         object.push(b':');
         object.extend_from_slice(&text);
         check_reply_len(object.len())?;
@@ -97,12 +113,11 @@ fn object_of_paths(root: Json<'_>, paths: &[&[u8]], work: &mut Work) -> Result<V
 
 fn required_text<'a>(
     root: Json<'a>,
-    path: &[u8],
+    path: &PathArgument<'_>,
     is_legacy: bool,
     work: &mut Work,
 ) -> Result<Cow<'a, [u8]>, Failure> {
-    let path = PathArgument::parse(path)?;
-    text_of(&work.select(&path, root)?, is_legacy)?.ok_or_else(|| path.missing())
+    text_of(&work.select(path, root)?, is_legacy)?.ok_or_else(|| path.missing())
 }
 
 /// The first match of a legacy path, or else an array of all matches.

@@ -18,7 +18,7 @@ pub(super) fn type_of(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fail
     if !call.args.is_resp2() {
         encode::array_header(out, 1);
     }
-    match Selection::of(call)? {
+    match Selection::lenient(call)? {
         Some(selection) if !selection.is_missing() => {
             selection.reply(None, out, |value, _, out| {
                 encode::bulk(out, type_name(value));
@@ -44,7 +44,7 @@ pub(super) fn arrlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
 
 /// `JSON.OBJLEN key [path]`
 pub(super) fn objlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let Some(selection) = Selection::of(call)? else { return without_key(call, out) };
+    let Some(selection) = Selection::lenient(call)? else { return without_key(call, out) };
     if selection.is_missing() {
         return null(out);
     }
@@ -53,7 +53,7 @@ pub(super) fn objlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
 
 /// `JSON.OBJKEYS key [path]`
 pub(super) fn objkeys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let Some(selection) = Selection::of(call)? else { return without_key(call, out) };
+    let Some(selection) = Selection::lenient(call)? else { return without_key(call, out) };
     if selection.is_missing() {
         return null(out);
     }
@@ -78,7 +78,7 @@ pub(super) fn resp(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
 /// `JSON.DEBUG MEMORY key [path]`
 pub(super) fn memory(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     check_argument_count(call.args, 4)?;
-    let path = PathArgument::parse(call.args.get(3).unwrap_or(ROOT))?;
+    let path = PathArgument::parse(call.args.get(3).unwrap_or(ROOT), call.level())?;
     match call.json(call.arg(2))? {
         Some(root) => {
             Selection::new(path, root, Work::default())?
@@ -108,9 +108,17 @@ impl<'a> Selection<'a> {
 
     /// Selects by the arguments `key [path]`; `None` if the key does not exist.
     fn of(call: &'a ReadCall<'_>) -> Result<Option<Self>, Failure> {
-        check_argument_count(call.args, 3)?;
-        let path = PathArgument::after_key(call.args)?;
-        call.json(call.arg(1))?.map(|root| Self::new(path, root, Work::default())).transpose()
+        let Some((path, root)) = path_and_root(call)? else { return Ok(None) };
+        Self::new(path, root, Work::default()).map(Some)
+    }
+
+    /// Like [`Selection::of`], but a malformed legacy path has no match.
+    fn lenient(call: &'a ReadCall<'_>) -> Result<Option<Self>, Failure> {
+        let Some((path, root)) = path_and_root(call)? else { return Ok(None) };
+        if path.is_legacy() && path.is_malformed() {
+            return Ok(Some(Self { path, matches: Vec::new(), work: Work::default() }));
+        }
+        Self::new(path, root, Work::default()).map(Some)
     }
 
     /// Replies with the results that `write` gives for the matches of one type, or of any.
@@ -153,9 +161,22 @@ impl<'a> Selection<'a> {
     }
 }
 
+/// The arguments `key [path]`; `None` if the key does not exist.
+fn path_and_root<'a>(
+    call: &'a ReadCall<'_>,
+) -> Result<Option<(PathArgument<'a>, Json<'a>)>, Failure> {
+    check_argument_count(call.args, 3)?;
+    let path = PathArgument::after_key(call.args, call.level())?;
+    Ok(call.json(call.arg(1))?.map(|root| (path, root)))
+}
+
 /// A missing key is null for a legacy path, and an error for a `$` path.
 fn without_key(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    if PathArgument::after_key(call.args)?.is_legacy() { null(out) } else { Err(NO_KEY) }
+    if PathArgument::after_key(call.args, call.level())?.is_legacy() {
+        null(out)
+    } else {
+        Err(NO_KEY)
+    }
 }
 
 /// An array or object becomes an array that begins with its bracket.

@@ -9,6 +9,8 @@
 //! | legacy, in a read | the result for the first match | an error |
 //! | legacy, in a write | the result for the last edited match | skipped; an error if all are |
 //!
+//! A malformed path or operand is an error only once a document or a match needs it.
+//!
 //! A write builds the whole new document and its reply before it stores anything, so a failed
 //! command changes nothing. A key keeps its expiry through every write.
 
@@ -22,7 +24,8 @@ mod inspect;
 mod scalars;
 mod set;
 
-use flotilla_json::{Error, Json, Kind, PATH_BYTES_MAX, Path};
+use flotilla_json::{Error, Json, Kind, PATH_BYTES_MAX, Path, is_legacy};
+use flotilla_shard::Gate;
 
 use crate::args::Args;
 use crate::execute::{Failure, reply_max};
@@ -35,22 +38,43 @@ const ROOT: &[u8] = b".";
 
 /// A path, and its text for replies.
 struct PathArgument<'a> {
-    path: Path,
+    /// The path, or its syntax error.
+    path: Result<Path, Error>,
     text: &'a [u8],
 }
 
 impl<'a> PathArgument<'a> {
-    fn parse(text: &'a [u8]) -> Result<Self, Failure> {
-        Ok(Self { path: Path::parse(text)?, text })
+    fn parse(text: &'a [u8], level: u8) -> Result<Self, Failure> {
+        if !Gate::JsonPaths.is_open(level) {
+            return Ok(Self { path: Ok(Path::parse_at_level_4(text)?), text });
+        }
+        match Path::parse(text) {
+            Err(error @ Error::PathTooLarge) => Err(error.into()),
+            path => Ok(Self { path, text }),
+        }
     }
 
     /// The path that follows the key, or else the root.
-    fn after_key(args: Args<'a>) -> Result<Self, Failure> {
-        Self::parse(args.get(2).unwrap_or(ROOT))
+    fn after_key(args: Args<'a>, level: u8) -> Result<Self, Failure> {
+        Self::parse(args.get(2).unwrap_or(ROOT), level)
+    }
+
+    /// The path, or the reply to a malformed one.
+    fn checked(&self) -> Result<&Path, Failure> {
+        self.path.as_ref().map_err(|error| error.clone().into())
+    }
+
+    /// Whether the path has a syntax error. Some reads take such a path for one without a match.
+    fn is_malformed(&self) -> bool {
+        self.path.is_err()
+    }
+
+    fn is_root(&self) -> bool {
+        self.path.as_ref().is_ok_and(Path::is_root)
     }
 
     fn is_legacy(&self) -> bool {
-        self.path.is_legacy()
+        is_legacy(self.text)
     }
 
     /// The error of a legacy path without a match.
@@ -82,6 +106,15 @@ impl<'a> PathArgument<'a> {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         Self::Rejected(format!("ERR {error}").into_bytes())
+    }
+}
+
+/// Fails for a wrong operand where the error can't wait for the first match that needs the operand.
+fn check_operand_early<T>(operand: &Result<T, Failure>, level: u8) -> Result<(), Failure> {
+    match operand {
+        Err(Failure::TooMuchWork) => Err(Failure::TooMuchWork),
+        Err(failure) if !Gate::JsonPaths.is_open(level) => Err(failure.clone()),
+        _ => Ok(()),
     }
 }
 

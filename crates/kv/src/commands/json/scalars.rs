@@ -6,7 +6,9 @@ use flotilla_resp::encode;
 use super::editing::{edit_each, edit_matches};
 use super::inspect::write_number;
 use super::work::Work;
-use super::{PathArgument, ROOT, check_argument_count, string_len, wrong_type};
+use super::{
+    PathArgument, ROOT, check_argument_count, check_operand_early, string_len, wrong_type,
+};
 use crate::execute::{Failure, WriteCall};
 
 const NO_NUMBER: Failure = Failure::Text(b"ERR bad input number");
@@ -29,20 +31,25 @@ pub(super) fn numpowby(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
 /// `JSON.STRAPPEND key [path] string`
 pub(super) fn strappend(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     check_argument_count(call.args, 4)?;
-    let path = PathArgument::parse(if call.args.len() == 4 { call.arg(2) } else { ROOT })?;
+    let path = if call.args.len() == 4 { call.arg(2) } else { ROOT };
+    let path = PathArgument::parse(path, call.level())?;
     let mut work = Work::default();
-    let tail = work.parse(call.arg(call.args.len() - 1))?;
-    let tail = tail.root();
-    let tail_len = tail.as_str().ok_or_else(|| wrong_type(Kind::String, tail))?.len();
+    let tail = work.parse(call.arg(call.args.len() - 1)).and_then(|tail| {
+        let string = tail.root().as_str().ok_or_else(|| wrong_type(Kind::String, tail.root()))?;
+        let len = string.len();
+        Ok((tail, len))
+    });
+    check_operand_early(&tail, call.level())?;
     edit_each(call, &path, work, Kind::String, out, |edit, string, out| {
+        let (tail, tail_len) = tail.as_ref().map_err(Failure::clone)?;
         encode::integer(out, (string_len(string) + tail_len) as i64);
-        Ok(edit.append(string, tail)?)
+        Ok(edit.append(string, tail.root())?)
     })
 }
 
 /// `JSON.TOGGLE key path`
 pub(super) fn toggle(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let path = PathArgument::after_key(call.args)?;
+    let path = PathArgument::after_key(call.args, call.level())?;
     edit_each(call, &path, Work::default(), Kind::Boolean, out, |edit, old, out| {
         let new = old.as_bool() == Some(false);
         let text = new.to_string();
@@ -61,13 +68,14 @@ fn calculate(
     operation: Operation,
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
-    let path = PathArgument::after_key(call.args)?;
+    let path = PathArgument::after_key(call.args, call.level())?;
     let mut work = Work::default();
-    let operand = work.parse(call.arg(3))?.root().as_number().ok_or(NO_NUMBER)?;
+    let operand = work.parse(call.arg(3)).and_then(|it| it.root().as_number().ok_or(NO_NUMBER));
+    check_operand_early(&operand, call.level())?;
     let results: Vec<Option<Number>> = edit_matches(call, &path, work, |edit, matches| {
         let results = matches.into_iter().map(|value| {
             let Some(old) = value.as_number() else { return Ok(None) };
-            let new = operation.apply(old, operand)?;
+            let new = operation.apply(old, operand.clone()?)?;
             edit.replace(value, Json::new(new.to_string().as_bytes()))?;
             Ok(Some(new))
         });

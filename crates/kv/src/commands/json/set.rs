@@ -56,6 +56,7 @@ pub(super) fn mset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     for &[key, path, value] in words.as_chunks().0 {
         call.check_writable(key)?;
         let old = staged.get(key).map(Document::root).or(call.json(key)?);
+        let path = PathArgument::parse(path, call.level())?;
         let Some(new) = written(old, path, value, Mode::Always, &mut work)? else { continue };
         staged_bytes += new.text().len();
         staged_bytes -= staged.insert(key, new).map_or(0, |earlier| earlier.text().len());
@@ -73,13 +74,13 @@ pub(super) fn mset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 /// `JSON.DEL key [path]`: the root takes its key along.
 pub(super) fn del(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     check_argument_count(call.args, 3)?;
-    let path = PathArgument::after_key(call.args)?;
+    let path = PathArgument::after_key(call.args, call.level())?;
     let key = call.arg(1);
     let count = match call.json(key)? {
         None => 0,
-        Some(_) if path.path.is_root() => usize::from(call.remove(key)),
+        Some(_) if path.is_root() => usize::from(call.remove(key)),
         // A filter may select a scalar root, which has no parent to be removed from.
-        Some(root) if !root.is_container() => 0,
+        Some(root) if !root.is_container() && !path.is_malformed() => 0,
         Some(_) => edit_matches(call, &path, Work::default(), |edit, matches| {
             let removed = outermost(matches);
             for &value in &removed {
@@ -95,7 +96,7 @@ pub(super) fn del(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 /// `JSON.CLEAR key [path]`: empties arrays and objects, and sets numbers to 0.
 pub(super) fn clear(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     check_argument_count(call.args, 3)?;
-    let path = PathArgument::after_key(call.args)?;
+    let path = PathArgument::after_key(call.args, call.level())?;
     let count = edit_matches(call, &path, Work::default(), |edit, matches| {
         let mut count = 0;
         for value in outermost(matches) {
@@ -116,7 +117,9 @@ pub(super) fn clear(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
 
 fn set_one(call: &mut WriteCall<'_>, mode: Mode, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
-    match written(call.json(key)?, call.arg(2), call.arg(3), mode, &mut Work::default())? {
+    let old = call.json(key)?;
+    let path = PathArgument::parse(call.arg(2), call.level())?;
+    match written(old, path, call.arg(3), mode, &mut Work::default())? {
         Some(document) => {
             call.set_json(key, document.root());
             encode::ok(out);
@@ -129,14 +132,13 @@ fn set_one(call: &mut WriteCall<'_>, mode: Mode, out: &mut Vec<u8>) -> Result<()
 /// The document after a write; `None` if the mode or a missing parent prevents the write.
 fn written(
     old: Option<Json<'_>>,
-    path: &[u8],
+    path: PathArgument<'_>,
     value: &[u8],
     mode: Mode,
     work: &mut Work,
 ) -> Result<Option<Document>, Failure> {
-    let path = PathArgument::parse(path)?;
     let value = work.parse(value)?;
-    let is_root = path.path.is_root();
+    let is_root = path.is_root();
     let root = match (old, mode) {
         (None, Mode::IfPresent) => return Ok(None),
         (None, _) | (_, Mode::Always | Mode::IfPresent) if is_root => return Ok(Some(value)),
@@ -148,7 +150,7 @@ fn written(
     let ((), new) = work.edit(root, |edit, work| match mode {
         Mode::IfPresent if matches.is_empty() => Ok(()),
         _ if matches.is_empty() => add_member(edit, root, path, value, work),
-        Mode::IfAbsent if path.path.is_singular() => Ok(()),
+        Mode::IfAbsent if path.checked()?.is_singular() => Ok(()),
         Mode::IfAbsent => Err(NOT_SINGULAR),
         Mode::Merge => work.within(root.text().len() + value.text().len(), |budget| {
             matches.iter().try_for_each(|&old| edit.replace(old, old.merged(value, budget)?.root()))
@@ -162,15 +164,17 @@ fn written(
 fn add_member<'a>(
     edit: &mut Edit<'a>,
     root: Json<'a>,
-    mut path: PathArgument<'_>,
+    path: PathArgument<'_>,
     value: Json<'_>,
     work: &mut Work,
 ) -> Result<(), Failure> {
-    if !path.path.is_singular() {
+    let mut steps = path.path?;
+    if !steps.is_singular() {
         return Err(NOT_SINGULAR);
     }
-    let name = path.path.pop_name().ok_or(OUT_OF_RANGE)?;
-    match work.select(&path, root)?[..] {
+    let name = steps.pop_name().ok_or(OUT_OF_RANGE)?;
+    let to_parent = PathArgument { path: Ok(steps), text: path.text };
+    match work.select(&to_parent, root)?[..] {
         [parent] if parent.kind() == Kind::Object => {
             Ok(edit.add(parent, Json::new(&name), value)?)
         }

@@ -41,8 +41,9 @@ impl Work {
         root: Json<'a>,
     ) -> Result<Vec<Json<'a>>, Failure> {
         self.add(argument.text.len())?;
+        let path = argument.checked()?;
         self.within(root.text().len(), |budget| {
-            let matches = argument.path.select_within(root, budget)?;
+            let matches = path.select_within(root, budget)?;
             matches.iter().try_for_each(|value| budget.spend(value.text().len()))?;
             Ok(matches)
         })
