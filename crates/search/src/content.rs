@@ -67,9 +67,12 @@ impl<'a> Content<'a> {
 
     fn read(schema: &Schema, document: Document<'a>, work: &mut Work) -> Result<Self> {
         let mut fields = Vec::with_capacity(schema.fields.len());
-        for field in &schema.fields {
-            let named =
-                |cause| Error::InField { field: shown(&field.name), cause: Box::new(cause) };
+        for (position, field) in schema.fields.iter().enumerate() {
+            let named = |cause| Error::InField {
+                field: shown(&field.name),
+                position,
+                cause: Box::new(cause),
+            };
             fields.push(Values::of(field, document, work).map_err(named)?);
         }
         let mut score = schema.score;

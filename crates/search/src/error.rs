@@ -100,6 +100,8 @@ pub enum Error {
     InField {
         /// The field's name.
         field: String,
+        /// The field's position in the schema.
+        position: usize,
         /// The fault of its value.
         cause: Box<Error>,
     },
@@ -210,6 +212,11 @@ impl Error {
             Self::InField { cause, .. } => cause.is_out_of_work(),
             _ => false,
         }
+    }
+
+    /// The position of the field whose value a document failed on.
+    pub(crate) fn field_position(&self) -> Option<usize> {
+        if let Self::InField { position, .. } = self { Some(*position) } else { None }
     }
 }
 

@@ -10,7 +10,7 @@ use crate::content::Content;
 use crate::definition::Schema;
 use crate::document::Document;
 use crate::error::Result;
-use crate::info::Summary;
+use crate::info::{FailedField, Failure, Summary};
 use crate::limits::WORK_MAX;
 use crate::part::Row;
 use crate::pattern::Pattern;
@@ -21,7 +21,7 @@ use crate::text::{self, Proximity};
 use crate::value::Value;
 use crate::work::Work;
 
-/// Appends the reply that indexes of these keys give, except for the memory in `FT.INFO`.
+/// Appends the reply that indexes of these keys give, except for the sizes in `FT.INFO`.
 pub fn reply_without_index(
     request: &Request,
     documents: &[(&[u8], Document<'_>)],
@@ -33,7 +33,7 @@ pub fn reply_without_index(
     for &(key, document) in documents {
         match Candidate::new(request, key, document) {
             Ok(candidate) => candidates.extend(candidate),
-            Err(error) => failures.push((key, error.to_string())),
+            Err(error) => failures.push((key, error.to_string(), error.field_position())),
         }
     }
     match &request.action {
@@ -50,12 +50,20 @@ pub fn reply_without_index(
             reply_tags(&tags.map(Vec::as_slice).collect::<BTreeSet<_>>(), resp3, out);
         }
         Action::Info { name } => {
-            let summary = Summary {
+            let mut summary = Summary {
                 documents: candidates.len() as u64,
                 failures: failures.len() as u64,
-                failure: failures.iter().map(|(key, error)| (*key, error.as_bytes())).min(),
                 ..Summary::default()
             };
+            failures.sort();
+            for (key, error, field) in &failures {
+                let least = Failure { key, error: error.as_bytes() };
+                summary.failure.get_or_insert(least);
+                if let Some(field) = field {
+                    let failed = summary.failed_fields.entry(*field as u64);
+                    failed.or_insert(FailedField { count: 0, least }).count += 1;
+                }
+            }
             summary.reply(name, &request.definition.schema, resp3, out);
         }
     }

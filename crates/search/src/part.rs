@@ -9,7 +9,7 @@
 //! | row | key, score, distance, the value to sort by, a count, and that many names with values |
 //! | part of a search or an aggregation | the count of matches, then rows |
 //! | part of `FT.TAGVALS` | texts |
-//! | part of `FT.INFO` | the fields of `Summary`, in their order |
+//! | part of `FT.INFO` | see `info/summary.rs` |
 //! | statistics | counts: documents, words, and the documents with each term of the query |
 
 use crate::error::{Error, Result};

@@ -3,12 +3,53 @@
 use flotilla_resp::Value;
 
 use super::{Exchange, Rule};
+use crate::Command;
+use crate::reply::{entry, entry_mut, number, text, visit};
 
-pub(super) const RULES: &[Rule] = &[Rule::adjusting(
-    "order of names",
-    "`FT._LIST` and `FT.TAGVALS` sort their replies. Redis has the order of its own structures.",
-    order_of_names,
-)];
+/// The entries of `FT.INFO` that measure a server's own structures.
+const SIZES: &str = "max_doc_id num_terms num_records inverted_sz_mb vector_index_sz_mb \
+    total_inverted_index_blocks offset_vectors_sz_mb doc_table_size_mb sortable_values_size_mb \
+    key_table_size_mb tag_overhead_sz_mb text_overhead_sz_mb total_index_memory_sz_mb \
+    geoshapes_sz_mb records_per_doc_avg bytes_per_record_avg offsets_per_term_avg \
+    offset_bits_per_record_avg";
+
+/// The entries of `FT.INFO` that count past events on one server.
+const COUNTERS: &str =
+    "total_indexing_time number_of_uses cleaning gc_stats cursor_stats dialect_stats";
+
+pub(super) const RULES: &[Rule] = &[
+    Rule::adjusting(
+        "order of names",
+        "`FT._LIST` and `FT.TAGVALS` sort their replies. Redis has the order of its own structures.",
+        order_of_names,
+    ),
+    Rule::adjusting(
+        "sizes of an index",
+        "The sizes in `FT.INFO` are those of Flotilla's structures, summed over the shards. \
+         `num_terms` counts the words of each field and shard, without their stems. `max_doc_id` \
+         equals `num_docs`, since ids are reused. Blocks and overheads are zero.",
+        |exchange| blank_entries(exchange, SIZES),
+    ),
+    Rule::adjusting(
+        "counters of an index",
+        "An index has no garbage collector, clock, cursors or counters of use. So \
+         `total_indexing_time`, `number_of_uses`, `cleaning`, `gc_stats`, `cursor_stats` and \
+         `dialect_stats` are zero.",
+        |exchange| blank_entries(exchange, COUNTERS),
+    ),
+    Rule::adjusting(
+        "indexing failures",
+        "`FT.INFO` counts the keys that fail now, and explains the least of them. Redis counts all \
+         failures since its start, and explains the latest.",
+        indexing_failures,
+    ),
+    Rule::adjusting(
+        "settings",
+        "`FT.CONFIG` has only the settings that have a meaning here, with their own values and \
+         descriptions.",
+        settings,
+    ),
+];
 
 fn order_of_names(exchange: &mut Exchange<'_>) {
     if !exchange.command.is("FT._LIST") && !exchange.command.is("FT.TAGVALS") {
@@ -17,4 +58,107 @@ fn order_of_names(exchange: &mut Exchange<'_>) {
     if let Value::Array(names) | Value::Set(names) = &mut exchange.theirs {
         names.sort_by(|left, right| left.as_bytes().cmp(&right.as_bytes()));
     }
+}
+
+/// Replaces each number in these entries of `FT.INFO` by a zero of the same type.
+fn blank_entries(exchange: &mut Exchange<'_>, names: &str) {
+    if !exchange.command.is("FT.INFO") {
+        return;
+    }
+    for info in exchange.both() {
+        for name in names.split_ascii_whitespace() {
+            if let Some(value) = entry_mut(info, name) {
+                visit(value, &mut blank_number);
+            }
+        }
+    }
+}
+
+fn blank_number(value: &mut Value) {
+    match value {
+        Value::Integer(integer) => *integer = 0,
+        // The judge has turned NaN into a big number.
+        Value::Double(_) | Value::BigNumber(_) => *value = Value::Double(0.0),
+        _ if number(value).is_some() => *value = Value::Bulk(b"0".to_vec()),
+        _ => {}
+    }
+}
+
+fn indexing_failures(exchange: &mut Exchange<'_>) {
+    let failures = |info| entry(info, "hash_indexing_failures").and_then(number);
+    let (Some(ours), Some(theirs)) = (failures(&exchange.ours), failures(&exchange.theirs)) else {
+        return;
+    };
+    // Only a later write can end a failure.
+    let may_have_ended = ours < theirs && has_second_write(exchange.earlier);
+    let has_same_count = ours.total_cmp(&theirs).is_eq();
+    if !has_same_count && !may_have_ended {
+        return;
+    }
+    let keeps_details = has_same_count && ours <= 1.0;
+    for info in exchange.both() {
+        visit(info, &mut |value| {
+            let blanked: &[&str] = if keeps_details {
+                &["last indexing error"]
+            } else if has_same_count {
+                &["last indexing error", "last indexing error key"]
+            } else {
+                &[
+                    "last indexing error",
+                    "last indexing error key",
+                    "indexing failures",
+                    "hash_indexing_failures",
+                ]
+            };
+            for name in blanked {
+                if let Some(detail) = entry_mut(value, name) {
+                    *detail = Value::Null;
+                }
+            }
+        });
+    }
+}
+
+/// Whether two writes name the same key.
+fn has_second_write(commands: &[Command]) -> bool {
+    let is_data_write = |it: &&Command| it.is_write() && !it.name().starts_with("FT.");
+    let mut keys: Vec<&str> = commands.iter().filter(is_data_write).map(|it| it.text(1)).collect();
+    keys.sort_unstable();
+    keys.windows(2).any(|pair| pair[0] == pair[1])
+}
+
+/// Keeps the settings that both servers have, and of those only the names and the shape.
+fn settings(exchange: &mut Exchange<'_>) {
+    if !exchange.command.is("FT.CONFIG") {
+        return;
+    }
+    let names = [&exchange.ours, &exchange.theirs].map(setting_names);
+    let is_common =
+        |name: &Value| names.iter().all(|names| names.iter().any(|it| it == text(name)));
+    let mut blank = |value: &mut Value| {
+        if value.as_bytes().is_some() && !["Description", "Value"].contains(&text(value)) {
+            *value = Value::Bulk(Vec::new());
+        }
+    };
+    for reply in exchange.both() {
+        match reply {
+            Value::Map(settings) => settings.retain(|(name, _)| is_common(name)),
+            Value::Array(settings) => settings.retain(|it| first(it).is_none_or(is_common)),
+            _ => continue,
+        }
+        visit(reply, &mut blank);
+    }
+}
+
+fn setting_names(reply: &Value) -> Vec<String> {
+    let owned = |name: &Value| text(name).to_owned();
+    match reply {
+        Value::Map(settings) => settings.iter().map(|(name, _)| owned(name)).collect(),
+        Value::Array(settings) => settings.iter().filter_map(first).map(owned).collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn first(array: &Value) -> Option<&Value> {
+    if let Value::Array(items) = array { items.first() } else { None }
 }

@@ -24,7 +24,7 @@ pub enum Local {
     Reset,
     Role,
     Save,
-    /// `FT.CONFIG GET` and `SET`.
+    /// `FT.CONFIG GET`, `HELP` and `SET`.
     SearchConfig,
     Select,
     Sentinel,

@@ -103,6 +103,15 @@ impl Column {
         }
     }
 
+    /// The number of pairs of a value and a document that has it.
+    pub(super) fn records(&self) -> u64 {
+        match self {
+            Self::Text(dictionary) | Self::Tags(dictionary) => dictionary.records(),
+            Self::Sorted(sorted) => sorted.len() as u64,
+            Self::Vectors(vectors) => vectors.count() as u64,
+        }
+    }
+
     /// The work of adding or removing all distinct values. A write costs the change of this sum.
     pub(super) fn values_work(&self) -> u64 {
         match self {

@@ -41,6 +41,8 @@ pub(super) struct Dictionary {
     by_stem: BTreeSet<(Box<[u8]>, u32)>,
     /// `None` for tags and under `NOSTEM`.
     language: Option<Language>,
+    /// The sum of the lengths of all postings.
+    records: u64,
     bytes: usize,
 }
 
@@ -87,6 +89,7 @@ impl Dictionary {
             by_text: BTreeMap::new(),
             by_stem: BTreeSet::new(),
             language,
+            records: 0,
             bytes: 0,
         }
     }
@@ -145,6 +148,7 @@ impl Dictionary {
     fn insert_hashed(&mut self, text: &[u8], hash: u32, id: u32) -> u32 {
         let word = self.find_hashed(text, hash).unwrap_or_else(|| self.add_word(text));
         if self.words[word].postings.insert(id) {
+            self.records += 1;
             self.bytes += POSTING_BYTES;
         }
         word
@@ -155,6 +159,7 @@ impl Dictionary {
         if self.words.get(word).is_none() || !self.words[word].postings.remove(id) {
             return;
         }
+        self.records -= 1;
         self.bytes -= POSTING_BYTES;
         if self.words[word].postings.len() == 0 {
             self.remove_word(word);
@@ -236,6 +241,11 @@ impl Dictionary {
 
     pub(super) fn len(&self) -> usize {
         self.by_text.len()
+    }
+
+    /// The number of pairs of a word and a document that has it.
+    pub(super) fn records(&self) -> u64 {
+        self.records
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -8,6 +8,7 @@
 
 mod column;
 mod dictionary;
+mod failures;
 mod nearest;
 mod postings;
 mod rank;
@@ -15,23 +16,24 @@ mod scan;
 mod search;
 mod select;
 mod slab;
+mod summary;
 mod vectors;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use column::{Cell, Column};
+use failures::Failures;
 use roaring::RoaringBitmap;
 pub use scan::{Distances, Estimate, Scan};
 pub use search::Inputs;
 use slab::Slab;
+use summary::EntrySums;
 
 use crate::content::Content;
 use crate::definition::Definition;
 use crate::document::Document;
-use crate::info::Summary;
 use crate::limits::WORK_MAX;
-use crate::part::Writer;
 use crate::value::Value;
 use crate::work::{INDEXED_BYTE, LOOKUP, NEW_WORD, STEP, Work};
 
@@ -51,8 +53,8 @@ pub struct Index {
     entries: Slab<Entry>,
     /// The ids of the entries that did not fail.
     live: RoaringBitmap,
-    /// The error of each entry that failed.
-    failures: BTreeMap<Arc<[u8]>, String>,
+    failures: Failures,
+    entry_sums: EntrySums,
     columns: Vec<Column>,
     /// For each field with `INDEXMISSING`, the documents without that field.
     missing: BTreeMap<usize, RoaringBitmap>,
@@ -93,7 +95,8 @@ impl Index {
             ids: BTreeMap::new(),
             entries: Slab::default(),
             live: RoaringBitmap::new(),
-            failures: BTreeMap::new(),
+            failures: Failures::default(),
+            entry_sums: EntrySums::default(),
             missing: tracked.map(|field| (field, RoaringBitmap::new())).collect(),
             words: 0,
             bytes: size_of::<Self>() + size_of_val(columns.as_slice()),
@@ -143,13 +146,12 @@ impl Index {
         let filling = match content {
             Ok(content) => self.fill(id, content),
             Err(error) => {
-                let message = error.to_string();
-                self.bytes += TREE_KEY_BYTES + message.len();
-                self.failures.insert(key, message);
+                self.bytes += self.failures.insert(key, &error);
                 0
             }
         };
         self.bytes += self.entries[id].bytes();
+        self.entry_sums.add(&self.entries[id]);
         Ok(removal + KEY_WORK + work.done().min(WORK_MAX) + filling)
     }
 
@@ -191,9 +193,7 @@ impl Index {
     pub fn remove(&mut self, key: &[u8]) -> u64 {
         let Some(id) = self.ids.remove(key) else { return KEY_WORK };
         let entry = self.entries.remove(id);
-        if let Some(error) = self.failures.remove(key) {
-            self.bytes -= TREE_KEY_BYTES + error.len();
-        }
+        self.bytes -= self.failures.remove(key);
         let mut work = KEY_WORK + self.missing.len() as u64 * LOOKUP;
         for (field, cell) in &entry.cells {
             let column = &mut self.columns[*field];
@@ -212,6 +212,7 @@ impl Index {
         self.live.remove(id);
         self.words -= u64::from(entry.words);
         self.bytes -= entry.bytes();
+        self.entry_sums.subtract(&entry);
         work
     }
 
@@ -271,27 +272,6 @@ impl Index {
     pub fn bytes(&self) -> usize {
         self.bytes
     }
-
-    /// The part of `FT.INFO` from a shard that has indexed only the share `done` of its keys.
-    pub fn info_while_building(&self, done: f64) -> Vec<u8> {
-        const UNREAD_MIN: f64 = 0.001;
-        let mut writer = Writer::default();
-        let unread = (1.0 - done).clamp(UNREAD_MIN, 1.0);
-        Summary { unread, ..self.summary() }.write(&mut writer);
-        writer.0
-    }
-
-    fn summary(&self) -> Summary<'_> {
-        let vectors = self.columns.iter().filter(|column| matches!(column, Column::Vectors(_)));
-        Summary {
-            documents: self.live.len(),
-            failures: self.failures.len() as u64,
-            bytes: self.bytes as u64,
-            vector_bytes: vectors.map(|column| column.bytes() as u64).sum(),
-            unread: 0.0,
-            failure: self.failures.first_key_value().map(|(key, error)| (&**key, error.as_bytes())),
-        }
-    }
 }
 
 impl Entry {
@@ -304,8 +284,11 @@ impl Entry {
 
     fn bytes(&self) -> usize {
         let cells: usize = self.cells.iter().map(|(_, cell)| cell.bytes()).sum();
+        size_of::<Self>() + TREE_KEY_BYTES + self.key.len() + cells + self.sortable_bytes()
+    }
+
+    fn sortable_bytes(&self) -> usize {
         let texts = self.ranks.iter().filter_map(|(_, rank)| rank.text());
-        let ranks = size_of_val(&*self.ranks) + texts.map(|text| text.len()).sum::<usize>();
-        size_of::<Self>() + TREE_KEY_BYTES + self.key.len() + cells + ranks
+        size_of_val(&*self.ranks) + texts.map(|text| text.len()).sum::<usize>()
     }
 }

@@ -72,7 +72,9 @@ impl Session {
 pub(crate) fn shown(reply: &[u8]) -> String {
     let mut words: Vec<_> = drawn(&parsed(reply)).split(' ').map(str::to_owned).collect();
     for position in 1..words.len() {
-        if words[position - 1].ends_with("_sz_mb") {
+        let name = words[position - 1].as_str();
+        let is_size = ["_mb", "_avg"].iter().any(|suffix| name.ends_with(suffix));
+        if is_size || ["num_terms", "num_records"].contains(&name) {
             words[position] = "…".into();
         }
     }

@@ -50,15 +50,17 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
         arity: 3,
         summary: "Returns the settings of search.",
         syntax: "option",
-        difference: "Has six settings, whose values are fixed.",
+        difference: "Has only the settings that have a meaning here, and their values are fixed.",
         route: Route::Local(Local::SearchConfig),
         ..CONFIG
     },
     Spec {
         name: "ft.config|help",
         arity: -2,
-        summary: "Lists the subcommands.",
-        route: Route::Local(Local::Help),
+        summary: "Describes the settings of search, or lists the subcommands.",
+        syntax: "[option]",
+        difference: "Has only the settings that have a meaning here, and their values are fixed.",
+        route: Route::Local(Local::SearchConfig),
         ..CONFIG
     },
     Spec {
@@ -66,7 +68,7 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
         arity: 4,
         summary: "Confirms that a setting of search has this value.",
         syntax: "option value",
-        difference: "Has six settings, whose values are fixed.",
+        difference: "Has only the settings that have a meaning here, and their values are fixed.",
         route: Route::Local(Local::SearchConfig),
         ..CONFIG
     },
@@ -186,6 +188,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: 2,
         summary: "Returns the definition and the size of an index.",
         syntax: "index",
+        difference: "Has Redis's entries in Redis's order. Sizes are those of Flotilla's structures, \
+                     and the counters of structures that Flotilla lacks are zero.",
         tips: &["nondeterministic_output"],
         route: Route::Search(Verb::Info),
         ..READ

@@ -85,7 +85,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Shutdown => return shutdown::reply(client, out),
         Local::LastSave => encode::integer(out, view.save_status().last_success_seconds as i64),
         Local::ModuleList => modules::list(view.level(), out),
-        Local::SearchConfig => modules::search_config(client, out),
+        Local::SearchConfig if client.args().get(2).is_some() => modules::search_config(client, out),
         Local::Acl(verb) => return acl::reply(client, verb, view, out),
         Local::Client(verb) => return client_command(client, verb, view, out),
         Local::Cluster(verb) => cluster::reply(client, verb, view, out),
@@ -109,7 +109,8 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::PubSub(verb) => return NodeAction::DescribeChannels(verb).into(),
         Local::Script(verb) => return NodeAction::DescribeScripts(verb).into(),
         Local::SlowLog(verb) => return slow_log::reply(client, verb, view, out),
-        Local::Help | Local::Container => {
+        // `FT.CONFIG HELP` without an option lists the subcommands.
+        Local::Help | Local::Container | Local::SearchConfig => {
             command::help_reply(spec.container().unwrap_or(spec), out);
         }
     }

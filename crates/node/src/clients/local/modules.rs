@@ -9,7 +9,7 @@ use crate::clients::connection::{Client, Protocol};
 /// The names and versions in Redis Stack 7.4, by which libraries choose their commands.
 const MODULES: &[(&str, i64)] = &[("search", 21_005), ("ReJSON", 20_803)];
 
-/// The only pattern that `FT.CONFIG GET` takes.
+/// The only pattern that `FT.CONFIG` takes.
 const ALL_OPTIONS: &[u8] = b"*";
 
 /// The name and version of each module of a cluster at this feature level.
@@ -33,18 +33,52 @@ pub(super) fn list(level: u8, out: &mut Vec<u8>) {
     }
 }
 
-/// `FT.CONFIG GET option` and `FT.CONFIG SET option value`.
+/// `FT.CONFIG GET option`, `FT.CONFIG HELP option` and `FT.CONFIG SET option value`.
 pub(super) fn search_config(client: &Client, out: &mut Vec<u8>) {
     let args = client.args();
-    let is_resp3 = client.protocol() == Protocol::Resp3;
     let option = args.get(2).unwrap_or_default();
     let mut settings = search_settings();
-    settings
-        .retain(|(name, _)| option == ALL_OPTIONS || option.eq_ignore_ascii_case(name.as_bytes()));
-    let Some(wanted) = args.get(3) else { return list_settings(&settings, is_resp3, out) };
-    match &settings[..] {
-        [(_, value)] if wanted.eq_ignore_ascii_case(value.as_bytes()) => encode::ok(out),
-        [(name, value)] => {
+    settings.retain(|it| option == ALL_OPTIONS || option.eq_ignore_ascii_case(it.name.as_bytes()));
+    let is = |verb: &[u8]| args.get(1).is_some_and(|word| word.eq_ignore_ascii_case(verb));
+    if is(b"SET") {
+        confirm_setting(&settings, args.get(3).unwrap_or_default(), out);
+    } else {
+        list_settings(&settings, is(b"HELP"), client.protocol(), out);
+    }
+}
+
+/// A setting of Redis's search that has a meaning here. The others tune Redis's own structures.
+struct Setting {
+    name: &'static str,
+    value: String,
+    description: &'static str,
+}
+
+/// The settings, in Redis's order.
+fn search_settings() -> Vec<Setting> {
+    let setting = |name, value: &dyn ToString, description| Setting {
+        name,
+        value: value.to_string(),
+        description,
+    };
+    vec![
+        setting("MINPREFIX", &1, "The fewest letters of a prefix"),
+        setting("MAXSEARCHRESULTS", &ROWS_MAX, "The most rows of FT.SEARCH"),
+        setting("MAXAGGREGATERESULTS", &ROWS_MAX, "The most rows of FT.AGGREGATE"),
+        setting("MAXEXPANSIONS", &"unlimited", "The most words that a pattern stands for"),
+        setting("MAXPREFIXEXPANSIONS", &"unlimited", "The most words that a prefix stands for"),
+        setting("TIMEOUT", &(WORK_MAX / WORK_PER_MS), "The work of a query, in milliseconds"),
+        setting("ON_TIMEOUT", &"fail", "The outcome of a query that needs more work"),
+        setting("DEFAULT_DIALECT", &1, "The dialect of a query without DIALECT"),
+        setting("DEFAULT_SCORER", &"BM25STD", "The scorer of a query without SCORER"),
+    ]
+}
+
+/// Accepts only the value that a setting has anyway.
+fn confirm_setting(settings: &[Setting], wanted: &[u8], out: &mut Vec<u8>) {
+    match settings {
+        [setting] if wanted.eq_ignore_ascii_case(setting.value.as_bytes()) => encode::ok(out),
+        [Setting { name, value, .. }] => {
             let remedy = "a query may have its own DIALECT, LIMIT and TIMEOUT";
             encode::error(out, format!("ERR {name} is always {value}; {remedy}"));
         }
@@ -52,29 +86,27 @@ pub(super) fn search_config(client: &Client, out: &mut Vec<u8>) {
     }
 }
 
-fn search_settings() -> Vec<(&'static str, String)> {
-    vec![
-        ("DEFAULT_DIALECT", "1".to_owned()),
-        ("DEFAULT_SCORER", "BM25STD".to_owned()),
-        ("MAXAGGREGATERESULTS", ROWS_MAX.to_string()),
-        ("MAXSEARCHRESULTS", ROWS_MAX.to_string()),
-        ("ON_TIMEOUT", "fail".to_owned()),
-        ("TIMEOUT", (WORK_MAX / WORK_PER_MS).to_string()),
-    ]
-}
-
-/// Writes a map in RESP3, and a list of pairs in RESP2.
-fn list_settings(settings: &[(&str, String)], is_resp3: bool, out: &mut Vec<u8>) {
+/// Writes a map in RESP3, and an array for each setting in RESP2.
+fn list_settings(settings: &[Setting], with_help: bool, protocol: Protocol, out: &mut Vec<u8>) {
+    let is_resp3 = protocol == Protocol::Resp3;
     if is_resp3 {
         encode::map_header(out, settings.len());
     } else {
         encode::array_header(out, settings.len());
     }
-    for (name, value) in settings {
+    for Setting { name, value, description } in settings {
         if !is_resp3 {
-            encode::array_header(out, 2);
+            encode::array_header(out, if with_help { 5 } else { 2 });
         }
         encode::bulk(out, name);
+        if with_help {
+            if is_resp3 {
+                encode::map_header(out, 2);
+            }
+            encode::bulk(out, "Description");
+            encode::bulk(out, description);
+            encode::bulk(out, "Value");
+        }
         encode::bulk(out, value);
     }
 }

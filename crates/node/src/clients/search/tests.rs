@@ -402,6 +402,7 @@ fn wrong_uses_get_errors_that_name_the_cause() {
         ("FT.ALIASADD b a", "is an alias itself"),
         ("FT.CREATE a SCHEMA t TAG", "an alias has this name"),
         ("ft.sugadd a b 1", "'FT.SUGADD': Flotilla's search has no suggestions"),
+        ("FT.CONFIG HELP on_timeout", "more work Value fail"),
         ("FT.CONFIG SET DEFAULT_DIALECT 1;FT.CONFIG SET DEFAULT_DIALECT 2", "+OK -ERR DEFAULT_"),
         ("MULTI;FT.INFO i;EXEC", "outside MULTI and EXEC -EXECABORT"),
         ("EVAL \"return redis.call('FT.INFO','i')\" 0", "not allowed from script"),

@@ -1,0 +1,75 @@
+//! The documents that an index leaves out because of a wrong value.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::TREE_KEY_BYTES;
+use crate::error::Error;
+use crate::info::{FailedField, Failure, Summary};
+
+/// The error of each key that failed.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Failures {
+    by_key: BTreeMap<Arc<[u8]>, Cause>,
+    /// The keys that each field has failed, by the field's position. No set is empty.
+    by_field: BTreeMap<usize, BTreeSet<Arc<[u8]>>>,
+}
+
+#[derive(Clone, Debug)]
+struct Cause {
+    message: String,
+    /// `None` if the document as a whole is too large.
+    field: Option<usize>,
+}
+
+impl Failures {
+    /// Records the failure of a key that has none yet, and returns the bytes that it takes.
+    pub(super) fn insert(&mut self, key: Arc<[u8]>, error: &Error) -> usize {
+        let cause = Cause { message: error.to_string(), field: error.field_position() };
+        if let Some(field) = cause.field {
+            self.by_field.entry(field).or_default().insert(key.clone());
+        }
+        let bytes = cause.bytes();
+        let old = self.by_key.insert(key, cause);
+        assert!(old.is_none(), "a write removes the old entry first");
+        bytes
+    }
+
+    /// Forgets the failure of a key, if there is one, and returns the bytes that it took.
+    pub(super) fn remove(&mut self, key: &[u8]) -> usize {
+        let Some(cause) = self.by_key.remove(key) else { return 0 };
+        if let Some(field) = cause.field {
+            let keys = self.by_field.get_mut(&field).expect("the field has this failure");
+            keys.remove(key);
+            if keys.is_empty() {
+                self.by_field.remove(&field);
+            }
+        }
+        cause.bytes()
+    }
+
+    /// A summary of only the failures.
+    pub(super) fn summary(&self) -> Summary<'_> {
+        let failed_fields = self.by_field.iter().map(|(field, keys)| {
+            let least = self.failure(keys.first().expect("no set is empty"));
+            (*field as u64, FailedField { count: keys.len() as u64, least })
+        });
+        Summary {
+            failures: self.by_key.len() as u64,
+            failure: self.by_key.keys().next().map(|key| self.failure(key)),
+            failed_fields: failed_fields.collect(),
+            ..Summary::default()
+        }
+    }
+
+    fn failure<'a>(&'a self, key: &'a [u8]) -> Failure<'a> {
+        Failure { key, error: self.by_key[key].message.as_bytes() }
+    }
+}
+
+impl Cause {
+    fn bytes(&self) -> usize {
+        // The key is in both trees.
+        2 * TREE_KEY_BYTES + self.message.len()
+    }
+}

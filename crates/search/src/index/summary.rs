@@ -1,0 +1,78 @@
+//! One shard's figures for `FT.INFO`. They take time only for each field, not for each document.
+
+use super::column::Column;
+use super::{Entry, Index, TREE_KEY_BYTES};
+use crate::definition::Kind;
+use crate::info::{Sizes, Summary};
+use crate::part::Writer;
+
+/// The bytes of a word in a cell, which give its position.
+const POSITION_BYTES: u64 = size_of::<u32>() as u64;
+
+/// Running sums over the entries of an index.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct EntrySums {
+    bytes: usize,
+    key_bytes: usize,
+    sortable_bytes: usize,
+}
+
+impl EntrySums {
+    pub(super) fn add(&mut self, entry: &Entry) {
+        self.bytes += entry.bytes();
+        self.key_bytes += TREE_KEY_BYTES + entry.key.len();
+        self.sortable_bytes += entry.sortable_bytes();
+    }
+
+    pub(super) fn subtract(&mut self, entry: &Entry) {
+        self.bytes -= entry.bytes();
+        self.key_bytes -= TREE_KEY_BYTES + entry.key.len();
+        self.sortable_bytes -= entry.sortable_bytes();
+    }
+}
+
+impl Index {
+    /// The part of `FT.INFO` from a shard that has indexed only the share `done` of its keys.
+    pub fn info_while_building(&self, done: f64) -> Vec<u8> {
+        const UNREAD_MIN: f64 = 0.001;
+        let mut writer = Writer::default();
+        let unread = (1.0 - done).clamp(UNREAD_MIN, 1.0);
+        Summary { unread, ..self.summary() }.write(&mut writer);
+        writer.0
+    }
+
+    pub(super) fn summary(&self) -> Summary<'_> {
+        let vectors = self.columns.iter().filter(|column| matches!(column, Column::Vectors(_)));
+        Summary {
+            documents: self.live.len(),
+            bytes: self.bytes as u64,
+            vector_bytes: vectors.map(|column| column.bytes() as u64).sum(),
+            sizes: self.sizes(),
+            ..self.failures.summary()
+        }
+    }
+
+    fn sizes(&self) -> Sizes {
+        let EntrySums { bytes, key_bytes, sortable_bytes } = self.entry_sums;
+        let position_bytes = self.words * POSITION_BYTES;
+        let mut sizes = Sizes {
+            positions: self.words,
+            position_bytes,
+            entry_bytes: ((bytes - key_bytes - sortable_bytes) as u64)
+                .saturating_sub(position_bytes),
+            sortable_bytes: sortable_bytes as u64,
+            key_bytes: key_bytes as u64,
+            ..Sizes::default()
+        };
+        for (field, column) in self.definition.schema.fields.iter().zip(&self.columns) {
+            match field.kind {
+                Kind::Vector { .. } => continue,
+                Kind::Text { .. } => sizes.terms += column.dictionary().len() as u64,
+                _ => {}
+            }
+            sizes.records += column.records();
+            sizes.inverted_bytes += column.bytes() as u64;
+        }
+        sizes
+    }
+}
