@@ -43,8 +43,8 @@ const LASTING_TICKS: u64 = 75;
 /// relieve a full cluster.
 const SMALL_MOVE_BYTES: u64 = 64 << 20;
 /// A step moves keys with about this much index. The receiver's entries and searches wait until it
-/// has indexed those keys, which takes some tens of milliseconds.
-const STEP_INDEX_BYTES: u64 = 2 << 20;
+/// has indexed those keys, which takes about 15 ms.
+const STEP_INDEX_BYTES: u64 = 512 << 10;
 const TOO_LARGE: &str =
     "keys that are used together fill two thirds of a node's memory: see `flotilla groups`";
 
