@@ -1,6 +1,11 @@
 """Measures the build of a text index, and a writer's rate beside a client that searches vectors.
 
-Empties the cluster, whose nodes need 1 GB each. Needs `redis-benchmark`, redis-py and NumPy.
+With --costs, compares the CPU time and memory of single servers instead:
+
+    search.py redis://127.0.0.1:7379,unix:///run/redis.sock --costs --documents 1000000
+
+Empties all servers. Each needs 1 GB, and 3 GB for a million documents.
+Needs `redis-benchmark`, redis-py and NumPy.
 """
 
 import argparse
@@ -16,6 +21,7 @@ from statistics import median
 import numpy
 from compare import cpu_seconds
 from redis import Redis
+from search_costs import measure_costs
 
 DOCUMENTS = 100_000
 DIMENSIONS = 768
@@ -112,12 +118,18 @@ def measure_vectors(server: Redis, url: str, rounds: int) -> None:
 
 
 def main() -> None:
-    """Runs both measurements at the first node."""
-    parser = argparse.ArgumentParser(description=__doc__)
+    """Runs both measurements at the first node, or compares the costs of all servers."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("urls", help="the URLs of all nodes, between commas")
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--costs", action="store_true", help="each URL is a server of its own")
+    parser.add_argument("--documents", type=int, default=50_000, help="the documents of --costs")
+    parser.add_argument("--rows", default="", help="only the rows of --costs that contain this text")
     flags = parser.parse_args()
     urls = flags.urls.split(",")
+    if flags.costs:
+        measure_costs(urls, flags.documents, flags.rounds, flags.rows)
+        return
     server = Redis.from_url(urls[0], protocol=2, socket_timeout=None)
     measure_text(server, urls)
     measure_vectors(server, urls[0], flags.rounds)
