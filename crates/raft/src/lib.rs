@@ -134,6 +134,7 @@ extern crate alloc;
 mod backlog;
 pub mod chunks;
 mod claim;
+pub mod codec;
 mod commit;
 mod config;
 mod configuration;
