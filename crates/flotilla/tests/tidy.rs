@@ -47,6 +47,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("flotilla-access", &["flotilla-kv"]),
     ("flotilla-archive", &["flotilla-kv", "flotilla-shard"]),
     ("flotilla-storage", &["flotilla-raft", "flotilla-shard"]),
+    ("flotilla-disk", &["flotilla-storage"]),
     (
         "flotilla-node",
         &[
@@ -78,6 +79,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "flotilla-server",
         &[
+            "flotilla-disk",
             "flotilla-node",
             "flotilla-storage",
             "flotilla-kv",

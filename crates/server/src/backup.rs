@@ -16,6 +16,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Bytes;
+use flotilla_disk::FileDisk;
 use flotilla_node::{Node, Now, SnapshotAnswer};
 use flotilla_raft::Index;
 use flotilla_shard::ShardId;
@@ -25,7 +26,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::console::{Level, log_line};
-use crate::disk::FileDisk;
 use crate::sync::mpsc::Receiver;
 use crate::worker::{ToLane, Wake, to_lane};
 
@@ -384,7 +384,7 @@ mod tests {
     use flotilla_raft::{Configuration, ReplicaId, SnapshotMeta, Term};
     use flotilla_storage::{Chore, Disk as _, Options};
 
-    use crate::probe::WriteMode;
+    use flotilla_disk::WriteMode;
 
     const SHARD: ShardId = ShardId(1);
     const INDEX: Index = Index(5);

@@ -17,12 +17,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flotilla_disk::{FileDisk, LogFile};
 use flotilla_node::{Durations, OPEN_WRITES_MAX, WriteBatch};
 use flotilla_storage::{AlignedBuffer, DiskError, FrameWrite, Log};
 
 use crate::config::ServerError;
 use crate::console::{Level, log_line};
-use crate::disk::{FileDisk, LogFile};
 use crate::worker::{Wake, Worker};
 
 /// The lane writes inline while the smoothed write latency is below this, microseconds.

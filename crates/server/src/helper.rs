@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flotilla_disk::FileDisk;
 use flotilla_node::{ReadChunk, SnapshotChunk};
 use flotilla_raft::Index;
 use flotilla_shard::{ShardId, Slot};
@@ -17,7 +18,6 @@ use flotilla_storage::{
 };
 
 use crate::config::ServerError;
-use crate::disk::FileDisk;
 use crate::read_ahead::ReadAhead;
 use crate::worker::{Wake, Worker};
 

@@ -43,7 +43,6 @@ mod compaction;
 mod config;
 mod connection;
 mod console;
-mod disk;
 mod dump;
 mod frames;
 mod helper;
@@ -60,7 +59,6 @@ mod outbox;
 mod own_address;
 mod page;
 mod ports;
-mod preallocation;
 mod probe;
 mod process;
 mod process_setup;
@@ -84,8 +82,8 @@ mod threads;
 pub use clock::wall_ms;
 pub use config::{Config, ConfigFiles, Listening, PortSetting, ServerError};
 pub use console::{LogFormat, LogTarget, log_line, log_to, start_log, warn};
-pub use disk::create_durably;
 pub use dump::is_own_dump;
+pub use flotilla_disk::create_durably;
 pub use flotilla_node::{
     Cause, FileOutcome, FileTask, FirstUsers, Health, HealthState, LinkSecrets, LogLevel,
     MoveStatus, NodeStatus, Options as NodeOptions, PasswordHash, REDIS_VERSION, Renames,

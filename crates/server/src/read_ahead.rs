@@ -8,9 +8,9 @@
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 
+use flotilla_disk::FileDisk;
 use flotilla_storage::{AlignedBuffer, BLOCK, Disk, DiskError, ReadFilter};
 
-use crate::disk::FileDisk;
 use crate::worker::spawn;
 
 /// The length of one read of the thread, bytes. A write of the log may wait behind such a read.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flotilla_disk::FileDisk;
 use flotilla_storage::{Disk, DiskError, ReadFilter};
 
 use crate::console::{Level, log_line};
-use crate::disk::FileDisk;
 use crate::watch::SharedState;
 
 /// The file name suffix of segments.
@@ -72,7 +72,7 @@ impl ReadFilter for ObservedDisk<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::probe::WriteMode;
+    use flotilla_disk::WriteMode;
 
     #[test]
     fn what_is_read_of_segments_counts() {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flotilla_disk::{FileDisk, WriteMode, overwrite_in_place};
 use flotilla_node::{
     Boot, BootError, FORMER_DISK_IS_LOST, FileTask, FirstUsers, Job, Node, Options as NodeOptions,
     PortKind, Secrets,
@@ -15,7 +16,6 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use crate::clock::Clock;
 use crate::config::{Config, ConfigFiles, ServerError};
 use crate::console::{Level, log_line};
-use crate::disk::{FileDisk, lock_directory, overwrite_in_place};
 use crate::frames::Frames;
 use crate::job_pool::{JobPool, job_threads};
 use crate::lane::{Lane, Parts};
@@ -24,7 +24,7 @@ use crate::network::Network;
 use crate::opening::Opening;
 use crate::own_address::listening_ip;
 use crate::ports::Ports;
-use crate::probe::{Probe, WriteMode};
+use crate::probe::Probe;
 use crate::process_setup::make_private;
 use crate::recovering::ObservedDisk;
 use crate::space::{Space, total_bytes};
@@ -412,6 +412,15 @@ fn log_startup(config: &Config, address: SocketAddr, ports: &Ports, probe: &Prob
             ),
         );
     }
+}
+
+/// Creates the data directory if it is missing, and locks it against other processes while the
+/// returned file stays open.
+fn lock_directory(path: &Path) -> Result<std::fs::File, ServerError> {
+    flotilla_disk::lock_directory(path).map_err(|error| match error.kind() {
+        std::io::ErrorKind::WouldBlock => ServerError::Locked(path.to_owned()),
+        _ => ServerError::Directory { path: path.to_owned(), reason: error.to_string() },
+    })
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flotilla_disk::{FileDisk, WriteMode};
 use flotilla_node::{ReadChunk, SnapshotChunk, WriteBatch};
 use flotilla_raft::{
     Configuration, Entry, EntryKind, HardState, Index, Payload, ReplicaId, SnapshotMeta, Term,
@@ -15,10 +16,9 @@ use flotilla_shard::ShardId;
 use flotilla_storage::{Disk as _, Log, Options, RecoveredLane, SnapshotFile};
 use mio::{Poll, Token, Waker};
 
-use crate::disk::FileDisk;
 use crate::frames::Frames;
 use crate::helper::{self, Answer, Job};
-use crate::probe::{Probe, WriteMode};
+use crate::probe::Probe;
 
 const SHARD: ShardId = ShardId(1);
 

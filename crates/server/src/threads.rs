@@ -16,6 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use flotilla_disk::{FileDisk, WriteMode};
 use flotilla_storage::{Log, Options};
 use shuttle::scheduler::{DfsScheduler, PctScheduler, RandomScheduler, Scheduler};
 use shuttle::sync::mpsc::channel;
@@ -23,9 +24,7 @@ use shuttle::sync::{Condvar, Mutex};
 use shuttle::{Config, Runner, thread};
 
 use crate::batch_channel::{End, WakeOnDrop, ends};
-use crate::disk::FileDisk;
 use crate::frames::Frames;
-use crate::probe::WriteMode;
 use crate::tests::batch;
 use crate::watch::{STUCK_CHECKS, SharedState, Watchdog};
 use crate::worker::{Wake, Worker, to_lane};

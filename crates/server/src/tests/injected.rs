@@ -8,13 +8,13 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Instant;
 
+use flotilla_disk::{FileDisk, WriteMode};
 use flotilla_storage::{Disk as _, Log, Options};
 use mio::Poll;
 
 use super::{SHARD, batch, recover, recover_with, wait_for, waker};
-use crate::disk::FileDisk;
 use crate::frames::Frames;
-use crate::probe::{Probe, WriteMode};
+use crate::probe::Probe;
 
 /// The variable with the child's directory; set only in the child process.
 const DIRECTORY: &str = "FLOTILLA_TEST_INJECTED";

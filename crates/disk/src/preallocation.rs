@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use flotilla_storage::{AlignedBuffer, BLOCK};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::disk::is_no_room;
-use crate::probe::WriteMode;
+use crate::file_disk::is_no_room;
+use crate::write_mode::WriteMode;
 
 /// A file is filled in pieces of this many bytes, each durable before the next, so a concurrent log
 /// write waits for one piece and not for the whole file.

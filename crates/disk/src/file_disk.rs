@@ -11,17 +11,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use flotilla_storage::{AlignedBuffer, BLOCK, Disk, DiskError};
-use rustix::fs::{
-    Advice, FlockOperation, IFlags, fadvise, flock, fstatfs, ioctl_getflags, ioctl_setflags,
-    statvfs,
-};
+use rustix::fs::{Advice, fadvise, statvfs};
 
-use crate::config::ServerError;
 use crate::preallocation::{AllocationRate, CreateFile, allocate, fill};
-use crate::probe::{WriteMode, open_direct};
-use crate::worker::spawn;
-
-const BTRFS: u32 = 0x9123_683e;
+use crate::write_mode::{WriteMode, open_direct};
 
 /// A removed file is truncated in steps of this many bytes. A file system may discard freed blocks
 /// at once, and log writes would wait for one large discard.
@@ -36,52 +29,9 @@ const AMPLE_BYTES: u64 = 4 << 30;
 /// Freeing a file of this size takes about a tenth of a second.
 const LARGE_FILE_BYTES: u64 = 64 << 20;
 
-/// Creates the data directory if it is missing, and locks it against other processes while the
-/// returned file stays open.
-pub(crate) fn lock_directory(path: &Path) -> Result<File, ServerError> {
-    let failed = |error: io::Error| ServerError::Directory {
-        path: path.to_owned(),
-        reason: error.to_string(),
-    };
-    create_durably(path).map_err(failed)?;
-    let directory = File::open(path).map_err(failed)?;
-    match flock(&directory, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(directory),
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(ServerError::Locked(path.to_owned())),
-        Err(error) => Err(failed(error.into())),
-    }
-}
-
-/// Creates a directory and its missing ancestors, and syncs them to survive a power loss.
-pub fn create_durably(path: &Path) -> io::Result<()> {
-    let path = std::path::absolute(path)?;
-    let missing: Vec<&Path> = path.ancestors().take_while(|above| !above.exists()).collect();
-    std::fs::create_dir_all(&path)?;
-    for parent in missing.iter().filter_map(|new| new.parent()) {
-        // A writable directory may not be readable, and then it cannot be synced.
-        if let Ok(parent) = File::open(parent) {
-            parent.sync_all()?;
-        }
-    }
-    Ok(())
-}
-
-/// Disables btrfs's copy on write in a new data directory, because overwrites would otherwise need
-/// space that a full disk lacks. Only log frames are overwritten, and they have their own
-/// checksums. The flag cannot be set on existing files.
-pub(crate) fn overwrite_in_place(directory: &Path) -> io::Result<()> {
-    let handle = File::open(directory)?;
-    let found = fstatfs(&handle)?.f_type as u32;
-    if found != BTRFS || std::fs::read_dir(directory)?.next().is_some() {
-        return Ok(());
-    }
-    let flags = ioctl_getflags(&handle)?;
-    Ok(ioctl_setflags(&handle, flags | IFlags::NOCOW)?)
-}
-
 /// The data directory.
 #[derive(Debug)]
-pub(crate) struct FileDisk {
+pub struct FileDisk {
     directory: PathBuf,
     mode: WriteMode,
     /// The last file used, kept open because reads and writes come in runs.
@@ -99,7 +49,7 @@ enum Access {
 
 impl FileDisk {
     /// Creates a handle for the files of `directory`.
-    pub(crate) fn new(directory: &Path, mode: WriteMode) -> Self {
+    pub fn new(directory: &Path, mode: WriteMode) -> Self {
         Self {
             directory: directory.to_owned(),
             mode,
@@ -110,18 +60,18 @@ impl FileDisk {
     }
 
     /// Returns another handle for the same directory, for another thread.
-    pub(crate) fn another(&self) -> Self {
+    pub fn another(&self) -> Self {
         Self::new(&self.directory, self.mode)
     }
 
     /// Returns a handle for a start, whose removals wait only for space that may be needed.
-    pub(crate) fn for_start(&self) -> Self {
+    pub fn for_start(&self) -> Self {
         let free = statvfs(&self.directory).map_or(0, |disk| disk.f_bavail * disk.f_frsize);
         Self { frees_later: free >= AMPLE_BYTES, ..self.another() }
     }
 
     /// Opens a segment of the log for durable writes.
-    pub(crate) fn open_log(&self, name: &str) -> Result<LogFile, DiskError> {
+    pub fn open_log(&self, name: &str) -> Result<LogFile, DiskError> {
         let path = self.directory.join(name);
         let file = match self.mode {
             WriteMode::Direct => open_direct(&path),
@@ -157,7 +107,7 @@ impl FileDisk {
     }
 
     /// Fills an aligned buffer of whole blocks, from an offset that is a multiple of [`BLOCK`].
-    pub(crate) fn read_into(
+    pub fn read_into(
         &mut self,
         name: &str,
         offset: u64,
@@ -169,7 +119,7 @@ impl FileDisk {
     }
 
     /// Like [`Disk::create`], but skips zero-filling because a frame waits for the file.
-    pub(crate) fn create_unfilled(&mut self, name: &str, bytes: u64) -> Result<(), DiskError> {
+    pub fn create_unfilled(&mut self, name: &str, bytes: u64) -> Result<(), DiskError> {
         self.make(name, bytes, allocate)
     }
 
@@ -259,7 +209,7 @@ impl Disk for FileDisk {
 
 /// One segment of the log, opened for durable writes.
 #[derive(Debug)]
-pub(crate) struct LogFile {
+pub struct LogFile {
     path: PathBuf,
     file: File,
     mode: WriteMode,
@@ -267,7 +217,7 @@ pub(crate) struct LogFile {
 
 impl LogFile {
     /// Writes a frame, which is durable on return. An error is fatal.
-    pub(crate) fn write_durably(&self, offset: u64, frame: &[u8]) -> Result<(), DiskError> {
+    pub fn write_durably(&self, offset: u64, frame: &[u8]) -> Result<(), DiskError> {
         self.file
             .write_all_at(frame, offset)
             .map_err(|error| failed(&self.path, "write", &error))?;
@@ -328,7 +278,9 @@ fn remove(path: &Path, frees_later: bool) -> io::Result<()> {
     std::fs::remove_file(path)?;
     if frees_later && bytes >= LARGE_FILE_BYTES {
         // Without a thread the file is closed, which frees all its space at once.
-        let _ = spawn("file remover", move || free(&file, bytes));
+        let _ = thread::Builder::new()
+            .name("file remover".to_owned())
+            .spawn(move || free(&file, bytes));
     } else {
         free(&file, bytes);
     }
@@ -408,15 +360,5 @@ mod tests {
         let error = disk.create("segment", BLOCK as u64).expect_err("the disk is full");
         assert!(error.is_no_room(), "{error}");
         assert_eq!(std::fs::read_dir(directory.path()).expect("the path exists").count(), 0);
-    }
-
-    #[test]
-    fn a_directory_is_locked_once() {
-        let directory = tempfile::tempdir().expect("a directory for the test");
-        let path = directory.path().join("new/node");
-        let held = lock_directory(&path).expect("a new directory");
-        assert!(matches!(lock_directory(&path), Err(ServerError::Locked(_))));
-        drop(held);
-        lock_directory(&path).expect("the lock is released");
     }
 }

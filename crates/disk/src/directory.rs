@@ -1,0 +1,62 @@
+//! Creates and locks a data directory.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use rustix::fs::{FlockOperation, IFlags, flock, fstatfs, ioctl_getflags, ioctl_setflags};
+
+const BTRFS: u32 = 0x9123_683e;
+
+/// Creates the data directory if it is missing, and locks it while the returned file stays open.
+///
+/// The error has the kind [`io::ErrorKind::WouldBlock`] if the directory is locked already.
+pub fn lock_directory(path: &Path) -> io::Result<File> {
+    create_durably(path)?;
+    let directory = File::open(path)?;
+    flock(&directory, FlockOperation::NonBlockingLockExclusive)?;
+    Ok(directory)
+}
+
+/// Creates a directory and its missing ancestors, and syncs them to survive a power loss.
+pub fn create_durably(path: &Path) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let missing: Vec<&Path> = path.ancestors().take_while(|above| !above.exists()).collect();
+    std::fs::create_dir_all(&path)?;
+    for parent in missing.iter().filter_map(|new| new.parent()) {
+        // A writable directory may not be readable, and then it cannot be synced.
+        if let Ok(parent) = File::open(parent) {
+            parent.sync_all()?;
+        }
+    }
+    Ok(())
+}
+
+/// Disables btrfs's copy on write in a new data directory, because overwrites would otherwise need
+/// space that a full disk lacks. Only log frames are overwritten, and they have their own
+/// checksums. The flag cannot be set on existing files.
+pub fn overwrite_in_place(directory: &Path) -> io::Result<()> {
+    let handle = File::open(directory)?;
+    let found = fstatfs(&handle)?.f_type as u32;
+    if found != BTRFS || std::fs::read_dir(directory)?.next().is_some() {
+        return Ok(());
+    }
+    let flags = ioctl_getflags(&handle)?;
+    Ok(ioctl_setflags(&handle, flags | IFlags::NOCOW)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_locked_once() {
+        let directory = tempfile::tempdir().expect("a directory for the test");
+        let path = directory.path().join("new/node");
+        let held = lock_directory(&path).expect("a new directory");
+        let error = lock_directory(&path).expect_err("the directory is locked");
+        assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
+        drop(held);
+        lock_directory(&path).expect("the lock is released");
+    }
+}

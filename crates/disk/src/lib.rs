@@ -1,0 +1,13 @@
+//! The real files under the log of [`flotilla_storage`], on Linux.
+//!
+//! [`FileDisk`] implements the `Disk` trait for recovery, housekeeping and snapshots. [`LogFile`]
+//! writes the log's frames, in the [`WriteMode`] that [`choose_write_mode`] has found.
+
+mod directory;
+mod file_disk;
+mod preallocation;
+mod write_mode;
+
+pub use directory::{create_durably, lock_directory, overwrite_in_place};
+pub use file_disk::{FileDisk, LogFile};
+pub use write_mode::{PROBE_FILE, WriteMode, choose_write_mode};
