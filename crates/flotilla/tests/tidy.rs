@@ -48,6 +48,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("flotilla-archive", &["flotilla-kv", "flotilla-shard"]),
     ("flotilla-storage", &["flotilla-raft", "flotilla-shard"]),
     ("flotilla-disk", &["flotilla-storage"]),
+    ("flotilla-linearizability", &[]),
     (
         "flotilla-node",
         &[
@@ -65,6 +66,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "flotilla-sim",
         &[
+            "flotilla-linearizability",
             "flotilla-search",
             "flotilla-archive",
             "flotilla-rdb",

@@ -1,113 +1,11 @@
-//! The history of the basic clients' operations, and the model of one Redis key.
+//! The history of the basic clients' operations.
 
 use std::collections::BTreeMap;
 
+pub(crate) use flotilla_linearizability::number_of;
+pub use flotilla_linearizability::{Answer, Call, KeyState, Operation, Outcome};
+
 use crate::clock::Micros;
-
-/// The value of a key; `None` if it does not exist.
-pub type KeyState = Option<Vec<u8>>;
-
-/// An operation on one key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Call {
-    /// `GET`
-    Get,
-    /// `SET key value`
-    Set(Vec<u8>),
-    /// `SET key value NX`
-    SetIfAbsent(Vec<u8>),
-    /// `GETSET key value`
-    GetSet(Vec<u8>),
-    /// `GETDEL key`
-    GetDel,
-    /// `DEL key`
-    Del,
-    /// `INCR key`
-    Incr,
-    /// `APPEND key token`
-    Append(Vec<u8>),
-    /// The key may expire, if it still has this value. No client sends this operation.
-    Expire(Vec<u8>),
-}
-
-/// The part of a reply that concerns one key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// The reply says nothing about this key.
-    Done,
-    /// The value.
-    Value(KeyState),
-    /// A number.
-    Number(i64),
-}
-
-/// The outcome of an operation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// The operation took effect, with this reply.
-    Known(Answer),
-    /// The operation takes effect at most once, at any time after its request.
-    Unknown,
-    /// The operation had no effect.
-    Refused,
-}
-
-/// One operation on one key.
-#[derive(Clone, Debug)]
-pub struct Operation {
-    /// The request.
-    pub call: Call,
-    /// The time of the request.
-    pub invoked: Micros,
-    /// The time of the reply; `Micros::MAX` if there is none.
-    pub returned: Micros,
-    /// The outcome.
-    pub outcome: Outcome,
-    /// The connection of the request.
-    pub connection: u64,
-}
-
-impl Call {
-    /// Applies the call to a state. Returns the reply and the next state.
-    pub fn apply(&self, state: &KeyState) -> (KeyState, Answer) {
-        match self {
-            Self::Get => (state.clone(), Answer::Value(state.clone())),
-            Self::Set(value) => (Some(value.clone()), Answer::Done),
-            Self::SetIfAbsent(value) => match state {
-                Some(_) => (state.clone(), Answer::Number(0)),
-                None => (Some(value.clone()), Answer::Number(1)),
-            },
-            Self::GetSet(value) => (Some(value.clone()), Answer::Value(state.clone())),
-            Self::GetDel => (None, Answer::Value(state.clone())),
-            Self::Del => (None, Answer::Number(state.is_some().into())),
-            Self::Incr => {
-                let number = number_of(state) + 1;
-                (Some(number.to_string().into_bytes()), Answer::Number(number))
-            }
-            Self::Append(token) => {
-                let mut value = state.clone().unwrap_or_default();
-                value.extend_from_slice(token);
-                let length = value.len() as i64;
-                (Some(value), Answer::Number(length))
-            }
-            Self::Expire(value) => {
-                let next = state.clone().filter(|present| present != value);
-                (next, Answer::Done)
-            }
-        }
-    }
-
-    /// Whether the call never changes the key.
-    pub fn is_read(&self) -> bool {
-        matches!(self, Self::Get)
-    }
-}
-
-/// A counter's value; any other state counts as 0.
-pub(crate) fn number_of(state: &KeyState) -> i64 {
-    let digits = state.as_deref().and_then(|value| std::str::from_utf8(value).ok());
-    digits.and_then(|digits| digits.parse().ok()).unwrap_or(0)
-}
 
 /// Identifies an operation in a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -12,7 +12,7 @@
 //! | term, commit index and applied index never decrease | `monotonic.rs` |
 //! | a committed entry is on a majority's disks | `durability.rs` |
 //! | a node recovers all its durable writes | `recovery.rs` |
-//! | every key's history is linearizable | `linearizability.rs` |
+//! | every key's history is linearizable | [`linearizability`] |
 //! | a write to several keys is atomic | `atomicity.rs` |
 //! | transactions over lists are strictly serializable | `serializability.rs` |
 //! | all commands, transactions and scripts fit a sequential model | `sequential.rs` |
@@ -75,7 +75,6 @@ pub(crate) mod lag;
 mod leader_completeness;
 pub(crate) mod leases;
 pub(crate) mod levels;
-pub mod linearizability;
 pub(crate) mod listing;
 pub(crate) mod liveness;
 pub(crate) mod locks;
@@ -109,6 +108,7 @@ mod votes;
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use flotilla_linearizability as linearizability;
 use flotilla_node::{Inspection, WriteBatch};
 use flotilla_raft::{Entry, Term};
 use flotilla_shard::ShardId;

@@ -8,7 +8,7 @@
 //! - it was answered before the other was sent.
 //!
 //! The history is strictly serializable if these dependencies have no cycle. Each list by itself is
-//! checked by `linearizability.rs`.
+//! checked by [`super::linearizability`].
 //!
 //! Sources: [Adya, 1999], [Kingsbury and Alvaro, 2020].
 

@@ -3,7 +3,7 @@
 //!
 //! The search tries operations in the order of their requests, backtracks where none fits, and
 //! never revisits a pair of (placed operations, state). Operations of one connection keep their
-//! order (P8). An operation with an unknown outcome may take effect at any time after its request,
+//! order. An operation with an unknown outcome may take effect at any time after its request,
 //! or never.
 //!
 //! Four rules prune the search without losing a valid order:
@@ -18,14 +18,15 @@
 //!
 //! Sources: [Wing and Gong, 1993], [Lowe, 2017].
 
-use std::collections::{BTreeMap, BTreeSet};
+mod model;
 
-use foldhash::fast::FixedState;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::BuildHasher as _;
+
+use foldhash::quality::FixedState;
 use hashbrown::HashSet;
 
-use crate::clock::Micros;
-use crate::history::{Answer, Call, KeyState, Operation, Outcome};
-use crate::trace::digest_of;
+pub use model::{Answer, Call, KeyState, Micros, Operation, Outcome, number_of};
 
 /// The most operations on one key.
 const OPERATIONS_MAX: usize = 512;
@@ -65,7 +66,7 @@ fn counts(operation: &Operation) -> bool {
 }
 
 /// Whether `answer` fits the recorded reply of `operation`.
-pub(crate) fn explains(operation: &Operation, answer: &Answer) -> bool {
+fn explains(operation: &Operation, answer: &Answer) -> bool {
     match &operation.outcome {
         Outcome::Known(seen) => *seen == Answer::Done || seen == answer,
         Outcome::Unknown => true,
@@ -74,7 +75,7 @@ pub(crate) fn explains(operation: &Operation, answer: &Answer) -> bool {
 }
 
 /// For each operation the one before it on its connection whose outcome is known.
-pub(crate) fn predecessors(operations: &[&Operation]) -> Vec<Option<usize>> {
+fn predecessors(operations: &[&Operation]) -> Vec<Option<usize>> {
     let mut latest: BTreeMap<u64, usize> = BTreeMap::new();
     let mut predecessors = Vec::with_capacity(operations.len());
     for (at, operation) in operations.iter().enumerate() {
@@ -401,7 +402,7 @@ fn whole_value<'a>(operations: &[&'a Operation]) -> Option<&'a [u8]> {
 
 /// A hash of a state.
 fn word_of(state: &KeyState) -> u64 {
-    state.as_ref().map_or(0, |value| digest_of(value))
+    state.as_ref().map_or(0, |value| FixedState::default().hash_one(value))
 }
 
 /// An operation in words.
@@ -436,8 +437,9 @@ pub fn described(operation: &Operation) -> String {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_raft::SplitMix64;
+
     use super::*;
-    use crate::random::Random;
 
     /// Tries every order, without any cleverness.
     fn brute_force(operations: &[&Operation], taken: &mut Vec<usize>, state: &KeyState) -> bool {
@@ -467,7 +469,7 @@ mod tests {
         false
     }
 
-    fn random_call(random: &mut Random, family: u64, number: u64) -> Call {
+    fn random_call(random: &mut SplitMix64, family: u64, number: u64) -> Call {
         let value = format!("v{number};").into_bytes();
         match (family, random.below(5)) {
             (_, 0 | 1) => Call::Get,
@@ -485,7 +487,7 @@ mod tests {
     }
 
     /// A history that really happened: each operation takes effect at one moment of its time.
-    fn random_history(random: &mut Random, len: u64) -> Vec<Operation> {
+    fn random_history(random: &mut SplitMix64, len: u64) -> Vec<Operation> {
         let family = random.below(3);
         let mut times: Vec<(u64, u64, u64)> = (0..len)
             .map(|_| {
@@ -511,15 +513,15 @@ mod tests {
         let mut state = None;
         for at in order {
             let operation = &mut operations[at];
-            let lost = random.chance(20) || matches!(operation.call, Call::Expire(_));
-            if lost && random.chance(50) {
+            let lost = random.below(100) < 20 || matches!(operation.call, Call::Expire(_));
+            if lost && random.below(100) < 50 {
                 operation.returned = Micros::MAX;
                 continue;
             }
             let (next, answer) = operation.call.apply(&state);
             state = next;
             // Of commands with several keys some answers say nothing about one.
-            let silent = !operation.call.is_read() && random.chance(30);
+            let silent = !operation.call.is_read() && random.below(100) < 30;
             let answer = if silent { Answer::Done } else { answer };
             operation.outcome = if lost { Outcome::Unknown } else { Outcome::Known(answer) };
             if lost {
@@ -530,8 +532,8 @@ mod tests {
     }
 
     /// Changes one answer, one time or one outcome.
-    fn corrupt(random: &mut Random, operations: &mut [Operation]) {
-        let at = random.position(operations.len());
+    fn corrupt(random: &mut SplitMix64, operations: &mut [Operation]) {
+        let at = random.below(operations.len() as u64) as usize;
         let operation = &mut operations[at];
         match (&operation.outcome, random.below(3)) {
             (Outcome::Known(Answer::Value(_)), 0) => {
@@ -551,16 +553,16 @@ mod tests {
 
     #[test]
     fn the_search_agrees_with_trying_everything() {
-        let mut random = Random::new(5);
+        let mut random = SplitMix64::new(5);
         let mut violations = 0;
         for round in 0..3_000 {
-            let len = random.between(1, 7);
+            let len = 1 + random.below(7);
             let mut operations = random_history(&mut random, len);
             if round % 3 == 0 {
                 assert_eq!(check(&operations), Verdict::Linearizable, "{operations:#?}");
             }
             corrupt(&mut random, &mut operations);
-            if random.chance(30) {
+            if random.below(100) < 30 {
                 for operation in &mut operations {
                     operation.connection = random.below(4);
                 }
