@@ -65,6 +65,14 @@ impl Raft {
         }
     }
 
+    /// Signals this leader's commit index to `follower`, which would otherwise learn that index
+    /// from the next append. This serves a waiting follower that could not commit early.
+    pub fn signal_commit_to(&mut self, follower: ReplicaId) {
+        if self.is_leader() {
+            self.signal(follower, SignalKind::Commit, self.commit_index, Stamp::default());
+        }
+    }
+
     /// Announces the entries that lack only the disk of a waiting follower.
     #[inline(never)]
     pub(crate) fn announce(&mut self) {

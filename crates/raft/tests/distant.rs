@@ -510,3 +510,14 @@ fn followers_with_announcements(voters: &[u64], outgoing: &[u64]) -> Vec<u64> {
 fn joint_leader_announces_only_to_a_follower_that_completes_both_halves() {
     assert_eq!(followers_with_announcements(&[1, 2, 4], &[1, 2, 3]), [2]);
 }
+
+#[test]
+fn only_a_leader_signals_its_commit_index() {
+    let mut follower = replica(0);
+    follower.raft.signal_commit_to(id(2));
+    assert_eq!(signals(&mut follower), []);
+    let (mut leader, _) = lead(follower);
+    leader.step(propose(2));
+    leader.raft.signal_commit_to(id(2));
+    assert_eq!(signals(&mut leader), [(SignalKind::Commit, 1)]);
+}
