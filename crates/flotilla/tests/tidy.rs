@@ -151,10 +151,12 @@ const PURE: [&str; 12] = [
 
 /// The dependencies allowed in pure crates: data structures, hashes, checksums, codecs. None of
 /// these does IO, reads a clock or draws randomness.
-const PURE_DEPENDENCIES: [&str; 20] = [
+const PURE_DEPENDENCIES: &[&str] = &[
     "ciborium-ll",
     "crc-fast",
     "foldhash",
+    "frostem",
+    "geo",
     "half",
     "hashbrown",
     "hex",
@@ -163,7 +165,11 @@ const PURE_DEPENDENCIES: [&str; 20] = [
     "lz4_flex",
     "memchr",
     "rapidhash",
+    "regex-automata",
+    "regex-syntax",
     "roaring",
+    "rphonetic",
+    "rstar",
     "rust-stemmers",
     "serde",
     "serde_json",

@@ -1,18 +1,19 @@
-//! The definitions and aliases of the cluster's search indexes (P39).
+//! The definitions, aliases and synonyms of the cluster's search indexes (P39).
 //!
-//! Shard 0 stores both as [documents](crate::documents) of one kind:
+//! Shard 0 stores them as [documents](crate::documents) of one kind:
 //!
 //! | document | name | bytes |
 //! |---|---|---|
 //! | index | `i`, the index's name | its number in 8 bytes, little-endian; the definition's words |
 //! | alias | `a`, the alias | the index's name |
+//! | synonyms, from level 5 on | `s`, the index's name | words in pairs: a synonym, and one of its groups |
 //!
-//! An index's number is the kind's version after its `FT.CREATE` or `FT.ALTER`. So no number is
-//! used twice, and a replica never takes an index for its namesake.
+//! An index's number is the kind's version after its `FT.CREATE`, `FT.ALTER` or `FT.SYNUPDATE`. So
+//! no number is used twice, and a replica never takes an index for its namesake.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_search::Definition;
+use flotilla_search::{Definition, Synonyms};
 
 use crate::args::{Args, ArgsBuf};
 use crate::documents::{Documents, Kind};
@@ -22,6 +23,7 @@ pub const KIND_NAME: &str = "indexes";
 
 const INDEX: &[u8] = b"i";
 const ALIAS: &[u8] = b"a";
+const SYNONYMS: &[u8] = b"s";
 
 /// The error for an unknown index. Libraries compare the whole text, so it has no code.
 pub const UNKNOWN_INDEX: &str = "Unknown index name";
@@ -72,7 +74,7 @@ impl Catalog {
                 self.successors.remove(&former.id);
                 self.successors.extend(id_in(bytes));
             }
-            if let Some(index) = known.or_else(|| NamedIndex::decode(name, bytes)) {
+            if let Some(index) = known.or_else(|| documents.index(name)) {
                 self.indexes.insert(name.to_vec(), index);
             }
         }
@@ -157,7 +159,17 @@ impl Documents {
 
     /// The index with this name.
     pub(crate) fn index(&self, name: &[u8]) -> Option<NamedIndex> {
-        NamedIndex::decode(name, self.bytes_of(Kind::INDEXES, &document_of_index(name))?)
+        let bytes = self.bytes_of(Kind::INDEXES, &document_of_index(name))?;
+        let mut index = NamedIndex::decode(name, bytes)?;
+        if let Some(bytes) = self.bytes_of(Kind::INDEXES, &document_of_synonyms(name)) {
+            index.definition = index.definition.with_synonyms(decode_synonyms(bytes)?);
+        }
+        Some(index)
+    }
+
+    /// The index with this name, or else with this alias.
+    pub(crate) fn find_index(&self, name: &[u8]) -> Option<NamedIndex> {
+        self.index(name).or_else(|| self.index(self.alias(name)?))
     }
 
     /// The name of an alias's index.
@@ -179,6 +191,29 @@ pub(crate) fn document_of_index(name: &[u8]) -> Vec<u8> {
 /// The name of an alias's document.
 pub(crate) fn document_of_alias(alias: &[u8]) -> Vec<u8> {
     [ALIAS, alias].concat()
+}
+
+/// The name of the document with an index's synonyms.
+pub(crate) fn document_of_synonyms(name: &[u8]) -> Vec<u8> {
+    [SYNONYMS, name].concat()
+}
+
+/// The bytes of that document, which an index without synonyms lacks.
+pub(crate) fn encode_synonyms(synonyms: &Synonyms) -> Option<Vec<u8>> {
+    let words: Vec<&[u8]> = synonyms.memberships().flat_map(<[&[u8]; 2]>::from).collect();
+    if words.is_empty() {
+        return None;
+    }
+    Some(ArgsBuf::from_slices(&words).as_args().bytes().to_vec())
+}
+
+fn decode_synonyms(bytes: &[u8]) -> Option<Synonyms> {
+    let words: Vec<&[u8]> = Args::parse(bytes).ok()?.iter().collect();
+    let mut synonyms = Synonyms::default();
+    for [word, group] in words.as_chunks().0 {
+        synonyms.add(word, group).ok()?;
+    }
+    Some(synonyms)
 }
 
 fn id_in(bytes: &[u8]) -> Option<IndexId> {

@@ -13,7 +13,8 @@ use crate::definition::{Field, Kind, Schema};
 use crate::document::{Document, Item};
 use crate::error::{Error, Result, shown};
 use crate::geo::Place;
-use crate::text::{self, StopWords, folded};
+use crate::shape::{SHAPE_BYTES, Shape};
+use crate::text::{self, StopWords, fully_folded};
 use crate::value::Value;
 use crate::vector::{Space, Vector};
 use crate::work::{BYTE, INDEXED_BYTE, INSERTION, NEW_WORD, STEP, Work};
@@ -23,6 +24,7 @@ const NEW_WORD_BYTES: usize = 220;
 /// The memory of a number or a place in an index.
 const NUMBER_BYTES: usize = 48;
 
+/// The values of a document in all fields of a schema.
 #[derive(Debug)]
 pub(crate) struct Content<'a> {
     /// The values of each field of the schema.
@@ -34,11 +36,13 @@ pub(crate) struct Content<'a> {
 /// The values of one field. Only the list of the field's type has elements.
 #[derive(Debug, Default)]
 pub(crate) struct Values<'a> {
+    /// Whether the document lacks the field.
     pub(crate) is_missing: bool,
     pub(crate) texts: Vec<Cow<'a, [u8]>>,
     pub(crate) tags: Vec<Vec<u8>>,
     pub(crate) numbers: Vec<f64>,
     pub(crate) places: Vec<Place>,
+    pub(crate) shape: Option<Shape>,
     pub(crate) vectors: Vec<Vector>,
     /// The value to sort by, if the field is `SORTABLE` or a number.
     pub(crate) rank: Option<Value>,
@@ -100,7 +104,7 @@ impl<'a> Content<'a> {
 
     /// Whether this much memory suffices even if the index knows none of the words and tags.
     pub(crate) fn fits(&self, bytes_max: usize, stop_words: &StopWords, seed: u64) -> bool {
-        // The cell has four bytes for each word.
+        // A word has two bytes of text or more, and at most four bytes in its cell.
         let text_bytes = self.text_bytes();
         let bytes = 2 * text_bytes + self.fields.iter().map(Values::other_bytes).sum::<usize>();
         let Some(left) = bytes_max.checked_sub(bytes) else { return false };
@@ -108,6 +112,7 @@ impl<'a> Content<'a> {
         text_bytes / 2 <= words_max || self.has_words_at_most(words_max as u64, stop_words, seed)
     }
 
+    /// The size of all texts, each with a separator.
     fn text_bytes(&self) -> usize {
         self.fields.iter().flat_map(|values| &values.texts).map(|text| text.len() + 1).sum()
     }
@@ -158,9 +163,11 @@ impl<'a> Values<'a> {
     fn other_bytes(&self) -> usize {
         let tags: usize = self.tags.iter().map(|tag| NEW_WORD_BYTES + tag.len()).sum();
         let vectors: usize = self.vectors.iter().map(|vector| vector.bytes.len()).sum();
-        tags + vectors + (self.numbers.len() + self.places.len()) * NUMBER_BYTES
+        let shape = self.shape.as_ref().map_or(0, |shape| SHAPE_BYTES + shape.bytes());
+        tags + vectors + shape + (self.numbers.len() + self.places.len()) * NUMBER_BYTES
     }
 
+    /// Adds one value, or fails if its type is wrong.
     fn add(&mut self, field: &Field, item: Item<'a>, work: &mut Work) -> Result<()> {
         let is_blob = matches!((field.kind, item), (Kind::Vector { .. }, Item::Bytes(_)));
         work.spend(item.bytes().len(), if is_blob { BYTE } else { INDEXED_BYTE })?;
@@ -187,6 +194,12 @@ impl<'a> Values<'a> {
             }
             Kind::Numeric => self.numbers.push(item.number().ok_or_else(invalid)?),
             Kind::Geo => self.places.push(Place::parse(&item.text().ok_or_else(invalid)?)?),
+            Kind::Shape { .. } if self.shape.is_some() => {
+                return Err(Error::InvalidShape("a field holds only one shape"));
+            }
+            Kind::Shape { surface } => {
+                self.shape = Some(Shape::parse(&item.text().ok_or_else(invalid)?, surface, work)?);
+            }
             Kind::Vector { space, .. } => self.vectors.push(vector(space, item)?),
         }
         Ok(())
@@ -209,7 +222,7 @@ impl Field {
         }
         let text = first.text().unwrap_or(first.bytes().into());
         let folds = self.flags.sortable && !self.flags.unnormalized;
-        Value::Text(if folds { folded(&text) } else { text.into_owned() })
+        Value::Text(if folds { fully_folded(&text) } else { text.into_owned() })
     }
 }
 

@@ -81,6 +81,18 @@ pub enum Error {
     /// A query asks for empty strings, which the index does not hold.
     #[error("Use `INDEXEMPTY` in field creation in order to index and query for empty strings")]
     EmptyNotIndexed,
+    /// A query has `$phonetic` for fields that are not `PHONETIC`.
+    #[error("field does not support phonetics: define the field with PHONETIC")]
+    NotPhonetic,
+    /// `HIGHLIGHT` or `SUMMARIZE` names a field that the index lacks.
+    #[error("No such property `{0}`")]
+    NoSuchProperty(String),
+    /// A search has `HIGHLIGHT` or `SUMMARIZE`, which its index rules out.
+    #[error("Cannot use highlight/summarize because the index was created with NOHL")]
+    HighlightsDisabled,
+    /// A query's shape is invalid.
+    #[error("Error querying geoshape index: {0}")]
+    QueryShape(Box<Error>),
     /// A query's vector is invalid.
     #[error("Error parsing vector similarity query: query {0}")]
     QueryVector(Box<Error>),
@@ -116,6 +128,9 @@ pub enum Error {
     /// This text is no geo point.
     #[error("Invalid geo string `{0}`: use longitude,latitude")]
     InvalidPoint(String),
+    /// A text is no point or polygon, for this reason.
+    #[error("invalid geometry: {0}")]
+    InvalidShape(&'static str),
     /// A JSON value is no array of this many numbers.
     #[error("Invalid vector: use an array of {0} numbers")]
     VectorArray(usize),

@@ -1,4 +1,4 @@
-//! Places and circles on the sphere of Redis's `GEO` commands.
+//! Geo points and circles on the sphere of Redis's `GEO` commands.
 
 use std::ops::RangeInclusive;
 
@@ -26,6 +26,17 @@ impl Place {
         }
     }
 
+    /// The point's bytes in a cell.
+    pub(crate) fn to_bytes(self) -> [[u8; 8]; 2] {
+        [self.longitude, self.latitude].map(f64::to_le_bytes)
+    }
+
+    /// Undoes [`Self::to_bytes`].
+    pub(crate) fn from_bytes(bytes: [[u8; 8]; 2]) -> Self {
+        let [longitude, latitude] = bytes.map(f64::from_le_bytes);
+        Self { longitude, latitude }
+    }
+
     /// The distance by the haversine formula.
     pub(crate) fn meters_to(self, other: Self) -> f64 {
         let north = libm::sin((other.latitude - self.latitude).to_radians() / 2.0);
@@ -36,6 +47,7 @@ impl Place {
     }
 }
 
+/// The area of a geo filter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Circle {
     center: Place,
@@ -43,6 +55,7 @@ pub(crate) struct Circle {
 }
 
 impl Circle {
+    /// Parses the four arguments of a geo filter.
     pub(crate) fn parse([longitude, latitude, radius, unit]: [&[u8]; 4]) -> Result<Self> {
         let unit_meters = match keyword(unit).as_str() {
             "M" => 1.0,
@@ -55,6 +68,7 @@ impl Circle {
         Ok(Self { center, radius_meters: magnitude(radius, "a geo filter")? * unit_meters })
     }
 
+    /// Whether a point lies inside the circle or on it.
     pub(crate) fn contains(&self, place: Place) -> bool {
         self.center.meters_to(place) <= self.radius_meters
     }

@@ -17,17 +17,19 @@
 //! - No limit shortens a result. Work is counted, not timed, and too much work is an error.
 //! - No input panics, whether from a client or from another node.
 //!
-//! Approximate vector search, highlights, phonetics, shapes, and some scorers
-//! are left out. The parsers refuse their options by name.
+//! Approximate vector search, payloads and some scorers are left out.
+//! The parsers refuse their options by name.
 
 pub mod limits;
 
 mod aggregate;
+mod analyzer;
 mod content;
 mod definition;
 mod document;
 mod error;
 mod geo;
+mod highlight;
 mod index;
 mod info;
 mod matcher;
@@ -36,13 +38,14 @@ mod pattern;
 mod query;
 mod request;
 mod score;
+mod shape;
 mod text;
 mod value;
 mod vector;
 mod words;
 mod work;
 
-pub use definition::{Definition, KeyType};
+pub use definition::{Definition, Grammar, KeyType, Synonyms};
 pub use document::{Document, Documents};
 pub use error::Error;
 pub use index::{Distances, Estimate, Excess, Index, Inputs, Scan};

@@ -20,6 +20,11 @@ pub const FIELDS_MAX: usize = 1_000;
 /// `FT.CREATE` or `FT.ALTER` fails. Every node keeps all definitions.
 pub const DEFINITION_BYTES_MAX: usize = 256 << 10;
 
+/// The synonyms of an index: for each word of a group, the word, the group's name and 16 bytes.
+///
+/// `FT.SYNUPDATE` fails. After each change, every node reads all synonyms of the index again.
+pub const SYNONYM_BYTES_MAX: usize = 256 << 10;
+
 /// Dimensions of a vector.
 ///
 /// `FT.CREATE` fails. Embeddings have a few thousand.
@@ -39,6 +44,11 @@ pub const CLAUSES_MAX: usize = 10_000;
 ///
 /// The search fails. A scan keeps a table of distances for each.
 pub const PROBES_MAX: usize = 32;
+
+/// Work of validating the shapes of a query: enough for a polygon of about 2,000 vertices.
+///
+/// The search fails. The origin and every shard parse the query, and other commands wait meanwhile.
+pub const QUERY_SHAPES_WORK_MAX: u64 = 30_000_000;
 
 /// Nesting of a query or an expression.
 ///

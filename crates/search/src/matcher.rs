@@ -16,7 +16,7 @@ use crate::part::Row;
 use crate::pattern::Pattern;
 use crate::query::{Filter, Probe, Query, Term};
 use crate::request::{Action, Found, Order, Request, Search, reply_tags};
-use crate::score::Statistics;
+use crate::score::{Scorer, Statistics};
 use crate::text::{self, Proximity};
 use crate::value::Value;
 use crate::work::Work;
@@ -87,6 +87,7 @@ struct Candidate<'a> {
 }
 
 impl<'a> Candidate<'a> {
+    /// `None` if the index does not cover the document, and an error if indexing fails.
     fn new(request: &'a Request, key: &'a [u8], document: Document<'a>) -> Result<Option<Self>> {
         let schema = &request.definition.schema;
         if !request.definition.covers(key) || document.key_type() != schema.key_type {
@@ -117,6 +118,8 @@ impl<'a> Candidate<'a> {
             Filter::And(children) => children.iter().all(|child| self.passes(child, query)),
             Filter::Or(children) => children.iter().any(|child| self.passes(child, query)),
             Filter::Not(child) => !self.passes(child, query),
+            Filter::Optional(_) => true,
+            Filter::Boost { operand, .. } => self.passes(operand, query),
             Filter::Term(term) => self.has(&query.terms[*term]),
             Filter::Near { groups, proximity } => self.has_near(groups, *proximity, query),
             Filter::Tags { field, patterns } => {
@@ -128,6 +131,11 @@ impl<'a> Candidate<'a> {
             Filter::Places { field, circle } => {
                 fields[*field].places.iter().any(|it| circle.contains(*it))
             }
+            Filter::Shapes { field, filter } => {
+                fields[*field].shape.as_ref().is_some_and(|shape| {
+                    filter.passes(shape, &mut Work::up_to(u64::MAX)).expect("the work has no limit")
+                })
+            }
             Filter::VectorRange(probe) => self.distance(&query.probes[*probe]).is_some(),
             Filter::Missing { field } => fields[*field].is_missing,
             Filter::Keys(keys) => keys.iter().any(|key| key == self.key),
@@ -138,6 +146,7 @@ impl<'a> Candidate<'a> {
         term.fields.iter().any(|&field| self.occurrences(term, field) > 0)
     }
 
+    /// Whether one text has a word of each group close enough.
     fn has_near(&self, groups: &[Vec<usize>], proximity: Proximity, query: &Query) -> bool {
         self.texts.iter().any(|(field, words)| {
             let positions = |group: &Vec<usize>| {
@@ -154,12 +163,13 @@ impl<'a> Candidate<'a> {
         words.filter(|word| self.is(term, field, word)).count()
     }
 
+    /// Whether `term` finds a word of `field`.
     fn is(&self, term: &Term, field: usize, word: &[u8]) -> bool {
         if !term.fields.contains(&field) {
             return false;
         }
-        let stem = if self.schema.fields[field].flags.no_stem { None } else { term.stem.as_ref() };
-        fits(&term.pattern, word) || stem.is_some_and(|it| *it == self.schema.language.stem(word))
+        let forms = self.schema.analyzer(field).analyze(word);
+        term.matches(&forms, &mut Work::up_to(u64::MAX)).expect("the work has no limit")
     }
 
     fn distance(&self, probe: &Probe) -> Option<f64> {
@@ -172,18 +182,38 @@ impl<'a> Candidate<'a> {
         self.texts.iter().map(|(_, words)| words.len()).sum()
     }
 
+    fn term_freq(&self, term: &Term) -> f64 {
+        let mut term_freq = 0.0;
+        for &field in term.fields.iter() {
+            term_freq += self.occurrences(term, field) as f64 * self.schema.fields[field].weight();
+        }
+        term_freq
+    }
+
     fn score(&self, search: &Search, statistics: &Statistics) -> f64 {
+        let query = &search.query;
+        if search.scorer == Scorer::DisMax {
+            return self.dis_max(&query.filter, query);
+        }
         let mut score = 0.0;
-        for (position, term) in search.query.terms.iter().enumerate() {
-            let mut occurrences = 0.0;
-            for &field in term.fields.iter() {
-                occurrences +=
-                    self.occurrences(term, field) as f64 * self.schema.fields[field].weight();
-            }
-            score +=
-                term.weight * statistics.score(search.scorer, position, occurrences, self.words());
+        for (position, term) in query.terms.iter().enumerate() {
+            let scorer = statistics.term_scorer(search.scorer, query, position);
+            score += scorer.score(self.term_freq(term), self.words() as u32);
         }
         score * self.content.score
+    }
+
+    fn dis_max(&self, filter: &Filter, query: &Query) -> f64 {
+        let score = |operand| self.dis_max(operand, query);
+        match filter {
+            _ if !self.passes(filter, query) => 0.0,
+            Filter::And(children) => children.iter().map(score).fold(0.0, |sum, it| sum + it),
+            Filter::Or(children) => children.iter().map(score).fold(0.0, f64::max),
+            Filter::Optional(operand) => score(operand),
+            Filter::Boost { weight, operand } => weight * score(operand),
+            Filter::Term(term) => self.term_freq(&query.terms[*term]),
+            leaf => leaf.constant_score(),
+        }
     }
 
     fn row(&self, search: &Search, statistics: &Statistics) -> Result<Row> {
@@ -205,11 +235,11 @@ impl<'a> Candidate<'a> {
 }
 
 fn statistics(query: &Query, candidates: &[Candidate<'_>]) -> Statistics {
-    let frequency = |term| candidates.iter().filter(|it| it.has(term)).count() as u64;
+    let doc_freq = |term| candidates.iter().filter(|it| it.has(term)).count() as u64;
     Statistics {
         documents: candidates.len() as u64,
         words: candidates.iter().map(|it| it.words() as u64).sum(),
-        frequencies: query.terms.iter().map(frequency).collect(),
+        doc_freqs: query.terms.iter().map(doc_freq).collect(),
     }
 }
 

@@ -4,22 +4,24 @@ use crate::error::Result;
 use crate::text::unescaped;
 use crate::work::{STEP, Work};
 
+/// A set of folded words or tags.
 #[derive(Clone, Debug)]
 pub(crate) enum Pattern {
+    /// One word.
     Exact(Vec<u8>),
     /// A prefix, a suffix, an infix, or `w'…'`.
     Glob(Vec<Piece>),
     /// Words within a Levenshtein distance.
-    Fuzzy {
-        word: Vec<char>,
-        edits_max: usize,
-    },
+    Fuzzy { word: Vec<char>, edits_max: usize },
 }
 
+/// One element of a glob.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Piece {
     Byte(u8),
+    /// `?`.
     AnyCharacter,
+    /// `*`.
     AnyText,
 }
 
@@ -58,6 +60,7 @@ impl Pattern {
         Self::Glob(pieces)
     }
 
+    /// Matches the words that at most `edits_max` edits turn into `word`.
     pub(crate) fn fuzzy(word: &[u8], edits_max: usize) -> Self {
         Self::Fuzzy { word: String::from_utf8_lossy(word).chars().collect(), edits_max }
     }
@@ -75,10 +78,12 @@ impl Pattern {
         }
     }
 
+    /// Whether the pattern asks for the empty string.
     pub(crate) fn is_empty(&self) -> bool {
         matches!(self, Self::Exact(text) if text.is_empty())
     }
 
+    /// Whether the set has `text`.
     pub(crate) fn matches(&self, text: &[u8], work: &mut Work) -> Result<bool> {
         match self {
             Self::Exact(exact) => Ok(exact == text),
@@ -127,6 +132,7 @@ fn after_character(text: &[u8]) -> &[u8] {
     }
 }
 
+/// The Levenshtein distance, computed row by row.
 fn edit_distance(word: &[char], text: &str) -> usize {
     let mut row: Vec<usize> = (0..=word.len()).collect();
     for character in text.chars() {

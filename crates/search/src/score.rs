@@ -1,67 +1,111 @@
-//! Scores: BM25 with Lucene's constants, which Redis calls `BM25STD`, and TF-IDF.
+//! Scores: BM25 with Lucene's constants, which Redis calls `BM25STD`, TF-IDF and DisMax.
 //!
-//! A document's score is the sum over the query's terms that are not negated. A word with its
-//! stem, or a pattern with all its expansions, is one term. The statistics are integers, so their
-//! sum over any partition into shards gives the same scores.
+//! A word with its other forms, or a pattern with all its expansions, is one term. The *frequency*
+//! of a term in a document is the sum of its occurrences, each times the weight of its field. The
+//! statistics are integers, so their sum over any partition into shards gives the same scores.
 
 use crate::error::{Error, Result};
 use crate::part::{Reader, Writer};
+use crate::query::Query;
 
 /// BM25's saturation: with a higher value, repetitions of a term add more to the score.
 const K1: f64 = 1.2;
 /// BM25's length normalization, from 0 (none) to 1 (full).
 const B: f64 = 0.75;
 
-/// The formula for the score of one term.
+/// The formula for the score of a document.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) enum Scorer {
+    /// The sum of BM25 over the terms that are not negated, times the document's own score.
     #[default]
     Bm25,
-    /// The term's share of the document's words, times log2(1 + documents / those with the term).
+    /// The same sum of each term's share of the document's words, times its `idf`.
     TfIdf,
+    /// A term scores its frequency, and another clause 1. An intersection scores the sum of its
+    /// operands, and a union the highest score among the operands that match.
+    DisMax,
 }
 
+impl Scorer {
+    /// Whether a match of the query can have a score above 0.
+    pub(crate) fn can_score(self, query: &Query) -> bool {
+        self == Self::DisMax || query.has_weights()
+    }
+}
+
+/// The share of one term in a score of BM25 or TF-IDF.
+///
+/// Invariant: the score rises with the term's frequency, and falls with the document's length.
+/// The index relies on that to skip documents.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TermScorer {
+    is_bm25: bool,
+    /// The term's weight in the query.
+    boost: f64,
+    /// The inverse document frequency: the rarer the term, the higher.
+    idf: f64,
+    average_words: f64,
+}
+
+impl TermScorer {
+    /// The score of the term with this frequency in a document of so many `words`.
+    #[inline]
+    pub(crate) fn score(&self, term_freq: f64, words: u32) -> f64 {
+        if !self.is_bm25 {
+            return self.boost * (self.idf * term_freq / f64::from(words.max(1)));
+        }
+        let norm = K1 * (1.0 - B + B * f64::from(words) / self.average_words);
+        // In this form, an infinite frequency has a finite score.
+        self.boost * (self.idf * (K1 + 1.0) / (1.0 + norm / term_freq))
+    }
+}
+
+/// The counts on which scores depend, of one shard or of all.
 #[derive(Debug)]
 pub(crate) struct Statistics {
     pub(crate) documents: u64,
+    /// The number of words in all documents.
     pub(crate) words: u64,
     /// For each term of the query, the number of documents that have the term.
-    pub(crate) frequencies: Vec<u64>,
+    pub(crate) doc_freqs: Vec<u64>,
 }
 
 impl Statistics {
+    /// Undoes [`Self::encode`].
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self> {
         let mut reader = Reader(bytes);
         let documents = reader.count()?;
         let words = reader.count()?;
-        let mut frequencies = Vec::new();
+        let mut doc_freqs = Vec::new();
         while !reader.is_empty() {
-            frequencies.push(reader.count()?);
+            doc_freqs.push(reader.count()?);
         }
-        Ok(Self { documents, words, frequencies })
+        Ok(Self { documents, words, doc_freqs })
     }
 
+    /// The bytes that nodes exchange.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::default();
-        for &count in [self.documents, self.words].iter().chain(&self.frequencies) {
+        for &count in [self.documents, self.words].iter().chain(&self.doc_freqs) {
             writer.count(count);
         }
         writer.0
     }
 
-    /// The score of a term with these weighted `occurrences` among a document's `words`.
-    pub(crate) fn score(&self, scorer: Scorer, term: usize, occurrences: f64, words: usize) -> f64 {
-        let having = self.frequencies[term];
-        if scorer == Scorer::TfIdf {
-            let rarity = libm::log2(1.0 + self.documents as f64 / having.max(1) as f64);
-            return rarity * occurrences / words.max(1) as f64;
-        }
-        let lacking = self.documents.saturating_sub(having);
-        let rarity = libm::log(1.0 + (lacking as f64 + 0.5) / (having as f64 + 0.5));
+    /// The scorer of the query's term at `position`, for BM25 or TF-IDF.
+    pub(crate) fn term_scorer(&self, scorer: Scorer, query: &Query, position: usize) -> TermScorer {
+        assert_ne!(scorer, Scorer::DisMax, "DisMax is no sum over terms");
+        let is_bm25 = scorer == Scorer::Bm25;
+        let doc_freq = self.doc_freqs[position];
+        let idf = if is_bm25 {
+            let others = self.documents.saturating_sub(doc_freq);
+            libm::log(1.0 + (others as f64 + 0.5) / (doc_freq as f64 + 0.5))
+        } else {
+            libm::log2(1.0 + self.documents as f64 / doc_freq.max(1) as f64)
+        };
         // The statistics may be older than the first document.
         let average_words = self.words.max(1) as f64 / self.documents.max(1) as f64;
-        let damping = K1 * (1.0 - B + B * words as f64 / average_words);
-        rarity * (K1 + 1.0) / (1.0 + damping / occurrences)
+        TermScorer { is_bm25, boost: query.terms[position].weight, idf, average_words }
     }
 }
 
@@ -76,8 +120,8 @@ pub fn merge_statistics(parts: &[&[u8]]) -> Result<Vec<u8>> {
         let part = Statistics::decode(part)?;
         sum.documents = sum.documents.saturating_add(part.documents);
         sum.words = sum.words.saturating_add(part.words);
-        for (sum, frequency) in sum.frequencies.iter_mut().zip(part.frequencies) {
-            *sum = sum.saturating_add(frequency);
+        for (sum, doc_freq) in sum.doc_freqs.iter_mut().zip(part.doc_freqs) {
+            *sum = sum.saturating_add(doc_freq);
         }
     }
     Ok(sum.encode())

@@ -1,80 +1,25 @@
-//! Words: how a text is split, folded and stemmed, and when words are near each other.
+//! The tokenizer: how a text is split into words and folded, and when words are near each other.
 //!
-//! ASCII characters other than letters, digits and `_` separate words, unless a backslash escapes
-//! them. Stop words are dropped, and take no position.
+//! White space and punctuation other than `_` separate words, unless a backslash escapes them.
+//! Stop words are dropped, and take no position.
 
-use std::panic::catch_unwind;
-
-use rust_stemmers::{Algorithm, Stemmer};
-
-use crate::error::{Error, Result, shown};
-
-/// Longer words are identifiers, and are their own stems.
-const STEMMED_BYTES_MAX: usize = 64;
+use std::ops::Range;
 
 /// Redis's default stop words.
 const STOP_WORDS: &str = "a an and are as at be but by for if in into is it no not of on or such \
                           that the their then there these they this to was will with";
 
-const LANGUAGES: [(&str, Algorithm); 18] = [
-    ("arabic", Algorithm::Arabic),
-    ("danish", Algorithm::Danish),
-    ("dutch", Algorithm::Dutch),
-    ("english", Algorithm::English),
-    ("finnish", Algorithm::Finnish),
-    ("french", Algorithm::French),
-    ("german", Algorithm::German),
-    ("greek", Algorithm::Greek),
-    ("hungarian", Algorithm::Hungarian),
-    ("italian", Algorithm::Italian),
-    ("norwegian", Algorithm::Norwegian),
-    ("portuguese", Algorithm::Portuguese),
-    ("romanian", Algorithm::Romanian),
-    ("russian", Algorithm::Russian),
-    ("spanish", Algorithm::Spanish),
-    ("swedish", Algorithm::Swedish),
-    ("tamil", Algorithm::Tamil),
-    ("turkish", Algorithm::Turkish),
-];
-
-/// A language with a Snowball stemmer.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Language {
-    pub(crate) name: &'static str,
-    algorithm: Algorithm,
-}
-
-impl Language {
-    pub(crate) const ENGLISH: Self = Self { name: "english", algorithm: Algorithm::English };
-
-    pub(crate) fn parse(word: &[u8]) -> Result<Self> {
-        match LANGUAGES.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes())) {
-            Some(&(name, algorithm)) => Ok(Self { name, algorithm }),
-            None => Err(Error::unsupported(&format!("LANGUAGE {}", shown(word)))),
-        }
-    }
-
-    pub(crate) fn stem(self, word: &[u8]) -> Vec<u8> {
-        match str::from_utf8(word) {
-            Ok(word) if word.len() <= STEMMED_BYTES_MAX => {
-                // The library panics on a few Greek words. Such a word is its own stem.
-                let stem = catch_unwind(|| Stemmer::create(self.algorithm).stem(word));
-                stem.unwrap_or(word.into()).into_owned().into_bytes()
-            }
-            _ => word.to_vec(),
-        }
-    }
-}
-
 /// The words that are neither indexed nor searched.
 #[derive(Debug, PartialEq)]
 pub(crate) struct StopWords {
+    /// The folded words.
     pub(crate) sorted: Vec<Vec<u8>>,
     /// For each first byte, a bit for each length. Most words need no further comparison.
     lengths: [u32; 256],
 }
 
 impl StopWords {
+    /// The list of `STOPWORDS`.
     pub(crate) fn new(words: &[&[u8]]) -> Self {
         let mut sorted: Vec<_> = words.iter().map(|word| folded(word)).collect();
         sorted.sort_unstable();
@@ -85,10 +30,12 @@ impl StopWords {
         Self { sorted, lengths }
     }
 
+    /// The list of an index without `STOPWORDS`.
     pub(crate) fn standard() -> Self {
         Self::new(&STOP_WORDS.split(' ').map(str::as_bytes).collect::<Vec<_>>())
     }
 
+    /// Whether a folded word is on the list.
     pub(crate) fn contains(&self, word: &[u8]) -> bool {
         word.first().is_some_and(|&first| self.lengths[first as usize] & length_bit(word) != 0)
             && self.sorted.binary_search_by(|it| it.as_slice().cmp(word)).is_ok()
@@ -99,8 +46,44 @@ fn length_bit(word: &[u8]) -> u32 {
     1 << (word.len() % 32)
 }
 
+/// Whether a byte may be part of a word. Beyond ASCII, only [`separator_bytes`] can tell.
 pub(crate) fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
+}
+
+/// The length of the separator with which `text` begins, or 0.
+#[inline]
+pub(crate) fn separator_bytes(text: &[u8]) -> usize {
+    match text {
+        [] | [b'\\', ..] => 0,
+        [byte, ..] if byte.is_ascii() => usize::from(!is_word_byte(*byte)),
+        _ => {
+            let head = &text[..text.len().min(char::MAX.len_utf8())];
+            let first = head.utf8_chunks().next().and_then(|chunk| chunk.valid().chars().next());
+            first.filter(|&first| is_unicode_separator(first)).map_or(0, char::len_utf8)
+        }
+    }
+}
+
+/// Whether a character beyond ASCII is white space or common punctuation. The list is fixed, so
+/// that no new version of Unicode splits a text otherwise.
+fn is_unicode_separator(character: char) -> bool {
+    matches!(
+        character,
+        // Spaces, line breaks, the zero-width space and the byte order mark.
+        '\u{85}' | '\u{a0}' | '\u{1680}' | '\u{2000}'..='\u{200b}' | '\u{2028}' | '\u{2029}'
+        | '\u{202f}' | '\u{205f}' | '\u{3000}' | '\u{feff}'
+        // Quotes, dashes, bullets and the ellipsis.
+        | '¡' | '«' | '»' | '¿' | '\u{2010}'..='\u{2027}' | '\u{2030}'..='\u{203e}'
+        | '\u{2041}'..='\u{2053}' | '\u{2055}'..='\u{205e}'
+        // The marks of Greek, Armenian, Arabic and Devanagari sentences.
+        | '\u{37e}' | '\u{387}' | '\u{589}' | '\u{60c}' | '\u{61b}' | '\u{61f}' | '\u{6d4}'
+        | '\u{964}' | '\u{965}'
+        // The marks and brackets of Chinese and Japanese, and the wide forms of ASCII's.
+        | '\u{3001}'..='\u{3003}' | '\u{3008}'..='\u{3011}' | '\u{3014}'..='\u{301f}' | '\u{30fb}'
+        | '\u{ff01}'..='\u{ff0f}' | '\u{ff1a}'..='\u{ff20}' | '\u{ff3b}'..='\u{ff3e}' | '\u{ff40}'
+        | '\u{ff5b}'..='\u{ff65}'
+    )
 }
 
 /// The text in small letters. Each character folds alone, so a prefix stays a prefix.
@@ -119,6 +102,18 @@ pub(crate) fn folded(text: &[u8]) -> Vec<u8> {
     folded
 }
 
+/// The text under Unicode's full case folding, in which `Straße` equals `STRASSE`.
+pub(crate) fn fully_folded(text: &[u8]) -> Vec<u8> {
+    let small = folded(text);
+    let Ok(small) = str::from_utf8(&small) else { return small };
+    if small.is_ascii() {
+        return small.into();
+    }
+    // Capitals spell out `ß` and ligatures. Only the dotless `ı` must not pass through its capital.
+    let capitals: Vec<String> = small.split('ı').map(str::to_uppercase).collect();
+    folded(capitals.join("ı").as_bytes())
+}
+
 /// The text without the backslashes that escape a byte.
 pub(crate) fn unescaped(text: &[u8]) -> Vec<u8> {
     let mut plain = Vec::with_capacity(text.len());
@@ -129,27 +124,81 @@ pub(crate) fn unescaped(text: &[u8]) -> Vec<u8> {
     plain
 }
 
+/// The value of a parameter without the backslashes that escape punctuation or white space.
+/// Other backslashes stay, as in `C:\dir`.
+pub(crate) fn unescaped_parameter(value: &[u8]) -> Vec<u8> {
+    let is_escapable = |byte: &u8| byte.is_ascii_punctuation() || byte.is_ascii_whitespace();
+    let mut plain = Vec::with_capacity(value.len());
+    let mut bytes = value.iter().copied().peekable();
+    while let Some(byte) = bytes.next() {
+        let escaped = if byte == b'\\' { bytes.next_if(is_escapable) } else { None };
+        plain.push(escaped.unwrap_or(byte));
+    }
+    plain
+}
+
+/// Splits a query's word at the separators beyond ASCII, which the query's grammar does not know.
+/// The pieces keep their backslashes. Only an empty word has an empty piece.
+pub(crate) fn pieces(word: &[u8]) -> Vec<&[u8]> {
+    let mut pieces = Vec::new();
+    let mut start = 0;
+    let mut at = 0;
+    while let Some(&byte) = word.get(at) {
+        let separator = if byte.is_ascii() { 0 } else { separator_bytes(&word[at..]) };
+        if separator == 0 {
+            at += if byte == b'\\' { 2 } else { 1 };
+            continue;
+        }
+        pieces.push(&word[start..at]);
+        at += separator;
+        start = at;
+    }
+    pieces.push(&word[start..]);
+    pieces.retain(|piece| !piece.is_empty() || word.is_empty());
+    pieces
+}
+
 /// Visits the folded words of `text`. An empty text has one empty word, which `""` finds.
 pub(crate) fn split(text: &[u8], stop_words: &StopWords, visit: &mut dyn FnMut(&[u8])) {
+    tokenize(text, stop_words, |word, _| visit(word));
+}
+
+/// Like [`split`], but also tells where each word stands in `text`.
+pub(crate) fn tokenize(
+    text: &[u8],
+    stop_words: &StopWords,
+    mut visit: impl FnMut(&[u8], Range<usize>),
+) {
     if text.is_empty() {
-        visit(text);
+        visit(text, 0..0);
     }
-    let text = folded(text);
     let mut word = Vec::new();
-    let mut bytes = text.iter().copied();
-    while bytes.len() > 0 {
-        word.clear();
-        loop {
-            match bytes.next() {
-                Some(b'\\') => word.extend(bytes.next()),
-                Some(byte) if is_word_byte(byte) => word.push(byte),
-                _ => break,
-            }
-        }
+    let mut start = 0;
+    while start < text.len() {
+        let end = start + read_word(&text[start..], &mut word);
         if !word.is_empty() && !stop_words.contains(&word) {
-            visit(&word);
+            visit(&word, start..end);
         }
+        start = end + separator_bytes(&text[end..]);
     }
+}
+
+/// Replaces `word` by the folded word with which `text` begins. Returns its length in `text`.
+fn read_word(text: &[u8], word: &mut Vec<u8>) -> usize {
+    word.clear();
+    let mut rest = text;
+    while separator_bytes(rest) == 0 {
+        let ([b'\\', byte, after @ ..] | [byte, after @ ..]) = rest else { break };
+        // A backslash at the end of the text escapes nothing, and is dropped.
+        if rest != b"\\" {
+            word.push(byte.to_ascii_lowercase());
+        }
+        rest = after;
+    }
+    if !word.is_ascii() {
+        *word = folded(word);
+    }
+    text.len() - rest.len()
 }
 
 /// The limits of `SLOP` and `INORDER` on the positions of a query's words.
@@ -157,11 +206,14 @@ pub(crate) fn split(text: &[u8], stop_words: &StopWords, visit: &mut dyn FnMut(&
 pub(crate) struct Proximity {
     /// The number of other words that may stand between the first and the last.
     pub(crate) slop: usize,
+    /// Whether the words must stand in the order of the query.
     pub(crate) in_order: bool,
 }
 
 impl Proximity {
+    /// No limit.
     pub(crate) const ANY: Self = Self { slop: usize::MAX, in_order: false };
+    /// The limits of a phrase in quotes.
     pub(crate) const PHRASE: Self = Self { slop: 0, in_order: true };
 
     /// Whether words with these ascending positions stand close enough somewhere.
@@ -169,6 +221,8 @@ impl Proximity {
         positions.iter().flatten().any(|&start| self.holds_from(start, positions))
     }
 
+    /// Whether the window that begins at `start` has a position of each list. Taking the earliest
+    /// position each time leaves the most room for the later words.
     fn holds_from(self, start: usize, positions: &[Vec<usize>]) -> bool {
         let end = (start + positions.len()).saturating_add(self.slop);
         let mut from = start;

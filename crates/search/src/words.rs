@@ -7,6 +7,7 @@ use crate::error::{Error, Result, shown};
 pub(crate) struct Words<'a>(pub(crate) &'a [&'a [u8]]);
 
 impl<'a> Words<'a> {
+    /// Reads a word, if one is left.
     pub(crate) fn next(&mut self) -> Option<&'a [u8]> {
         self.0.split_off_first().copied()
     }
@@ -20,10 +21,12 @@ impl<'a> Words<'a> {
         found
     }
 
+    /// Reads a word that must be there.
     pub(crate) fn value(&mut self, option: &str) -> Result<&'a [u8]> {
         self.next().ok_or_else(|| bad_arguments(option, "an argument is missing"))
     }
 
+    /// Reads an integer from 0 up.
     pub(crate) fn count(&mut self, option: &str) -> Result<usize> {
         count(self.value(option)?, option)
     }
@@ -35,6 +38,7 @@ impl<'a> Words<'a> {
         list.ok_or_else(|| bad_arguments(option, "fewer arguments follow than its count says"))
     }
 
+    /// Whether all words are read.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -45,14 +49,17 @@ pub(crate) fn keyword(word: &[u8]) -> String {
     shown(word).to_ascii_uppercase()
 }
 
+/// The error for the values of an option.
 pub(crate) fn bad_arguments(option: &str, cause: &str) -> Error {
     Error::BadArguments { option: option.to_owned(), cause: cause.to_owned() }
 }
 
+/// The error for a word that is no option.
 pub(crate) fn unknown_argument(word: &[u8]) -> Error {
     Error::UnknownArgument(shown(word))
 }
 
+/// Parses an integer from 0 up.
 pub(crate) fn count(word: &[u8], option: &str) -> Result<usize> {
     let count = str::from_utf8(word).ok().and_then(|text| text.parse().ok());
     count.ok_or_else(|| bad_arguments(option, &format!("`{}` is not a count", shown(word))))

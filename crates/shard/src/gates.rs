@@ -142,6 +142,8 @@ gates! {
     CheckedIndexChanges = 5,
     /// Nodes name the reads that need no order or no answer, and store the size of their indexes.
     SlowWork = 5,
+    /// `GEOSHAPE` and `PHONETIC` in the definition of an index.
+    ShapesAndPhonetics = 5,
     /// Shard 0 stores the goal of a split or a merge.
     KeptGoals = 5,
     /// JSON paths have `=~` and no unknown escapes, and are checked when RedisJSON checks them.

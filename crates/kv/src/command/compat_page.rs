@@ -150,14 +150,14 @@ const REFUSED_OPTIONS_OF_SEARCH: &str = "\
 | transactions and scripts | every `FT.*` command inside them |
 | options of an index | `FILTER`, `TEMPORARY`, `SKIPINITIALSCAN` (also of `FT.ALTER`), \
 `LANGUAGE_FIELD`, `PAYLOAD_FIELD`, `NOOFFSETS`, `NOFIELDS`, `NOFREQS`, `INDEXALL` |
-| fields | `GEOSHAPE`, `PHONETIC`; vector algorithms other than `FLAT` and `HNSW`, such as \
+| fields | vector algorithms other than `FLAT` and `HNSW`, such as \
 `SVS-VAMANA` |
 | languages | all but Arabic, Danish, Dutch, English, Finnish, French, German, Greek, Hungarian, \
 Italian, Norwegian, Portuguese, Romanian, Russian, Spanish, Swedish, Tamil and Turkish |
-| options of a search or an aggregation | `HIGHLIGHT`, `SUMMARIZE`, `EXPANDER`, `EXPLAINSCORE`, \
+| options of a search or an aggregation | `EXPANDER`, `EXPLAINSCORE`, \
 `PAYLOAD`, `WITHPAYLOADS`, `WITHSCHEMA`; every `FORMAT` but `STRING`; every \
-`SCORER` but `BM25STD`, `BM25`, `TFIDF` and `TFIDF.DOCNORM` |
-| attributes in a query | `$phonetic`, and all others but `$weight`, `$slop`, `$inorder` and \
+`SCORER` but `BM25STD`, `BM25`, `DISMAX`, `TFIDF` and `TFIDF.DOCNORM` |
+| attributes in a query | all but `$weight`, `$slop`, `$inorder`, `$phonetic` and \
 those of vectors |
 | reducers and functions | all but [these](search.md#aggregate); for example `RANDOM_SAMPLE`, \
 `format`, `split` and `timefmt` |

@@ -6,9 +6,11 @@ pub(super) const MISSING_OF_SEARCH: &[(&str, &[&str])] = &[
     ("cursors", &["FT.CURSOR"]),
     ("query plans", &["FT.EXPLAIN", "FT.EXPLAINCLI", "FT.PROFILE", "FT.DEBUG"]),
     ("suggestions", &["FT.SUGADD", "FT.SUGDEL", "FT.SUGGET", "FT.SUGLEN"]),
-    ("synonyms", &["FT.SYNADD", "FT.SYNDUMP", "FT.SYNUPDATE"]),
     ("spell checks", &["FT.SPELLCHECK", "FT.DICTADD", "FT.DICTDEL", "FT.DICTDUMP"]),
-    ("commands of version 1", &["FT.ADD", "FT.SAFEADD", "FT.DEL", "FT.GET", "FT.MGET"]),
+    (
+        "commands of version 1",
+        &["FT.ADD", "FT.SAFEADD", "FT.DEL", "FT.GET", "FT.MGET", "FT.SYNADD"],
+    ),
 ];
 
 /// The error for a missing command of search. Libraries that probe for a command know its start.

@@ -44,7 +44,7 @@ pub enum Route {
 pub enum IndexChange {
     /// `FT.CREATE`.
     Create,
-    /// `FT.ALTER`.
+    /// `FT.ALTER` and `FT.SYNUPDATE`.
     Alter,
     /// Changes the alias in the first argument; a second argument names the new index.
     Alias,

@@ -57,6 +57,26 @@ impl LocalIndex {
         Self { name, index, build: Some(build) }
     }
 
+    /// Whether a definition differs from that of the index only in its synonyms.
+    pub(super) fn lacks_only_synonyms_of(&self, definition: &Definition) -> bool {
+        let own = self.index.definition();
+        own.has_words_of(definition) && own.synonyms() != definition.synonyms()
+    }
+
+    /// The same index and build, with the synonyms of `definition`.
+    pub(super) fn redefined(mut self, definition: &Definition) -> Self {
+        self.index.redefine(definition);
+        if let Some(build) = &mut self.build {
+            // Under its earlier number, another replica may have answered from the whole index.
+            build.is_first = false;
+            if let Some(predecessor) = &mut build.predecessor {
+                let synonyms = definition.synonyms().clone();
+                predecessor.redefine(&predecessor.definition().with_synonyms(synonyms));
+            }
+        }
+        self
+    }
+
     /// Takes over a changed key at this place. A document that does not fit into the memory is
     /// left to a build. Fails if the work might be too much.
     pub(super) fn read_change(

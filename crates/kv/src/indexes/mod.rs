@@ -18,6 +18,7 @@ mod query;
 mod searching;
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use flotilla_search::{Definition, Excess, Index};
@@ -262,6 +263,14 @@ impl Indexes {
         for named in catalog.indexes() {
             prefixes.extend_from_slice(named.definition.prefixes());
             if self.all.contains_key(&named.id) {
+                continue;
+            }
+            // New synonyms need no build. That holds also if the namesake was dropped in between,
+            // since equal words index the same content.
+            if let Entry::Occupied(namesake) = earlier.entry(named.name.clone())
+                && namesake.get().lacks_only_synonyms_of(&named.definition)
+            {
+                self.all.insert(named.id, namesake.remove().redefined(&named.definition));
                 continue;
             }
             // With a change in between, the namesake may have been dropped instead of altered.

@@ -1,13 +1,18 @@
 //! One field of a schema, with its type and options.
 
-use super::KeyType;
+use super::{Grammar, KeyType};
 use crate::document::Source;
 use crate::error::{Error, Result, shown};
 use crate::limits::DIMENSIONS_MAX;
+use crate::shape::Surface;
 use crate::text::folded;
 use crate::vector::{Element, Metric, Space};
 use crate::words::{Words, bad_arguments, count, keyword, magnitude, unknown_argument};
 
+/// The values of `PHONETIC`. As in Redis, all of them mean Double Metaphone.
+const PHONETIC_MATCHERS: [&[u8]; 4] = [b"dm:en", b"dm:fr", b"dm:pt", b"dm:es"];
+
+/// A field of a schema.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Field {
     /// The name in queries.
@@ -17,12 +22,14 @@ pub(crate) struct Field {
     pub(crate) flags: Flags,
 }
 
+/// The type of a field, with the options that have a value.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Kind {
     Text { weight: f64 },
     Tag { separator: Option<u8> },
     Numeric,
     Geo,
+    Shape { surface: Surface },
     Vector { space: Space, graph: Option<Graph> },
 }
 
@@ -41,6 +48,7 @@ pub(crate) struct Flags {
     /// `UNF`: sorting does not fold the case.
     pub(crate) unnormalized: bool,
     pub(crate) no_stem: bool,
+    pub(crate) phonetic: bool,
     pub(crate) no_index: bool,
     pub(crate) with_suffix_trie: bool,
     pub(crate) index_empty: bool,
@@ -48,7 +56,12 @@ pub(crate) struct Flags {
 }
 
 impl Field {
-    pub(super) fn parse(words: &mut Words<'_>, key_type: KeyType) -> Result<Self> {
+    /// Reads the words of one field.
+    pub(super) fn parse(
+        words: &mut Words<'_>,
+        key_type: KeyType,
+        grammar: Grammar,
+    ) -> Result<Self> {
         let identifier = words.value("SCHEMA")?;
         let name = if words.take("AS") { words.value("AS")? } else { identifier };
         let kind = match keyword(words.next().unwrap_or_default()).as_str() {
@@ -57,12 +70,17 @@ impl Field {
             "NUMERIC" => Kind::Numeric,
             "GEO" => Kind::Geo,
             "VECTOR" => parse_vector(words)?,
-            "GEOSHAPE" => return Err(Error::unsupported("GEOSHAPE")),
+            "GEOSHAPE" if grammar == Grammar::Level4 => return Err(Error::unsupported("GEOSHAPE")),
+            "GEOSHAPE" if words.take("FLAT") => Kind::Shape { surface: Surface::Flat },
+            "GEOSHAPE" => {
+                words.take("SPHERICAL");
+                Kind::Shape { surface: Surface::Spherical }
+            }
             _ => return Err(Error::FieldType(shown(name))),
         };
         let source = Source::parse(identifier, key_type)?;
         let mut field = Self { name: name.to_vec(), source, kind, flags: Flags::default() };
-        while field.parse_option(words)? {}
+        while field.parse_option(words, grammar)? {}
         let keeps_case =
             field.flags.case_sensitive || kind == Kind::Numeric || key_type == KeyType::Json;
         field.flags.unnormalized |= field.flags.sortable && keeps_case;
@@ -70,12 +88,14 @@ impl Field {
     }
 
     /// Reads one option, or returns false at the next field.
-    fn parse_option(&mut self, words: &mut Words<'_>) -> Result<bool> {
+    fn parse_option(&mut self, words: &mut Words<'_>, grammar: Grammar) -> Result<bool> {
         let mut rest = Words(words.0);
         let option = keyword(rest.next().unwrap_or_default());
-        let is_before_type = rest.0.first().is_some_and(|word| {
-            ["AS", "TEXT", "TAG", "NUMERIC", "GEO", "VECTOR"].contains(&keyword(word).as_str())
-        });
+        let is_before_type = match keyword(rest.0.first().copied().unwrap_or_default()).as_str() {
+            "AS" | "TEXT" | "TAG" | "NUMERIC" | "GEO" | "VECTOR" => true,
+            "GEOSHAPE" => grammar == Grammar::Current,
+            _ => false,
+        };
         let flags = &mut self.flags;
         match (option.as_str(), &mut self.kind) {
             // The next field is called `weight`, for example.
@@ -87,7 +107,15 @@ impl Field {
                 [byte] => *separator = Some(*byte),
                 _ => return Err(bad_arguments(&option, "use a single ASCII character")),
             },
-            ("PHONETIC", Kind::Text { .. }) => return Err(Error::unsupported(&option)),
+            ("PHONETIC", Kind::Text { .. }) if grammar == Grammar::Level4 => {
+                return Err(Error::unsupported(&option));
+            }
+            ("PHONETIC", Kind::Text { .. }) => {
+                if !PHONETIC_MATCHERS.contains(&rest.value(&option)?) {
+                    return Err(bad_arguments(&option, "use dm:en, dm:fr, dm:pt or dm:es"));
+                }
+                flags.phonetic = true;
+            }
             ("NOSTEM", Kind::Text { .. }) => flags.no_stem = true,
             ("CASESENSITIVE", Kind::Tag { .. }) => flags.case_sensitive = true,
             ("WITHSUFFIXTRIE", Kind::Text { .. } | Kind::Tag { .. }) => {
@@ -116,12 +144,14 @@ impl Field {
 }
 
 impl Kind {
+    /// The type's word in `FT.CREATE`.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Text { .. } => "TEXT",
             Self::Tag { .. } => "TAG",
             Self::Numeric => "NUMERIC",
             Self::Geo => "GEO",
+            Self::Shape { .. } => "GEOSHAPE",
             Self::Vector { .. } => "VECTOR",
         }
     }
@@ -139,11 +169,14 @@ impl Flags {
             ("WITHSUFFIXTRIE", self.with_suffix_trie),
             ("INDEXEMPTY", self.index_empty),
             ("INDEXMISSING", self.index_missing),
+            // Redis does not show this option, but a copy of the index needs it.
+            ("PHONETIC", self.phonetic),
         ];
         all.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
     }
 }
 
+/// Reads the algorithm and the options after `VECTOR`.
 fn parse_vector(words: &mut Words<'_>) -> Result<Kind> {
     let mut graph = match keyword(words.value("VECTOR")?).as_str() {
         "FLAT" => None,

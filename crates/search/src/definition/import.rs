@@ -2,7 +2,7 @@
 
 use flotilla_resp::Value;
 
-use super::Definition;
+use super::{Definition, Synonyms};
 use crate::error::{Error, Result};
 
 /// The entries of `index_definition` with one value, and their options in `FT.CREATE`.
@@ -40,6 +40,20 @@ impl Definition {
     }
 }
 
+impl Synonyms {
+    /// Reads a reply to `FT.SYNDUMP` in RESP2.
+    pub fn from_dump(dump: &Value) -> Result<Self> {
+        let mut synonyms = Self::default();
+        for [word, groups] in array(dump)?.as_chunks().0 {
+            for group in texts(groups)? {
+                synonyms.add(&text(word)?, &group)?;
+            }
+        }
+        Ok(synonyms)
+    }
+}
+
+/// The words of `FT.CREATE` for one entry of `attributes`.
 fn field_words(attribute: &[Vec<u8>]) -> Result<Vec<Vec<u8>>> {
     let [_, identifier, _, name, _, kind, rest @ ..] = attribute else {
         return Err(Error::UnknownInfo);
@@ -55,6 +69,14 @@ fn field_words(attribute: &[Vec<u8>]) -> Result<Vec<Vec<u8>>> {
             options.extend_from_slice(pairs.as_flattened());
             words.extend(counted(algorithm, options));
             words.extend_from_slice(flag);
+        }
+        [_, surface, flags @ ..] if kind == b"GEOSHAPE" => {
+            words.push(surface.clone());
+            words.extend_from_slice(flags);
+        }
+        [.., last] if last == b"PHONETIC" => {
+            words.extend_from_slice(rest);
+            words.push("dm:en".into());
         }
         _ => words.extend_from_slice(rest),
     }

@@ -2,15 +2,18 @@
 
 mod field;
 mod import;
+mod synonyms;
 
 use std::sync::Arc;
 
 pub(crate) use field::{Field, Kind};
+pub use synonyms::Synonyms;
 
+use crate::analyzer::{Analyzer, Language};
 use crate::document::Source;
 use crate::error::{Error, Result, shown};
 use crate::limits::{DEFINITION_BYTES_MAX, FIELDS_MAX, PREFIXES_MAX};
-use crate::text::{Language, StopWords};
+use crate::text::StopWords;
 use crate::words::{Words, bad_arguments, keyword, magnitude, unknown_argument};
 
 /// The type of the keys that an index covers.
@@ -22,7 +25,17 @@ pub enum KeyType {
     Json,
 }
 
-/// The arguments of `FT.CREATE`, without the name. A clone is cheap.
+/// The options that a definition may have. A log entry must be refused as it was when it was
+/// written, so the caller chooses by the entry's feature level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Grammar {
+    /// The options of feature level 4.
+    Level4,
+    /// Also `GEOSHAPE` and `PHONETIC`. A definition of level 4 keeps its meaning.
+    Current,
+}
+
+/// The arguments of `FT.CREATE` without the name, and the synonyms. A clone is cheap.
 #[derive(Clone, Debug)]
 pub struct Definition {
     words: Arc<[Vec<u8>]>,
@@ -32,17 +45,22 @@ pub struct Definition {
 impl Definition {
     /// Parses the words after `FT.CREATE name`.
     pub fn parse(words: &[&[u8]]) -> Result<Self> {
+        Self::parse_in(Grammar::Current, words)
+    }
+
+    /// Like [`Self::parse`], but refuses the options that `grammar` lacks.
+    pub fn parse_in(grammar: Grammar, words: &[&[u8]]) -> Result<Self> {
         if words.iter().map(|word| word.len() + 1).sum::<usize>() > DEFINITION_BYTES_MAX {
             return Err(Error::too_many("bytes in the definition", DEFINITION_BYTES_MAX));
         }
         let mut rest = Words(words);
         let mut schema = Schema::parse_options(&mut rest)?;
-        schema.fields = parse_fields(rest, schema.key_type)?;
+        schema.fields = parse_fields(rest, schema.key_type, grammar)?;
         Ok(Self { words: words.iter().map(|word| word.to_vec()).collect(), schema: schema.into() })
     }
 
     /// Returns the definition with the fields of the words after `FT.ALTER name`.
-    pub fn alter(&self, words: &[&[u8]]) -> Result<Self> {
+    pub fn alter(&self, grammar: Grammar, words: &[&[u8]]) -> Result<Self> {
         let mut added = Words(words);
         if added.take("SKIPINITIALSCAN") {
             return Err(Error::unsupported("SKIPINITIALSCAN"));
@@ -52,17 +70,51 @@ impl Definition {
         }
         let mut all: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).collect();
         all.extend(added.0);
-        let altered = Self::parse(&all)?;
+        let altered = Self::parse_in(grammar, &all)?;
         // The first added word must not become an option of the last old field.
         let new_fields = altered.schema.fields.strip_prefix(self.schema.fields.as_slice());
         let first = new_fields.and_then(<[Field]>::first);
         if first.is_none_or(|field| field.source.identifier != added.0[0]) {
             return Err(bad_arguments("FT.ALTER", "a field and its type must follow SCHEMA ADD"));
         }
-        Ok(altered)
+        Ok(altered.with_synonyms(self.synonyms().clone()))
     }
 
-    /// The words from which [`Self::parse`] makes an equal definition.
+    /// Returns the definition with the synonyms of the words after `FT.SYNUPDATE name`.
+    pub fn update_synonyms(&self, words: &[&[u8]]) -> Result<Self> {
+        let mut words = Words(words);
+        let group = words.value("FT.SYNUPDATE")?;
+        // No document is read again, and yet the synonyms apply to all.
+        words.take("SKIPINITIALSCAN");
+        let mut synonyms = self.synonyms().clone();
+        while let Some(word) = words.next() {
+            synonyms.add(word, group)?;
+        }
+        Ok(self.with_synonyms(synonyms))
+    }
+
+    /// Returns the definition with these synonyms in place of its own.
+    pub fn with_synonyms(&self, synonyms: Synonyms) -> Self {
+        if synonyms == self.schema.synonyms {
+            return self.clone();
+        }
+        let words: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).collect();
+        let mut copy = Self::parse(&words).expect("the words were parsed before");
+        Arc::get_mut(&mut copy.schema).expect("the schema is new").synonyms = synonyms;
+        copy
+    }
+
+    /// The groups of `FT.SYNUPDATE`.
+    pub fn synonyms(&self) -> &Synonyms {
+        &self.schema.synonyms
+    }
+
+    /// Whether both definitions index the same content, however their synonyms differ.
+    pub fn has_words_of(&self, other: &Self) -> bool {
+        self.words == other.words
+    }
+
+    /// The words from which [`Self::parse`] makes an equal definition, but for the synonyms.
     pub fn words(&self) -> Vec<Vec<u8>> {
         self.words.to_vec()
     }
@@ -80,7 +132,9 @@ impl Definition {
     /// Whether this definition is `earlier` with further fields, as after `FT.ALTER`.
     pub fn extends(&self, earlier: &Self) -> bool {
         let added = self.schema.fields.strip_prefix(earlier.schema.fields.as_slice());
-        self.words.starts_with(&earlier.words) && added.is_some_and(|added| !added.is_empty())
+        self.words.starts_with(&earlier.words)
+            && added.is_some_and(|added| !added.is_empty())
+            && self.synonyms() == earlier.synonyms()
     }
 
     /// Whether `key` has one of the prefixes.
@@ -98,12 +152,14 @@ impl PartialEq for Definition {
 
 impl Eq for Definition {}
 
+/// The meaning of a definition.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Schema {
     pub(crate) key_type: KeyType,
     pub(crate) prefixes: Vec<Vec<u8>>,
     pub(crate) language: Language,
     pub(crate) stop_words: StopWords,
+    pub(crate) synonyms: Synonyms,
     /// The factor of a document's score, unless `score_field` gives another.
     pub(crate) score: f64,
     pub(crate) score_field: Option<Source>,
@@ -120,6 +176,7 @@ impl Schema {
             prefixes: Vec::new(),
             language: Language::ENGLISH,
             stop_words: StopWords::standard(),
+            synonyms: Synonyms::default(),
             score: 1.0,
             score_field: None,
             hints: Vec::new(),
@@ -160,16 +217,24 @@ impl Schema {
         Ok(schema)
     }
 
+    /// The analyzer of the text field at this position.
+    pub(crate) fn analyzer(&self, field: usize) -> Analyzer {
+        let flags = &self.fields[field].flags;
+        let language = if flags.no_stem { None } else { Some(self.language) };
+        Analyzer { language, is_phonetic: flags.phonetic }
+    }
+
     /// The position of the field with this name.
     pub(crate) fn position(&self, name: &[u8]) -> Option<usize> {
         self.fields.iter().position(|field| field.name == name)
     }
 }
 
-fn parse_fields(mut words: Words<'_>, key_type: KeyType) -> Result<Vec<Field>> {
-    let mut fields = vec![Field::parse(&mut words, key_type)?];
+/// Parses the words after `SCHEMA`.
+fn parse_fields(mut words: Words<'_>, key_type: KeyType, grammar: Grammar) -> Result<Vec<Field>> {
+    let mut fields = vec![Field::parse(&mut words, key_type, grammar)?];
     while !words.is_empty() {
-        let field = Field::parse(&mut words, key_type)?;
+        let field = Field::parse(&mut words, key_type, grammar)?;
         if fields.iter().any(|known| known.name == field.name) {
             return Err(Error::DuplicateField(shown(&field.name)));
         }

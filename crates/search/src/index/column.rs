@@ -1,104 +1,122 @@
-//! The two directions of a field: a column from values to documents, a cell from one document to
-//! its values.
+//! The inverted index of one field: from values to documents. A [`Cell`] leads back.
+//!
+//! Invariant: a column holds a value for a document exactly if that document's cell has the value.
+//! Each removal asserts that.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use smallvec::SmallVec;
-
+use super::cell::{Cell, CellWriter, Format};
 use super::dictionary::Dictionary;
+use super::shapes::Shapes;
 use super::vectors::Vectors;
+use crate::analyzer::Analyzer;
 use crate::content::Values;
-use crate::definition::{Field, Kind, Schema};
-use crate::geo::Place;
+use crate::definition::{Kind, Schema};
 use crate::text::StopWords;
 use crate::work::{INSERTION, LOOKUP, NEW_WORD};
 
-/// Ends each text in a cell, so that no phrase spans two elements of an array.
-const END_OF_TEXT: u32 = u32::MAX;
-/// The bytes of a number in a half-full B-tree.
-const NUMBER_BYTES: usize = 32;
+/// The bytes of a number in a B-tree that is two thirds full.
+const NUMBER_BYTES: usize = 28;
 
+/// The structure for a field's type.
 #[derive(Clone, Debug)]
 pub(super) enum Column {
     Text(Dictionary),
     Tags(Dictionary),
-    /// Numbers, or the latitudes of places, each with its document.
+    /// Numbers, or the latitudes of geo points, each with its document.
     Sorted(BTreeSet<(i64, u32)>),
+    Shapes(Shapes),
     Vectors(Vectors),
 }
 
-#[derive(Clone, Debug)]
-pub(super) enum Cell {
-    Empty,
-    /// All words in their order, which gives positions and frequencies.
-    Text(Box<[u32]>),
-    Tags(SmallVec<[u32; 4]>),
-    Numbers(SmallVec<[f64; 2]>),
-    Places(Box<[Place]>),
-}
-
 impl Column {
-    pub(super) fn new(field: &Field, schema: &Schema, seed: u64) -> Self {
-        match field.kind {
-            Kind::Text { .. } if field.flags.no_stem => Self::Text(Dictionary::new(None, seed)),
-            Kind::Text { .. } => Self::Text(Dictionary::new(Some(schema.language), seed)),
-            Kind::Tag { .. } => Self::Tags(Dictionary::new(None, seed)),
+    /// The empty column of the field at this position.
+    pub(super) fn new(schema: &Schema, field: usize, seed: u64) -> Self {
+        match schema.fields[field].kind {
+            Kind::Text { .. } => Self::Text(Dictionary::new(schema.analyzer(field), seed)),
+            Kind::Tag { .. } => Self::Tags(Dictionary::new(Analyzer::default(), seed)),
             Kind::Numeric | Kind::Geo => Self::Sorted(BTreeSet::new()),
+            Kind::Shape { .. } => Self::Shapes(Shapes::default()),
             Kind::Vector { space, .. } => Self::Vectors(Vectors::new(space)),
         }
     }
 
-    pub(super) fn insert(&mut self, id: u32, values: &Values<'_>, stop_words: &StopWords) -> Cell {
+    /// Adds the values of a new document, and writes its cell. Returns the format of that cell.
+    pub(super) fn insert(
+        &mut self,
+        id: u32,
+        values: &Values<'_>,
+        stop_words: &StopWords,
+        cell: &mut CellWriter,
+    ) -> Format {
         match self {
             Self::Text(dictionary) => {
                 let mut words = Vec::new();
                 for text in &values.texts {
-                    dictionary.insert_words(text, stop_words, id, &mut words);
-                    words.push(END_OF_TEXT);
+                    let start = words.len();
+                    dictionary.intern_words(text, stop_words, &mut words);
+                    cell.push_words(&words[start..]);
+                    cell.end_text();
                 }
-                Cell::Text(words.as_slice().into())
+                dictionary.insert(id, words);
+                Format::Texts
             }
             Self::Tags(dictionary) => {
-                Cell::Tags(values.tags.iter().map(|tag| dictionary.insert(tag, id)).collect())
+                let tags: Vec<u32> = values.tags.iter().map(|tag| dictionary.intern(tag)).collect();
+                cell.push_words(&tags);
+                dictionary.insert(id, tags);
+                Format::Tags
             }
             Self::Sorted(sorted) => {
-                let cell = match values.places.as_slice() {
-                    [] => Cell::Numbers(values.numbers.as_slice().into()),
-                    places => Cell::Places(places.into()),
-                };
-                sorted.extend(cell.sort_keys().map(|key| (key, id)));
-                cell
+                for &number in &values.numbers {
+                    cell.push_number(number);
+                    sorted.insert((sort_key(number), id));
+                }
+                for &place in &values.places {
+                    cell.push_place(place);
+                    sorted.insert((sort_key(place.latitude), id));
+                }
+                if values.places.is_empty() { Format::Numbers } else { Format::Places }
+            }
+            Self::Shapes(shapes) => {
+                if let Some(shape) = &values.shape {
+                    shapes.insert(id, shape);
+                }
+                Format::Empty
             }
             Self::Vectors(vectors) => {
                 for vector in &values.vectors {
                     vectors.insert(id, vector);
                 }
-                Cell::Empty
+                Format::Empty
             }
         }
     }
 
-    pub(super) fn remove(&mut self, id: u32, cell: &Cell) {
+    /// Undoes [`Self::insert`].
+    pub(super) fn remove(&mut self, id: u32, cell: Cell<'_>) {
         match self {
-            Self::Text(dictionary) | Self::Tags(dictionary) => {
-                for &word in cell.texts().flatten().chain(cell.tags()) {
-                    dictionary.remove(word, id);
-                }
-            }
+            Self::Text(dictionary) => dictionary.remove(id, cell.texts().flatten().collect()),
+            Self::Tags(dictionary) => dictionary.remove(id, cell.tags().collect()),
             Self::Sorted(sorted) => {
-                for key in cell.sort_keys() {
-                    sorted.remove(&(key, id));
+                let latitudes = cell.places().map(|place| place.latitude);
+                let keys: BTreeSet<i64> = cell.numbers().chain(latitudes).map(sort_key).collect();
+                for key in keys {
+                    assert!(sorted.remove(&(key, id)), "the column has each number of a cell");
                 }
             }
+            Self::Shapes(shapes) => shapes.remove(id),
             Self::Vectors(vectors) => vectors.remove(id),
         }
     }
 
+    /// An estimate of the memory in use.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Text(dictionary) | Self::Tags(dictionary) => dictionary.bytes(),
             Self::Sorted(sorted) => sorted.len() * NUMBER_BYTES,
+            Self::Shapes(shapes) => shapes.bytes(),
             Self::Vectors(vectors) => vectors.bytes(),
         }
     }
@@ -108,6 +126,7 @@ impl Column {
         match self {
             Self::Text(dictionary) | Self::Tags(dictionary) => dictionary.records(),
             Self::Sorted(sorted) => sorted.len() as u64,
+            Self::Shapes(shapes) => shapes.len() as u64,
             Self::Vectors(vectors) => vectors.count() as u64,
         }
     }
@@ -118,10 +137,12 @@ impl Column {
             Self::Text(dictionary) => dictionary.len() as u64 * NEW_WORD,
             Self::Tags(dictionary) => dictionary.len() as u64 * INSERTION,
             Self::Sorted(sorted) => sorted.len() as u64 * LOOKUP,
+            Self::Shapes(shapes) => shapes.len() as u64 * 4 * INSERTION,
             Self::Vectors(vectors) => vectors.count() as u64 * LOOKUP,
         }
     }
 
+    /// The column of a text or tag field.
     pub(super) fn dictionary(&self) -> &Dictionary {
         match self {
             Self::Text(dictionary) | Self::Tags(dictionary) => dictionary,
@@ -129,6 +150,15 @@ impl Column {
         }
     }
 
+    /// The column of a shape field.
+    pub(super) fn shapes(&self) -> &Shapes {
+        let Self::Shapes(shapes) = self else {
+            unreachable!("the parser checked the field's type")
+        };
+        shapes
+    }
+
+    /// The column of a vector field.
     pub(super) fn vectors(&self) -> &Vectors {
         let Self::Vectors(vectors) = self else {
             unreachable!("the parser checked the field's type")
@@ -144,42 +174,6 @@ impl Column {
         let end = sort_key(*range.end());
         let from_start = sorted.range((sort_key(*range.start()), 0)..);
         from_start.take_while(move |(key, _)| *key <= end).map(|(_, id)| *id)
-    }
-}
-
-impl Cell {
-    /// The words of all texts, with marks between the texts that equal no word.
-    pub(super) fn words(&self) -> &[u32] {
-        if let Self::Text(words) = self { words } else { &[] }
-    }
-
-    pub(super) fn texts(&self) -> impl Iterator<Item = &[u32]> {
-        self.words().split(|&word| word == END_OF_TEXT).filter(|text| !text.is_empty())
-    }
-
-    pub(super) fn tags(&self) -> &[u32] {
-        if let Self::Tags(tags) = self { tags } else { &[] }
-    }
-
-    pub(super) fn numbers(&self) -> &[f64] {
-        if let Self::Numbers(numbers) = self { numbers } else { &[] }
-    }
-
-    pub(super) fn places(&self) -> &[Place] {
-        if let Self::Places(places) = self { places } else { &[] }
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        size_of::<(usize, Self)>()
-            + size_of_val(self.words())
-            + size_of_val(self.tags())
-            + size_of_val(self.numbers())
-            + size_of_val(self.places())
-    }
-
-    fn sort_keys(&self) -> impl Iterator<Item = i64> {
-        let latitudes = self.places().iter().map(|place| place.latitude);
-        self.numbers().iter().copied().chain(latitudes).map(sort_key)
     }
 }
 

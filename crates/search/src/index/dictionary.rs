@@ -1,7 +1,7 @@
 //! The distinct words or tags of one field, each with its postings: the ids of its documents.
 //!
-//! A word exists as long as a document has that word. A word is stemmed once, when it first
-//! appears; a query's stem then expands to words, as a prefix does.
+//! A word exists as long as a document has that word. A word is analyzed once, when it first
+//! appears; a query's stem or phonetic code then expands to words, as a prefix does.
 
 use std::array;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,12 +15,15 @@ use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 use super::TREE_KEY_BYTES;
+use super::id_set::IdSet;
 use super::postings::Postings;
 use super::slab::Slab;
+use crate::analyzer::{Analyzer, PhoneticCode};
 use crate::error::Result;
 use crate::pattern::Pattern;
-use crate::text::{self, Language, StopWords};
-use crate::work::{LOOKUP, Work};
+use crate::query::Term;
+use crate::text::{self, StopWords};
+use crate::work::{INSERTION, LOOKUP, Work};
 
 /// The table gives back memory when it has room for this many times its words.
 const SHRINK_FACTOR: usize = 4;
@@ -30,7 +33,12 @@ const HEAD_BYTES: usize = 16;
 const BATCH_WORDS: usize = 64;
 /// The average bytes of an id in postings, with spare capacity.
 const POSTING_BYTES: usize = 4;
+/// The bytes of a stem in its B-tree, beyond its text.
+const STEM_BYTES: usize = 48;
+/// The bytes of a phonetic code in its B-tree.
+const PHONETIC_CODE_BYTES: usize = 16;
 
+/// Words under small numbers. Invariant: between documents, no word has empty postings.
 #[derive(Clone, Debug)]
 pub(super) struct Dictionary {
     words: Slab<Word>,
@@ -39,9 +47,9 @@ pub(super) struct Dictionary {
     by_text: BTreeMap<Arc<[u8]>, u32>,
     /// The stems that differ from their words.
     by_stem: BTreeSet<(Box<[u8]>, u32)>,
-    /// `None` for tags and under `NOSTEM`.
-    language: Option<Language>,
-    /// The sum of the lengths of all postings.
+    by_phonetic_code: BTreeSet<(PhoneticCode, u32)>,
+    analyzer: Analyzer,
+    /// The number of pairs of a word and a document.
     records: u64,
     bytes: usize,
 }
@@ -57,7 +65,7 @@ struct Word {
 impl Word {
     fn new(text: Arc<[u8]>) -> Self {
         let head = array::from_fn(|position| text.get(position).copied().unwrap_or(0));
-        Self { text, head, postings: Postings::new() }
+        Self { text, head, postings: Postings::default() }
     }
 
     fn is(&self, text: &[u8]) -> bool {
@@ -72,7 +80,7 @@ struct Hashed {
     hash: u32,
 }
 
-/// Words that wait for their insertion.
+/// Words that wait for their lookup.
 #[derive(Default)]
 struct Batch {
     bytes: SmallVec<[u8; BATCH_WORDS * HEAD_BYTES]>,
@@ -81,48 +89,50 @@ struct Batch {
 }
 
 impl Dictionary {
-    pub(super) fn new(language: Option<Language>, seed: u64) -> Self {
+    /// An empty dictionary. `seed` seeds its hash table.
+    pub(super) fn new(analyzer: Analyzer, seed: u64) -> Self {
         Self {
             words: Slab::default(),
             by_hash: HashTable::new(),
             hasher: FixedState::with_seed(seed),
             by_text: BTreeMap::new(),
             by_stem: BTreeSet::new(),
-            language,
+            by_phonetic_code: BTreeSet::new(),
+            analyzer,
             records: 0,
             bytes: 0,
         }
     }
 
-    /// Records that the document `id` has `text`, and returns the number of that word.
-    pub(super) fn insert(&mut self, text: &[u8], id: u32) -> u32 {
-        self.insert_hashed(text, self.hash(text), id)
+    /// The number of a word. A new word needs an [`Self::insert`] next.
+    pub(super) fn intern(&mut self, text: &[u8]) -> u32 {
+        self.find(text).unwrap_or_else(|| self.add_word(text))
     }
 
-    /// Inserts each word of `text`, and appends the numbers of these words.
-    pub(super) fn insert_words(
+    /// Interns each word of `text`, and appends the numbers of these words.
+    pub(super) fn intern_words(
         &mut self,
         text: &[u8],
         stop_words: &StopWords,
-        id: u32,
         numbers: &mut Vec<u32>,
     ) {
         let mut batch = Batch::default();
-        text::split(text, stop_words, &mut |word| {
+        text::tokenize(text, stop_words, |word, _| {
             let start = batch.bytes.len();
             batch.bytes.extend_from_slice(word);
             batch.words.push((start..batch.bytes.len(), self.hash(word)));
             if batch.words.len() == BATCH_WORDS {
-                self.insert_batch(&mut batch, id, numbers);
+                self.intern_batch(&mut batch, numbers);
             }
         });
-        self.insert_batch(&mut batch, id, numbers);
+        self.intern_batch(&mut batch, numbers);
     }
 
-    fn insert_batch(&mut self, batch: &mut Batch, id: u32, numbers: &mut Vec<u32>) {
+    fn intern_batch(&mut self, batch: &mut Batch, numbers: &mut Vec<u32>) {
         self.prefetch(batch);
         for (place, hash) in batch.words.drain(..) {
-            numbers.push(self.insert_hashed(&batch.bytes[place], hash, id));
+            let text = &batch.bytes[place];
+            numbers.push(self.find_hashed(text, hash).unwrap_or_else(|| self.add_word(text)));
         }
         batch.bytes.clear();
     }
@@ -139,30 +149,32 @@ impl Dictionary {
             black_box(self.words[word].head);
         }
         for &word in &known {
-            if let Postings::Few { ids, .. } = self.postings(word) {
+            if let IdSet::Few(ids) = self.postings(word).ids() {
                 black_box(ids.last().copied());
             }
         }
     }
 
-    fn insert_hashed(&mut self, text: &[u8], hash: u32, id: u32) -> u32 {
-        let word = self.find_hashed(text, hash).unwrap_or_else(|| self.add_word(text));
-        if self.words[word].postings.insert(id) {
+    /// Records that the document `id` has these words, each as often as it is listed.
+    pub(super) fn insert(&mut self, id: u32, mut words: Vec<u32>) {
+        words.sort_unstable();
+        for run in words.chunk_by(u32::eq) {
+            self.bytes += POSTING_BYTES * self.words[run[0]].postings.insert(id, run.len());
             self.records += 1;
-            self.bytes += POSTING_BYTES;
         }
-        word
     }
 
-    /// Undoes [`Self::insert`]. A repetition has no effect.
-    pub(super) fn remove(&mut self, word: u32, id: u32) {
-        if self.words.get(word).is_none() || !self.words[word].postings.remove(id) {
-            return;
-        }
-        self.records -= 1;
-        self.bytes -= POSTING_BYTES;
-        if self.words[word].postings.len() == 0 {
-            self.remove_word(word);
+    /// Undoes [`Self::insert`], and drops the words that no other document has.
+    pub(super) fn remove(&mut self, id: u32, mut words: Vec<u32>) {
+        words.sort_unstable();
+        for run in words.chunk_by(u32::eq) {
+            let postings = &mut self.words[run[0]].postings;
+            self.bytes -= POSTING_BYTES * postings.remove(id, run.len());
+            self.records -= 1;
+            if postings.ids().len() == 0 {
+                assert_eq!(postings.tiers(), 1, "no frequency outlives its document");
+                self.remove_word(run[0]);
+            }
         }
     }
 
@@ -172,9 +184,14 @@ impl Dictionary {
         let hash = self.hash(text);
         self.by_hash.insert_unique(widened(hash), Hashed { word, hash }, |it| widened(it.hash));
         self.by_text.insert(shared, word);
-        if let Some(stem) = self.other_stem(text) {
-            self.bytes += TREE_KEY_BYTES + stem.len();
-            self.by_stem.insert((stem, word));
+        let forms = self.analyzer.analyze(text);
+        if let Some(stem) = forms.stem {
+            self.bytes += STEM_BYTES + stem.len();
+            self.by_stem.insert((stem.into(), word));
+        }
+        if let Some(code) = forms.phonetic_code {
+            self.bytes += PHONETIC_CODE_BYTES;
+            self.by_phonetic_code.insert((code, word));
         }
         self.bytes += word_bytes(text);
         word
@@ -188,20 +205,45 @@ impl Dictionary {
             self.by_hash.shrink_to_fit(|it| widened(it.hash));
         }
         self.by_text.remove(&text);
-        if let Some(stem) = self.other_stem(&text) {
-            self.bytes -= TREE_KEY_BYTES + stem.len();
-            self.by_stem.remove(&(stem, word));
+        let forms = self.analyzer.analyze(&text);
+        if let Some(stem) = forms.stem {
+            self.bytes -= STEM_BYTES + stem.len();
+            assert!(self.by_stem.remove(&(stem.into(), word)), "a word keeps its stem");
+        }
+        if let Some(code) = forms.phonetic_code {
+            self.bytes -= PHONETIC_CODE_BYTES;
+            assert!(self.by_phonetic_code.remove(&(code, word)), "a word keeps its code");
         }
         self.bytes -= word_bytes(&text);
     }
 
-    /// All words that match `pattern` or have `stem`, in ascending order.
-    pub(super) fn expand(
-        &self,
-        pattern: &Pattern,
-        stem: Option<&[u8]>,
-        work: &mut Work,
-    ) -> Result<Vec<u32>> {
+    /// The words that [match](Term::matches) a term, in ascending order.
+    pub(super) fn expand_term(&self, term: &Term, work: &mut Work) -> Result<Vec<u32>> {
+        let mut words = self.expand(&term.pattern, work)?;
+        if let (Some(stem), Some(_)) = (&term.stem, self.analyzer.language) {
+            work.spend(1, INSERTION + stem.len() as u64)?;
+            let stem = stem.as_slice();
+            let forms = self.by_stem.range((stem.into(), 0)..=(stem.into(), u32::MAX));
+            words.extend(forms.map(|(_, word)| word));
+            words.extend(self.find(stem));
+        }
+        if let Some(code) = term.phonetic_code {
+            work.spend(1, INSERTION)?;
+            let alike = self.by_phonetic_code.range((code, 0)..=(code, u32::MAX));
+            words.extend(alike.map(|(_, word)| word));
+        }
+        for synonym in &term.synonyms {
+            work.spend(1, 2 * LOOKUP + synonym.len() as u64)?;
+            words.extend(self.find(synonym));
+        }
+        work.spend(words.len(), LOOKUP)?;
+        words.sort_unstable();
+        words.dedup();
+        Ok(words)
+    }
+
+    /// The words that match a pattern, in no order.
+    pub(super) fn expand(&self, pattern: &Pattern, work: &mut Work) -> Result<Vec<u32>> {
         let prefix = pattern.prefix();
         work.spend(1, 2 * LOOKUP + prefix.len() as u64)?;
         let mut words = Vec::new();
@@ -217,37 +259,30 @@ impl Dictionary {
                 }
             }
         }
-        if let (Some(stem), Some(_)) = (stem, self.language) {
-            work.spend(10, LOOKUP)?;
-            let forms = self.by_stem.range((stem.into(), 0)..=(stem.into(), u32::MAX));
-            words.extend(forms.map(|(_, word)| word));
-            if self.other_stem(stem).is_none() {
-                words.extend(self.find(stem));
-            }
-        }
-        work.spend(words.len(), LOOKUP)?;
-        words.sort_unstable();
-        words.dedup();
         Ok(words)
     }
 
+    /// The documents of a word.
     pub(super) fn postings(&self, word: u32) -> &Postings {
         &self.words[word].postings
     }
 
+    /// All words, in ascending order.
     pub(super) fn texts(&self) -> impl Iterator<Item = &[u8]> {
         self.by_text.keys().map(|text| &**text)
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.by_text.len()
-    }
-
-    /// The number of pairs of a word and a document that has it.
+    /// The number of pairs of a word and a document.
     pub(super) fn records(&self) -> u64 {
         self.records
     }
 
+    /// The number of words.
+    pub(super) fn len(&self) -> usize {
+        self.by_text.len()
+    }
+
+    /// An estimate of the memory in use.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -264,11 +299,6 @@ impl Dictionary {
     fn hash(&self, text: &[u8]) -> u32 {
         self.hasher.hash_one(text) as u32
     }
-
-    fn other_stem(&self, text: &[u8]) -> Option<Box<[u8]>> {
-        let stem = self.language?.stem(text);
-        (stem != text).then(|| stem.into())
-    }
 }
 
 /// The table uses both the highest and the lowest bits of a hash.
@@ -276,6 +306,7 @@ fn widened(hash: u32) -> u64 {
     u64::from(hash) << 32 | u64::from(hash)
 }
 
+/// The memory of a word without its postings and its other forms.
 fn word_bytes(text: &[u8]) -> usize {
     size_of::<Word>() + 2 * size_of::<Hashed>() + TREE_KEY_BYTES + text.len()
 }

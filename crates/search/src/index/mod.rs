@@ -6,23 +6,30 @@
 //!
 //! Ids are reused, and so depend on history. No reply may depend on an id.
 
+mod cell;
 mod column;
 mod dictionary;
 mod failures;
+mod id_set;
 mod nearest;
 mod postings;
+mod proximity;
 mod rank;
 mod scan;
+mod scoring;
 mod search;
 mod select;
+mod shapes;
 mod slab;
 mod summary;
+mod top_scores;
 mod vectors;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use column::{Cell, Column};
+use cell::{Cell, CellWriter, Cells};
+use column::Column;
 use failures::Failures;
 use roaring::RoaringBitmap;
 pub use scan::{Distances, Estimate, Scan};
@@ -35,7 +42,7 @@ use crate::definition::Definition;
 use crate::document::Document;
 use crate::limits::WORK_MAX;
 use crate::value::Value;
-use crate::work::{INDEXED_BYTE, LOOKUP, NEW_WORD, STEP, Work};
+use crate::work::{LOOKUP, NEW_WORD, STEP, Work};
 
 /// The bytes of a shared key in a B-tree, beyond its text: its counts and its slot in a node.
 const TREE_KEY_BYTES: usize = 64;
@@ -60,6 +67,11 @@ pub struct Index {
     missing: BTreeMap<usize, RoaringBitmap>,
     /// The number of words in all documents.
     words: u64,
+    /// No document that has words has fewer. Removals don't tighten this bound or the next, which
+    /// only decide how many documents a search skips.
+    words_min: u32,
+    /// No document has a higher score of its own.
+    score_max: f64,
     bytes: usize,
 }
 
@@ -72,15 +84,18 @@ pub enum Excess {
     Memory,
 }
 
+/// A covered key. An entry that failed has no cells.
 #[derive(Clone, Debug, Default)]
 struct Entry {
     key: Arc<[u8]>,
-    /// The cells of the fields that have values, in the order of the schema.
-    cells: Box<[(usize, Cell)]>,
+    cells: Cells,
     /// The values to sort by, except those that are the first number of a cell.
     ranks: Box<[(usize, Value)]>,
+    /// The number of words in all text fields.
     words: u32,
+    /// The size of the document, for estimates.
     document_bytes: u32,
+    /// The factor of the document's scores.
     score: f64,
 }
 
@@ -89,7 +104,7 @@ impl Index {
     pub fn new(definition: Definition, seed: u64) -> Self {
         let schema = &definition.schema;
         let columns: Vec<_> =
-            schema.fields.iter().map(|it| Column::new(it, schema, seed)).collect();
+            (0..schema.fields.len()).map(|field| Column::new(schema, field, seed)).collect();
         let tracked = (0..columns.len()).filter(|&field| schema.fields[field].flags.index_missing);
         Self {
             ids: BTreeMap::new(),
@@ -99,6 +114,8 @@ impl Index {
             entry_sums: EntrySums::default(),
             missing: tracked.map(|field| (field, RoaringBitmap::new())).collect(),
             words: 0,
+            words_min: u32::MAX,
+            score_max: 0.0,
             bytes: size_of::<Self>() + size_of_val(columns.as_slice()),
             columns,
             definition,
@@ -158,7 +175,7 @@ impl Index {
     /// Returns the work for the values that are new to their columns.
     fn fill(&mut self, id: u32, content: Content<'_>) -> u64 {
         let mut work = 0;
-        let mut cells = Vec::new();
+        let mut cells = CellWriter::default();
         let mut ranks = Vec::new();
         for (field, values) in content.fields.into_iter().enumerate() {
             if values.is_missing {
@@ -171,7 +188,8 @@ impl Index {
             let column = &mut self.columns[field];
             let work_before = column.values_work();
             self.bytes -= column.bytes();
-            cells.push((field, column.insert(id, &values, &self.definition.schema.stop_words)));
+            let format = column.insert(id, &values, &self.definition.schema.stop_words, &mut cells);
+            cells.end_cell(field, format);
             self.bytes += column.bytes();
             work += column.values_work() - work_before;
             if values.numbers.is_empty() {
@@ -179,13 +197,17 @@ impl Index {
             }
         }
         let entry = &mut self.entries[id];
-        let texts = cells.iter().flat_map(|(_, cell)| cell.texts());
-        entry.words = texts.map(|text| text.len() as u32).sum();
-        entry.cells = cells.into();
+        entry.cells = cells.finish();
+        let texts = entry.cells.iter().filter(|(_, cell)| !cell.text_bytes().is_empty());
+        entry.words = texts.map(|(_, cell)| cell.len() as u32).sum();
         entry.ranks = ranks.into();
         entry.score = content.score;
         self.words += u64::from(entry.words);
-        self.live.insert(id);
+        if entry.words > 0 {
+            self.words_min = self.words_min.min(entry.words);
+        }
+        self.score_max = self.score_max.max(entry.score);
+        assert!(self.live.insert(id), "a new entry has an unused id");
         work
     }
 
@@ -193,23 +215,24 @@ impl Index {
     pub fn remove(&mut self, key: &[u8]) -> u64 {
         let Some(id) = self.ids.remove(key) else { return KEY_WORK };
         let entry = self.entries.remove(id);
-        self.bytes -= self.failures.remove(key);
+        let failure_bytes = self.failures.remove(key);
+        assert_eq!(self.live.remove(id), failure_bytes == 0, "an entry is live unless it failed");
+        self.bytes -= failure_bytes;
         let mut work = KEY_WORK + self.missing.len() as u64 * LOOKUP;
-        for (field, cell) in &entry.cells {
-            let column = &mut self.columns[*field];
+        for (field, cell) in entry.cells.iter() {
+            let column = &mut self.columns[field];
             let work_before = column.values_work();
             self.bytes -= column.bytes();
             column.remove(id, cell);
             self.bytes += column.bytes();
             work += work_before - column.values_work();
-            work += cell.bytes() as u64 * INDEXED_BYTE;
+            work += removal_work(cell);
         }
         for missing in self.missing.values_mut() {
             if missing.remove(id) {
                 self.bytes -= BITMAP_ID_BYTES;
             }
         }
-        self.live.remove(id);
         self.words -= u64::from(entry.words);
         self.bytes -= entry.bytes();
         self.entry_sums.subtract(&entry);
@@ -244,8 +267,15 @@ impl Index {
     /// About the most work that the removal of `key` takes: all its words may leave the index.
     pub fn removal_work_max(&self, key: &[u8]) -> u64 {
         let Some(&id) = self.ids.get(key) else { return 0 };
-        let bytes: usize = self.entries[id].cells.iter().map(|(_, cell)| cell.bytes()).sum();
-        u64::from(self.entries[id].words) * NEW_WORD + bytes as u64 * INDEXED_BYTE
+        let entry = &self.entries[id];
+        let cells_work: u64 = entry.cells.iter().map(|(_, cell)| removal_work(cell)).sum();
+        u64::from(entry.words) * NEW_WORD + cells_work
+    }
+
+    /// Takes over a definition that differs only in its synonyms, which no column holds.
+    pub fn redefine(&mut self, definition: &Definition) {
+        assert!(definition.has_words_of(&self.definition), "other fields need a new index");
+        self.definition = definition.clone();
     }
 
     /// The definition of the index.
@@ -275,20 +305,25 @@ impl Index {
 }
 
 impl Entry {
-    fn cell(&self, field: usize) -> &Cell {
-        match self.cells.binary_search_by_key(&field, |(field, _)| *field) {
-            Ok(position) => &self.cells[position].1,
-            Err(_) => &Cell::Empty,
-        }
+    fn cell(&self, field: usize) -> Cell<'_> {
+        self.cells.get(field)
     }
 
     fn bytes(&self) -> usize {
-        let cells: usize = self.cells.iter().map(|(_, cell)| cell.bytes()).sum();
-        size_of::<Self>() + TREE_KEY_BYTES + self.key.len() + cells + self.sortable_bytes()
+        size_of::<Self>()
+            + TREE_KEY_BYTES
+            + self.key.len()
+            + self.cells.bytes()
+            + self.sortable_bytes()
     }
 
     fn sortable_bytes(&self) -> usize {
         let texts = self.ranks.iter().filter_map(|(_, rank)| rank.text());
         size_of_val(&*self.ranks) + texts.map(|text| text.len()).sum::<usize>()
     }
+}
+
+/// The work of removing a cell's values from their column, if other documents have them too.
+fn removal_work(cell: Cell<'_>) -> u64 {
+    (10 + cell.len() as u64) * LOOKUP
 }

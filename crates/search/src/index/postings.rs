@@ -1,88 +1,82 @@
-//! The ids of the documents that have one word or tag.
+//! The documents that have one word or tag, with its frequency in each.
+//!
+//! Frequencies are bit-sliced: slice `b` holds the documents in which bit `b` of the number of
+//! *repetitions*, the frequency minus one, is set. Most words occur once in a document, which costs
+//! nothing. And the highest slices name the few documents that can score highest, as the maxima of
+//! blocks do in block-max WAND, but stay exact when documents come and go.
 
-use roaring::RoaringBitmap;
-use smallvec::SmallVec;
+use super::id_set::IdSet;
 
-/// Up to this length, postings are a sorted list, which a build extends without a cache miss.
-const FEW_MAX: usize = 2048;
-/// Postings give back memory when they have shrunk by this factor.
-const SHRINK_FACTOR: usize = 3;
-
-#[derive(Clone, Debug)]
-pub(super) enum Postings {
-    /// Ascending ids, all below `end`.
-    Few {
-        ids: SmallVec<[u32; 4]>,
-        end: u32,
-    },
-    Many(RoaringBitmap),
+/// Invariants: each slice is a subset of `ids`, and the last slice is not empty.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Postings {
+    ids: IdSet,
+    slices: Box<[IdSet]>,
 }
 
 impl Postings {
-    pub(super) fn new() -> Self {
-        Self::Few { ids: SmallVec::new(), end: 0 }
+    /// Adds a document that has the word so often. Returns the number of ids that are stored.
+    pub(super) fn insert(&mut self, id: u32, frequency: usize) -> usize {
+        assert!(self.ids.insert(id), "a document enters the postings of a word once");
+        let repetitions = frequency - 1;
+        let bits = (usize::BITS - repetitions.leading_zeros()) as usize;
+        if self.slices.len() < bits {
+            self.resize(bits);
+        }
+        for bit in (0..bits).filter(|bit| repetitions >> bit & 1 == 1) {
+            self.slices[bit].insert(id);
+        }
+        1 + repetitions.count_ones() as usize
     }
 
-    /// Returns whether `id` is new.
-    pub(super) fn insert(&mut self, id: u32) -> bool {
-        match self {
-            Self::Many(ids) => ids.insert(id),
-            Self::Few { ids, end } => {
-                let found = if id >= *end { Err(ids.len()) } else { ids.binary_search(&id) };
-                let Err(position) = found else { return false };
-                *end = (*end).max(id + 1);
-                if ids.len() < FEW_MAX {
-                    ids.insert(position, id);
-                } else {
-                    *self = Self::Many(ids.iter().copied().chain([id]).collect());
-                }
-                true
+    /// Undoes [`Self::insert`], and returns the same number.
+    pub(super) fn remove(&mut self, id: u32, frequency: usize) -> usize {
+        assert!(self.ids.remove(id), "the postings have each word of a cell");
+        let repetitions = frequency - 1;
+        if repetitions == 0 {
+            return 1;
+        }
+        for (bit, slice) in self.slices.iter_mut().enumerate() {
+            if repetitions >> bit & 1 == 1 {
+                assert!(slice.remove(id), "the postings have the frequencies of a cell");
             }
         }
+        let bits = self.slices.iter().rposition(|slice| slice.len() > 0).map_or(0, |bit| bit + 1);
+        if bits < self.slices.len() {
+            self.resize(bits);
+        }
+        1 + repetitions.count_ones() as usize
     }
 
-    /// Returns whether `id` was present.
-    pub(super) fn remove(&mut self, id: u32) -> bool {
-        match self {
-            Self::Many(ids) => {
-                let was_present = ids.remove(id);
-                if ids.len() as usize * SHRINK_FACTOR <= FEW_MAX {
-                    let end = ids.max().map_or(0, |last| last + 1);
-                    *self = Self::Few { ids: ids.iter().collect(), end };
-                }
-                was_present
-            }
-            Self::Few { ids, .. } => {
-                let Ok(position) = ids.binary_search(&id) else { return false };
-                ids.remove(position);
-                if ids.len() * SHRINK_FACTOR <= ids.capacity() {
-                    ids.shrink_to_fit();
-                }
-                true
-            }
-        }
+    fn resize(&mut self, bits: usize) {
+        let mut slices = std::mem::take(&mut self.slices).into_vec();
+        slices.resize_with(bits, IdSet::default);
+        self.slices = slices.into();
     }
 
-    pub(super) fn len(&self) -> u64 {
-        match self {
-            Self::Many(ids) => ids.len(),
-            Self::Few { ids, .. } => ids.len() as u64,
-        }
+    /// The documents.
+    pub(super) fn ids(&self) -> &IdSet {
+        &self.ids
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::{FEW_MAX, Postings};
+    /// The number of *tiers*: the set of all documents, and then the slices.
+    pub(super) fn tiers(&self) -> usize {
+        1 + self.slices.len()
+    }
 
-    #[test]
-    fn removals_free_the_memory_of_a_once_common_word() {
-        for count in [FEW_MAX as u32, FEW_MAX as u32 + 1] {
-            let mut postings = Postings::new();
-            assert!((0..count).all(|id| postings.insert(id)));
-            assert!((1..count).all(|id| postings.remove(id)));
-            assert!(!postings.insert(0));
-            assert!(matches!(postings, Postings::Few { ids, .. } if !ids.spilled()));
-        }
+    /// The documents of a tier, if the word has that tier.
+    pub(super) fn tier(&self, tier: usize) -> Option<&IdSet> {
+        if tier == 0 { Some(&self.ids) } else { self.slices.get(tier - 1) }
+    }
+
+    /// Each tier, with the occurrences that it adds to the frequency of its documents.
+    pub(super) fn summands(&self) -> impl Iterator<Item = (&IdSet, f64)> {
+        let slices = self.slices.iter().zip((0..).map(|bit| (1_u64 << bit) as f64));
+        [(&self.ids, 1.0)].into_iter().chain(slices)
+    }
+
+    /// The highest frequency of a document that is only in tiers below `end`.
+    pub(super) fn frequency_max_below(&self, end: usize) -> f64 {
+        self.summands().take(end).map(|(_, occurrences)| occurrences).sum()
     }
 }

@@ -1,12 +1,14 @@
 //! Chooses a shard's best matches: by distance, score, a field or the key.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 
 use roaring::RoaringBitmap;
 
 use super::Entry;
 use super::search::read;
 use super::select::{CELL_WORK, Selection, set_of};
+use super::slab::Slab;
 use crate::document::Documents;
 use crate::error::Result;
 use crate::request::{Order, Search};
@@ -21,26 +23,72 @@ const COMPARED_BYTES_PER_UNIT: usize = 8;
 /// The work of one step through the keys in their order.
 const KEY_STEP_WORK: u64 = 4 * STEP;
 
+/// A match with the value by which it is ordered.
 pub(super) struct Hit<'a> {
     pub(super) id: u32,
     pub(super) score: f64,
     pub(super) rank: Cow<'a, Value>,
 }
 
-impl<'a> Selection<'a> {
-    /// The statistics of this shard alone.
-    pub(super) fn statistics(&mut self) -> Result<Statistics> {
-        let mut frequencies = Vec::new();
-        for (position, term) in self.query.terms.iter().enumerate() {
-            frequencies.push(match self.term_postings(position).as_slice() {
-                _ if term.weight == 0.0 => 0,
-                [only] => only.len(),
-                several => self.union(several, &self.index.live)?.len(),
-            });
+impl Hit<'_> {
+    /// A hit that ranks by its score.
+    pub(super) fn scored(id: u32, score: f64) -> Self {
+        Self { id, score, rank: Cow::Owned(Value::Number(score)) }
+    }
+}
+
+/// Keeps the best of the hits that it is offered, in constant time for each.
+pub(super) struct Best<'a> {
+    /// The number of hits to keep: at least one.
+    pub(super) wanted: usize,
+    descending: bool,
+    entries: &'a Slab<Entry>,
+    /// At most twice as many as are wanted.
+    hits: Vec<Hit<'a>>,
+    /// Whether `hits` has been cut. A hit must then beat the one at `wanted - 1`.
+    is_cut: bool,
+}
+
+impl<'a> Best<'a> {
+    /// Keeps a hit, unless enough better ones are known.
+    pub(super) fn offer(&mut self, hit: Hit<'a>) {
+        if self.is_cut && self.order()(&hit, &self.hits[self.wanted - 1]).is_gt() {
+            return;
         }
-        Ok(Statistics { documents: self.index.live.len(), words: self.index.words, frequencies })
+        self.hits.push(hit);
+        if self.hits.len() == 2 * self.wanted {
+            self.cut();
+        }
     }
 
+    /// The score of the last of the best hits, once enough hits were offered.
+    pub(super) fn last_score(&mut self) -> Option<f64> {
+        self.cut();
+        self.hits.get(self.wanted - 1).map(|hit| hit.score)
+    }
+
+    /// Drops all but the wanted hits, and moves the worst of those to the end.
+    fn cut(&mut self) {
+        if self.hits.len() >= self.wanted + usize::from(self.is_cut) {
+            let order = self.order();
+            self.hits.select_nth_unstable_by(self.wanted - 1, order);
+            self.hits.truncate(self.wanted);
+            self.is_cut = true;
+        }
+    }
+
+    /// The order of a reply. Ties go by key, since ids depend on history.
+    fn order(&self) -> impl Fn(&Hit<'a>, &Hit<'a>) -> Ordering + use<'a> {
+        let entries = self.entries;
+        let descending = self.descending;
+        move |a, b| {
+            let by_rank = a.rank.order(&b.rank, descending);
+            by_rank.then_with(|| entries[a.id].key.cmp(&entries[b.id].key))
+        }
+    }
+}
+
+impl<'a> Selection<'a> {
     /// Drops the matches that can't be among the shard's rows, if that is cheaper than ranking.
     pub(super) fn contenders(
         &mut self,
@@ -51,21 +99,27 @@ impl<'a> Selection<'a> {
         if wanted == 0 {
             return Ok(RoaringBitmap::new());
         }
-        let is_dense = self.index.len() as u64 * KEY_STEP_WORK < matches.len() * HIT_WORK;
-        if search.order != Order::Key || !is_dense || matches.len() <= wanted as u64 {
+        // A walk in the order of keys meets the page after about this many steps, unless the
+        // matches have late keys. So the walk gives up once it has cost as much as ranking would.
+        let expected_steps = wanted as u64 * self.index.len() as u64 / matches.len().max(1);
+        let steps_max = matches.len() * HIT_WORK / KEY_STEP_WORK;
+        if search.order != Order::Key
+            || matches.len() <= wanted as u64
+            || expected_steps > steps_max
+        {
             return Ok(matches);
         }
         let mut first = Vec::new();
-        for &id in self.index.ids.values() {
-            if first.len() == wanted {
-                break;
-            }
+        for &id in self.index.ids.values().take(steps_max as usize) {
             self.work.spend(1, KEY_STEP_WORK)?;
             if matches.contains(id) {
                 first.push(id);
             }
+            if first.len() == wanted {
+                return Ok(set_of(first, &matches));
+            }
         }
-        Ok(set_of(first, &matches))
+        Ok(matches)
     }
 
     /// The matches that the shard must send, in no order.
@@ -76,82 +130,70 @@ impl<'a> Selection<'a> {
         statistics: Option<&Statistics>,
         documents: &dyn Documents,
     ) -> Result<Vec<Hit<'a>>> {
-        let entries = &self.index.entries;
         let ids = self.contenders(search, matches)?;
-        self.work.spend(ids.len() as usize, HIT_WORK)?;
-        let unranked = |id| Hit { id, score: 0.0, rank: Cow::Owned(Value::Null) };
-        let mut hits: Vec<_> = ids.iter().map(unranked).collect();
-        if let Some(statistics) = statistics {
-            self.score(&mut hits, &ids, search.scorer, statistics)?;
+        if ids.is_empty() {
+            return Ok(Vec::new());
         }
-        for hit in &mut hits {
-            hit.rank = match search.order {
-                Order::Key => break,
-                Order::Score => Cow::Owned(Value::Number(hit.score)),
-                Order::Field(field) => self.rank(&entries[hit.id], field, documents)?,
+        let mut best = Best {
+            wanted: search.rows_per_shard().min(ids.len() as usize),
+            descending: search.descending,
+            entries: &self.index.entries,
+            hits: Vec::new(),
+            is_cut: false,
+        };
+        if let (Order::Score, Some(statistics)) = (search.order, statistics) {
+            assert!(search.descending, "the highest scores come first");
+            self.offer_top_scores(ids, &self.formula(search.scorer, statistics), &mut best)?;
+            best.cut();
+            return Ok(best.hits);
+        }
+        self.work.spend(ids.len() as usize, HIT_WORK)?;
+        for id in &ids {
+            let rank = match search.order {
+                Order::Key => Cow::Owned(Value::Null),
+                Order::Score => Cow::Owned(Value::Number(0.0)),
+                Order::Field(field) => self.rank(&self.index.entries[id], field, documents)?,
                 Order::Distance(probe) => {
-                    Cow::Owned(self.distance(probe, hit.id)?.map_or(Value::Null, Value::Number))
+                    Cow::Owned(self.distance(probe, id)?.map_or(Value::Null, Value::Number))
                 }
             };
+            best.offer(Hit { id, score: 0.0, rank });
         }
-        let wanted = search.rows_per_shard();
-        if hits.len() > wanted {
-            hits.select_nth_unstable_by(wanted, |a, b| {
-                let by_rank = a.rank.order(&b.rank, search.descending);
-                by_rank.then_with(|| entries[a.id].key.cmp(&entries[b.id].key))
-            });
-            hits.truncate(wanted);
+        best.cut();
+        let mut hits = best.hits;
+        // The scores have no say in this order, so only the rows need theirs.
+        if let Some(statistics) = statistics {
+            hits.sort_unstable_by_key(|hit| hit.id);
+            let ids = hits.iter().map(|hit| hit.id).collect();
+            self.score(&mut hits, &ids, search.scorer, statistics)?;
         }
         Ok(hits)
     }
 
-    /// Scores one term at a time, so that a term costs nothing for a document without that term.
-    fn score(
+    /// Sets the scores of `hits`, which are those of `ids` in ascending order.
+    pub(super) fn score(
         &mut self,
         hits: &mut [Hit<'_>],
         ids: &RoaringBitmap,
         scorer: Scorer,
         statistics: &Statistics,
     ) -> Result<()> {
-        let entries = &self.index.entries;
-        for (position, term) in self.query.terms.iter().enumerate() {
-            if term.weight == 0.0 {
-                continue;
-            }
-            for id in self.union(&self.term_postings(position), ids)? {
-                let entry = &entries[id];
-                self.work.spend(1, CELL_WORK)?;
-                let occurrences = self.occurrences(position, entry)?;
-                let score = statistics.score(scorer, position, occurrences, entry.words as usize);
-                hits[hits.partition_point(|hit| hit.id < id)].score += term.weight * score;
-            }
-        }
-        for hit in hits {
-            hit.score *= entries[hit.id].score;
-        }
-        Ok(())
+        let mut hits = hits.iter_mut();
+        self.visit_scores(ids, &self.formula(scorer, statistics), |id, score| {
+            let hit = hits.next().expect("each id has a hit");
+            assert_eq!(hit.id, id, "hits have the order of their ids");
+            hit.score = score;
+        })
     }
 
-    fn occurrences(&mut self, term: usize, entry: &Entry) -> Result<f64> {
-        let fields = &self.index.definition.schema.fields;
-        let mut weighted = 0.0;
-        self.work.spend(self.terms[term].len(), 4 * STEP)?;
-        for expansion in &self.terms[term] {
-            let text = entry.cell(expansion.field).words();
-            self.work.spend(text.len(), expansion.lookup_work())?;
-            let count = text.iter().filter(|&&word| expansion.contains(word)).count();
-            weighted += count as f64 * fields[expansion.field].weight();
-        }
-        Ok(weighted)
-    }
-
+    /// The value by which a document sorts in the field at `position`.
     fn rank(
         &mut self,
         entry: &'a Entry,
         position: usize,
         documents: &dyn Documents,
     ) -> Result<Cow<'a, Value>> {
-        if let Some(&number) = entry.cell(position).numbers().first() {
+        if let Some(number) = entry.cell(position).numbers().next() {
             return Ok(Cow::Owned(Value::Number(number)));
         }
         let field = &self.index.definition.schema.fields[position];

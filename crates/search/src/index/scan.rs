@@ -9,6 +9,7 @@ use roaring::RoaringBitmap;
 use super::Index;
 use super::nearest::CANDIDATE_WORK;
 use super::rank::HIT_WORK;
+use super::scoring::SCORED_WORK;
 use super::select::{CELL_WORK, Selection};
 use super::vectors::{Measured, Snapshot};
 use crate::error::Result;
@@ -132,11 +133,10 @@ impl Index {
     fn rows_work(&self, search: &Search, matches: &RoaringBitmap) -> u64 {
         let samples = || matches.iter().take(SAMPLES).map(|id| &self.entries[id]);
         let bytes = samples().map(|entry| entry.document_bytes).max().unwrap_or(0);
-        let words = samples().map(|entry| entry.words).max().unwrap_or(0);
         let read_work = CELL_WORK + u64::from(bytes) * BYTE;
         let mut hit_work = HIT_WORK;
         if search.is_scored() {
-            hit_work += search.query.terms.len() as u64 * (CELL_WORK + u64::from(words));
+            hit_work += search.query.terms.len() as u64 * SCORED_WORK;
         }
         if let Order::Field(field) = search.order
             && !self.definition.schema.fields[field].keeps_rank()

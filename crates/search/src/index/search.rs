@@ -90,7 +90,7 @@ impl<'a> Selection<'a> {
             Some(merged) => Some(Statistics::decode(merged)?),
             None => Some(self.statistics()?),
         };
-        if statistics.as_ref().is_some_and(|it| it.frequencies.len() != self.terms.len()) {
+        if statistics.as_ref().is_some_and(|it| it.doc_freqs.len() != self.terms.len()) {
             return Err(Error::MalformedPart);
         }
         let hits = self.best(search, matches, statistics.as_ref(), documents)?;

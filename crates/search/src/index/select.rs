@@ -7,20 +7,19 @@ use std::ops::RangeInclusive;
 
 use roaring::RoaringBitmap;
 
-use super::column::Cell;
+use super::cell::Cell;
+pub(super) use super::id_set::set_of;
+use super::id_set::{ID_WORK, IdSet, set_work, union};
 use super::nearest::Probing;
 use super::postings::Postings;
-use super::{Entry, Index, KEY_WORK};
+use super::{Index, KEY_WORK};
 use crate::error::Result;
 use crate::pattern::Pattern;
 use crate::query::{Filter, Query};
-use crate::text::Proximity;
 use crate::work::{LOOKUP, STEP, Work};
 
 /// A range with this many values counts as unselective, since a B-tree can't count faster.
 const COUNTED_MAX: usize = 256;
-/// The work of reading an id from a tree or a list, and of sorting that id into a set.
-const ID_WORK: u64 = 8 * STEP;
 /// The work of finding a document's cell.
 pub(super) const CELL_WORK: u64 = 3 * LOOKUP;
 
@@ -31,6 +30,7 @@ pub(super) struct Expansion {
 }
 
 impl Expansion {
+    /// Whether the term matches this word.
     pub(super) fn contains(&self, word: u32) -> bool {
         self.words.binary_search(&word).is_ok()
     }
@@ -51,25 +51,38 @@ pub(super) struct Selection<'a> {
     pub(super) terms: Vec<Vec<Expansion>>,
     /// The distances that are known so far.
     pub(super) probing: Probing<'a>,
-    /// Only while planning: each vector clause notes its probe and candidates, and passes them all.
+    /// The number of documents with each term, once the filter has come across that number.
+    pub(super) doc_freqs: Vec<Option<u64>>,
+    /// `Some` while the filter runs as a plan, which finds the vectors to scan outside the shard.
+    /// Each vector clause then notes its probe and candidates here, and passes all candidates. So
+    /// a plan's matches are a superset of the search's, and cost no distance.
     pub(super) planned: Option<Vec<(usize, RoaringBitmap)>>,
 }
 
 impl<'a> Selection<'a> {
+    /// Expands the query's terms to the words of the index.
     pub(super) fn new(index: &'a Index, query: &'a Query, work: &'a mut Work) -> Result<Self> {
         let mut terms = Vec::new();
         for term in &query.terms {
             let mut expansions = Vec::new();
             for &field in term.fields.iter() {
                 let dictionary = index.columns[field].dictionary();
-                let words = dictionary.expand(&term.pattern, term.stem.as_deref(), work)?;
+                let words = dictionary.expand_term(term, work)?;
                 if !words.is_empty() {
                     expansions.push(Expansion { field, words });
                 }
             }
             terms.push(expansions);
         }
-        Ok(Self { index, query, work, terms, probing: Probing::default(), planned: None })
+        Ok(Self {
+            index,
+            query,
+            work,
+            terms,
+            probing: Probing::default(),
+            doc_freqs: vec![None; query.terms.len()],
+            planned: None,
+        })
     }
 
     /// The documents that pass the query's filter.
@@ -77,6 +90,7 @@ impl<'a> Selection<'a> {
         self.select(&self.query.filter, &self.index.live)
     }
 
+    /// The documents `within` that pass a filter.
     pub(super) fn select(
         &mut self,
         filter: &Filter,
@@ -86,7 +100,7 @@ impl<'a> Selection<'a> {
         let selected = match filter {
             _ if within.is_empty() => RoaringBitmap::new(),
             Filter::Nothing => RoaringBitmap::new(),
-            Filter::All => within.clone(),
+            Filter::All | Filter::Optional(_) => within.clone(),
             Filter::And(children) => self.intersection(children, within)?,
             Filter::Or(children) => {
                 let mut union = RoaringBitmap::new();
@@ -97,25 +111,29 @@ impl<'a> Selection<'a> {
                 union
             }
             Filter::Not(child) => self.complement(child, within)?,
-            Filter::Term(term) => self.union(&self.term_postings(*term), within)?,
+            Filter::Boost { operand, .. } => self.select(operand, within)?,
+            Filter::Term(term) => self.with_term(*term, within)?,
             Filter::Near { groups, proximity } => self.near(groups, *proximity, within)?,
             Filter::Tags { field, patterns } => {
                 let postings = self.tag_postings(*field, patterns)?;
-                self.union(&postings, within)?
+                union(&postings, within, self.work)?
             }
             Filter::Numbers { field, range } => {
                 match self.between(*field, range.clone(), within)? {
                     Some(ids) => ids,
                     None => self.with_cell(*field, within, &|cell| {
-                        cell.numbers().iter().any(|number| range.contains(number))
+                        cell.numbers().any(|number| range.contains(&number))
                     })?,
                 }
             }
             Filter::Places { field, circle } => {
                 let band = self.between(*field, circle.latitudes(), within)?;
                 self.with_cell(*field, band.as_ref().unwrap_or(within), &|cell| {
-                    cell.places().iter().any(|&place| circle.contains(place))
+                    cell.places().any(|place| circle.contains(place))
                 })?
+            }
+            Filter::Shapes { field, filter } => {
+                index.columns[*field].shapes().select(filter, within, self.work)?
             }
             Filter::VectorRange(probe) => self.in_radius(*probe, within)?,
             Filter::Missing { field } => within & &index.missing[field],
@@ -129,6 +147,7 @@ impl<'a> Selection<'a> {
         Ok(selected)
     }
 
+    /// Applies the operands in the order of their sizes, each to the survivors of those before.
     fn intersection(
         &mut self,
         children: &[Filter],
@@ -146,6 +165,7 @@ impl<'a> Selection<'a> {
         Ok(left.expect("an intersection has operands"))
     }
 
+    /// The documents `within` that fail a filter.
     fn complement(&mut self, child: &Filter, within: &RoaringBitmap) -> Result<RoaringBitmap> {
         let scans = self.planned.as_ref().map(Vec::len);
         let excluded = self.select(child, within)?;
@@ -160,11 +180,12 @@ impl<'a> Selection<'a> {
         let all = self.index.len() as u64;
         Ok(match filter {
             Filter::Nothing => 0,
-            Filter::All => all,
+            Filter::All | Filter::Optional(_) | Filter::Shapes { .. } => all,
+            Filter::Boost { operand, .. } => self.size(operand)?,
             Filter::Not(child) => self.size(child)?.max(all),
             Filter::And(children) => self.sizes(children)?.into_iter().fold(u64::MAX, u64::min),
             Filter::Or(children) => self.sizes(children)?.into_iter().fold(0, u64::saturating_add),
-            Filter::Term(term) => self.postings_size(&self.term_postings(*term))?,
+            Filter::Term(term) => self.postings_size(&self.term_ids(*term))?,
             Filter::Tags { field, patterns } => {
                 let postings = self.tag_postings(*field, patterns)?;
                 self.postings_size(&postings)?
@@ -181,7 +202,7 @@ impl<'a> Selection<'a> {
         filters.iter().map(|filter| self.size(filter)).collect()
     }
 
-    fn postings_size(&mut self, postings: &[&Postings]) -> Result<u64> {
+    fn postings_size(&mut self, postings: &[&IdSet]) -> Result<u64> {
         self.work.spend(postings.len(), LOOKUP)?;
         Ok(postings.iter().map(|ids| ids.len()).sum())
     }
@@ -192,56 +213,41 @@ impl<'a> Selection<'a> {
         Ok(if count < COUNTED_MAX { count } else { self.index.len() } as u64)
     }
 
-    pub(super) fn term_postings(&self, term: usize) -> Vec<&'a Postings> {
-        let mut postings = Vec::new();
-        for Expansion { field, words } in &self.terms[term] {
-            let dictionary = self.index.columns[*field].dictionary();
-            postings.extend(words.iter().map(|&word| dictionary.postings(word)));
+    /// The documents `within` that have a term.
+    pub(super) fn with_term(
+        &mut self,
+        term: usize,
+        within: &RoaringBitmap,
+    ) -> Result<RoaringBitmap> {
+        let ids = union(&self.term_ids(term), within, self.work)?;
+        // Candidates are live, so equally many are all. Scores then need no second union.
+        if within.len() == self.index.live.len() {
+            self.doc_freqs[term] = Some(ids.len());
         }
-        postings
+        Ok(ids)
     }
 
-    fn tag_postings(&mut self, field: usize, patterns: &[Pattern]) -> Result<Vec<&'a Postings>> {
+    /// The postings of the words of an expansion.
+    pub(super) fn postings(&self, expansion: &Expansion) -> Vec<&'a Postings> {
+        let dictionary = self.index.columns[expansion.field].dictionary();
+        expansion.words.iter().map(|&word| dictionary.postings(word)).collect()
+    }
+
+    /// The documents of each word of a term.
+    pub(super) fn term_ids(&self, term: usize) -> Vec<&'a IdSet> {
+        let postings = self.terms[term].iter().flat_map(|expansion| self.postings(expansion));
+        postings.map(Postings::ids).collect()
+    }
+
+    /// The documents of each tag that a pattern matches.
+    fn tag_postings(&mut self, field: usize, patterns: &[Pattern]) -> Result<Vec<&'a IdSet>> {
         let dictionary = self.index.columns[field].dictionary();
         let mut postings = Vec::new();
         for pattern in patterns {
-            let tags = dictionary.expand(pattern, None, self.work)?;
-            postings.extend(tags.into_iter().map(|tag| dictionary.postings(tag)));
+            let tags = dictionary.expand(pattern, self.work)?;
+            postings.extend(tags.into_iter().map(|tag| dictionary.postings(tag).ids()));
         }
         Ok(postings)
-    }
-
-    pub(super) fn union(
-        &mut self,
-        postings: &[&Postings],
-        within: &RoaringBitmap,
-    ) -> Result<RoaringBitmap> {
-        let mut listed = Vec::new();
-        let mut union = RoaringBitmap::new();
-        let candidates = within.len();
-        self.work.spend(postings.len(), LOOKUP)?;
-        for ids in postings {
-            match ids {
-                Postings::Few { ids, .. } if candidates * LOOKUP < ids.len() as u64 * ID_WORK => {
-                    self.work.spend(candidates as usize, LOOKUP)?;
-                    listed.extend(within.iter().filter(|id| ids.binary_search(id).is_ok()));
-                }
-                Postings::Few { ids, .. } => {
-                    self.work.spend(ids.len(), ID_WORK)?;
-                    listed.extend_from_slice(ids);
-                }
-                // An intersection of two sparse sets would read both in full.
-                Postings::Many(ids) if candidates * ID_WORK < ids.len().min(set_work(ids)) => {
-                    self.work.spend(candidates as usize, ID_WORK)?;
-                    listed.extend(within.iter().filter(|&id| ids.contains(id)));
-                }
-                Postings::Many(ids) => {
-                    union |= ids & within;
-                    self.work.spend(1, set_work(ids) + set_work(&union))?;
-                }
-            }
-        }
-        Ok(union | set_of(listed, within))
     }
 
     /// The candidates with a value in `range`, or `None` if testing each candidate is cheaper.
@@ -263,11 +269,12 @@ impl<'a> Selection<'a> {
         Ok(Some(set_of(ids, within)))
     }
 
+    /// The candidates whose cell in `field` passes a test.
     fn with_cell(
         &mut self,
         field: usize,
         within: &RoaringBitmap,
-        passes: &dyn Fn(&Cell) -> bool,
+        passes: &dyn Fn(Cell<'_>) -> bool,
     ) -> Result<RoaringBitmap> {
         self.those(within, &|this, id| {
             let cell = this.index.entries[id].cell(field);
@@ -277,7 +284,8 @@ impl<'a> Selection<'a> {
         })
     }
 
-    fn those(
+    /// The candidates that pass a test.
+    pub(super) fn those(
         &mut self,
         within: &RoaringBitmap,
         passes: &dyn Fn(&mut Self, u32) -> Result<bool>,
@@ -290,66 +298,4 @@ impl<'a> Selection<'a> {
         }
         Ok(ids)
     }
-
-    fn near(
-        &mut self,
-        groups: &[Vec<usize>],
-        proximity: Proximity,
-        within: &RoaringBitmap,
-    ) -> Result<RoaringBitmap> {
-        let entries = &self.index.entries;
-        self.those(within, &|this, id| this.has_near(&entries[id], groups, proximity))
-    }
-
-    fn has_near(
-        &mut self,
-        entry: &Entry,
-        groups: &[Vec<usize>],
-        proximity: Proximity,
-    ) -> Result<bool> {
-        self.work.spend(1, CELL_WORK + entry.cells.len() as u64)?;
-        for (field, cell) in &entry.cells {
-            self.work.spend(cell.words().len(), 1)?;
-            for text in cell.texts() {
-                let positions = groups.iter().map(|group| self.positions(group, *field, text));
-                let positions = positions.collect::<Result<Vec<_>>>()?;
-                let starts: usize = positions.iter().map(Vec::len).sum();
-                self.work.spend(starts * groups.len(), STEP)?;
-                if proximity.holds(&positions) {
-                    return Ok(true);
-                }
-            }
-        }
-        Ok(false)
-    }
-
-    /// The positions at which a text of `field` has one of `terms`.
-    fn positions(&mut self, terms: &[usize], field: usize, text: &[u32]) -> Result<Vec<usize>> {
-        self.work.spend(terms.len(), LOOKUP)?;
-        let mut expansions = Vec::new();
-        for &term in terms {
-            let of_term = &self.terms[term];
-            if let Ok(found) = of_term.binary_search_by_key(&field, |it| it.field) {
-                self.work.spend(text.len(), STEP + of_term[found].lookup_work())?;
-                expansions.push(&of_term[found]);
-            }
-        }
-        if expansions.is_empty() {
-            return Ok(Vec::new());
-        }
-        let is_wanted = |word| expansions.iter().any(|it| it.contains(word));
-        Ok((0..text.len()).filter(|&position| is_wanted(text[position])).collect())
-    }
-}
-
-/// The set of the `ids` that are candidates.
-pub(super) fn set_of(mut ids: Vec<u32>, within: &RoaringBitmap) -> RoaringBitmap {
-    ids.retain(|&id| within.contains(id));
-    ids.sort_unstable();
-    ids.into_iter().collect()
-}
-
-/// The work of one operation on a whole set.
-fn set_work(ids: &RoaringBitmap) -> u64 {
-    LOOKUP + ids.serialized_size() as u64 / 2
 }

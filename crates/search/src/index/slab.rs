@@ -7,6 +7,7 @@ use roaring::RoaringBitmap;
 /// The slots of a page. Growth copies at most one page, so a large index never pauses.
 const PAGE_SLOTS: u32 = 1024;
 
+/// A map from ids to values. Indexing it with an unused id panics.
 #[derive(Clone, Debug)]
 pub(super) struct Slab<T> {
     /// A page without values has no memory.
@@ -17,6 +18,7 @@ pub(super) struct Slab<T> {
 }
 
 impl<T> Slab<T> {
+    /// Stores a value, and returns its id.
     pub(super) fn insert(&mut self, value: T) -> u32 {
         let id = self.free.min().unwrap_or(self.end);
         if !self.free.remove(id) {
@@ -34,6 +36,7 @@ impl<T> Slab<T> {
         id
     }
 
+    /// Takes the value of an id that is in use.
     pub(super) fn remove(&mut self, id: u32) -> T {
         let (page, slot) = place(id);
         let value = self.pages[page][slot].take().expect("the id is in use");
@@ -44,6 +47,7 @@ impl<T> Slab<T> {
         value
     }
 
+    /// The value of an id, if the id is in use.
     pub(super) fn get(&self, id: u32) -> Option<&T> {
         let (page, slot) = place(id);
         self.pages.get(page)?.get(slot)?.as_ref()
@@ -82,6 +86,7 @@ impl<T> IndexMut<u32> for Slab<T> {
     }
 }
 
+/// The page and the slot of an id.
 fn place(id: u32) -> (usize, usize) {
     ((id / PAGE_SLOTS) as usize, (id % PAGE_SLOTS) as usize)
 }

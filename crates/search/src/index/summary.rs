@@ -6,13 +6,12 @@ use crate::definition::Kind;
 use crate::info::{Sizes, Summary};
 use crate::part::Writer;
 
-/// The bytes of a word in a cell, which give its position.
-const POSITION_BYTES: u64 = size_of::<u32>() as u64;
-
 /// Running sums over the entries of an index.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct EntrySums {
     bytes: usize,
+    /// The words in cells, which give their positions.
+    position_bytes: usize,
     key_bytes: usize,
     sortable_bytes: usize,
 }
@@ -20,15 +19,21 @@ pub(super) struct EntrySums {
 impl EntrySums {
     pub(super) fn add(&mut self, entry: &Entry) {
         self.bytes += entry.bytes();
+        self.position_bytes += position_bytes(entry);
         self.key_bytes += TREE_KEY_BYTES + entry.key.len();
         self.sortable_bytes += entry.sortable_bytes();
     }
 
     pub(super) fn subtract(&mut self, entry: &Entry) {
         self.bytes -= entry.bytes();
+        self.position_bytes -= position_bytes(entry);
         self.key_bytes -= TREE_KEY_BYTES + entry.key.len();
         self.sortable_bytes -= entry.sortable_bytes();
     }
+}
+
+fn position_bytes(entry: &Entry) -> usize {
+    entry.cells.iter().map(|(_, cell)| cell.text_bytes().len()).sum()
 }
 
 impl Index {
@@ -53,13 +58,11 @@ impl Index {
     }
 
     fn sizes(&self) -> Sizes {
-        let EntrySums { bytes, key_bytes, sortable_bytes } = self.entry_sums;
-        let position_bytes = self.words * POSITION_BYTES;
+        let EntrySums { bytes, position_bytes, key_bytes, sortable_bytes } = self.entry_sums;
         let mut sizes = Sizes {
             positions: self.words,
-            position_bytes,
-            entry_bytes: ((bytes - key_bytes - sortable_bytes) as u64)
-                .saturating_sub(position_bytes),
+            position_bytes: position_bytes as u64,
+            entry_bytes: (bytes - position_bytes - key_bytes - sortable_bytes) as u64,
             sortable_bytes: sortable_bytes as u64,
             key_bytes: key_bytes as u64,
             ..Sizes::default()
@@ -67,6 +70,10 @@ impl Index {
         for (field, column) in self.definition.schema.fields.iter().zip(&self.columns) {
             match field.kind {
                 Kind::Vector { .. } => continue,
+                Kind::Shape { .. } => {
+                    sizes.shape_bytes += column.bytes() as u64;
+                    continue;
+                }
                 Kind::Text { .. } => sizes.terms += column.dictionary().len() as u64,
                 _ => {}
             }

@@ -7,8 +7,9 @@ mod summary;
 use flotilla_resp::{Value, encode};
 pub(crate) use summary::{FailedField, Failure, Sizes, Summary};
 
+use crate::analyzer::Language;
 use crate::definition::{Field, KeyType, Kind, Schema};
-use crate::text::{Language, StopWords};
+use crate::text::StopWords;
 
 /// An index frees the memory of a document at once, so it has no garbage collector.
 const GC_STATS: [&str; 7] = [
@@ -145,6 +146,7 @@ fn attribute(field: &Field, resp3: bool) -> Value {
         Kind::Text { weight } => entries.push(("WEIGHT", Value::Double(weight))),
         Kind::Tag { separator } => entries.push(("SEPARATOR", bulk(separator.as_slice()))),
         Kind::Numeric | Kind::Geo => {}
+        Kind::Shape { surface } => entries.push(("coord_system", simple(surface.name()))),
         Kind::Vector { space, graph } => {
             entries.push(("algorithm", simple(if graph.is_some() { "HNSW" } else { "FLAT" })));
             entries.push(("data_type", simple(space.element.name())));

@@ -4,18 +4,22 @@ use crate::error::{Error, Result, shown};
 use crate::limits::QUERY_DEPTH_MAX;
 use crate::text::{is_word_byte, unescaped};
 
+/// A text with the offset of its first unread byte. A copy serves to look ahead.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cursor<'a> {
     text: &'a [u8],
     offset: usize,
+    /// The number of open levels of nesting.
     depth: usize,
 }
 
 impl<'a> Cursor<'a> {
+    /// A cursor at the start of `text`.
     pub(crate) fn new(text: &'a [u8]) -> Self {
         Self { text, offset: 0, depth: 0 }
     }
 
+    /// Enters a level of nesting. The limit keeps a recursive parser within its stack.
     pub(crate) fn descend(&mut self) -> Result<()> {
         self.depth += 1;
         if self.depth > QUERY_DEPTH_MAX {
@@ -24,10 +28,12 @@ impl<'a> Cursor<'a> {
         Ok(())
     }
 
+    /// Leaves a level of nesting.
     pub(crate) fn ascend(&mut self) {
         self.depth -= 1;
     }
 
+    /// Skips bytes, at most to the end.
     pub(crate) fn advance(&mut self, bytes: usize) {
         self.offset = self.text.len().min(self.offset + bytes);
     }
@@ -44,6 +50,7 @@ impl<'a> Cursor<'a> {
         self.take_adjacent(token)
     }
 
+    /// Like [`Self::take`], but skips no white space.
     pub(crate) fn take_adjacent(&mut self, token: &str) -> bool {
         let next = self.rest().get(..token.len());
         let found = next.is_some_and(|next| next.eq_ignore_ascii_case(token.as_bytes()));
@@ -53,6 +60,7 @@ impl<'a> Cursor<'a> {
         found
     }
 
+    /// Like [`Self::take`], but fails without the token.
     pub(crate) fn expect(&mut self, token: &str) -> Result<()> {
         if self.take(token) { Ok(()) } else { Err(self.expected(&format!("`{token}`"))) }
     }
@@ -88,14 +96,17 @@ impl<'a> Cursor<'a> {
         Ok(text)
     }
 
+    /// The unread text.
     pub(crate) fn rest(&self) -> &'a [u8] {
         &self.text[self.offset..]
     }
 
+    /// Whether the last byte that was read belongs to a word.
     pub(crate) fn is_after_word(&self) -> bool {
         self.text[..self.offset].last().is_some_and(|&byte| is_word_byte(byte))
     }
 
+    /// The syntax error for a text that lacks `wanted` at the cursor.
     pub(crate) fn expected(&self, wanted: &str) -> Error {
         let near = if self.rest().is_empty() { "the end".to_owned() } else { shown(self.rest()) };
         Error::Syntax { offset: self.offset, near, wanted: wanted.to_owned() }

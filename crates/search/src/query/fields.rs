@@ -1,17 +1,20 @@
-//! The clauses that name a field: tags, ranges, comparisons, circles and `ismissing`.
+//! The clauses that name a field: tags, ranges, comparisons, circles, shapes and `ismissing`.
 
 use std::sync::Arc;
 
 use super::Filter;
 use super::parser::{Clause, Parser};
+use crate::definition::Kind;
 use crate::error::{Error, Result, shown};
 use crate::geo::Circle;
 use crate::limits::FIELDS_MAX;
 use crate::pattern::Pattern;
-use crate::text::{folded, unescaped};
+use crate::shape::{Relation, ShapeFilter};
+use crate::text::{folded, unescaped, unescaped_parameter};
 use crate::words::{bad_arguments, number};
 
 impl Parser<'_> {
+    /// Reads a clause that begins with `@`.
     pub(super) fn field_clause(&mut self) -> Clause {
         let mut names = vec![self.field_name()?];
         while self.cursor.take("|") {
@@ -29,6 +32,7 @@ impl Parser<'_> {
         }
     }
 
+    /// Reads `@name`.
     pub(super) fn field_name(&mut self) -> Result<Vec<u8>> {
         self.cursor.expect("@")?;
         self.cursor.word()
@@ -46,6 +50,7 @@ impl Parser<'_> {
         }
     }
 
+    /// Reads the rest of `@name:{tag | …}`.
     fn tags(&mut self, name: &[u8]) -> Result<Filter> {
         let field = self.field(name, "TAG")?;
         let keeps_case = field.is_some_and(|it| self.schema.fields[it].flags.case_sensitive);
@@ -62,12 +67,13 @@ impl Parser<'_> {
         Ok(Filter::Tags { field, patterns })
     }
 
+    /// Reads one tag or pattern of a list.
     fn tag(&mut self, normalized: fn(&[u8]) -> Vec<u8>) -> Result<Pattern> {
         self.cursor.peek();
         let start = self.cursor;
         let open_start = self.cursor.take_adjacent("*");
         let text = match self.cursor.rest() {
-            [b'$', ..] => self.parameter()?.to_vec(),
+            [b'$', ..] => unescaped_parameter(self.parameter()?),
             [quote @ (b'"' | b'\''), ..] => unescaped(self.cursor.quoted(*quote)?),
             [b'w', b'\'', ..] if !open_start => {
                 return Ok(Pattern::glob(&normalized(&self.wildcard()?), b"*?"));
@@ -90,9 +96,13 @@ impl Parser<'_> {
         if words.is_empty() { Err(self.cursor.expected("a tag")) } else { Ok(words.join(&b' ')) }
     }
 
+    /// Reads the rest of `@name:[…]`.
     fn brackets(&mut self, name: &[u8]) -> Result<Filter> {
         if self.cursor.take("VECTOR_RANGE") {
             return self.vector_range(name);
+        }
+        if let Some((_, relation)) = Relation::ALL.iter().find(|(word, _)| self.cursor.take(word)) {
+            return self.shapes(name, *relation);
         }
         let mut arguments = Vec::new();
         while !self.cursor.take("]") {
@@ -107,6 +117,24 @@ impl Parser<'_> {
         self.range(name, &arguments.iter().map(Vec::as_slice).collect::<Vec<_>>())
     }
 
+    /// Reads the rest of `@name:[RELATION $shape]`.
+    fn shapes(&mut self, name: &[u8], relation: Relation) -> Result<Filter> {
+        let text = self.parameter()?;
+        self.cursor.expect("]")?;
+        let field = self.schema.position(name).ok_or_else(|| unknown_field(name, "GEOSHAPE"))?;
+        let Kind::Shape { surface } = self.schema.fields[field].kind else {
+            return Err(unknown_field(name, "GEOSHAPE"));
+        };
+        let cause = match ShapeFilter::parse(relation, text, surface, &mut self.shapes_work) {
+            Ok(filter) => return Ok(Filter::Shapes { field, filter }),
+            Err(Error::OutOfWork(_)) => {
+                Error::InvalidShape("too many vertices; simplify the shape")
+            }
+            Err(cause) => cause,
+        };
+        Err(Error::QueryShape(Box::new(cause)))
+    }
+
     /// Reads an argument that may be a parameter with a sign, such as `-$low`.
     fn signed_argument(&mut self) -> Result<Vec<u8>> {
         self.cursor.take("+");
@@ -119,6 +147,7 @@ impl Parser<'_> {
         })
     }
 
+    /// Reads the rest of `@name >= value`, or of another comparison.
     fn comparison(&mut self, name: &[u8]) -> Result<Filter> {
         let operators = ["==", "!=", "<=", ">=", "<", ">"];
         let Some(operator) = operators.into_iter().find(|it| self.cursor.take(it)) else {
@@ -159,6 +188,7 @@ impl Parser<'_> {
         Ok(filter.unwrap_or_default())
     }
 
+    /// The positions of those text fields with these names that `INFIELDS` allows.
     pub(super) fn text_fields(&self, names: &[&[u8]]) -> Result<Arc<[usize]>> {
         if names.len() > FIELDS_MAX {
             return Err(Error::too_many("fields to search", FIELDS_MAX));
@@ -183,6 +213,7 @@ impl Parser<'_> {
     }
 }
 
+/// The error for a field that the index lacks in this type.
 pub(super) fn unknown_field(name: &[u8], kind: &str) -> Error {
     Error::UnknownField { name: shown(name), kind: kind.to_owned() }
 }

@@ -15,11 +15,16 @@ use std::sync::Arc;
 
 pub(crate) use cursor::Cursor;
 
+use crate::analyzer::{Forms, Language, PhoneticCode};
+use crate::error::Result;
 use crate::geo::Circle;
 use crate::pattern::Pattern;
-use crate::text::{Language, Proximity};
+use crate::shape::ShapeFilter;
+use crate::text::Proximity;
 use crate::vector::Vector;
+use crate::work::Work;
 
+/// The query of a search or an aggregation.
 #[derive(Debug, Default)]
 pub(crate) struct Query {
     pub(crate) filter: Filter,
@@ -34,11 +39,13 @@ impl Query {
         self.terms.iter().any(|term| term.weight > 0.0)
     }
 
+    /// The probe whose distance rows show under this name.
     pub(crate) fn probe_named(&self, name: &[u8]) -> Option<usize> {
         self.probes.iter().position(|probe| probe.name.as_deref() == Some(name))
     }
 }
 
+/// A condition on one document.
 #[derive(Debug, Default)]
 pub(crate) enum Filter {
     #[default]
@@ -47,6 +54,14 @@ pub(crate) enum Filter {
     And(Vec<Filter>),
     Or(Vec<Filter>),
     Not(Box<Filter>),
+    /// `~`: every document passes, and those that pass the operand rank higher.
+    Optional(Box<Filter>),
+    /// `$weight`. The operand's terms have this factor in their own weights too.
+    Boost {
+        weight: f64,
+        operand: Box<Filter>,
+    },
+    /// The document has this term.
     Term(usize),
     /// One text has a term of each group, and these terms stand close enough.
     Near {
@@ -65,11 +80,16 @@ pub(crate) enum Filter {
         field: usize,
         circle: Circle,
     },
+    Shapes {
+        field: usize,
+        filter: ShapeFilter,
+    },
     /// The document is within the radius of this probe.
     VectorRange(usize),
     Missing {
         field: usize,
     },
+    /// `INKEYS`.
     Keys(Vec<Vec<u8>>),
 }
 
@@ -81,8 +101,23 @@ pub(crate) struct Term {
     pub(crate) pattern: Pattern,
     /// Words with this stem match too, except in a field with `NOSTEM`.
     pub(crate) stem: Option<Vec<u8>>,
+    /// Words with this code match too, in a field with `PHONETIC`.
+    pub(crate) phonetic_code: Option<PhoneticCode>,
+    /// These words match too. They are in ascending order.
+    pub(crate) synonyms: Vec<Vec<u8>>,
     /// The factor of the term's score; 0 under a negation.
     pub(crate) weight: f64,
+}
+
+impl Term {
+    /// Whether the term finds a word of one of its fields. An index finds the same words by
+    /// lookups in its dictionary.
+    pub(crate) fn matches(&self, forms: &Forms<'_>, work: &mut Work) -> Result<bool> {
+        Ok(self.pattern.matches(forms.word, work)?
+            || self.stem.as_ref().is_some_and(|stem| forms.has_stem(stem))
+            || self.phonetic_code.is_some_and(|code| forms.phonetic_code == Some(code))
+            || self.synonyms.binary_search_by(|it| it.as_slice().cmp(forms.word)).is_ok())
+    }
 }
 
 /// A vector to compare with a field. The distance of a document is that of its nearest vector.
@@ -119,6 +154,7 @@ pub(crate) struct Options<'a> {
 }
 
 impl Options<'_> {
+    /// The defaults for an index of this language.
     pub(crate) fn new(language: Language) -> Self {
         Self {
             dialect: 1,
@@ -146,7 +182,9 @@ impl Filter {
                     child.require(proximity);
                 }
             }
-            Self::Not(child) => child.require(proximity),
+            Self::Not(operand) | Self::Optional(operand) | Self::Boost { operand, .. } => {
+                operand.require(proximity);
+            }
             _ => {}
         }
         let Self::And(children) = self else { return };
@@ -154,9 +192,18 @@ impl Filter {
         if matches!(children.last(), Some(Self::Near { .. })) {
             return;
         }
-        let groups: Vec<_> = children.iter().filter_map(Self::alternatives).collect();
+        let groups: Vec<_> =
+            children.iter().map(Self::positioned_terms).filter(|it| !it.is_empty()).collect();
         if groups.len() > 1 {
             children.push(Self::Near { groups, proximity });
+        }
+    }
+
+    /// The DisMax score of a matching clause that has neither a term nor an operand that scores.
+    pub(crate) fn constant_score(&self) -> f64 {
+        match self {
+            Self::Not(_) | Self::Near { .. } | Self::Shapes { .. } | Self::Keys(_) => 0.0,
+            _ => 1.0,
         }
     }
 
@@ -164,20 +211,30 @@ impl Filter {
     pub(crate) fn leaves(&self) -> usize {
         match self {
             Self::And(children) | Self::Or(children) => children.iter().map(Self::leaves).sum(),
-            Self::Not(child) => child.leaves(),
+            Self::Not(operand) | Self::Optional(operand) | Self::Boost { operand, .. } => {
+                operand.leaves()
+            }
             Self::Tags { patterns, .. } => patterns.len(),
             _ => 1,
         }
     }
 
-    /// The terms of a filter that is a term or a union of terms.
-    fn alternatives(&self) -> Option<Vec<usize>> {
+    /// The terms of which each matching document has one. As in Redis, a nested group or phrase
+    /// stands at the position of any of its words.
+    fn positioned_terms(&self) -> Vec<usize> {
         match self {
-            Self::Term(term) => Some(vec![*term]),
+            Self::Term(term) => vec![*term],
+            Self::Boost { operand, .. } => operand.positioned_terms(),
+            Self::And(children) => children.iter().flat_map(Self::positioned_terms).collect(),
             Self::Or(children) => {
-                Some(children.iter().map(Self::alternatives).collect::<Option<Vec<_>>>()?.concat())
+                let alternatives: Vec<_> = children.iter().map(Self::positioned_terms).collect();
+                // A document may pass by an alternative without words.
+                if alternatives.iter().any(Vec::is_empty) {
+                    return Vec::new();
+                }
+                alternatives.concat()
             }
-            _ => None,
+            _ => Vec::new(),
         }
     }
 }

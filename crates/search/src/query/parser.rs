@@ -16,13 +16,15 @@ use std::sync::Arc;
 use super::{Cursor, Filter, Options, Query};
 use crate::definition::{Kind, Schema};
 use crate::error::{Error, Result, shown};
-use crate::limits::{CLAUSES_MAX, QUERY_BYTES_MAX};
+use crate::limits::{CLAUSES_MAX, QUERY_BYTES_MAX, QUERY_SHAPES_WORK_MAX};
 use crate::text::{Proximity, is_word_byte};
 use crate::words::{bad_arguments, count, keyword, magnitude};
+use crate::work::Work;
 
 /// A parsed clause. `None` stands for stop words, which the operators around them ignore.
 pub(super) type Clause = Result<Option<Filter>>;
 
+/// The state of the parser. The other files of this module add the kinds of clauses.
 pub(super) struct Parser<'a> {
     pub(super) cursor: Cursor<'a>,
     pub(super) schema: &'a Schema,
@@ -32,12 +34,15 @@ pub(super) struct Parser<'a> {
     pub(super) scope: Arc<[usize]>,
     /// The text fields that `INFIELDS` allows, in ascending order.
     pub(super) allowed: Arc<[usize]>,
+    /// The work of validating the query's shapes.
+    pub(super) shapes_work: Work,
     clauses: usize,
-    /// The size of the query with the parameters that were used so far.
+    /// The size of the query with the parameters and synonyms that were used so far.
     bytes: usize,
 }
 
 impl Query {
+    /// Parses the text of a query, and adds the filters among the command's options.
     pub(crate) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Result<Self> {
         let is_text = |&field: &usize| matches!(schema.fields[field].kind, Kind::Text { .. });
         let text_fields: Arc<[usize]> = (0..schema.fields.len()).filter(is_text).collect();
@@ -48,6 +53,7 @@ impl Query {
             query: Self::default(),
             scope: text_fields.clone(),
             allowed: text_fields,
+            shapes_work: Work::up_to(QUERY_SHAPES_WORK_MAX),
             clauses: 0,
             bytes: text.len(),
         };
@@ -68,6 +74,7 @@ impl Query {
 }
 
 impl<'a> Parser<'a> {
+    /// Reads the whole text, with its `KNN`.
     fn whole(&mut self) -> Result<Filter> {
         if self.peek().is_none() {
             return Ok(Filter::Nothing);
@@ -83,10 +90,12 @@ impl<'a> Parser<'a> {
         Ok(filter)
     }
 
+    /// Reads clauses with the operator that binds least in the dialect.
     fn expression(&mut self) -> Clause {
         if self.is_dialect_1() { self.intersection(b"") } else { self.union() }
     }
 
+    /// Reads clauses with `|` between them.
     fn union(&mut self) -> Clause {
         let mut operands = Vec::new();
         loop {
@@ -121,8 +130,7 @@ impl<'a> Parser<'a> {
                 self.weigh(first_term, 0.0);
                 operand.map(|filter| Filter::Not(Box::new(filter)))
             }
-            // An optional clause excludes nothing, but its terms score.
-            Some(b'~') => self.operand()?.map(|_| Filter::All),
+            Some(b'~') => self.operand()?.map(|filter| Filter::Optional(Box::new(filter))),
             Some(b'(') => {
                 self.cursor.advance(1);
                 let inner = self.expression()?;
@@ -174,6 +182,7 @@ impl<'a> Parser<'a> {
         Ok(attributes)
     }
 
+    /// Applies attributes to a clause, whose terms begin at `first_term`.
     fn apply(
         &mut self,
         attributes: &[(String, &[u8])],
@@ -185,19 +194,29 @@ impl<'a> Parser<'a> {
         for (name, value) in attributes {
             match (name.as_str(), &*filter) {
                 ("WEIGHT", _) => weight = Some(magnitude(value, "$weight")?),
+                ("SLOP", _) if *value == b"-1" => proximity.slop = usize::MAX,
                 ("SLOP", _) => proximity.slop = count(value, "$slop")?,
-                ("INORDER", _) => proximity.in_order = boolean(value)?,
+                ("INORDER", _) => proximity.in_order = boolean(value, "$inorder")?,
+                ("PHONETIC", _) => {
+                    let is_phonetic = boolean(value, "$phonetic")?;
+                    // As in Redis, the words of a group don't inherit this attribute.
+                    if let Filter::Term(term) = *filter {
+                        self.choose_phonetics(term, is_phonetic)?;
+                    }
+                }
                 (_, Filter::VectorRange(probe)) => self.vector_option(*probe, name, value)?,
                 _ => return Err(Error::unsupported(&format!("the attribute ${name}"))),
             }
         }
+        filter.require(proximity);
         if let Some(weight) = weight {
             self.weigh(first_term, weight);
+            *filter = Filter::Boost { weight, operand: Box::new(mem::take(filter)) };
         }
-        filter.require(proximity);
         Ok(())
     }
 
+    /// Multiplies the weights of the terms from `first_term` on.
     fn weigh(&mut self, first_term: usize, factor: f64) {
         for term in &mut self.query.terms[first_term..] {
             term.weight = (term.weight * factor).min(f64::MAX);
@@ -225,13 +244,20 @@ impl<'a> Parser<'a> {
         let Some(&value) = self.options.parameters.get(name.as_slice()) else {
             return Err(Error::UnknownParameter(shown(&name)));
         };
-        self.bytes += value.len();
-        if self.bytes > QUERY_BYTES_MAX {
-            return Err(Error::too_many("bytes in the query with its parameters", QUERY_BYTES_MAX));
-        }
+        self.count_bytes(value.len())?;
         Ok(value)
     }
 
+    /// Counts bytes that the query takes from elsewhere, and may take many times.
+    pub(super) fn count_bytes(&mut self, bytes: usize) -> Result<()> {
+        self.bytes += bytes;
+        if self.bytes > QUERY_BYTES_MAX {
+            return Err(Error::too_many("bytes in the query with its parameters", QUERY_BYTES_MAX));
+        }
+        Ok(())
+    }
+
+    /// Fails beyond [`CLAUSES_MAX`].
     pub(super) fn count_clause(&mut self) -> Result<()> {
         self.clauses += 1;
         if self.clauses > CLAUSES_MAX {
@@ -262,6 +288,7 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Whether the first grammar applies, with its own precedence and without parameters.
     pub(super) fn is_dialect_1(&self) -> bool {
         self.options.dialect == 1
     }
@@ -275,10 +302,11 @@ pub(super) fn joined(
     if operands.len() > 1 { Some(operator(operands)) } else { operands.pop() }
 }
 
-fn boolean(word: &[u8]) -> Result<bool> {
+/// Parses the value of an attribute.
+fn boolean(word: &[u8], attribute: &str) -> Result<bool> {
     match keyword(word).as_str() {
         "TRUE" | "1" => Ok(true),
         "FALSE" | "0" => Ok(false),
-        _ => Err(bad_arguments("$inorder", "use true or false")),
+        _ => Err(bad_arguments(attribute, "use true or false")),
     }
 }

@@ -2,21 +2,23 @@
 
 use super::parser::{Clause, Parser, joined};
 use super::{Filter, Term};
+use crate::analyzer::PhoneticCode;
 use crate::error::{Error, Result};
 use crate::pattern::Pattern;
-use crate::text::{self, Proximity, folded, is_word_byte};
+use crate::text::{self, Proximity, folded, is_word_byte, unescaped, unescaped_parameter};
 
 /// The edits of `%%%word%%%`.
 const EDITS_MAX: usize = 3;
 
 impl Parser<'_> {
+    /// Reads a clause that searches the text fields in scope.
     pub(super) fn text(&mut self) -> Clause {
         match self.cursor.rest() {
             [quote @ (b'"' | b'\''), ..] => self.phrase(*quote).map(Some),
-            [b'%', ..] => self.fuzzy().map(Some),
+            [b'%', ..] => self.fuzzy(),
             [b'w', b'\'', ..] if !self.is_dialect_1() => {
                 let pattern = Pattern::glob(&folded(&self.wildcard()?), b"*?");
-                self.term(pattern, None).map(Some)
+                self.term(pattern).map(Some)
             }
             [b'*', rest @ ..] if !begins_word(rest.first().copied()) => {
                 self.cursor.advance(1);
@@ -33,32 +35,48 @@ impl Parser<'_> {
         }
     }
 
+    /// Reads a word with an optional `*` on either side.
     fn word(&mut self) -> Clause {
         let open_start = self.cursor.take_adjacent("*");
-        let word = self.folded_word()?;
+        let pieces = self.folded_pieces()?;
         let open_end = self.cursor.take_adjacent("*");
-        if open_start || open_end {
-            return self.term(Pattern::affix(word, open_start, open_end), None).map(Some);
+        let count = pieces.len();
+        let mut terms = Vec::new();
+        for (position, piece) in pieces.into_iter().enumerate() {
+            let open_start = open_start && position == 0;
+            let open_end = open_end && position + 1 == count;
+            if open_start || open_end {
+                terms.push(self.term(Pattern::affix(piece, open_start, open_end))?);
+            } else if self.options.no_stop_words || !self.schema.stop_words.contains(&piece) {
+                terms.push(self.expanded_term(piece)?);
+            }
         }
-        if !self.options.no_stop_words && self.schema.stop_words.contains(&word) {
-            return Ok(None);
-        }
-        let stem = (!self.options.verbatim).then(|| self.options.language.stem(&word));
-        self.term(Pattern::Exact(word), stem).map(Some)
+        Ok(joined(terms, Filter::And))
     }
 
-    fn folded_word(&mut self) -> Result<Vec<u8>> {
-        if self.cursor.rest().starts_with(b"$") {
-            return self.parameter().map(folded);
+    /// Reads a word or a parameter. A document has `don’t` as two words, and so has the result.
+    fn folded_pieces(&mut self) -> Result<Vec<Vec<u8>>> {
+        let is_parameter = self.cursor.rest().starts_with(b"$");
+        let word = if is_parameter { self.parameter()? } else { self.cursor.run(&is_word_byte) };
+        if word.is_empty() && !is_parameter {
+            return Err(self.cursor.expected("a word"));
         }
-        Ok(folded(&self.cursor.word()?))
+        let plain = if is_parameter { unescaped_parameter } else { unescaped };
+        let pieces = text::pieces(word);
+        // The caller has counted the first.
+        for _ in 1..pieces.len() {
+            self.count_clause()?;
+        }
+        Ok(pieces.into_iter().map(|piece| folded(&plain(piece))).collect())
     }
 
-    fn fuzzy(&mut self) -> Result<Filter> {
+    /// Reads `%word%`, with up to [`EDITS_MAX`] signs on each side.
+    fn fuzzy(&mut self) -> Clause {
         let edits = (0..EDITS_MAX).take_while(|_| self.cursor.take_adjacent("%")).count();
-        let word = self.folded_word()?;
+        let pieces = self.folded_pieces()?;
         self.cursor.expect(&"%".repeat(edits))?;
-        self.term(Pattern::fuzzy(&word, edits), None)
+        let terms = pieces.iter().map(|piece| self.term(Pattern::fuzzy(piece, edits)));
+        Ok(joined(terms.collect::<Result<_>>()?, Filter::And))
     }
 
     /// Reads `w'…'`, and returns the pattern with its backslashes.
@@ -81,17 +99,67 @@ impl Parser<'_> {
         let mut terms = Vec::new();
         for word in words {
             self.count_clause()?;
-            terms.push(self.term(Pattern::Exact(word), None)?);
+            terms.push(self.term(Pattern::Exact(word))?);
         }
         let mut filter = joined(terms, Filter::And).unwrap_or_default();
         filter.require(Proximity::PHRASE);
         Ok(filter)
     }
 
-    fn term(&mut self, pattern: Pattern, stem: Option<Vec<u8>>) -> Result<Filter> {
+    /// Adds a term that finds only the words of its pattern.
+    fn term(&mut self, pattern: Pattern) -> Result<Filter> {
         self.check_empty(&pattern, &self.scope)?;
-        self.query.terms.push(Term { fields: self.scope.clone(), pattern, stem, weight: 1.0 });
+        self.query.terms.push(Term {
+            fields: self.scope.clone(),
+            pattern,
+            stem: None,
+            phonetic_code: None,
+            synonyms: Vec::new(),
+            weight: 1.0,
+        });
         Ok(Filter::Term(self.query.terms.len() - 1))
+    }
+
+    /// Adds a term that also finds the word's other forms and synonyms, unless `VERBATIM` is set.
+    fn expanded_term(&mut self, word: Vec<u8>) -> Result<Filter> {
+        if self.options.verbatim {
+            return self.term(Pattern::Exact(word));
+        }
+        let stem = self.options.language.stem(&word);
+        let phonetic_code =
+            if self.any_is_phonetic(&self.scope) { PhoneticCode::of(&word) } else { None };
+        let mut synonyms = Vec::new();
+        for synonym in self.schema.synonyms.of(&word) {
+            self.count_bytes(size_of::<Vec<u8>>() + synonym.len())?;
+            synonyms.push(synonym.to_vec());
+        }
+        synonyms.sort_unstable();
+        synonyms.dedup();
+        let filter = self.term(Pattern::Exact(word))?;
+        let term = self.query.terms.last_mut().expect("the term was just added");
+        term.stem = Some(stem);
+        term.phonetic_code = phonetic_code;
+        term.synonyms = synonyms;
+        Ok(filter)
+    }
+
+    /// Applies `$phonetic` to a term.
+    pub(super) fn choose_phonetics(&mut self, term: usize, is_phonetic: bool) -> Result<()> {
+        // A term without a stem is a pattern, or is meant verbatim.
+        if self.query.terms[term].stem.is_none() {
+            return Ok(());
+        }
+        if !self.any_is_phonetic(&self.query.terms[term].fields) {
+            return Err(Error::NotPhonetic);
+        }
+        if !is_phonetic {
+            self.query.terms[term].phonetic_code = None;
+        }
+        Ok(())
+    }
+
+    fn any_is_phonetic(&self, fields: &[usize]) -> bool {
+        fields.iter().any(|&field| self.schema.fields[field].flags.phonetic)
     }
 
     /// Refuses to search for the empty string where no field indexes that string.
@@ -106,6 +174,7 @@ impl Parser<'_> {
     }
 }
 
+/// Whether a word or a parameter begins with this byte.
 fn begins_word(byte: Option<u8>) -> bool {
     byte.is_some_and(|byte| is_word_byte(byte) || b"\\$".contains(&byte))
 }

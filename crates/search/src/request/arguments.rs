@@ -2,12 +2,12 @@
 
 use super::{Load, Loads, Order, Search};
 use crate::aggregate::{self, Stage, property};
+use crate::analyzer::Language;
 use crate::definition::Schema;
 use crate::error::{Error, Result, shown};
 use crate::limits::{FIELDS_MAX, ROWS_MAX, WORK_MAX, WORK_PER_MS};
 use crate::query::{Options, Query};
 use crate::score::Scorer;
-use crate::text::Language;
 use crate::words::{Words, bad_arguments, keyword, unknown_argument};
 
 /// The rows of a search without `LIMIT`.
@@ -25,6 +25,8 @@ pub(super) fn search(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
             "NOCONTENT" => search.no_content = true,
             "WITHSCORES" => search.with_scores = true,
             "WITHSORTKEYS" => search.with_sort_keys = true,
+            "HIGHLIGHT" => search.highlights.parse_highlight(schema, words)?,
+            "SUMMARIZE" => search.highlights.parse_summarize(schema, words)?,
             "RETURN" => returned = Some(words.list(&option)?),
             "SORTBY" => {
                 sort_by = Some(property(words.value(&option)?));
@@ -47,7 +49,7 @@ pub(super) fn search(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
         return Err(Error::PageTooFar(ROWS_MAX));
     }
     search.query = Query::parse(text, schema, &options)?;
-    search.order = order(schema, &search.query, sort_by)?;
+    search.order = order(schema, &search, sort_by)?;
     search.descending |= search.order == Order::Score;
     search.no_content |= returned.is_some_and(<[_]>::is_empty);
     if !search.no_content {
@@ -137,20 +139,24 @@ fn shared_option<'a>(
         "SCORER" if words.take("TFIDF") || words.take("TFIDF.DOCNORM") => {
             search.scorer = Scorer::TfIdf;
         }
+        "SCORER" if words.take("DISMAX") => search.scorer = Scorer::DisMax,
         "FORMAT" if words.take("STRING") => {}
         // Totals are always exact.
         "WITHCOUNT" | "WITHOUTCOUNT" => {}
         "SCORER" | "FORMAT" => {
             return Err(Error::unsupported(&format!("{option} {}", shown(words.value(&option)?))));
         }
-        "HIGHLIGHT" | "SUMMARIZE" | "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD" | "WITHPAYLOADS"
-        | "WITHSCHEMA" => return Err(Error::unsupported(&option)),
+        "HIGHLIGHT" | "SUMMARIZE" => return Err(bad_arguments(&option, "only FT.SEARCH has it")),
+        "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD" | "WITHPAYLOADS" | "WITHSCHEMA" => {
+            return Err(Error::unsupported(&option));
+        }
         _ => return Err(unknown_argument(word)),
     }
     Ok(())
 }
 
-fn order(schema: &Schema, query: &Query, sort_by: Option<&[u8]>) -> Result<Order> {
+fn order(schema: &Schema, search: &Search, sort_by: Option<&[u8]>) -> Result<Order> {
+    let query = &search.query;
     match (sort_by, query.nearest) {
         (Some(name), _) => match (query.probe_named(name), schema.position(name)) {
             (Some(probe), _) => Ok(Order::Distance(probe)),
@@ -158,7 +164,7 @@ fn order(schema: &Schema, query: &Query, sort_by: Option<&[u8]>) -> Result<Order
             (None, None) => Err(aggregate::unknown_property(name)),
         },
         (None, Some(nearest)) => Ok(Order::Distance(nearest.probe)),
-        (None, None) if query.has_weights() => Ok(Order::Score),
+        (None, None) if search.scorer.can_score(query) => Ok(Order::Score),
         (None, None) => Ok(Order::Key),
     }
 }
@@ -182,6 +188,9 @@ fn returned_loads(
     }
     loads.add_distances(&search.query);
     if let Order::Field(field) = search.order {
+        loads.named.push((schema.fields[field].name.clone(), Load::Field(field)));
+    }
+    for field in search.highlights.fields() {
         loads.named.push((schema.fields[field].name.clone(), Load::Field(field)));
     }
     Ok(loads)

@@ -160,6 +160,17 @@ impl Search {
         if self.loads.all {
             self.loads.append_all(document, &mut properties, work)?;
         }
+        if self.loads.reads_documents() {
+            let returns_all = self.loads.all;
+            self.highlights.apply(
+                schema,
+                &self.query,
+                document,
+                returns_all,
+                &mut properties,
+                work,
+            )?;
+        }
         let distance = self.query.nearest.and_then(|nearest| found.distances[nearest.probe]);
         Ok(Row {
             key: found.key.to_vec(),

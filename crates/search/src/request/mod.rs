@@ -13,6 +13,7 @@ pub(crate) use reply::reply_tags;
 use crate::aggregate::Stage;
 use crate::definition::{Definition, Kind, Schema};
 use crate::error::{Error, Result, shown};
+use crate::highlight::Highlights;
 use crate::info::Summary;
 use crate::limits::{QUERY_BYTES_MAX, ROWS_MAX, WORK_MAX};
 use crate::part::Reader;
@@ -157,6 +158,7 @@ pub(crate) struct Search {
     pub(crate) scorer: Scorer,
     pub(crate) descending: bool,
     pub(crate) loads: Loads,
+    highlights: Highlights,
     offset: usize,
     count: usize,
     no_content: bool,
@@ -182,7 +184,7 @@ pub(crate) enum Order {
 impl Search {
     pub(crate) fn is_scored(&self) -> bool {
         let uses_scores = self.with_scores || self.order == Order::Score;
-        uses_scores && self.count > 0 && self.query.has_weights()
+        uses_scores && self.count > 0 && self.scorer.can_score(&self.query)
     }
 
     /// The number of its best rows that a shard must send.

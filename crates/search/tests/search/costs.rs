@@ -130,6 +130,20 @@ fn scoring_costs_more_for_a_pattern_with_many_words() {
 }
 
 #[test]
+fn short_page_skips_the_scores_of_most_matches() {
+    let mut cluster = Cluster::new(&definition("SCHEMA t TEXT"), 1);
+    for n in 0..3000 {
+        let text = if n % 100 == 0 { "cat,cat,cat" } else { "cat,eats,fish" };
+        cluster.put(format!("a:{n}").as_bytes(), Stored::Hash(words(&format!("t {text}"))));
+    }
+    let [short, long] = ["cat NOCONTENT LIMIT 0 30", "cat NOCONTENT LIMIT 0 31"].map(|query| {
+        let request = search(&cluster, query);
+        cluster.shards[0].search(&request, &cluster, Inputs::default()).expect("a part").work
+    });
+    assert!(10 * short < long, "{short} and {long}");
+}
+
+#[test]
 fn lowered_limit_stops_a_search_and_a_merge() {
     let cluster = numbered(10);
     let arguments = words(&format!("i * FILTER {}1", "1+".repeat(1000)));

@@ -1,6 +1,6 @@
 //! Edge cases in the code that the matcher shares, where no comparison finds a mistake.
 
-use flotilla_search::Verb;
+use flotilla_search::{Definition, Error, Grammar, Verb};
 
 use crate::laws::{Cluster, HASHES, Stored, definition, slices, words};
 use crate::scripts::shown;
@@ -47,7 +47,7 @@ fn huge_vector_has_no_cosine_distance_from_itself() {
 #[test]
 fn alter_changes_no_old_field() {
     let added = words("SCHEMA ADD WEIGHT 2 WEIGHT TEXT");
-    assert!(definition("SCHEMA t TEXT").alter(&slices(&added)).is_err());
+    assert!(definition("SCHEMA t TEXT").alter(Grammar::Current, &slices(&added)).is_err());
 }
 
 #[test]
@@ -57,13 +57,49 @@ fn long_text_keeps_the_order_of_its_words() {
 }
 
 #[test]
-fn word_on_which_the_stemmer_panics_is_indexed_and_found() {
+fn greek_word_is_indexed_and_found() {
     for word in ["αντίθετε", "ίσαίσα"] {
         let mut cluster = holding("LANGUAGE greek SCHEMA t TEXT", "t", word.as_bytes());
         assert!(finds(&cluster, word));
         cluster.remove(b"a:1");
         assert!(!finds(&cluster, word));
     }
+}
+
+#[test]
+fn level_4_refuses_shapes_and_phonetics_with_its_released_errors() {
+    for (fields, error) in [
+        ("s GEOSHAPE FLAT s TAG", Error::Unsupported("GEOSHAPE".into())),
+        ("t TEXT PHONETIC wrong", Error::Unsupported("PHONETIC".into())),
+    ] {
+        let create = words(&format!("SCHEMA {fields}"));
+        assert_eq!(Definition::parse_in(Grammar::Level4, &slices(&create)), Err(error.clone()));
+        let alter = words(&format!("SCHEMA ADD {fields}"));
+        assert_eq!(
+            definition("SCHEMA n NUMERIC").alter(Grammar::Level4, &slices(&alter)),
+            Err(error)
+        );
+    }
+}
+
+#[test]
+fn updates_of_synonyms_rebuild_them_with_the_order_of_their_groups() {
+    let update =
+        |own: Definition, words: Vec<Vec<u8>>| own.update_synonyms(&slices(&words)).expect("valid");
+    let plain = definition("SCHEMA t TEXT");
+    let updates = ["z a b", "y b c", "z c", "x SKIPINITIALSCAN SKIPINITIALSCAN"].map(words);
+    let original = updates.into_iter().fold(plain.clone(), update);
+    assert_eq!(original.synonyms().memberships().count(), 6);
+    assert_eq!(original.synonyms().updates().into_iter().fold(plain, update), original);
+}
+
+#[test]
+fn phrase_does_not_begin_inside_another_word() {
+    // In a cell, the bytes of word 128 end with those of word 0.
+    let text = (0..=128).map(|n| format!("w{n} ")).collect::<Vec<_>>().concat() + "w5";
+    let cluster = holding(HASHES, "t", text.as_bytes());
+    assert!(finds(&cluster, "'w128,w5'"));
+    assert!(!finds(&cluster, "'w0,w5'"));
 }
 
 fn holding(schema: &str, field: &str, value: &[u8]) -> Cluster {

@@ -5,13 +5,17 @@ use flotilla_search::Verb;
 use crate::laws::{Cluster, HASHES, Stored, definition, word, words};
 
 const DOCUMENTS: &str = "ON JSON PREFIX 2 a: b: SCHEMA $.t AS t TEXT INDEXEMPTY \
-    $.u[*] AS u TEXT NOSTEM SORTABLE $.g AS g TAG INDEXMISSING INDEXEMPTY \
+    $.u[*] AS u TEXT NOSTEM PHONETIC dm:en SORTABLE $.g AS g TAG INDEXMISSING INDEXEMPTY \
+    $.s[0] AS s GEOSHAPE FLAT \
     $.c AS c TAG SEPARATOR , CASESENSITIVE $..n AS n NUMERIC $.m AS m NUMERIC SORTABLE NOINDEX \
     $.p AS p GEO $.v[*] AS v VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE";
-const WORDS: &str = "run;runs;Running;cat;cats;cut;the;Über;agreed;agre";
+const WORDS: &str = "run;runs;Running;cat;cats;cut;the;Über;agreed;agre;cat’s";
 const TAGS: &str = "x;X;xy;y z";
 const NUMBERS: &str = "-2;-0.0;0;1;1.5;3";
 const PLACES: &str = "1,1;1.1,1;1,1.5;-179.9,0;179.9,0";
+const SHAPES: &str = "POINT(1,1);POINT(2,2);POINT(-179.5,1);POLYGON((0,0,0,2,2,2,2,0));\
+    POLYGON((1,1,1,3,3,3));POLYGON((179,0,179,2,-179,2,-179,0));\
+    POLYGON((-1,-1,-1,4,4,4,4,-1),(0.5,0.5,0.5,1.5,1.5,1.5,1.5,0.5))";
 
 pub(crate) struct Generator {
     pub(crate) random: fastrand::Rng,
@@ -29,7 +33,8 @@ impl Generator {
 
     /// A cluster in which keys were written, overwritten and removed.
     pub(crate) fn cluster(&mut self, shards: u64) -> Cluster {
-        let mut cluster = Cluster::new(&definition(self.schema()), shards);
+        let definition = definition(self.schema()).update_synonyms(&[b"pets", b"cats", b"agre"]);
+        let mut cluster = Cluster::new(&definition.expect("valid"), shards);
         self.write(&mut cluster, 60);
         cluster
     }
@@ -48,7 +53,7 @@ impl Generator {
     pub(crate) fn document(&mut self, is_json: bool) -> Stored {
         let mut hash = Vec::new();
         let mut members = Vec::new();
-        for name in ["t", "u", "g", "c", "n", "m", "p", "v"] {
+        for name in ["t", "u", "g", "c", "n", "m", "p", "s", "v"] {
             let values: Vec<_> = (0..self.random.u8(..4)).map(|_| self.value(name)).collect();
             let Some(first) = values.first() else { continue };
             hash.extend([word(name), word(first)]);
@@ -72,6 +77,7 @@ impl Generator {
             "t" | "u" => self.several(WORDS, 5).join(" "),
             "g" | "c" => self.several(TAGS, 2).join(","),
             "p" => self.pick(PLACES).into(),
+            "s" => self.pick(SHAPES).into(),
             "v" => self.vector(),
             _ => self.pick(NUMBERS).into(),
         }
@@ -89,8 +95,12 @@ impl Generator {
             _ => (Verb::Search, self.search_options()),
         };
         let shared = self.pick(";;;;;VERBATIM;SLOP 1;INORDER;INFIELDS 1 u;INKEYS 3 a:1 b:2 a:3");
-        let rest =
-            format!("{options} {shared} PARAMS 2 v {} DIALECT {}", self.vector(), self.pick("2;3"));
+        let rest = format!(
+            "{options} {shared} PARAMS 4 v {} s {} DIALECT {}",
+            self.vector(),
+            self.pick(SHAPES),
+            self.pick("2;3")
+        );
         (verb, [vec![word("i"), query.into()], words(&rest)].concat())
     }
 
@@ -99,8 +109,10 @@ impl Generator {
     }
 
     fn search_options(&mut self) -> String {
-        let shape = self
-            .pick(";NOCONTENT;SCORER TFIDF;WITHSCORES RETURN 3 d r n;WITHSORTKEYS RETURN 3 g AS x");
+        let shape = self.pick(
+            ";NOCONTENT;SCORER TFIDF;WITHSCORES RETURN 3 d r n;WITHSORTKEYS RETURN 3 g AS x;\
+             SCORER DISMAX WITHSCORES;HIGHLIGHT RETURN 2 t u;SUMMARIZE FIELDS 1 t LEN 2",
+        );
         let order = format!("SORTBY {} {}", self.pick("t;u;g;c;n;m"), self.pick("ASC;DESC"));
         let order = if self.random.bool() { &order } else { "" };
         format!("{shape} {order} LIMIT {} {}", self.pick("0;0;1;3"), self.pick("0;1;2;3;30"))
@@ -127,7 +139,7 @@ impl Generator {
     }
 
     fn leaf(&mut self) -> String {
-        match self.random.u8(..11) {
+        match self.random.u8(..12) {
             0..3 => format!("{}{}", self.pick(";@t:;@u:;@t|u:"), self.pick(WORDS)),
             3 => format!("\"{} {}\"", self.pick(WORDS), self.pick(WORDS)),
             4 => self.pick("ru*;*ts;*un*;%cat%;w'?ber';@t:''").into(),
@@ -139,6 +151,7 @@ impl Generator {
             }
             7 => format!("@p:[{} {} km]", self.pick(PLACES), self.pick("0;30;60")),
             8 => format!("@v:[VECTOR_RANGE {} $v]=>{{$yield_distance_as:r}}", self.pick("0.5;1;5")),
+            9 => format!("@s:[{} $s]", self.pick("WITHIN;CONTAINS;INTERSECTS;DISJOINT")),
             _ => self.pick("*;*;ismissing(@g);@g:{''};@n!=1;@m>0").into(),
         }
     }

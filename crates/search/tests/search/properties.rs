@@ -68,6 +68,35 @@ fn large_index_replies_as_small_shards_do() {
     }
 }
 
+/// Frequencies and lengths vary, and the matches are many times the page, so tiers are skipped.
+#[test]
+fn skipping_low_scores_changes_no_page() {
+    let schema = "SCORE_FIELD m SCHEMA t TEXT NOSTEM u TEXT NOSTEM WEIGHT 0.3";
+    for seed in seeds(3) {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut cluster = Cluster::new(&definition(schema), 1);
+        for _ in 0..150 {
+            let [t, u] = [12, 3].map(|length| {
+                let length = if seed % 3 == 0 { length } else { random.usize(1..=length) };
+                let word = |_| format!("w{}", random.u32(1..).trailing_zeros());
+                (0..length).map(word).collect::<Vec<_>>().join(",")
+            });
+            let factor = if seed % 3 == 2 { random.u8(1..4) } else { 1 };
+            let key = format!("k{}", random.u8(..120));
+            cluster.put(key.as_bytes(), Stored::Hash(words(&format!("t {t} u {u} m {factor}"))));
+        }
+        for query in ["@t:w0", "w2", "w0,w1", "w0|w3|w6", "w*", "~w7", "w1|w0=>{$weight:40}"] {
+            let scorer = random.choice(["BM25STD", "TFIDF"]).expect("a choice");
+            let count = random.u8(1..4);
+            let line = format!("i {query} SCORER {scorer} WITHSCORES NOCONTENT LIMIT 0 {count}");
+            let request = cluster.request(Verb::Search, &words(&line)).expect("valid");
+            let reply = shown(&cluster.reply(&request, false).expect("a reply"));
+            let expected = shown(&cluster.expected(&request, false).expect("a reply"));
+            assert_eq!(reply, expected, "seed {seed}: {line}");
+        }
+    }
+}
+
 #[test]
 fn writes_during_a_scan_are_seen() {
     for seed in seeds(4) {

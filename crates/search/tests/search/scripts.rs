@@ -4,7 +4,7 @@
 
 use flotilla_golden::Command;
 use flotilla_resp::{Value, parse_value};
-use flotilla_search::{Definition, Error, Verb};
+use flotilla_search::{Definition, Error, Grammar, Synonyms, Verb};
 
 use crate::laws::{Cluster, HASHES, Stored, definition, slices, word, words};
 
@@ -34,7 +34,18 @@ impl Session {
             "JSON.SET" => self.cluster.put(first, Stored::Json(rest[1].clone())),
             "FT.CREATE" => self.define(&Definition::parse(&slices(rest))?)?,
             "FT.ALTER" => {
-                self.define(&self.cluster.shards[0].definition().alter(&slices(rest))?)?;
+                self.define(
+                    &self.cluster.shards[0].definition().alter(Grammar::Current, &slices(rest))?,
+                )?;
+            }
+            "FT.SYNUPDATE" => {
+                let updated = self.cluster.shards[0].definition().update_synonyms(&slices(rest))?;
+                self.cluster.shards.iter_mut().for_each(|shard| shard.redefine(&updated));
+            }
+            "FT.SYNDUMP" => {
+                let mut dump = Vec::new();
+                self.cluster.shards[0].definition().synonyms().dump(&mut dump);
+                return Ok(shown(&dump));
             }
             "FT.SEARCH" => return self.ask(Verb::Search, &all),
             "FT.AGGREGATE" => return self.ask(Verb::Aggregate, &all),
@@ -56,7 +67,10 @@ impl Session {
     fn define(&mut self, definition: &Definition) -> Result<(), Error> {
         self.cluster = self.cluster.rebuilt(definition, SHARDS);
         let info = self.cluster.reply(&self.cluster.request(Verb::Info, &words("i"))?, false)?;
-        assert_eq!(Definition::from_info(&parsed(&info)).as_ref(), Ok(definition));
+        assert_eq!(
+            Definition::from_info(&parsed(&info)),
+            Ok(definition.with_synonyms(Synonyms::default()))
+        );
         Ok(())
     }
 

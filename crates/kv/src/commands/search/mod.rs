@@ -5,19 +5,23 @@
 pub(super) mod table;
 
 use flotilla_resp::encode;
-use flotilla_search::Definition;
 use flotilla_search::limits::INDEXES_MAX;
+use flotilla_search::{Definition, Grammar};
+use flotilla_shard::Gate;
 
 use crate::args::Args;
 use crate::command::{IndexChange, KeyUse, Role, Run, resolve};
 use crate::documents::{DocumentChange, Documents, Kind};
-use crate::execute::{Failure, ReadCall, WriteCall};
+use crate::execute::{Failure, ReadCall, WriteCall, charge};
 use crate::index_catalog::{
     IndexId, NamedIndex, UNKNOWN_ALIAS, UNKNOWN_ALIASED_INDEX, UNKNOWN_DROPPED_INDEX,
-    UNKNOWN_INDEX, document_of_alias, document_of_index,
+    UNKNOWN_INDEX, document_of_alias, document_of_index, document_of_synonyms, encode_synonyms,
 };
 use crate::limits::INDEX_NAME_BYTES_MAX;
 use crate::permissions::Permissions;
+
+/// The work of reading, copying and storing one word of a synonym group.
+const SYNONYM_WORK: u64 = 2_000;
 
 /// `FT.CREATE index … SCHEMA …`
 fn create(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -38,15 +42,40 @@ fn create(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
             return Err(rejected(text));
         }
     }
-    let definition = Definition::parse(&options_of(args)).map_err(refused)?;
+    let definition = Definition::parse_in(grammar(call), &options_of(args)).map_err(refused)?;
     store(call, name, definition, out)
 }
 
 /// `FT.ALTER index SCHEMA ADD …`
 fn alter(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let index = named_index(call).ok_or(Failure::Text(UNKNOWN_INDEX.as_bytes()))?;
-    let definition = index.definition.alter(&options_of(call.args())).map_err(refused)?;
+    let definition =
+        index.definition.alter(grammar(call), &options_of(call.args())).map_err(refused)?;
     store(call, &index.name, definition, out)
+}
+
+/// `FT.SYNUPDATE index group [SKIPINITIALSCAN] word…`
+fn update_synonyms(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let index = named_index(call).ok_or(Failure::Text(UNKNOWN_INDEX.as_bytes()))?;
+    let options = options_of(call.args());
+    let memberships = index.definition.synonyms().memberships().count() + options.len();
+    charge(memberships as u64 * SYNONYM_WORK);
+    let definition = index.definition.update_synonyms(&options).map_err(refused)?;
+    if definition == index.definition {
+        encode::ok(out);
+        return Ok(());
+    }
+    store(call, &index.name, definition, out)
+}
+
+/// `FT.SYNDUMP index`
+fn dump_synonyms(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let index = call.documents.and_then(|documents| documents.find_index(call.arg(1)));
+    let index = index.ok_or(Failure::Text(UNKNOWN_INDEX.as_bytes()))?;
+    let synonyms = index.definition.synonyms();
+    charge(synonyms.memberships().count() as u64 * SYNONYM_WORK);
+    synonyms.dump(out);
+    Ok(())
 }
 
 /// `FT.DROPINDEX index [DD]` and `FT.DROP index [KEEPDOCS]`. The client's node deletes the keys.
@@ -106,12 +135,15 @@ fn concerned_indexes(call: &WriteCall<'_>, change: IndexChange) -> Vec<NamedInde
     }
 }
 
-/// Deletes an index and its aliases.
+/// Deletes an index with its aliases and synonyms.
 fn remove(call: &mut WriteCall<'_>, index: &NamedIndex, out: &mut Vec<u8>) -> Result<(), Failure> {
     let aliases = call.state.documents.iter().flat_map(|documents| documents.aliases());
     let own = aliases.filter(|(_, name)| *name == index.name);
     let mut names: Vec<Vec<u8>> = own.map(|(alias, _)| document_of_alias(alias)).collect();
     names.push(document_of_index(&index.name));
+    if index.definition.synonyms().memberships().next().is_some() {
+        names.push(document_of_synonyms(&index.name));
+    }
     let changes: Vec<_> = names.iter().map(|name| DocumentChange::Delete(name)).collect();
     change(call, &changes, out)
 }
@@ -184,7 +216,18 @@ fn store(
 ) -> Result<(), Failure> {
     let version = call.state.documents.as_ref().map_or(0, |it| it.indexes_version());
     let index = NamedIndex { name: name.to_vec(), id: IndexId(version + 1), definition };
-    change(call, &[DocumentChange::Set(&document_of_index(name), &index.encode())], out)
+    let mut documents = vec![(document_of_index(name), index.encode())];
+    if let Some(synonyms) = encode_synonyms(index.definition.synonyms()) {
+        documents.push((document_of_synonyms(name), synonyms));
+    }
+    let changes: Vec<_> =
+        documents.iter().map(|(name, bytes)| DocumentChange::Set(name, bytes)).collect();
+    change(call, &changes, out)
+}
+
+/// The options that a definition may have in the running entry.
+fn grammar(call: &WriteCall<'_>) -> Grammar {
+    if Gate::ShapesAndPhonetics.is_open(call.level()) { Grammar::Current } else { Grammar::Level4 }
 }
 
 fn change(
@@ -200,9 +243,7 @@ fn change(
 
 /// The index whose name or alias is the first argument.
 fn named_index(call: &WriteCall<'_>) -> Option<NamedIndex> {
-    let documents = call.state.documents.as_ref()?;
-    let name = call.arg(1);
-    documents.index(name).or_else(|| documents.index(documents.alias(name)?))
+    call.state.documents.as_ref()?.find_index(call.arg(1))
 }
 
 /// Whether the first argument is an alias.

@@ -3,8 +3,8 @@
 use flotilla_search::Verb;
 
 use super::{
-    add_alias, alter, create, delete_alias, drop_index, list, list_aliases, unknown_option,
-    update_alias,
+    add_alias, alter, create, delete_alias, drop_index, dump_synonyms, list, list_aliases,
+    unknown_option, update_alias, update_synonyms,
 };
 use crate::command::{Category, Family, Flag, IndexChange, Local, Role, Route, Run, Spec};
 use crate::commands::NODE;
@@ -140,7 +140,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: -6,
         role: Role::Index(IndexChange::Alter),
         summary: "Adds fields to an index.",
-        syntax: "index SCHEMA ADD field [AS name] TEXT|TAG|NUMERIC|GEO|VECTOR [option ...]",
+        syntax: "index SCHEMA ADD field [AS name] \
+                 TEXT|TAG|NUMERIC|GEO|GEOSHAPE|VECTOR [option ...]",
         complexity: "O(N) in the number of keys, in the background",
         difference: "Builds the index anew. Meanwhile the old index answers, and a search that \
             names a new field waits.",
@@ -160,7 +161,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         role: Role::Index(IndexChange::Create),
         summary: "Creates an index of the hashes or JSON documents under some prefixes.",
         syntax: "index [ON HASH|JSON] [PREFIX count prefix [prefix ...]] SCHEMA field [AS name] \
-                 TEXT|TAG|NUMERIC|GEO|VECTOR [option ...]",
+                 TEXT|TAG|NUMERIC|GEO|GEOSHAPE|VECTOR [option ...]",
         complexity: "O(N) in the number of keys, in the background",
         difference: SOME_OPTIONS,
         run: Run::Write(create),
@@ -205,6 +206,33 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: SOME_OPTIONS,
         route: Route::Search(Verb::Search),
         ..READ
+    },
+    Spec {
+        name: "ft.syndump",
+        arity: 2,
+        summary: "Returns the synonyms of an index, each with its groups.",
+        syntax: "index",
+        since: "1.2.0",
+        level: 5,
+        complexity: "O(N) in the number of synonyms",
+        difference: "Needs no right to the keys of the index.",
+        flag_list: &[Flag::NoScript],
+        route: Route::Meta,
+        run: Run::Read(dump_synonyms),
+        ..READ
+    },
+    Spec {
+        name: "ft.synupdate",
+        arity: -4,
+        role: Role::Index(IndexChange::Alter),
+        summary: "Adds words to a group of synonyms.",
+        syntax: "index group [SKIPINITIALSCAN] word [word ...]",
+        since: "1.2.0",
+        level: 5,
+        complexity: "O(N) in the number of synonyms",
+        difference: "Applies to all documents at once, also with `SKIPINITIALSCAN`.",
+        run: Run::Write(update_synonyms),
+        ..CHANGE
     },
     Spec {
         name: "ft.tagvals",

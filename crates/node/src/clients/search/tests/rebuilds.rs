@@ -163,3 +163,16 @@ fn info_waits_for_the_build_after_too_many_dirty_keys() {
     let writes: Vec<_> = (0..9).map(|number| format!("HSET d{number} t y")).collect();
     assert_eq!(progress_after(host, &format!("MULTI;{};EXEC", writes.join(";"))), COMPLETE);
 }
+
+#[test]
+fn synonyms_apply_at_once_without_a_build_and_end_with_their_index() {
+    let host = &mut slow_host(2);
+    let create = "FT.CREATE pets PREFIX 1 pet: SCHEMA name TEXT";
+    progress_after(host, &format!("{create};HSET pet:1 name dog"));
+    assert_eq!(progress_after(host, "FT.SYNUPDATE i group one two"), COMPLETE);
+    let reply = ask(host, "FT.SYNUPDATE pets g dog hound;FT.SEARCH pets hound NOCONTENT");
+    assert!((reply + &after_ms(host, 100)).contains("pet:1"));
+    assert!(ask(host, "FT.SYNDUMP pets").contains("hound"));
+    let reply = ask(host, &format!("FT.DROPINDEX pets;{create};FT.SYNDUMP pets"));
+    assert!(!(reply + &after_ms(host, 100)).contains("hound"));
+}

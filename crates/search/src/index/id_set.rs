@@ -1,0 +1,172 @@
+//! Sets of document ids: how postings store them, and what operations on them cost.
+
+use roaring::{MultiOps as _, RoaringBitmap};
+use smallvec::SmallVec;
+
+use crate::error::Result;
+use crate::work::{LOOKUP, STEP, Work};
+
+/// The work of reading an id from a tree or a list, and of sorting that id into a set.
+pub(super) const ID_WORK: u64 = 8 * STEP;
+/// Up to this length, a set is a sorted list, which a build extends with one cache miss.
+const FEW_MAX: usize = 2048;
+/// A set gives back memory when it has shrunk by this factor.
+const SHRINK_FACTOR: usize = 3;
+/// A full list grows by one in so many parts. Doubling would waste a third of an index's lists.
+const GROWTH_PARTS: usize = 4;
+/// With one id in so many, or more, setting bits is cheaper than sorting.
+const SPARSENESS_MAX: usize = 256;
+
+/// A set that is small for a rare word, and fast for a common one.
+#[derive(Clone, Debug)]
+pub(super) enum IdSet {
+    /// Ascending ids.
+    Few(SmallVec<[u32; 4]>),
+    Many(RoaringBitmap),
+}
+
+impl Default for IdSet {
+    fn default() -> Self {
+        Self::Few(SmallVec::new())
+    }
+}
+
+impl IdSet {
+    /// Returns whether `id` is new.
+    pub(super) fn insert(&mut self, id: u32) -> bool {
+        let ids = match self {
+            Self::Many(ids) => return ids.try_push(id).is_ok() || ids.insert(id),
+            Self::Few(ids) => ids,
+        };
+        // A build hands out ascending ids, and then needs no search.
+        let is_last = ids.last().is_none_or(|&last| last < id);
+        let found = if is_last { Err(ids.len()) } else { ids.binary_search(&id) };
+        let Err(position) = found else { return false };
+        if ids.len() == FEW_MAX {
+            *self = Self::Many(ids.iter().copied().chain([id]).collect());
+            return true;
+        }
+        if ids.len() == ids.capacity() {
+            ids.reserve_exact((ids.len() / GROWTH_PARTS).max(ids.inline_size()));
+        }
+        ids.insert(position, id);
+        true
+    }
+
+    /// Returns whether `id` was present.
+    pub(super) fn remove(&mut self, id: u32) -> bool {
+        match self {
+            Self::Many(ids) => {
+                let was_present = ids.remove(id);
+                if ids.len() as usize * SHRINK_FACTOR <= FEW_MAX {
+                    *self = Self::Few(ids.iter().collect());
+                }
+                was_present
+            }
+            Self::Few(ids) => {
+                let Ok(position) = ids.binary_search(&id) else { return false };
+                ids.remove(position);
+                if ids.len() * SHRINK_FACTOR <= ids.capacity() {
+                    ids.shrink_to_fit();
+                }
+                true
+            }
+        }
+    }
+
+    /// Whether the set has `id`.
+    pub(super) fn contains(&self, id: u32) -> bool {
+        match self {
+            Self::Many(ids) => ids.contains(id),
+            Self::Few(ids) => ids.binary_search(&id).is_ok(),
+        }
+    }
+
+    /// The number of ids.
+    pub(super) fn len(&self) -> u64 {
+        match self {
+            Self::Many(ids) => ids.len(),
+            Self::Few(ids) => ids.len() as u64,
+        }
+    }
+
+    /// The work of probing the set for each of so many candidates, if that is cheaper than reading
+    /// the whole set. This rule keeps a selective search cheap beside a common word.
+    pub(super) fn probing_work(&self, candidates: u64) -> Option<u64> {
+        let (probing, reading) = match self {
+            // A binary search may miss the cache.
+            Self::Few(ids) => (candidates * LOOKUP, ids.len() as u64 * ID_WORK),
+            // An intersection of two sparse bitmaps would read both in full.
+            Self::Many(ids) => (candidates * ID_WORK, ids.len().min(set_work(ids))),
+        };
+        if probing < reading { Some(probing) } else { None }
+    }
+}
+
+/// The ids `within` that any of the sets has.
+pub(super) fn union(
+    sets: &[&IdSet],
+    within: &RoaringBitmap,
+    work: &mut Work,
+) -> Result<RoaringBitmap> {
+    let mut listed = Vec::new();
+    let mut bitmaps = Vec::new();
+    let candidates = within.len();
+    work.spend(sets.len(), LOOKUP)?;
+    for set in sets {
+        match (set.probing_work(candidates), set) {
+            (Some(probing), _) => {
+                work.spend(1, probing)?;
+                listed.extend(within.iter().filter(|&id| set.contains(id)));
+            }
+            (None, IdSet::Few(ids)) => {
+                work.spend(ids.len(), ID_WORK)?;
+                listed.extend_from_slice(ids);
+            }
+            (None, IdSet::Many(ids)) => {
+                work.spend(1, 2 * set_work(ids))?;
+                bitmaps.push(ids);
+            }
+        }
+    }
+    // One union of all bitmaps sets bits, where unions in pairs would merge ever longer lists.
+    let union = if let [only] = bitmaps[..] { only & within } else { bitmaps.union() & within };
+    Ok(union | set_of(listed, within))
+}
+
+/// The set of the `ids` that are candidates. The ids may repeat, and come in any order.
+pub(super) fn set_of(mut ids: Vec<u32>, within: &RoaringBitmap) -> RoaringBitmap {
+    let end = ids.iter().max().map_or(0, |&last| last as usize + 1);
+    if ids.len() * SPARSENESS_MAX > end && !ids.is_sorted() {
+        let mut bits = vec![0_u8; end.div_ceil(8)];
+        for id in ids {
+            bits[id as usize / 8] |= 1 << (id % 8);
+        }
+        return RoaringBitmap::from_lsb0_bytes(0, &bits) & within;
+    }
+    ids.retain(|&id| within.contains(id));
+    ids.sort_unstable();
+    ids.dedup();
+    RoaringBitmap::from_sorted_iter(ids).expect("the ids ascend")
+}
+
+/// The work of one operation on a whole set.
+pub(super) fn set_work(ids: &RoaringBitmap) -> u64 {
+    LOOKUP + ids.serialized_size() as u64 / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{FEW_MAX, IdSet};
+
+    #[test]
+    fn removals_free_the_memory_of_a_once_common_word() {
+        for count in [FEW_MAX as u32, FEW_MAX as u32 + 1] {
+            let mut set = IdSet::default();
+            assert!((0..count).all(|id| set.insert(id)));
+            assert!((1..count).all(|id| set.remove(id)));
+            assert!(!set.insert(0));
+            assert!(matches!(set, IdSet::Few(ids) if !ids.spilled()));
+        }
+    }
+}

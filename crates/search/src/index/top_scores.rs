@@ -1,0 +1,148 @@
+//! Finds the highest scores without scoring every match: MaxScore, over tiers of frequencies.
+//!
+//! The [postings](super::postings) of a term have tiers: its documents, and those with ever more
+//! repetitions. The smallest tiers hold the rare terms and the high frequencies, so their matches
+//! are scored first. A match that is left lacks all these tiers, which bounds its frequencies, and
+//! so its score. Once that bound is below the page's last score, the rest is skipped.
+//!
+//! The filter has already counted the matches, and each score that is computed is exact. Only a
+//! *strictly* lower bound skips, since ties go by key.
+
+use roaring::RoaringBitmap;
+
+use super::id_set::union;
+use super::postings::Postings;
+use super::rank::{Best, Hit};
+use super::scoring::Formula;
+use super::select::Selection;
+use crate::error::Result;
+use crate::score::TermScorer;
+use crate::work::{LOOKUP, STEP};
+
+/// The first round takes tiers with about this many documents for each row that is wanted.
+const FIRST_ROUND_IDS_PER_ROW: u64 = 8;
+/// Each round may be this many times as large as the one before, so there are few rounds.
+const ROUND_GROWTH: u64 = 4;
+/// Covers the rounding of a score's sums, which is below 1e-12 for the longest query.
+const ROUNDING_FACTOR: f64 = 1.0 + 1e-9;
+
+/// A term that scores.
+struct Tiers<'a> {
+    scorer: TermScorer,
+    /// The postings of each word, with the weight of its field.
+    words: Vec<(&'a Postings, f64)>,
+    /// The matches in this tier and in all higher ones are scored.
+    scored_from: usize,
+}
+
+/// One tier of all words of a term.
+struct Step {
+    /// The ids in this tier and in the higher ones.
+    ids: u64,
+    /// The position among the terms that score.
+    term: usize,
+    tier: usize,
+}
+
+impl<'a> Selection<'a> {
+    /// Offers `best` every match whose score may be among the highest.
+    pub(super) fn offer_top_scores(
+        &mut self,
+        mut rest: RoaringBitmap,
+        formula: &Formula,
+        best: &mut Best<'a>,
+    ) -> Result<()> {
+        let mut round_ids = FIRST_ROUND_IDS_PER_ROW * best.wanted as u64;
+        let mut terms = match formula {
+            Formula::Sum(terms) if rest.len() > round_ids => self.tiers(terms)?,
+            _ => Vec::new(),
+        };
+        let mut steps = steps_of(&terms).into_iter().peekable();
+        while rest.len() > round_ids
+            && let Some(first) = steps.next()
+        {
+            let mut sets = Vec::new();
+            let mut ids = first.ids;
+            let mut next = Some(first);
+            while let Some(Step { term, tier, .. }) = next {
+                sets.extend(terms[term].words.iter().filter_map(|(word, _)| word.tier(tier)));
+                terms[term].scored_from = tier;
+                next = steps.next_if(|step| ids + step.ids <= round_ids);
+                ids += next.as_ref().map_or(0, |step| step.ids);
+            }
+            let round = union(&sets, &rest, self.work)?;
+            self.offer_all(&round, formula, best)?;
+            rest -= round;
+            let score_max = self.score_max(&terms)?;
+            if best.last_score().is_some_and(|last| score_max < last) {
+                return Ok(());
+            }
+            round_ids *= ROUND_GROWTH;
+        }
+        self.offer_all(&rest, formula, best)
+    }
+
+    fn offer_all(
+        &mut self,
+        ids: &RoaringBitmap,
+        formula: &Formula,
+        best: &mut Best<'a>,
+    ) -> Result<()> {
+        let mut offered = 0;
+        let last = best.last_score().unwrap_or(f64::NEG_INFINITY);
+        self.visit_scores(ids, formula, |id, score| {
+            if score < last {
+                return;
+            }
+            offered += 1;
+            best.offer(Hit::scored(id, score));
+        })?;
+        self.work.spend(offered, LOOKUP)
+    }
+
+    fn tiers(&mut self, terms: &[(usize, TermScorer)]) -> Result<Vec<Tiers<'a>>> {
+        let mut all = Vec::new();
+        for &(term, scorer) in terms {
+            let mut words = Vec::new();
+            for expansion in &self.terms[term] {
+                let weight = self.index.definition.schema.fields[expansion.field].weight();
+                words.extend(self.postings(expansion).into_iter().map(|word| (word, weight)));
+            }
+            self.work.spend(words.len(), 2 * LOOKUP)?;
+            let scored_from = words.iter().map(|(word, _)| word.tiers()).max().unwrap_or(0);
+            all.push(Tiers { scorer, words, scored_from });
+        }
+        Ok(all)
+    }
+
+    /// A bound on the score of each match that is not yet scored.
+    fn score_max(&mut self, terms: &[Tiers<'_>]) -> Result<f64> {
+        let mut sum = 0.0;
+        for Tiers { scorer, words, scored_from } in terms {
+            self.work.spend(words.len(), 4 * STEP)?;
+            let mut term_freq_max = 0.0;
+            for (word, weight) in words {
+                term_freq_max += word.frequency_max_below(*scored_from) * weight;
+            }
+            sum += scorer.score(term_freq_max, self.index.words_min);
+        }
+        Ok(sum * self.index.score_max * ROUNDING_FACTOR)
+    }
+}
+
+/// All tiers, the smallest first. The tiers of one term come from the highest to the lowest.
+fn steps_of(terms: &[Tiers<'_>]) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for (term, Tiers { words, scored_from, .. }) in terms.iter().enumerate() {
+        let mut ids = 0;
+        for tier in (0..*scored_from).rev() {
+            for set in words.iter().filter_map(|(word, _)| word.tier(tier)) {
+                ids += set.len();
+            }
+            steps.push(Step { ids, term, tier });
+        }
+    }
+    // The sort is stable, and `ids` never falls within a term.
+    steps.sort_by_key(|step| step.ids);
+    steps
+}
