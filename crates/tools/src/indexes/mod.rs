@@ -55,11 +55,12 @@ impl Indexes {
         self.definitions.is_empty()
     }
 
-    /// The commands that create the indexes and aliases, as lines for `redis-cli`.
+    /// The commands that create the indexes, synonyms and aliases, as lines for `redis-cli`.
     pub(crate) fn command_lines(&self) -> Vec<String> {
         let mut commands = Vec::new();
         for (name, definition) in &self.definitions {
             commands.push(creation(name, definition));
+            commands.extend(synonym_updates(name, definition));
         }
         for (alias, name) in &self.aliases {
             commands.push(vec![b"FT.ALIASADD".to_vec(), alias.clone(), name.clone()]);
@@ -72,6 +73,12 @@ impl Indexes {
 
 fn creation(name: &[u8], definition: &Definition) -> Vec<Vec<u8>> {
     [vec![b"FT.CREATE".to_vec(), name.to_vec()], definition.words()].concat()
+}
+
+/// The commands that give an index the synonyms of its definition.
+fn synonym_updates(name: &[u8], definition: &Definition) -> Vec<Vec<Vec<u8>>> {
+    let command = |arguments| [vec![b"FT.SYNUPDATE".to_vec(), name.to_vec()], arguments].concat();
+    definition.synonyms().updates().into_iter().map(command).collect()
 }
 
 /// The names in a reply to `FT._LIST` or `FT.ALIASLIST`. An error has none.

@@ -8,7 +8,7 @@ use anyhow::ensure;
 use flotilla_cli::client::Client;
 use flotilla_rdb::shown;
 use flotilla_resp::Value;
-use flotilla_search::Definition;
+use flotilla_search::{Definition, Synonyms};
 
 use super::{Indexes, Names, index_name_in, names_in};
 
@@ -60,19 +60,25 @@ impl Found {
             return Ok(());
         }
         self.is_incomplete |= info.as_error().is_some();
-        match definition_in(&info) {
-            Ok(definition) => _ = self.indexes.definitions.insert(name.to_vec(), definition),
+        let mut definition = match definition_in(&info) {
+            Ok(definition) => definition,
             Err(error) => {
                 self.unsupported.push(format!("{index} can't be copied: {error}"));
                 return Ok(());
             }
-        }
+        };
         if let Some(error) = refusal_in(&synonyms) {
             self.unsupported.push(format!("{index} may have synonyms; FT.SYNDUMP fails: {error}"));
-        } else if let Some(word) = names_in(&synonyms).first() {
-            let word = shown(word);
-            self.unsupported.push(format!("{index} has synonyms, such as those of {word}"));
+        } else if synonyms.as_error().is_none() {
+            match Synonyms::from_dump(&synonyms) {
+                Ok(synonyms) => definition = definition.with_synonyms(synonyms),
+                Err(error) => {
+                    self.unsupported
+                        .push(format!("the synonyms of {index} can't be copied: {error}"));
+                }
+            }
         }
+        self.indexes.definitions.insert(name.to_vec(), definition);
         self.has_guessed_aliases |= aliases.as_error().is_some();
         for alias in names_in(&aliases) {
             self.indexes.aliases.insert(alias, name.to_vec());

@@ -7,10 +7,10 @@ use anyhow::{Context as _, bail};
 use flotilla_cli::progress::Progress;
 use flotilla_kv::index_catalog::{UNKNOWN_ALIAS, UNKNOWN_DROPPED_INDEX, UNKNOWN_INDEX};
 use flotilla_resp::Value;
-use flotilla_search::Definition;
+use flotilla_search::{Definition, Synonyms};
 use serde::Serialize;
 
-use super::{Indexes, Names, creation, entry, index_name_in, names_in};
+use super::{Indexes, Names, creation, entry, index_name_in, names_in, synonym_updates};
 use crate::restore::{Pipe, key_count};
 
 /// The time between two looks at a build.
@@ -91,14 +91,26 @@ impl Copier {
         pipe: &mut Pipe,
     ) -> anyhow::Result<Verdict> {
         let present = info_of(name, pipe)?;
-        match &present {
-            Some(info) if index_name_in(info) != Some(name) => bail!("an alias has this name"),
-            Some(info) if Definition::from_info(info).as_ref() == Ok(definition) => {
-                return Ok(Verdict::Equal);
-            }
-            Some(_) if !self.replaces => return Ok(Verdict::Kept),
-            _ if self.is_dry_run => return Ok(Verdict::Created),
-            _ => {}
+        if present.as_ref().is_some_and(|info| index_name_in(info) != Some(name)) {
+            bail!("an alias has this name");
+        }
+        let own = match present.as_ref().map(Definition::from_info) {
+            Some(Ok(own)) => Some(own.with_synonyms(synonyms_of(name, pipe)?)),
+            _ => None,
+        };
+        if own.as_ref() == Some(definition) {
+            return Ok(Verdict::Equal);
+        }
+        if present.is_some() && !self.replaces {
+            return Ok(Verdict::Kept);
+        }
+        if self.is_dry_run {
+            return Ok(Verdict::Created);
+        }
+        // Synonyms can be added without a new build, but not removed.
+        if own.is_some_and(|own| lacks_only_synonyms(own, definition)) {
+            add_synonyms(name, definition, pipe)?;
+            return Ok(Verdict::Created);
         }
         // The aliases of a dropped index go with that index.
         let mut aliases = Names::new();
@@ -112,6 +124,7 @@ impl Copier {
         for alias in &aliases {
             order(&[b"FT.ALIASUPDATE", alias, name], None, pipe)?;
         }
+        add_synonyms(name, definition, pipe)?;
         Ok(Verdict::Created)
     }
 
@@ -249,6 +262,26 @@ fn index_names(pipe: &mut Pipe) -> anyhow::Result<Names> {
 
 fn aliases_of(name: &[u8], pipe: &mut Pipe) -> anyhow::Result<Names> {
     Ok(names_in(&pipe.ask(&[b"FT.ALIASLIST", name])?))
+}
+
+/// The synonyms of an index. Below feature level 5, a cluster has none.
+fn synonyms_of(name: &[u8], pipe: &mut Pipe) -> anyhow::Result<Synonyms> {
+    Ok(Synonyms::from_dump(&pipe.ask(&[b"FT.SYNDUMP", name])?).unwrap_or_default())
+}
+
+/// Whether [`add_synonyms`] would turn the definition `own` into `wanted`.
+fn lacks_only_synonyms(own: Definition, wanted: &Definition) -> bool {
+    let mut synonyms = own.synonyms().clone();
+    wanted.synonyms().memberships().all(|(word, group)| synonyms.add(word, group).is_ok())
+        && own.with_synonyms(synonyms) == *wanted
+}
+
+fn add_synonyms(name: &[u8], definition: &Definition, pipe: &mut Pipe) -> anyhow::Result<()> {
+    for words in synonym_updates(name, definition) {
+        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        order(&words, None, pipe).context("its synonyms are refused")?;
+    }
+    Ok(())
 }
 
 fn drop_index(name: &[u8], pipe: &mut Pipe) -> anyhow::Result<()> {

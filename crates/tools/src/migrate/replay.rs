@@ -40,7 +40,7 @@ pub(crate) struct Log {
 }
 
 /// The commands that change indexes. Redis's module logs the forms with an underscore.
-const INDEX_CHANGES: [&[u8]; 13] = [
+const INDEX_CHANGES: [&[u8]; 14] = [
     b"ft.create",
     b"ft._createifnx",
     b"ft.alter",
@@ -54,6 +54,7 @@ const INDEX_CHANGES: [&[u8]; 13] = [
     b"ft._dropifx",
     b"ft.dropindex",
     b"ft._dropindexifx",
+    b"ft.synupdate",
 ];
 
 /// The role of a command in a replay.

@@ -135,11 +135,18 @@ fn import_finds_the_aliases_of_a_server_that_lists_none() {
 }
 
 #[test]
-fn synonyms_and_indexes_that_cannot_be_copied_need_consent() {
+fn import_copies_synonyms() {
+    let scene = Scene::new(1, 1);
+    let server = SearchServer { has_synonyms: true, ..SearchServer::default() };
+    scene.run(&format!("import {}", server.start()), true, &[" 0 warnings"]);
+    assert!(scene.ask(0, "FT.SYNDUMP boats").contains("ship"));
+}
+
+#[test]
+fn indexes_that_cannot_be_copied_need_consent() {
     let scene = Scene::new(1, 1);
     let plain = SearchServer::default();
     for (server, finding) in [
-        (SearchServer { has_synonyms: true, ..plain }, "the index 'boats' has synonyms"),
         (SearchServer { has_filter: true, ..plain }, "the index 'boats' can't be copied"),
         (SearchServer { hides_indexes: true, ..plain }, "FT._LIST fails: NOPERM"),
         (SearchServer { rejects_synonyms: true, ..plain }, "can't be read: ERR not here"),
