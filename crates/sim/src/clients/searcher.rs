@@ -40,7 +40,10 @@ const SHARED_SEARCHES: [&str; 6] = [
     "FT.TAGVALS hashes a",
     "FT.SEARCH texts -@n:[1+1]|@s:{a|c} NOCONTENT SORTBY s DIALECT 2",
 ];
-const RARE_COMMANDS: [&str; 10] = [
+const RARE_COMMANDS: [&str; 13] = [
+    "FT.SYNUPDATE hashes colors red green",
+    "FT.SYNDUMP hashes",
+    "FT.ALTER hashes SCHEMA ADD m4 TEXT PHONETIC dm:en m5 GEOSHAPE",
     "FT.ALTER hashes SCHEMA ADD m3 TAG",
     "FT.ALIASADD other hashes",
     "FT.ALIASUPDATE other texts",
@@ -213,6 +216,9 @@ impl Searcher {
         let options = match random.below(4) {
             0 => "* RETURN 2 t n".to_owned(),
             1 => format!("-@t:{{{word}}} NOCONTENT SORTBY n LIMIT 1 3"),
+            2 if random.chance(30) => {
+                format!("{word}|sail SCORER DISMAX WITHSCORES RETURN 1 w HIGHLIGHT")
+            }
             2 => format!("{word}|sail WITHSCORES NOCONTENT"),
             _ => {
                 let query = "@n:[1+4]=>[KNN+3+@v+$v+AS+far]";

@@ -63,7 +63,7 @@ const GROW_WITH_STREAM: &str = "xrange xrevrange xread xreadgroup xtrim xadd xin
     xgroup|destroy xgroup|delconsumer xpending";
 const INDEXED_WRITES: &[&str] = &["HSET k t other", "HSET k n 1", "HDEL k t", "DEL k"];
 
-pub(super) static SCENES: [Scene; 21] = [
+pub(super) static SCENES: [Scene; 23] = [
     Scene {
         name: "keys",
         build: |size| numbered("SET key:# value EX 9999999", size),
@@ -167,7 +167,14 @@ pub(super) static SCENES: [Scene; 21] = [
             let text = series("w#", size / 4, "~");
             vec![line("FT.CREATE i SCHEMA t TEXT"), line(&format!("HSET big t {text}"))]
         },
-        requests: &["HSET k n 1", "HDEL k t", "FT.SEARCH i w1* NOCONTENT", "FT.SEARCH i w1~w2"],
+        requests: &[
+            "HSET k n 1",
+            "HDEL k t",
+            "FT.SEARCH i w1* NOCONTENT",
+            "FT.SEARCH i w1~w2",
+            "FT.SEARCH i w1* HIGHLIGHT",
+            "FT.SEARCH i w1* SUMMARIZE",
+        ],
         growing: "*",
         ..VALUE
     },
@@ -184,6 +191,7 @@ pub(super) static SCENES: [Scene; 21] = [
             "FT.SEARCH i @g:{g77}",
             "FT.SEARCH i common~words",
             "FT.SEARCH i w1*",
+            "FT.SEARCH i common|w77 SCORER DISMAX",
             "FT.SEARCH i @n:[0~+inf] SORTBY n DESC",
             "FT.AGGREGATE i * GROUPBY 1 @g REDUCE COUNT 0 LIMIT 0 10",
             "FT.TAGVALS i g",
@@ -193,6 +201,32 @@ pub(super) static SCENES: [Scene; 21] = [
         ],
         growing: "ft.search ft.aggregate ft.tagvals ft.alter ft.create ft.dropindex",
         ..KEYS
+    },
+    Scene {
+        name: "shapes",
+        build: |size| {
+            let index = line("FT.CREATE i SCHEMA s GEOSHAPE FLAT t TEXT PHONETIC dm:en");
+            [vec![index], numbered("HSET d:# s POLYGON((#~0,#~1,#.5~1)) t john#", size / 10)]
+                .concat()
+        },
+        requests: &[
+            "HSET k s POINT(7~0) t jon",
+            "FT.SEARCH i @s:[CONTAINS~$p] PARAMS 2 p POINT(7.1~0.9) DIALECT 2",
+            "FT.SEARCH i @s:[WITHIN~$p] PARAMS 2 p POLYGON((0~0,0~2,1e9~2,1e9~0)) DIALECT 2",
+            "FT.SEARCH i jon",
+        ],
+        growing: "ft.search",
+        ..NO_DATA
+    },
+    Scene {
+        name: "synonyms",
+        build: |size| {
+            let words = series("w#", definitions(size), " ");
+            vec![line("FT.CREATE i SCHEMA t TEXT"), line(&format!("FT.SYNUPDATE i g {words}"))]
+        },
+        requests: &["HSET k t w2", "FT.SEARCH i w1", "FT.SYNUPDATE i g w", "FT.SYNDUMP i"],
+        growing: "ft.search ft.synupdate ft.syndump",
+        ..NO_DATA
     },
     Scene {
         name: "fields",
