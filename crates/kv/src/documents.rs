@@ -8,7 +8,8 @@
 //! version has advanced, nothing changes and the node retries. This enforces rules that span
 //! several documents, such as unique function names across libraries.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
 use crate::args::{Args, ArgsBuf, Malformed};
@@ -38,6 +39,9 @@ pub(crate) struct Kind(pub(crate) u8);
 
 /// The most bytes of the placement of keys, far above those of the most groups.
 pub(crate) const SHARDING_BYTES_MAX: usize = 16 << 20;
+
+/// A replica remembers the names of this many changed documents of each kind.
+const JOURNAL_NAMES_MAX: usize = 1_024;
 
 /// The kinds from 1 on, each with its name and the byte limit for its documents, names included.
 const KINDS: [(&str, usize); 5] = [
@@ -105,6 +109,17 @@ struct KindStore {
     bytes: usize,
     /// The sum of the documents' hashes.
     digest: u64,
+    journal: Journal,
+}
+
+/// The latest changes of a kind, so that a node need not read all documents after each change.
+/// Not replicated state.
+#[derive(Clone, Debug, Default)]
+struct Journal {
+    /// The journal has all changes after this version.
+    begins_after: u64,
+    /// The name of each changed document, after the version that its change has made.
+    names: VecDeque<(u64, Vec<u8>)>,
 }
 
 /// A change of documents.
@@ -176,6 +191,26 @@ impl Documents {
         self.iter_of(kind.into())
     }
 
+    /// The names of the documents that were set or deleted after a version, some perhaps twice.
+    /// `None` if this replica does not remember all those changes.
+    #[doc(hidden)]
+    pub fn changed_since(
+        &self,
+        kind: DocumentKind,
+        version: u64,
+    ) -> Option<impl Iterator<Item = &[u8]>> {
+        self.changed_of(kind.into(), version)
+    }
+
+    pub(crate) fn changed_of(&self, kind: Kind, since: u64) -> Option<impl Iterator<Item = &[u8]>> {
+        let Journal { begins_after, names } = &self.kinds.get(&kind)?.journal;
+        if since < *begins_after {
+            return None;
+        }
+        let first = names.partition_point(|(version, _)| *version <= since);
+        Some(names.range(first..).map(|(_, name)| &name[..]))
+    }
+
     /// The names of the documents of scripts, oldest first.
     pub(crate) fn scripts_by_age(&self) -> impl Iterator<Item = &[u8]> {
         let store = self.kinds.get(&DocumentKind::Scripts.into());
@@ -183,7 +218,18 @@ impl Documents {
     }
 
     pub(crate) fn iter_of(&self, kind: Kind) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let documents = self.kinds.get(&kind).into_iter().flat_map(|store| &store.documents);
+        self.iter_from(kind, b"")
+    }
+
+    /// The documents of a kind from a name on.
+    pub(crate) fn iter_from(
+        &self,
+        kind: Kind,
+        first: &'static [u8],
+    ) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let stores = self.kinds.get(&kind).into_iter();
+        let names = (Included(first), Unbounded);
+        let documents = stores.flat_map(move |store| store.documents.range::<[u8], _>(names));
         documents.map(|(name, whole)| (name.as_slice(), &whole[name.len()..]))
     }
 
@@ -209,10 +255,11 @@ impl Documents {
             ));
         }
         let store = self.kinds.entry(kind).or_default();
+        store.version += 1;
         for change in changes {
             store.apply(*change);
+            store.journal.record(*change, store.version);
         }
-        store.version += 1;
         Ok(())
     }
 
@@ -256,7 +303,9 @@ impl Documents {
     /// Restores a kind's version from a snapshot.
     pub(crate) fn restore_version(&mut self, kind: u8, version: u64) -> Result<(), Malformed> {
         let kind = Kind::of_number(kind).ok_or(Malformed::new("kind of documents"))?;
-        self.kinds.entry(kind).or_default().version = version;
+        let store = self.kinds.entry(kind).or_default();
+        store.version = version;
+        store.journal.begins_after = version;
         Ok(())
     }
 
@@ -310,6 +359,26 @@ impl KindStore {
             self.bytes -= whole.len();
             self.digest = self.digest.wrapping_sub(digest_of(name.len(), &whole));
         }
+    }
+}
+
+impl Journal {
+    /// Records a change that has made this version.
+    fn record(&mut self, change: DocumentChange<'_>, version: u64) {
+        let (DocumentChange::Set(name, _) | DocumentChange::Delete(name)) = change else {
+            self.begins_after = version;
+            return;
+        };
+        // Only a deletion may have a longer name, and no document has that name.
+        if name.len() > NAME_BYTES_MAX {
+            return;
+        }
+        if self.names.len() == JOURNAL_NAMES_MAX
+            && let Some((forgotten, _)) = self.names.pop_front()
+        {
+            self.begins_after = self.begins_after.max(forgotten);
+        }
+        self.names.push_back((version, name.to_vec()));
     }
 }
 
@@ -400,7 +469,27 @@ mod tests {
         };
         assert_eq!(restored.state_hash(), machine.state_hash());
         let documents = restored.documents().expect("documents exist");
+        assert!(documents.changed_since(KIND, 0).is_none(), "a snapshot has no journal");
         assert_eq!(documents.get(KIND, b"a"), Some(&long[..]));
         assert_eq!((documents.get(KIND, b"b"), documents.version(KIND)), (Some(&b""[..]), 1));
+    }
+
+    #[test]
+    fn journal_names_all_changes_since_a_version_or_none() {
+        use DocumentChange::{Clear, Delete, Set};
+        let since = |documents: &Documents, version| {
+            documents.changed_since(KIND, version).map(|names| names.collect::<Vec<_>>().concat())
+        };
+        let mut documents = Documents::default();
+        for changes in [&[Set(b"a", b""), Set(b"b", b"")][..], &[Delete(b"a")]] {
+            documents.change(KIND, changes).expect("the documents are short");
+        }
+        assert_eq!(since(&documents, 0), Some(b"aba".to_vec()));
+        assert_eq!(since(&documents, 1), Some(b"a".to_vec()));
+        documents.change(KIND, &[Set(b"c", b""); JOURNAL_NAMES_MAX]).expect("they are short");
+        assert_eq!(since(&documents, 1), None);
+        assert_eq!(since(&documents, 2), Some(vec![b'c'; JOURNAL_NAMES_MAX]));
+        documents.change(KIND, &[Clear, Set(b"d", b"")]).expect("the document is short");
+        assert_eq!([since(&documents, 3), since(&documents, 4)], [None, Some(Vec::new())]);
     }
 }

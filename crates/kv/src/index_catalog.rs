@@ -81,10 +81,23 @@ impl Catalog {
         for dropped in earlier.values() {
             self.successors.remove(&dropped.id);
         }
-        let aliases = documents.aliases();
-        self.aliases = aliases.map(|(alias, name)| (alias.to_vec(), name.to_vec())).collect();
+        self.update_aliases(documents);
         self.version = version;
         true
+    }
+
+    fn update_aliases(&mut self, documents: &Documents) {
+        let Some(changed) = documents.changed_of(Kind::INDEXES, self.version) else {
+            let aliases = documents.aliases();
+            self.aliases = aliases.map(|(alias, name)| (alias.to_vec(), name.to_vec())).collect();
+            return;
+        };
+        for alias in changed.filter_map(|name| name.strip_prefix(ALIAS)) {
+            match documents.alias(alias) {
+                Some(name) => self.aliases.insert(alias.to_vec(), name.to_vec()),
+                None => self.aliases.remove(alias),
+            };
+        }
     }
 
     /// The number of changes to indexes and aliases so far.
@@ -178,8 +191,8 @@ impl Documents {
     }
 
     fn tagged(&self, tag: &'static [u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let all = self.iter_of(Kind::INDEXES);
-        all.filter_map(move |(name, bytes)| Some((name.strip_prefix(tag)?, bytes)))
+        let from_tag = self.iter_from(Kind::INDEXES, tag);
+        from_tag.map_while(move |(name, bytes)| Some((name.strip_prefix(tag)?, bytes)))
     }
 }
 

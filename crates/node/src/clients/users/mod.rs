@@ -35,6 +35,8 @@ pub(crate) struct Acl {
     users: Arc<Users>,
     /// The version of the users that is in force on this node.
     version: u64,
+    /// Whether `users` are exactly the stored users of `version`, and not those of the start.
+    are_stored_users: bool,
     /// This node's changes in flight, by request number.
     changes: BTreeMap<u64, PendingChange>,
     /// The former rules of changed users; `None` for a new user.
@@ -52,6 +54,7 @@ impl Acl {
         Self {
             users,
             version: 0,
+            are_stored_users: false,
             changes: BTreeMap::new(),
             unclaimed: Unclaimed::default(),
             first_password: FirstPassword::Unchecked,

@@ -4,16 +4,20 @@
 //! that may no longer listen. A command that waits on this node is checked again. Commands that the
 //! node has forwarded to a shard are answered first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_access::{DEFAULT, User};
+use flotilla_kv::execute::charge;
 use flotilla_kv::{DocumentKind, Documents};
 
 use super::Acl;
 use crate::clients::connection::{Connections, Subscription};
 use crate::event::ConnId;
 use crate::transport::codec::Topic;
+
+/// The work of parsing a user and of encoding its permissions, about nanoseconds.
+const USER_WORK: u64 = 20_000;
 
 /// The consequence for a client that has lost a right.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,27 +40,50 @@ impl Acl {
         if version <= self.version {
             return revocations;
         }
+        let (deleted, users) = self.differences(documents);
         self.version = version;
-        let (before, mut users) = (Arc::clone(&self.users), users_in(documents));
-        if let Some(first) = &self.unstored {
-            first.impose(&mut users);
-        }
-        let names = before.iter().map(|user| user.name());
-        for name in names.filter(|name| *name != DEFAULT && !users.contains_key(*name)) {
+        self.are_stored_users = self.unstored.is_none();
+        for name in deleted.iter().filter(|name| *name != DEFAULT) {
+            let Some(before) = self.users.find(name).cloned() else { continue };
             Arc::make_mut(&mut self.users).remove(name);
-            self.unclaimed.note(name, before.find(name).cloned());
+            self.unclaimed.note(name, Some(before));
             revocations.extend(clients_of(connections, name).map(Revocation::Disconnect));
         }
         for (name, user) in users {
             let name = name.as_slice();
-            if before.find(name).is_none_or(|old| old.rules() != user.rules()) {
+            let before = self.users.find(name).cloned();
+            if before.as_ref().is_none_or(|old| old.rules() != user.rules()) {
                 Arc::make_mut(&mut self.users).set(user);
-                self.unclaimed.note(name, before.find(name).cloned());
+                self.unclaimed.note(name, before);
                 let conns = clients_of(connections, name);
                 revocations.extend(conns.filter_map(|conn| self.update(connections, conn, name)));
             }
         }
         revocations
+    }
+
+    /// The names of the users that the documents lack, and the users that may have changed. Parses
+    /// only the changed users if their names are known.
+    fn differences(&self, documents: &Documents) -> (Vec<Vec<u8>>, BTreeMap<Vec<u8>, User>) {
+        if self.are_stored_users
+            && let Some(changed) = documents.changed_since(DocumentKind::Users, self.version)
+        {
+            let mut deleted = Vec::new();
+            let mut users = BTreeMap::new();
+            for name in changed.collect::<BTreeSet<_>>() {
+                match documents.get(DocumentKind::Users, name) {
+                    Some(rules) => _ = users.insert(name.to_vec(), parse_user(name, rules)),
+                    None => deleted.push(name.to_vec()),
+                }
+            }
+            return (deleted, users);
+        }
+        let mut users = users_in(documents);
+        if let Some(first) = &self.unstored {
+            first.impose(&mut users);
+        }
+        let names = self.users.iter().map(|user| user.name().to_vec());
+        (names.filter(|name| !users.contains_key(name)).collect(), users)
     }
 
     /// Ends the time in which this node's users may have been stale, and checks its logins.
@@ -113,11 +140,16 @@ fn clients_of(connections: &Connections, user: &[u8]) -> impl Iterator<Item = Co
     connections.ids_where(|caller| caller.client.is_user(user)).into_iter()
 }
 
-/// Parses the cluster's users. A user whose rules this version cannot parse gets no permissions.
+/// Parses the cluster's users.
 pub(super) fn users_in(documents: &Documents) -> BTreeMap<Vec<u8>, User> {
-    let parse = |name, rules| User::from_rules(name, rules).unwrap_or_else(|_| User::new(name));
     documents
         .iter(DocumentKind::Users)
-        .map(|(name, rules)| (name.to_vec(), parse(name, rules)))
+        .map(|(name, rules)| (name.to_vec(), parse_user(name, rules)))
         .collect()
+}
+
+/// Parses a stored user. A user whose rules this version cannot parse gets no permissions.
+fn parse_user(name: &[u8], rules: &[u8]) -> User {
+    charge(USER_WORK);
+    User::from_rules(name, rules).unwrap_or_else(|_| User::new(name))
 }

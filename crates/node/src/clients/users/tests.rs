@@ -39,6 +39,21 @@ fn a_node_that_leaves_refuses_a_change_of_users_at_once() {
     assert!(reply.starts_with("-UNAVAILABLE this node leaves"), "{reply}");
 }
 
+#[test]
+fn change_of_a_user_reads_no_other_user() {
+    use flotilla_kv::execute::charged;
+
+    let mut fixture = Fixture::new();
+    let work_of = |fixture: &mut Fixture, line: &str| {
+        let before = charged();
+        assert_eq!(fixture.admin(line), "+OK\r\n");
+        charged() - before
+    };
+    let among_few = work_of(&mut fixture, "ACL SETUSER ann +get");
+    (0..20).for_each(|number| _ = fixture.admin(&format!("ACL SETUSER u{number}")));
+    assert!(work_of(&mut fixture, "ACL SETUSER ann +set") < 2 * among_few);
+}
+
 const NO_COMMAND: &str = "-NOPERM this user has no permissions to run the 'set' command\r\n";
 const NO_KEY: &str =
     "-NOPERM this user has no permissions to access one of the keys used as arguments\r\n";

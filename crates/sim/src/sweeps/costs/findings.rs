@@ -53,22 +53,10 @@ const EXCEPTIONS: &[Exception] = &[
         reason: "a pop of many members takes about five times as long in the large set",
     },
     Exception {
-        scenes: "aliases",
-        commands: "ft.alias*",
-        rules: &[Rule::Growth],
-        reason: "each change copies all aliases into the node's catalog",
-    },
-    Exception {
         scenes: "groups",
         commands: "xadd",
         rules: &[Rule::Growth],
         reason: "the count of work for ACKED visits each group, and decides a limit",
-    },
-    Exception {
-        scenes: "users",
-        commands: "acl|setuser",
-        rules: &[Rule::Growth, Rule::Work],
-        reason: "each change encodes and hashes all users",
     },
     Exception {
         scenes: "stream",
