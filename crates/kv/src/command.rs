@@ -161,7 +161,7 @@ pub struct Spec {
     pub complexity: &'static str,
     /// The quantity to which the work of one call is proportional.
     pub cost: Cost,
-    /// Estimates the work of a command that is cheap except with certain arguments.
+    /// Estimates the work that certain arguments add to the command's `cost`.
     pub(crate) work_by_options: Option<WorkFn>,
     /// Computes the bytes that the command may generate beyond its payload.
     pub(crate) padding: Option<fn(Args<'_>) -> usize>,

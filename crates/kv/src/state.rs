@@ -239,11 +239,17 @@ impl EntryContext {
     /// number. A script resets their counter.
     #[inline]
     pub(crate) fn note_examined(&mut self) -> usize {
+        let elements = crate::execute::take_work() as usize;
+        self.note_elements(elements);
+        elements
+    }
+
+    /// Accounts for work on elements that only paces the host: no limit and no script counts it.
+    #[inline]
+    pub(crate) fn note_elements(&mut self, elements: usize) {
         /// Examining an element takes about as long as applying this many bytes of payload.
         const EXAMINED_ELEMENT_BYTES: usize = 16;
-        let elements = crate::execute::take_work() as usize;
         self.computed_bytes += elements * EXAMINED_ELEMENT_BYTES;
-        elements
     }
 
     /// Accounts for the compilation of a script, unless this entry has done so.

@@ -131,7 +131,7 @@ impl Machine {
                     let paths: usize = packed.map(|(_, it)| self.cost_of_paths(it)).sum();
                     values() + args.len() * PACKED_ARGUMENT_ELEMENTS + paths
                 }
-                Cost::Values => values(),
+                Cost::Values => values() + self.cost_by_options(spec, args).unwrap_or(0),
                 Cost::Paths => commands::json::work::estimate(spec, args, values()),
                 Cost::Count => match args.iter().skip(2).filter_map(parse_i64).max() {
                     Some(count @ 2..) => values().min(count as usize),
@@ -160,8 +160,7 @@ impl Machine {
         if has_paths { self.cost_of(args) } else { 0 }
     }
 
-    /// The work of the commands that are nearly always cheap, and go through much of a large
-    /// collection only with certain arguments.
+    /// The work on a large collection that a command has only with certain arguments.
     fn cost_by_options(&self, spec: &Spec, args: Args<'_>) -> Option<usize> {
         let work_in = spec.work_by_options?;
         let work_at = |key| {
@@ -203,6 +202,8 @@ fn scans_strings(spec: &Spec) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_shard::{SLOTS, Slot};
+
     use super::*;
     use crate::args::ArgsBuf;
     use crate::command::TABLE_VERSION;
@@ -275,5 +276,33 @@ mod tests {
             let cost = Machine::new(1, &[]).cost_of(compound.as_args());
             assert!(cost > 200 * PACKED_ARGUMENT_ELEMENTS, "{cost}");
         }
+    }
+
+    #[test]
+    fn trim_that_removes_entries_one_by_one_is_heavy_and_counted() {
+        for (option, read) in [("DELREF", "STREAMS"), ("ACKED", "NOACK STREAMS")] {
+            let machine = &mut Machine::new(1, &[]);
+            (0..200).for_each(|_| run(machine, "XADD k * f v"));
+            run(machine, "XGROUP CREATE k g 0");
+            run(machine, &format!("XREADGROUP GROUP g c {read} k >"));
+            let trim = format!("XTRIM k MAXLEN 0 {option}");
+            assert!(machine.is_heavy(&entry(&trim, "", 0), 2_000), "{option}");
+            assert!(!machine.is_heavy(&entry("XTRIM k MAXLEN 0", "", 0), 2_000));
+            machine.take_computed();
+            run(machine, &trim);
+            assert!(machine.take_computed() > 200 * 250, "{option}");
+        }
+    }
+
+    #[test]
+    fn long_xread_leaves_the_event_loop() {
+        let machine = &mut Machine::new(1, &[(Slot(0), Slot(SLOTS - 1))]);
+        (0..200).for_each(|_| run(machine, "XADD k * f v"));
+        let is_inline = |line| {
+            let place = (slot_of(b"k").0, machine.generation(Slot(0)));
+            machine.try_read(command(line).as_args(), place, 1, 100, &mut Vec::new()).is_some()
+        };
+        assert!(!is_inline("XREAD STREAMS k 0"));
+        assert!(is_inline("XREAD COUNT 100 STREAMS k 0"));
     }
 }

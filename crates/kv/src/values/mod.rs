@@ -194,7 +194,7 @@ pub(crate) enum Large {
 }
 
 /// Changing one entry of a tree costs as much as adding this many entries to a new tree.
-const BUILT_PER_CHANGE: usize = 16;
+pub(crate) const BUILT_PER_CHANGE: usize = 16;
 
 /// The cost of removing `count` of `len` entries, in entries visited: the cheaper of removing them
 /// one by one and building a new tree from the rest.

@@ -28,6 +28,7 @@ mod group;
 mod id;
 mod idempotence;
 mod index;
+mod progress;
 mod reads;
 mod record;
 mod summed;
@@ -43,6 +44,7 @@ pub(crate) use entries::{Entries, Head, Measured};
 pub(crate) use group::{Consumer, Delivery, Group};
 pub(crate) use id::StreamId;
 pub(crate) use idempotence::{Idempotence, Message, Window};
+pub(crate) use progress::Progress;
 pub(crate) use reads::ReadCounter;
 pub(crate) use record::Fields;
 
@@ -81,6 +83,7 @@ pub(crate) struct StreamTree {
     /// The totals over the groups; `groups_rows` counts their snapshot rows.
     groups_sums: Sums,
     groups_rows: usize,
+    progress: Progress,
     /// `None` in place of an unused state.
     idempotence: Option<Box<Idempotence>>,
 }
@@ -118,6 +121,11 @@ impl StreamTree {
         self.groups.iter().map(|(name, group)| (&**name, group))
     }
 
+    /// The progress of all groups.
+    pub(crate) fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
     /// The state of idempotent producers, unless that state is unused.
     pub(crate) fn idempotence(&self) -> Option<&Idempotence> {
         self.idempotence.as_deref()
@@ -132,7 +140,8 @@ impl StreamTree {
     /// groups' pending entries side by side, without a search for each id.
     pub(crate) fn acknowledged(&self, count: usize) -> impl Iterator<Item = StreamId> {
         let first = self.entries.first_id().unwrap_or_default();
-        let groups = self.groups.values().filter(|group| count > 0 && group.pending_len() > 0);
+        let visited = if count > 0 && self.progress.pending() > 0 { self.groups.len() } else { 0 };
+        let groups = self.groups.values().take(visited).filter(|group| group.pending_len() > 0);
         let mut pending: Vec<_> = groups.map(|it| it.pending.keys_from(first).peekable()).collect();
         let is_acknowledged = move |key: &_| {
             pending.iter_mut().all(|keys| {
@@ -249,6 +258,7 @@ impl StreamTree {
             let group = Group::from_head(about)?;
             (self.groups_sums, self.groups_rows) =
                 (self.groups_sums.with(group.sums(key)), self.groups_rows + 1);
+            self.progress.add(group.progress());
             groups.insert(key.into(), group);
             return Some(());
         }
@@ -256,6 +266,7 @@ impl StreamTree {
         let name = last.key().clone();
         let group = last.get_mut();
         let before = group.sums(&name);
+        let progress_before = group.progress();
         match kind {
             CONSUMER if group.pending_len() == 0 => group.push_loaded_consumer(word, key, about)?,
             PENDING => group.push_loaded_pending(word, key, about)?,
@@ -263,6 +274,7 @@ impl StreamTree {
         }
         self.groups_sums = self.groups_sums.changed(before, group.sums(&name));
         self.groups_rows += 1;
+        self.progress.replace(progress_before, group.progress());
         Some(())
     }
 
@@ -338,6 +350,7 @@ impl StreamEdit {
         self.remove_group(name);
         self.stream.groups_sums = self.stream.groups_sums.with(group.sums(name));
         self.stream.groups_rows += group.rows_len();
+        self.stream.progress.add(group.progress());
         Arc::make_mut(&mut self.stream.groups).insert(name.into(), group);
         self.is_changed = true;
     }
@@ -351,6 +364,7 @@ impl StreamEdit {
         let sums = group.sums(name);
         self.stream.groups_sums = self.stream.groups_sums.changed(sums, Sums::default());
         self.stream.groups_rows -= group.rows_len();
+        self.stream.progress.remove(group.progress());
         self.free_group_later(group);
         self.is_changed = true;
         true
@@ -363,10 +377,13 @@ impl StreamEdit {
         change: impl FnOnce(&Entries, &mut Group) -> R,
     ) -> Option<R> {
         self.stream.group(name)?;
-        let StreamTree { entries, groups, groups_sums, groups_rows, .. } = &mut *self.stream;
+        let StreamTree { entries, groups, groups_sums, groups_rows, progress, .. } =
+            &mut *self.stream;
         let group = Arc::make_mut(groups).get_mut(name)?;
         let before = (group.sums(name), group.rows_len());
+        let progress_before = group.progress();
         let result = change(entries, group);
+        progress.replace(progress_before, group.progress());
         let after = (group.sums(name), group.rows_len());
         *groups_sums = groups_sums.changed(before.0, after.0);
         *groups_rows = *groups_rows - before.1 + after.1;

@@ -77,6 +77,8 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     let old_len = stream.map_or(0, |stream| stream.entries().len());
     if let Some(stream) = stream {
         check_work(trimming.work(stream))?;
+        let removal_work = trimming.removal_work(stream);
+        call.state.context.note_elements(removal_work);
     }
     let now_ms = idempotence::clock_for(call, id);
     let trimmed = call.edit(key, |stream: &mut StreamEdit| {
@@ -110,11 +112,15 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     Ok(())
 }
 
-/// About the number of entries that an `XADD` visits to trim this stream. Scripts count this work,
-/// so the estimate is the same at every level.
+/// Estimates the work of the trim of an `XADD`, in entries visited.
 fn xadd_work(args: Args<'_>, stream: &StreamTree) -> usize {
     Trimming::of_xadd(args, Gate::ApproximateTrims.level(), false)
-        .map_or(0, |(trimming, _)| trimming.work(stream))
+        .map_or(0, |(trimming, _)| trimming.work(stream) + trimming.removal_work(stream))
+}
+
+/// Estimates the work of an `XTRIM` beyond a visit of each entry.
+fn xtrim_work(args: Args<'_>, stream: &StreamTree) -> usize {
+    Trimming::of_xtrim(args, FEATURE_LEVEL, false).map_or(0, |it| it.removal_work(stream))
 }
 
 /// Whether an `XADD` at most removes the oldest entries, and leaves the groups alone.
@@ -141,6 +147,8 @@ pub(crate) fn xtrim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     let mut count = 0;
     if let Some(stream) = call.stream(key)?.filter(|it| trimming.excess(it.entries()) > 0) {
         check_work(trimming.work(stream))?;
+        let removal_work = trimming.removal_work(stream);
+        call.state.context.note_elements(removal_work);
         count = call.edit(key, |stream: &mut StreamEdit| trimming.trim(stream))?;
     }
     encode::integer(out, count as i64);

@@ -7,8 +7,8 @@ use crate::args::Args;
 use crate::command::{Readiness, Role, entry_of};
 use crate::execute::options::Keyword;
 use crate::execute::{
-    Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, check_work, null_array, reply_max,
-    timeout,
+    Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, check_lowered_limit, check_work,
+    null_array, record_work, reply_max, timeout,
 };
 use crate::limits::DELIVERED_MAX;
 use crate::parse::parse_i64;
@@ -16,6 +16,9 @@ use crate::values::stream::{Delivery, Entries, Fields, Group, ReadCounter, Strea
 use crate::values::{StreamEdit, StreamTree, Value};
 use flotilla_resp::encode;
 use flotilla_shard::Gate;
+
+/// The reply of `XREAD` is full after about this many of the shortest entries.
+const ENTRIES_OF_A_REPLY_MAX: usize = 1_000_000;
 
 /// `XRANGE key start end [COUNT count]`
 pub(crate) fn xrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -348,6 +351,12 @@ pub(crate) fn xread(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
         let entries = stream.entries();
         let position = entries.position_after(start);
         if position < entries.len() && !reply.is_full() {
+            // In the log, this count would change the limits of scripts.
+            if !call.is_logged {
+                let count = parsed.count.min(entries.len() - position);
+                check_lowered_limit(count)?;
+                record_work(count.min(ENTRIES_OF_A_REPLY_MAX));
+            }
             reply.stream(key, |list| {
                 let mut entries = entries.from(position).take(parsed.count);
                 entries.all(|(id, fields)| list.push(|out| write_entry(id, fields, out)));

@@ -424,6 +424,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                      end at another entry than in Redis. \
                      `ACKED` may remove more than Redis, which can stop at the end of a block.",
         cost: Cost::Values,
+        work_by_options: Some(|args, value| Some(stream::xtrim_work(args, stream_of(value)?))),
         run: Run::Write(stream::xtrim),
         role: Role::StreamTrim,
         events: Events::Stream("xtrim"),

@@ -20,7 +20,7 @@ use crate::execute::Failure;
 use crate::execute::number::integer;
 use crate::parse::parse_i64;
 use crate::values::stream::{Entries, Fields, Measured, StreamId};
-use crate::values::{StreamEdit, StreamTree};
+use crate::values::{BUILT_PER_CHANGE, StreamEdit, StreamTree};
 
 /// Number of entries in a block.
 pub(super) const BLOCK: usize = 100;
@@ -222,6 +222,7 @@ impl<'a> Trimming<'a> {
         match self.references.unwrap_or_default() {
             _ if excess == 0 => return 0,
             References::Keep => {}
+            References::Delete if stream.view().progress().pending() == 0 => {}
             References::Delete => stream.change_groups(|entries, group| {
                 let kept = entries.from(excess).next().map(|(id, _)| id);
                 let pending = group.pending(entries.first_id().unwrap_or_default());
@@ -243,8 +244,8 @@ impl<'a> Trimming<'a> {
 
     /// The number of entries at the front that all groups have read and that `MINID` does not keep.
     fn candidates(self, stream: &StreamTree) -> usize {
-        let read = stream.groups().map(|(_, group)| group.last_id).min();
-        let read = stream.entries().position_after(read.unwrap_or(StreamId::MAX));
+        let last_id = stream.progress().read_by_all().unwrap_or(StreamId::MAX);
+        let read = stream.entries().position_after(last_id);
         match self.threshold {
             Some(Threshold::Id(id)) => read.min(stream.entries().position(id)),
             Some(Threshold::Len(_)) | None => read,
@@ -255,16 +256,35 @@ impl<'a> Trimming<'a> {
     pub(super) fn work(self, stream: &StreamTree) -> usize {
         let excess = self.excess(stream.entries());
         let cutting = excess.min(stream.entries().len() - excess);
-        let pending = stream.groups().map(|(_, group)| group.pending_len());
         match self.references.unwrap_or_default() {
             References::Keep => cutting,
-            References::Delete => cutting + pending.map(|len| 1 + len.min(excess)).sum::<usize>(),
+            References::Delete => cutting + stream.groups().len() + pending_among(stream, excess),
             References::Respect => {
-                let visited = self.candidates(stream).min(excess + pending.sum::<usize>());
+                let visited = self.candidates(stream).min(excess + stream.progress().pending());
                 cutting + visited.saturating_mul(stream.groups().len())
             }
         }
     }
+
+    /// The work beyond [`Self::work`], which counts an entry that is removed alone like one that is
+    /// only visited. No limit depends on this part.
+    pub(super) fn removal_work(self, stream: &StreamTree) -> usize {
+        let removed = match self.references.unwrap_or_default() {
+            References::Keep => 0,
+            References::Delete => pending_among(stream, self.excess(stream.entries())),
+            References::Respect if stream.groups().len() == 0 => 0,
+            References::Respect => self.excess(stream.entries()).min(self.candidates(stream)),
+        };
+        removed.saturating_mul(BUILT_PER_CHANGE)
+    }
+}
+
+/// The most deliveries that all groups have pending among the first `count` entries.
+fn pending_among(stream: &StreamTree, count: usize) -> usize {
+    if count == 0 || stream.progress().pending() == 0 {
+        return 0;
+    }
+    stream.groups().map(|(_, group)| group.pending_len().min(count)).sum()
 }
 
 /// The position at which the block of the entry at `position` begins, if blocks end after `block`

@@ -39,6 +39,9 @@ struct GroupModel {
 }
 
 fn model_of(stream: &StreamTree) -> Model {
+    let groups = || stream.groups().map(|(_, group)| group);
+    assert_eq!(stream.progress().pending(), groups().map(Group::pending_len).sum::<usize>());
+    assert_eq!(stream.progress().read_by_all(), groups().map(|group| group.last_id).min());
     let entries = stream.entries().from(0).map(|(id, fields)| {
         (id, fields.map(|(name, value)| (name.to_vec(), value.to_vec())).collect())
     });

@@ -53,18 +53,6 @@ const EXCEPTIONS: &[Exception] = &[
         reason: "a pop of many members takes about five times as long in the large set",
     },
     Exception {
-        scenes: "groups",
-        commands: "xadd",
-        rules: &[Rule::Growth],
-        reason: "the count of work for ACKED visits each group, and decides a limit",
-    },
-    Exception {
-        scenes: "stream",
-        commands: "xtrim start",
-        rules: &[Rule::Turn, Rule::Work],
-        reason: "DELREF takes much longer for a pending entry than its count says",
-    },
-    Exception {
         scenes: "keys",
         commands: "command command|docs",
         rules: &[Rule::Turn, Rule::Work],

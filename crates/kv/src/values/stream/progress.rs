@@ -1,0 +1,64 @@
+//! The progress of all groups of a stream, so that an `XADD` with `ACKED` or `DELREF` need not visit
+//! each group to find that it has nothing to do.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::{Group, StreamId};
+
+/// A summary of a stream's groups. Snapshots omit it, and loading rebuilds it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Progress {
+    pending: usize,
+    /// The number of groups that have read up to each id.
+    last_ids: Arc<BTreeMap<StreamId, usize>>,
+}
+
+/// One group's part of the [`Progress`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct GroupProgress {
+    pending: usize,
+    last_id: StreamId,
+}
+
+impl Progress {
+    /// The pending entries of all groups.
+    pub(crate) fn pending(&self) -> usize {
+        self.pending
+    }
+
+    /// The id up to which every group has read; `None` without groups.
+    pub(crate) fn read_by_all(&self) -> Option<StreamId> {
+        self.last_ids.first_key_value().map(|(id, _)| *id)
+    }
+
+    pub(super) fn add(&mut self, group: GroupProgress) {
+        self.pending += group.pending;
+        *Arc::make_mut(&mut self.last_ids).entry(group.last_id).or_default() += 1;
+    }
+
+    pub(super) fn remove(&mut self, group: GroupProgress) {
+        self.pending -= group.pending;
+        let last_ids = Arc::make_mut(&mut self.last_ids);
+        let groups = last_ids.get_mut(&group.last_id).expect("each group was added");
+        *groups -= 1;
+        if *groups == 0 {
+            last_ids.remove(&group.last_id);
+        }
+    }
+
+    pub(super) fn replace(&mut self, before: GroupProgress, after: GroupProgress) {
+        if before.last_id == after.last_id {
+            self.pending = self.pending - before.pending + after.pending;
+        } else {
+            self.add(after);
+            self.remove(before);
+        }
+    }
+}
+
+impl Group {
+    pub(super) fn progress(&self) -> GroupProgress {
+        GroupProgress { pending: self.pending_len(), last_id: self.last_id }
+    }
+}
