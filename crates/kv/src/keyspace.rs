@@ -81,6 +81,9 @@ use crate::scope::SlotSet;
 use crate::values::hash::first_expiry_ms;
 use crate::values::{Collection, Form, Hash, Kind, Large, Value, packed};
 
+/// One entry may scan a string of this length often enough to hold the event loop.
+const LONG_STRING_BYTES: usize = 64 << 10;
+
 /// The keys of a shard, by slot.
 #[derive(Debug)]
 pub struct Keyspace {
@@ -111,7 +114,8 @@ pub struct Keyspace {
     pub(crate) evicted: u64,
     /// Number of changes to keys since this replica began its last snapshot.
     pub(crate) changes: u64,
-    /// Whether a key has ever held a tree or a JSON document. Until then no command scans much.
+    /// Whether a key has ever held a tree, a JSON document or a long string. Until then no command
+    /// scans much.
     pub(crate) has_had_large_value: bool,
     /// Index of the last entry that changed all slots at once.
     all_changed_at: u64,
@@ -295,6 +299,7 @@ impl Keyspace {
         (value, expires_at_ms): (&[u8], Option<u64>),
         is_unobserved: impl Fn(Option<&Observers>) -> bool,
     ) {
+        self.note_string(value.len());
         let table = self.slots.obtain(at);
         let found = table.bucket(hash, key);
         if let Some(bucket) = found
@@ -314,6 +319,15 @@ impl Keyspace {
         }
         let (key, value) = ((hash, key, found), Flat::string(value));
         self.change(at, |change| change.set(key, value, nonzero_expiry(expires_at_ms)));
+    }
+
+    /// Records that a key holds a string of this length.
+    #[inline(always)]
+    fn note_string(&mut self, bytes: usize) {
+        if bytes >= LONG_STRING_BYTES {
+            std::hint::cold_path();
+            self.has_had_large_value = true;
+        }
     }
 
     /// Sets a key to a string or a packed collection.
@@ -428,7 +442,9 @@ impl Keyspace {
             return tail.len();
         }
         let hash = self.hasher.hash(key);
-        self.change(at, |change| change.append(hash, key, tail))
+        let len = self.change(at, |change| change.append(hash, key, tail));
+        self.note_string(len);
+        len
     }
 
     /// Overwrites part of an existing long value in place. Returns `false` and changes nothing if

@@ -148,6 +148,8 @@ gates! {
     KeptGoals = 5,
     /// JSON paths have `=~` and no unknown escapes, and are checked when RedisJSON checks them.
     JsonPaths = 5,
+    /// A script counts the work of `RANDOMKEY`.
+    CountedDraws = 5,
 }
 
 impl Gate {

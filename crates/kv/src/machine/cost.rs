@@ -8,8 +8,9 @@ use flotilla_shard::{Gate, slot_of};
 use super::Machine;
 use super::trial::runs_script;
 use crate::args::Args;
-use crate::command::{Cost, Family, Flag, Role, Spec, entry_of};
+use crate::command::{Cost, Family, Flag, Merge, Role, Route, Spec, entry_of};
 use crate::commands;
+use crate::commands::generic::whole::DRAW_ELEMENTS;
 use crate::entry::{Chunk, EntryView};
 use crate::execute::home_call::{commands_of, is_long_call};
 use crate::execute::{BYTES_PER_ELEMENT, ELEMENT_BYTES, compound};
@@ -124,6 +125,7 @@ impl Machine {
                     self.moves.commit_work(&self.state.keyspace)
                 }
                 Cost::Arguments if scans_strings(spec) => values(),
+                Cost::Arguments if draws_key(spec) => DRAW_ELEMENTS,
                 Cost::Arguments | Cost::Page => self.cost_by_options(spec, args).unwrap_or(0),
                 Cost::Values if spec.reads_pattern_keys(args) => values() * args.len(),
                 Cost::Values if spec.role == Role::Pack => {
@@ -193,6 +195,11 @@ fn scans_values(spec: &Spec) -> bool {
     matches!(spec.cost, Cost::Values | Cost::Paths)
 }
 
+/// Whether a command is `RANDOMKEY`.
+fn draws_key(spec: &Spec) -> bool {
+    matches!(spec.route, Route::EveryShard(Merge::Choose))
+}
+
 /// Whether a command may go through the whole strings at its keys.
 fn scans_strings(spec: &Spec) -> bool {
     // The other commands of the family touch single bits or fields.
@@ -260,8 +267,6 @@ mod tests {
         let machine = &mut Machine::new(1, &[]);
         run(machine, "SETBIT k 8000000 1");
         let line = "BITOP NOT {k}copy k";
-        run(machine, line);
-        machine.take_computed();
         assert!(machine.is_heavy(&entry(line, line, 100), 50_000));
         assert!(!machine.is_heavy(&entry(line, "SETBIT k 1 1", 100), 50_000));
     }
@@ -304,5 +309,19 @@ mod tests {
         };
         assert!(!is_inline("XREAD STREAMS k 0"));
         assert!(is_inline("XREAD COUNT 100 STREAMS k 0"));
+    }
+
+    #[test]
+    fn randomkey_counts_its_draw_from_level_5_on() {
+        let state = &mut Machine::new(1, &[]).state;
+        state.keyspace.set(slot_of(b"k"), b"k", b"v", None);
+        let work_at = |level| {
+            let scope = Scope { slot: None, now_ms: 1, ttl_clock_ms: 1, owned: SlotSet::all() };
+            state.set_level(level);
+            crate::execute::take_work();
+            state.write(&scope, command("RANDOMKEY").as_args(), &mut Vec::new());
+            crate::execute::take_work() as usize
+        };
+        assert_eq!([4, 5].map(work_at), [0, DRAW_ELEMENTS]);
     }
 }

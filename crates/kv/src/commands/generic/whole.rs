@@ -6,7 +6,9 @@
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::pages::PageSize;
-use crate::execute::{Failure, ReadCall, WriteCall, check_lowered_limit, check_work, reply_max};
+use crate::execute::{
+    Failure, ReadCall, WriteCall, check_lowered_limit, check_work, record_work, reply_max,
+};
 use crate::keyspace::{DATABASES, KeyPage, Keyspace, cursor_at, cursor_slot};
 use crate::limits::LISTED_KEYS_MAX;
 use crate::parse::{Glob, until_nul};
@@ -186,6 +188,9 @@ pub(crate) fn keys_in_slot(
 /// Maximum number of draws that `RANDOMKEY` makes while it hits expired keys.
 const DRAWS_MAX: usize = 100;
 
+/// The work of one draw, in elements: a draw sums up the keys of half of the slots.
+pub(crate) const DRAW_ELEMENTS: usize = 1_024;
+
 /// `RANDOMKEY`: replies with the shard's number of keys, a random number and a random key.
 /// [`Merge::Choose`](crate::command::Merge::Choose) uses these to choose among shards.
 pub(crate) fn randomkey(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -204,8 +209,13 @@ fn draw_key(call: &ReadCall<'_>, slots: &SlotSet, out: &mut Vec<u8>) {
     let (keys, _) = call.keyspace.len_in(database, slots);
     let mut random = call.random();
     // If nearly all keys have expired, the first live key is good enough.
-    let drawn = (0..DRAWS_MAX.min(keys as usize))
-        .find_map(|_| call.keyspace.key_at(database, slots, random.below(keys as usize), now_ms));
+    let is_counted = !call.is_logged || Gate::CountedDraws.is_open(call.level());
+    let drawn = (0..DRAWS_MAX.min(keys as usize)).find_map(|_| {
+        if is_counted {
+            record_work(DRAW_ELEMENTS);
+        }
+        call.keyspace.key_at(database, slots, random.below(keys as usize), now_ms)
+    });
     let Some(key) = drawn.or_else(|| call.keyspace.first_key(database, slots, now_ms)) else {
         return encode::null(out);
     };
