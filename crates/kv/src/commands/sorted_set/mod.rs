@@ -310,6 +310,9 @@ fn pop(call: &mut WriteCall<'_>, end: End, out: &mut Vec<u8>) -> Result<(), Fail
     pop_from(call, call.arg(1), Pop { end, count, shape }, out)
 }
 
+/// Popping a member and writing its score takes as long as examining this many elements.
+const POPPED_ELEMENTS: usize = 4;
+
 /// The members to pop from a sorted set, and their shape in the reply.
 #[derive(Clone, Copy)]
 struct Pop {
@@ -333,7 +336,7 @@ fn pop_from(
     Pop { end, count, shape }: Pop,
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
-    call.edit(key, |set: &mut SortedSetEdit| {
+    let popped = call.edit(key, |set: &mut SortedSetEdit| -> Result<usize, Failure> {
         let (view, len) = (set.view(), set.view().len());
         if count == 1 && shape == Shape::Flat && len > 0 {
             encode::array_header(out, 2);
@@ -341,7 +344,7 @@ fn pop_from(
                 encode::bulk(out, member);
                 encode::double(out, score);
             });
-            return Ok(());
+            return Ok(1);
         }
         let count = count.min(len);
         let positions = match end {
@@ -355,8 +358,10 @@ fn pop_from(
             }
         };
         set.remove_range(positions);
-        Ok(())
-    })?
+        Ok(count)
+    })??;
+    call.state.context.note_elements(popped * POPPED_ELEMENTS);
+    Ok(())
 }
 
 /// `ZMPOP numkeys key [key ...] <MIN | MAX> [COUNT count]`

@@ -112,6 +112,11 @@ impl ScoredTree {
         hasher: &KeyHasher,
         positions: Range<usize>,
     ) -> Vec<Large> {
+        // Removing a single member is cheaper than splitting a path of the tree.
+        if positions.len() == 1 {
+            self.remove_at(hasher, positions.start, |_, _| {});
+            return Vec::new();
+        }
         let is_small_part = positions.len() * REBUILT_PER_REMOVED < self.by_score.len();
         let mut gone = Rows::Tree(&self.by_score).entries(positions.start).take(positions.len());
         let Some((word, [member])) = gone.next() else { return Vec::new() };

@@ -28,6 +28,9 @@ const GROWTH_MAX: u64 = 4;
 /// The growth of a shorter pipeline is noise, and so is that of a shorter request.
 const GROWN_PIPELINE_NANOS: u64 = 1_000_000;
 const GROWN_REQUEST_NANOS: u64 = 30_000;
+/// Time in proportion to the replies is no growth. A pop of many members has a shortcut only if it
+/// takes much of its collection, so the usual scene may be quicker by this much for each byte.
+const REPLIED_BYTE_NANOS: u64 = 16;
 /// Replies of this length take no time that matters.
 const SHORT_REPLIES_BYTES: usize = 4 << 10;
 
@@ -109,7 +112,8 @@ fn growth(usual: &Outcome, large: &Outcome) -> Option<Breach> {
     let before = usual.cost.cpu_nanos;
     let after = large.cost.cpu_nanos;
     let text = format!("{} become {}", millis(before), millis(after));
-    (after > GROWTH_MAX * before).then_some((Rule::Growth, text))
+    let of_replies = large.reply_bytes as u64 * REPLIED_BYTE_NANOS;
+    (after > GROWTH_MAX * before + of_replies).then_some((Rule::Growth, text))
 }
 
 /// The drawn requests of the rows that meet a scene, and the scene's own.

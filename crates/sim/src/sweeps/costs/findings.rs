@@ -47,12 +47,6 @@ const EXCEPTIONS: &[Exception] = &[
         reason: "a renamed string is copied",
     },
     Exception {
-        scenes: "sorted-set",
-        commands: "zmpop",
-        rules: &[Rule::Growth],
-        reason: "a pop of many members takes about five times as long in the large set",
-    },
-    Exception {
         scenes: "keys",
         commands: "command command|docs",
         rules: &[Rule::Turn, Rule::Work],
