@@ -79,7 +79,7 @@ use self::totals::Totals;
 use crate::hashing::{KeyHasher, hash_words};
 use crate::scope::SlotSet;
 use crate::values::hash::first_expiry_ms;
-use crate::values::{Collection, Form, Hash, Kind, Large, Value, packed};
+use crate::values::{Collection, Form, Hash, Kind, Large, Owned, Value, packed};
 
 /// One entry may scan a string of this length often enough to hold the event loop.
 const LONG_STRING_BYTES: usize = 64 << 10;
@@ -175,6 +175,39 @@ impl Entry<'_> {
     pub(crate) fn memory_bytes(&self, key: &[u8]) -> u64 {
         let expiry = if self.expires_at_ms.is_some() { EXPIRY_COST_BYTES } else { 0 };
         key.len() as u64 + self.value.bytes() + ITEM_BYTES + expiry
+    }
+}
+
+/// A value with its expiry, on its way to another key or database.
+#[derive(Debug)]
+pub(crate) struct KeyCopy<'a> {
+    key: &'a [u8],
+    value: Copied,
+    expires_at_ms: Option<u64>,
+}
+
+#[derive(Debug)]
+enum Copied {
+    Value(Owned),
+    /// The item that the table will store, so that the string is copied only once.
+    LongString(Item),
+}
+
+impl<'a> KeyCopy<'a> {
+    /// Copies an entry for this key. A tree is shared, copy on write.
+    pub(crate) fn new(key: &'a [u8], Entry { value, expires_at_ms }: Entry<'_>) -> Self {
+        let value = match value {
+            Value::String(text) if text.len() >= LONG_STRING_BYTES => {
+                Copied::LongString(Item::new(key, Flat::string(text), expires_at_ms))
+            }
+            value => Copied::Value(Owned::of(value)),
+        };
+        Self { key, value, expires_at_ms }
+    }
+
+    /// The key that gets the value.
+    pub(crate) fn key(&self) -> &'a [u8] {
+        self.key
     }
 }
 
@@ -373,6 +406,19 @@ impl Keyspace {
                 self.set_flat(at, key, Flat::packed(value), expires_at_ms);
             }
             Value::Large(large) => self.set_large(at, key, large.clone(), expires_at_ms),
+        }
+    }
+
+    /// Sets a key to a value that was copied for it.
+    pub(crate) fn set_copy(&mut self, at: TableId, copy: KeyCopy<'_>) {
+        let KeyCopy { key, value, expires_at_ms } = copy;
+        match value {
+            Copied::Value(value) => self.set_value(at, key, value.as_value(), expires_at_ms),
+            Copied::LongString(item) => {
+                self.has_had_large_value = true;
+                let hash = self.hasher.hash(key);
+                self.change(at, |change| change.set_item(hash, key, item));
+            }
         }
     }
 

@@ -5,8 +5,7 @@
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::{BYTES_PER_ELEMENT, Failure, Lookup, WriteCall, keyed_slot, record_work};
-use crate::keyspace::{DATABASES, Entry, TableId};
-use crate::values::Owned;
+use crate::keyspace::{DATABASES, Entry, KeyCopy, TableId};
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
 
@@ -19,11 +18,12 @@ const NO_INT: Failure =
 /// `RENAME key newkey`
 pub(crate) fn rename(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, new_key) = (call.arg(1), call.arg(2));
-    let (value, expires_at_ms) = call.entry(key).map(owned).ok_or(NO_SUCH_KEY)?;
+    let source = call.source(key).ok_or(NO_SUCH_KEY)?;
     if key != new_key {
+        let copy = KeyCopy::new(new_key, source);
         call.check_writable(new_key)?;
         call.remove(key);
-        call.set_value(new_key, call.args.database(), &value, expires_at_ms);
+        call.set_copy(call.args.database(), copy);
     }
     encode::ok(out);
     Ok(())
@@ -32,12 +32,13 @@ pub(crate) fn rename(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
 /// `RENAMENX key newkey`
 pub(crate) fn renamenx(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, new_key) = (call.arg(1), call.arg(2));
-    let (value, expires_at_ms) = call.entry(key).map(owned).ok_or(NO_SUCH_KEY)?;
+    let source = call.source(key).ok_or(NO_SUCH_KEY)?;
     let is_free = call.entry(new_key).is_none();
     if is_free {
+        let copy = KeyCopy::new(new_key, source);
         call.check_writable(new_key)?;
         call.remove(key);
-        call.set_value(new_key, call.args.database(), &value, expires_at_ms);
+        call.set_copy(call.args.database(), copy);
     }
     encode::integer(out, i64::from(is_free));
     Ok(())
@@ -58,12 +59,12 @@ pub(crate) fn copy(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     if target == call.args.database() && key == new_key {
         return Err(SAME_OBJECT);
     }
-    let found = call.entry(key).map(owned);
     let is_free = may_replace || call.entry_of(new_key, target).is_none();
-    if let Some((value, expires_at_ms)) = found.as_ref().filter(|_| is_free) {
-        call.set_value(new_key, target, value, *expires_at_ms);
+    let copy = call.source(key).filter(|_| is_free).map(|source| KeyCopy::new(new_key, source));
+    encode::integer(out, i64::from(copy.is_some()));
+    if let Some(copy) = copy {
+        call.set_copy(target, copy);
     }
-    encode::integer(out, i64::from(found.is_some() && is_free));
     Ok(())
 }
 
@@ -74,12 +75,12 @@ pub(crate) fn move_key(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
         return Err(SAME_OBJECT);
     }
     let is_free = call.entry_of(key, target).is_none();
-    let found = call.entry(key).map(owned).filter(|_| is_free);
-    if let Some((value, expires_at_ms)) = &found {
+    let copy = call.source(key).filter(|_| is_free).map(|source| KeyCopy::new(key, source));
+    encode::integer(out, i64::from(copy.is_some()));
+    if let Some(copy) = copy {
         call.remove(key);
-        call.set_value(key, target, value, *expires_at_ms);
+        call.set_copy(target, copy);
     }
-    encode::integer(out, i64::from(found.is_some()));
     Ok(())
 }
 
@@ -103,13 +104,20 @@ fn database(text: &[u8]) -> Result<u8, Failure> {
     u8::try_from(number).ok().filter(|&it| it < DATABASES).ok_or(NO_DATABASE)
 }
 
-/// An owned copy of a value and its expiry.
-fn owned(entry: Entry<'_>) -> (Owned, Option<u64>) {
-    record_work(entry.value.text_bytes() / BYTES_PER_ELEMENT);
-    (Owned::of(entry.value), entry.expires_at_ms)
-}
-
 impl WriteCall<'_> {
+    /// The value that a command copies. Its length counts as work even if no copy follows.
+    fn source(&self, key: &[u8]) -> Option<Entry<'_>> {
+        self.entry(key).inspect(|entry| record_work(entry.value.text_bytes() / BYTES_PER_ELEMENT))
+    }
+
+    /// Stores a copy in any database.
+    fn set_copy(&mut self, database: u8, copy: KeyCopy<'_>) {
+        if self.check_writable(copy.key()).is_ok() {
+            let at = self.table_in(copy.key(), database);
+            self.state.keyspace.set_copy(at, copy);
+        }
+    }
+
     /// The table that a key is in, in any database.
     fn table_in(&self, key: &[u8], database: u8) -> TableId {
         let slot = if self.has_several_slots { slot_of(key) } else { keyed_slot(self.scope) };
@@ -120,19 +128,30 @@ impl WriteCall<'_> {
     fn entry_of(&self, key: &[u8], database: u8) -> Option<Entry<'_>> {
         self.state.keyspace.find(self.table_in(key, database), key, self.scope.now_ms)
     }
+}
 
-    /// Sets a key of any database to a value of any type.
-    pub(super) fn set_value(
-        &mut self,
-        key: &[u8],
-        database: u8,
-        value: &Owned,
-        expires_at_ms: Option<u64>,
-    ) {
-        if self.check_writable(key).is_err() {
-            return;
-        }
-        let at = self.table_in(key, database);
-        self.state.keyspace.set_value(at, key, value.as_value(), expires_at_ms);
+#[cfg(test)]
+mod tests {
+    use flotilla_shard::slot_of;
+
+    use crate::scope::{Scope, SlotSet};
+    use crate::{ArgsBuf, ShardState};
+
+    #[test]
+    fn long_string_is_copied_and_renamed_like_one_that_was_set() {
+        let run = |lines: &[&str]| {
+            let slot = Some(slot_of(b"k"));
+            let scope = Scope { slot, now_ms: 1, ttl_clock_ms: 1, owned: SlotSet::all() };
+            let mut state = ShardState::new(1);
+            state.set_level(flotilla_shard::FEATURE_LEVEL);
+            for line in lines {
+                let line = line.replace('#', &"x".repeat(70_000));
+                let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+                state.write(&scope, ArgsBuf::from_slices(&words).as_args(), &mut Vec::new());
+            }
+            (state.keyspace.digest(), state.keyspace.bytes(), state.keyspace.expiring())
+        };
+        let moved = run(&["SET k # PX 9", "SET {k}a 1", "COPY k {k}copy", "RENAME k {k}a"]);
+        assert_eq!(moved, run(&["SET {k}a # PX 9", "SET {k}copy # PX 9"]));
     }
 }

@@ -44,7 +44,7 @@ const EXCEPTIONS: &[Exception] = &[
         scenes: "string",
         commands: "rename renamenx",
         rules: &[Rule::Growth],
-        reason: "a renamed string is copied",
+        reason: "the digest that replicas compare hashes a string together with its key",
     },
     Exception {
         scenes: "keys",
