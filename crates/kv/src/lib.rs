@@ -91,6 +91,7 @@ mod commands;
 mod compat;
 mod hashing;
 mod parse;
+mod prefix_set;
 mod replay;
 mod state;
 mod transactions;
@@ -108,6 +109,8 @@ pub use flotilla_shard::Slot;
 pub use keyspace::Relocation;
 pub use keyspace::{AwaitedChanges, AwaitedKey, Found, ItemDigest, KeyEvent, Keyspace};
 pub use machine::{Answer, Answers, Diverged, Expiring, LOOKED_AT, Machine, Outcome, ReadOutcome};
+#[doc(hidden)]
+pub use prefix_set::PrefixSet;
 #[doc(hidden)]
 pub use replay::Replay;
 pub use scope::{Scope, SlotSet};

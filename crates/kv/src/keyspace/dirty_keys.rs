@@ -13,6 +13,7 @@ use flotilla_shard::{SLOTS, Slot, slot_of};
 use super::slot_table::SlotTable;
 use super::sub_table::SubTable;
 use super::{Keyspace, TableId};
+use crate::prefix_set::PrefixSet;
 use crate::rare::Limit;
 
 /// With more bytes of marks, all keys count as dirty.
@@ -27,8 +28,7 @@ const MARKED_TABLE_KEYS_MAX: usize = 100_000;
 /// The dirty keys of database 0.
 #[derive(Debug, Default)]
 pub(crate) struct DirtyKeys {
-    /// In ascending order; none begins with another one.
-    prefixes: Vec<Vec<u8>>,
+    prefixes: PrefixSet,
     /// The table number of database 0.
     tables: u8,
     keys: BTreeSet<Box<[u8]>>,
@@ -75,7 +75,7 @@ impl DirtyKeys {
 
     /// Marks a key of database 0, if an index may cover the key.
     pub(crate) fn mark(&mut self, key: &[u8]) {
-        if self.are_all_dirty || !self.covers(key) || !self.keys.insert(key.into()) {
+        if self.are_all_dirty || !self.prefixes.covers(key) || !self.keys.insert(key.into()) {
             return;
         }
         self.bytes += key.len() + MARK_BYTES;
@@ -113,11 +113,6 @@ impl DirtyKeys {
     pub(crate) fn has_backlog(&self) -> bool {
         self.bytes > bytes_max() / BACKLOG_PART
     }
-
-    fn covers(&self, key: &[u8]) -> bool {
-        let end = self.prefixes.partition_point(|prefix| &prefix[..] <= key);
-        self.prefixes[..end].last().is_some_and(|prefix| key.starts_with(prefix))
-    }
 }
 
 /// The place of a walk over the keys of database 0. Like a cursor of `SCAN`, the place stays valid
@@ -140,16 +135,14 @@ impl Keyspace {
     }
 
     /// Marks the changed keys under these prefixes from now on. Without prefixes, marks no keys.
-    pub(crate) fn mark_keys_under(&mut self, mut prefixes: Vec<Vec<u8>>) {
+    pub(crate) fn mark_keys_under(&mut self, prefixes: Vec<Vec<u8>>) {
         let observers = self.observers.get_or_insert_default();
         if prefixes.is_empty() {
             observers.dirty_keys = None;
             return self.drop_idle_observers();
         }
-        prefixes.sort_unstable();
-        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
         let dirty = observers.dirty_keys.get_or_insert_default();
-        dirty.prefixes = prefixes;
+        dirty.prefixes = PrefixSet::new(prefixes);
         dirty.tables = self.databases[0];
     }
 

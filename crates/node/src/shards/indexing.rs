@@ -15,7 +15,7 @@
 use flotilla_kv::index_catalog::Catalog;
 use flotilla_kv::indexes::{Allowance, IndexingCost, Upkeep, WORK_PER_ELEMENT};
 use flotilla_kv::rare::Limit;
-use flotilla_kv::{Documents, Machine};
+use flotilla_kv::{Documents, Machine, PrefixSet};
 use flotilla_search::Definition;
 use flotilla_shard::{META, ShardId};
 
@@ -64,8 +64,8 @@ pub(crate) struct Indexing {
     next: ShardId,
     /// The rest of this turn's allowance, once the turn has used some.
     allowance: Option<Allowance>,
-    /// The prefixes of all indexes, ascending; none begins with another one.
-    prefixes: Vec<Vec<u8>>,
+    /// The prefixes of all indexes.
+    prefixes: PrefixSet,
     /// The cost of the latest documents.
     cost: IndexingCost,
     write_room: Option<usize>,
@@ -80,10 +80,8 @@ impl Indexing {
         self.has_work = true;
         self.cost = ASSUMED_COST;
         let definitions = self.catalog.indexes().map(|index| &index.definition);
-        let mut prefixes: Vec<_> = definitions.flat_map(Definition::prefixes).collect();
-        prefixes.sort_unstable();
-        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
-        self.prefixes = prefixes.into_iter().cloned().collect();
+        self.prefixes =
+            PrefixSet::new(definitions.flat_map(Definition::prefixes).cloned().collect());
     }
 
     fn add_cost(&mut self, latest: IndexingCost) {
@@ -123,9 +121,7 @@ impl Shards {
     #[inline]
     pub(crate) fn index_work_per_byte(&self, key: &[u8]) -> u64 {
         let Indexing { prefixes, cost, .. } = &self.indexing;
-        let end = prefixes.partition_point(|prefix| &prefix[..] <= key);
-        let is_covered = prefixes[..end].last().is_some_and(|prefix| key.starts_with(prefix));
-        if is_covered { cost.work.div_ceil(cost.bytes) } else { 0 }
+        if prefixes.covers(key) { cost.work.div_ceil(cost.bytes) } else { 0 }
     }
 
     /// The bytes of writes that this node may have under way, so that their indexing fits into the
