@@ -62,10 +62,7 @@ impl Clients {
             let requests = scripts.for_node(&view, client.user(), call);
             return self.start_cross_shard(cx, shards, conn, spec, requests, None);
         }
-        if let Some(why) = self.wait_of_writes(shards, conn, call.requests()) {
-            return Start::Wait(why);
-        }
-        if let Some(why) = self.must_wait(cx, conn, true, call.requests()) {
+        if let Some(why) = self.must_wait(cx, shards, conn, true, call.requests()) {
             return Start::Wait(why);
         }
         self.start_job(cx, shards, conn, call, pipelining)

@@ -72,7 +72,7 @@ impl Clients {
         }
         let request = request_for_change(cx, &shards.indexing.catalog, &caller.client, change);
         let requests: RequestList = smallvec![Request::whole(META, WHOLE_SHARD, request)];
-        if let Some(why) = self.must_wait(cx, conn, spec.is_write(), &requests) {
+        if let Some(why) = self.must_wait(cx, shards, conn, spec.is_write(), &requests) {
             return Start::Wait(why);
         }
         self.send_requests(cx, conn, spec, requests, None);

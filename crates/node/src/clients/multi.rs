@@ -34,12 +34,7 @@ impl Clients {
         conn: ConnId,
     ) -> Start {
         let Some(plan) = self.plan_transaction(cx, shards, conn) else { return Start::Done };
-        if plan.is_write
-            && let Some(why) = self.wait_of_writes(shards, conn, &plan.requests)
-        {
-            return Start::Wait(why);
-        }
-        if let Some(why) = self.must_wait(cx, conn, plan.is_write, &plan.requests) {
+        if let Some(why) = self.must_wait(cx, shards, conn, plan.is_write, &plan.requests) {
             return Start::Wait(why);
         }
         let must_wait = |caller: &Caller| {
@@ -91,7 +86,7 @@ impl Clients {
                 return Start::Done;
             }
         };
-        if let Some(why) = self.must_wait(cx, conn, true, &requests) {
+        if let Some(why) = self.must_wait(cx, shards, conn, true, &requests) {
             return Start::Wait(why);
         }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };

@@ -6,7 +6,7 @@
 //! finds the data of the id that it pops.
 
 use flotilla_kv::command::{Combine, Merge, Route, Spec, blocking_timeout};
-use flotilla_shard::{Gate, META, ShardId};
+use flotilla_shard::{Gate, ShardId};
 
 use crate::clients::Clients;
 use crate::clients::batch::are_cross_shard;
@@ -50,12 +50,7 @@ impl Clients {
             self.connections.reply(conn, &reply);
             return Start::Done;
         };
-        if spec.is_write()
-            && let Some(why) = self.wait_of_writes(shards, conn, &requests)
-        {
-            return Start::Wait(why);
-        }
-        if let Some(why) = self.must_wait(cx, conn, spec.is_write(), &requests) {
+        if let Some(why) = self.must_wait(cx, shards, conn, spec.is_write(), &requests) {
             return Start::Wait(why);
         }
         if !spec.has_one_key()
@@ -99,21 +94,22 @@ impl Clients {
         Start::Done
     }
 
-    /// The reason why requests must wait: a queue is full, or they are writes behind reads or
-    /// behind a save.
+    /// The reason why requests must wait: a queue is full, or they are writes beyond their
+    /// [limits](super::write_limits) or behind reads.
     pub(super) fn must_wait(
         &mut self,
         cx: &mut Context,
+        shards: &Shards,
         conn: ConnId,
         is_write: bool,
         requests: &[Request],
     ) -> Option<Wait> {
+        if is_write && let Some(why) = self.wait_of_writes(shards, conn, requests) {
+            return Some(why);
+        }
         let bytes = requests.iter().map(|request| request.args().bytes().len()).sum();
         let full = requests.iter().any(|request| self.requests.is_full(cx, request.shard))
-            || !self.requests.admits(bytes)
-            || (is_write
-                && self.write_limits.awaits_save
-                && requests.iter().any(|request| request.shard != META));
+            || !self.requests.admits(bytes);
         let caller = self.connections.get_mut(conn)?;
         let has_short_replies = caller.client.expects_short_replies();
         let mut behind_reads = false;

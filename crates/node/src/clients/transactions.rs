@@ -109,7 +109,7 @@ impl Clients {
             if requests.iter().any(|request| request.spans_shards) {
                 return Some(spec);
             }
-            if let Some(why) = self.must_wait(cx, conn, spec.is_write(), &requests) {
+            if let Some(why) = self.must_wait(cx, shards, conn, spec.is_write(), &requests) {
                 self.connections.connection(conn)?.wait(why);
                 return Some(spec);
             }

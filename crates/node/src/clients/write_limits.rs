@@ -14,6 +14,7 @@
 use flotilla_kv::args::Args;
 use flotilla_kv::execute::WORK_PER_BYTE;
 use flotilla_raft::Time;
+use flotilla_shard::META;
 
 use crate::clients::Clients;
 use crate::clients::connection::Wait;
@@ -43,7 +44,7 @@ pub(super) struct WriteLimits {
     save_check_at: Time,
     save_pace: SnapshotPace,
     /// Whether all writes wait for a save.
-    pub(super) awaits_save: bool,
+    awaits_save: bool,
 }
 
 impl WriteLimits {
@@ -75,6 +76,11 @@ impl WriteLimits {
         if self.is_exceeded(open, 1, work_of(shards, args)) {
             return Some(Wait::Replies);
         }
+        self.wait_for_memory(shards, requests)
+    }
+
+    /// The wait of all writes while a save or the indexes need the free memory.
+    fn wait_for_memory(&self, shards: &Shards, requests: &Requests) -> Option<Wait> {
         (self.awaits_save || lacks_index_room(shards, requests)).then_some(Wait::Capacity)
     }
 
@@ -115,6 +121,10 @@ impl Clients {
         conn: ConnId,
         requests: &[Request],
     ) -> Option<Wait> {
+        // Shard 0 has no keys to index or to save, and the drop of an index must get through.
+        if requests.iter().all(|request| request.shard == META) {
+            return None;
+        }
         let caller = self.connections.get(conn)?;
         let open_in = |request: &Request| caller.open.get(&request.shard).map(|open| open.logged);
         let work = |request: &Request| work_of(shards, request.args());
@@ -123,7 +133,7 @@ impl Clients {
         {
             return Some(Wait::Replies);
         }
-        lacks_index_room(shards, &self.requests).then_some(Wait::Capacity)
+        self.write_limits.wait_for_memory(shards, &self.requests)
     }
 }
 
