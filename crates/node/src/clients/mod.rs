@@ -34,6 +34,7 @@ mod indexes;
 mod invalidations;
 mod lifecycle;
 mod local;
+mod local_ahead;
 mod local_commands;
 mod long_work;
 mod moves;

@@ -1,6 +1,7 @@
 //! Starts `EXEC` and `WATCH` as [`exec`](super::exec) has planned them.
 
 use flotilla_kv::command::Route;
+use flotilla_kv::execute::{WORK_PER_BYTE, charge};
 
 use crate::clients::Clients;
 use crate::clients::connection::{Caller, Queued, Start, Wait};
@@ -33,6 +34,9 @@ impl Clients {
         cluster: &mut Cluster,
         conn: ConnId,
     ) -> Start {
+        if let Some(why) = self.answer_ahead(cx, shards, cluster, conn) {
+            return Start::Wait(why);
+        }
         let Some(plan) = self.plan_transaction(cx, shards, conn) else { return Start::Done };
         if let Some(why) = self.must_wait(cx, shards, conn, plan.is_write, &plan.requests) {
             return Start::Wait(why);
@@ -153,8 +157,11 @@ impl Clients {
             }
             let Some(queued) = commands.next() else { break };
             self.note_queued(cx, *conn, queued);
-            if matches!(member, Member::Answered(reply) if !reply.is_empty()) {
-                // The command was rejected or needs no shard.
+            if let Member::Answered(reply) = member
+                && !reply.is_empty()
+            {
+                // The command was rejected or needs no shard. Its reply is copied and converted.
+                charge(reply.len() as u64 * WORK_PER_BYTE);
             } else if let Route::Publish(kind) = queued.spec.route {
                 is_provisional |= !plan.requests.is_empty();
                 let message = message_of(kind, queued.args.as_args());

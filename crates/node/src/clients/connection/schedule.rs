@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 
 use flotilla_kv::command::{Route, Spec};
+use flotilla_kv::execute::{WORK_PER_BYTE, charge};
 use flotilla_raft::Time;
 
 use super::caller::Caller;
@@ -179,7 +180,9 @@ impl Connections {
 
     /// Charges the reply to a node-local command to this turn's budget.
     pub(crate) fn charge_local_reply(&mut self, bytes: usize) {
-        self.schedule.local_bytes += bytes.max(LOCAL_BYTES_MIN);
+        let bytes = bytes.max(LOCAL_BYTES_MIN);
+        self.schedule.local_bytes += bytes;
+        charge(bytes as u64 * WORK_PER_BYTE);
     }
 
     /// Renews the budgets, once a turn has served its clients.

@@ -204,6 +204,21 @@ impl Client {
         self.transaction.commands()
     }
 
+    /// The memory of the queued commands and of their replies so far, bytes.
+    pub(crate) fn transaction_bytes(&self) -> usize {
+        self.transaction.bytes()
+    }
+
+    /// Stores the reply of a queued node-local command that has run ahead of `EXEC`.
+    pub(crate) fn set_queued_reply(&mut self, at: usize, reply: Vec<u8>) {
+        if let Transaction::Open(queue) = &mut self.transaction
+            && let Some(queued) = queue.commands.get_mut(at)
+        {
+            queue.bytes += reply.len();
+            queued.reply = Some(reply);
+        }
+    }
+
     /// Ends the transaction and returns its commands.
     pub(crate) fn take_queued(&mut self) -> Vec<Queued> {
         self.transaction.take()

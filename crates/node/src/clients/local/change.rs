@@ -30,6 +30,30 @@ pub(crate) struct Change {
 }
 
 impl Change {
+    /// Whether the command has no side effect.
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(
+            self,
+            Self {
+                client: ClientChange {
+                    session: None,
+                    begins_transaction: false,
+                    ends_transaction: false,
+                    closes: false,
+                    skips_reply: false,
+                    ends_skipping: false,
+                    wrong_password: None,
+                },
+                ends_watch: false,
+                action: None,
+                users: None,
+                policy: None,
+                file: None,
+                save: None,
+            }
+        )
+    }
+
     /// Discards the queued commands and cancels the watches.
     pub(super) fn end_of_transaction() -> Self {
         let client = ClientChange { ends_transaction: true, ..ClientChange::default() };

@@ -47,12 +47,6 @@ const EXCEPTIONS: &[Exception] = &[
         reason: "the digest that replicas compare hashes a string together with its key",
     },
     Exception {
-        scenes: "keys",
-        commands: "command command|docs",
-        rules: &[Rule::Turn, Rule::Work],
-        reason: "a transaction runs all its node-local commands in one turn, and counts none",
-    },
-    Exception {
         scenes: "padding copies bitmaps replies unions",
         commands: "transaction script",
         rules: &[Rule::Memory, Rule::Turn, Rule::Work],

@@ -1,0 +1,127 @@
+//! Spreads the node-local commands of a transaction over several turns (P15).
+//!
+//! `EXEC` answers its node-local commands in the turn in which it starts, and `COMMAND DOCS` takes
+//! milliseconds. So a transaction with many such commands first answers those that only report,
+//! within each turn's budget. No client can tell: these commands read no keys, and change nothing.
+
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::{Local, Route};
+use flotilla_kv::execute::reply_too_long;
+
+use crate::clients::connection::{Queued, Wait};
+use crate::clients::{Clients, local};
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::event::ConnId;
+use crate::shards::Shards;
+use crate::status::report::Overview;
+
+/// A transaction with at most this many node-local commands answers all when it starts.
+const AT_ONCE_MAX: usize = 16;
+
+impl Clients {
+    /// Answers node-local commands of a client's transaction ahead of its start. Returns a wait if
+    /// the turn's budget ends before these commands do.
+    pub(super) fn answer_ahead(
+        &mut self,
+        cx: &Context,
+        shards: &Shards,
+        cluster: &Cluster,
+        conn: ConnId,
+    ) -> Option<Wait> {
+        let client = &mut self.connections.get_mut(conn)?.client;
+        let count = client.queued()?.len();
+        // Returns early for nearly every transaction.
+        client.queued()?.iter().filter(|queued| is_local(queued)).nth(AT_ONCE_MAX)?;
+        client.check_queued();
+        let mut follows_effect = false;
+        for at in 0..count {
+            let client = &self.connections.get(conn)?.client;
+            let queued = client.queued()?.get(at)?;
+            let is_constant = matches!(queued.spec.route, Route::Local(Local::Command(_)));
+            if !lacks_reply(queued) || (follows_effect && !is_constant) {
+                continue;
+            }
+            let reply = if client.transaction_bytes() > cx.reply_max() {
+                Some(reply_too_long(cx.reply_max()))
+            } else {
+                self.report_of(cx, shards, cluster, conn, queued.clone())
+            };
+            let Some(reply) = reply else {
+                follows_effect = true;
+                continue;
+            };
+            self.connections.charge_local_reply(reply.len());
+            self.connections.get_mut(conn)?.client.set_queued_reply(at, reply);
+            if !self.connections.has_local_budget() {
+                return Some(Wait::NextTurn);
+            }
+        }
+        None
+    }
+
+    /// The reply of a queued command; `None` if the command would have an effect.
+    fn report_of(
+        &mut self,
+        cx: &Context,
+        shards: &Shards,
+        cluster: &Cluster,
+        conn: ConnId,
+        queued: Queued,
+    ) -> Option<Vec<u8>> {
+        let spec = queued.spec;
+        let client = &mut self.connections.get_mut(conn)?.client;
+        let args = ArgsBuf::from(client.args());
+        let exec = Queued { spec: client.timed_command().spec?, args, denied: None, reply: None };
+        client.put_command(queued);
+        let mut reply = Vec::new();
+        let view = Overview { cx, shards, cluster, clients: self, now: cx.last_now };
+        let change = local::answer(&self.connections.get(conn)?.client, spec, &view, &mut reply);
+        self.connections.get_mut(conn)?.client.put_command(exec);
+        change.is_empty().then_some(reply)
+    }
+}
+
+fn is_local(queued: &Queued) -> bool {
+    matches!(queued.spec.route, Route::Local(_)) && !queued.spec.has_keys()
+}
+
+/// Whether a queued command is node-local, valid, permitted, and has not run.
+fn lacks_reply(queued: &Queued) -> bool {
+    queued.reply.is_none()
+        && is_local(queued)
+        && queued.denied.is_none()
+        && queued.spec.argument_error(queued.args.as_args()).is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use flotilla_kv::execute::charged;
+
+    use crate::event::Event;
+    use crate::testing::{CLIENT, Host};
+
+    #[test]
+    fn many_reports_of_a_transaction_take_turns_and_see_earlier_effects() {
+        let mut host = Host::start(None, BTreeMap::new());
+        let queued = "CLIENT GETNAME;INCR n;CLIENT SETNAME ann;CLIENT GETNAME".split(';');
+        for command in ["MULTI"].into_iter().chain(queued).chain(["COMMAND"; 20]) {
+            host.ask(command);
+        }
+        host.take_answer();
+        let before = charged();
+        host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: b"EXEC\r\n" });
+        let mut outputs = Vec::new();
+        let write = host.node.end_turn(host.now, &mut outputs);
+        let first_turn = charged() - before;
+        host.carry_out_all(outputs, write);
+        (0..30).for_each(|_| host.wait(1_000));
+        assert!((1..(charged() - before) / 4).contains(&first_turn), "{first_turn}");
+        let answer = host.take_answer();
+        assert!(answer.starts_with("*24\r\n$-1\r\n:1\r\n+OK\r\n$3\r\nann\r\n*"), "{answer:.50}");
+        host.ask("COMMAND");
+        assert!(answer.ends_with(&host.take_answer().repeat(20)));
+    }
+}
