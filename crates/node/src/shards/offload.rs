@@ -18,7 +18,7 @@ use crate::event::Now;
 use crate::shards::Shards;
 use crate::shards::disk_full::Shortage;
 use crate::shards::indexing::update_in_job;
-use crate::shards::leader::reads::HeavyReads;
+use crate::shards::leader::heavy_reads::HeavyReads;
 use crate::shards::leader::trial::TrialRun;
 use crate::shards::replica::{Applied, Halt, Replica, State, apply_entry};
 use crate::shards::searches::{HeavySearch, Scans};

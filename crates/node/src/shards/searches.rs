@@ -21,7 +21,7 @@ use flotilla_shard::ShardId;
 use crate::context::Context;
 use crate::shards::Shards;
 use crate::shards::leader::LeaderRead;
-use crate::shards::leader::reads::HeavyReads;
+use crate::shards::leader::heavy_reads::HeavyReads;
 
 /// The most scans under way on a node. Each keeps old vectors alive. The origin of a further search
 /// asks again.

@@ -13,8 +13,20 @@ use flotilla_kv::entry::Origin;
 use flotilla_kv::indexes::Query;
 use flotilla_lua::Interrupt;
 use flotilla_raft::{Index, Time};
+use flotilla_shard::ShardId;
 
-use super::LeaderRead;
+use super::heavy_reads::HeavyReads;
+use super::locked_reads::end_of_joined;
+use super::reads::{ReadGroup, answer};
+use super::{LeaderRead, LeaderState};
+use crate::shards::read_index::parse_request;
+use crate::shards::replies::{Replies, ShardAnswer};
+
+/// A heavy read waits at most this long for the writes that go first, microseconds.
+const PAUSE_MICROS_MAX: u64 = 500_000;
+
+const ABANDONED: &[u8] = b"-ERR the client has closed its side of the connection while this read \
+    waited for long work; keep the connection open until the reply\r\n";
 
 /// A leader's heavy reads, apart from the one that has the table.
 #[derive(Debug, Default)]
@@ -23,12 +35,12 @@ pub(crate) struct HeavyQueue {
     turns: VecDeque<Vec<LeaderRead>>,
     /// The searches whose scans are under way, each with the means to stop its scan.
     scanning: Vec<(LeaderRead, Interrupt)>,
-    pub(super) pause: Pause,
+    pause: Pause,
 }
 
 /// The state of the requests that go before the next turn.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) enum Pause {
+enum Pause {
     #[default]
     None,
     /// A job has ended, and the leader has yet to propose and confirm the waiting requests.
@@ -39,15 +51,17 @@ pub(super) enum Pause {
 }
 
 impl HeavyQueue {
-    /// Sets aside a read with the reads that are joined to it.
-    pub(super) fn push(&mut self, reads: Vec<LeaderRead>) {
+    /// Takes the read at `first` out of a group's reads, with those that must wait behind it.
+    pub(super) fn set_aside(&mut self, group: &mut Vec<LeaderRead>, first: usize) {
+        let end = end_of_pipeline(group, first);
+        let reads: Vec<LeaderRead> = group.drain(first..end).collect();
         match self.turns.iter_mut().find(|turn| may_share_connection(&turn[0], &reads[0])) {
             Some(turn) => turn.extend(reads),
             None => self.turns.push_back(reads),
         }
     }
 
-    pub(super) fn next_turn(&mut self) -> Option<Vec<LeaderRead>> {
+    fn next_turn(&mut self) -> Option<Vec<LeaderRead>> {
         self.turns.pop_front()
     }
 
@@ -86,7 +100,7 @@ impl HeavyQueue {
     }
 
     /// Removes and returns these reads of an origin, and stops their scans.
-    pub(super) fn take_some(&mut self, origin: Origin, ids: &BTreeSet<u64>) -> Vec<LeaderRead> {
+    fn take_some(&mut self, origin: Origin, ids: &BTreeSet<u64>) -> Vec<LeaderRead> {
         self.take_if(|read| read.origin == origin && ids.contains(&read.id))
     }
 
@@ -113,7 +127,7 @@ impl HeavyQueue {
         self.turns.is_empty() && self.scanning.is_empty()
     }
 
-    pub(super) fn has_turns(&self) -> bool {
+    fn has_turns(&self) -> bool {
         !self.turns.is_empty()
     }
 
@@ -131,8 +145,126 @@ impl HeavyQueue {
     }
 }
 
+impl ReadGroup {
+    /// Takes the heavy read that has the turn, unless that read now waits for a lock.
+    #[cold]
+    pub(super) fn take_turn(&mut self, now_ms: u64) -> Option<HeavyReads> {
+        self.has_turn = false;
+        if self.reads.is_empty() {
+            return None;
+        }
+        let reads = self.reads.drain(..end_of_joined(&self.reads, 0)).collect();
+        Some(HeavyReads::new(reads, now_ms))
+    }
+}
+
+impl LeaderState {
+    /// Whether a heavy read has the table, or its turn to get it.
+    pub(crate) fn has_heavy_turn(&self) -> bool {
+        self.heavy_reads.is_some() || self.ready.iter().any(|group| group.has_turn)
+    }
+
+    /// Whether a heavy read waits, and the short requests that go first are served. `last` is the
+    /// log's last index.
+    pub(crate) fn is_heavy_turn_due(&mut self, applied: Index, last: Index, now: Time) -> bool {
+        if self.has_heavy_turn() {
+            return false;
+        }
+        if let Pause::Begins = self.heavy_queue.pause {
+            self.heavy_queue.pause = Pause::Until(last, now + PAUSE_MICROS_MAX);
+            self.rounds.values_mut().chain(&mut self.ready).for_each(|it| it.goes_first = true);
+        }
+        if let Pause::Until(index, end) = self.heavy_queue.pause {
+            // A group that waits for a woken client may depend on a heavy read.
+            let servable = self.ready.front().filter(|_| self.has_servable(applied));
+            let awaits_entries = applied < index && now < end;
+            if awaits_entries || self.rounds.values().chain(servable).any(|it| it.goes_first) {
+                return false;
+            }
+            self.heavy_queue.pause = Pause::None;
+        }
+        self.heavy_queue.has_turns()
+    }
+
+    /// Makes the next heavy read servable, ahead of the later reads of its connection.
+    pub(crate) fn begin_heavy_turn(&mut self) {
+        if let Some(mut reads) = self.heavy_queue.next_turn() {
+            // If the heavy read meets a lock, the connection's later reads must wait behind it.
+            for group in self.ready.iter_mut().filter(|group| group.has_passed_locks) {
+                let later = group.reads.extract_if(.., |read| may_follow(&reads[0], read));
+                let later: Vec<LeaderRead> = later.collect();
+                reads.extend(later);
+            }
+            let mut group = ReadGroup::resumed(reads);
+            group.has_turn = true;
+            self.ready.push_front(group);
+        }
+    }
+
+    /// Ends the turn of the heavy reads. Returns false if they were rejected meanwhile.
+    pub(crate) fn end_heavy_turn(&mut self) -> bool {
+        self.heavy_queue.pause = Pause::Begins;
+        self.heavy_reads.take().is_some()
+    }
+
+    /// Answers with an error those of these reads that wait for their turn or their scan.
+    pub(crate) fn abandon_reads(
+        &mut self,
+        shard: ShardId,
+        origin: Origin,
+        ids: &BTreeSet<u64>,
+        replies: &mut Replies,
+    ) {
+        for LeaderRead { id, epoch, .. } in self.heavy_queue.take_some(origin, ids) {
+            let reply = Some(replies.store(ABANDONED));
+            replies.push(shard, origin, ShardAnswer::Read { id, epoch, reply });
+        }
+    }
+
+    /// Asks the origin to repeat the heavy reads later, since it has no room for their replies.
+    pub(crate) fn postpone_heavy_reads(&mut self, shard: ShardId, replies: &mut Replies) {
+        if let Some(LeaderRead { origin, id, epoch, .. }) =
+            self.heavy_reads.take().and_then(|it| it.reads.into_iter().next())
+        {
+            replies.push(shard, origin, ShardAnswer::Read { id, epoch, reply: Some(0..0) });
+        }
+    }
+
+    /// Answers the reads that a job has executed, unless they were rejected meanwhile.
+    pub(crate) fn answer_heavy_reads(
+        &mut self,
+        shard: ShardId,
+        done: HeavyReads,
+        replies: &mut Replies,
+    ) {
+        if !self.end_heavy_turn() {
+            return;
+        }
+        replies.have_room = true;
+        for (read, (outcome, reply)) in done.reads.iter().zip(done.results) {
+            let start = replies.store_owned(reply);
+            let uses = (&mut self.hot_keys, &mut self.access_times, done.now_ms);
+            answer(shard, read, (outcome, start), uses, None, replies);
+        }
+    }
+}
+
+/// Whether a read may be a later one of this heavy read's connection.
+fn may_follow(heavy: &LeaderRead, read: &LeaderRead) -> bool {
+    may_share_connection(heavy, read) && parse_request(read.args.as_args()).is_none()
+}
+
+/// The end of the reads that must wait with the one at `first`, as far as they are its neighbours.
+fn end_of_pipeline(reads: &[LeaderRead], first: usize) -> usize {
+    let mut end = end_of_joined(reads, first);
+    while reads.get(end).is_some_and(|next| !next.is_alone && may_follow(&reads[first], next)) {
+        end = end_of_joined(reads, end);
+    }
+    end
+}
+
 /// Several connections share each sender. A search runs alone on its connection.
-pub(super) fn may_share_connection(one: &LeaderRead, other: &LeaderRead) -> bool {
+fn may_share_connection(one: &LeaderRead, other: &LeaderRead) -> bool {
     one.from() == other.from() && !is_search(one) && !is_search(other)
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod epoch_gate;
 pub(crate) mod eviction;
 pub(crate) mod group_commit;
 mod heavy_queue;
+pub(crate) mod heavy_reads;
 pub(crate) mod hot_keys;
 pub(crate) mod idle_entry;
 pub(crate) mod locked_reads;
@@ -35,6 +36,7 @@ use crate::shards::leader::epoch_gate::EpochGate;
 use crate::shards::leader::eviction::Eviction;
 use crate::shards::leader::group_commit::InFlight;
 use crate::shards::leader::heavy_queue::HeavyQueue;
+use crate::shards::leader::heavy_reads::HeavyReads;
 use crate::shards::leader::hot_keys::HotKeys;
 use crate::shards::leader::locked_reads::LockedReads;
 use crate::shards::leader::trackers::Trackers;
@@ -44,7 +46,7 @@ use crate::shards::replies::{Replies, ShardAnswer};
 use crate::transport::codec::RefusalReason;
 
 pub(crate) use reads::LeaderRead;
-use reads::{HeavyReads, ReadGroup};
+use reads::ReadGroup;
 
 /// The longest batch of several writes that may use the reserve of a full disk to release locks.
 const URGENT_BYTES_MAX: usize = 16 << 10;

@@ -7,26 +7,20 @@
 //! The leader serves each connection's reads in arrival order. Of two such reads only the first may
 //! have to wait for an entry, and the second must not see an older state.
 
-use std::collections::BTreeSet;
 use std::mem;
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Cost, Role, entry_of, resolve};
 use flotilla_kv::entry::{Origin, WHOLE_SHARD};
-use flotilla_kv::execute::{
-    MAX_REPLY_BYTES, WORK_PER_BYTE, charge, reply_too_long, with_reply_limit,
-};
 use flotilla_kv::indexes::Query;
 use flotilla_kv::machine::{LOOKED_AT, Machine, ReadOutcome};
 use flotilla_kv::rare::Limit;
-use flotilla_raft::{Index, RequestId, Time};
+use flotilla_raft::{Index, RequestId};
 use flotilla_resp::encode;
-use flotilla_shard::{META, NodeId, ShardId};
+use flotilla_shard::{META, ShardId};
 
 use super::access_times::AccessTimes;
-use super::heavy_queue::{Pause, may_share_connection};
 use super::hot_keys::HotKeys;
-use super::locked_reads::end_of_joined;
 use super::reservations::ReadWait;
 use super::{LeaderState, PENDING_CLOCK_ENTRY, refuse};
 use crate::options::SERVED_BYTES_PER_TURN;
@@ -42,11 +36,6 @@ const KEYS_BYTES: usize = SERVED_BYTES_PER_TURN;
 const SCAN_BYTES: usize = 256 << 10;
 /// The same for an attempt at a read that turns out to be heavy.
 const ATTEMPT_BYTES: usize = 128 << 10;
-/// A heavy read waits at most this long for the writes that go first, microseconds.
-const PAUSE_MICROS_MAX: u64 = 500_000;
-
-const ABANDONED: &[u8] = b"-ERR the client has closed its side of the connection while this read \
-    waited for long work; keep the connection open until the reply\r\n";
 
 /// A pending read at the leader.
 #[derive(Clone, Debug)]
@@ -86,7 +75,12 @@ impl LeaderRead {
             && entry_of(self.args.as_args()).is_some_and(|spec| spec.role == Role::Transfer)
     }
 
-    fn replied<'a>(&'a self, table: &'a Machine, clock_ms: u64, bytes: &'a [u8]) -> Step<'a> {
+    pub(super) fn replied<'a>(
+        &'a self,
+        table: &'a Machine,
+        clock_ms: u64,
+        bytes: &'a [u8],
+    ) -> Step<'a> {
         Step::Replied(Reply {
             read: ReadId::Queued(self.origin, self.id),
             args: self.args.as_args(),
@@ -110,11 +104,11 @@ pub(super) struct ReadGroup {
     wait: ReadWait,
     /// Whether the reads have passed the locks once. They then precede the locked reads of their
     /// connections; the reads of all other groups follow those.
-    has_passed_locks: bool,
+    pub(super) has_passed_locks: bool,
     /// Whether the first read is heavy, and may have the table for its job.
-    has_turn: bool,
+    pub(super) has_turn: bool,
     /// Whether the reads have waited for a job, and so precede the next one.
-    goes_first: bool,
+    pub(super) goes_first: bool,
 }
 
 impl ReadGroup {
@@ -134,6 +128,11 @@ impl ReadGroup {
         }
     }
 
+    /// Creates a group of reads that have reached their index, and were then set aside.
+    pub(super) fn resumed(reads: Vec<LeaderRead>) -> Self {
+        Self { has_passed_locks: true, ..Self::new(reads, Index(0), Index(0)) }
+    }
+
     #[cold]
     fn show_index(&self, probe: Probe, shard: ShardId) {
         // Reads that return from the locks have reached their index before.
@@ -141,74 +140,6 @@ impl ReadGroup {
             for read in &self.reads {
                 probe(shard, Step::ReadIndex(ReadId::Queued(read.origin, read.id), self.index));
             }
-        }
-    }
-}
-
-/// A read that is too heavy for the event loop, with the reads that are joined to it.
-#[derive(Clone, Debug)]
-pub(crate) struct HeavyReads {
-    pub(super) reads: Vec<LeaderRead>,
-    /// The time from which remaining TTLs are computed, milliseconds.
-    now_ms: u64,
-    /// The most bytes of all replies.
-    pub(crate) bytes_max: usize,
-    /// The work above which a search scans its vectors outside the shard.
-    pub(crate) scan_work_max: u64,
-    /// The outcome and the reply of each read that was executed.
-    results: Vec<(ReadOutcome, Vec<u8>)>,
-}
-
-impl HeavyReads {
-    fn new(reads: Vec<LeaderRead>, now_ms: u64) -> Self {
-        let results = Vec::new();
-        Self { reads, now_ms, bytes_max: MAX_REPLY_BYTES, scan_work_max: u64::MAX, results }
-    }
-
-    /// The node that has sent the reads.
-    pub(crate) fn origin(&self) -> NodeId {
-        NodeId(self.reads[0].origin.node)
-    }
-
-    pub(crate) fn first(&self) -> &LeaderRead {
-        &self.reads[0]
-    }
-
-    /// Whether the job is one search.
-    pub(crate) fn is_search(&self) -> bool {
-        self.reads.len() == 1 && Query::is_in(self.first().args.as_args())
-    }
-
-    /// Records the reply to the next read.
-    pub(crate) fn add_reply(&mut self, reply: Vec<u8>) {
-        self.results.push((ReadOutcome::Done, reply));
-    }
-
-    /// Shows the executed reads to a simulator, beside the table that their job has returned.
-    pub(crate) fn show_replies(&self, shard: ShardId, table: &Machine) {
-        let Some(probe) = probe::installed() else { return };
-        for (read, (_, reply)) in self.reads.iter().zip(&self.results) {
-            probe(shard, read.replied(table, self.now_ms, reply));
-        }
-    }
-
-    /// Executes the reads, until their joined reply is too long in any case.
-    pub(crate) fn execute(&mut self, machine: &Machine) {
-        let mut bytes = 0;
-        for LeaderRead { args, slot, generation, .. } in &self.reads {
-            let mut reply = Vec::new();
-            let mut work = 0;
-            let outcome = if bytes > self.bytes_max {
-                reply = reply_too_long(self.bytes_max);
-                ReadOutcome::Done
-            } else {
-                let read =
-                    || machine.read(args.as_args(), *slot, *generation, self.now_ms, &mut reply);
-                count_work(&mut work, || with_reply_limit(self.bytes_max, read))
-            };
-            charge((reply.len() + work) as u64 * WORK_PER_BYTE);
-            bytes += reply.len();
-            self.results.push((outcome, reply));
         }
     }
 }
@@ -378,9 +309,8 @@ impl LeaderState {
                 group.index = PENDING_CLOCK_ENTRY;
                 return;
             }
-            if mem::take(&mut group.has_turn) && !group.reads.is_empty() {
-                let reads = group.reads.drain(..end_of_joined(&group.reads, 0)).collect();
-                self.heavy_reads = Some(HeavyReads::new(reads, now_ms));
+            if group.has_turn {
+                self.heavy_reads = group.take_turn(now_ms);
             }
             let (mut served, mut joined) = (0, false);
             // Where the present run of joined reads begins, in the group and in the replies.
@@ -439,8 +369,7 @@ impl LeaderState {
                     (work, replies.work) = (work + wasted, replies.work + wasted);
                     replies.items.truncate(items);
                     replies.bytes.truncate(bytes);
-                    let end = end_of_pipeline(&group.reads, first);
-                    self.heavy_queue.push(group.reads.drain(first..end).collect());
+                    self.heavy_queue.set_aside(&mut group.reads, first);
                     (served, joined) = (first, false);
                     continue;
                 };
@@ -483,70 +412,8 @@ impl LeaderState {
     fn resume_unlocked(&mut self, machine: &Machine, applied: Index) {
         let reads = self.locked.take_unblocked(machine, applied);
         if !reads.is_empty() {
-            let group = ReadGroup::new(reads, Index(0), Index(0));
             let place = self.ready.iter().take_while(|group| group.has_passed_locks).count();
-            self.ready.insert(place, ReadGroup { has_passed_locks: true, ..group });
-        }
-    }
-
-    /// Whether a heavy read has the table, or its turn to get it.
-    pub(crate) fn has_heavy_turn(&self) -> bool {
-        self.heavy_reads.is_some() || self.ready.iter().any(|group| group.has_turn)
-    }
-
-    /// Whether a heavy read waits, and the short requests that go first are served. `last` is the
-    /// log's last index.
-    pub(crate) fn is_heavy_turn_due(&mut self, applied: Index, last: Index, now: Time) -> bool {
-        if self.has_heavy_turn() {
-            return false;
-        }
-        if let Pause::Begins = self.heavy_queue.pause {
-            self.heavy_queue.pause = Pause::Until(last, now + PAUSE_MICROS_MAX);
-            self.rounds.values_mut().chain(&mut self.ready).for_each(|it| it.goes_first = true);
-        }
-        if let Pause::Until(index, end) = self.heavy_queue.pause {
-            // A group that waits for a woken client may depend on a heavy read.
-            let servable = self.ready.front().filter(|_| self.has_servable(applied));
-            let awaits_entries = applied < index && now < end;
-            if awaits_entries || self.rounds.values().chain(servable).any(|it| it.goes_first) {
-                return false;
-            }
-            self.heavy_queue.pause = Pause::None;
-        }
-        self.heavy_queue.has_turns()
-    }
-
-    /// Makes the next heavy read servable, ahead of the later reads of its connection.
-    pub(crate) fn begin_heavy_turn(&mut self) {
-        if let Some(mut reads) = self.heavy_queue.next_turn() {
-            // If the heavy read meets a lock, the connection's later reads must wait behind it.
-            for group in self.ready.iter_mut().filter(|group| group.has_passed_locks) {
-                let later = group.reads.extract_if(.., |read| may_follow(&reads[0], read));
-                let later: Vec<LeaderRead> = later.collect();
-                reads.extend(later);
-            }
-            let group = ReadGroup::new(reads, Index(0), Index(0));
-            self.ready.push_front(ReadGroup { has_passed_locks: true, has_turn: true, ..group });
-        }
-    }
-
-    /// Ends the turn of the heavy reads. Returns false if they were rejected meanwhile.
-    pub(crate) fn end_heavy_turn(&mut self) -> bool {
-        self.heavy_queue.pause = Pause::Begins;
-        self.heavy_reads.take().is_some()
-    }
-
-    /// Answers with an error those of these reads that wait for their turn or their scan.
-    pub(crate) fn abandon_reads(
-        &mut self,
-        shard: ShardId,
-        origin: Origin,
-        ids: &BTreeSet<u64>,
-        replies: &mut Replies,
-    ) {
-        for LeaderRead { id, epoch, .. } in self.heavy_queue.take_some(origin, ids) {
-            let reply = Some(replies.store(ABANDONED));
-            replies.push(shard, origin, ShardAnswer::Read { id, epoch, reply });
+            self.ready.insert(place, ReadGroup::resumed(reads));
         }
     }
 
@@ -558,47 +425,6 @@ impl LeaderState {
         let is_ready = self.ready.front().is_some_and(|it| it.index <= applied && is_free(it));
         (is_ready || self.locked.needs_check(applied)) && self.heavy_reads.is_none()
     }
-
-    /// Asks the origin to repeat the heavy reads later, since it has no room for their replies.
-    pub(crate) fn postpone_heavy_reads(&mut self, shard: ShardId, replies: &mut Replies) {
-        if let Some(LeaderRead { origin, id, epoch, .. }) =
-            self.heavy_reads.take().and_then(|it| it.reads.into_iter().next())
-        {
-            replies.push(shard, origin, ShardAnswer::Read { id, epoch, reply: Some(0..0) });
-        }
-    }
-
-    /// Answers the reads that a job has executed, unless they were rejected meanwhile.
-    pub(crate) fn answer_heavy_reads(
-        &mut self,
-        shard: ShardId,
-        done: HeavyReads,
-        replies: &mut Replies,
-    ) {
-        if !self.end_heavy_turn() {
-            return;
-        }
-        replies.have_room = true;
-        for (read, (outcome, reply)) in done.reads.iter().zip(done.results) {
-            let start = replies.store_owned(reply);
-            let uses = (&mut self.hot_keys, &mut self.access_times, done.now_ms);
-            answer(shard, read, (outcome, start), uses, None, replies);
-        }
-    }
-}
-
-/// Whether a read may be a later one of this heavy read's connection.
-fn may_follow(heavy: &LeaderRead, read: &LeaderRead) -> bool {
-    may_share_connection(heavy, read) && parse_request(read.args.as_args()).is_none()
-}
-
-/// The end of the reads that must wait with the one at `first`, as far as they are its neighbours.
-fn end_of_pipeline(reads: &[LeaderRead], first: usize) -> usize {
-    let mut end = end_of_joined(reads, first);
-    while reads.get(end).is_some_and(|next| !next.is_alone && may_follow(&reads[first], next)) {
-        end = end_of_joined(reads, end);
-    }
-    end
 }
 
 /// The extra cost of a read, in reply bytes: a short reply may follow a scan of many keys.
@@ -615,7 +441,7 @@ fn work_of(read: &LeaderRead) -> usize {
 
 /// Counts and answers an executed read, whose reply begins at `start` of the reply bytes.
 #[inline]
-fn answer(
+pub(super) fn answer(
     shard: ShardId,
     read: &LeaderRead,
     (outcome, start): (ReadOutcome, usize),
