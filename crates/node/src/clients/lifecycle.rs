@@ -58,7 +58,7 @@ impl Clients {
     /// Handles the end of a client's input: drops a partial request and answers the complete ones.
     pub(crate) fn on_ended(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
         if !self.close_if_blocked(cx, shards, conn)
-            && !self.connections.on_ended(conn)
+            && !self.connections.on_ended(conn, cx.last_now.time)
             && cx.links.forget(conn)
         {
             cx.outputs.push(Output::Close { conn });

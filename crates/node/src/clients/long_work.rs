@@ -17,8 +17,8 @@ use crate::requests::{ReplyTo, RequestKind};
 use crate::shards::Shards;
 use crate::transport::codec::{Activity, BusyReport, Control, Reply, ReplyEncoder};
 
-/// A closed connection looks like one whose client has only stopped sending, as `nc` does. Such a
-/// client's reads wait this long for a busy leader, microseconds.
+/// A client that seems to have given up may only have stopped sending. So its reads still wait this
+/// long for a busy leader, microseconds.
 const ENDED_MICROS_MAX: u64 = 1_000_000;
 
 impl Clients {
@@ -163,7 +163,8 @@ impl Clients {
     fn abandon_reads(&self, cx: &mut Context, shards: &mut Shards, shard: ShardId, now: Time) {
         let has_gone = |conn| {
             self.connections.get(conn).is_none_or(|caller| {
-                caller.has_ended() && now.since(caller.client.last_input_at()) >= ENDED_MICROS_MAX
+                caller.has_given_up()
+                    && now.since(caller.client.last_input_at()) >= ENDED_MICROS_MAX
             })
         };
         let ids = self.requests.reads_for(shard, |to| match to {

@@ -35,6 +35,8 @@ pub(crate) struct Caller {
     is_reading: bool,
     /// Whether the client has closed its sending side.
     pub(super) ended: bool,
+    /// Whether the client seems to have closed its receiving side too.
+    pub(super) has_given_up: bool,
     /// Whether unread replies are piling up.
     pub(super) is_congested: bool,
     /// Whether a write was applied, or may have been, since the client was last idle.
@@ -65,6 +67,7 @@ impl Caller {
             has_awaited_writes: false,
             is_reading: true,
             ended: false,
+            has_given_up: false,
             is_congested: false,
             has_written: false,
             changes_documents: false,
@@ -222,6 +225,11 @@ impl Caller {
     /// Whether the client has closed its sending side.
     pub(crate) fn has_ended(&self) -> bool {
         self.ended
+    }
+
+    /// Whether the client seems to have closed its connection without waiting for its replies.
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.has_given_up
     }
 
     /// Whether the client has sent bytes whose command has not started.

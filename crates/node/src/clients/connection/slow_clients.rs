@@ -10,11 +10,16 @@ use crate::event::{ConnId, Output};
 const OVERRUN: &str = "ERR this connection is closed, and later commands were not executed: too \
      many replies are unread; read replies while you send, or send fewer commands at once";
 
+/// TCP does not tell whether a client has closed its connection, or only its sending side. A client
+/// such as `nc` does the latter right after its last request, and one that gives up closes later.
+const HALF_CLOSE_MICROS_MAX: u64 = 100_000;
+
 impl Connections {
     /// Records the end of a client's input. Returns false if `conn` is not a client's connection.
-    pub(crate) fn on_ended(&mut self, conn: ConnId) -> bool {
+    pub(crate) fn on_ended(&mut self, conn: ConnId, now: Time) -> bool {
         let Some(caller) = self.callers.get_mut(&conn) else { return false };
         caller.ended = true;
+        caller.has_given_up = now.since(caller.client.last_input_at()) > HALF_CLOSE_MICROS_MAX;
         self.wake(conn);
         true
     }
@@ -27,6 +32,7 @@ impl Connections {
             return false;
         }
         caller.ended = true;
+        caller.has_given_up = true;
         caller.client.set_unsent(0);
         self.output_buffers.remove(conn);
         self.gone.insert(conn, now);

@@ -75,8 +75,18 @@ fn reads_of_clients_that_have_gone_get_no_job() {
     let mut host = busy_host();
     finish_job(&mut host);
     host.tell(Event::Closed { conn: READERS[2] });
+    host.wait(200_000);
     host.tell(Event::Ended { conn: READERS[3] });
     host.wait(1_500_000);
     assert_eq!(finish_all_jobs(&mut host), 1);
     assert!(host.take_answer_of(READERS[3]).starts_with("-ERR the client has closed its side"));
+}
+
+#[test]
+fn client_that_stops_sending_after_its_request_gets_its_reply() {
+    let mut host = busy_host();
+    host.tell(Event::Ended { conn: READERS[3] });
+    (0..40).for_each(|_| host.wait(50_000));
+    assert_eq!(finish_all_jobs(&mut host), READERS.len());
+    assert!(host.take_answer_of(READERS[3]).starts_with("*200"));
 }
