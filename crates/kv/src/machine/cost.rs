@@ -22,6 +22,9 @@ use crate::values::{Kind, Value, json};
 /// Two arguments of a compound are a whole command, which a dry run also saves and undoes.
 const PACKED_ARGUMENT_ELEMENTS: usize = 16;
 
+/// Storing this many bytes in fresh memory takes as long as the work on one element.
+const STORED_BYTES_PER_ELEMENT: usize = 256;
+
 /// A long script counts as more elements than any host processes on its event loop.
 const LONG_SCRIPT_ELEMENTS: usize = u32::MAX as usize;
 
@@ -49,13 +52,15 @@ impl Machine {
         if runs_script(entry) {
             return LONG_SCRIPT_ELEMENTS;
         }
+        let payload_bytes = entry.len();
         let Ok(entry) = EntryView::parse_header(entry) else { return 0 };
         let commands = || {
             let queued = self.state.lock_queue().into_iter().flat_map(LockQueue::groups);
             let batches = entry.chunks().chain(queued.map(Chunk::validated));
             batches.flat_map(|batch| batch.commands()).map(|command| command.args)
         };
-        let (mut sum, mut scans) = (0, 0);
+        let mut sum = payload_bytes / STORED_BYTES_PER_ELEMENT;
+        let mut scans = 0;
         for args in commands() {
             let Some(spec) = entry_of(args) else { continue };
             sum += if args.len() > enough { enough + 1 } else { self.cost_as(spec, args) };
@@ -323,5 +328,12 @@ mod tests {
             crate::execute::take_work() as usize
         };
         assert_eq!([4, 5].map(work_at), [0, DRAW_ELEMENTS]);
+    }
+
+    #[test]
+    fn long_value_is_stored_off_the_event_loop() {
+        let set = |bytes| entry(&format!("SET k {}", "x".repeat(bytes)), "", 0);
+        let machine = Machine::new(1, &[]);
+        assert!(machine.is_heavy(&set(300_000), 1_000) && !machine.is_heavy(&set(200_000), 1_000));
     }
 }

@@ -371,7 +371,7 @@ impl RequestQueue {
         let silence = if self.nothing_in_flight() {
             Time::NEVER
         } else {
-            self.progress_at + self.resend_micros
+            self.progress_at + self.resend_after_micros()
         };
         write.min(read).max(self.timeouts_from).min(resend).min(silence)
     }

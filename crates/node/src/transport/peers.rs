@@ -71,18 +71,37 @@ impl Outbox {
     pub(crate) fn push_raft(&mut self, shard: ShardId, message: Message) {
         self.raft_bytes += length_of(&message);
         self.raft.push((shard, message));
-        if self.raft_bytes >= Limit::PacketBytes.of(BODY_BYTES, 200) {
-            let mut body = Vec::with_capacity(self.raft_bytes);
-            self.encode_raft(&mut body);
-            self.first.push((PacketKind::Raft, body));
+    }
+
+    /// Encodes and removes the Raft messages of one packet. The signals follow the last message.
+    fn encode_raft(&mut self, out: &mut Vec<u8>) {
+        let count = self.messages_of_next_packet();
+        let mut encoder = RaftEncoder::new(out);
+        self.raft.drain(..count).for_each(|(shard, message)| encoder.push(shard, &message));
+        if self.raft.is_empty() {
+            self.raft_bytes = 0;
+            if !self.signals.is_empty() {
+                out.append(&mut self.signals);
+            }
         }
     }
 
-    /// Encodes the Raft messages to the end of `out`, and removes them.
-    fn encode_raft(&mut self, out: &mut Vec<u8>) {
-        let mut encoder = RaftEncoder::new(out);
-        self.raft.drain(..).for_each(|(shard, message)| encoder.push(shard, &message));
-        self.raft_bytes = 0;
+    /// The number of Raft messages with which a packet reaches its size limit, or else of all.
+    fn messages_of_next_packet(&self) -> usize {
+        let bytes_max = Limit::PacketBytes.of(BODY_BYTES, 200);
+        if self.raft_bytes < bytes_max {
+            return self.raft.len();
+        }
+        let mut bytes = 0;
+        let last = self.raft.iter().position(|(_, message)| {
+            bytes += length_of(message);
+            bytes >= bytes_max
+        });
+        last.map_or(self.raft.len(), |last| last + 1)
+    }
+
+    fn has_raft(&self) -> bool {
+        !self.raft.is_empty() || !self.signals.is_empty()
     }
 
     /// Estimates the size of the queued output, bytes.
@@ -268,7 +287,7 @@ impl Peer {
         wall_ms: u64,
     ) -> Vec<u8> {
         let mut writer = FrameWriter::with_buffer(next_frame, memory, self.outbox.bytes());
-        let raft = !self.outbox.raft.is_empty() || !self.outbox.signals.is_empty();
+        let raft = self.outbox.has_raft();
         let replies = !self.outbox.replies.is_empty();
         let long = self.outbox.has_closed_replies();
         if self.durable_sent < durable_through && (long || (replies && !raft)) {
@@ -278,12 +297,7 @@ impl Peer {
             self.durable_sent = durable_through;
         }
         let put = |writer: &mut FrameWriter<'_>, kind, body: &[u8]| {
-            writer.packet_with(kind, wall_ms, |out| {
-                if kind == PacketKind::Raft {
-                    begin_raft(out, durable_through);
-                }
-                out.extend_from_slice(body);
-            });
+            writer.packet_with(kind, wall_ms, |out| out.extend_from_slice(body));
         };
         for (kind, body) in self.outbox.first.drain(..) {
             put(&mut writer, kind, &body);
@@ -292,13 +306,10 @@ impl Peer {
             self.announcement_sent = announcement.generation;
             writer.packet_with(PacketKind::Announcement, wall_ms, |out| announcement.encode(out));
         }
-        if raft {
+        while self.outbox.has_raft() {
             writer.packet_with(PacketKind::Raft, wall_ms, |out| {
                 begin_raft(out, durable_through);
                 self.outbox.encode_raft(out);
-                if !self.outbox.signals.is_empty() {
-                    out.append(&mut self.outbox.signals);
-                }
             });
         }
         let bodies = [
@@ -402,6 +413,23 @@ mod tests {
         assert!(flush(&mut peer, 8).is_empty(), "requests don't depend on the position");
         peer.outbox.first.push((PacketKind::Replies, vec![0]));
         assert_eq!(flush(&mut peer, 8), [8]);
+    }
+
+    #[test]
+    fn long_entries_are_copied_only_into_their_packets() {
+        use flotilla_raft::{Body, Entry, EntryKind, Index, Payload, ReplicaId, Term};
+
+        let payload = Payload::new(vec![7; BODY_BYTES]);
+        let entry = Entry { index: Index(1), term: Term(1), kind: EntryKind::Normal, payload };
+        let body = Body::FetchedEntries { entries: vec![entry], missing: Vec::new() };
+        let message = Message { from: ReplicaId(1), to: ReplicaId(2), term: Term(1), body };
+        let mut peer = Peer::new(String::new(), true);
+        (0..2).for_each(|_| peer.outbox.push_raft(ShardId(1), message.clone()));
+        assert!(peer.outbox.first.is_empty());
+        let next_frame = &mut FrameNumber::default();
+        let bytes = peer.flush(Vec::new(), next_frame, &Announcement::default(), 5, 0);
+        assert_eq!(durable_in(&bytes, &mut FrameReader::default()), [5, 5]);
+        assert_eq!(peer.outbox.bytes(), 0);
     }
 
     /// The parts of an `MGET` must be read at one moment, even if another client's long value fills

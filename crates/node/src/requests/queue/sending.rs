@@ -7,6 +7,9 @@ use flotilla_raft::Time;
 use super::{Read, ReadToSend, RequestQueue, Write};
 use crate::shards::forwarded::EncodedBatch;
 
+/// A slow machine gets a mebibyte through its log and to its peers in this time.
+const RESEND_MICROS_PER_MIB: u64 = 64_000;
+
 impl RequestQueue {
     /// The earliest time for sending writes. An urgent write does not wait for disk space.
     pub(super) fn writes_at(&self) -> Time {
@@ -175,7 +178,12 @@ impl RequestQueue {
     /// Whether the resend timeout has expired.
     pub(crate) fn is_resend_due(&self, now: Time) -> bool {
         !self.nothing_in_flight()
-            && Branch::RequestsResent.or(now.since(self.progress_at) >= self.resend_micros)
+            && Branch::RequestsResent.or(now.since(self.progress_at) >= self.resend_after_micros())
+    }
+
+    /// The resend timeout. Long writes extend it: a second copy would only slow down the first.
+    pub(super) fn resend_after_micros(&self) -> u64 {
+        self.resend_micros + (self.long_bytes >> 20) as u64 * RESEND_MICROS_PER_MIB
     }
 
     /// Holds back the unsent requests for some milliseconds, unless they have just waited.
