@@ -304,7 +304,12 @@ impl Session {
 
     #[inline(never)]
     fn insert(&mut self, place: usize, seq: u64, slot: u16, reply: &[u8]) {
-        self.records.insert(place, (seq, Record::new(slot, reply)));
+        let record = (seq, Record::new(slot, reply));
+        if place == self.records.len() {
+            self.records.push_back(record);
+        } else {
+            self.records.insert(place, record);
+        }
     }
 
     /// The records by position.

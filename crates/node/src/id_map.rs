@@ -52,7 +52,12 @@ impl<K: Copy + Ord + Hash, V> IdMap<K, V> {
     }
 
     /// Removes `id` and returns its value.
+    #[inline]
     pub(crate) fn remove(&mut self, id: &K) -> Option<V> {
+        // Each read asks for buffered replies, and nearly never finds any.
+        if self.map.is_empty() {
+            return None;
+        }
         let value = self.map.remove(id)?;
         self.order.remove(id);
         Some(*value)

@@ -103,6 +103,7 @@ fn text(resp3: &[u8], position: usize) -> Result<(&[u8], usize), ProtocolError> 
 }
 
 /// Returns the number in the header at `position`, and the position after it.
+#[inline(always)]
 fn number(resp3: &[u8], position: usize) -> Result<(i64, usize), ProtocolError> {
     match header(resp3, position + 1) {
         Header::Number(number, next) => Ok((number, next)),
@@ -112,6 +113,7 @@ fn number(resp3: &[u8], position: usize) -> Result<(i64, usize), ProtocolError> 
 
 /// Returns the bytes of the length-prefixed item at `position`, and the position after it. A RESP2
 /// null bulk has no bytes.
+#[inline(always)]
 fn bulk(resp3: &[u8], position: usize) -> Result<(&[u8], usize), ProtocolError> {
     let (length, start) = number(resp3, position)?;
     if length == -1 {

@@ -85,7 +85,9 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Shutdown => return shutdown::reply(client, out),
         Local::LastSave => encode::integer(out, view.save_status().last_success_seconds as i64),
         Local::ModuleList => modules::list(view.level(), out),
-        Local::SearchConfig if client.args().get(2).is_some() => modules::search_config(client, out),
+        Local::SearchConfig if client.args().get(2).is_some() => {
+            modules::search_config(client, out)
+        }
         Local::Acl(verb) => return acl::reply(client, verb, view, out),
         Local::Client(verb) => return client_command(client, verb, view, out),
         Local::Cluster(verb) => cluster::reply(client, verb, view, out),

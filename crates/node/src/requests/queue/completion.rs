@@ -130,6 +130,7 @@ impl RequestQueue {
 
     /// Removes the buffered replies of the reads joined to `id`, the last read of its command, and
     /// returns them with their destinations.
+    #[inline]
     pub(crate) fn take_buffered(&mut self, id: u64) -> Vec<(ReplyTo, Vec<u8>)> {
         let mut taken = Vec::new();
         let mut before = id - 1;

@@ -31,6 +31,8 @@ use crate::transport::codec::ConfirmingTerm;
 
 /// The leader stops serving reads once the pending replies have this many bytes.
 pub(crate) const SERVED_BYTES: usize = 4 << 20;
+/// The leader keeps room for at most this many reads of the next round.
+const RESERVED_READS_MAX: usize = 256;
 /// The cost of a `KEYS` and of a `SCAN` or a search, in reply bytes.
 const KEYS_BYTES: usize = SERVED_BYTES_PER_TURN;
 const SCAN_BYTES: usize = 256 << 10;
@@ -249,6 +251,8 @@ impl LeaderState {
     pub(crate) fn begin_round(&mut self, last: Index) -> RequestId {
         let rest = self.pending_reads.split_off(self.independent_prefix_len());
         let reads = mem::replace(&mut self.pending_reads, rest);
+        // The next round is probably as large, and growing to that size would copy its reads.
+        self.pending_reads.reserve(reads.len().min(RESERVED_READS_MAX));
         let id = self.next_id();
         self.rounds.insert(id, ReadGroup::new(reads, Index(0), last));
         id
