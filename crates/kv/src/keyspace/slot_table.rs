@@ -209,9 +209,9 @@ impl SlotTable {
         let place = table.large_item_mut(bucket).and_then(Item::large_mut);
         let place = place.expect("the value is a tree");
         let old = place.take().expect("the tree is absent only during an edit");
-        let (old_bytes, old_digest) = (old.sums().bytes, old.digest(hash));
+        let (old_bytes, old_digest) = old.bytes_and_digest(hash);
         let (new, result) = change(old);
-        let (bytes, digest) = (new.sums().bytes, new.digest(hash));
+        let (bytes, digest) = new.bytes_and_digest(hash);
         *place = Some(new);
         let after = before.and_then(|_| times(table));
         self.totals.bytes = self.totals.bytes - old_bytes + bytes;
@@ -592,7 +592,7 @@ pub(super) fn memory_of(item: ItemView<'_>) -> u64 {
 fn sums_of(hash: u64, item: ItemView<'_>) -> (u64, u64) {
     match item.large {
         None => (item.value().len() as u64, digest::of_flat(hash, item.flat())),
-        Some(large) => (large.sums().bytes, large.digest(hash)),
+        Some(large) => large.bytes_and_digest(hash),
     }
 }
 

@@ -293,7 +293,14 @@ impl Large {
 
     /// The collection's contribution to the digest of its key.
     pub(crate) fn digest(&self, key_hash: u64) -> u64 {
-        hash_words(key_hash, self.sums().digest, (self.len() as u64) << 8 | self.kind() as u64)
+        self.bytes_and_digest(key_hash).1
+    }
+
+    /// The collection's bytes and its [digest](Self::digest). A stream computes its sums anew for
+    /// each call, so one call yields both.
+    pub(crate) fn bytes_and_digest(&self, key_hash: u64) -> (u64, u64) {
+        let Sums { bytes, digest } = self.sums();
+        (bytes, hash_words(key_hash, digest, (self.len() as u64) << 8 | self.kind() as u64))
     }
 
     /// Passes the entries from a position on to `visitor`, until `visitor` returns `false`. Each

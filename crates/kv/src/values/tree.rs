@@ -288,7 +288,7 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         change: impl FnOnce(&mut Leaf<WIDTH>, usize, bool) -> (isize, R),
     ) -> R {
         let journal = self.journal();
-        let changed = edit(&mut self.root, place, |leaf, at, exists| match &journal {
+        let changed = edit(&mut self.root, self.len, place, |leaf, at, exists| match &journal {
             None => change(leaf, at, exists),
             Some(journal) => journal::record(journal, place, (leaf, at, exists), change),
         });
@@ -369,11 +369,13 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         mut pass: impl FnMut(&[usize]),
     ) -> (&Leaf<WIDTH>, Place<'a>) {
         let mut node = &*self.root;
+        let mut len = self.len;
         loop {
             match node {
                 Node::Leaf(leaf) => return (leaf, place),
                 Node::Inner(inner) => {
-                    let number = inner.choose(&mut place);
+                    let number = inner.choose(len, &mut place);
+                    len = inner.lens[number];
                     pass(&inner.lens[..number]);
                     node = &inner.children[number].node;
                 }
@@ -481,18 +483,23 @@ impl<const WIDTH: usize> Leaf<WIDTH> {
 }
 
 impl<const WIDTH: usize> Inner<WIDTH> {
-    /// The index of the child that covers `place`; makes `place` relative to that child.
-    fn choose(&self, place: &mut Place<'_>) -> usize {
+    /// The index of the child that covers `place`; makes `place` relative to that child. `len` is
+    /// the number of entries under this node.
+    fn choose(&self, len: usize, place: &mut Place<'_>) -> usize {
         match place {
             Place::At(position) => {
                 let last = self.lens.len() - 1;
-                for (number, &len) in self.lens[..last].iter().enumerate() {
-                    if *position < len {
-                        return number;
-                    }
-                    *position -= len;
+                // Lists and streams change at their ends.
+                if let Some(within) = position.checked_sub(len - self.lens[last]) {
+                    *position = within;
+                    return last;
                 }
-                last
+                let mut number = 0;
+                while *position >= self.lens[number] {
+                    *position -= self.lens[number];
+                    number += 1;
+                }
+                number
             }
             Place::Key(word, key) => {
                 let separators = &self.words[1..];
@@ -573,6 +580,7 @@ impl<const WIDTH: usize> Node<WIDTH> {
 
 fn edit<const WIDTH: usize, R>(
     node: &mut Shared<Node<WIDTH>>,
+    len: usize,
     mut place: Place<'_>,
     change: impl FnOnce(&mut Leaf<WIDTH>, usize, bool) -> (isize, R),
 ) -> Changed<R> {
@@ -586,9 +594,9 @@ fn edit<const WIDTH: usize, R>(
             Changed { grown, at: at + grown.max(1) as usize - 1, result }
         }
         Node::Inner(inner) => {
-            let mut at = inner.choose(&mut place);
+            let mut at = inner.choose(len, &mut place);
             let child = &mut inner.children[at].node;
-            let changed = edit(child, place, change);
+            let changed = edit(child, inner.lens[at], place, change);
             inner.lens[at] = inner.lens[at].wrapping_add_signed(changed.grown);
             if child.fill() > FULL {
                 let upper = split(child, changed.at);

@@ -185,7 +185,7 @@ impl<'a> Trimming<'a> {
             Some(Threshold::Len(kept)) => len.saturating_sub(kept),
             Some(Threshold::Id(id)) => entries.position(id),
         };
-        let Some(block) = self.block else { return all };
+        let Some(block) = self.block.filter(|_| all > 0) else { return all };
         let limit = self.limit.unwrap_or(block.saturating_mul(LIMIT_BLOCKS).min(LIMIT_ENTRIES));
         let limit = if limit == 0 { len } else { limit.min(len) };
         let whole_blocks = |most: usize| {
