@@ -20,6 +20,7 @@
 //! evicted first, and the text.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use flotilla_lua::{Flags, Function, Library, sha1};
 
@@ -95,8 +96,17 @@ pub fn library_code<'a>(documents: &'a Documents, library: &str) -> Option<&'a [
 
 /// The text of a script that was loaded, by its SHA-1 in hexadecimal digits, in lower case.
 pub fn loaded_script<'a>(documents: &'a Documents, name: &str) -> Option<&'a [u8]> {
-    let is_name = name.as_bytes() != FLUSHED;
-    documents.get(SCRIPTS, name.as_bytes()).filter(|_| is_name)?.get(8..)
+    let (buffer, start) = shared_script(documents, name.as_bytes())?;
+    buffer.get(start..)
+}
+
+/// Like [`loaded_script`]. Returns a shared buffer, and the offset of the text at its end.
+#[doc(hidden)]
+pub fn shared_script<'a>(documents: &'a Documents, name: &[u8]) -> Option<(&'a Arc<[u8]>, usize)> {
+    let buffer = documents.buffer(SCRIPTS, name).filter(|_| name != FLUSHED)?;
+    // The name and the script's number precede the text.
+    let start = name.len() + size_of::<u64>();
+    (start <= buffer.len()).then_some((buffer, start))
 }
 
 /// A number that changes with every `SCRIPT FLUSH`.

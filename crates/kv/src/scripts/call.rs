@@ -194,9 +194,12 @@ pub(crate) fn is_script(args: Args<'_>) -> bool {
     is_ours && args.len() >= KEYS_AT && names_script(args)
 }
 
+/// Each call is asked ten times, so the spelling of nodes takes a single comparison.
 #[inline(never)]
 fn names_script(args: Args<'_>) -> bool {
-    Internal::Eval.matches_exactly(args) || Internal::Eval.matches(args)
+    /// The encoded name and verb, which follow the number of arguments.
+    const WORDS: &[u8; 20] = b"\x08\0\0\0FLOTILLA\x04\0\0\0EVAL";
+    args.bytes()[size_of::<u32>()..].first_chunk() == Some(WORDS) || Internal::Eval.matches(args)
 }
 
 #[cfg(test)]

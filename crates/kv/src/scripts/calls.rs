@@ -39,7 +39,7 @@ pub enum CallReport {
 #[doc(hidden)]
 pub struct ScriptCalls {
     /// The counts of each command.
-    pub counts: Vec<CallCount>,
+    pub counts: SmallVec<[CallCount; 2]>,
     /// The number of errors by code, without an error that became the script's reply.
     pub errors: Vec<(Vec<u8>, u32)>,
     /// The first commands, for [`CallReport::Commands`].

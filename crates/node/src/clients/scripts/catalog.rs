@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use flotilla_kv::command::{Flag, Role, Route, ScriptSource, Spec};
-use flotilla_kv::functions::{Functions, library_code, loaded_script, script_flushes};
+use flotilla_kv::functions::{Functions, library_code, script_flushes, shared_script};
 use flotilla_kv::rare::Limit;
 use flotilla_kv::scripts::{CallView, CallWords};
 use flotilla_kv::{Args, DocumentKind, Documents};
@@ -36,6 +36,8 @@ pub(super) struct Catalog {
     /// The cluster's count of script flushes; a change clears the cache.
     flushes: u64,
     functions: Functions,
+    /// The version of the documents at the last refresh.
+    version: Option<u64>,
 }
 
 /// The script or function that a call names. Outlasts a later deletion from the catalog.
@@ -110,6 +112,10 @@ impl Catalog {
     /// Applies the meta shard's function libraries and script flushes.
     pub(super) fn refresh(&mut self, documents: Option<&Documents>) {
         let Some(documents) = documents else { return };
+        let version = Some(documents.total_version());
+        if std::mem::replace(&mut self.version, version) == version {
+            return;
+        }
         self.functions.refresh(documents);
         let flushes = script_flushes(documents);
         if self.flushes != flushes {
@@ -184,11 +190,10 @@ impl Catalog {
         if let Some(buffer) = self.cache.get(&name) {
             return Some(Text { buffer: Arc::clone(buffer), start: 0 });
         }
-        let documents = documents?;
         let mut digits = [0; 2 * size_of::<Sha1>()];
         hex::encode_to_slice(name, &mut digits).ok()?;
-        let name = str::from_utf8(&digits).ok()?;
-        Text::in_document(documents, DocumentKind::Scripts, name, loaded_script(documents, name)?)
+        let (buffer, start) = shared_script(documents?, &digits)?;
+        Some(Text { buffer: Arc::clone(buffer), start })
     }
 }
 
