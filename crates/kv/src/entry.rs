@@ -48,6 +48,10 @@ const NO_LIST: u32 = u32::MAX;
 const ROOM_AT: usize = 2;
 const CHECK_AT: usize = 11;
 const COUNT_AT: usize = 27;
+/// Offset of the first batch in an entry. A batch with this much spare capacity can become an entry
+/// within its buffer.
+#[doc(hidden)]
+pub const LONE_BATCH_AT: usize = COUNT_AT + 2 * size_of::<u32>();
 /// Offset of the number of pending positions in a batch.
 const UNSETTLED_AT: usize = 46;
 /// Bytes of a command before its arguments.
@@ -115,7 +119,8 @@ impl ChunkWriter {
     pub fn with_room(head: &ChunkHead, commands: usize, args_bytes: usize) -> Self {
         let listed = head.unsettled.as_ref().map_or(0, Vec::len);
         let head_bytes = UNSETTLED_AT + 8 * (listed + 1);
-        let mut bytes = Vec::with_capacity(head_bytes + commands * COMMAND_HEAD + args_bytes);
+        let batch_bytes = head_bytes + commands * COMMAND_HEAD + args_bytes;
+        let mut bytes = Vec::with_capacity(batch_bytes + LONE_BATCH_AT);
         put_origin(&mut bytes, &head.origin);
         for field in [head.epoch, head.acked, head.floor] {
             bytes.extend_from_slice(&field.to_le_bytes());
@@ -350,6 +355,19 @@ impl EntryWriter {
         self.count += 1;
     }
 
+    /// Returns the payload with this one batch, in the batch's own buffer: each fresh page of a long
+    /// copy would cost a fault. Panics if the entry has a batch already.
+    #[doc(hidden)]
+    pub fn finish_around(mut self, mut chunk: Vec<u8>) -> Vec<u8> {
+        assert!(self.is_empty(), "the batch is the only one of its entry");
+        self.bytes.extend_from_slice(&length(chunk.len()).to_le_bytes());
+        self.count = 1;
+        chunk.reserve_exact(LONE_BATCH_AT);
+        chunk.extend_from_slice(&self.finish());
+        chunk.rotate_right(LONE_BATCH_AT);
+        chunk
+    }
+
     /// Whether the entry has no batch yet.
     pub fn is_empty(&self) -> bool {
         self.count == 0
@@ -580,6 +598,14 @@ mod tests {
         {
             assert_eq!(parsed(1, rejected_when_applied), Ok(1));
         }
+    }
+
+    #[test]
+    fn entry_around_a_batch_equals_a_copied_one() {
+        let mut copied = EntryWriter::new(1, 1_234, None);
+        let around = copied.clone().finish_around(chunk());
+        copied.push_chunk(&chunk());
+        assert_eq!(around, copied.finish());
     }
 
     #[test]

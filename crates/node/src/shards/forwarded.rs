@@ -2,7 +2,7 @@
 
 use flotilla_kv::args::Args;
 use flotilla_kv::command::{Role, resolve};
-use flotilla_kv::entry::{Chunk, Origin};
+use flotilla_kv::entry::{Chunk, LONE_BATCH_AT, Origin};
 use flotilla_kv::rare::Branch;
 use flotilla_shard::{FEATURE_LEVEL, Gate, NodeId, ShardId};
 
@@ -134,7 +134,9 @@ impl Shards {
             return Ok(());
         }
         if let Some(lead) = self.replicas.get_mut(shard).and_then(|r| r.lead.as_mut()) {
-            let (begins, bytes) = (head.unsettled.is_some(), bytes.to_vec());
+            let begins = head.unsettled.is_some();
+            let mut bytes = Vec::with_capacity(bytes.len() + LONE_BATCH_AT);
+            bytes.extend_from_slice(chunk.bytes());
             let is_urgent = lead.is_refusing() && chunk.commands().any(|it| is_resolve(it.args));
             let chunk = EncodedBatch { epoch, begins, first_seq, commands, is_urgent, bytes };
             lead.stage_batch(shard, from, chunk, &mut self.replies);

@@ -1,5 +1,7 @@
 //! Values of 128 MiB and replies of 512 MiB.
 
+use std::thread;
+
 use super::*;
 
 const LIMIT_MIB: usize = 3_072;
@@ -50,6 +52,28 @@ fn largest_values_go_everywhere_at_full_size() {
         check(copy);
         assert_eq!(term(copy), first_term, "no election in a copy");
     });
+}
+
+#[test]
+#[ignore = "needs a release build in FLOTILLA"]
+fn largest_values_fail_no_other_client_at_full_size() {
+    let nodes = cluster(LIMIT_MIB);
+    let (leader, follower) = leader_and_follower(&nodes);
+    let first_term = term(&nodes);
+    let mut other = nodes.wire(follower % 3 + 1);
+    let large = NOISE.repeat(16);
+    for (place, mib) in [(leader, 64), (leader, 127), (follower, 127)] {
+        let mut wire = nodes.wire(place);
+        thread::scope(|scope| {
+            let set = scope.spawn(|| wire.ask(&[b"SET", b"large", &large[..mib * MIB]]));
+            while !set.is_finished() {
+                assert_eq!(other.say("SET short 1"), "OK", "beside {mib} MiB at node {place}");
+            }
+            let reply = set.join().expect("no panic").expect("the node lives");
+            assert_eq!(reply.as_error(), None);
+        });
+    }
+    assert_eq!(term(&nodes), first_term, "no election");
 }
 
 #[test]

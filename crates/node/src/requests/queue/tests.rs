@@ -406,6 +406,14 @@ fn silence_starts_over() {
     assert_eq!(sent(&mut queue, RESEND_MICROS).map(|(epoch, ..)| epoch), Some(2));
 }
 
+#[test]
+fn long_write_is_resent_later() {
+    let mut queue = started();
+    push(&mut queue, 9, RequestKind::Write, false, &[b"SET", b"k", &vec![0; 8 << 20]], to(9));
+    assert!(!queue.is_resend_due(Time(RESEND_MICROS * 3 / 2)));
+    assert!(queue.is_resend_due(Time(2 * RESEND_MICROS)));
+}
+
 /// Without back-off, tens of megabytes that take seconds to arrive would be resent every second,
 /// behind the earlier copies.
 #[test]

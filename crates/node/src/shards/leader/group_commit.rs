@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use flotilla_kv::Machine;
-use flotilla_raft::{Index, Input, Payload, Time};
+use flotilla_raft::{Index, Input, Time};
 use flotilla_shard::ShardId;
 
 use crate::Durations;
@@ -92,8 +92,7 @@ impl Shards {
         let State::Serving(machine) = &replica.state else { return };
         let proposes = needs_clock_entry || lead.has_staged();
         if proposes {
-            let (id, entry) = lead.entry(clock, machine, level, room);
-            let payload = Payload::new(entry);
+            let (id, payload) = lead.entry(clock, machine, level, room);
             let before = replica.raft.last_index();
             let early = (replica.saves_round_trips || replica.raft.configuration().lease > 0)
                 .then(|| replica.early_followers(cx, now.time));

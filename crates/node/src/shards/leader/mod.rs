@@ -21,11 +21,12 @@ pub(crate) mod trial;
 pub(crate) mod wakeups;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Deref;
 
 use flotilla_kv::command::table_version;
-use flotilla_kv::entry::{Chunk, EntryWriter, Origin, Room};
+use flotilla_kv::entry::{Chunk, EntryWriter, LONE_BATCH_AT, Origin, Room};
 use flotilla_kv::machine::Machine;
-use flotilla_raft::{Index, ReplicaId, RequestId, Term, Time};
+use flotilla_raft::{Index, Payload, ReplicaId, RequestId, Term, Time};
 use flotilla_shard::{NodeId, ShardId};
 
 use crate::shards::disk_full::Shortage;
@@ -64,7 +65,27 @@ struct Staged {
     begins: bool,
     first_seq: u64,
     commands: usize,
-    bytes: Vec<u8>,
+    bytes: StagedBytes,
+}
+
+/// The encoded batch. It stays staged until the Raft core has accepted its entry.
+#[derive(Debug)]
+enum StagedBytes {
+    Own(Vec<u8>),
+    /// The end of an entry that was built in the batch's buffer.
+    InEntry(Payload),
+}
+
+impl Deref for StagedBytes {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Own(bytes) => bytes,
+            Self::InEntry(entry) => &entry.bytes()[LONE_BATCH_AT..],
+        }
+    }
 }
 
 /// The state of a shard's leader during one term.
@@ -192,6 +213,7 @@ impl LeaderState {
             }
             self.wakeups.reservations.on_staged(NodeId(origin.node), first_seq);
             let number = self.next_batch;
+            let bytes = StagedBytes::Own(bytes);
             self.staged.push(Staged { number, origin, epoch, begins, first_seq, commands, bytes });
             self.next_batch += 1;
         } else {
@@ -272,30 +294,32 @@ impl LeaderState {
         machine: &Machine,
         level: u8,
         room: Option<Room>,
-    ) -> (RequestId, Vec<u8>) {
+    ) -> (RequestId, Payload) {
         if !self.wakeups.reservations.is_empty() {
             self.stage_attempts_first();
         }
         let (mut count, mut bytes) = (0, 0);
         let ready = if self.wakeups.reservations.holds_writes() { 0 } else { self.staged.len() };
         while count < ready && bytes < self.entry_bytes {
-            bytes += self.staged[count].bytes.len();
+            let batch_bytes = self.staged[count].bytes.len();
+            // A batch that fills an entry goes alone, and then needs no copy.
+            if count > 0 && batch_bytes >= self.entry_bytes {
+                break;
+            }
+            bytes += batch_bytes;
             count += 1;
         }
         let (timestamp, ahead_ms) = self.clock.timestamp(clock, machine);
         let check = machine.checkpoint();
         let version = table_version(level);
-        let mut entry = EntryWriter::with_room(version, timestamp, check, (count, bytes));
+        let is_long = count == 1 && bytes >= self.entry_bytes;
+        let copied = if is_long { (0, 0) } else { (count, bytes) };
+        let mut entry = EntryWriter::with_room(version, timestamp, check, copied);
         if let Some(ahead_ms) = ahead_ms {
             entry.set_ahead_ms(ahead_ms);
         }
         if let Some(room) = room {
             entry.set_room(room);
-        }
-        if self.wakeups.reservations.is_empty() {
-            self.staged[..count].iter().for_each(|staged| entry.push_chunk(&staged.bytes));
-        } else {
-            self.entry_order(count).iter().for_each(|staged| entry.push_chunk(&staged.bytes));
         }
         for staged in &self.staged[..count] {
             let batch = Chunk::validated(&staged.bytes);
@@ -304,7 +328,29 @@ impl LeaderState {
         }
         let id = self.next_id();
         self.in_entry = Some((id, count));
-        (id, entry.finish())
+        let payload = if is_long { self.wrap_first(entry) } else { self.copy_first(entry, count) };
+        (id, payload)
+    }
+
+    /// Completes an entry with copies of the first `count` batches.
+    #[inline]
+    fn copy_first(&self, mut entry: EntryWriter, count: usize) -> Payload {
+        if self.wakeups.reservations.is_empty() {
+            self.staged[..count].iter().for_each(|staged| entry.push_chunk(&staged.bytes));
+        } else {
+            self.entry_order(count).iter().for_each(|staged| entry.push_chunk(&staged.bytes));
+        }
+        Payload::new(entry.finish())
+    }
+
+    /// Completes an entry in the buffer of the first batch, unless a refused entry has that buffer.
+    #[cold]
+    fn wrap_first(&mut self, entry: EntryWriter) -> Payload {
+        let first = &mut self.staged[0].bytes;
+        let StagedBytes::Own(batch) = first else { return self.copy_first(entry, 1) };
+        let payload = Payload::new(entry.finish_around(std::mem::take(batch)));
+        *first = StagedBytes::InEntry(payload.clone());
+        payload
     }
 
     /// Removes the batches of the entry that was appended at `index`. Other proposals, such as a

@@ -290,6 +290,7 @@ mod tests {
     use flotilla_raft::Term;
 
     use super::*;
+    use crate::shards::leader::StagedBytes;
     use crate::transport::codec::BlockedId;
 
     /// A leader with these batches: node, sequence number, and for an attempt its client's place in
@@ -299,7 +300,7 @@ mod tests {
         for (&(node, first_seq, place), number) in batches.iter().zip(0..) {
             let origin = Origin { node, incarnation: 1, nonce: 1, lane: 0 };
             let begins = lead.staged.iter().all(|staged| staged.origin != origin);
-            let (epoch, commands, bytes) = (1, 1, Vec::new());
+            let (epoch, commands, bytes) = (1, 1, StagedBytes::Own(Vec::new()));
             lead.staged.push(Staged { number, origin, epoch, begins, first_seq, commands, bytes });
             if let Some(at_ms) = place {
                 let client = (BlockedId { at_ms, number }, NodeId(node));

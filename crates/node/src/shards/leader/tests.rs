@@ -76,6 +76,19 @@ fn a_batch_waits_for_a_busy_core_and_is_not_sent_again() {
     assert_eq!(lead.entry(None, &machine, 0, None).1, entry);
 }
 
+#[test]
+fn long_batch_becomes_an_entry_in_its_own_buffer_and_survives_a_refusal() {
+    let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
+    let mut long = batch(true);
+    long.bytes.reserve(LONE_BATCH_AT);
+    let block = long.bytes.as_ptr();
+    let mut lead = LeaderState::new(Term(1), long.bytes.len());
+    lead.stage_batch(SHARD, ORIGIN, long, &mut Replies::default());
+    let (_, refused) = lead.entry(None, &machine, 0, None);
+    assert_eq!(refused.bytes().as_ptr(), block);
+    assert_eq!(lead.entry(None, &machine, 0, None).1, refused);
+}
+
 /// Meta's leader proposes cluster maps between the entries of its clients.
 #[test]
 fn another_proposal_removes_no_batch() {
