@@ -3,6 +3,8 @@
 //! The test reads the sources, so that no limit is forgotten. A constant's comment has two
 //! paragraphs: the subject of the limit, then the effect and the reason. The name gives the unit.
 //!
+//! The page ends with the exceptions of the cost sweep.
+//!
 //! The page describes the newest feature level. Older levels are frozen, and `docs/upgrades.md` has
 //! their limits. A third paragraph may describe those levels, and stays off the page.
 
@@ -38,6 +40,16 @@ These limits are fixed. `cargo xtask update` generates this page from each crate
 A cluster with an unfinished upgrade may have [lower limits](upgrades.md#feature-levels).
 ";
 
+const COSTS_HEAD: &str = "
+## Exceptions to the promises on costs
+
+The [cost sweep](testing.md#the-cost-sweep) holds every command to the
+[promises on costs](guarantees.md#costs), except in these cases.
+
+| scenes of the sweep | requests | effect | cause |
+|---|---|---|---|
+";
+
 #[test]
 fn the_page_of_limits_matches_the_constants() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
@@ -49,6 +61,8 @@ fn the_page_of_limits_matches_the_constants() {
         page.push_str("|---|--:|---|\n");
         page.extend(source.split("\n\n").filter(|item| is_current_limit(item)).map(row));
     }
+    page.push_str(COSTS_HEAD);
+    page.push_str(&flotilla_sim::exception_rows());
     let path = root.join("docs/limits.md");
     if std::env::var_os("UPDATE_LIMITS").is_some() {
         fs::write(&path, &page).expect("the page is writable");

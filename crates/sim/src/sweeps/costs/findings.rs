@@ -25,7 +25,21 @@ pub(super) enum Rule {
     Start,
 }
 
+impl Rule {
+    /// The effect of breaking the rule, for the manual.
+    fn breach(self) -> &'static str {
+        match self {
+            Self::Turn => "a turn above 50 ms",
+            Self::Work => "uncounted work",
+            Self::Growth => "time that grows with the data, unlike in Redis",
+            Self::Memory => "memory above the margin",
+            Self::Start => "a slow start",
+        }
+    }
+}
+
 /// Commands that may break some rules. In a flood, the manner stands for the command.
+/// `cargo xtask update` copies them to `docs/limits.md`.
 struct Exception {
     scenes: &'static str,
     commands: &'static str,
@@ -53,6 +67,19 @@ const EXCEPTIONS: &[Exception] = &[
         reason: "a transaction or script is admitted whole, before its values and replies exist",
     },
 ];
+
+/// The exceptions as the rows of a Markdown table: scenes, requests, broken rules and reason.
+pub fn exception_rows() -> String {
+    let code = |list: &str| {
+        let names = list.split_whitespace().map(|name| format!("`{}`", name.replace('|', " ")));
+        names.collect::<Vec<_>>().join(", ")
+    };
+    let row = |Exception { scenes, commands, rules, reason }: &Exception| {
+        let rules: Vec<_> = rules.iter().map(|rule| rule.breach()).collect();
+        format!("| {} | {} | {} | {reason} |\n", code(scenes), code(commands), rules.join("; "))
+    };
+    EXCEPTIONS.iter().map(row).collect::<Vec<_>>().concat()
+}
 
 /// A broken rule, with the figures.
 pub(super) type Breach = (Rule, String);

@@ -27,6 +27,7 @@ mod scenes;
 use super::Sweep;
 use findings::Judge;
 
+pub use findings::exception_rows;
 pub use meter::Meter;
 
 /// The size of a sweep.
