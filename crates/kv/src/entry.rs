@@ -355,8 +355,8 @@ impl EntryWriter {
         self.count += 1;
     }
 
-    /// Returns the payload with this one batch, in the batch's own buffer: each fresh page of a long
-    /// copy would cost a fault. Panics if the entry has a batch already.
+    /// Returns the payload with this one batch, in the batch's own buffer: each fresh page of a
+    /// long copy would cost a fault. Panics if the entry has a batch already.
     #[doc(hidden)]
     pub fn finish_around(mut self, mut chunk: Vec<u8>) -> Vec<u8> {
         assert!(self.is_empty(), "the batch is the only one of its entry");

@@ -1,5 +1,5 @@
-//! The progress of all groups of a stream, so that an `XADD` with `ACKED` or `DELREF` need not visit
-//! each group to find that it has nothing to do.
+//! The progress of all groups of a stream, so that an `XADD` with `ACKED` or `DELREF` need not
+//! visit each group to find that it has nothing to do.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

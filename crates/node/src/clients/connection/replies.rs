@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use flotilla_kv::command::Route;
+use flotilla_kv::execute::charge;
 use flotilla_resp::{downgrade, encode};
 
 use super::{Protocol, StartedCommand};
@@ -388,6 +389,9 @@ impl Replies {
     }
 }
 
+/// The work of converting one byte of a reply with many short elements, about nanoseconds.
+const DOWNGRADE_WORK_PER_BYTE: u64 = 2;
+
 /// A malformed reply can only come from another node, which may have applied the command.
 const MALFORMED_REPLY: &[u8] = b"UNCERTAIN the reply of the shard's leader was malformed";
 
@@ -399,6 +403,7 @@ fn write_as(encoding: Encoding, resp3: &[u8], out: &mut Vec<u8>) {
         Encoding::Resp2 if resp3 == encode::OK => encode::ok(out),
         Encoding::Silent => {}
         Encoding::Resp2 => {
+            charge(resp3.len() as u64 * DOWNGRADE_WORK_PER_BYTE);
             if downgrade(resp3, out).is_err() {
                 encode::error(out, MALFORMED_REPLY);
             }
