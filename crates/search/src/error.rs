@@ -100,9 +100,19 @@ pub enum Error {
     /// A stage names a property that its rows can't have.
     #[error("Property `{0}` not loaded nor in schema")]
     UnknownProperty(String),
-    /// An expression needs a number, and has this text.
-    #[error("Could not convert `{0}` to a number")]
-    NotNumber(String),
+    /// A `GROUPBY` gives two of its properties this name.
+    #[error("Property `{0}` specified more than once")]
+    DuplicateProperty(String),
+    /// A `LOAD` follows a `GROUPBY`.
+    #[error("LOAD cannot be applied after GROUPBY: a group has no document")]
+    LoadAfterGroup,
+    /// An expression calls a function that does not exist.
+    #[error("Unknown function name '{0}'")]
+    UnknownFunction(String),
+    /// An expression needs a number in this role. The message leaves out the value, since the row
+    /// that fails first depends on the shards.
+    #[error("Could not convert {0} to a number")]
+    NotNumber(&'static str),
     /// An expression needs a single value.
     #[error("a list is neither a text nor a number")]
     UnexpectedList,

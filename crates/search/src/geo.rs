@@ -10,7 +10,7 @@ const EARTH_RADIUS_METERS: f64 = 6_372_797.560_856;
 /// A place, in degrees.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
-    longitude: f64,
+    pub(crate) longitude: f64,
     pub(crate) latitude: f64,
 }
 

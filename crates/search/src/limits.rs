@@ -55,10 +55,15 @@ pub const QUERY_SHAPES_WORK_MAX: u64 = 30_000_000;
 /// The search fails. The parsers are recursive.
 pub const QUERY_DEPTH_MAX: usize = 128;
 
-/// Offset plus count of a search, nearest neighbours, and rows that enter an aggregation.
+/// Offset plus count of a search, nearest neighbours, and rows or groups of an aggregation.
 ///
 /// The search fails. The origin holds all these rows at once.
 pub const ROWS_MAX: usize = 1_000_000;
+
+/// The groups and rows that an aggregation holds on one node.
+///
+/// The aggregation fails. Its matches don't count, unless a reducer keeps their values.
+pub const AGGREGATION_BYTES_MAX: usize = 512 << 20;
 
 /// Work of a search on one shard, or of indexing one document, in units of about a nanosecond.
 ///

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::aggregate::{self, Match, Pipeline};
 use crate::content::Content;
 use crate::definition::Schema;
 use crate::document::Document;
@@ -40,10 +41,17 @@ pub fn reply_without_index(
         Action::Search(search) => {
             let statistics = statistics(&search.query, &candidates);
             let matching = candidates.iter().filter(|it| it.matches(&search.query));
-            let rows =
-                matching.map(|it| it.row(search, &statistics)).collect::<Result<Vec<_>>>()?;
-            search.check_total(rows.len())?;
-            search.reply(rows.len(), rows, request.work_max(), resp3, out)?;
+            if let Some(pipeline) = &search.pipeline {
+                let rows = matching.map(|it| it.pipeline_row(search, pipeline, &statistics));
+                let mut rows = rows.collect::<Result<Vec<_>>>()?;
+                rows.sort_by(|a, b| a.key().cmp(&b.key()));
+                let output = pipeline.run(rows, &mut Work::up_to(request.work_max()))?;
+                search.reply_aggregated(pipeline, output, resp3, out);
+            } else {
+                let rows = matching.map(|it| it.row(search, &statistics));
+                let rows = rows.collect::<Result<Vec<_>>>()?;
+                search.reply(rows.len(), rows, resp3, out);
+            }
         }
         Action::TagValues { field } => {
             let tags = candidates.iter().flat_map(|it| &it.content.fields[*field].tags);
@@ -214,6 +222,19 @@ impl<'a> Candidate<'a> {
             Filter::Term(term) => self.term_freq(&query.terms[*term]),
             leaf => leaf.constant_score(),
         }
+    }
+
+    fn pipeline_row(
+        &self,
+        search: &Search,
+        pipeline: &Pipeline,
+        statistics: &Statistics,
+    ) -> Result<aggregate::Row> {
+        let work = &mut Work::up_to(u64::MAX);
+        let distances: Vec<_> = search.query.probes.iter().map(|it| self.distance(it)).collect();
+        let score = self.score(search, statistics);
+        let found = Match { key: self.key, score, distances: &distances };
+        pipeline.row_of_document(self.schema, &search.query, found, self.document, work)
     }
 
     fn row(&self, search: &Search, statistics: &Statistics) -> Result<Row> {

@@ -3,22 +3,33 @@
 //! | item | bytes |
 //! |---|---|
 //! | count | 8, little endian |
+//! | size | 7 bits in each, the lowest first; the top bit says that another byte follows |
 //! | number | the 8 bytes of an `f64` |
 //! | text | a count, then that many bytes |
-//! | value | 0 for null; 1 and a number; 2 and a text; or 3, a text and one of the former |
+//! | value | 0 for null; 1 and a number; 2 and a text; 3, a text and one of the former; or 4, a size and that many values |
+//! | optional value | 5 for none, or a value |
 //! | row | key, score, distance, the value to sort by, a count, and that many names with values |
-//! | part of a search or an aggregation | the count of matches, then rows |
+//! | part of a search, or of an aggregation at level 4 | the count of matches, then rows |
+//! | part of an aggregation | see `aggregate/collector.rs` |
 //! | part of `FT.TAGVALS` | texts |
 //! | part of `FT.INFO` | see `info/summary.rs` |
 //! | statistics | counts: documents, words, and the documents with each term of the query |
 
 use crate::error::{Error, Result};
+use crate::limits::FIELDS_MAX;
 use crate::value::{Properties, Value};
 
 const NULL: u8 = 0;
 const NUMBER: u8 = 1;
 const TEXT: u8 = 2;
 const STORED: u8 = 3;
+const LIST: u8 = 4;
+const NO_VALUE: u8 = 5;
+
+/// Marks each byte of a size but the last.
+const CONTINUES: u8 = 0x80;
+/// Each stage of an aggregation can put lists into a list. So can a field.
+const LIST_DEPTH_MAX: usize = FIELDS_MAX + 1;
 
 /// One shard's share of a reply.
 #[derive(Debug)]
@@ -49,6 +60,14 @@ impl Writer {
         self.0.extend(count.to_le_bytes());
     }
 
+    pub(crate) fn size(&mut self, mut size: usize) {
+        while size >= usize::from(CONTINUES) {
+            self.0.push(size as u8 | CONTINUES);
+            size >>= 7;
+        }
+        self.0.push(size as u8);
+    }
+
     pub(crate) fn number(&mut self, number: f64) {
         self.count(number.to_bits());
     }
@@ -70,7 +89,14 @@ impl Writer {
         }
     }
 
-    fn value(&mut self, value: &Value) {
+    pub(crate) fn optional_value(&mut self, value: Option<&Value>) {
+        match value {
+            Some(value) => self.value(value),
+            None => self.0.push(NO_VALUE),
+        }
+    }
+
+    pub(crate) fn value(&mut self, value: &Value) {
         match value {
             Value::Null => self.0.push(NULL),
             Value::Number(number) => {
@@ -86,7 +112,13 @@ impl Writer {
                 self.text(text);
                 self.value(value);
             }
-            Value::List(_) => unreachable!("only the origin's stages make lists"),
+            Value::List(list) => {
+                self.0.push(LIST);
+                self.size(list.len());
+                for element in list {
+                    self.value(element);
+                }
+            }
         }
     }
 
@@ -106,6 +138,18 @@ impl<'a> Reader<'a> {
         let (bytes, rest) = self.0.split_first_chunk().ok_or(Error::MalformedPart)?;
         self.0 = rest;
         Ok(u64::from_le_bytes(*bytes))
+    }
+
+    pub(crate) fn size(&mut self) -> Result<usize> {
+        let mut size = 0;
+        for shift in (0..usize::BITS).step_by(7) {
+            let byte = *self.0.split_off_first().ok_or(Error::MalformedPart)?;
+            size |= usize::from(byte & !CONTINUES) << shift;
+            if byte & CONTINUES == 0 {
+                return Ok(size);
+            }
+        }
+        Err(Error::MalformedPart)
     }
 
     pub(crate) fn number(&mut self) -> Result<f64> {
@@ -131,10 +175,35 @@ impl<'a> Reader<'a> {
         Ok(row)
     }
 
-    fn value(&mut self) -> Result<Value> {
-        let Some(rest) = self.0.strip_prefix(&[STORED]) else { return self.plain_value() };
+    pub(crate) fn optional_value(&mut self) -> Result<Option<Value>> {
+        if self.take(NO_VALUE) { Ok(None) } else { self.value().map(Some) }
+    }
+
+    pub(crate) fn value(&mut self) -> Result<Value> {
+        self.nested_value(0)
+    }
+
+    /// Reads a value that lies in `depth` lists.
+    fn nested_value(&mut self, depth: usize) -> Result<Value> {
+        if self.take(STORED) {
+            let text = self.text()?.to_vec();
+            return Ok(Value::Stored { text, value: Box::new(self.plain_value()?) });
+        }
+        if depth == LIST_DEPTH_MAX || !self.take(LIST) {
+            return self.plain_value();
+        }
+        let mut list = Vec::new();
+        for _ in 0..self.size()? {
+            list.push(self.nested_value(depth + 1)?);
+        }
+        Ok(Value::List(list))
+    }
+
+    /// Skips the next byte if that is `tag`.
+    fn take(&mut self, tag: u8) -> bool {
+        let Some(rest) = self.0.strip_prefix(&[tag]) else { return false };
         self.0 = rest;
-        Ok(Value::Stored { text: self.text()?.to_vec(), value: Box::new(self.plain_value()?) })
+        true
     }
 
     fn plain_value(&mut self) -> Result<Value> {

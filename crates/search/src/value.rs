@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
+use std::hash::{Hash, Hasher};
 
 use flotilla_resp::encode;
 
@@ -25,15 +26,45 @@ pub(crate) enum Value {
 }
 
 impl Value {
+    /// 1 or 0, since expressions have no type for truth.
     pub(crate) fn boolean(is_true: bool) -> Self {
         Self::Number(f64::from(is_true))
     }
 
+    /// The same value, which a reply shows as `text`.
     pub(crate) fn shown_as(&self, text: Vec<u8>) -> Self {
         Self::Stored { value: Box::new(self.plain().clone()), text }
     }
 
+    /// Drops the spelling of a stored number that a reply shows in full anyway: `1.50` becomes
+    /// `1.5`, as in Redis. A longer number keeps its digits.
+    pub(crate) fn without_spelling(self) -> Self {
+        if let Self::Stored { value, text } = &self
+            && let Self::Number(number) = **value
+            && !text.starts_with(b"[")
+            && is_printed_in_full(number)
+        {
+            return Self::Number(number);
+        }
+        self
+    }
+
+    /// A copy that has 0 in place of -0. The two are equal, so either could stand for a group.
+    pub(crate) fn without_negative_zero(&self) -> Self {
+        match self {
+            Self::Number(number) => Self::Number(number + 0.0),
+            other => other.clone(),
+        }
+    }
+
+    /// Orders equal values by their spelling, so that the same one always stands for a group.
+    #[inline]
+    pub(crate) fn is_spelled_before(&self, other: &Self) -> bool {
+        self.spelling() < other.spelling()
+    }
+
     /// The value that computations use.
+    #[inline]
     pub(crate) fn plain(&self) -> &Self {
         if let Self::Stored { value, .. } = self { value } else { self }
     }
@@ -42,6 +73,11 @@ impl Value {
         matches!(self.plain(), Self::Null)
     }
 
+    pub(crate) fn is_number(&self) -> bool {
+        matches!(self.plain(), Self::Number(_))
+    }
+
+    /// Null, 0, the empty text and the empty list are false.
     pub(crate) fn is_true(&self) -> bool {
         match self.plain() {
             Self::Number(number) => *number != 0.0,
@@ -51,6 +87,8 @@ impl Value {
         }
     }
 
+    /// The number, or the number in a text.
+    #[inline]
     pub(crate) fn number(&self) -> Option<f64> {
         match self.plain() {
             Self::Number(number) => Some(*number),
@@ -59,11 +97,23 @@ impl Value {
         }
     }
 
+    /// The text, or the digits of a number.
     pub(crate) fn text(&self) -> Option<Cow<'_, [u8]>> {
         match self.plain() {
             Self::Number(number) => Some(rounded(*number).into_bytes().into()),
             Self::Text(text) => Some(text.into()),
             _ => None,
+        }
+    }
+
+    /// The memory that the value owns.
+    #[inline]
+    pub(crate) fn heap_bytes(&self) -> usize {
+        match self {
+            Self::Number(_) | Self::Null => 0,
+            Self::Text(text) => text.len(),
+            Self::Stored { value, text } => value.bytes() + text.len(),
+            Self::List(list) => list.iter().map(Self::bytes).sum(),
         }
     }
 
@@ -77,12 +127,18 @@ impl Value {
         }
     }
 
-    /// The order of `SORTBY`, in which null is last in both directions.
+    /// The order of a search's `SORTBY`, in which null is last in both directions.
     pub(crate) fn order(&self, other: &Self, descending: bool) -> Ordering {
         let is_reversed = descending && !self.is_null() && !other.is_null();
         if is_reversed { other.cmp(self) } else { self.cmp(other) }
     }
 
+    /// The order of an aggregation, in which null is less than any other value.
+    pub(crate) fn cmp_null_first(&self, other: &Self) -> Ordering {
+        other.is_null().cmp(&self.is_null()).then_with(|| self.cmp(other))
+    }
+
+    /// Appends the value to a reply.
     pub(crate) fn reply(&self, out: &mut Vec<u8>) {
         match self {
             Self::Number(number) => encode::bulk(out, rounded(*number)),
@@ -97,6 +153,14 @@ impl Value {
         }
     }
 
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.heap_bytes()
+    }
+
+    fn spelling(&self) -> Option<&[u8]> {
+        if let Self::Stored { text, .. } = self { Some(text) } else { None }
+    }
+
     fn type_rank(&self) -> u8 {
         match self.plain() {
             Self::Number(_) => 0,
@@ -108,6 +172,7 @@ impl Value {
 }
 
 impl Ord for Value {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         match (self.plain(), other.plain()) {
             // Not `total_cmp`: the sign of a computed NaN depends on the processor.
@@ -135,11 +200,25 @@ impl PartialEq for Value {
 
 impl Eq for Value {}
 
+/// Equal values have equal hashes: both zeros, all NaNs, and all spellings.
+impl Hash for Value {
+    #[inline]
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        match self.plain() {
+            Self::Number(number) if !number.is_nan() => hasher.write_u64((number + 0.0).to_bits()),
+            Self::Text(text) => hasher.write(text),
+            Self::List(list) => list.hash(hasher),
+            other => hasher.write_u8(other.type_rank()),
+        }
+    }
+}
+
 /// The named values of a row, in the order of the reply.
 #[derive(Debug, Default)]
 pub(crate) struct Properties(pub(crate) Vec<(Vec<u8>, Value)>);
 
 impl Properties {
+    /// Adds a property, or replaces its value.
     pub(crate) fn set(&mut self, name: &[u8], value: Value) {
         match self.0.iter_mut().find(|(known, _)| known == name) {
             Some((_, old)) => *old = value,
@@ -147,10 +226,25 @@ impl Properties {
         }
     }
 
-    /// The value of a property, or null.
-    pub(crate) fn value(&self, name: &[u8]) -> &Value {
-        self.0.iter().find(|(known, _)| known == name).map_or(&Value::Null, |(_, value)| value)
+    /// The value of a property.
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&Value> {
+        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }
+}
+
+/// Whether a reply shows all that a document can have said with this number.
+#[expect(clippy::float_cmp, reason = "the question is whether rounding changes the number")]
+pub(crate) fn is_printed_in_full(number: f64) -> bool {
+    /// From here on, several integers have the same float.
+    const EXACT_INTEGERS_END: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
+    const MILLION: f64 = 1e6;
+    if number.abs() >= EXACT_INTEGERS_END {
+        return false;
+    }
+    // Most numbers need no printing: integers, and those with six digits on each side of the point.
+    number.fract() == 0.0
+        || (number.abs() < MILLION && (number * MILLION).round() / MILLION == number)
+        || rounded(number).parse::<f64>() == Ok(number)
 }
 
 /// Prints an integer in full, and another number as C's `%.12g` does.

@@ -159,8 +159,7 @@ Italian, Norwegian, Portuguese, Romanian, Russian, Spanish, Swedish, Tamil and T
 `SCORER` but `BM25STD`, `BM25`, `DISMAX`, `TFIDF` and `TFIDF.DOCNORM` |
 | attributes in a query | all but `$weight`, `$slop`, `$inorder`, `$phonetic` and \
 those of vectors |
-| reducers and functions | all but [these](search.md#aggregate); for example `RANDOM_SAMPLE`, \
-`format`, `split` and `timefmt` |
+| reducers | `HLL` and `HLL_SUM`, which Redis has for its own shards |
 | settings | every change by `FT.CONFIG SET` |
 ";
 

@@ -1,222 +1,204 @@
 //! The stages of `FT.AGGREGATE`.
 //!
-//! The origin runs all stages, on rows in the order of their keys. Sorting is stable, and groups
-//! come in the order of their values. So even a sum of floats is the same on any number of shards.
+//! [`Stages`] reads the command's words. Resolving the stages gives a [`Pipeline`], in which each
+//! property has a *slot*, and a [`Row`] is an array of slots. An [`Input`] fills a slot from the
+//! index or the document, and each `APPLY` fills a slot of its own. So no value is overwritten, and
+//! an input can be read at any time before its first use.
+//!
+//! A pipeline runs in three sections:
+//!
+//! | section | steps | where |
+//! |---|---|---|
+//! | row-wise | the leading `APPLY` and `FILTER` | each shard, on one match at a time |
+//! | collecting | the first `GROUPBY`, or the first `SORTBY` with its `LIMIT` | each shard keeps partial groups or its top rows, and the origin merges those |
+//! | tail | all further steps | the origin |
+//!
+//! So memory grows with the groups or the page, not with the matches. [`Pipeline::run`] instead
+//! takes all rows through one step after the other, and defines the result.
+//!
+//! # Invariants
+//!
+//! - The result does not depend on the order in which shards meet their matches. Ties go by key,
+//!   groups come in the order of their values, and sums are exact.
+//! - A *missing* value is an empty slot, and differs from null, which JSON or a group may hold.
 
+mod accumulator;
+mod arrange;
+mod budget;
+mod collector;
+mod compat;
+mod exact_sum;
 mod expression;
 mod function;
+mod group;
+mod input;
+mod matched_terms;
 mod reducer;
+mod resolve;
+mod row;
+mod run;
+mod stages;
 
-use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
-
+use arrange::Arrange;
+pub(crate) use budget::{Budget, Memory};
+pub(crate) use collector::{Collector, Window};
 use expression::Expression;
-use reducer::Reducer;
+use group::Grouping;
+pub(crate) use input::{Input, Match, Need, Source, Stored};
+pub(crate) use row::{Row, Slots};
+pub(crate) use stages::{Stages, property};
 
 use crate::definition::Schema;
+use crate::document::Document;
 use crate::error::{Error, Result, shown};
-use crate::limits::FIELDS_MAX;
-use crate::request::{Load, Loads};
+use crate::query::Query;
 use crate::value::{Properties, Value};
-use crate::words::Words;
-use crate::work::{LOOKUP, STEP, Work};
+use crate::work::Work;
 
+/// The stages of an aggregation, with a slot for each property.
 #[derive(Debug)]
-pub(crate) enum Stage {
-    Apply { expression: Expression, name: Vec<u8> },
+pub(crate) struct Pipeline {
+    inputs: Vec<Input>,
+    steps: Vec<Step>,
+    /// The properties of the reply, in their order.
+    columns: Vec<Column>,
+    /// The slot of `LOAD *` on hashes. The hash's other fields follow the columns.
+    whole_hash: Option<usize>,
+    /// Whether rows enter in the order of their keys, and not in an order of the caller.
+    is_in_key_order: bool,
+}
+
+/// A stage whose properties are resolved.
+#[derive(Debug)]
+enum Step {
+    Apply { expression: Expression, slot: usize },
     Filter(Expression),
-    Group { by: Vec<Vec<u8>>, reducers: Vec<Reducer> },
-    Sort { by: Vec<SortKey>, rows_max: Option<usize> },
-    Limit { offset: usize, count: usize },
+    Arrange(Arrange),
+    Group(Grouping),
 }
 
+/// A property of the reply.
 #[derive(Debug)]
-pub(crate) struct SortKey {
+struct Column {
     name: Vec<u8>,
-    descending: bool,
+    slot: usize,
+    /// A reply omits a missing field, but shows the missing result of an `APPLY` as null.
+    shows_missing: bool,
 }
 
-impl SortKey {
-    fn parse(words: &mut Words<'_>) -> Result<Self> {
-        let name = property(words.value("SORTBY")?).to_vec();
-        Ok(Self { name, descending: !words.take("ASC") && words.take("DESC") })
+/// The result of a pipeline.
+#[derive(Debug)]
+pub(crate) struct Output {
+    /// The number of matches, or of the last `GROUPBY`'s groups, less the rows that later filters
+    /// have dropped.
+    pub(crate) total: usize,
+    pub(crate) rows: Vec<Row>,
+}
+
+impl Pipeline {
+    /// The values that rows take from their documents.
+    pub(crate) fn inputs(&self) -> &[Input] {
+        &self.inputs
+    }
+
+    /// Whether each row is independent of all others, so that a cursor can be a position.
+    pub(crate) fn is_row_wise(&self) -> bool {
+        self.collecting_step().is_none()
+    }
+
+    /// The most rows that a shard sends, if a `LIMIT`, `MAX` or `KNN` bounds them.
+    pub(crate) fn rows_per_shard(&self) -> Option<usize> {
+        match self.collecting_step() {
+            Some(Step::Arrange(arrange)) => arrange.end(),
+            _ => None,
+        }
+    }
+
+    /// Whether a shard can leave out values that only the reply shows.
+    pub(crate) fn has_late_loads(&self) -> bool {
+        self.late_inputs().next().is_some()
+    }
+
+    /// Reads the values that a shard has left out of a row, for [`Self::complete`].
+    pub(crate) fn load_late(
+        &self,
+        schema: &Schema,
+        query: &Query,
+        document: Document<'_>,
+        work: &mut Work,
+    ) -> Result<Slots> {
+        let mut values = Slots::default();
+        for (position, (_, stored)) in self.late_inputs().enumerate() {
+            values.set(position, stored.read(schema, query, document, work)?);
+        }
+        Ok(values)
+    }
+
+    /// Adds the result of [`Self::load_late`] to its row.
+    pub(crate) fn complete(&self, row: &mut Row, mut values: Slots) {
+        for (position, (slot, _)) in self.late_inputs().enumerate() {
+            row.slots.set(slot, values.take(position));
+        }
+    }
+
+    /// The names and values that the reply shows for a row.
+    pub(crate) fn properties(&self, mut row: Row) -> Properties {
+        let mut properties = Vec::with_capacity(self.columns.len());
+        for column in &self.columns {
+            match row.slots.get(column.slot) {
+                Some(value) => properties.push((column.name.clone(), value.clone())),
+                None if column.shows_missing => properties.push((column.name.clone(), Value::Null)),
+                None => {}
+            }
+        }
+        let whole_hash = self.whole_hash.and_then(|slot| row.slots.take(slot));
+        if let Some(Value::List(names_and_values)) = whole_hash {
+            let mut elements = names_and_values.into_iter();
+            while let (Some(Value::Text(name)), Some(value)) = (elements.next(), elements.next()) {
+                if self.columns.iter().all(|column| column.name != name) {
+                    properties.push((name, value));
+                }
+            }
+        }
+        Properties(properties)
+    }
+
+    /// The leading steps that look at one row alone.
+    fn row_wise_steps(&self) -> &[Step] {
+        let count = self.steps.iter().take_while(|step| step.is_row_wise()).count();
+        &self.steps[..count]
+    }
+
+    /// The first step that needs all rows.
+    fn collecting_step(&self) -> Option<&Step> {
+        self.steps.iter().find(|step| !step.is_row_wise())
+    }
+
+    /// The inputs of the document that only the reply shows, each with its slot.
+    fn late_inputs(&self) -> impl Iterator<Item = (usize, &Stored)> {
+        self.inputs.iter().filter_map(|input| match &input.source {
+            Source::Stored(stored) if input.is_late() => Some((input.slot, stored)),
+            _ => None,
+        })
     }
 }
 
-impl Stage {
-    /// Reads the arguments of `option`, if that is a stage.
-    pub(crate) fn parse(option: &str, words: &mut Words<'_>) -> Result<Option<Self>> {
-        Ok(Some(match option {
-            "APPLY" => {
-                let text = words.value(option)?;
-                let name = if words.take("AS") { words.value("AS")? } else { text };
-                Self::Apply { expression: Expression::parse(text)?, name: name.to_vec() }
-            }
-            "FILTER" => Self::Filter(Expression::parse(words.value(option)?)?),
-            "GROUPBY" => {
-                let by = words.list(option)?.iter().map(|name| property(name).to_vec()).collect();
-                let mut reducers = Vec::new();
-                while words.take("REDUCE") {
-                    reducers.push(Reducer::parse(words)?);
-                }
-                Self::Group { by, reducers }
-            }
-            "SORTBY" => {
-                let mut list = Words(words.list(option)?);
-                let mut by = Vec::new();
-                while !list.is_empty() {
-                    by.push(SortKey::parse(&mut list)?);
-                }
-                let rows_max = if words.take("MAX") { words.count("MAX")? } else { 0 };
-                Self::Sort { by, rows_max: (rows_max > 0).then_some(rows_max) }
-            }
-            "LIMIT" => Self::Limit { offset: words.count(option)?, count: words.count(option)? },
-            _ => return Ok(None),
-        }))
+impl Step {
+    fn is_row_wise(&self) -> bool {
+        matches!(self, Self::Apply { .. } | Self::Filter(_))
     }
 
-    /// The properties that the stage reads.
-    fn inputs(&self) -> Vec<&[u8]> {
+    /// The slots that the step reads.
+    fn slots_read(&self) -> Vec<usize> {
         match self {
-            Self::Apply { expression, .. } | Self::Filter(expression) => expression.inputs(),
-            Self::Group { by, reducers } => by
-                .iter()
-                .map(Vec::as_slice)
-                .chain(reducers.iter().flat_map(Reducer::inputs))
-                .collect(),
-            Self::Sort { by, .. } => by.iter().map(|key| key.name.as_slice()).collect(),
-            Self::Limit { .. } => Vec::new(),
+            Self::Apply { expression, .. } | Self::Filter(expression) => expression.slots.clone(),
+            Self::Arrange(arrange) => arrange.keys.iter().map(|key| key.slot).collect(),
+            Self::Group(grouping) => grouping.slots_read(),
         }
     }
 }
 
-/// Checks that each stage can find its properties, and loads the fields that the stages read.
-pub(crate) fn resolve(stages: &[Stage], schema: &Schema, loads: &mut Loads) -> Result<()> {
-    let mut known: BTreeSet<Vec<u8>> = loads.named.iter().map(|(name, _)| name.clone()).collect();
-    let mut is_grouped = false;
-    for stage in stages {
-        for name in stage.inputs() {
-            if !known.insert(name.to_vec()) {
-                continue;
-            }
-            if known.len() > FIELDS_MAX {
-                return Err(Error::too_many("properties in the aggregation", FIELDS_MAX));
-            }
-            match schema.position(name) {
-                _ if is_grouped => return Err(unknown_property(name)),
-                Some(field) => loads.named.push((name.to_vec(), Load::Field(field))),
-                None if name == b"__key" => loads.named.push((name.to_vec(), Load::Key)),
-                None if loads.all => {}
-                None => return Err(unknown_property(name)),
-            }
-        }
-        if let Stage::Apply { name, .. } = stage {
-            known.insert(name.clone());
-        }
-        if let Stage::Group { by, reducers } = stage {
-            known = by.iter().chain(reducers.iter().map(|it| &it.name)).cloned().collect();
-            is_grouped = true;
-        }
-    }
-    Ok(())
-}
-
-/// Runs the stages, and returns the number of rows after the last filter or grouping.
-pub(crate) fn run(stages: &[Stage], rows: &mut Vec<Properties>, work: &mut Work) -> Result<usize> {
-    let mut total = rows.len();
-    for stage in stages {
-        work.spend(rows.len(), STEP)?;
-        match stage {
-            Stage::Apply { expression, name } => {
-                for row in rows.iter_mut() {
-                    let value = expression.evaluate(row, work)?;
-                    write(row, name, value, work)?;
-                }
-            }
-            Stage::Filter(expression) => {
-                for row in mem::take(rows) {
-                    if expression.evaluate(&row, work)?.is_true() {
-                        rows.push(row);
-                    }
-                }
-                total = rows.len();
-            }
-            Stage::Group { by, reducers } => {
-                *rows = grouped(mem::take(rows), by, reducers, work)?;
-                total = rows.len();
-            }
-            Stage::Sort { by, rows_max } => {
-                *rows = sorted(mem::take(rows), by, work)?;
-                rows.truncate(rows_max.unwrap_or(usize::MAX));
-            }
-            Stage::Limit { offset, count } => {
-                rows.drain(..rows.len().min(*offset));
-                rows.truncate(*count);
-            }
-        }
-    }
-    Ok(total)
-}
-
-fn grouped(
-    rows: Vec<Properties>,
-    by: &[Vec<u8>],
-    reducers: &[Reducer],
-    work: &mut Work,
-) -> Result<Vec<Properties>> {
-    let mut groups: BTreeMap<Vec<Value>, Vec<Properties>> = BTreeMap::new();
-    for row in rows {
-        work.spend(1, LOOKUP)?;
-        let values =
-            by.iter().map(|name| read(&row, name, work).cloned()).collect::<Result<_>>()?;
-        groups.entry(values).or_default().push(row);
-    }
-    let mut rows = Vec::new();
-    for (values, members) in groups {
-        let mut row = Properties::default();
-        for (name, value) in by.iter().zip(values) {
-            write(&mut row, name, value, work)?;
-        }
-        for reducer in reducers {
-            write(&mut row, &reducer.name, reducer.reduce(&members, work)?, work)?;
-        }
-        rows.push(row);
-    }
-    Ok(rows)
-}
-
-fn sorted(rows: Vec<Properties>, by: &[SortKey], work: &mut Work) -> Result<Vec<Properties>> {
-    work.spend(rows.len(), 3 * LOOKUP)?;
-    let mut ranked = Vec::new();
-    for row in rows {
-        let values = by.iter().map(|key| read(&row, &key.name, work).cloned());
-        ranked.push((values.collect::<Result<Vec<_>>>()?, row));
-    }
-    ranked.sort_by(|(a, _), (b, _)| {
-        let mut orders = a.iter().zip(b).zip(by).map(|((a, b), key)| a.order(b, key.descending));
-        orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
-    });
-    Ok(ranked.into_iter().map(|(_, row)| row).collect())
-}
-
-/// Finds a property, and counts the work of finding and copying the value.
-fn read<'a>(row: &'a Properties, name: &[u8], work: &mut Work) -> Result<&'a Value> {
-    let value = row.value(name);
-    work.spend(1, value.work() + row.0.len() as u64 * STEP)?;
-    Ok(value)
-}
-
-fn write(row: &mut Properties, name: &[u8], value: Value, work: &mut Work) -> Result<()> {
-    row.set(name, value);
-    work.spend(1, LOOKUP + (row.0.len() + name.len()) as u64 * STEP)
-}
-
-/// The name of a property, whose `@` is optional.
-pub(crate) fn property(word: &[u8]) -> &[u8] {
-    word.strip_prefix(b"@").unwrap_or(word)
-}
-
+/// The error for a name that no row can have.
 pub(crate) fn unknown_property(name: &[u8]) -> Error {
     Error::UnknownProperty(shown(name))
 }

@@ -1,141 +1,140 @@
-//! The reducers of `GROUPBY`. All are exact.
+//! The reducers of `GROUPBY`: their words, and what they read.
 
-use std::collections::BTreeSet;
-
-use super::{SortKey, property, read};
+use super::arrange::SortKey;
+use super::stages::{SortBy, parse_direction, property};
 use crate::error::{Error, Result};
-use crate::value::{Properties, Value};
-use crate::words::{Words, bad_arguments, keyword, number, unknown_argument};
-use crate::work::{LOOKUP, Work};
+use crate::words::{Words, bad_arguments, count, keyword, number, unknown_argument};
 
+/// Redis's limit on the size of a sample, and on the resolution of a quantile.
+const SAMPLE_MAX: usize = 1_000;
+
+/// A `REDUCE` clause as the client wrote it.
 #[derive(Debug)]
-pub(crate) struct Reducer {
+pub(super) struct Reduce<'a> {
+    pub(super) kind: Kind,
     /// The name of the result.
     pub(super) name: Vec<u8>,
-    input: Option<Vec<u8>>,
-    kind: Kind,
+    /// The property to reduce. Only `COUNT` has none.
+    pub(super) input: Option<&'a [u8]>,
+    /// The order in which `FIRST_VALUE` chooses.
+    pub(super) by: Option<SortBy<'a>>,
 }
 
+/// A reducer whose properties are resolved.
 #[derive(Debug)]
-enum Kind {
+pub(super) struct Reducer {
+    pub(super) kind: Kind,
+    /// The slot to reduce. Only `COUNT` has none.
+    pub(super) input: Option<usize>,
+    /// The order in which `FIRST_VALUE` chooses.
+    pub(super) by: Option<SortKey>,
+    /// Whether `TOLIST`, `STDDEV` and `QUANTILE` take a list's elements in place of the list. In
+    /// Redis they do so for the list of an earlier reducer, but not for that of an `APPLY`.
+    pub(super) opens_lists: bool,
+}
+
+/// The function of a reducer. All are exact.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Kind {
     Count,
     CountDistinct,
     ToList,
-    FirstValue(Option<SortKey>),
+    FirstValue,
+    /// A sample of at most this many values.
+    RandomSample(usize),
+    Sum,
+    Average,
+    StandardDeviation,
+    Min,
+    Max,
+    /// The least number that at least this share of all numbers does not exceed.
     Quantile(f64),
-    /// A function of at least one number. A group without numbers gives 0.
-    Numeric(fn(&[f64]) -> f64),
 }
 
-impl Reducer {
+impl<'a> Reduce<'a> {
     /// Reads the words after `REDUCE`.
-    pub(super) fn parse(words: &mut Words<'_>) -> Result<Self> {
+    pub(super) fn parse(words: &mut Words<'a>) -> Result<Self> {
         let function = keyword(words.value("REDUCE")?);
         let list = words.list(&function)?;
         let mut arguments = Words(list);
-        let input = arguments.next().map(|name| property(name).to_vec());
+        let input = arguments.next().map(property);
         let kind = Kind::parse(&function, &mut arguments)?;
-        if input.is_none() != matches!(kind, Kind::Count) {
-            return Err(bad_arguments(
-                &function,
-                "COUNT takes no property, other reducers take one",
-            ));
+        if input.is_none() != (kind == Kind::Count) {
+            let cause = "COUNT takes no property, other reducers take one";
+            return Err(bad_arguments(&function, cause));
         }
-        if let Some(word) = arguments.next() {
+        let mut by = None;
+        if kind == Kind::FirstValue && arguments.take("BY") {
+            let name = property(arguments.value("BY")?);
+            by = Some(SortBy { name, descending: parse_direction(&mut arguments) });
+        }
+        // Redis ignores further arguments of the other reducers.
+        if let Kind::FirstValue | Kind::Quantile(_) = kind
+            && let Some(word) = arguments.next()
+        {
             return Err(unknown_argument(word));
         }
         let name = if words.take("AS") {
             words.value("AS")?.to_vec()
         } else {
-            let list = list.iter().map(|word| property(word)).collect::<Vec<_>>().join(&b',');
-            [b"__generated_alias", function.as_bytes(), &list].concat().to_ascii_lowercase()
+            generated_alias(&function, list)
         };
-        Ok(Self { name, input, kind })
+        Ok(Self { kind, name, input, by })
     }
+}
 
-    pub(super) fn inputs(&self) -> Vec<&[u8]> {
-        let mut inputs = Vec::from_iter(self.input.as_deref());
-        if let Kind::FirstValue(Some(key)) = &self.kind {
-            inputs.push(&key.name);
-        }
-        inputs
-    }
-
-    pub(super) fn reduce(&self, rows: &[Properties], work: &mut Work) -> Result<Value> {
-        let values = match &self.input {
-            Some(name) => column(rows, name, work)?,
-            None => Vec::new(),
-        };
-        let mut numbers: Vec<f64> = values.iter().filter_map(|value| value.number()).collect();
-        numbers.retain(|number| !number.is_nan());
-        Ok(match &self.kind {
-            Kind::Count => Value::Number(rows.len() as f64),
-            Kind::CountDistinct => Value::Number(distinct(&values).len() as f64),
-            Kind::ToList => Value::List(distinct(&values).into_iter().cloned().collect()),
-            Kind::FirstValue(None) => values[0].clone(),
-            Kind::FirstValue(Some(key)) => {
-                let ranked = column(rows, &key.name, work)?.into_iter().zip(values);
-                let first = ranked.min_by(|(a, _), (b, _)| a.order(b, key.descending));
-                first.expect("a group has a row").1.clone()
-            }
-            Kind::Quantile(_) | Kind::Numeric(_) if numbers.is_empty() => Value::Number(0.0),
-            Kind::Quantile(share) => {
-                let rank = ((share * numbers.len() as f64).ceil() as usize).saturating_sub(1);
-                Value::Number(*numbers.select_nth_unstable_by(rank, f64::total_cmp).1)
-            }
-            Kind::Numeric(function) => Value::Number(function(&numbers)),
-        })
+impl Reducer {
+    /// A reducer that reads nothing yet.
+    pub(super) fn new(kind: Kind) -> Self {
+        Self { kind, input: None, by: None, opens_lists: false }
     }
 }
 
 impl Kind {
+    /// Reads the arguments after the reducer's property.
     fn parse(function: &str, arguments: &mut Words<'_>) -> Result<Self> {
         Ok(match function {
             "COUNT" => Self::Count,
             "COUNT_DISTINCT" | "COUNT_DISTINCTISH" => Self::CountDistinct,
             "TOLIST" => Self::ToList,
-            "FIRST_VALUE" if arguments.take("BY") => {
-                Self::FirstValue(Some(SortKey::parse(arguments)?))
-            }
-            "FIRST_VALUE" => Self::FirstValue(None),
-            "QUANTILE" => match number(arguments.value(function)?) {
-                Some(share @ 0.0..=1.0) => Self::Quantile(share),
-                _ => return Err(bad_arguments(function, "the quantile must be from 0 to 1")),
+            "FIRST_VALUE" => Self::FirstValue,
+            "RANDOM_SAMPLE" => match arguments.count(function)? {
+                size @ ..=SAMPLE_MAX => Self::RandomSample(size),
+                _ => return Err(Error::too_many("values in a sample", SAMPLE_MAX)),
             },
-            "SUM" => Self::Numeric(|all| all.iter().sum()),
-            // Not `f64::min` and `max`: their choice between 0 and -0 depends on the processor.
-            "MIN" => Self::Numeric(|all| all.iter().copied().min_by(f64::total_cmp).unwrap_or(0.0)),
-            "MAX" => Self::Numeric(|all| all.iter().copied().max_by(f64::total_cmp).unwrap_or(0.0)),
-            "AVG" => Self::Numeric(mean),
-            "STDDEV" => Self::Numeric(sample_deviation),
+            "SUM" => Self::Sum,
+            "AVG" => Self::Average,
+            "STDDEV" => Self::StandardDeviation,
+            "MIN" => Self::Min,
+            "MAX" => Self::Max,
+            "QUANTILE" => Self::Quantile(parse_quantile(arguments)?),
             _ => return Err(Error::unsupported(&format!("the reducer {function}"))),
         })
     }
-}
 
-fn column<'a>(rows: &'a [Properties], name: &[u8], work: &mut Work) -> Result<Vec<&'a Value>> {
-    work.spend(rows.len(), LOOKUP)?;
-    rows.iter().map(|row| read(row, name, work)).collect()
-}
-
-/// The distinct values, with the elements in place of each list. So lists never nest.
-fn distinct<'a>(values: &[&'a Value]) -> BTreeSet<&'a Value> {
-    let mut distinct = BTreeSet::new();
-    for &value in values.iter().filter(|value| !value.is_null()) {
-        match value {
-            Value::List(elements) => distinct.extend(elements),
-            _ => distinct.extend([value]),
-        }
+    /// Whether the reducer reads only numbers.
+    pub(super) fn is_numeric(self) -> bool {
+        use Kind::{Average, Max, Min, Quantile, StandardDeviation, Sum};
+        matches!(self, Sum | Average | StandardDeviation | Min | Max | Quantile(_))
     }
-    distinct
 }
 
-fn mean(numbers: &[f64]) -> f64 {
-    numbers.iter().sum::<f64>() / numbers.len() as f64
+/// Reads the share, and skips the resolution, which an exact quantile does not need.
+fn parse_quantile(arguments: &mut Words<'_>) -> Result<f64> {
+    let Some(share @ 0.0..=1.0) = number(arguments.value("QUANTILE")?) else {
+        return Err(bad_arguments("QUANTILE", "the quantile must be from 0 to 1"));
+    };
+    if let Some(word) = arguments.next()
+        && !(1..=SAMPLE_MAX).contains(&count(word, "QUANTILE")?)
+    {
+        return Err(bad_arguments("QUANTILE", "the resolution must be from 1 to 1000"));
+    }
+    Ok(share)
 }
 
-fn sample_deviation(numbers: &[f64]) -> f64 {
-    let mean = mean(numbers);
-    let squares: f64 = numbers.iter().map(|number| (number - mean) * (number - mean)).sum();
-    (squares / (numbers.len() - 1).max(1) as f64).sqrt()
+/// Redis's name for a reducer without `AS`.
+fn generated_alias(function: &str, arguments: &[&[u8]]) -> Vec<u8> {
+    let arguments: Vec<&[u8]> = arguments.iter().map(|word| property(word)).collect();
+    let arguments = arguments.join(&b',');
+    [b"__generated_alias", function.as_bytes(), &arguments].concat().to_ascii_lowercase()
 }

@@ -6,6 +6,7 @@
 //!
 //! Ids are reused, and so depend on history. No reply may depend on an id.
 
+mod aggregate;
 mod cell;
 mod column;
 mod dictionary;

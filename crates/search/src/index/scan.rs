@@ -7,6 +7,7 @@
 use roaring::RoaringBitmap;
 
 use super::Index;
+use super::aggregate::aggregation_work;
 use super::nearest::CANDIDATE_WORK;
 use super::rank::HIT_WORK;
 use super::scoring::SCORED_WORK;
@@ -134,6 +135,10 @@ impl Index {
         let samples = || matches.iter().take(SAMPLES).map(|id| &self.entries[id]);
         let bytes = samples().map(|entry| entry.document_bytes).max().unwrap_or(0);
         let read_work = CELL_WORK + u64::from(bytes) * BYTE;
+        let hits = matches.len().min(search.query.nearest.map_or(u64::MAX, |it| it.count as u64));
+        if let Some(pipeline) = &search.pipeline {
+            return aggregation_work(&self.definition.schema, pipeline, hits, read_work);
+        }
         let mut hit_work = HIT_WORK;
         if search.is_scored() {
             hit_work += search.query.terms.len() as u64 * SCORED_WORK;
@@ -145,7 +150,6 @@ impl Index {
         }
         let load_work = if search.loads.reads_documents() { read_work } else { LOOKUP };
         let row_work = load_work * (1 + search.loads.named.len() as u64);
-        let hits = matches.len().min(search.query.nearest.map_or(u64::MAX, |it| it.count as u64));
         let rows = hits.min(search.rows_per_shard() as u64);
         hits.saturating_mul(hit_work).saturating_add(rows.saturating_mul(row_work))
     }

@@ -1,8 +1,12 @@
 //! A shard's answer to a request: filter, keep the nearest, rank, and load the best rows.
 
+use roaring::RoaringBitmap;
+
+use super::aggregate::Aggregation;
 use super::rank::Hit;
 use super::select::Selection;
 use super::{Distances, Index};
+use crate::aggregate::Window;
 use crate::document::{Document, Documents};
 use crate::error::{Error, Result, shown};
 use crate::part::{Part, Row, Writer};
@@ -45,7 +49,22 @@ impl Index {
         match &request.action {
             Action::Search(search) => {
                 let mut selection = Selection::new(self, &search.query, &mut work)?;
-                selection.write_rows(search, documents, inputs, &mut writer)?;
+                let matches = selection.matches(inputs)?;
+                let statistics = selection.statistics_for(search, inputs)?;
+                let statistics = statistics.as_ref();
+                let bytes_max = inputs.bytes_max;
+                if let Some(pipeline) = request.streamed_pipeline() {
+                    let window = Window::default();
+                    let job = Aggregation { search, pipeline, window, statistics, documents };
+                    selection.aggregate(job, &matches, bytes_max, &mut writer)?;
+                } else {
+                    search.check_total(matches.len() as usize)?;
+                    writer.count(matches.len());
+                    for hit in selection.best(search, matches, statistics, documents)? {
+                        writer.row(&selection.row(search, hit, documents)?);
+                        writer.check_size(bytes_max)?;
+                    }
+                }
             }
             Action::TagValues { field } => {
                 for tag in self.columns[*field].dictionary().texts() {
@@ -69,22 +88,24 @@ impl Index {
 }
 
 impl<'a> Selection<'a> {
-    fn write_rows(
-        &mut self,
-        search: &Search,
-        documents: &dyn Documents,
-        inputs: Inputs<'a>,
-        writer: &mut Writer,
-    ) -> Result<()> {
+    /// The documents that pass the filter, or the nearest of those.
+    fn matches(&mut self, inputs: Inputs<'a>) -> Result<RoaringBitmap> {
         if let Some(distances) = inputs.distances {
             self.reuse(distances);
         }
-        let mut matches = self.filtered()?;
-        if let Some(nearest) = search.query.nearest {
-            matches = self.nearest(nearest, &matches)?;
+        let matches = self.filtered()?;
+        match self.query.nearest {
+            Some(nearest) => self.nearest(nearest, &matches),
+            None => Ok(matches),
         }
-        search.check_total(matches.len() as usize)?;
-        writer.count(matches.len());
+    }
+
+    /// The statistics by which the matches score, if the reply depends on scores.
+    fn statistics_for(
+        &mut self,
+        search: &Search,
+        inputs: Inputs<'_>,
+    ) -> Result<Option<Statistics>> {
         let statistics = match inputs.statistics {
             _ if !search.is_scored() => None,
             Some(merged) => Some(Statistics::decode(merged)?),
@@ -93,12 +114,7 @@ impl<'a> Selection<'a> {
         if statistics.as_ref().is_some_and(|it| it.doc_freqs.len() != self.terms.len()) {
             return Err(Error::MalformedPart);
         }
-        let hits = self.best(search, matches, statistics.as_ref(), documents)?;
-        for hit in hits {
-            writer.row(&self.row(search, hit, documents)?);
-            writer.check_size(inputs.bytes_max)?;
-        }
-        Ok(())
+        Ok(statistics)
     }
 
     fn row(&mut self, search: &Search, hit: Hit<'_>, documents: &dyn Documents) -> Result<Row> {

@@ -1,11 +1,11 @@
 //! The arguments of `FT.SEARCH` and `FT.AGGREGATE`.
 
 use super::{Load, Loads, Order, Search};
-use crate::aggregate::{self, Stage, property};
+use crate::aggregate::{self, Stages, property};
 use crate::analyzer::Language;
 use crate::definition::Schema;
 use crate::error::{Error, Result, shown};
-use crate::limits::{FIELDS_MAX, ROWS_MAX, WORK_MAX, WORK_PER_MS};
+use crate::limits::{ROWS_MAX, WORK_MAX, WORK_PER_MS};
 use crate::query::{Options, Query};
 use crate::score::Scorer;
 use crate::words::{Words, bad_arguments, keyword, unknown_argument};
@@ -62,9 +62,7 @@ pub(super) fn aggregate(schema: &Schema, words: &mut Words<'_>) -> Result<Search
     let text = words.value("FT.AGGREGATE")?;
     let mut search = Search { count: ROWS_MAX, work_max: WORK_MAX, ..Search::default() };
     let mut options = Options::new(schema.language);
-    let mut loaded = Vec::new();
-    let mut loads_all = false;
-    let mut stages = Vec::new();
+    let mut stages = Stages::default();
     while let Some(word) = words.next() {
         match keyword(word).as_str() {
             "ADDSCORES" => search.with_scores = true,
@@ -74,29 +72,17 @@ pub(super) fn aggregate(schema: &Schema, words: &mut Words<'_>) -> Result<Search
                     words.count("WITHCURSOR")?;
                 }
             }
-            "LOAD" if stages.iter().any(|stage| matches!(stage, Stage::Group { .. })) => {
-                return Err(bad_arguments("LOAD", "a group has no document; LOAD before GROUPBY"));
+            option => {
+                if !stages.parse(option, words)? {
+                    shared_option(word, words, &mut options, &mut search)?;
+                }
             }
-            "LOAD" if words.take("*") => loads_all = true,
-            "LOAD" => loaded.extend(words.list("LOAD")?.iter().map(|name| property(name))),
-            option => match Stage::parse(option, words)? {
-                Some(stage) => stages.push(stage),
-                None => shared_option(word, words, &mut options, &mut search)?,
-            },
-        }
-        if stages.len() > FIELDS_MAX {
-            return Err(Error::too_many("stages", FIELDS_MAX));
         }
     }
     search.query = Query::parse(text, schema, &options)?;
-    search.loads = Loads::new(schema, options.dialect, loads_all);
-    search.loads.add_distances(&search.query);
-    if search.with_scores {
-        search.loads.named.push((b"__score".to_vec(), Load::Score));
-    }
-    search.loads.add_list(schema, &search.query, &loaded)?;
-    aggregate::resolve(&stages, schema, &mut search.loads)?;
-    search.stages = Some(stages);
+    let query = &search.query;
+    search.pipeline = Some(stages.resolve(schema, query, options.dialect, search.with_scores)?);
+    search.loads = stages.released_loads(schema, query, options.dialect, search.with_scores)?;
     Ok(search)
 }
 

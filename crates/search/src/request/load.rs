@@ -42,11 +42,11 @@ pub(crate) struct Found<'a> {
 }
 
 impl Loads {
-    pub(super) fn new(schema: &Schema, dialect: usize, all: bool) -> Self {
+    pub(crate) fn new(schema: &Schema, dialect: usize, all: bool) -> Self {
         Self { named: Vec::new(), all, as_arrays: dialect >= 3 && schema.key_type == KeyType::Json }
     }
 
-    pub(super) fn add_distances(&mut self, query: &Query) {
+    pub(crate) fn add_distances(&mut self, query: &Query) {
         for (position, probe) in query.probes.iter().enumerate() {
             if let Some(name) = &probe.name {
                 self.named.push((name.clone(), Load::Distance(position)));
@@ -55,7 +55,7 @@ impl Loads {
     }
 
     /// Adds a list of identifiers, each with an optional `AS name`.
-    pub(super) fn add_list(
+    pub(crate) fn add_list(
         &mut self,
         schema: &Schema,
         query: &Query,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub(crate) use load::{Found, Load, Loads};
 pub(crate) use reply::reply_tags;
 
-use crate::aggregate::Stage;
+use crate::aggregate::Pipeline;
 use crate::definition::{Definition, Kind, Schema};
 use crate::error::{Error, Result, shown};
 use crate::highlight::Highlights;
@@ -21,6 +21,7 @@ use crate::query::Query;
 use crate::score::Scorer;
 use crate::text::{is_word_byte, unescaped};
 use crate::words::{Words, unknown_argument};
+use crate::work::Work;
 
 /// A command that reads an index on every shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +43,8 @@ pub struct Request {
     pub(crate) action: Action,
     /// The limit of the caller, beside the `TIMEOUT` of the client.
     work_max: u64,
+    /// Whether the parts have the format of feature level 4.
+    is_released: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -68,7 +71,12 @@ impl Request {
         };
         match words.next() {
             Some(word) => Err(unknown_argument(word)),
-            None => Ok(Self { definition: definition.clone(), action, work_max: WORK_MAX }),
+            None => Ok(Self {
+                definition: definition.clone(),
+                action,
+                work_max: WORK_MAX,
+                is_released: true,
+            }),
         }
     }
 
@@ -102,6 +110,12 @@ impl Request {
         Self { work_max: self.work_max.min(work_max), ..self.clone() }
     }
 
+    /// Chooses between the parts of feature level 4, which are the default, and those of level 5.
+    /// At level 4, the shards send every match of an aggregation.
+    pub fn set_released(&mut self, is_released: bool) {
+        self.is_released = is_released;
+    }
+
     /// Whether the reply depends on scores, for which several shards must share their statistics.
     pub fn needs_statistics(&self) -> bool {
         self.search().is_some_and(Search::is_scored)
@@ -114,6 +128,11 @@ impl Request {
         let readers = parts.iter().map(|part| Reader(part));
         match &self.action {
             Action::Search(search) => {
+                let work = &mut Work::up_to(self.work_max());
+                if let Some(pipeline) = self.streamed_pipeline() {
+                    search.reply_aggregated(pipeline, pipeline.merge(parts, work)?, resp3, out);
+                    return Ok(());
+                }
                 let mut total: usize = 0;
                 let mut rows = Vec::new();
                 for mut reader in readers {
@@ -123,7 +142,12 @@ impl Request {
                         rows.push(reader.row()?);
                     }
                 }
-                search.reply(total, rows, self.work_max(), resp3, out)?;
+                if let Some(pipeline) = &search.pipeline {
+                    let output = pipeline.run_released(&self.definition.schema, rows, work)?;
+                    search.reply_aggregated(pipeline, output, resp3, out);
+                } else {
+                    search.reply(total, rows, resp3, out);
+                }
             }
             Action::TagValues { .. } => {
                 let mut tags = BTreeSet::new();
@@ -143,6 +167,11 @@ impl Request {
 
     pub(crate) fn search(&self) -> Option<&Search> {
         if let Action::Search(search) = &self.action { Some(search) } else { None }
+    }
+
+    /// The pipeline of an aggregation whose first steps the shards run.
+    pub(crate) fn streamed_pipeline(&self) -> Option<&Pipeline> {
+        self.search()?.pipeline.as_ref().filter(|_| !self.is_released)
     }
 
     pub(crate) fn work_max(&self) -> u64 {
@@ -166,7 +195,7 @@ pub(crate) struct Search {
     with_sort_keys: bool,
     /// Whether the reply has the shape of a cursor's first page. That page holds all rows.
     with_cursor: bool,
-    stages: Option<Vec<Stage>>,
+    pub(crate) pipeline: Option<Pipeline>,
     work_max: u64,
 }
 
@@ -204,9 +233,9 @@ impl Search {
         }
     }
 
-    /// Refuses an aggregation of more matches than the shards may send.
+    /// Refuses an aggregation of more matches than the shards may send at feature level 4.
     pub(crate) fn check_total(&self, total: usize) -> Result<()> {
-        if self.stages.is_some() && self.query.nearest.is_none() && total > ROWS_MAX {
+        if self.pipeline.is_some() && self.query.nearest.is_none() && total > ROWS_MAX {
             return Err(Error::too_many("documents match the aggregation", ROWS_MAX));
         }
         Ok(())

@@ -5,11 +5,9 @@ use std::collections::BTreeSet;
 use flotilla_resp::encode;
 
 use super::{Order, Search};
-use crate::aggregate;
-use crate::error::Result;
+use crate::aggregate::{Output, Pipeline};
 use crate::part::Row;
 use crate::value::{Properties, Value};
-use crate::work::Work;
 
 impl Search {
     /// Appends the reply for `total` matches. `rows` include those of the page, in any order.
@@ -17,38 +15,42 @@ impl Search {
         &self,
         mut total: usize,
         mut rows: Vec<Row>,
-        work_max: u64,
         resp3: bool,
         out: &mut Vec<u8>,
-    ) -> Result<()> {
+    ) {
         if let Some(nearest) = self.query.nearest {
             rows.sort_by(|a, b| a.distance.total_cmp(&b.distance).then_with(|| a.key.cmp(&b.key)));
             rows.truncate(nearest.count);
             total = total.min(nearest.count);
         }
         rows.sort_by(|a, b| a.rank.order(&b.rank, self.descending).then_with(|| a.key.cmp(&b.key)));
-        if let Some(stages) = &self.stages {
-            let mut rows = rows.into_iter().map(|row| row.properties).collect();
-            let total = aggregate::run(stages, &mut rows, &mut Work::up_to(work_max))?;
-            if self.with_cursor {
-                encode::array_header(out, 2);
-            }
-            begin(total, rows.len(), resp3, out);
-            for properties in &rows {
-                aggregated_row(properties, resp3, out);
-            }
-        } else {
-            let page = rows.iter().skip(self.offset).take(self.count);
-            let elements = if resp3 { page.len() } else { page.len() * self.columns() };
-            begin(total, elements, resp3, out);
-            page.for_each(|row| self.found_row(row, resp3, out));
+        let page = rows.iter().skip(self.offset).take(self.count);
+        let elements = if resp3 { page.len() } else { page.len() * self.columns() };
+        begin(total, elements, resp3, out);
+        page.for_each(|row| self.found_row(row, resp3, out));
+        empty_entry("warning", resp3, out);
+    }
+
+    /// Appends the reply for the result of an aggregation.
+    pub(crate) fn reply_aggregated(
+        &self,
+        pipeline: &Pipeline,
+        output: Output,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) {
+        if self.with_cursor {
+            encode::array_header(out, 2);
+        }
+        begin(output.total, output.rows.len(), resp3, out);
+        for row in output.rows {
+            aggregated_row(&pipeline.properties(row), resp3, out);
         }
         empty_entry("warning", resp3, out);
         if self.with_cursor {
             // The cursor 0 has no further page.
             encode::integer(out, 0);
         }
-        Ok(())
     }
 
     fn columns(&self) -> usize {

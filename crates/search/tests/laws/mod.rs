@@ -76,7 +76,9 @@ impl Cluster {
     }
 
     pub(crate) fn request(&self, verb: Verb, words: &[Vec<u8>]) -> Result<Request, Error> {
-        Request::parse(verb, self.shards[0].definition(), &slices(words))
+        let mut request = Request::parse(verb, self.shards[0].definition(), &slices(words))?;
+        request.set_released(false);
+        Ok(request)
     }
 
     pub(crate) fn reply(&self, request: &Request, resp3: bool) -> Result<Vec<u8>, Error> {

@@ -146,10 +146,10 @@ fn short_page_skips_the_scores_of_most_matches() {
 #[test]
 fn lowered_limit_stops_a_search_and_a_merge() {
     let cluster = numbered(10);
-    let arguments = words(&format!("i * FILTER {}1", "1+".repeat(1000)));
+    let arguments = words(&format!("i * SORTBY 1 @n FILTER {}1", "1+".repeat(1000)));
     let request = cluster.request(Verb::Aggregate, &arguments).expect("valid");
     let search = |request| cluster.shards[0].search(&request, &cluster, Inputs::default());
-    assert!(search(request.limited_to(1000)).is_err());
+    assert!(search(request.limited_to(500)).is_err());
     let part = search(request.limited_to(100_000)).expect("a part").bytes;
     assert!(request.limited_to(100_000).merge(&[&part], false, &mut Vec::new()).is_err());
     assert!(request.merge(&[&part], false, &mut Vec::new()).is_ok());

@@ -3,6 +3,7 @@
 #[path = "../laws/mod.rs"]
 mod laws;
 
+mod aggregations;
 mod costs;
 mod edges;
 mod generate;

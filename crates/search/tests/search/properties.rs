@@ -200,6 +200,6 @@ fn request(generator: &mut Generator, cluster: &Cluster) -> (Request, String) {
     (cluster.request(verb, &words).expect(&text), text)
 }
 
-fn seeds(default: u64) -> Range<u64> {
+pub(crate) fn seeds(default: u64) -> Range<u64> {
     0..std::env::var("SEARCH_SEEDS").map_or(default, |count| count.parse().expect("a count"))
 }

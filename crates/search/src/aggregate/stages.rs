@@ -1,0 +1,158 @@
+//! The words of the stages: `LOAD`, `APPLY`, `FILTER`, `GROUPBY`, `SORTBY` and `LIMIT`.
+
+use super::expression::Syntax;
+use super::reducer::Reduce;
+use crate::error::{Error, Result};
+use crate::limits::FIELDS_MAX;
+use crate::words::{Words, bad_arguments};
+
+/// The stages of a command, in their order, with properties by name.
+#[derive(Debug, Default)]
+pub(crate) struct Stages<'a>(pub(super) Vec<Stage<'a>>);
+
+/// One stage as the client wrote it.
+#[derive(Debug)]
+pub(super) enum Stage<'a> {
+    Load(Vec<Loaded<'a>>),
+    LoadAll,
+    Apply { syntax: Syntax, name: &'a [u8] },
+    Filter(Syntax),
+    Group { by: Vec<&'a [u8]>, reducers: Vec<Reduce<'a>> },
+    Sort { by: Vec<SortBy<'a>>, rows_max: Option<usize> },
+    Limit { offset: usize, count: usize },
+}
+
+/// An entry of `LOAD`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Loaded<'a> {
+    /// A field of the schema, a field of the hash, or a JSON path.
+    pub(super) identifier: &'a [u8],
+    /// The name of the property.
+    pub(super) name: &'a [u8],
+}
+
+/// A property to sort by.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SortBy<'a> {
+    pub(super) name: &'a [u8],
+    pub(super) descending: bool,
+}
+
+impl<'a> Stages<'a> {
+    /// Reads the arguments of `option`. Returns false if that option is no stage.
+    pub(crate) fn parse(&mut self, option: &str, words: &mut Words<'a>) -> Result<bool> {
+        let stage = match option {
+            "LOAD" if self.0.iter().any(Stage::is_group) => {
+                return Err(Error::LoadAfterGroup);
+            }
+            "LOAD" if words.take("*") => Stage::LoadAll,
+            "LOAD" => parse_load(words)?,
+            "APPLY" => parse_apply(words)?,
+            "FILTER" => Stage::Filter(Syntax::parse(words.value(option)?)?),
+            "GROUPBY" => parse_group(words)?,
+            "SORTBY" => parse_sort(words)?,
+            "LIMIT" => {
+                let offset = words.count(option)?;
+                let count = words.count(option)?;
+                Stage::Limit { offset, count }
+            }
+            _ => return Ok(false),
+        };
+        if self.0.len() == FIELDS_MAX {
+            return Err(Error::too_many("stages", FIELDS_MAX));
+        }
+        self.0.push(stage);
+        Ok(true)
+    }
+
+    /// Keeps the first `count` rows, unless a `LIMIT` or `MAX` follows the last `GROUPBY`.
+    pub(crate) fn limit_by_default(&mut self, count: usize) {
+        let mut last_stages = self.0.iter().rev().take_while(|stage| !stage.is_group());
+        let is_limited = last_stages.any(|stage| {
+            matches!(stage, Stage::Limit { .. } | Stage::Sort { rows_max: Some(_), .. })
+        });
+        if !is_limited {
+            self.0.push(Stage::Limit { offset: 0, count });
+        }
+    }
+
+    /// The entries of all `LOAD` stages.
+    pub(super) fn loaded(&self) -> impl Iterator<Item = Loaded<'a>> {
+        let lists = self.0.iter().filter_map(|stage| match stage {
+            Stage::Load(list) => Some(list),
+            _ => None,
+        });
+        lists.flatten().copied()
+    }
+
+    /// Whether a stage is `LOAD *`.
+    pub(super) fn loads_all(&self) -> bool {
+        self.0.iter().any(|stage| matches!(stage, Stage::LoadAll))
+    }
+}
+
+impl Stage<'_> {
+    pub(super) fn is_group(&self) -> bool {
+        matches!(self, Self::Group { .. })
+    }
+}
+
+/// The name of a property, whose `@` is optional.
+pub(crate) fn property(word: &[u8]) -> &[u8] {
+    word.strip_prefix(b"@").unwrap_or(word)
+}
+
+fn parse_load<'a>(words: &mut Words<'a>) -> Result<Stage<'a>> {
+    let mut list = Words(words.list("LOAD")?);
+    let mut loaded = Vec::new();
+    while let Some(word) = list.next() {
+        let identifier = property(word);
+        let name = if list.take("AS") { list.value("AS")? } else { identifier };
+        if name.eq_ignore_ascii_case(b"AS") && name != identifier {
+            return Err(bad_arguments("LOAD", "an alias can't be `AS`"));
+        }
+        loaded.push(Loaded { identifier, name: property(name) });
+    }
+    Ok(Stage::Load(loaded))
+}
+
+fn parse_apply<'a>(words: &mut Words<'a>) -> Result<Stage<'a>> {
+    let text = words.value("APPLY")?;
+    let name = if words.take("AS") { words.value("AS")? } else { text };
+    Ok(Stage::Apply { syntax: Syntax::parse(text)?, name })
+}
+
+fn parse_group<'a>(words: &mut Words<'a>) -> Result<Stage<'a>> {
+    let by = words.list("GROUPBY")?.iter().map(|word| property(word)).collect();
+    let mut reducers = Vec::new();
+    while words.take("REDUCE") {
+        reducers.push(Reduce::parse(words)?);
+    }
+    Ok(Stage::Group { by, reducers })
+}
+
+fn parse_sort<'a>(words: &mut Words<'a>) -> Result<Stage<'a>> {
+    let mut list = Words(words.list("SORTBY")?);
+    let mut by = Vec::new();
+    while let Some(word) = list.next() {
+        let descending = parse_direction(&mut list);
+        by.push(SortBy { name: property(word), descending });
+    }
+    let rows_max = if words.take("MAX") { words.count("MAX")? } else { 0 };
+    // `MAX 0` sets no limit.
+    Ok(Stage::Sort { by, rows_max: (rows_max > 0).then_some(rows_max) })
+}
+
+/// Reads any number of `ASC` and `DESC`, and returns whether the last is `DESC`.
+pub(super) fn parse_direction(words: &mut Words<'_>) -> bool {
+    let mut descending = false;
+    loop {
+        if words.take("ASC") {
+            descending = false;
+        } else if words.take("DESC") {
+            descending = true;
+        } else {
+            return descending;
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! Streams a shard's matches into the collector of an aggregation.
+//!
+//! A match takes its numbers and its `SORTABLE` values from its entry. The shard reads the document
+//! only for other values, and for a value that the index knows without its spelling.
+
+use std::ops::Bound;
+
+use roaring::RoaringBitmap;
+
+use super::Entry;
+use super::search::read;
+use super::select::Selection;
+use crate::aggregate::{
+    Budget, Collector, Input, Memory, Need, Pipeline, Slots, Source, Stored, Window,
+};
+use crate::definition::Schema;
+use crate::document::Documents;
+use crate::error::Result;
+use crate::part::Writer;
+use crate::request::Search;
+use crate::score::Statistics;
+use crate::value::{Value, is_printed_in_full};
+use crate::work::{BYTE, LOOKUP, STEP};
+
+/// The work of finding the entry of a match. Matches come in the order of the entries.
+const MATCH_WORK: u64 = 2 * STEP;
+/// The work of taking one value from an entry.
+const INPUT_WORK: u64 = 5 * STEP;
+/// The work of finding a document in the keyspace.
+const DOCUMENT_WORK: u64 = 4 * LOOKUP;
+/// The work of one step through the keys in their order.
+const KEY_STEP_WORK: u64 = 4 * STEP;
+/// The usual work of a step for one row, for estimates.
+const USUAL_STEP_WORK: u64 = LOOKUP;
+/// The matches that are scored together, so that the scores of all need no memory.
+const SCORED_IDS_MAX: usize = 1 << 14;
+
+/// A shard's share of an aggregation.
+#[derive(Clone, Copy)]
+pub(super) struct Aggregation<'a> {
+    pub(super) search: &'a Search,
+    pub(super) pipeline: &'a Pipeline,
+    pub(super) window: Window<'a>,
+    /// The statistics by which the matches score. Without those, each score is 0.
+    pub(super) statistics: Option<&'a Statistics>,
+    pub(super) documents: &'a dyn Documents,
+}
+
+/// The state of the stream of matches.
+struct Stream<'a> {
+    collector: Collector<'a>,
+    /// The inputs that the collector reads.
+    inputs: Vec<&'a Input>,
+    documents: &'a dyn Documents,
+    memory: Memory,
+    /// The row at hand. Each match reuses its memory.
+    slots: Slots,
+    /// The matches up to this key are collected, or lie before the window.
+    passed: Option<&'a [u8]>,
+}
+
+impl<'a> Selection<'a> {
+    /// Appends the part for `matches`, and returns the ids of that part's rows.
+    pub(super) fn aggregate<'s>(
+        &mut self,
+        aggregation: Aggregation<'s>,
+        matches: &RoaringBitmap,
+        bytes_max: Option<usize>,
+        writer: &mut Writer,
+    ) -> Result<Vec<u32>>
+    where
+        'a: 's,
+    {
+        let Aggregation { search, pipeline, window, statistics, documents } = aggregation;
+        let (inputs, mut further_inputs): (Vec<_>, Vec<_>) =
+            pipeline.inputs().iter().partition(|input| input.need == Need::Collector);
+        further_inputs.retain(|input| !(window.loads_late && input.is_late()));
+        let mut stream = Stream {
+            collector: Collector::new(pipeline, matches.len() as usize, window, self.index.seed),
+            inputs,
+            documents,
+            memory: Memory::up_to(bytes_max),
+            slots: Slots::default(),
+            passed: window.after,
+        };
+        if let Some(statistics) = statistics {
+            self.stream_with_scores(&mut stream, matches, search, statistics)?;
+        } else if !self.stream_by_key(&mut stream, matches)? {
+            matches.iter().try_for_each(|id| self.offer(&mut stream, id, 0.0))?;
+        }
+
+        let Stream { collector, mut memory, .. } = stream;
+        let budget = &mut Budget { work: self.work, memory: &mut memory };
+        let rows = collector.finish(writer, budget)?;
+        let mut ids = Vec::with_capacity(rows.len());
+        for mut row in rows {
+            self.fill(&further_inputs, row.id, 0.0, documents, &mut row.slots)?;
+            self.work.spend(row.write(writer), BYTE)?;
+            writer.check_size(bytes_max)?;
+            ids.push(row.id);
+        }
+        writer.check_size(bytes_max)?;
+        Ok(ids)
+    }
+
+    /// Walks the keys in their order while that promises to fill the page sooner than a visit to
+    /// all matches. Returns whether the page is complete.
+    fn stream_by_key<'s>(
+        &mut self,
+        stream: &mut Stream<'s>,
+        matches: &RoaringBitmap,
+    ) -> Result<bool>
+    where
+        'a: 's,
+    {
+        let Some(wanted) = stream.collector.rows_wanted_by_key() else { return Ok(false) };
+        if wanted == 0 {
+            return Ok(true);
+        }
+        let steps_max = matches.len() * USUAL_STEP_WORK / KEY_STEP_WORK;
+        let steps_per_match = self.index.len() as u64 / matches.len().max(1);
+        if (wanted as u64).saturating_mul(steps_per_match) > steps_max {
+            return Ok(false);
+        }
+        let start = stream.passed.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut keys = self.index.ids.range::<[u8], _>((start, Bound::Unbounded));
+        let mut last = stream.passed.take();
+        for _ in 0..steps_max {
+            let Some((key, &id)) = keys.next() else { return Ok(true) };
+            self.work.spend(1, KEY_STEP_WORK)?;
+            last = Some(key);
+            if matches.contains(id) {
+                self.work.spend(1, LOOKUP)?;
+                self.offer(stream, id, 0.0)?;
+                if stream.collector.rows_wanted_by_key() == Some(0) {
+                    return Ok(true);
+                }
+            }
+        }
+        stream.passed = last;
+        Ok(false)
+    }
+
+    fn stream_with_scores<'s>(
+        &mut self,
+        stream: &mut Stream<'s>,
+        matches: &RoaringBitmap,
+        search: &Search,
+        statistics: &Statistics,
+    ) -> Result<()>
+    where
+        'a: 's,
+    {
+        let formula = self.formula(search.scorer, statistics);
+        let mut rest = matches.iter().peekable();
+        let mut scores = Vec::new();
+        while rest.peek().is_some() {
+            let batch: RoaringBitmap = rest.by_ref().take(SCORED_IDS_MAX).collect();
+            self.visit_scores(&batch, &formula, |id, score| scores.push((id, score)))?;
+            scores.drain(..).try_for_each(|(id, score)| self.offer(stream, id, score))?;
+        }
+        Ok(())
+    }
+
+    /// Hands one match to the collector.
+    #[inline]
+    fn offer<'s>(&mut self, stream: &mut Stream<'s>, id: u32, score: f64) -> Result<()>
+    where
+        'a: 's,
+    {
+        self.work.spend(1, MATCH_WORK)?;
+        let key = &*self.index.entries[id].key;
+        if stream.passed.is_some_and(|passed| key <= passed) {
+            return Ok(());
+        }
+        self.fill(&stream.inputs, id, score, stream.documents, &mut stream.slots)?;
+        let budget = &mut Budget { work: self.work, memory: &mut stream.memory };
+        stream.collector.collect(id, key, &mut stream.slots, budget)
+    }
+
+    /// Sets the slots of `inputs`, and reads the document at most once.
+    #[inline]
+    fn fill(
+        &mut self,
+        inputs: &[&Input],
+        id: u32,
+        score: f64,
+        documents: &dyn Documents,
+        slots: &mut Slots,
+    ) -> Result<()> {
+        let entry = &self.index.entries[id];
+        let schema = &self.index.definition.schema;
+        self.work.spend(inputs.len(), INPUT_WORK)?;
+        let mut in_document = Vec::new();
+        for input in inputs {
+            match &input.source {
+                Source::Stored(stored) => match entry.copy_input(schema, input, stored, slots) {
+                    Some(bytes) => self.work.spend(bytes, 1)?,
+                    None => in_document.push((input.slot, stored)),
+                },
+                Source::Key => {
+                    self.work.spend(1, LOOKUP + entry.key.len() as u64 * BYTE)?;
+                    slots.set(input.slot, Some(Value::Text(entry.key.to_vec())));
+                }
+                Source::Score => slots.set(input.slot, Some(Value::Number(score))),
+                Source::Distance(probe) => {
+                    slots.set(input.slot, self.distance(*probe, id)?.map(Value::Number));
+                }
+                Source::Given(_) | Source::Nothing => {}
+            }
+        }
+        if in_document.is_empty() {
+            return Ok(());
+        }
+        self.work.spend(1, DOCUMENT_WORK)?;
+        read(documents, &entry.key, &mut |document| {
+            for (slot, stored) in &in_document {
+                self.work.spend(1, LOOKUP)?;
+                slots.set(*slot, stored.read(schema, self.query, document, self.work)?);
+            }
+            Ok(())
+        })
+    }
+}
+
+impl Entry {
+    /// Sets the slot of an input, and returns the bytes copied; or `None` if only the document has
+    /// the value.
+    #[inline]
+    fn copy_input(
+        &self,
+        schema: &Schema,
+        input: &Input,
+        stored: &Stored,
+        slots: &mut Slots,
+    ) -> Option<usize> {
+        let field = input.field_in_index(schema)?;
+        let number;
+        let value = match self.ranks.binary_search_by_key(&field, |(field, _)| *field) {
+            Ok(position) => Some(&self.ranks[position].1),
+            Err(_) => {
+                number = self.cell(field).numbers().next().map(Value::Number);
+                number.as_ref()
+            }
+        };
+        match value {
+            Some(Value::Number(number)) if input.is_shown && !is_printed_in_full(*number) => None,
+            Some(value) => {
+                slots.copy(input.slot, value);
+                Some(value.heap_bytes())
+            }
+            None if matches!(stored, Stored::SortValue { .. }) => {
+                slots.set(input.slot, None);
+                Some(0)
+            }
+            // A field without a number may still have a JSON null, or a text.
+            None => None,
+        }
+    }
+}
+
+/// A guess of the work for this many matches, if reading a value of a document takes `read_work`.
+pub(super) fn aggregation_work(
+    schema: &Schema,
+    pipeline: &Pipeline,
+    matches: u64,
+    read_work: u64,
+) -> u64 {
+    let rows = matches.min(pipeline.rows_per_shard().map_or(u64::MAX, |rows| rows as u64));
+    let mut work = matches * USUAL_STEP_WORK;
+    for input in pipeline.inputs() {
+        let is_in_document =
+            matches!(input.source, Source::Stored(_)) && input.field_in_index(schema).is_none();
+        let each = if is_in_document { read_work } else { INPUT_WORK };
+        let readers = if input.need == Need::Collector { matches } else { rows };
+        work = work.saturating_add(readers.saturating_mul(each));
+    }
+    work
+}
