@@ -8,7 +8,7 @@ use std::cell::Cell;
 
 use flotilla_kv::scripts::Message;
 use flotilla_kv::{Answers, Args, Machine, Origin};
-use flotilla_raft::{Index, Term};
+use flotilla_raft::Index;
 use flotilla_shard::{NodeId, ShardId};
 
 /// Receives the steps of a node, each with its shard.
@@ -27,10 +27,6 @@ pub enum Step<'a> {
     Executed(Index, &'a Answers),
     /// The replica relies on this index to cover all commits before the read.
     ReadIndex(ReadId, Index),
-    /// The leader begins to execute a heavy read in a job.
-    HeavyRead(Execution),
-    /// The leader's own node has begun this epoch, since its requests have had no reply for long.
-    Resent(Origin, u64),
     /// The replica has answered a read outside the log.
     Replied(Reply<'a>),
     /// The node passes a shard's reply to a client.
@@ -41,21 +37,6 @@ pub enum Step<'a> {
     ReadUnvalidated(u64, &'a [u8]),
     /// The node withholds a message from a peer, under a filter lease. The step names shard 0.
     Filtered(NodeId, &'a Message),
-}
-
-/// One execution of a heavy read.
-#[derive(Clone, Copy, Debug)]
-pub struct Execution {
-    /// The origin of the read's request queue.
-    pub origin: Origin,
-    /// The read's number in that queue.
-    pub id: u64,
-    /// The epoch in which the origin has sent this copy of the read.
-    pub epoch: u64,
-    /// The leader's term.
-    pub term: Term,
-    /// Whether the read is a search, whose execution may take several jobs.
-    pub is_search: bool,
 }
 
 /// A reply on its way from a request queue to a client.

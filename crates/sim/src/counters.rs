@@ -327,8 +327,6 @@ counters! {
     versions_checked,
     /// Parts of reads over several shards that have ended after one round.
     single_rounds_checked,
-    /// Executions of heavy reads that were compared with the earlier ones.
-    heavy_reads_checked,
     /// Messages that a filter has withheld from a peer without a subscriber.
     filters_checked,
     /// Tables that were compared with a replay of their backlog.
@@ -388,7 +386,6 @@ impl Counters {
             positions_checked: self.positions_checked,
             versions_checked: self.versions_checked,
             single_rounds_checked: self.single_rounds_checked,
-            heavy_reads_checked: self.heavy_reads_checked,
             filters_checked: self.filters_checked,
             backlogs_replayed: self.backlogs_replayed,
             entries_loaded_to_send: self.entries_loaded_to_send,

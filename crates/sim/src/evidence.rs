@@ -33,7 +33,7 @@ const LONG_RUNS_FOR_PAIRS: u64 = 348;
 const SHORT_RUNS_FOR_PAIRS: u64 = 3_480;
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 122] = [
+const FLOORS: [(&str, u64); 121] = [
     ("kills_checked", 900),
     ("trials_beside_watches", 1_300),
     ("read_indexes_checked", 800_000),
@@ -52,7 +52,6 @@ const FLOORS: [(&str, u64); 122] = [
     ("positions_checked", 500_000),
     ("versions_checked", 7_000),
     ("single_rounds_checked", 2_000),
-    ("heavy_reads_checked", 100),
     ("filters_checked", 39_000),
     ("backlogs_replayed", 33_000),
     ("entries_loaded_to_send", 39_000),

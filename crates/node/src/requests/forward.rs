@@ -8,7 +8,6 @@ use super::Requests;
 use super::queue::RequestQueue;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
-use crate::probe::{self, Step};
 use crate::shards::Shards;
 use crate::shards::leader::LeaderRead;
 use crate::shards::replica::Replica;
@@ -67,9 +66,6 @@ impl Requests {
             return Due::Nothing;
         }
         queue.restart_after_timeout(now.time);
-        if let Some(probe) = probe::installed().filter(|_| node == Some(cx.me)) {
-            probe(shard, Step::Resent(cx.origin, queue.epoch()));
-        }
         node.and_then(|node| cx.silent_link(node, now)).map_or(Due::Nothing, Due::Reconnect)
     }
 

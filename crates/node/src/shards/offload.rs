@@ -245,9 +245,8 @@ impl Replica {
         let reads = self.lead.as_ref().and_then(|lead| lead.heavy_reads.clone());
         let task = reads.map(|reads| {
             if reads.is_search() {
-                Task::Search(Box::new(scans.begin_search(self.shard, self.raft.term(), reads)))
+                Task::Search(Box::new(scans.begin_search(self.shard, reads)))
             } else {
-                reads.show_start(self.shard, self.raft.term());
                 Task::Read(reads)
             }
         });

@@ -15,7 +15,6 @@ use flotilla_kv::indexes::{NotReady, Searched};
 use flotilla_kv::rare::Limit;
 use flotilla_kv::{Machine, Origin};
 use flotilla_lua::Interrupt;
-use flotilla_raft::Term;
 use flotilla_search::{Distances, Scan};
 use flotilla_shard::ShardId;
 
@@ -64,18 +63,10 @@ pub(crate) struct ScanJob {
 
 impl Scans {
     /// Prepares the job for a search, with the result of its scan if there is one.
-    pub(super) fn begin_search(
-        &mut self,
-        shard: ShardId,
-        term: Term,
-        reads: HeavyReads,
-    ) -> HeavySearch {
+    pub(super) fn begin_search(&mut self, shard: ShardId, reads: HeavyReads) -> HeavySearch {
         let own = key_of(shard, reads.first());
         let place = self.results.iter().position(|(key, _)| *key == own);
         let result = place.and_then(|place| self.results.remove(place));
-        if result.is_none() {
-            reads.show_start(shard, term);
-        }
         HeavySearch { reads, distances: result.map(|(_, distances)| distances), scan: None }
     }
 }

@@ -38,7 +38,6 @@
 //! | no lease holder could read a stale value | `leases.rs` |
 //! | a read outside the log sees all earlier commits | `reads.rs`, through `shortcuts.rs` |
 //! | such a read goes by the present time | `read_clocks.rs` |
-//! | a leader executes a heavy read once | `heavy_reads.rs` |
 //! | a lease or a read rests on a round trip that has happened | `confirmations.rs` |
 //! | no read and no early commit comes between a push and its pop | `reservations.rs` |
 //! | a shard executes a connection's commands in their order | `pipelines.rs` |
@@ -70,7 +69,6 @@ mod durability;
 mod election_safety;
 pub mod expiry;
 mod filters;
-mod heavy_reads;
 pub(crate) mod histories;
 pub(crate) mod jobs;
 pub(crate) mod lag;

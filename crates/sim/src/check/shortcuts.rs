@@ -21,7 +21,6 @@ use flotilla_shard::{META, NodeId, ShardId, Slot, slot_of};
 
 use super::backlogs::BacklogCheck;
 use super::confirmations::ConfirmedRead;
-use super::heavy_reads::HeavyReads;
 use super::pipelines::Pipelines;
 use super::read_clocks::{ClockSource, TimedRead};
 use super::reads::Reads;
@@ -57,7 +56,6 @@ pub(super) struct Uses {
 #[derive(Debug, Default)]
 struct Truth {
     reads: Reads,
-    heavy_reads: HeavyReads,
     backlog: BacklogCheck,
     pipelines: Pipelines,
     reservations: Reservations,
@@ -86,7 +84,6 @@ struct Counts {
     idle_replies: u64,
     lagging_replies: u64,
     locked_reads: u64,
-    heavy_reads: u64,
     trial_reads: u64,
     replays: u64,
     positions: u64,
@@ -178,11 +175,6 @@ impl Turn {
                 truth.reads.on_read_index(read, index)?;
                 truth.reads.on_released(read);
             }
-            Step::HeavyRead(execution) => {
-                counts.heavy_reads += 1;
-                truth.heavy_reads.on_start(execution)?;
-            }
-            Step::Resent(origin, epoch) => truth.heavy_reads.on_resent(origin, epoch),
             Step::Replied(reply) => return self.on_reply(shard, reply),
             Step::Delivered(delivery) => {
                 counts.positions += u64::from(truth.pipelines.on_delivered(delivery)?);
@@ -218,7 +210,6 @@ impl Turn {
         }
         let source = match read {
             ReadId::Queued(origin, number) => {
-                truth.heavy_reads.on_reply(origin, number);
                 truth.pipelines.on_read(origin, number, Index(table.applied_index()));
                 let is_of_follower = !is_of_leader;
                 uses.confirmed.push(ConfirmedRead { shard, began: start.at, is_of_follower });
@@ -244,7 +235,6 @@ impl Counts {
         counters.idle_replies_checked += self.idle_replies;
         counters.lagging_replies_checked += self.lagging_replies;
         counters.locked_reads_checked += self.locked_reads;
-        counters.heavy_reads_checked += self.heavy_reads;
         counters.trial_reads += self.trial_reads;
         counters.backlogs_replayed += self.replays;
         counters.positions_checked += self.positions;

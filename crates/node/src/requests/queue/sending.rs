@@ -205,11 +205,6 @@ impl RequestQueue {
         self.sent < self.writes.len() || self.has_reads()
     }
 
-    /// The epoch of the next requests.
-    pub(crate) fn epoch(&self) -> u64 {
-        self.epoch
-    }
-
     /// Whether the queue has reads to send or to serve.
     pub(crate) fn has_reads(&self) -> bool {
         self.unsent_reads.len() + self.held_reads.len() > 0 || self.local.has_answer()

@@ -5,11 +5,10 @@ use flotilla_kv::execute::{
 };
 use flotilla_kv::indexes::Query;
 use flotilla_kv::machine::{Machine, ReadOutcome};
-use flotilla_raft::Term;
 use flotilla_shard::{NodeId, ShardId};
 
 use super::LeaderRead;
-use crate::probe::{self, Execution, Step};
+use crate::probe;
 use crate::shards::replies::count_work;
 
 /// A read that is too heavy for the event loop, with the reads that are joined to it.
@@ -49,15 +48,6 @@ impl HeavyReads {
     /// Records the reply to the next read.
     pub(crate) fn add_reply(&mut self, reply: Vec<u8>) {
         self.results.push((ReadOutcome::Done, reply));
-    }
-
-    /// Shows a simulator that the execution of these reads begins.
-    pub(crate) fn show_start(&self, shard: ShardId, term: Term) {
-        if let Some(probe) = probe::installed() {
-            let LeaderRead { origin, id, epoch, .. } = *self.first();
-            let is_search = self.is_search();
-            probe(shard, Step::HeavyRead(Execution { origin, id, epoch, term, is_search }));
-        }
     }
 
     /// Shows the executed reads to a simulator, beside the table that their job has returned.

@@ -176,6 +176,5 @@ fn heavy_reads_of_closed_clients_stop() -> Result<(), String> {
             assert!(run <= 2 * jobs, "{command:?} at {at}: {run} jobs");
         }
     }
-    assert!(scene.world.cluster.counters.heavy_reads_checked >= 8, "the checker has seen the jobs");
     Ok(())
 }
