@@ -78,7 +78,7 @@ pub use readiness::{Readiness, awaited_keys};
 pub use resolve::{Rejected, resolve};
 pub use route::SubscriptionKind;
 #[doc(hidden)]
-pub use route::{IndexChange, ReplicaVerb, Role, Route, ScriptSource};
+pub use route::{CursorVerb, IndexChange, ReplicaVerb, Role, Route, ScriptSource};
 pub(crate) use shipping::{Shipping, id_position};
 pub use split::{Part, split, split_by, split_read};
 pub use stream_reads::{StreamRead, StreamReads, awaits_idle_entries, stream_reads};

@@ -12,6 +12,7 @@ pub type Chooser = fn(Branch, bool) -> bool;
 thread_local! {
     static CHOOSER: Cell<Option<Chooser>> = const { Cell::new(None) };
     static SHRUNK: Cell<u64> = const { Cell::new(0) };
+    static STEPS_BEFORE_PANIC: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
 /// Sets this thread's chooser of branches, and its shrunk limits.
@@ -24,6 +25,20 @@ pub fn simulate(chooser: Option<Chooser>, shrunk: &[Limit]) {
 #[inline]
 pub(crate) fn is_simulated() -> bool {
     CHOOSER.get().is_some()
+}
+
+/// Makes a step of a search panic on this thread, after this many other steps. Returns the steps
+/// that an earlier call still waits for.
+pub fn panic_after(steps: Option<u32>) -> Option<u32> {
+    STEPS_BEFORE_PANIC.replace(steps)
+}
+
+/// Marks a step of a search, at which a test may ask for a panic.
+pub fn may_panic() {
+    if let Some(steps) = STEPS_BEFORE_PANIC.get() {
+        STEPS_BEFORE_PANIC.set(steps.checked_sub(1));
+        assert!(steps > 0, "a test has asked for this panic");
+    }
 }
 
 /// Returns a function that gives another thread the limits of this one.
@@ -161,6 +176,8 @@ points! {
         VectorScans,
         /// Keys that `FT.DROPINDEX DD` deletes in one round.
         DroppedKeys,
+        /// Bytes of documents that a shard loads before the origin of a search knows the page.
+        EagerBytes,
     }
 }
 

@@ -220,7 +220,7 @@ fn flags_reach_and_keys_agree() {
         let reads = matches!(spec.reach, Reach::Read | Reach::EveryShardRead(_) | Reach::Scan)
             && !spec.is_of_meta();
         // A script or a search reads no key by itself, and LOLWUT reads nothing.
-        let is_search = matches!(spec.route, command::Route::Search(_));
+        let is_search = matches!(spec.route, command::Route::Search(_) | command::Route::Cursor(_));
         let is_free = is_script || is_search || spec.name == "lolwut";
         assert!(is_free || spec.has(Flag::ReadOnly) == reads, "{}", spec.name);
         if spec.combine.is_some() {

@@ -21,6 +21,8 @@ use flotilla_kv::KeyEvent;
 use flotilla_kv::entry::Origin;
 use flotilla_kv::limits::MAX_REPLY_BYTES;
 use flotilla_raft::{SplitMix64, Time};
+use flotilla_search::limits::WORK_PER_MS;
+use flotilla_shard::sharding::SEARCH_TIMEOUT_MS_MAX;
 use flotilla_shard::{
     ClusterMap, FoundingRecord, Gate, Layout, Membership, NodeId, ShardId, SlotMap,
 };
@@ -98,6 +100,8 @@ pub(crate) struct Context {
     pub(crate) has_auto_shards: bool,
     /// The setting `sentinel-name`, which shard 0 stores likewise.
     pub(crate) sentinel_name: String,
+    /// The setting `max-search-timeout`, as work.
+    pub(crate) search_work_max: u64,
     /// Whether the setting `reads` is `lease`; `None` until shard 0 is loaded.
     pub(crate) has_read_leases: Option<bool>,
     /// The shares of the shards whose slots are divided among their voters, ascending by slot.
@@ -203,6 +207,7 @@ impl Context {
             leader_zone: None,
             has_auto_shards: false,
             sentinel_name: crate::options::SENTINEL_MASTER_NAME.to_owned(),
+            search_work_max: SEARCH_TIMEOUT_MS_MAX * WORK_PER_MS,
             has_read_leases: None,
             slot_shares: Vec::new(),
             led_slots: LedSlots::default(),

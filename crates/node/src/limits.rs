@@ -55,6 +55,27 @@ pub(crate) const SETTING_BYTES_MAX: usize = 1 << 10;
 /// `WATCH` fails. Each key counts with its name and 64 bytes.
 pub(crate) const WATCHED_BYTES_MAX: usize = 64 << 20;
 
+/// Searches in one transaction.
+///
+/// A further search aborts the transaction. Each shard answers all of them without a break.
+pub(crate) const SEARCHES_MAX: usize = 1_000;
+
+/// Size of a transaction of searches.
+///
+/// A further search aborts the transaction. The client's node parses all of them in one turn.
+pub(crate) const SEARCHES_BYTES_MAX: usize = 4 << 20;
+
+/// Cursors of aggregations on one node.
+///
+/// `FT.AGGREGATE … WITHCURSOR` fails, also once the cursors that hold rows fill the readers' share
+/// of the memory.
+pub(crate) const CURSORS_MAX: usize = 10_000;
+
+/// Size of a row that a cursor hands to another node.
+///
+/// `FT.CURSOR READ` fails on the other nodes. Such a row delays the heartbeats on its link.
+pub(crate) const FORWARDED_CURSOR_BYTES_MAX: usize = 4 << 20;
+
 /// Time from `WATCH` to `EXEC`.
 ///
 /// A later `EXEC` returns null. The node gives up a watch before the shards do, because clocks

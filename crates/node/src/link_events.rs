@@ -318,6 +318,12 @@ impl Node {
                     shards.abandon_reads(shard, origin, &ids);
                 }
             }
+            (Control::CursorQuestion(number, question), Some(node)) => {
+                clients.on_cursor_question(cx, node, number, question, now.time);
+            }
+            (Control::CursorAnswer(number, answer), Some(_)) => {
+                clients.on_cursor_answer(cx, shards, number, answer);
+            }
             (Control::Allowances(allowances), Some(node)) => {
                 shards.on_allowances(node, &allowances, now.time);
             }

@@ -99,7 +99,7 @@ impl Node {
             Work::Load(shard, part) => shards.attach_part(cx, shard, *part, now),
             Work::Computation(job) => clients.finish_computation_job(cx, *job),
             Work::Scan(job) => shards.finish_scan(*job),
-            Work::Merge(job) => clients.finish_merge_job(cx, *job),
+            Work::Merge(job) => clients.finish_merge_job(cx, shards, *job),
             Work::Conversion(conn, job) => clients.connections_mut().finish_conversion(conn, job),
         }
         cx.expect_long_turns(shards.replies.bytes.len(), now.time);

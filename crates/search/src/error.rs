@@ -208,6 +208,9 @@ pub enum Error {
     /// A shard's part breaks its format.
     #[error("a node sent a malformed part of the search; check the versions of the nodes")]
     MalformedPart,
+    /// A step of a search has panicked.
+    #[error("the search has failed by a bug, which the log of a node shows; report this bug")]
+    Panicked,
     /// An index holds this key, and its keyspace does not.
     #[error("the indexed key `{0}` is missing; report this bug")]
     MissingKey(String),

@@ -5,10 +5,10 @@
 //!
 //! | step | where | needed |
 //! |---|---|---|
-//! | [`Index::statistics`], then [`merge_statistics`] | each shard, then the origin | to rank text on several shards |
+//! | [`Gatherer::fetch`] | the origin | in each round |
 //! | [`Index::scan`], then [`Scan::run`] | each shard, then any thread | to keep a long vector search out of the shard |
-//! | [`Index::search`] | each shard | always |
-//! | [`Request::merge`] | the origin | always |
+//! | [`Index::search`] | each shard | in each round |
+//! | [`Gatherer::gather`] | the origin | in each round, until the result is a [`Reply`] |
 //!
 //! # Invariants
 //!
@@ -51,5 +51,7 @@ pub use error::Error;
 pub use index::{Distances, Estimate, Excess, Index, Inputs, Scan};
 pub use matcher::{matches, reply_without_index};
 pub use part::Part;
-pub use request::{Request, Verb};
-pub use score::merge_statistics;
+pub use request::{
+    Cursor, CursorCounts, CursorOptions, Fetch, Format, Gathered, Gatherer, Hits, Reply, Request,
+    Sequel, Verb,
+};

@@ -68,6 +68,7 @@ pub const AGGREGATION_BYTES_MAX: usize = 512 << 20;
 /// Work of a search on one shard, or of indexing one document, in units of about a nanosecond.
 ///
 /// The search fails, or the document counts as an indexing failure. Other commands wait meanwhile.
+/// A search can ask for another limit with `TIMEOUT`.
 pub const WORK_MAX: u64 = 1_000_000_000;
 
 /// The work that takes about a millisecond.

@@ -16,7 +16,7 @@ use crate::limits::WORK_MAX;
 use crate::part::Row;
 use crate::pattern::Pattern;
 use crate::query::{Filter, Probe, Query, Term};
-use crate::request::{Action, Found, Order, Request, Search, reply_tags};
+use crate::request::{Action, Format, Found, Hybrid, Listed, Order, Request, Search, reply_tags};
 use crate::score::{Scorer, Statistics};
 use crate::text::{self, Proximity};
 use crate::value::Value;
@@ -53,11 +53,17 @@ pub fn reply_without_index(
                 search.reply(rows.len(), rows, resp3, out);
             }
         }
+        Action::Hybrid(hybrid) => {
+            let [text, vectors] = hybrid.lists.each_ref().map(|it| list(hybrid, it, &candidates));
+            let work = &mut Work::up_to(request.work_max());
+            let format = Format { is_resp3: resp3, elapsed_micros: 0 };
+            hybrid.reply([text?, vectors?], work, format, out)?;
+        }
         Action::TagValues { field } => {
             let tags = candidates.iter().flat_map(|it| &it.content.fields[*field].tags);
             reply_tags(&tags.map(Vec::as_slice).collect::<BTreeSet<_>>(), resp3, out);
         }
-        Action::Info { name } => {
+        Action::Info { name, cursors } => {
             let mut summary = Summary {
                 documents: candidates.len() as u64,
                 failures: failures.len() as u64,
@@ -72,7 +78,7 @@ pub fn reply_without_index(
                     failed.or_insert(FailedField { count: 0, least }).count += 1;
                 }
             }
-            summary.reply(name, &request.definition.schema, resp3, out);
+            summary.reply(name, &request.definition.schema, *cursors, resp3, out);
         }
     }
     Ok(())
@@ -81,7 +87,8 @@ pub fn reply_without_index(
 /// Whether the index covers a document, and the query matches that document if no other exists.
 pub fn matches(request: &Request, key: &[u8], document: Document<'_>) -> bool {
     let Ok(Some(candidate)) = Candidate::new(request, key, document) else { return false };
-    request.search().is_none_or(|search| candidate.matches(&search.query))
+    let searches = request.searches();
+    searches.is_empty() || searches.iter().any(|search| candidate.matches(&search.query))
 }
 
 /// A document that an index would hold.
@@ -253,6 +260,17 @@ impl<'a> Candidate<'a> {
         let found = Found { key: self.key, score, rank, distances };
         search.row(self.schema, &found, self.document, work)
     }
+}
+
+/// All matches of one of the two searches of `FT.HYBRID`.
+fn list(hybrid: &Hybrid, search: &Search, candidates: &[Candidate<'_>]) -> Result<Vec<Listed>> {
+    let statistics = statistics(&search.query, candidates);
+    let listed = |it: &Candidate<'_>| {
+        let value = it.row(search, &statistics)?.rank.number().unwrap_or_default();
+        let row = hybrid.row(it.schema, it.key, it.document, &mut Work::up_to(u64::MAX))?;
+        Ok(Listed { value, row })
+    };
+    candidates.iter().filter(|it| it.matches(&search.query)).map(listed).collect()
 }
 
 fn statistics(query: &Query, candidates: &[Candidate<'_>]) -> Statistics {

@@ -11,6 +11,8 @@
 //! | row | key, score, distance, the value to sort by, a count, and that many names with values |
 //! | part of a search, or of an aggregation at level 4 | the count of matches, then rows |
 //! | part of an aggregation | see `aggregate/collector.rs` |
+//! | part with rows of only some hits | see `request/found_page.rs` and `request/aggregated_page.rs` |
+//! | part of `FT.HYBRID` | see `request/hybrid` |
 //! | part of `FT.TAGVALS` | texts |
 //! | part of `FT.INFO` | see `info/summary.rs` |
 //! | statistics | counts: documents, words, and the documents with each term of the query |

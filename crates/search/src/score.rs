@@ -109,8 +109,8 @@ impl Statistics {
     }
 }
 
-/// Adds up the results of [`crate::Index::statistics`] on all shards.
-pub fn merge_statistics(parts: &[&[u8]]) -> Result<Vec<u8>> {
+/// Adds up the statistics of all shards.
+pub(crate) fn merge_statistics(parts: &[&[u8]]) -> Result<Vec<u8>> {
     let (first, others) = parts.split_first().ok_or(Error::MalformedPart)?;
     let mut sum = Statistics::decode(first)?;
     for part in others {

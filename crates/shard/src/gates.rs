@@ -150,6 +150,8 @@ gates! {
     JsonPaths = 5,
     /// A script counts the work of `RANDOMKEY`.
     CountedDraws = 5,
+    /// Shards load only the rows of a page, and form groups; cursors; transactions of searches.
+    SearchRounds = 5,
 }
 
 impl Gate {

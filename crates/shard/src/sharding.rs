@@ -25,6 +25,8 @@ pub use sizes::{Sizes, Use};
 
 /// The default of [`Sharding::split_after_ms`].
 const SPLIT_AFTER_MS: u64 = 600_000;
+/// The default of [`Sharding::search_timeout_ms_max`].
+pub const SEARCH_TIMEOUT_MS_MAX: u64 = 30_000;
 
 /// The placement of keys, and the operator's settings for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +48,9 @@ pub struct Sharding {
     /// The name by which clients ask Sentinel, if set; only from feature level 3 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sentinel_name: Option<String>,
+    /// The highest `TIMEOUT` of a search, if set; only from feature level 5 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub search_timeout_ms_max: Option<u64>,
     /// The groups, oldest first.
     pub groups: Vec<Group>,
     /// The prefixes under which the cluster forms no group by itself.
@@ -86,6 +91,8 @@ pub enum Edit {
     ReadLeases(bool),
     /// Sets [`Sharding::sentinel_name`].
     SentinelName(Option<String>),
+    /// Sets [`Sharding::search_timeout_ms_max`].
+    SearchTimeoutMax(Option<u64>),
     /// Adds a group, and joins it with the groups that have its name or one of its keys.
     Add(Group),
     /// Fixes the shard of the group with this name.
@@ -110,6 +117,7 @@ impl Sharding {
             leader_zone: None,
             has_read_leases: false,
             sentinel_name: None,
+            search_timeout_ms_max: None,
             groups: Vec::new(),
             forbidden: BTreeSet::new(),
             oversized: BTreeSet::new(),
@@ -134,6 +142,7 @@ impl Sharding {
             Edit::ReadLeases(is_on) => self.has_read_leases = *is_on,
             Edit::LeaderZone(zone) => self.leader_zone.clone_from(zone),
             Edit::SentinelName(name) => self.sentinel_name.clone_from(name),
+            Edit::SearchTimeoutMax(timeout_ms) => self.search_timeout_ms_max = *timeout_ms,
             Edit::Add(group) => self.add_group(group)?,
             Edit::Move(name, shard) => self.move_group(name, *shard)?,
             Edit::Remove(name) => self.groups.retain(|group| group.name != *name),

@@ -62,6 +62,8 @@ first start | `spread` |
 | `reads` | `quorum`, or `lease` for [reads without a hop](guarantees.md#read-leases) | `quorum` |
 | `sentinel-name` | the master name for [Sentinel clients](clients.md#failover-with-sentinel) | \
 `mymaster` |
+| `max-search-timeout` | the most work that the [`TIMEOUT` of a search](search.md#guarantees) may \
+ask for, from `1s` to `10m` | `30s` |
 
 On a terminal, `set` asks before `replicas 1`, `replace-after 0` and more than 128 shards; `--yes`
 skips the question. [Caches](caches.md) describes `flotilla set cache`.

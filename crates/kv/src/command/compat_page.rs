@@ -80,8 +80,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
     (
         "Search",
         "[A search](search.md) covers all shards on both ports, and waits until its index is \
-         built. Transactions and scripts refuse all `FT.` commands, and a flush in them leaves \
-         the indexes defined.",
+         built. A transaction with a search can have only searches, and scripts refuse all `FT.` \
+         commands. A flush in either leaves the indexes defined.",
     ),
     (
         "Errors of scripts",
@@ -147,7 +147,9 @@ const MISSING_OF_LATER_SERVERS: &str = "\
 
 /// The rows that follow the missing commands of search.
 const REFUSED_OPTIONS_OF_SEARCH: &str = "\
-| transactions and scripts | every `FT.*` command inside them |
+| scripts | every `FT.*` command inside them |
+| transactions | searches beside other commands or after `WATCH`, and all other `FT.*` commands |
+| options of `FT.HYBRID` | `WITHCURSOR`, `EXPLAINSCORE` |
 | options of an index | `FILTER`, `TEMPORARY`, `SKIPINITIALSCAN` (also of `FT.ALTER`), \
 `LANGUAGE_FIELD`, `PAYLOAD_FIELD`, `NOOFFSETS`, `NOFIELDS`, `NOFREQS`, `INDEXALL` |
 | fields | vector algorithms other than `FLAT` and `HNSW`, such as \

@@ -2,8 +2,6 @@
 
 /// Each missing feature, with its commands.
 pub(super) const MISSING_OF_SEARCH: &[(&str, &[&str])] = &[
-    ("hybrid queries", &["FT.HYBRID"]),
-    ("cursors", &["FT.CURSOR"]),
     ("query plans", &["FT.EXPLAIN", "FT.EXPLAINCLI", "FT.PROFILE", "FT.DEBUG"]),
     ("suggestions", &["FT.SUGADD", "FT.SUGDEL", "FT.SUGGET", "FT.SUGLEN"]),
     ("spell checks", &["FT.SPELLCHECK", "FT.DICTADD", "FT.DICTDEL", "FT.DICTDUMP"]),

@@ -37,6 +37,17 @@ pub enum Route {
     Replica(ReplicaVerb),
     /// The node asks an index in every shard, and merges the parts.
     Search(Verb),
+    /// The node asks the node that holds a cursor, and for a page also the shards.
+    Cursor(CursorVerb),
+}
+
+/// A subcommand of `FT.CURSOR`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CursorVerb {
+    /// `READ`.
+    Read,
+    /// `DEL`.
+    Delete,
 }
 
 /// A change of the search indexes.

@@ -1,11 +1,11 @@
 //! Searches a shard's keys without an index, as the oracle of tests and of the simulator.
 
 use flotilla_resp::{Value, parse_value};
-use flotilla_search::{Document, Documents, Request, Verb, reply_without_index};
+use flotilla_search::{Document, Documents, Gatherer, Request, Verb, reply_without_index};
 
-use super::Round;
 use super::live_documents::LiveDocuments;
-use super::searching::error_reply;
+use super::searching::{OpenQuery, Opened, error_reply};
+use super::{Batch, Query};
 use crate::args::Args;
 use crate::keyspace::Keyspace;
 use crate::machine::Machine;
@@ -39,19 +39,32 @@ impl Keyspace {
 }
 
 impl Machine {
-    /// Compares this machine's reply to a query with a search without the index. Skips a reply
-    /// that has no rows, or that depends on other shards.
+    /// Compares this machine's reply to a batch of queries with searches without the index.
     #[doc(hidden)]
     pub fn audit_search(&self, args: Args<'_>, reply: &[u8]) -> Result<(), String> {
-        let Ok(Some((Value::Bulk(part), _))) = parse_value(reply) else { return Ok(()) };
-        let Ok(open) = self.open_query(args) else { return Ok(()) };
-        if open.query.verb == Verb::Info || open.query.round != Round::Part(None) {
+        let Ok(Some((Value::Bulk(bulk), _))) = parse_value(reply) else { return Ok(()) };
+        let Ok(batch) = self.open_batch(args) else { return Ok(()) };
+        let answers =
+            Batch::answers_in(&bulk, batch.is_released).ok_or("the reply is malformed")?;
+        for (opened, answer) in batch.queries.iter().zip(answers) {
+            if let (Opened::Query(open), Ok(part)) = (opened, answer) {
+                self.audit_part(open, part)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Skips a part that depends on other shards, or that lacks a row of this shard's own page.
+    fn audit_part(&self, open: &OpenQuery<'_>, part: &[u8]) -> Result<(), String> {
+        let Query { verb, fetch, statistics, .. } = &open.query;
+        if *verb == Verb::Info || statistics.is_some() {
             return Ok(());
         }
-        let mut found = Vec::new();
-        if let Err(error) = open.request.merge(&[&part], false, &mut found) {
-            found = error_reply(&error);
-        }
+        let found = match Gatherer::audit(&open.request, fetch, part) {
+            Ok(Some(reply)) => reply,
+            Ok(None) => return Ok(()),
+            Err(error) => error_reply(&error),
+        };
         let live = self.state.keyspace.search_without_index(&open.request, self.clock_ms);
         if found == live {
             return Ok(());

@@ -12,6 +12,7 @@
 //! also holds for the build's predecessor, which answers in the index's place.
 
 mod audit;
+mod compat;
 mod live_documents;
 mod local_index;
 mod query;
@@ -31,8 +32,8 @@ use crate::keyspace::{DirtyKeys, Keyspace};
 use crate::machine::Machine;
 use crate::rare::is_simulated;
 
-pub use query::{NotReady, Query, Round};
-pub use searching::Searched;
+pub use query::{Answer, Batch, NotReady, Query};
+pub use searching::{Searched, guarded};
 
 /// The work that equals one element of a collection.
 pub const WORK_PER_ELEMENT: u64 = 100;
@@ -480,18 +481,16 @@ fn has_dirty_keys(keyspace: &Keyspace) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_search::Verb;
-
     use super::*;
+    use crate::internal::Internal;
 
     #[test]
     fn panic_of_an_index_fails_only_searches() {
         let mut machine = Machine::new(1, &[]);
         assert_eq!(machine.contain_panic::<()>(|_| panic!("a bug")), None);
         assert_eq!(machine.update_indexes(&mut Allowance::of_job(1)), Upkeep::Done);
-        let round = Round::Part(None);
-        let query = Query { index: IndexId(1), verb: Verb::Info, round, words: vec![b"i"] };
-        let reply = machine.try_search(query.encode().as_args(), 1).expect("no job is needed");
+        let read = Internal::Search.encode(["1", "info", "part", "", "i"].map(str::as_bytes));
+        let reply = machine.try_search(read.as_args(), 1).expect("no job is needed");
         assert!(reply.starts_with(b"-ERR the indexes of a shard have failed"));
     }
 }

@@ -1,18 +1,24 @@
-//! Answers a [`Query`] from a replica's index.
+//! Answers a [`Batch`] of queries from a replica's indexes.
 //!
-//! A host first tries the query on its event loop. That attempt changes nothing, and gives up if
-//! the query is heavy or the index is not current. A job then calls [`Machine::search`], which
-//! brings the index up to date first. No entry is applied meanwhile, so writers can't starve a
-//! search. Behind a long backlog of dirty keys the job declines, so that other reads go on.
+//! A host first tries the batch on its event loop. That attempt changes nothing, and gives up if
+//! the batch is heavy or an index is not current. A job then calls [`Machine::search`], which
+//! brings the indexes up to date first. No entry is applied meanwhile, so writers can't starve a
+//! search, and all queries read one state. Behind a long backlog of dirty keys the job declines, so
+//! that other reads go on.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use flotilla_resp::encode;
-use flotilla_search::{Distances, Error, Index, Inputs, Request, Scan, Verb};
+use flotilla_search::limits::QUERY_BYTES_MAX;
+use flotilla_search::{Distances, Error, Fetch, Index, Inputs, Part, Request, Scan, Verb};
 
 use super::live_documents::LiveDocuments;
-use super::{Allowance, NotReady, Query, Round, WORK_PER_ELEMENT};
+use super::query::{Answer, reply_with};
+use super::{Allowance, Batch, NotReady, Query, WORK_PER_ELEMENT};
 use crate::args::Args;
 use crate::execute::charge;
 use crate::machine::Machine;
+use crate::rare::{is_simulated, may_panic};
 
 const MALFORMED: &[u8] = b"-ERR the request for a shard's part of a search is malformed\r\n";
 const FAILED: &[u8] = b"-ERR the indexes of a shard have failed by a bug, which the log of its \
@@ -22,7 +28,7 @@ const NO_ROOM: &[u8] = b"-OOM the index is not built, since a node has no memory
 
 /// The work of copying a byte of a document into a reply, with the search for its fields.
 const LOADING_WORK_PER_BYTE: u64 = 4;
-/// The usual work of parsing a query, of its estimate, and of its statistics.
+/// The usual work of parsing a query and of its estimate.
 const QUERY_WORK: u64 = 10_000;
 /// The most work on dirty keys before a search, about 50 ms. One turn's writes seldom cause more.
 const CATCH_UP_WORK: u64 = 50_000_000;
@@ -36,6 +42,18 @@ pub enum Searched {
     Scan(Box<Scan>),
 }
 
+/// The queries of a batch, after the search for their indexes.
+pub(super) struct OpenBatch<'a> {
+    pub(super) queries: Vec<Opened<'a>>,
+    pub(super) is_released: bool,
+}
+
+/// A query that its index can answer, or the answer to any other query.
+pub(super) enum Opened<'a> {
+    Query(Box<OpenQuery<'a>>),
+    Answered(Answer<Vec<u8>>),
+}
+
 /// A query with its complete index.
 pub(super) struct OpenQuery<'a> {
     pub(super) query: Query<'a>,
@@ -45,8 +63,18 @@ pub(super) struct OpenQuery<'a> {
     built: Option<f64>,
 }
 
+/// Runs a step of a search, and turns a panic into an error for that search's client.
+///
+/// A search changes no index and no key, so a panic leaves nothing half done.
+pub fn guarded<T>(step: impl FnOnce() -> T) -> Result<T, Error> {
+    catch_unwind(AssertUnwindSafe(step)).map_err(|_| {
+        assert!(!is_simulated(), "no search panics");
+        Error::Panicked
+    })
+}
+
 impl Machine {
-    /// Answers a query that [`Machine::try_read`] has found too heavy, in at most `bytes_max`
+    /// Answers a batch that [`Machine::try_read`] has found too heavy, in at most `bytes_max`
     /// bytes. Without `distances`, hands out a scan of vectors with more than `scan_work_max` work.
     #[doc(hidden)]
     pub fn search(
@@ -62,20 +90,21 @@ impl Machine {
         if self.contain_panic(Self::catch_up) == Some(false) {
             return Searched::Reply(NotReady::Busy.reply().to_vec());
         }
-        let open = match self.open_query(args) {
-            Ok(open) => open,
-            Err(reply) => return Searched::Reply(reply),
-        };
-        if distances.is_none()
-            && open.query.round != Round::Statistics
-            && open.index.estimate(&open.request).scan_work > scan_work_max
-            && let Some(scan) = open.index.scan(&open.request)
-        {
-            return Searched::Scan(Box::new(scan));
-        }
-        let documents = LiveDocuments::new(&self.state.keyspace, self.clock_ms);
-        let reply = open.reply(&documents, distances, bytes_max);
-        Searched::Reply(reply.unwrap_or_else(|error| error_reply(&error)))
+        let searched = guarded(|| {
+            let batch = match self.open_batch(args) {
+                Ok(batch) => batch,
+                Err(reply) => return Searched::Reply(reply.to_vec()),
+            };
+            if distances.is_none()
+                && let Some(scan) = batch.scan(scan_work_max)
+            {
+                return Searched::Scan(Box::new(scan));
+            }
+            let documents = LiveDocuments::new(&self.state.keyspace, self.clock_ms);
+            let answers = batch.answers(&documents, distances, u64::MAX, bytes_max);
+            Searched::Reply(reply_with(answers, batch.is_released))
+        });
+        searched.unwrap_or_else(|error| Searched::Reply(error_reply(&error)))
     }
 
     /// Reads dirty keys for a search. Returns whether none is left.
@@ -85,42 +114,65 @@ impl Machine {
         indexes.read_dirty_keys(&mut self.state.keyspace, self.clock_ms, allowance)
     }
 
-    /// Answers a query if its index is current, and the work is that of at most `elements`.
+    /// Answers a batch if its indexes are current, and the work is that of at most `elements`.
     #[cold]
     pub(crate) fn try_search(&self, args: Args<'_>, elements: usize) -> Option<Vec<u8>> {
-        let keyspace = &self.state.keyspace;
-        let mut open = match self.open_query(args) {
-            Ok(open) => open,
-            Err(reply) => return Some(reply),
-        };
-        if !self.indexes.as_ref()?.are_current(keyspace, self.clock_ms) {
+        let work_max = (elements as u64).saturating_mul(WORK_PER_ELEMENT);
+        guarded(|| self.search_within(args, work_max)).unwrap_or_else(|it| Some(error_reply(&it)))
+    }
+
+    fn search_within(&self, args: Args<'_>, work_max: u64) -> Option<Vec<u8>> {
+        // The event loop parses no more than the words of one search.
+        if args.bytes().len() > QUERY_BYTES_MAX {
             return None;
         }
-        let work_max = (elements as u64).saturating_mul(WORK_PER_ELEMENT);
-        let estimate = open.index.estimate(&open.request);
-        if estimate.work.saturating_add(estimate.scan_work) > work_max {
-            return None;
+        let keyspace = &self.state.keyspace;
+        let batch = match self.open_batch(args) {
+            Ok(batch) => batch,
+            Err(reply) => return Some(reply.to_vec()),
+        };
+        let mut work_left = work_max;
+        for open in batch.open_queries() {
+            if !self.indexes.as_ref()?.are_current(keyspace, self.clock_ms) {
+                return None;
+            }
+            work_left = work_left.checked_sub(open.estimated_work())?;
         }
         let bytes_max = work_max / LOADING_WORK_PER_BYTE;
         let documents = LiveDocuments::new(keyspace, self.clock_ms).limited_to(bytes_max);
-        open.request = open.request.limited_to(work_max);
-        // An error may be that of the lower limit; the job finds out.
-        let reply = open.reply(&documents, None, bytes_max as usize).ok()?;
-        if documents.has_hidden_keys() {
+        let answers = batch.answers(&documents, None, work_max, bytes_max as usize);
+        // An error may be that of the lower limits; the job finds out.
+        let has_failed = |(opened, answer): (&Opened<'_>, &Answer<Vec<u8>>)| {
+            matches!(opened, Opened::Query(_)) && answer.is_err()
+        };
+        if batch.queries.iter().zip(&answers).any(has_failed) || documents.has_hidden_keys() {
             return None;
         }
-        Some(reply)
+        Some(reply_with(answers, batch.is_released))
     }
 
-    /// Parses a query and finds its index. Fails with the reply, unless the index is built or its
-    /// predecessor can answer.
-    pub(super) fn open_query<'a>(&'a self, args: Args<'a>) -> Result<OpenQuery<'a>, Vec<u8>> {
-        let query = Query::decode(args).ok_or(MALFORMED)?;
-        let indexes = self.indexes.as_ref().ok_or(NotReady::UnknownIndex.reply())?;
-        if indexes.has_failed {
-            return Err(FAILED.to_vec());
+    /// Parses the queries of a read, and finds their indexes. Fails with the shard's reply.
+    pub(super) fn open_batch<'a>(&'a self, args: Args<'a>) -> Result<OpenBatch<'a>, &'static [u8]> {
+        let Batch { queries, work_max, is_released } = Batch::decode(args).ok_or(MALFORMED)?;
+        let mut opened = Vec::new();
+        for query in queries {
+            let mut next = self.open_query(query).map_err(NotReady::reply)?;
+            if let Opened::Query(open) = &mut next {
+                open.request.allow_work(work_max);
+                open.request.set_released(is_released);
+            }
+            opened.push(next);
         }
-        let local = indexes.all.get(&query.index).ok_or(NotReady::UnknownIndex.reply())?;
+        Ok(OpenBatch { queries: opened, is_released })
+    }
+
+    /// Parses a query for its index, if that is built, or for a predecessor that can answer.
+    fn open_query<'a>(&'a self, query: Query<'a>) -> Result<Opened<'a>, NotReady> {
+        let indexes = self.indexes.as_ref().ok_or(NotReady::UnknownIndex)?;
+        if indexes.has_failed {
+            return Ok(Opened::Answered(Err(FAILED.to_vec())));
+        }
+        let local = indexes.all.get(&query.index).ok_or(NotReady::UnknownIndex)?;
         let index = &local.index;
         if let Some(build) = &local.build {
             let done = build.done();
@@ -132,53 +184,139 @@ impl Machine {
                     &query.words,
                 )
             {
-                return Ok(OpenQuery { query, request, index: predecessor, built: Some(done) });
+                let open = OpenQuery { query, request, index: predecessor, built: Some(done) };
+                return Ok(Opened::Query(Box::new(open)));
             }
-            return Err(match query.verb {
+            return match query.verb {
                 Verb::Info if indexes.may_show_progress(query.index, build) => {
-                    bulk_reply(&index.info_while_building(done))
+                    Ok(Opened::Answered(Ok(index.info_while_building(done))))
                 }
-                _ if build.is_paused(indexes.room) => NO_ROOM.to_vec(),
-                _ => NotReady::Busy.reply().to_vec(),
-            });
+                _ if build.is_paused(indexes.room) => Ok(Opened::Answered(Err(NO_ROOM.to_vec()))),
+                _ => Err(NotReady::Busy),
+            };
         }
-        match Request::parse(query.verb, index.definition(), &query.words) {
-            Ok(request) => Ok(OpenQuery { query, request, index, built: None }),
-            Err(error) => Err(error_reply(&error)),
+        Ok(match Request::parse(query.verb, index.definition(), &query.words) {
+            Ok(request) => {
+                Opened::Query(Box::new(OpenQuery { query, request, index, built: None }))
+            }
+            Err(error) => Opened::Answered(Err(error_reply(&error))),
+        })
+    }
+}
+
+impl OpenBatch<'_> {
+    fn open_queries(&self) -> impl Iterator<Item = &OpenQuery<'_>> {
+        self.queries.iter().filter_map(|opened| match opened {
+            Opened::Query(open) => Some(&**open),
+            Opened::Answered(_) => None,
+        })
+    }
+
+    /// The most work of all queries together. A transaction holds its shard no longer than a single
+    /// search with the highest `TIMEOUT` among its commands.
+    fn work_max(&self) -> u64 {
+        self.open_queries().map(|open| open.request.work_max()).max().unwrap_or(0)
+    }
+
+    /// The joined scans of all queries, if those have more than `scan_work_max` work together.
+    fn scan(&self, scan_work_max: u64) -> Option<Scan> {
+        let searching = || self.open_queries().filter(|open| open.query.fetch.evaluates_query());
+        let estimates = searching().map(|open| open.index.estimate(&open.request).scan_work);
+        if estimates.fold(0, u64::saturating_add) <= scan_work_max {
+            return None;
         }
+        let mut scans = searching().filter_map(|open| open.index.scan(&open.request));
+        let mut joined = scans.next()?;
+        for scan in scans {
+            // The shard itself refuses the searches that the limit leaves out.
+            if joined.work().saturating_add(scan.work()) > self.work_max() {
+                break;
+            }
+            joined.append(scan);
+        }
+        Some(joined)
+    }
+
+    /// Answers all queries, which share the limits on work and bytes.
+    fn answers(
+        &self,
+        documents: &LiveDocuments<'_>,
+        distances: Option<&Distances>,
+        work_max: u64,
+        bytes_max: usize,
+    ) -> Vec<Answer<Vec<u8>>> {
+        let work_max = work_max.min(self.work_max());
+        let mut work_left = work_max;
+        let mut bytes_left = bytes_max;
+        let mut answers = Vec::new();
+        for opened in &self.queries {
+            let open = match opened {
+                Opened::Query(open) => open,
+                Opened::Answered(answer) => {
+                    answers.push(answer.clone());
+                    continue;
+                }
+            };
+            let request = open.request.limited_to(work_left);
+            let (answer, work) = match open.part(&request, documents, distances, bytes_left) {
+                Ok(part) => {
+                    bytes_left = bytes_left.saturating_sub(part.bytes.len());
+                    (Ok(part.bytes), part.work)
+                }
+                // The message names the limit of the whole batch, not the rest of that limit.
+                Err(Error::OutOfWork(done)) => {
+                    let limit = open.request.work_max().min(work_max);
+                    (Err(Error::OutOfWork(limit)), done)
+                }
+                Err(Error::ResultTooLarge(_)) => {
+                    (Err(Error::ResultTooLarge(bytes_max)), open.estimated_work())
+                }
+                Err(error) => (Err(error), open.estimated_work()),
+            };
+            work_left = work_left.saturating_sub(work);
+            answers.push(answer.map_err(|error| error_reply(&error)));
+        }
+        answers
     }
 }
 
 impl OpenQuery<'_> {
-    fn reply(
+    /// Answers the query. `request` is the query's own, with a lower limit on its work.
+    fn part(
         &self,
+        request: &Request,
         documents: &LiveDocuments<'_>,
         distances: Option<&Distances>,
         bytes_max: usize,
-    ) -> Result<Vec<u8>, Error> {
+    ) -> Result<Part, Error> {
+        may_panic();
         if let Some(done) = self.built
             && self.query.verb == Verb::Info
         {
-            return Ok(bulk_reply(&self.index.info_while_building(done)));
+            return Ok(Part { bytes: self.index.info_while_building(done), work: 0 });
         }
         charge(QUERY_WORK);
-        let bytes = match self.query.round {
-            Round::Statistics => self.index.statistics(&self.request)?,
-            Round::Part(statistics) => {
-                let inputs = Inputs { statistics, distances, bytes_max: Some(bytes_max) };
-                let part = self.index.search(&self.request, documents, inputs)?;
-                charge(part.work);
-                part.bytes
-            }
+        let Query { fetch, statistics, .. } = &self.query;
+        let inputs = Inputs {
+            fetch: Some(fetch),
+            statistics: *statistics,
+            distances,
+            bytes_max: Some(bytes_max),
         };
-        Ok(bulk_reply(&bytes))
+        let part = self.index.search(request, documents, inputs)?;
+        charge(part.work);
+        Ok(part)
     }
-}
 
-fn bulk_reply(bytes: &[u8]) -> Vec<u8> {
-    let mut reply = Vec::new();
-    encode::bulk(&mut reply, bytes);
-    reply
+    /// A guess of all work for the query.
+    fn estimated_work(&self) -> u64 {
+        // The limits of the attempt are enough for a fetch that only reads documents.
+        if matches!(self.query.fetch, Fetch::Keys(_)) {
+            return 0;
+        }
+        let estimate = self.index.estimate(&self.request);
+        estimate.work.saturating_add(estimate.scan_work)
+    }
 }
 
 pub(super) fn error_reply(error: &Error) -> Vec<u8> {

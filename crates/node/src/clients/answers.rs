@@ -2,9 +2,9 @@
 
 use flotilla_shard::ShardId;
 
-use crate::clients::Clients;
 use crate::clients::documents::changes::awaits_confirmation;
 use crate::clients::indexes::drops_indexes;
+use crate::clients::{Clients, search};
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::log_line::{LogLine, LogTopic};
@@ -344,7 +344,7 @@ impl Clients {
                 self.drive_scripts(cx, shards, |it, env| it.on_reply(env, run, part, reply));
             }
             ReplyTo::Search { conn } => {
-                self.drive_search(cx, shards, conn, |it, env| it.on_reply(env, shard, reply));
+                self.drive_search(cx, shards, conn, search::Event::Reply(shard, reply));
             }
             ReplyTo::Flush { conn, place } => self.on_indexes_dropped(cx, conn, place, reply),
             ReplyTo::Documents { number, purpose } => {

@@ -193,6 +193,7 @@ impl Clients {
         }
         match spec.route {
             Route::Search(verb) => self.start_search(cx, shards, conn, spec, verb),
+            Route::Cursor(verb) => self.start_cursor_command(cx, shards, conn, spec, verb),
             Route::Meta if let Role::Index(change) = spec.role => {
                 self.start_index_change(cx, shards, conn, spec, change)
             }
@@ -215,6 +216,9 @@ impl Clients {
                 } else {
                     Start::Done
                 }
+            }
+            Route::Exec if client.may_execute() && client.has_queued_searches() => {
+                self.start_searches(cx, shards, conn)
             }
             Route::Exec if client.may_execute() => {
                 self.start_transaction(cx, shards, cluster, conn)

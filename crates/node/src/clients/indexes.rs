@@ -1,20 +1,21 @@
 //! Starts the commands that use search indexes, and drives their [searches](super::search) (P39).
 
-use flotilla_kv::command::{IndexChange, Role, Spec, entry_of};
+use flotilla_kv::command::{IndexChange, Role, Route, Spec, entry_of};
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::internal;
+use flotilla_kv::{ArgsBuf, internal};
 use flotilla_resp::encode;
 use flotilla_search::Verb;
 use flotilla_shard::META;
 use smallvec::smallvec;
 
 use crate::clients::Clients;
-use crate::clients::connection::{Start, StartedCommand, Wait};
+use crate::clients::connection::{Protocol, Queued, Start, StartedCommand, Wait};
 use crate::clients::plan::plan_command;
 use crate::clients::search::{
-    Env, MergeJob, Progress, Search, admit_change, admit_search, request_for_change,
+    Env, Event, MergeJob, Progress, Search, admit_change, admit_search, request_for_change,
 };
 use crate::context::Context;
+use crate::coordinator::WaitingClient;
 use crate::event::{ConnId, Now};
 use crate::requests::plan::Plan;
 use crate::requests::{Intent, ReplyTo, Request, RequestList};
@@ -23,6 +24,9 @@ use crate::shards::Shards;
 const INDEXES_MAY_REMAIN: &[u8] =
     b"-UNCERTAIN the keys are deleted, but shard 0 has not confirmed \
     that the search indexes are dropped: repeat the command\r\n";
+
+const WATCHED_SEARCHES: &[u8] = b"-EXECABORT Transaction discarded because of: a transaction of \
+    searches can't check watched keys: send UNWATCH first\r\n";
 
 impl Clients {
     /// Starts a command that reads an index in every shard.
@@ -34,11 +38,71 @@ impl Clients {
         spec: &'static Spec,
         verb: Verb,
     ) -> Start {
+        if self.lacks_capacity_for_search(cx) {
+            return Start::Wait(Wait::Capacity);
+        }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
-        match admit_search(&shards.indexing.catalog, &mut caller.client, spec, verb) {
-            Ok(search) => self.begin_search(cx, shards, conn, search),
+        let client = &mut caller.client;
+        let command = ArgsBuf::from(client.args());
+        let is_resp3 = client.protocol() == Protocol::Resp3;
+        match admit_search(cx, &shards.indexing.catalog, client, spec, verb, command.as_args()) {
+            Ok(member) => {
+                let member = self.searches.cursors.shown_to(member);
+                self.begin_search(cx, shards, conn, Search::for_command(cx, member, is_resp3))
+            }
             Err(error) => self.reply_locally(conn, &error),
         }
+    }
+
+    /// Starts a transaction that has only searches. Such a transaction takes no lock.
+    pub(super) fn start_searches(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+    ) -> Start {
+        if self.lacks_capacity_for_search(cx) {
+            return Start::Wait(Wait::Capacity);
+        }
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        if caller.client.pending() > 0 {
+            return Start::Wait(Wait::Replies);
+        }
+        if caller.client.watch.keys() > 0 {
+            self.discard_transaction(cx, conn, WATCHED_SEARCHES);
+            return Start::Done;
+        }
+        caller.client.check_queued();
+        let catalog = &shards.indexing.catalog;
+        let queued = caller.client.queued().unwrap_or_default().to_vec();
+        let mut admit = |queued: &Queued| match (&queued.denied, queued.spec.route) {
+            (None, Route::Search(verb)) => {
+                let command = queued.args.as_args();
+                admit_search(cx, catalog, &mut caller.client, queued.spec, verb, command)
+                    .map(|member| self.searches.cursors.shown_to(member))
+            }
+            (denial, _) => {
+                let mut reply = Vec::new();
+                encode::error(&mut reply, denial.as_deref().unwrap_or_default());
+                Err(reply)
+            }
+        };
+        let members = queued.iter().map(&mut admit).collect();
+        if !self.connections.is_replanning(conn) {
+            self.connections.show_transaction(conn, cx.last_now);
+        }
+        for command in &queued {
+            self.note_queued(cx, conn, command);
+        }
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        let client = &mut caller.client;
+        let place = client.defer_exec();
+        let queued = client.take_queued();
+        client.store_queued(place, queued);
+        let search = Search::for_transaction(cx, members, client.protocol() == Protocol::Resp3);
+        let client = client.wait_for(conn, vec![place], false);
+        self.run_search(cx, shards, client, search);
+        Start::Done
     }
 
     /// Starts a command that changes an index or an alias.
@@ -53,6 +117,7 @@ impl Clients {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         match admit_change(&shards.indexing.catalog, &mut caller.client, spec, change) {
             Ok(None) => self.send_index_change(cx, shards, conn, spec, change),
+            Ok(Some(_)) if self.lacks_capacity_for_search(cx) => Start::Wait(Wait::Capacity),
             Ok(Some(deletion)) => self.begin_search(cx, shards, conn, deletion),
             Err(error) => self.reply_locally(conn, &error),
         }
@@ -86,15 +151,29 @@ impl Clients {
         conn: ConnId,
         search: Search,
     ) -> Start {
-        if cx.data_shards.iter().any(|shard| self.requests.is_full(cx, *shard)) {
-            return Start::Wait(Wait::Capacity);
-        }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let places = vec![caller.client.defer_with_command()];
         let client = caller.client.wait_for(conn, places, search.deletes_keys());
-        self.searches.insert(client, search);
-        self.drive_search(cx, shards, conn, Search::begin);
+        self.run_search(cx, shards, client, search);
         Start::Done
+    }
+
+    /// Whether the request queue of a shard is full.
+    pub(super) fn lacks_capacity_for_search(&self, cx: &Context) -> bool {
+        cx.data_shards.iter().any(|shard| self.requests.is_full(cx, *shard))
+    }
+
+    /// Takes the first step of a search whose client waits.
+    pub(super) fn run_search(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        client: WaitingClient,
+        search: Search,
+    ) {
+        let conn = client.conn;
+        self.searches.insert(client, search);
+        self.drive_search(cx, shards, conn, Event::Start);
     }
 
     /// Lets a client's search take a step, and answers the client after the last one.
@@ -103,7 +182,7 @@ impl Clients {
         cx: &mut Context,
         shards: &Shards,
         conn: ConnId,
-        step: impl FnOnce(&mut Search, &mut Env<'_>) -> Progress,
+        event: Event<'_>,
     ) {
         let Some(caller) = self.connections.get_mut(conn) else { return };
         let catalog = &shards.indexing.catalog;
@@ -116,19 +195,27 @@ impl Clients {
             open: &mut caller.open,
             has_room,
         };
-        if let Some(reply) = self.searches.drive(&mut env, step) {
-            self.answer_search(cx, conn, &reply);
-        } else {
+        let Some(outcome) = self.searches.drive(&mut env, event) else {
             // Another pass sends the requests of the next round.
-            self.connections.wake(conn);
-        }
+            return self.connections.wake(conn);
+        };
+        let Some(client) = self.searches.end(conn) else { return };
+        let reply = match outcome {
+            Progress::Done(reply) => reply,
+            Progress::Replies(replies) => {
+                replies.finish(cx, &mut self.searches.cursors, client.user.name())
+            }
+            Progress::Page(page) => return self.advance_cursor(cx, shards, client, *page),
+            Progress::Waits | Progress::Pauses(_) | Progress::Merges(_) => return,
+        };
+        self.answer_waiting(cx, &client, &[reply]);
     }
 
     /// Asks the shards again that were not ready for a search.
     pub(super) fn resume_searches(&mut self, cx: &mut Context, shards: &Shards, now: Now) {
         while let Some(conn) = self.searches.take_due(now.time) {
             cx.last_now = now;
-            self.drive_search(cx, shards, conn, Search::resume);
+            self.drive_search(cx, shards, conn, Event::PauseEnded);
         }
     }
 
@@ -138,16 +225,10 @@ impl Clients {
         self.searches.take_merge_job()
     }
 
-    /// Answers the search whose parts a job has merged.
-    pub(crate) fn finish_merge_job(&mut self, cx: &mut Context, job: MergeJob) {
+    /// Continues the search whose parts a job has merged.
+    pub(crate) fn finish_merge_job(&mut self, cx: &mut Context, shards: &Shards, job: MergeJob) {
         self.searches.on_merged(&job);
-        self.answer_search(cx, job.conn(), &job.into_reply());
-    }
-
-    fn answer_search(&mut self, cx: &mut Context, conn: ConnId, reply: &[u8]) {
-        if let Some(client) = self.searches.end(conn) {
-            self.answer_waiting(cx, &client, &[reply]);
-        }
+        self.drive_search(cx, shards, job.conn(), Event::Merged(job.into_merged()));
     }
 
     /// Drops all indexes as the second step of a client's flush, whose reply waits.

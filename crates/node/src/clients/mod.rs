@@ -26,6 +26,7 @@ pub(crate) mod batch;
 mod blocking;
 mod buffers;
 mod configuration;
+mod cursors;
 mod dispatch;
 pub(crate) mod documents;
 mod eval;

@@ -128,13 +128,18 @@ impl Clients {
         let planned = ExecPlanner { cx, shards, scripts, view, client, pool: &mut pool }.plan();
         cx.pool = pool;
         if let Err(refusal) = &planned {
-            let client = &mut self.connections.get_mut(conn)?.client;
-            client.take_queued();
-            let place = client.defer();
-            client.fill(place, refusal);
-            self.end_watch(cx, conn);
+            self.discard_transaction(cx, conn, refusal);
         }
         planned.ok()
+    }
+
+    /// Answers `EXEC` with a refusal, and drops the queued commands and the watches.
+    pub(super) fn discard_transaction(&mut self, cx: &Context, conn: ConnId, refusal: &[u8]) {
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        caller.client.take_queued();
+        let place = caller.client.defer();
+        caller.client.fill(place, refusal);
+        self.end_watch(cx, conn);
     }
 
     /// Takes the queued commands from the client, and executes the node-local ones. Returns whether
@@ -184,7 +189,7 @@ impl Clients {
     }
 
     /// Counts and logs a command of a transaction that starts, and tracks its keys.
-    fn note_queued(&mut self, cx: &mut Context, conn: ConnId, queued: &Queued) {
+    pub(super) fn note_queued(&mut self, cx: &mut Context, conn: ConnId, queued: &Queued) {
         if self.connections.is_replanning(conn) {
             return;
         }

@@ -4,6 +4,7 @@
 use flotilla_access::Users;
 use flotilla_kv::cache_settings::CacheSettings;
 use flotilla_raft::Time;
+use flotilla_search::limits::WORK_PER_MS;
 
 use crate::clients::Clients;
 use crate::clients::documents::changes::ChangeReply;
@@ -82,6 +83,7 @@ impl Clients {
         if self.documents.is_behind_replica(shards) {
             shards.follow_catalog(cx, now < self.documents.current_until());
             self.searches.has_indexes = !shards.indexing.catalog.is_empty();
+            self.searches.cursors.follow(&shards.indexing.catalog);
             self.scripts.refresh(shards);
             self.apply_users(cx, shards, cluster);
             self.apply_reservation(cx, shards);
@@ -96,6 +98,7 @@ impl Clients {
         if cx.sentinel_name != self.sharding.sentinel_name() {
             self.sharding.sentinel_name().clone_into(&mut cx.sentinel_name);
         }
+        cx.search_work_max = self.sharding.search_timeout_ms_max().saturating_mul(WORK_PER_MS);
         let has_leases = self.sharding.has_read_leases();
         if std::mem::replace(&mut cx.has_read_leases, has_leases) != has_leases {
             shards.tune_replicas(cx, cx.last_now);

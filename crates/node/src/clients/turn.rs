@@ -149,6 +149,7 @@ impl Clients {
         }
         self.run_coordinator_timers(cx, shards, now);
         self.resume_searches(cx, shards, now);
+        self.expire_cursors(cx, now.time);
         self.expire_blocked(cx, shards, now.time);
         self.serve_redis_replicas(cx, shards, now.time);
         self.close_timed_out(cx, shards, now.time);

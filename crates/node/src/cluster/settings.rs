@@ -6,7 +6,7 @@
 
 use std::ops::RangeInclusive;
 
-use flotilla_shard::sharding::{Edit, ShardCount, Sharding};
+use flotilla_shard::sharding::{Edit, SEARCH_TIMEOUT_MS_MAX, ShardCount, Sharding};
 use flotilla_shard::{Gate, Setting, Settings};
 
 use crate::options::SENTINEL_MASTER_NAME;
@@ -15,6 +15,8 @@ use crate::shards::max_memory::size_bytes;
 /// The lowest `copy-rate`, in bytes per second.
 const COPY_RATE_MIN: u64 = 1 << 20;
 const SENTINEL_NAME_BYTES_MAX: usize = 128;
+/// The values of `max-search-timeout`. A search without `TIMEOUT` may take the lowest.
+const SEARCH_TIMEOUTS_MS: RangeInclusive<u64> = 1_000..=600_000;
 
 /// A row of the table.
 #[derive(Debug)]
@@ -253,6 +255,26 @@ static TABLE: &[ClusterSetting] = &[
             backup: SettingBackup::Alone,
         },
     },
+    ClusterSetting {
+        name: "max-search-timeout",
+        help: "such as 30s",
+        expected: "is a time from 1s to 10m",
+        unit: SettingUnit::Seconds,
+        risk: None,
+        store: SettingStore::Sharding {
+            parse: parse_search_timeout,
+            show: |sharding| {
+                let timeout_ms = sharding.search_timeout_ms_max.unwrap_or(SEARCH_TIMEOUT_MS_MAX);
+                (timeout_ms / 1_000).to_string()
+            },
+            gate: Some(SettingGate {
+                gate: Gate::SearchRounds,
+                feature: "max-search-timeout",
+                applies_to: |edit| matches!(edit, Edit::SearchTimeoutMax(Some(_))),
+            }),
+            backup: SettingBackup::Alone,
+        },
+    },
 ];
 
 impl ClusterSetting {
@@ -301,6 +323,11 @@ fn parse_sentinel_name(name: &str) -> Option<Edit> {
         return None;
     }
     Some(Edit::SentinelName((name != SENTINEL_MASTER_NAME).then(|| name.to_owned())))
+}
+
+fn parse_search_timeout(value: &str) -> Option<Edit> {
+    let timeout_ms = millis(value).filter(|timeout_ms| SEARCH_TIMEOUTS_MS.contains(timeout_ms))?;
+    Some(Edit::SearchTimeoutMax((timeout_ms != SEARCH_TIMEOUT_MS_MAX).then_some(timeout_ms)))
 }
 
 fn parse_switch(value: &str, on: &str, off: &str) -> Option<bool> {

@@ -202,6 +202,12 @@ impl ShardingState {
         name.unwrap_or(crate::options::SENTINEL_MASTER_NAME)
     }
 
+    /// The setting `max-search-timeout`.
+    pub(crate) fn search_timeout_ms_max(&self) -> u64 {
+        let timeout_ms = self.stored.as_ref().and_then(|it| it.sharding.search_timeout_ms_max);
+        timeout_ms.unwrap_or(flotilla_shard::sharding::SEARCH_TIMEOUT_MS_MAX)
+    }
+
     pub(crate) fn refused_epoch(&self) -> u64 {
         self.refused_epoch
     }

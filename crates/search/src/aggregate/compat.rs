@@ -88,9 +88,7 @@ impl Pipeline {
             let named = properties.get(&input.name).cloned();
             let value = match &input.source {
                 Source::Stored(Stored::MatchedTerms) => {
-                    return Err(Error::unsupported(
-                        "matched_terms in FT.HYBRID or before feature level 5",
-                    ));
+                    return Err(Error::unsupported("matched_terms before feature level 5"));
                 }
                 Source::Stored(Stored::Hash) => {
                     Some(list_of_fields(schema, properties.0.iter().cloned()))

@@ -45,6 +45,7 @@ pub(crate) use collector::{Collector, Window};
 use expression::Expression;
 use group::Grouping;
 pub(crate) use input::{Input, Match, Need, Source, Stored};
+pub(crate) use resolve::{KEY, SCORE};
 pub(crate) use row::{Row, Slots};
 pub(crate) use stages::{Stages, property};
 
@@ -111,6 +112,28 @@ impl Pipeline {
         match self.collecting_step() {
             Some(Step::Arrange(arrange)) => arrange.end(),
             _ => None,
+        }
+    }
+
+    /// The leading rows that the first `LIMIT` skips.
+    pub(crate) fn offset(&self) -> usize {
+        match self.collecting_step() {
+            Some(Step::Arrange(arrange)) => arrange.offset,
+            _ => 0,
+        }
+    }
+
+    /// Whether any input comes from the document.
+    pub(crate) fn reads_documents(&self) -> bool {
+        self.inputs.iter().any(|input| matches!(input.source, Source::Stored(_)))
+    }
+
+    /// Sets a property of [`Stages::resolve_ranked`] in a row.
+    pub(crate) fn give(&self, row: &mut Row, name: &[u8], number: f64) {
+        for input in &self.inputs {
+            if matches!(&input.source, Source::Given(given) if given == name) {
+                row.slots.set(input.slot, Some(Value::Number(number)));
+            }
         }
     }
 

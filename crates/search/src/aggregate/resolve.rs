@@ -20,9 +20,9 @@ use crate::limits::FIELDS_MAX;
 use crate::query::Query;
 
 /// The name under which `ADDSCORES` shows the score.
-pub(super) const SCORE: &[u8] = b"__score";
+pub(crate) const SCORE: &[u8] = b"__score";
 /// The name of the document's key.
-pub(super) const KEY: &[u8] = b"__key";
+pub(crate) const KEY: &[u8] = b"__key";
 /// `LOAD` and the other stages may each bring their most.
 const PROPERTIES_MAX: usize = 2 * FIELDS_MAX;
 
@@ -53,13 +53,14 @@ impl Stages<'_> {
     }
 
     /// The pipeline for rows that the caller has ranked, and that have the properties `names`.
+    /// Those rows also have a [`SCORE`], which the reply shows only if a stage names it.
     pub(crate) fn resolve_ranked(
         &self,
         schema: &Schema,
         dialect: usize,
         names: &[&[u8]],
     ) -> Result<Pipeline> {
-        let mut resolver = Resolver::new(self, schema, dialect);
+        let mut resolver = Resolver { is_ranked: true, ..Resolver::new(self, schema, dialect) };
         for name in names {
             resolver.bind(name, Binding::Loaded(Source::Given(name.to_vec())))?;
         }
@@ -104,6 +105,8 @@ struct Resolver<'a> {
     slots: usize,
     has_loaded_all: bool,
     is_grouped: bool,
+    /// Whether the caller gives each row a score.
+    is_ranked: bool,
 }
 
 impl<'a> Resolver<'a> {
@@ -118,6 +121,7 @@ impl<'a> Resolver<'a> {
             slots: 0,
             has_loaded_all: false,
             is_grouped: false,
+            is_ranked: false,
         }
     }
 
@@ -335,7 +339,7 @@ impl<'a> Resolver<'a> {
             }
         } else if let Some(later) = self.stages.loaded().find(|later| later.name == name) {
             identifier = later.identifier;
-        } else if name != KEY && !self.stages.loads_all() {
+        } else if name != KEY && !self.is_given_score(name) && !self.stages.loads_all() {
             return Err(unknown_property(name));
         }
         Ok(Binding::Loaded(match self.schema.position(identifier) {
@@ -363,8 +367,15 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// The source of a hash's field or of a path.
+    fn is_given_score(&self, name: &[u8]) -> bool {
+        self.is_ranked && name == SCORE
+    }
+
+    /// The source of a given score, of a hash's field, or of a path.
     fn outside_schema(&self, identifier: &[u8]) -> Result<Source> {
+        if self.is_given_score(identifier) {
+            return Ok(Source::Given(SCORE.to_vec()));
+        }
         // Libraries ask for names such as `id` that no JSON document has.
         if self.schema.key_type == KeyType::Json && !identifier.starts_with(b"$") {
             return Ok(Source::Nothing);

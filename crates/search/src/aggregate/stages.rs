@@ -65,6 +65,14 @@ impl<'a> Stages<'a> {
         Ok(true)
     }
 
+    /// Loads these properties first, unless a stage is a `LOAD`.
+    pub(crate) fn load_by_default(&mut self, names: &[&'a [u8]]) {
+        if !self.0.iter().any(|stage| matches!(stage, Stage::Load(_) | Stage::LoadAll)) {
+            let loaded = names.iter().map(|&name| Loaded { identifier: name, name });
+            self.0.insert(0, Stage::Load(loaded.collect()));
+        }
+    }
+
     /// Keeps the first `count` rows, unless a `LIMIT` or `MAX` follows the last `GROUPBY`.
     pub(crate) fn limit_by_default(&mut self, count: usize) {
         let mut last_stages = self.0.iter().rev().take_while(|stage| !stage.is_group());

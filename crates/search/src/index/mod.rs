@@ -12,6 +12,7 @@ mod column;
 mod dictionary;
 mod failures;
 mod id_set;
+mod late;
 mod nearest;
 mod postings;
 mod proximity;

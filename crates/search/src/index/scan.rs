@@ -41,6 +41,12 @@ pub struct Scan(Vec<(usize, Snapshot)>);
 pub struct Distances(pub(super) Vec<(usize, Measured)>);
 
 impl Scan {
+    /// Adds the scan of another search, which may be of another index. Each search finds its own
+    /// share in the joint result.
+    pub fn append(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
     /// The work of [`Self::run`].
     pub fn work(&self) -> u64 {
         self.0.iter().map(|(_, snapshot)| snapshot.work()).sum()
@@ -73,6 +79,10 @@ impl Index {
         match &request.action {
             _ if self.check_definition(request).is_err() => Estimate::default(),
             Action::Search(search) => self.estimate_search(search),
+            Action::Hybrid(hybrid) => {
+                let [text, vectors] = hybrid.lists.each_ref().map(|it| self.estimate_search(it));
+                Estimate { work: text.work.saturating_add(vectors.work), ..vectors }
+            }
             Action::TagValues { field } => {
                 Estimate { work: self.columns[*field].bytes() as u64, scan_work: 0 }
             }
@@ -85,7 +95,7 @@ impl Index {
     /// Returns `None` if the request compares no vectors, or if the work would pass the limit.
     pub fn scan(&self, request: &Request) -> Option<Scan> {
         self.check_definition(request).ok()?;
-        let search = request.search().filter(|search| !search.query.probes.is_empty())?;
+        let search = request.searches().last().filter(|search| !search.query.probes.is_empty())?;
         let mut work = Work::up_to(request.work_max());
         let plan = Selection::new(self, &search.query, &mut work).ok()?.plan().ok()?;
         let mut snapshots = Vec::new();

@@ -3,22 +3,24 @@
 use roaring::RoaringBitmap;
 
 use super::aggregate::Aggregation;
+use super::late::LateLoader;
 use super::rank::Hit;
 use super::select::Selection;
 use super::{Distances, Index};
-use crate::aggregate::Window;
+use crate::aggregate::{Pipeline, Window};
 use crate::document::{Document, Documents};
 use crate::error::{Error, Result, shown};
 use crate::part::{Part, Row, Writer};
-use crate::query::Query;
-use crate::request::{Action, Found, Request, Search};
+use crate::request::{Action, Fetch, Found, Hybrid, Request, Search};
 use crate::score::Statistics;
 use crate::work::{BYTE, LOOKUP, Work};
 
 /// The optional inputs of [`Index::search`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Inputs<'a> {
-    /// The result of [`crate::merge_statistics`]. Without that, the shard uses its own statistics.
+    /// The content of the part. The default is [`Fetch::All`].
+    pub fetch: Option<&'a Fetch>,
+    /// The result of [`crate::Gatherer::statistics`]. Without that, the shard uses its own.
     pub statistics: Option<&'a [u8]>,
     /// The result of a scan. Distances only save work: outdated or foreign ones are ignored.
     pub distances: Option<&'a Distances>,
@@ -26,16 +28,16 @@ pub struct Inputs<'a> {
     pub bytes_max: Option<usize>,
 }
 
-impl Index {
-    /// This shard's input of [`crate::merge_statistics`].
-    pub fn statistics(&self, request: &Request) -> Result<Vec<u8>> {
-        self.check_definition(request)?;
-        let no_query = Query::default();
-        let query = request.search().map_or(&no_query, |search| &search.query);
-        let mut work = Work::up_to(request.work_max());
-        Ok(Selection::new(self, query, &mut work)?.statistics()?.encode())
-    }
+/// One search of a request, with all that a shard needs to answer that search.
+#[derive(Clone, Copy)]
+struct Question<'a> {
+    search: &'a Search,
+    fetch: &'a Fetch,
+    documents: &'a dyn Documents,
+    inputs: Inputs<'a>,
+}
 
+impl Index {
     /// This shard's part of the reply, for the present state of the index and its `documents`.
     pub fn search(
         &self,
@@ -46,24 +48,27 @@ impl Index {
         self.check_definition(request)?;
         let mut work = Work::up_to(request.work_max());
         let mut writer = Writer::default();
+        let fetch = inputs.fetch.unwrap_or(&Fetch::All);
         match &request.action {
+            Action::Search(_) | Action::Hybrid(_) if *fetch == Fetch::Statistics => {
+                let query = &request.search().expect("the request searches").query;
+                writer.0 = Selection::new(self, query, &mut work)?.statistics()?.encode();
+            }
             Action::Search(search) => {
                 let mut selection = Selection::new(self, &search.query, &mut work)?;
-                let matches = selection.matches(inputs)?;
-                let statistics = selection.statistics_for(search, inputs)?;
-                let statistics = statistics.as_ref();
-                let bytes_max = inputs.bytes_max;
-                if let Some(pipeline) = request.streamed_pipeline() {
-                    let window = Window::default();
-                    let job = Aggregation { search, pipeline, window, statistics, documents };
-                    selection.aggregate(job, &matches, bytes_max, &mut writer)?;
-                } else {
-                    search.check_total(matches.len() as usize)?;
-                    writer.count(matches.len());
-                    for hit in selection.best(search, matches, statistics, documents)? {
-                        writer.row(&selection.row(search, hit, documents)?);
-                        writer.check_size(bytes_max)?;
+                let question = Question { search, fetch, documents, inputs };
+                match request.streamed_pipeline() {
+                    Some(pipeline) => {
+                        selection.write_aggregated(question, pipeline, &mut writer)?
                     }
+                    None => selection.write_found(question, &mut writer)?,
+                }
+            }
+            Action::Hybrid(hybrid) => {
+                for search in &hybrid.lists {
+                    let mut selection = Selection::new(self, &search.query, &mut work)?;
+                    let question = Question { search, fetch, documents, inputs };
+                    selection.write_list(question, hybrid, &mut writer)?;
                 }
             }
             Action::TagValues { field } => {
@@ -88,6 +93,90 @@ impl Index {
 }
 
 impl<'a> Selection<'a> {
+    /// Appends the part of `FT.SEARCH`, or that of an aggregation at feature level 4.
+    fn write_found(&mut self, question: Question<'a>, writer: &mut Writer) -> Result<()> {
+        let Question { search, fetch, documents, inputs } = question;
+        let matches = self.matches(inputs)?;
+        search.check_total(matches.len() as usize)?;
+        writer.count(matches.len());
+        let statistics = self.statistics_for(search, inputs)?;
+        let hits = self.best(search, matches, statistics.as_ref(), documents)?;
+        match fetch {
+            Fetch::All => hits.into_iter().try_for_each(|hit| {
+                writer.row(&self.row(search, hit, documents)?);
+                writer.check_size(inputs.bytes_max)
+            }),
+            Fetch::Page => self.write_page(search, hits, documents, inputs.bytes_max, writer),
+            Fetch::Hits(asked) => {
+                self.write_hits(search, hits, asked, documents, inputs.bytes_max, writer)
+            }
+            Fetch::Statistics | Fetch::Keys(_) => Err(Error::MalformedPart),
+        }
+    }
+
+    /// Appends the part of `FT.AGGREGATE`.
+    fn write_aggregated(
+        &mut self,
+        question: Question<'a>,
+        pipeline: &'a Pipeline,
+        writer: &mut Writer,
+    ) -> Result<()> {
+        let Question { search, fetch, documents, inputs } = question;
+        let bytes_max = inputs.bytes_max;
+        let query = &search.query;
+        let loader = LateLoader { index: self.index, query, pipeline, documents, bytes_max };
+        let window = match fetch {
+            Fetch::All => Window::default(),
+            Fetch::Hits(asked) if pipeline.is_row_wise() => {
+                Window { after: asked.after.as_deref(), rows_max: asked.rows_max, loads_late: true }
+            }
+            Fetch::Hits(_) => Window { loads_late: true, ..Window::default() },
+            Fetch::Keys(keys) => return loader.write_keys(keys, self.work, writer),
+            Fetch::Statistics | Fetch::Page => return Err(Error::MalformedPart),
+        };
+        let matches = self.matches(inputs)?;
+        let statistics = self.statistics_for(search, inputs)?;
+        let statistics = statistics.as_ref();
+        let aggregation = Aggregation { search, pipeline, window, statistics, documents };
+        let ids = self.aggregate(aggregation, &matches, bytes_max, writer)?;
+        if let Fetch::Hits(asked) = fetch {
+            let collected = std::mem::take(&mut writer.0);
+            writer.text(&collected);
+            loader.write_asked(&ids, asked, self.work, writer)?;
+        }
+        Ok(())
+    }
+
+    /// Appends one of the two lists of `FT.HYBRID`.
+    fn write_list(
+        &mut self,
+        question: Question<'a>,
+        hybrid: &Hybrid,
+        writer: &mut Writer,
+    ) -> Result<()> {
+        let Question { search, documents, inputs, .. } = question;
+        let matches = self.matches(inputs)?;
+        let statistics = self.statistics_for(search, inputs)?;
+        let hits = self.best(search, matches, statistics.as_ref(), documents)?;
+        let index = self.index;
+        let schema = &index.definition.schema;
+        let reads_documents = hybrid.pipeline.reads_documents();
+        writer.size(hits.len());
+        for hit in hits {
+            let key = &index.entries[hit.id].key;
+            let row_of = &mut |document: Document<'_>| hybrid.row(schema, key, document, self.work);
+            let row = if reads_documents {
+                read(documents, key, row_of)?
+            } else {
+                row_of(Document::Hash(&[]))?
+            };
+            writer.number(hit.rank.number().unwrap_or_default());
+            row.write(writer);
+            writer.check_size(inputs.bytes_max)?;
+        }
+        Ok(())
+    }
+
     /// The documents that pass the filter, or the nearest of those.
     fn matches(&mut self, inputs: Inputs<'a>) -> Result<RoaringBitmap> {
         if let Some(distances) = inputs.distances {
@@ -117,7 +206,12 @@ impl<'a> Selection<'a> {
         Ok(statistics)
     }
 
-    fn row(&mut self, search: &Search, hit: Hit<'_>, documents: &dyn Documents) -> Result<Row> {
+    pub(super) fn row(
+        &mut self,
+        search: &Search,
+        hit: Hit<'_>,
+        documents: &dyn Documents,
+    ) -> Result<Row> {
         let index = self.index;
         let distances = (0..search.query.probes.len()).map(|probe| self.distance(probe, hit.id));
         let found = Found {

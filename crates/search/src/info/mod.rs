@@ -9,6 +9,7 @@ pub(crate) use summary::{FailedField, Failure, Sizes, Summary};
 
 use crate::analyzer::Language;
 use crate::definition::{Field, KeyType, Kind, Schema};
+use crate::request::CursorCounts;
 use crate::text::StopWords;
 
 /// An index frees the memory of a document at once, so it has no garbage collector.
@@ -23,14 +24,20 @@ const GC_STATS: [&str; 7] = [
 ];
 
 /// Cursors belong to the nodes of their clients, and not to an index.
-const CURSOR_STATS: [&str; 4] = ["global_idle", "global_total", "index_capacity", "index_total"];
 
 /// A search is a read, so it changes no counter of the index.
 const DIALECT_STATS: [&str; 4] = ["dialect_1", "dialect_2", "dialect_3", "dialect_4"];
 
 impl Summary<'_> {
     /// Appends the reply for the index `name`.
-    pub(crate) fn reply(&self, name: &[u8], schema: &Schema, resp3: bool, out: &mut Vec<u8>) {
+    pub(crate) fn reply(
+        &self,
+        name: &[u8],
+        schema: &Schema,
+        cursors: CursorCounts,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) {
         let attributes = schema.fields.iter().map(|field| attribute(field, resp3));
         let mut entries = vec![
             ("index_name", bulk(name)),
@@ -47,7 +54,7 @@ impl Summary<'_> {
             ("number_of_uses", integer(0)),
             ("cleaning", integer(0)),
             ("gc_stats", map(GC_STATS.map(|name| (name, Value::Double(0.0))).into())),
-            ("cursor_stats", map(CURSOR_STATS.map(|name| (name, integer(0))).into())),
+            ("cursor_stats", cursor_stats(cursors)),
         ]);
         if schema.stop_words != StopWords::standard() {
             entries.push(("stopwords_list", bulks(&schema.stop_words.sorted)));
@@ -181,6 +188,17 @@ fn bulk(bytes: &[u8]) -> Value {
 
 fn bulks(list: &[Vec<u8>]) -> Value {
     Value::Array(list.iter().map(|bytes| bulk(bytes)).collect())
+}
+
+/// The holder of a cursor makes no page, so all its cursors are idle.
+fn cursor_stats(cursors: CursorCounts) -> Value {
+    let counts = [
+        ("global_idle", cursors.on_node),
+        ("global_total", cursors.on_node),
+        ("index_capacity", cursors.capacity),
+        ("index_total", cursors.of_index),
+    ];
+    map(counts.map(|(name, count)| (name, integer(count as u64))).into())
 }
 
 fn integer(count: u64) -> Value {

@@ -2,10 +2,11 @@
 
 use super::fields::unknown_field;
 use super::parser::Parser;
-use super::{Filter, Nearest, Probe};
-use crate::definition::Kind;
+use super::{Filter, Nearest, Probe, Query};
+use crate::definition::{Kind, Schema};
 use crate::error::{Error, Result};
 use crate::limits::{PROBES_MAX, ROWS_MAX};
+use crate::vector::Space;
 use crate::words::{bad_arguments, count, keyword, magnitude, unknown_argument};
 
 impl Parser<'_> {
@@ -55,16 +56,45 @@ impl Parser<'_> {
     }
 
     fn probe(&mut self, name: &[u8], radius: f64) -> Result<usize> {
-        let field = self.schema.position(name).ok_or_else(|| unknown_field(name, "VECTOR"))?;
-        let Kind::Vector { space, .. } = self.schema.fields[field].kind else {
-            return Err(unknown_field(name, "VECTOR"));
-        };
+        let (field, space) = vector_field(self.schema, name)?;
         if self.query.probes.len() == PROBES_MAX {
             return Err(Error::too_many("vectors in the query", PROBES_MAX));
         }
-        let vector =
-            space.vector(self.parameter()?).map_err(|cause| Error::QueryVector(Box::new(cause)))?;
-        self.query.probes.push(Probe { field, vector, radius, name: None });
+        let probe = Probe::new(field, space, self.parameter()?, radius)?;
+        self.query.probes.push(probe);
         Ok(self.query.probes.len() - 1)
     }
+}
+
+impl Query {
+    /// Keeps the `count` matches that are nearest to `vector` in the field `name`, within `radius`.
+    pub(crate) fn keep_nearest(
+        &mut self,
+        schema: &Schema,
+        name: &[u8],
+        vector: &[u8],
+        radius: f64,
+        count: usize,
+    ) -> Result<()> {
+        let (field, space) = vector_field(schema, name)?;
+        self.nearest = Some(Nearest { probe: self.probes.len(), count });
+        self.probes.push(Probe::new(field, space, vector, radius)?);
+        Ok(())
+    }
+}
+
+impl Probe {
+    fn new(field: usize, space: Space, vector: &[u8], radius: f64) -> Result<Self> {
+        let vector = space.vector(vector).map_err(|cause| Error::QueryVector(Box::new(cause)))?;
+        Ok(Self { field, vector, radius, name: None })
+    }
+}
+
+/// The position and the type of the vector field `name`.
+fn vector_field(schema: &Schema, name: &[u8]) -> Result<(usize, Space)> {
+    let field = schema.position(name).ok_or_else(|| unknown_field(name, "VECTOR"))?;
+    let Kind::Vector { space, .. } = schema.fields[field].kind else {
+        return Err(unknown_field(name, "VECTOR"));
+    };
+    Ok((field, space))
 }

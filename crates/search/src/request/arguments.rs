@@ -1,21 +1,21 @@
 //! The arguments of `FT.SEARCH` and `FT.AGGREGATE`.
 
-use super::{Load, Loads, Order, Search};
+use super::{CursorOptions, Load, Loads, Order, Search};
 use crate::aggregate::{self, Stages, property};
 use crate::analyzer::Language;
 use crate::definition::Schema;
 use crate::error::{Error, Result, shown};
-use crate::limits::{ROWS_MAX, WORK_MAX, WORK_PER_MS};
+use crate::limits::ROWS_MAX;
 use crate::query::{Options, Query};
 use crate::score::Scorer;
 use crate::words::{Words, bad_arguments, keyword, unknown_argument};
 
 /// The rows of a search without `LIMIT`.
-const DEFAULT_COUNT: usize = 10;
+pub(super) const DEFAULT_COUNT: usize = 10;
 
 pub(super) fn search(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
     let text = words.value("FT.SEARCH")?;
-    let mut search = Search { count: DEFAULT_COUNT, work_max: WORK_MAX, ..Search::default() };
+    let mut search = Search { count: DEFAULT_COUNT, ..Search::default() };
     let mut options = Options::new(schema.language);
     let mut returned = None;
     let mut sort_by = None;
@@ -60,18 +60,13 @@ pub(super) fn search(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
 
 pub(super) fn aggregate(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
     let text = words.value("FT.AGGREGATE")?;
-    let mut search = Search { count: ROWS_MAX, work_max: WORK_MAX, ..Search::default() };
+    let mut search = Search { count: ROWS_MAX, ..Search::default() };
     let mut options = Options::new(schema.language);
     let mut stages = Stages::default();
     while let Some(word) = words.next() {
         match keyword(word).as_str() {
             "ADDSCORES" => search.with_scores = true,
-            "WITHCURSOR" => {
-                search.with_cursor = true;
-                while words.take("COUNT") || words.take("MAXIDLE") {
-                    words.count("WITHCURSOR")?;
-                }
-            }
+            "WITHCURSOR" => search.cursor = Some(CursorOptions::parse(words)?),
             option => {
                 if !stages.parse(option, words)? {
                     shared_option(word, words, &mut options, &mut search)?;
@@ -86,8 +81,8 @@ pub(super) fn aggregate(schema: &Schema, words: &mut Words<'_>) -> Result<Search
     Ok(search)
 }
 
-/// Reads an option that both commands have.
-fn shared_option<'a>(
+/// Reads an option that several commands have.
+pub(super) fn shared_option<'a>(
     word: &[u8],
     words: &mut Words<'a>,
     options: &mut Options<'a>,
@@ -115,10 +110,7 @@ fn shared_option<'a>(
                 }
             }
         }
-        "TIMEOUT" => match words.count(&option)? as u64 {
-            0 => search.work_max = WORK_MAX,
-            ms => search.work_max = ms.saturating_mul(WORK_PER_MS).min(WORK_MAX),
-        },
+        "TIMEOUT" => search.timeout_ms = Some(words.count(&option)? as u64),
         // Both names select the standard formula. Redis's older `BM25` has other constants.
         "SCORER" if words.take("BM25STD") || words.take("BM25") => search.scorer = Scorer::Bm25,
         // redis-py names this scorer in every aggregation.

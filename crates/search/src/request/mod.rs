@@ -1,12 +1,23 @@
 //! A parsed command that reads an index, and the merge of the shards' parts at its origin.
 
+mod aggregated_page;
 mod arguments;
+mod cursor;
+mod fetch;
+mod found_page;
+mod gatherer;
+mod hybrid;
 mod load;
 mod reply;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+pub use cursor::{Cursor, CursorCounts, CursorOptions, Sequel};
+pub use fetch::{Fetch, Hits};
+pub(crate) use fetch::{clamped, select_range};
+pub use gatherer::{Format, Gathered, Gatherer, Reply};
+pub(crate) use hybrid::{Hybrid, Listed};
 pub(crate) use load::{Found, Load, Loads};
 pub(crate) use reply::reply_tags;
 
@@ -15,7 +26,7 @@ use crate::definition::{Definition, Kind, Schema};
 use crate::error::{Error, Result, shown};
 use crate::highlight::Highlights;
 use crate::info::Summary;
-use crate::limits::{QUERY_BYTES_MAX, ROWS_MAX, WORK_MAX};
+use crate::limits::{QUERY_BYTES_MAX, ROWS_MAX, WORK_MAX, WORK_PER_MS};
 use crate::part::Reader;
 use crate::query::Query;
 use crate::score::Scorer;
@@ -30,6 +41,8 @@ pub enum Verb {
     Search,
     /// `FT.AGGREGATE`.
     Aggregate,
+    /// `FT.HYBRID`.
+    Hybrid,
     /// `FT.TAGVALS`.
     TagValues,
     /// `FT.INFO`.
@@ -43,6 +56,8 @@ pub struct Request {
     pub(crate) action: Action,
     /// The limit of the caller, beside the `TIMEOUT` of the client.
     work_max: u64,
+    /// The most work that a `TIMEOUT` may allow.
+    timeout_work_max: u64,
     /// Whether the parts have the format of feature level 4.
     is_released: bool,
 }
@@ -50,8 +65,9 @@ pub struct Request {
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
     Search(Arc<Search>),
+    Hybrid(Arc<Hybrid>),
     TagValues { field: usize },
-    Info { name: Vec<u8> },
+    Info { name: Vec<u8>, cursors: CursorCounts },
 }
 
 impl Request {
@@ -66,15 +82,17 @@ impl Request {
         let action = match verb {
             Verb::Search => Action::Search(arguments::search(schema, &mut words)?.into()),
             Verb::Aggregate => Action::Search(arguments::aggregate(schema, &mut words)?.into()),
+            Verb::Hybrid => Action::Hybrid(Hybrid::parse(schema, &mut words)?.into()),
             Verb::TagValues => Action::TagValues { field: tag_field(schema, &mut words)? },
-            Verb::Info => Action::Info { name: name.to_vec() },
+            Verb::Info => Action::Info { name: name.to_vec(), cursors: CursorCounts::default() },
         };
         match words.next() {
             Some(word) => Err(unknown_argument(word)),
             None => Ok(Self {
                 definition: definition.clone(),
                 action,
-                work_max: WORK_MAX,
+                work_max: u64::MAX,
+                timeout_work_max: WORK_MAX,
                 is_released: true,
             }),
         }
@@ -116,19 +134,35 @@ impl Request {
         self.is_released = is_released;
     }
 
-    /// Whether the reply depends on scores, for which several shards must share their statistics.
-    pub fn needs_statistics(&self) -> bool {
-        self.search().is_some_and(Search::is_scored)
+    /// Lets a `TIMEOUT` raise the limit on work up to `work_max`. `TIMEOUT 0` asks for that much.
+    pub fn allow_work(&mut self, work_max: u64) {
+        self.timeout_work_max = work_max;
     }
 
-    /// Appends the reply for the parts of all shards, or nothing after an error.
+    /// The work beyond which each step of this request fails.
+    pub fn work_max(&self) -> u64 {
+        let asked = match self.search().and_then(|search| search.timeout_ms) {
+            None => WORK_MAX,
+            Some(0) => self.timeout_work_max,
+            Some(timeout_ms) => timeout_ms.saturating_mul(WORK_PER_MS).min(self.timeout_work_max),
+        };
+        asked.min(self.work_max)
+    }
+
+    /// Appends the reply for the parts of [`Fetch::All`], or nothing after an error. The first page
+    /// of a cursor has all rows.
     ///
     /// `resp3` selects the reply's shape. Nulls are those of RESP3 in both shapes.
     pub fn merge(&self, parts: &[&[u8]], resp3: bool, out: &mut Vec<u8>) -> Result<()> {
+        self.merge_as(parts, Format { is_resp3: resp3, elapsed_micros: 0 }, out)
+    }
+
+    fn merge_as(&self, parts: &[&[u8]], format: Format, out: &mut Vec<u8>) -> Result<()> {
+        let resp3 = format.is_resp3;
+        let work = &mut Work::up_to(self.work_max());
         let readers = parts.iter().map(|part| Reader(part));
         match &self.action {
             Action::Search(search) => {
-                let work = &mut Work::up_to(self.work_max());
                 if let Some(pipeline) = self.streamed_pipeline() {
                     search.reply_aggregated(pipeline, pipeline.merge(parts, work)?, resp3, out);
                     return Ok(());
@@ -149,6 +183,7 @@ impl Request {
                     search.reply(total, rows, resp3, out);
                 }
             }
+            Action::Hybrid(hybrid) => hybrid.merge(parts, work, format, out)?,
             Action::TagValues { .. } => {
                 let mut tags = BTreeSet::new();
                 for mut reader in readers {
@@ -158,24 +193,30 @@ impl Request {
                 }
                 reply_tags(&tags, resp3, out);
             }
-            Action::Info { name } => {
-                Summary::merge(parts)?.reply(name, &self.definition.schema, resp3, out);
+            Action::Info { name, cursors } => {
+                Summary::merge(parts)?.reply(name, &self.definition.schema, *cursors, resp3, out);
             }
         }
         Ok(())
     }
 
+    /// The searches that a shard runs. Only the first may score, and only the last compare vectors.
+    pub(crate) fn searches(&self) -> &[Search] {
+        match &self.action {
+            Action::Search(search) => std::slice::from_ref(search),
+            Action::Hybrid(hybrid) => &hybrid.lists,
+            Action::TagValues { .. } | Action::Info { .. } => &[],
+        }
+    }
+
+    /// The search whose terms score, and which has the options of the whole command.
     pub(crate) fn search(&self) -> Option<&Search> {
-        if let Action::Search(search) = &self.action { Some(search) } else { None }
+        self.searches().first()
     }
 
     /// The pipeline of an aggregation whose first steps the shards run.
     pub(crate) fn streamed_pipeline(&self) -> Option<&Pipeline> {
         self.search()?.pipeline.as_ref().filter(|_| !self.is_released)
-    }
-
-    pub(crate) fn work_max(&self) -> u64 {
-        self.search().map_or(WORK_MAX, |search| search.work_max).min(self.work_max)
     }
 }
 
@@ -193,10 +234,9 @@ pub(crate) struct Search {
     no_content: bool,
     with_scores: bool,
     with_sort_keys: bool,
-    /// Whether the reply has the shape of a cursor's first page. That page holds all rows.
-    with_cursor: bool,
+    cursor: Option<CursorOptions>,
     pub(crate) pipeline: Option<Pipeline>,
-    work_max: u64,
+    timeout_ms: Option<u64>,
 }
 
 /// The value by which rows are ordered. Ties go by key.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use flotilla_resp::encode;
 
-use super::{Order, Search};
+use super::{Order, Search, clamped};
 use crate::aggregate::{Output, Pipeline};
 use crate::part::Row;
 use crate::value::{Properties, Value};
@@ -24,14 +24,20 @@ impl Search {
             total = total.min(nearest.count);
         }
         rows.sort_by(|a, b| a.rank.order(&b.rank, self.descending).then_with(|| a.key.cmp(&b.key)));
-        let page = rows.iter().skip(self.offset).take(self.count);
+        self.reply_page(total, &rows[clamped(&self.page(), rows.len())], resp3, out);
+    }
+
+    /// Appends the reply for `total` matches, of which the `page` has these rows.
+    pub(super) fn reply_page(&self, total: usize, page: &[Row], resp3: bool, out: &mut Vec<u8>) {
         let elements = if resp3 { page.len() } else { page.len() * self.columns() };
         begin(total, elements, resp3, out);
-        page.for_each(|row| self.found_row(row, resp3, out));
+        for row in page {
+            self.found_row(row, resp3, out);
+        }
         empty_entry("warning", resp3, out);
     }
 
-    /// Appends the reply for the result of an aggregation.
+    /// Appends the reply for the whole result of an aggregation.
     pub(crate) fn reply_aggregated(
         &self,
         pipeline: &Pipeline,
@@ -39,18 +45,29 @@ impl Search {
         resp3: bool,
         out: &mut Vec<u8>,
     ) {
-        if self.with_cursor {
-            encode::array_header(out, 2);
-        }
-        begin(output.total, output.rows.len(), resp3, out);
-        for row in output.rows {
-            aggregated_row(&pipeline.properties(row), resp3, out);
-        }
-        empty_entry("warning", resp3, out);
-        if self.with_cursor {
+        self.reply_aggregated_page(pipeline, output, resp3, out);
+        if self.cursor.is_some() {
             // The cursor 0 has no further page.
             encode::integer(out, 0);
         }
+    }
+
+    /// Appends the reply for a page of an aggregation, up to the id of its cursor.
+    pub(super) fn reply_aggregated_page(
+        &self,
+        pipeline: &Pipeline,
+        page: Output,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) {
+        if self.cursor.is_some() {
+            encode::array_header(out, 2);
+        }
+        begin(page.total, page.rows.len(), resp3, out);
+        for row in page.rows {
+            aggregated_row(&pipeline.properties(row), resp3, out);
+        }
+        empty_entry("warning", resp3, out);
     }
 
     fn columns(&self) -> usize {
@@ -120,6 +137,10 @@ fn aggregated_row(properties: &Properties, resp3: bool, out: &mut Vec<u8>) {
 
 fn attributes(properties: &Properties, resp3: bool, out: &mut Vec<u8>) {
     label("extra_attributes", resp3, out);
+    named_values(properties, resp3, out);
+}
+
+pub(super) fn named_values(properties: &Properties, resp3: bool, out: &mut Vec<u8>) {
     if resp3 {
         encode::map_header(out, properties.0.len());
     } else {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use flotilla_search::{
-    Definition, Document, Documents, Error, Index, Inputs, Request, Verb, merge_statistics,
-    reply_without_index,
+    Definition, Document, Documents, Error, Fetch, Format, Gathered, Gatherer, Index, Inputs,
+    Reply, Request, Sequel, Verb, reply_without_index,
 };
 
 pub(crate) const HASHES: &str = "PREFIX 2 a: b: SCORE_FIELD m SCHEMA t TEXT INDEXEMPTY \
@@ -12,6 +12,9 @@ pub(crate) const HASHES: &str = "PREFIX 2 a: b: SCORE_FIELD m SCHEMA t TEXT INDE
     s GEOSHAPE c TAG CASESENSITIVE SORTABLE \
     n NUMERIC m NUMERIC SORTABLE NOINDEX p GEO \
     v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
+
+/// About two generated documents, so that some pages need a second round and others don't.
+const EAGER_BYTES: usize = 250;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Stored {
@@ -81,19 +84,42 @@ impl Cluster {
         Ok(request)
     }
 
-    pub(crate) fn reply(&self, request: &Request, resp3: bool) -> Result<Vec<u8>, Error> {
-        let mut statistics = None;
-        if request.needs_statistics() && self.shards.len() > 1 {
-            let parts = self.shards.iter().map(|shard| shard.statistics(request));
-            statistics = Some(merge_statistics(&slices(&parts.collect::<Result<Vec<_>, _>>()?))?);
+    /// The reply, in which a cursor with further pages has the id 1.
+    pub(crate) fn reply(&self, request: &Request, is_resp3: bool) -> Result<Vec<u8>, Error> {
+        let Reply { mut bytes, sequel } = self.rounds(self.gatherer(request), is_resp3)?;
+        match sequel {
+            None => {}
+            Some(Sequel::Ends) => bytes.extend(b":0\r\n"),
+            Some(_) => bytes.extend(b":1\r\n"),
         }
-        let inputs = Inputs { statistics: statistics.as_deref(), ..Inputs::default() };
-        let mut parts = Vec::new();
-        for shard in &self.shards {
-            parts.push(shard.search(request, self, inputs)?.bytes);
+        Ok(bytes)
+    }
+
+    pub(crate) fn gatherer(&self, request: &Request) -> Gatherer {
+        Gatherer::new(request.clone(), self.shards.len(), EAGER_BYTES)
+    }
+
+    /// Runs the remaining rounds. Without writes, those are at most statistics, hits and rows.
+    pub(crate) fn rounds(&self, mut gatherer: Gatherer, is_resp3: bool) -> Result<Reply, Error> {
+        for _ in 0..3 {
+            let format = Format { is_resp3, elapsed_micros: 0 };
+            match gatherer.gather(&slices(&self.parts(&gatherer)?), format, u64::MAX)? {
+                Gathered::Reply(reply) => return Ok(reply),
+                Gathered::Again(next) => gatherer = *next,
+            }
         }
-        let mut out = Vec::new();
-        request.merge(&slices(&parts), resp3, &mut out).map(|()| out)
+        panic!("the round of rows has missed the page");
+    }
+
+    /// The parts of the next round.
+    pub(crate) fn parts(&self, gatherer: &Gatherer) -> Result<Vec<Vec<u8>>, Error> {
+        let part = |(position, shard): (usize, &Index)| {
+            let fetch = Fetch::decode(&gatherer.fetch(position).encode())?;
+            let statistics = gatherer.statistics();
+            let inputs = Inputs { fetch: Some(&fetch), statistics, ..Inputs::default() };
+            Ok(shard.search(gatherer.request(), self, inputs)?.bytes)
+        };
+        self.shards.iter().enumerate().filter(|_| gatherer.needs_shards()).map(part).collect()
     }
 
     pub(crate) fn expected(&self, request: &Request, resp3: bool) -> Result<Vec<u8>, Error> {
@@ -115,10 +141,13 @@ pub(crate) fn arguments(bytes: &[u8]) {
     cluster.put(b"a:1", Stored::Hash(words("t cats,run g x,Y n 1 p 1,1 v V:1,2")));
     cluster.put(b"a:2", Stored::Json(br#"{"t":["cat"],"g":true,"n":2,"v":[[0,1]]}"#.to_vec()));
     cluster.put(b"a:4", Stored::Hash(lines.clone()));
-    for verb in [Verb::Search, Verb::Aggregate, Verb::TagValues] {
+    for verb in [Verb::Search, Verb::Aggregate, Verb::Hybrid, Verb::TagValues] {
         let Ok(request) = cluster.request(verb, &lines) else { continue };
         cluster.shards[0].estimate(&request);
-        if let Ok(reply) = cluster.reply(&request, true) {
+        // The matcher puts all rows of a cursor on one page.
+        if let Ok(reply) = cluster.reply(&request, true)
+            && !reply.ends_with(b":1\r\n")
+        {
             assert_eq!(cluster.expected(&request, true), Ok(reply), "{}", bytes.escape_ascii());
         }
     }

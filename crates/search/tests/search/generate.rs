@@ -91,6 +91,7 @@ impl Generator {
         let (verb, options) = match self.random.u8(..20) {
             0 => return (Verb::Info, words("i")),
             1 => return (Verb::TagValues, words("i g")),
+            19 => return (Verb::Hybrid, self.hybrid()),
             2..6 => (Verb::Aggregate, self.stages()),
             _ => (Verb::Search, self.search_options()),
         };
@@ -102,6 +103,32 @@ impl Generator {
             self.pick("2;3")
         );
         (verb, [vec![word("i"), query.into()], words(&rest)].concat())
+    }
+
+    /// The arguments of `FT.HYBRID`.
+    pub(crate) fn hybrid(&mut self) -> Vec<Vec<u8>> {
+        let [text, filter] = [2, 1].map(|depth| self.filter_without_vectors(depth));
+        let scorer = self.pick(";SCORER TFIDF;SCORER DISMAX");
+        let method = self.pick(";KNN 2 K 3;KNN 4 K 30 EF_RUNTIME 5;RANGE 2 RADIUS 1.5");
+        let fusion =
+            self.pick("RRF 0;RRF 4 WINDOW 3 CONSTANT 1;LINEAR 2 WINDOW 5;LINEAR 4 ALPHA 2 BETA 0");
+        let stages = self.pick(
+            ";LOAD * LIMIT 1 4;LOAD 3 @__key @__score @g SORTBY 2 @n DESC;FILTER exists(@x);\
+             GROUPBY 1 @g REDUCE SUM 1 @__score REDUCE FIRST_VALUE 1 @__key",
+        );
+        let parameters = format!("PARAMS 4 v {} s {}", self.vector(), self.pick(SHAPES));
+        let rest = format!("YIELD_SCORE_AS y COMBINE {fusion} {stages} {parameters}");
+        let clauses = words(&format!("{scorer} YIELD_SCORE_AS x VSIM @v $v {method} FILTER"));
+        [words("i SEARCH"), vec![text], clauses, vec![filter], words(&rest)].concat()
+    }
+
+    fn filter_without_vectors(&mut self, depth: u8) -> Vec<u8> {
+        loop {
+            let filter = self.filter(depth);
+            if !filter.contains("VECTOR_RANGE") {
+                return filter.into();
+            }
+        }
     }
 
     fn vector(&mut self) -> String {

@@ -7,5 +7,6 @@ mod aggregations;
 mod costs;
 mod edges;
 mod generate;
+mod pages;
 mod properties;
 mod scripts;

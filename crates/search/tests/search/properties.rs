@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use flotilla_search::{Index, Inputs, Request, Verb, merge_statistics};
+use flotilla_search::{Index, Inputs, Request, Verb};
 
 use crate::generate::Generator;
 use crate::laws::{self, Cluster, HASHES, Stored, definition, words};
@@ -176,7 +176,6 @@ fn damaged_parts_never_panic() {
             for damaged in [&part[..], &part[..position]] {
                 let mut out = Vec::new();
                 assert_eq!(request.merge(&[damaged; 2], false, &mut out).is_err(), out.is_empty());
-                _ = merge_statistics(&[damaged, &part]);
                 _ = search(Inputs { statistics: Some(damaged), ..Inputs::default() });
             }
         }

@@ -49,6 +49,7 @@ impl Session {
             }
             "FT.SEARCH" => return self.ask(Verb::Search, &all),
             "FT.AGGREGATE" => return self.ask(Verb::Aggregate, &all),
+            "FT.HYBRID" => return self.ask(Verb::Hybrid, &all),
             "FT.TAGVALS" => return self.ask(Verb::TagValues, &all),
             "FT.INFO" => return self.ask(Verb::Info, &all),
             "find" => {

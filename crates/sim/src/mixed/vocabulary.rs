@@ -17,11 +17,14 @@ const STAGED: &str = "auth hello select multi exec discard watch unwatch eval ev
 const EXCLUDED: [(&str, &str); 11] = [
     (
         "ft._list ft.aggregate ft.aliasadd ft.aliasdel ft.aliaslist ft.aliasupdate ft.alter \
-         ft.config|get ft.create ft.drop ft.dropindex ft.info ft.syndump ft.synupdate \
-         ft.tagvals",
+         ft.config|get ft.create ft.cursor|del ft.cursor|read ft.drop ft.dropindex ft.hybrid \
+         ft.info ft.syndump ft.synupdate ft.tagvals",
         "the searcher sends these, also for the keys of the sessions",
     ),
-    ("ft.config|help ft.config|set", "they have fixed replies, and abort a transaction"),
+    (
+        "ft.config|help ft.config|set ft.cursor|help",
+        "they have fixed replies, and abort a transaction",
+    ),
     ("config|rewrite shutdown", "they need the files and the process of a real driver"),
     (
         "client|tracking flotilla|cache sentinel psync replconf sync",

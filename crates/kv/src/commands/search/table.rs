@@ -6,7 +6,9 @@ use super::{
     add_alias, alter, create, delete_alias, drop_index, dump_synonyms, list, list_aliases,
     unknown_option, update_alias, update_synonyms,
 };
-use crate::command::{Category, Family, Flag, IndexChange, Local, Role, Route, Run, Spec};
+use crate::command::{
+    Category, CursorVerb, Family, Flag, IndexChange, Local, Role, Route, Run, Spec,
+};
 use crate::commands::NODE;
 
 /// No entry may depend on a replica's index, so no script may call a command of this family.
@@ -74,6 +76,41 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
     },
 ];
 
+const OWN_CURSORS: &str = "Finds only the cursors of this user and this index.";
+
+const CURSOR: Spec = Spec { level: 5, since: "1.1.0", ..READ };
+
+const CURSOR_SUBCOMMANDS: &[Spec] = &[
+    Spec {
+        name: "ft.cursor|del",
+        arity: 4,
+        summary: "Deletes a cursor.",
+        syntax: "index cursor",
+        difference: OWN_CURSORS,
+        route: Route::Cursor(CursorVerb::Delete),
+        ..CURSOR
+    },
+    Spec {
+        name: "ft.cursor|help",
+        arity: -2,
+        summary: "Lists the subcommands.",
+        route: Route::Local(Local::Help),
+        difference: OWN_CURSORS,
+        level: 5,
+        ..CONFIG
+    },
+    Spec {
+        name: "ft.cursor|read",
+        arity: -4,
+        summary: "Returns the next page of an aggregation.",
+        syntax: "index cursor [COUNT count]",
+        complexity: "O(N) in the number of returned rows",
+        difference: OWN_CURSORS,
+        route: Route::Cursor(CursorVerb::Read),
+        ..CURSOR
+    },
+];
+
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "ft._list",
@@ -94,6 +131,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                  [property ...] [REDUCE function count [argument ...] [AS name]]] \
                  [APPLY expression AS name] [FILTER expression] \
                  [SORTBY count property [property ...]] [LIMIT offset count] \
+                 [WITHCURSOR [COUNT count] [MAXIDLE milliseconds]] \
                  [PARAMS count name value [name value ...]] [DIALECT dialect]",
         since: "1.1.0",
         complexity: "O(N) in the number of matches",
@@ -168,6 +206,15 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ..CHANGE
     },
     Spec {
+        name: "ft.cursor",
+        arity: -2,
+        summary: "A container for the cursors of aggregations.",
+        subcommands: CURSOR_SUBCOMMANDS,
+        level: 5,
+        since: "1.1.0",
+        ..CONFIG
+    },
+    Spec {
         name: "ft.drop",
         role: Role::Index(IndexChange::Drop { deletes_by_default: true }),
         summary: "Deletes an index, and by default its keys.",
@@ -183,6 +230,21 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.0.0",
         argument_error: Some(|args| unknown_option(args, "DD")),
         ..DROP
+    },
+    Spec {
+        name: "ft.hybrid",
+        arity: -7,
+        summary: "Fuses the ranks of a text query and a vector query.",
+        syntax: "index SEARCH query VSIM field vector [LOAD count field [field ...]] \
+                 [SORTBY count property [property ...]] [LIMIT offset count] \
+                 [PARAMS count name value [name value ...]]",
+        since: "8.4.0",
+        level: 5,
+        complexity: "O(N) in the number of matches",
+        tips: &["nondeterministic_output"],
+        difference: SOME_OPTIONS,
+        route: Route::Search(Verb::Hybrid),
+        ..READ
     },
     Spec {
         name: "ft.info",

@@ -167,7 +167,7 @@ impl Client {
             self.transaction.on_refused(None);
         } else if self.is_resp2_subscriber() && !is_allowed_for_subscribers(spec) {
             encode::error(out, subscriber_error(spec));
-        } else if self.transaction.rejects_in_multi(spec, out) {
+        } else if self.transaction.rejects_in_multi(spec, level, out) {
             return false;
         } else if self.transaction.should_queue(spec) {
             self.queue(spec, options, level, out);

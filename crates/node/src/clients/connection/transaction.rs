@@ -4,8 +4,11 @@ use flotilla_access::Place;
 use flotilla_kv::command::{AclVerb, Family, FlotillaVerb, Local, Route, Spec};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{encode, parse_i64};
+use flotilla_shard::Gate;
 
 use super::Client;
+use crate::limits::{SEARCHES_BYTES_MAX, SEARCHES_MAX};
+use crate::requests::errors::needs_level;
 
 /// The overhead of a queued command beyond its arguments, bytes.
 const COMMAND_BYTES: usize = 128;
@@ -15,8 +18,10 @@ const SUBSCRIBE_IN_TRANSACTION: &[u8] =
     b"ERR a transaction can't change subscriptions: send this command outside MULTI and EXEC";
 
 /// An entry must not depend on an index, which each replica builds at its own pace.
-const SEARCH_IN_TRANSACTION: &[u8] =
-    b"ERR a transaction can't use search indexes: send this command outside MULTI and EXEC";
+const SEARCH_BESIDE_OTHERS: &str = "ERR a transaction can't mix searches with other commands: send \
+    this command outside MULTI and EXEC";
+const INDEXES_IN_TRANSACTION: &str = "ERR a transaction can't change or list indexes, or use a \
+    cursor: send this command outside MULTI and EXEC";
 
 /// A client's transaction state.
 #[derive(Debug, Default)]
@@ -131,16 +136,12 @@ impl Transaction {
 
     /// Rejects commands that are not allowed inside `MULTI`, and returns true after a rejection.
     /// `RESET` and `QUIT` end the transaction.
-    pub(super) fn rejects_in_multi(&mut self, spec: &Spec, out: &mut Vec<u8>) -> bool {
+    pub(super) fn rejects_in_multi(&mut self, spec: &Spec, level: u8, out: &mut Vec<u8>) -> bool {
         let Self::Open(queue) = self else { return false };
         match spec.route {
             Route::Subscribe(_) | Route::Unsubscribe(_) => {
                 queue.refused = true;
                 encode::error(out, SUBSCRIBE_IN_TRANSACTION);
-            }
-            _ if spec.family == Family::Search => {
-                queue.refused = true;
-                encode::error(out, SEARCH_IN_TRANSACTION);
             }
             Route::Local(Local::Multi) => encode::error(out, b"ERR MULTI calls can not be nested"),
             Route::Watch => encode::error(out, b"ERR WATCH inside MULTI is not allowed"),
@@ -157,7 +158,12 @@ impl Transaction {
                 *self = Self::Closed;
                 return false;
             }
-            _ => return false,
+            Route::Exec | Route::Local(Local::Discard) => return false,
+            _ => {
+                let Some(error) = queue.conflict_with_searches(spec, level) else { return false };
+                queue.refused = true;
+                encode::error(out, error);
+            }
         }
         true
     }
@@ -179,6 +185,7 @@ impl Transaction {
     ) {
         let Self::Open(queue) = self else { return };
         queue.bytes += args.bytes().len() + COMMAND_BYTES;
+        let bytes_max = if is_search(spec) { bytes_max.min(SEARCHES_BYTES_MAX) } else { bytes_max };
         if queue.bytes > bytes_max {
             (queue.refused, queue.commands) = (true, Vec::new());
             let text = format!("ERR the transaction exceeds the limit of {bytes_max} bytes");
@@ -193,7 +200,31 @@ impl Transaction {
     }
 }
 
+impl Queue {
+    /// The error for a command that would break the rule that searches stand only beside searches.
+    fn conflict_with_searches(&self, spec: &Spec, level: u8) -> Option<String> {
+        if spec.family == Family::Search && !is_search(spec) {
+            return Some(INDEXES_IN_TRANSACTION.to_owned());
+        }
+        if is_search(spec) && !Gate::SearchRounds.is_open(level) {
+            return Some(needs_level("a search inside MULTI", Gate::SearchRounds.level(), level));
+        }
+        if is_search(self.commands.first()?.spec) != is_search(spec) {
+            return Some(SEARCH_BESIDE_OTHERS.to_owned());
+        }
+        if is_search(spec) && self.commands.len() >= SEARCHES_MAX {
+            return Some(format!("ERR a transaction has at most {SEARCHES_MAX} searches"));
+        }
+        None
+    }
+}
+
 impl Client {
+    /// Whether the transaction has searches, and so no other commands.
+    pub(crate) fn has_queued_searches(&self) -> bool {
+        self.queued().and_then(<[_]>::first).is_some_and(|queued| is_search(queued.spec))
+    }
+
     /// Whether the client is in a transaction with no rejected command.
     pub(crate) fn may_execute(&self) -> bool {
         self.transaction.is_open() && !self.transaction.is_refused()
@@ -225,7 +256,12 @@ impl Client {
     }
 
     /// The ACL context of the next command: top level or inside `MULTI`.
-    pub(super) fn place(&self) -> Place {
+    pub(crate) fn place(&self) -> Place {
         if self.transaction.is_open() { Place::Multi } else { Place::TopLevel }
     }
+}
+
+/// Whether a command reads an index in every shard.
+fn is_search(spec: &Spec) -> bool {
+    matches!(spec.route, Route::Search(_))
 }

@@ -6,41 +6,70 @@
 //! A name may come to mean another index before the command acts. So a search names its index by
 //! number, and a change carries its user's permissions, which shard 0 checks again.
 
-use flotilla_access::{Place, Reason};
+use flotilla_access::Reason;
 use flotilla_kv::command::{IndexChange, KeyUse, Spec};
 use flotilla_kv::index_catalog::{
     Catalog, UNKNOWN_ALIAS, UNKNOWN_ALIASED_INDEX, UNKNOWN_DROPPED_INDEX, UNKNOWN_INDEX,
 };
-use flotilla_kv::{ArgsBuf, internal};
+use flotilla_kv::indexes::guarded;
+use flotilla_kv::{Args, ArgsBuf, internal};
+use flotilla_resp::parse_i64;
 use flotilla_search::{Definition, Verb};
 use flotilla_shard::Gate;
 
-use super::{Search, compat, error_reply, refusal};
-use crate::clients::connection::{Client, Protocol};
+use super::{CursorRef, Member, Search, compat, error_reply, refusal};
+use crate::clients::connection::Client;
 use crate::context::Context;
 
 /// An error repeats at most this many bytes of a name or of prefixes.
 const SHOWN_BYTES_MAX: usize = 512;
 
-/// Admits the client's command, which reads an index.
+const READS: KeyUse = KeyUse { reads: true, writes: false };
+
+/// Admits a client's command that reads an index.
 pub(crate) fn admit_search(
+    cx: &Context,
     catalog: &Catalog,
     client: &mut Client,
     spec: &Spec,
     verb: Verb,
-) -> Result<Search, Vec<u8>> {
-    let name = client.args().get(1).unwrap_or_default();
+    command: Args<'_>,
+) -> Result<Member, Vec<u8>> {
+    let name = command.get(1).unwrap_or_default();
     // Libraries know these two texts.
     let index = catalog.find(name).ok_or_else(|| match verb {
-        Verb::Search | Verb::Aggregate => {
+        Verb::Search | Verb::Aggregate | Verb::Hybrid => {
             error_reply(format!("ERR {}: no such index", shown(name)))
         }
         Verb::Info | Verb::TagValues => error_reply(UNKNOWN_INDEX),
     })?;
-    check_rights(client, spec, &index.definition, KeyUse { reads: true, writes: false })?;
-    let options: Vec<&[u8]> = client.args().iter().skip(2).collect();
-    let is_resp3 = client.protocol() == Protocol::Resp3;
-    Search::for_reply(index, verb, &options, is_resp3).map_err(refusal)
+    check_rights(client, spec, command, &index.definition, READS)?;
+    let options: Vec<&[u8]> = command.iter().skip(2).collect();
+    Member::parse(cx, index, verb, &options).map_err(refusal)
+}
+
+/// Admits the client's `FT.CURSOR` command. Returns the cursor with the command's `COUNT`, or
+/// `None` if the index is unknown, and so has no cursors.
+pub(crate) fn admit_cursor(
+    catalog: &Catalog,
+    client: &mut Client,
+    spec: &Spec,
+) -> Result<Option<(CursorRef, Option<usize>)>, Vec<u8>> {
+    let command = ArgsBuf::from(client.args());
+    let command = command.as_args();
+    let id = command.get(3).and_then(parse_i64).ok_or_else(|| error_reply("Bad cursor ID"))?;
+    let count = match (command.get(4), command.get(5)) {
+        (Some(option), Some(count)) if option.eq_ignore_ascii_case(b"COUNT") => {
+            let count = parse_i64(count).ok_or_else(|| error_reply("Bad value for COUNT"))?;
+            // As in Redis, 0 keeps the cursor's count, and a negative count asks for all rows.
+            Some(usize::try_from(count).unwrap_or(usize::MAX)).filter(|count| *count > 0)
+        }
+        _ => None,
+    };
+    let Some(index) = catalog.find(command.get(2).unwrap_or_default()) else { return Ok(None) };
+    // The user may have lost rights since the aggregation began.
+    check_rights(client, spec, command, &index.definition, READS)?;
+    Ok(Some((CursorRef { id: id as u64, index: index.clone() }, count)))
 }
 
 /// Admits the client's command, which changes an index or an alias. Returns the search for the keys
@@ -55,12 +84,15 @@ pub(crate) fn admit_change(
     let name = command.as_args().get(1).unwrap_or_default();
     let options: Vec<&[u8]> = command.as_args().iter().skip(2).collect();
     let mut check = |definition: &Definition, writes| {
-        check_rights(client, spec, definition, KeyUse { reads: true, writes })
+        check_rights(client, spec, command.as_args(), definition, KeyUse { reads: true, writes })
     };
     // The node itself rejects an unknown index: shard 0 may have a new one, with unchecked keys.
     let find = |name, error: &str| catalog.find(name).ok_or_else(|| error_reply(error));
     match change {
-        IndexChange::Create => check(&Definition::parse(&options).map_err(refusal)?, false)?,
+        IndexChange::Create => {
+            let definition = guarded(|| Definition::parse(&options)).flatten();
+            check(&definition.map_err(refusal)?, false)?;
+        }
         IndexChange::Alter => check(&find(name, UNKNOWN_INDEX)?.definition, false)?,
         IndexChange::Alias => {
             match catalog.find_by_alias(name) {
@@ -78,7 +110,7 @@ pub(crate) fn admit_change(
             let index = find(name, UNKNOWN_DROPPED_INDEX)?;
             check(&index.definition, deletes_keys)?;
             if deletes_keys {
-                return Search::for_deletion(index).map(Some).map_err(refusal);
+                return Ok(Some(Search::for_deletion(index)));
             }
         }
     }
@@ -107,17 +139,18 @@ pub(crate) fn request_for_change(
 fn check_rights(
     client: &mut Client,
     spec: &Spec,
+    command: Args<'_>,
     definition: &Definition,
     wanted: KeyUse,
 ) -> Result<(), Vec<u8>> {
     let prefixes = definition.prefixes();
-    if client.user().may_use_prefixes(spec, client.args(), prefixes, wanted) {
+    if client.user().may_use_prefixes(spec, command, prefixes, wanted) {
         return Ok(());
     }
     let patterns = shown(&prefixes.join(&b"* "[..])) + "*";
     let verb = if wanted.writes { "read and write" } else { "read" };
     let text = format!("NOPERM the index needs the right to {verb} all keys that match {patterns}");
-    client.note_denials(Place::TopLevel, vec![(Reason::Key, patterns.into_bytes())]);
+    client.note_denials(client.place(), vec![(Reason::Key, patterns.into_bytes())]);
     Err(error_reply(text))
 }
 

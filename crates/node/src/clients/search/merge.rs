@@ -1,78 +1,96 @@
-//! Merges the shards' parts of a search into the client's reply.
+//! Merges the shards' parts of one round, on the event loop or as a job.
 
 use flotilla_kv::execute::reply_too_long;
-use flotilla_search::{Error, Request};
+use flotilla_kv::indexes::{Answer, Batch, guarded};
+use flotilla_kv::rare::may_panic;
+use flotilla_search::{Error, Format, Gathered, Gatherer};
 
-use super::{Env, Progress, refusal};
+use super::refusal;
 use crate::event::ConnId;
 
 /// The work of merging one byte of a part.
 const WORK_PER_BYTE: u64 = 20;
 
+/// The outcome of a round for each of its commands, or that command's error reply.
+pub(crate) type Merged = Vec<Result<Gathered, Vec<u8>>>;
+
 /// A merge, with all that it needs.
 #[derive(Debug)]
 pub(crate) struct MergeJob {
-    conn: ConnId,
-    request: Request,
-    parts: Vec<Vec<u8>>,
-    /// The size of the parts before the merge.
+    pub(super) conn: ConnId,
+    /// The state of each command of the round.
+    pub(super) gatherers: Vec<Gatherer>,
+    /// The reply of each shard, with an answer for each command.
+    pub(super) replies: Vec<Vec<u8>>,
+    /// The size of those replies before the merge.
     pub(super) part_bytes: usize,
-    is_resp3: bool,
-    reply_bytes_max: usize,
-    reply: Vec<u8>,
+    pub(super) is_released: bool,
+    pub(super) is_resp3: bool,
+    /// The time since the commands began.
+    pub(super) elapsed_micros: u64,
+    pub(super) reply_bytes_max: usize,
+    /// The result of [`Self::run`].
+    pub(super) merged: Merged,
 }
 
 impl MergeJob {
-    pub(super) fn new(
-        env: &Env<'_>,
-        request: Request,
-        parts: Vec<Vec<u8>>,
-        is_resp3: bool,
-    ) -> Self {
-        let reply_bytes_max = env.cx.reply_max();
-        let part_bytes = parts.iter().map(Vec::len).sum();
-        Self {
-            conn: env.conn,
-            request,
-            parts,
-            part_bytes,
-            is_resp3,
-            reply_bytes_max,
-            reply: Vec::new(),
-        }
-    }
-
     /// Merges at once, unless that takes more than `work_max`.
-    pub(super) fn start(self, work_max: u64) -> Progress {
-        // An error may be that of the lower limit; the job finds out.
-        if self.part_bytes as u64 * WORK_PER_BYTE <= work_max
-            && let Ok(reply) = self.merge(&self.request.limited_to(work_max))
-        {
-            return Progress::Done(reply);
+    pub(super) fn try_within(&self, work_max: u64) -> Option<Merged> {
+        let held_bytes: usize = self.gatherers.iter().map(Gatherer::held_bytes).sum();
+        if (self.part_bytes + held_bytes) as u64 * WORK_PER_BYTE > work_max {
+            return None;
         }
-        Progress::Merges(Box::new(self))
+        let merged = self.merge(work_max / self.gatherers.len().max(1) as u64);
+        // An error may be that of the lower limit; the job finds out.
+        merged.iter().all(Result::is_ok).then_some(merged)
     }
 
     pub(crate) fn run(&mut self) {
-        self.reply = self.merge(&self.request).unwrap_or_else(refusal);
-        self.parts.clear();
-    }
-
-    fn merge(&self, request: &Request) -> Result<Vec<u8>, Error> {
-        let parts: Vec<&[u8]> = self.parts.iter().map(Vec::as_slice).collect();
-        let mut reply = Vec::new();
-        request.merge(&parts, self.is_resp3, &mut reply)?;
-        if reply.len() > self.reply_bytes_max {
-            return Ok(reply_too_long(self.reply_bytes_max));
-        }
-        Ok(reply)
+        self.merged = self.merge(u64::MAX);
+        self.replies.clear();
     }
 
     pub(crate) fn conn(&self) -> ConnId {
         self.conn
     }
 
-    pub(crate) fn into_reply(self) -> Vec<u8> {
-        self.reply
+    pub(crate) fn into_merged(self) -> Merged {
+        self.merged
     }
+
+    /// Merges the parts of each command with at most `work_max`.
+    fn merge(&self, work_max: u64) -> Merged {
+        let answers = self.replies.iter().map(|reply| Batch::answers_in(reply, self.is_released));
+        let answers: Vec<_> = answers.map(Option::unwrap_or_default).collect();
+        let format = Format { is_resp3: self.is_resp3, elapsed_micros: self.elapsed_micros };
+        let mut reply_bytes = 0;
+        let mut gather = |position: usize, gatherer: &Gatherer| {
+            let parts = parts_at(&answers, position)?;
+            let gathered = guarded(|| {
+                may_panic();
+                gatherer.gather(&parts, format, work_max)
+            });
+            let gathered = gathered.flatten().map_err(refusal)?;
+            if let Gathered::Reply(reply) = &gathered {
+                reply_bytes += reply.bytes.len();
+            }
+            if reply_bytes > self.reply_bytes_max {
+                return Err(reply_too_long(self.reply_bytes_max));
+            }
+            Ok(gathered)
+        };
+        self.gatherers.iter().enumerate().map(|(position, it)| gather(position, it)).collect()
+    }
+}
+
+/// Each shard's part for the command at this position, or the first error reply among them.
+fn parts_at<'a>(
+    answers: &[Vec<Answer<&'a [u8]>>],
+    position: usize,
+) -> Result<Vec<&'a [u8]>, Vec<u8>> {
+    let part = |of_shard: &Vec<Answer<&'a [u8]>>| match of_shard.get(position) {
+        Some(answer) => answer.map_err(<[u8]>::to_vec),
+        None => Err(refusal(Error::MalformedPart)),
+    };
+    answers.iter().map(part).collect()
 }

@@ -7,14 +7,23 @@
 //!
 //! | file | step |
 //! |---|---|
-//! | `admission` | finds the index, checks the client's rights, and parses the query |
-//! | `rounds` | asks the shards; for `FT.DROPINDEX DD`, also deletes the keys that they name |
-//! | `merge` | turns the shards' parts into the reply |
+//! | `admission` | finds the index, and checks the client's rights |
+//! | `member` | parses one command |
+//! | `rounds` | asks the shards for all commands of a transaction, or for a single one |
+//! | `merge` | turns the shards' parts into replies, or into the next round |
+//! | `task` | turns those replies into the client's |
+//! | `deletion` | for `FT.DROPINDEX DD`, deletes the keys that the shards name |
+//! | `cursors`, `questions` | hold the rest of an aggregation; wait for the node that holds one |
 
 mod admission;
 mod compat;
+mod cursors;
+mod deletion;
+mod member;
 mod merge;
+mod questions;
 mod rounds;
+mod task;
 #[cfg(test)]
 mod tests;
 
@@ -24,21 +33,27 @@ use flotilla_kv::index_catalog::Catalog;
 use flotilla_kv::rare::Limit;
 use flotilla_raft::Time;
 use flotilla_resp::encode;
+use flotilla_shard::ShardId;
 
 use crate::context::Context;
 use crate::coordinator::WaitingClient;
 use crate::event::ConnId;
-use crate::requests::{OpenByShard, Requests};
+use crate::requests::{Intent, OpenByShard, ReplyTo, RequestList, Requests};
 
-pub(crate) use admission::{admit_change, admit_search, request_for_change};
-pub(crate) use merge::MergeJob;
-pub(crate) use rounds::Search;
+pub(crate) use admission::{admit_change, admit_cursor, admit_search, request_for_change};
+pub(crate) use cursors::{Cursors, holder_of};
+pub(crate) use member::Member;
+pub(crate) use merge::{MergeJob, Merged};
+pub(crate) use questions::{CursorRef, Question, Questions};
+pub(crate) use task::{PageRead, Replies, Search};
 
 /// The running searches.
 #[derive(Debug, Default)]
 pub(crate) struct Searches {
     /// Whether the cluster has an index, which a flush must drop.
     pub(crate) has_indexes: bool,
+    pub(crate) cursors: Cursors,
+    pub(crate) questions: Questions,
     running: BTreeMap<ConnId, (WaitingClient, Search)>,
     /// The searches that wait before they ask a shard again, earliest first.
     paused: BTreeSet<(Time, ConnId)>,
@@ -59,16 +74,40 @@ pub(crate) struct Env<'a> {
     pub(crate) has_room: bool,
 }
 
+/// The cause of a search's next step.
+pub(crate) enum Event<'a> {
+    Start,
+    PauseEnded,
+    /// A shard has replied, or its request has failed.
+    Reply(ShardId, &'a [u8]),
+    /// A job has merged the parts of a round.
+    Merged(Merged),
+}
+
 /// The state of a search after a step.
 pub(crate) enum Progress {
     /// The search waits for replies.
     Waits,
     /// The search goes on at this time.
     Pauses(Time),
-    /// A job makes the reply.
+    /// A job merges the parts of a round.
     Merges(Box<MergeJob>),
     /// The client gets this reply.
     Done(Vec<u8>),
+    /// The client gets these replies, with the ids of their cursors.
+    Replies(Replies),
+    /// The client gets this page, once its cursor has advanced.
+    Page(Box<PageRead>),
+}
+
+impl Env<'_> {
+    /// Sends requests whose replies go to the search. Returns their number.
+    fn send(&mut self, requests: RequestList, intent: Intent) -> usize {
+        let count = requests.len();
+        let reply_to = ReplyTo::Search { conn: self.conn };
+        self.requests.submit_for_client(self.cx, self.open, requests, intent, |_| reply_to);
+        count
+    }
 }
 
 impl Searches {
@@ -76,15 +115,11 @@ impl Searches {
         self.running.insert(client.conn, (client, search));
     }
 
-    /// Lets a client's search take a step. Returns the reply after the last step.
-    pub(crate) fn drive(
-        &mut self,
-        env: &mut Env<'_>,
-        step: impl FnOnce(&mut Search, &mut Env<'_>) -> Progress,
-    ) -> Option<Vec<u8>> {
+    /// Lets a client's search take a step. Returns the outcome of the last step.
+    pub(crate) fn drive(&mut self, env: &mut Env<'_>, event: Event<'_>) -> Option<Progress> {
         let (_, search) = self.running.get_mut(&env.conn)?;
         self.part_bytes -= search.part_bytes();
-        let progress = step(search, env);
+        let progress = search.handle(env, event);
         self.part_bytes += search.part_bytes();
         match progress {
             Progress::Waits => {}
@@ -93,7 +128,7 @@ impl Searches {
                 self.part_bytes += job.part_bytes;
                 self.merges.push_back(job);
             }
-            Progress::Done(reply) => return Some(reply),
+            Progress::Done(_) | Progress::Replies(_) | Progress::Page(_) => return Some(progress),
         }
         None
     }
@@ -112,7 +147,7 @@ impl Searches {
 
     /// Takes a client whose search has paused long enough.
     pub(crate) fn take_due(&mut self, now: Time) -> Option<ConnId> {
-        if now < self.deadline() {
+        if now < self.next_resumption() {
             return None;
         }
         self.paused.pop_first().map(|(_, conn)| conn)
@@ -136,9 +171,15 @@ impl Searches {
         self.running.get(&conn).is_some_and(|(_, search)| search.deletes_keys())
     }
 
-    /// The end of the next pause.
+    /// The time of the next timer.
     #[inline]
     pub(crate) fn deadline(&self) -> Time {
+        self.next_resumption().min(self.cursors.deadline()).min(self.questions.deadline())
+    }
+
+    /// The end of the next pause.
+    #[inline]
+    fn next_resumption(&self) -> Time {
         self.paused.first().map_or(Time::NEVER, |(until, _)| *until)
     }
 }

@@ -1,70 +1,60 @@
-//! The rounds of one search.
+//! The rounds of one search, or of one transaction of searches.
 //!
-//! | stage | requests | next stage |
-//! |---|---|---|
-//! | statistics | each shard, for ranked text on several shards | parts |
-//! | parts | each shard | the reply; for a deletion, keys |
-//! | keys | `UNLINK` of a page of keys | parts, or after the last page, definition |
-//! | definition | the drop of the index in shard 0 | the reply |
+//! A round asks each shard, and then merges the parts. The [`flotilla_search::Gatherer`] of each
+//! command decides what its next round fetches. All commands end in the same round, so each shard
+//! answers all of them from one state.
 //!
 //! A shard that is not ready is asked again after a pause, so it holds up no other read of this
-//! node. A search whose long parts find no room drops all its parts, and repeats the stage after a
-//! pause. Any error ends the search: no reply lacks a shard.
+//! node. A search whose long parts find no room drops all its parts, and repeats the round after a
+//! pause. The failure of a shard ends the search: no reply lacks a shard.
 //!
-//! Invariant: all parts of one stage were routed by one slot map, so they cover each key once. With
-//! a new map or a new definition, the command starts again as a whole (P14). A deletion instead
-//! goes on with its next page: by then the command's name may mean an index with other keys.
+//! Invariant: all rounds were routed by one slot map, so the parts of each round cover each key
+//! once. With a new map or a new definition, the command starts again as a whole (P14).
+
+use std::collections::BTreeMap;
 
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::reply_too_long;
-use flotilla_kv::index_catalog::{NamedIndex, UNKNOWN_DROPPED_INDEX};
-use flotilla_kv::indexes::{NotReady, Query, Round};
-use flotilla_kv::rare::Limit;
-use flotilla_kv::{ArgsBuf, internal};
+use flotilla_kv::indexes::{Batch, NotReady};
 use flotilla_raft::Time;
-use flotilla_resp::{Value, encode, parse_value};
-use flotilla_search::{Error, Request as SearchRequest, Verb, merge_statistics};
-use flotilla_shard::{Gate, META, ShardId, slot_of};
-use smallvec::smallvec;
+use flotilla_search::{Gathered, Reply};
+use flotilla_shard::{Gate, ShardId};
 
-use super::{Env, MergeJob, Progress, compat, error_reply, refusal};
-use crate::requests::shard_reply::{KEYS_MOVED, bulk_in, is_error, is_refusal};
-use crate::requests::{Intent, ReplyTo, Request, RequestList};
+use super::merge::Merged;
+use super::{Env, Event, Member, MergeJob};
+use crate::context::Context;
+use crate::requests::shard_reply::{KEYS_MOVED, bulk_in, is_error};
+use crate::requests::{Intent, Request};
 use crate::shards::replies::is_long_or_postponed;
 
 /// The first pause before a shard is asked again. Each further one is twice as long.
 const PAUSE_MICROS_MIN: u64 = 1_000;
 const PAUSE_MICROS_MAX: u64 = 64_000;
-/// A deletion finds this many keys in one round.
-const DELETED_PER_ROUND: usize = 4_000;
-/// A deletion waits this long beyond its deadline for the map by which keys have moved.
-const MAP_MICROS_MAX: u64 = 60_000_000;
 
 const LEADER_LAGS: &[u8] = b"-CLUSTERDOWN the leader of a shard has not received the index from \
     shard 0; the command was not applied\r\n";
-const PARTLY_DELETED: &[u8] = b"-UNCERTAIN a shard is unavailable: the index remains, but some of \
-    its keys may be deleted; repeat the command\r\n";
 
-/// One client's search.
+/// The rounds of the commands that read the shards together.
 #[derive(Debug)]
-pub(crate) struct Search {
-    index: NamedIndex,
-    verb: Verb,
-    /// The arguments from the index's name on, and the same in parsed form.
-    words: Vec<Vec<u8>>,
-    request: SearchRequest,
-    goal: Goal,
-    stage: Stage,
-    /// The epoch of the slot map when the stage began.
+pub(super) struct Rounds {
+    /// Each command, or its error reply.
+    members: Vec<Result<Member, Vec<u8>>>,
+    /// The positions of the commands that the present round asks for.
+    asked: Vec<usize>,
+    is_resp3: bool,
+    /// Whether the cluster had feature level 4 when the commands were parsed.
+    is_released: bool,
+    began_at: Time,
+    /// The epoch of the slot map when the commands were parsed.
     map_epoch: u64,
-    /// The parts that the stage has gathered.
-    parts: Vec<Vec<u8>>,
-    /// Whether the round has dropped its parts, for lack of memory or after a move of keys.
+    /// The number of data shards in that map.
+    shard_count: usize,
+    /// The replies that the round has gathered, without their framing.
+    parts: BTreeMap<ShardId, Vec<u8>>,
+    /// Whether the round has dropped its parts for lack of memory.
     has_dropped_parts: bool,
     /// The number of requests without a reply.
     open: usize,
-    /// The shards to ask again.
-    unready: Vec<ShardId>,
     /// The error that ends the search once no request is open.
     failure: Option<Vec<u8>>,
     pause_micros: u64,
@@ -72,141 +62,155 @@ pub(crate) struct Search {
     deadline: Time,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Goal {
-    Reply { is_resp3: bool },
-    Deletion,
+/// The state of the rounds after a step.
+pub(super) enum Step {
+    /// The round waits for replies.
+    Waits,
+    /// The round goes on at this time.
+    Pauses(Time),
+    /// A job merges the round's parts.
+    Merges(Box<MergeJob>),
+    /// Each command has its reply or its error reply.
+    Replies(Vec<Result<Finished, Vec<u8>>>),
+    /// All commands fail with this one reply.
+    Fails(Vec<u8>),
 }
 
-#[derive(Debug)]
-enum Stage {
-    Statistics,
-    Parts { statistics: Option<Vec<u8>> },
-    Keys { is_last_page: bool },
-    Definition,
+/// A command with its reply.
+pub(super) struct Finished {
+    pub(super) member: Member,
+    pub(super) reply: Reply,
 }
 
-impl Search {
-    /// A search whose result goes to the client. `options` follow the index's name.
-    pub(super) fn for_reply(
-        index: &NamedIndex,
-        verb: Verb,
-        options: &[&[u8]],
-        is_resp3: bool,
-    ) -> Result<Self, Error> {
-        let words = [&[&index.name[..]], options].concat();
-        Ok(Self {
-            index: index.clone(),
-            verb,
-            request: SearchRequest::parse(verb, &index.definition, &words)?,
-            words: words.into_iter().map(<[u8]>::to_vec).collect(),
-            goal: Goal::Reply { is_resp3 },
-            stage: Stage::Statistics,
-            map_epoch: 0,
-            parts: Vec::new(),
+impl Rounds {
+    /// The rounds of commands that were parsed in this turn.
+    pub(super) fn new(cx: &Context, members: Vec<Result<Member, Vec<u8>>>, is_resp3: bool) -> Self {
+        Self {
+            members,
+            asked: Vec::new(),
+            is_resp3,
+            is_released: !cx.has(Gate::SearchRounds),
+            began_at: cx.last_now.time,
+            map_epoch: cx.map_epoch(),
+            shard_count: cx.data_shards.len(),
+            parts: BTreeMap::new(),
             has_dropped_parts: false,
             open: 0,
-            unready: Vec::new(),
             failure: None,
             pause_micros: PAUSE_MICROS_MIN,
             deadline: Time::NEVER,
-        })
+        }
     }
 
-    /// A search that deletes all keys of an index, and then the index.
-    pub(super) fn for_deletion(index: &NamedIndex) -> Result<Self, Error> {
-        let count = page_len().to_string();
-        let options = ["*", "NOCONTENT", "LIMIT", "0", &count].map(str::as_bytes);
-        Ok(Self { goal: Goal::Deletion, ..Self::for_reply(index, Verb::Search, &options, false)? })
+    pub(super) fn handle(&mut self, env: &mut Env<'_>, event: Event<'_>) -> Step {
+        match event {
+            Event::Start => self.begin(env),
+            Event::PauseEnded => self.ask(env),
+            Event::Reply(shard, reply) => self.on_reply(env, shard, reply),
+            Event::Merged(outcomes) => self.on_merged(env, outcomes),
+        }
     }
 
-    /// Sends the first round.
-    pub(crate) fn begin(&mut self, env: &mut Env<'_>) -> Progress {
-        if self.request.needs_statistics() && env.cx.data_shards.len() > 1 {
-            self.ask_all(env, Stage::Statistics)
+    /// Begins a round. While any command lacks statistics, the round fetches only those.
+    fn begin(&mut self, env: &mut Env<'_>) -> Step {
+        let gathers_statistics = self.running().any(|(_, it)| it.gatherer.needs_statistics());
+        let is_due = |member: &Member| !gathers_statistics || member.gatherer.needs_statistics();
+        let due = self.running().filter(|(_, member)| is_due(member));
+        self.asked = due.map(|(position, _)| position).collect();
+        self.deadline = env.cx.request_deadline();
+        if self.running().any(|(_, member)| member.gatherer.needs_shards()) {
+            self.ask(env)
         } else {
-            self.ask_all(env, Stage::Parts { statistics: None })
+            self.merge(env)
         }
     }
 
-    /// Asks the shards that were not ready, after the pause.
-    pub(crate) fn resume(&mut self, env: &mut Env<'_>) -> Progress {
-        let is_defined =
-            env.catalog.find(&self.index.name).is_some_and(|it| it.id == self.index.id);
-        if is_defined && env.cx.map_epoch() == self.map_epoch {
-            let shards = std::mem::take(&mut self.unready);
-            return self.ask(env, &shards);
+    /// Asks each shard whose part the round lacks.
+    fn ask(&mut self, env: &mut Env<'_>) -> Step {
+        let is_defined = self.running().all(|(_, member)| member.is_defined(env.catalog));
+        if !is_defined || env.cx.map_epoch() != self.map_epoch {
+            return Step::Fails(KEYS_MOVED.to_vec());
         }
-        if self.deletes_keys() {
-            return self.restart_deletion(env);
-        }
-        Progress::Done(KEYS_MOVED.to_vec())
-    }
-
-    /// Goes on with the present definition of the index, if that one has the same prefixes.
-    fn restart_deletion(&mut self, env: &mut Env<'_>) -> Progress {
-        let NamedIndex { name, definition, .. } = &self.index;
-        let is_same = |index: &&NamedIndex| {
-            index.name == *name && index.definition.prefixes() == definition.prefixes()
-        };
-        match env.catalog.find(name).filter(is_same).map(Self::for_deletion) {
-            Some(Ok(deletion)) => {
-                *self = deletion;
-                self.begin(env)
-            }
-            Some(Err(error)) => Progress::Done(refusal(error)),
-            None => Progress::Done(error_reply(UNKNOWN_DROPPED_INDEX)),
-        }
+        let shards = env.cx.data_shards.iter().enumerate();
+        let lacking = shards.filter(|(_, shard)| !self.parts.contains_key(shard));
+        let reads = lacking.map(|(position, shard)| {
+            let batch = Batch {
+                queries: self.asked_members().map(|member| member.query(position)).collect(),
+                work_max: env.cx.search_work_max,
+                is_released: self.is_released,
+            };
+            Request::whole(*shard, WHOLE_SHARD, batch.encode())
+        });
+        let reads = reads.collect();
+        self.open = env.send(reads, Intent::Read);
+        Step::Waits
     }
 
     /// Handles a shard's reply, and after the round's last reply takes the next step.
-    pub(crate) fn on_reply(&mut self, env: &mut Env<'_>, shard: ShardId, reply: &[u8]) -> Progress {
+    fn on_reply(&mut self, env: &mut Env<'_>, shard: ShardId, reply: &[u8]) -> Step {
         if let Err(error) = self.record(env, shard, reply) {
             self.failure.get_or_insert(error);
         }
         self.open -= 1;
         if self.open > 0 {
-            return Progress::Waits;
+            return Step::Waits;
         }
-        match self.failure.take() {
-            Some(error) if error == KEYS_MOVED && self.may_await_map(env) => {
-                self.stage = Stage::Parts { statistics: None };
-                self.parts.clear();
-                self.has_dropped_parts = true;
-            }
-            // A refusal would claim that no key was deleted.
-            Some(error) if self.deletes_keys() && is_refusal(&error) => {
-                return Progress::Done(PARTLY_DELETED.to_vec());
-            }
-            Some(error) => return Progress::Done(error),
-            None => {}
+        if let Some(error) = self.failure.take() {
+            return Step::Fails(error);
         }
-        if std::mem::take(&mut self.has_dropped_parts) {
-            self.unready.clear();
-            self.unready.extend_from_slice(&env.cx.data_shards);
-        }
-        if self.unready.is_empty() {
-            return self.end_stage(env);
+        self.has_dropped_parts = false;
+        if self.parts.len() == self.shard_count {
+            return self.merge(env);
         }
         let until = env.cx.last_now.time + self.pause_micros;
         self.pause_micros = (2 * self.pause_micros).min(PAUSE_MICROS_MAX);
-        Progress::Pauses(until)
+        Step::Pauses(until)
+    }
+
+    /// Handles the outcome of the round for each command that was asked for.
+    fn on_merged(&mut self, env: &mut Env<'_>, outcomes: Merged) -> Step {
+        let mut replies = Vec::new();
+        let mut is_last_round = true;
+        for (position, outcome) in self.asked.iter().zip(outcomes) {
+            let Some(slot) = self.members.get_mut(*position) else { continue };
+            match (outcome, slot) {
+                (Ok(Gathered::Reply(reply)), _) => replies.push(reply),
+                (Ok(Gathered::Again(gatherer)), Ok(member)) => {
+                    member.gatherer = *gatherer;
+                    is_last_round = false;
+                }
+                (Ok(Gathered::Again(_)), Err(_)) => {}
+                (Err(error), slot) => *slot = Err(error),
+            }
+        }
+        // The replies of this round are void if any command needs a later state of the shards.
+        if !is_last_round || replies.len() < self.running().count() {
+            return self.begin(env);
+        }
+        let mut replies = replies.into_iter();
+        let finished =
+            std::mem::take(&mut self.members).into_iter().filter_map(|slot| match slot {
+                Ok(member) => replies.next().map(|reply| Ok(Finished { member, reply })),
+                Err(error) => Some(Err(error)),
+            });
+        Step::Replies(finished.collect())
     }
 
     pub(super) fn part_bytes(&self) -> usize {
-        self.parts.iter().map(Vec::len).sum()
+        self.parts.values().map(Vec::len).sum()
     }
 
-    pub(crate) fn deletes_keys(&self) -> bool {
-        self.goal == Goal::Deletion
+    /// The commands that have not failed, with their positions.
+    fn running(&self) -> impl Iterator<Item = (usize, &Member)> {
+        let members = self.members.iter().enumerate();
+        members.filter_map(|(position, slot)| Some((position, slot.as_ref().ok()?)))
     }
 
-    /// Whether the search is a deletion that repeats its page after keys have moved.
-    fn may_await_map(&self, env: &Env<'_>) -> bool {
-        self.deletes_keys() && env.cx.last_now.time < self.deadline + MAP_MICROS_MAX
+    fn asked_members(&self) -> impl Iterator<Item = &Member> {
+        self.asked.iter().filter_map(|position| self.members.get(*position)?.as_ref().ok())
     }
 
-    /// Keeps a shard's part, or notes that the shard is not ready. Fails with the client's reply.
+    /// Keeps a shard's parts, unless the shard is not ready. Fails with the client's reply.
     fn record(&mut self, env: &Env<'_>, shard: ShardId, reply: &[u8]) -> Result<(), Vec<u8>> {
         if is_error(reply) {
             return Err(reply.to_vec());
@@ -218,104 +222,41 @@ impl Search {
             } else if env.cx.last_now.time >= self.deadline {
                 return Err(LEADER_LAGS.to_vec());
             }
-            self.unready.push(shard);
-        } else if let Some(part) = bulk_in(reply) {
-            let bytes_max = env.cx.reply_max();
-            let bytes = self.part_bytes() + part.len();
-            if bytes > bytes_max {
-                return Err(reply_too_long(bytes_max));
-            }
-            self.has_dropped_parts |= !env.has_room && is_long_or_postponed(bytes);
-            if self.has_dropped_parts {
-                self.parts.clear();
-            } else {
-                self.parts.push(part.to_vec());
-            }
+            return Ok(());
+        }
+        // The merge refuses the empty parts of any other reply.
+        let parts = bulk_in(reply).unwrap_or_default();
+        let bytes_max = env.cx.reply_max();
+        let bytes = self.part_bytes() + parts.len();
+        if bytes > bytes_max {
+            return Err(reply_too_long(bytes_max));
+        }
+        self.has_dropped_parts |= !env.has_room && is_long_or_postponed(bytes);
+        if self.has_dropped_parts {
+            self.parts.clear();
+        } else {
+            self.parts.insert(shard, parts.to_vec());
         }
         Ok(())
     }
 
-    fn end_stage(&mut self, env: &mut Env<'_>) -> Progress {
-        let parts = std::mem::take(&mut self.parts);
-        let slices: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
-        match (&self.stage, self.goal) {
-            (Stage::Statistics, _) => match merge_statistics(&slices) {
-                Ok(merged) => self.ask_all(env, Stage::Parts { statistics: Some(merged) }),
-                Err(error) => Progress::Done(refusal(error)),
-            },
-            (Stage::Parts { .. }, Goal::Reply { is_resp3 }) => {
-                let job = MergeJob::new(env, self.request.clone(), parts, is_resp3);
-                job.start(env.cx.inline_search_work())
-            }
-            (Stage::Parts { .. }, Goal::Deletion) => self.delete_keys(env, &slices),
-            (Stage::Keys { is_last_page: false }, _) => self.begin(env),
-            (Stage::Keys { is_last_page: true }, _) => self.delete_definition(env),
-            (Stage::Definition, _) => Progress::Done(encode::OK.to_vec()),
+    /// Merges the round's parts at once, or else leaves them to a job.
+    fn merge(&mut self, env: &mut Env<'_>) -> Step {
+        let replies: Vec<_> = std::mem::take(&mut self.parts).into_values().collect();
+        let job = MergeJob {
+            conn: env.conn,
+            gatherers: self.asked_members().map(|member| member.gatherer.clone()).collect(),
+            part_bytes: replies.iter().map(Vec::len).sum(),
+            replies,
+            is_released: self.is_released,
+            is_resp3: self.is_resp3,
+            elapsed_micros: env.cx.last_now.time.since(self.began_at),
+            reply_bytes_max: env.cx.reply_max(),
+            merged: Vec::new(),
+        };
+        match job.try_within(env.cx.inline_search_work()) {
+            Some(merged) => self.on_merged(env, merged),
+            None => Step::Merges(Box::new(job)),
         }
     }
-
-    fn ask_all(&mut self, env: &mut Env<'_>, stage: Stage) -> Progress {
-        let cx = env.cx;
-        self.stage = stage;
-        self.map_epoch = cx.map_epoch();
-        self.deadline = cx.request_deadline();
-        self.ask(env, &cx.data_shards)
-    }
-
-    fn ask(&mut self, env: &mut Env<'_>, shards: &[ShardId]) -> Progress {
-        let round = match &self.stage {
-            Stage::Parts { statistics } => Round::Part(statistics.as_deref()),
-            _ => Round::Statistics,
-        };
-        let words = self.words.iter().map(Vec::as_slice).collect();
-        let query = Query { index: self.index.id, verb: self.verb, round, words }.encode();
-        let reads = shards.iter().map(|shard| Request::whole(*shard, WHOLE_SHARD, query.clone()));
-        self.send(env, reads.collect(), Intent::Read)
-    }
-
-    /// Deletes the page of keys that the parts name.
-    fn delete_keys(&mut self, env: &mut Env<'_>, parts: &[&[u8]]) -> Progress {
-        let mut page = Vec::new();
-        if let Err(error) = self.request.merge(parts, false, &mut page) {
-            return Progress::Done(refusal(error));
-        }
-        let Ok(Some((Value::Array(rows), _))) = parse_value(&page) else {
-            return Progress::Done(error_reply("ERR the keys of the index can't be listed"));
-        };
-        let unlink = |key: &[u8]| {
-            let shard = env.cx.map.as_ref()?.owner_of(key)?;
-            Some(Request::whole(shard, slot_of(key).0, ArgsBuf::from_slices(&[b"UNLINK", key])))
-        };
-        // The total comes before the keys.
-        let keys = rows.iter().skip(1).filter_map(Value::as_bytes);
-        let mut writes: RequestList = keys.filter_map(unlink).collect();
-        if writes.is_empty() {
-            return self.delete_definition(env);
-        }
-        writes.sort_by_key(|write| write.shard);
-        self.stage = Stage::Keys { is_last_page: writes.len() < page_len() };
-        self.send(env, writes, Intent::Write)
-    }
-
-    fn delete_definition(&mut self, env: &mut Env<'_>) -> Progress {
-        self.stage = Stage::Definition;
-        let NamedIndex { name, definition, .. } = &self.index;
-        let drop = if env.cx.has(Gate::CheckedIndexChanges) {
-            internal::drop_index(name, definition.prefixes())
-        } else {
-            compat::drop_index(name)
-        };
-        self.send(env, smallvec![Request::whole(META, WHOLE_SHARD, drop)], Intent::Write)
-    }
-
-    fn send(&mut self, env: &mut Env<'_>, requests: RequestList, intent: Intent) -> Progress {
-        self.open = requests.len();
-        let reply_to = ReplyTo::Search { conn: env.conn };
-        env.requests.submit_for_client(env.cx, env.open, requests, intent, |_| reply_to);
-        Progress::Waits
-    }
-}
-
-fn page_len() -> usize {
-    Limit::DroppedKeys.of(DELETED_PER_ROUND, 2)
 }

@@ -1,16 +1,19 @@
 //! Searches on a whole node: each kind of change reaches the index, and no search goes too early.
 
 mod costs;
+mod cursors;
+mod pages;
 mod rebuilds;
 mod rights;
 
 use std::collections::BTreeMap;
 
 use flotilla_kv::index_catalog::IndexId;
-use flotilla_kv::indexes::{Query, Round, Searched};
+use flotilla_kv::indexes::{Batch, Query, Searched};
 use flotilla_kv::rare::{Limit, simulate};
-use flotilla_kv::{ReadOutcome, WHOLE_SHARD};
-use flotilla_search::Verb;
+use flotilla_kv::{ArgsBuf, ReadOutcome, WHOLE_SHARD};
+use flotilla_search::limits::WORK_MAX;
+use flotilla_search::{Fetch, Verb};
 use flotilla_shard::sharding::{Edit, ShardCount};
 use flotilla_shard::{ShardId, slot_of};
 
@@ -56,6 +59,13 @@ fn run_job(host: &mut Host) -> bool {
     host.node.finish_job(host.now, job);
     host.tell(Event::Wake);
     is_of_search
+}
+
+/// The read with which a node asks a shard for the first documents of an index.
+fn read_of_all(index: IndexId) -> ArgsBuf {
+    let words: Vec<&[u8]> = vec![b"name", b"*"];
+    let query = Query { index, verb: Verb::Search, fetch: Fetch::All, statistics: None, words };
+    Batch { queries: vec![query], work_max: WORK_MAX, is_released: true }.encode()
 }
 
 #[test]
@@ -193,11 +203,9 @@ fn build_advances_while_dirty_keys_are_left() {
     let mut job = host.jobs.remove(0);
     job.run();
     host.node.finish_job(host.now, job);
-    let round = Round::Part(None);
-    let query = Query { index: IndexId(2), verb: Verb::Search, round, words: vec![b"j", b"*"] };
     let replica = host.node.shards.replicas.get_mut(ShardId(1)).expect("the shard exists");
     let table = replica.machine_mut().expect("no job has the table");
-    let searched = table.search(query.encode().as_args(), None, u64::MAX, 1_000);
+    let searched = table.search(read_of_all(IndexId(2)).as_args(), None, u64::MAX, 1_000);
     assert!(matches!(searched, Searched::Reply(part) if part.starts_with(b"$")));
 }
 
@@ -310,12 +318,10 @@ fn searches_count_each_key_once_during_a_split() {
 fn shard_refuses_a_search_of_an_old_map() {
     let host = &mut host(1, 3);
     split(host, |_| ());
-    let round = Round::Part(None);
-    let query = Query { index: IndexId(1), verb: Verb::Search, round, words: vec![b"i", b"*"] };
     let replica = host.node.shards.replicas.get(ShardId(1)).expect("the shard exists");
     let table = replica.machine().expect("no job has the table");
     let outcome =
-        table.try_read(query.encode().as_args(), (WHOLE_SHARD, 0), 0, 99, &mut Vec::new());
+        table.try_read(read_of_all(IndexId(1)).as_args(), (WHOLE_SHARD, 0), 0, 99, &mut Vec::new());
     assert_eq!(outcome, Some(ReadOutcome::NotOwner));
 }
 
@@ -404,7 +410,7 @@ fn wrong_uses_get_errors_that_name_the_cause() {
         ("ft.sugadd a b 1", "'FT.SUGADD': Flotilla's search has no suggestions"),
         ("FT.CONFIG HELP on_timeout", "more work Value fail"),
         ("FT.CONFIG SET DEFAULT_DIALECT 1;FT.CONFIG SET DEFAULT_DIALECT 2", "+OK -ERR DEFAULT_"),
-        ("MULTI;FT.INFO i;EXEC", "outside MULTI and EXEC -EXECABORT"),
+        ("MULTI;FT._LIST;EXEC", "outside MULTI and EXEC -EXECABORT"),
         ("EVAL \"return redis.call('FT.INFO','i')\" 0", "not allowed from script"),
         ("SELECT 1;FT.CREATE j SCHEMA t TAG", "db != 0"),
     ] {

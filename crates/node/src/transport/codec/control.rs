@@ -1,4 +1,5 @@
-//! Messages about the cluster's nodes: addresses, joins, stops, leases, long reads, and reports.
+//! Messages about the cluster's nodes: addresses, joins, stops, leases, long reads, cursors, and
+//! reports.
 //!
 //! These messages are rare or batched, so the body of a packet is the JSON of one [`Control`].
 //! From feature level 4 on, the regular ones travel in a [`super::pulse`] instead.
@@ -35,6 +36,10 @@ pub(crate) enum Control {
     LongRead(ShardId),
     /// The clients of these reads of the sender have gone; only from feature level 5 on.
     Abandoned(ShardId, BTreeSet<u64>),
+    /// A question with its number, about a cursor of the receiver; only from feature level 5 on.
+    CursorQuestion(u64, CursorQuestion),
+    /// The answer to the receiver's question with this number.
+    CursorAnswer(u64, CursorAnswer),
     /// A long value is on its way, and turns may take this many microseconds.
     LongTurns(u64),
     /// The next entries of this shard may wake blocked clients; with read leases at level 3.
@@ -60,6 +65,54 @@ pub(crate) enum Control {
     Echo(u64),
     /// The sender's measurements.
     Vitals(Box<Vitals>),
+}
+
+/// A request of a client's node to the node that holds a cursor (P39).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CursorQuestion {
+    pub(crate) id: u64,
+    /// The name of the client's user.
+    pub(crate) user: Vec<u8>,
+    /// The number of the index to which that user has the rights.
+    pub(crate) index: u64,
+    pub(crate) action: CursorAction,
+}
+
+/// The subject of a [`CursorQuestion`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum CursorAction {
+    /// Asks for the next page, of this many rows or else of the cursor's own count.
+    Peek { count: Option<usize> },
+    /// Moves the cursor of this version past a page. Without progress, that page was the last.
+    Advance { version: u64, progress: Option<Vec<u8>> },
+    /// Ends the cursor.
+    Delete,
+}
+
+/// The answer to a [`CursorQuestion`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum CursorAnswer {
+    /// The result of a peek.
+    Page(CursorPage),
+    /// The cursor has advanced, or has ended.
+    Done,
+    /// The user has no such cursor on that index.
+    NotFound,
+    /// Another reader has advanced the cursor since the peek.
+    Overtaken,
+    /// The next row is too large for a message.
+    TooLarge,
+}
+
+/// All that a node needs to make the next page of a cursor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CursorPage {
+    /// The number of times that the cursor has advanced.
+    pub(crate) version: u64,
+    /// The arguments of the aggregation, from the index's name on.
+    pub(crate) words: Vec<Vec<u8>>,
+    /// The cursor's position, or its next rows.
+    pub(crate) portion: Vec<u8>,
 }
 
 /// A Sentinel's report to the others (P29).

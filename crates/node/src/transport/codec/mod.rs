@@ -61,7 +61,8 @@ mod tests;
 
 pub(crate) use admission::{AssignmentRequest, ReplicaAssignment, ReplicaRequest};
 pub(crate) use control::{
-    Announced, Assignment, Control, Directory, LeaseMessage, Report, SentinelMessage,
+    Announced, Assignment, Control, CursorAction, CursorAnswer, CursorPage, CursorQuestion,
+    Directory, LeaseMessage, Report, SentinelMessage,
 };
 pub use describe::describe_link;
 pub(crate) use founding::FoundingMessage;

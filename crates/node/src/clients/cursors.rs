@@ -1,0 +1,170 @@
+//! Drives `FT.CURSOR`: asks the node that holds the cursor, and makes the page here (P39).
+
+use flotilla_kv::command::{CursorVerb, Spec};
+use flotilla_raft::Time;
+use flotilla_resp::encode;
+use flotilla_shard::NodeId;
+
+use crate::clients::Clients;
+use crate::clients::connection::{Protocol, Start, Wait};
+use crate::clients::search::{PageRead, Question, Search, admit_cursor, holder_of};
+use crate::context::Context;
+use crate::coordinator::WaitingClient;
+use crate::event::ConnId;
+use crate::shards::Shards;
+use crate::transport::codec::{Control, CursorAction, CursorAnswer, CursorPage, CursorQuestion};
+
+/// Libraries compare the whole texts of these two errors.
+const NOT_FOUND: &[u8] = b"-Cursor not found\r\n";
+const NOT_FOUND_FOR_DELETION: &[u8] = b"-Cursor does not exist\r\n";
+const OVERTAKEN: &[u8] =
+    b"-ERR another client has read this page of the cursor meanwhile: read the cursor again\r\n";
+const TOO_LARGE: &[u8] = b"-ERR the cursor's next row is too large for another node: read the \
+    cursor at the node of its FT.AGGREGATE\r\n";
+const UNREACHABLE: &[u8] = b"-CLUSTERDOWN the node that holds the cursor does not answer; the \
+    command was not applied\r\n";
+const UNCONFIRMED: &[u8] = b"-UNCERTAIN the node that holds the cursor does not answer, and may \
+    have skipped a page or deleted the cursor: begin the aggregation again\r\n";
+
+impl Clients {
+    /// Starts `FT.CURSOR READ` or `FT.CURSOR DEL`.
+    pub(super) fn start_cursor_command(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+        spec: &'static Spec,
+        verb: CursorVerb,
+    ) -> Start {
+        if self.lacks_capacity_for_search(cx) {
+            return Start::Wait(Wait::Capacity);
+        }
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        let (cursor, count) = match admit_cursor(&shards.indexing.catalog, &mut caller.client, spec)
+        {
+            Ok(Some(admitted)) => admitted,
+            Ok(None) => return self.reply_locally(conn, not_found(verb == CursorVerb::Delete)),
+            Err(error) => return self.reply_locally(conn, &error),
+        };
+        let places = vec![caller.client.defer_with_command()];
+        let client = caller.client.wait_for(conn, places, false);
+        let (action, reply) = match verb {
+            CursorVerb::Read => (CursorAction::Peek { count }, None),
+            CursorVerb::Delete => (CursorAction::Delete, Some(encode::OK.to_vec())),
+        };
+        self.ask_holder(cx, shards, Question { client, cursor, reply }, action);
+        Start::Done
+    }
+
+    /// Advances a cursor past the page that is ready. The client gets that page afterwards.
+    pub(super) fn advance_cursor(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        client: WaitingClient,
+        page: PageRead,
+    ) {
+        let PageRead { cursor, version, progress, reply } = page;
+        let question = Question { client, cursor, reply: Some(reply) };
+        self.ask_holder(cx, shards, question, CursorAction::Advance { version, progress });
+    }
+
+    /// Answers another node's question about a cursor of this node.
+    pub(crate) fn on_cursor_question(
+        &mut self,
+        cx: &mut Context,
+        node: NodeId,
+        number: u64,
+        question: CursorQuestion,
+        now: Time,
+    ) {
+        let answer = self.searches.cursors.answer(question, true, now);
+        cx.queue_control(node, &Control::CursorAnswer(number, answer));
+    }
+
+    /// Handles another node's answer to the question with this number.
+    pub(crate) fn on_cursor_answer(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        number: u64,
+        answer: CursorAnswer,
+    ) {
+        if let Some(question) = self.searches.questions.take(number) {
+            self.continue_cursor_command(cx, shards, question, answer);
+        }
+    }
+
+    /// Ends the idle cursors, and the commands whose question has no answer.
+    pub(super) fn expire_cursors(&mut self, cx: &mut Context, now: Time) {
+        self.searches.cursors.expire(now);
+        while let Some(question) = self.searches.questions.take_overdue(now) {
+            let error = if question.reply.is_some() { UNCONFIRMED } else { UNREACHABLE };
+            self.answer_waiting(cx, &question.client, &[error]);
+        }
+    }
+
+    fn ask_holder(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        question: Question,
+        action: CursorAction,
+    ) {
+        let message = CursorQuestion {
+            id: question.cursor.id,
+            user: question.client.user.name().to_vec(),
+            index: question.cursor.index.id.0,
+            action,
+        };
+        match holder_of(message.id) {
+            Some(node) if node == cx.me => {
+                let answer = self.searches.cursors.answer(message, false, cx.last_now.time);
+                self.continue_cursor_command(cx, shards, question, answer);
+            }
+            Some(node) if cx.peers.is_linked(node) => {
+                let number = self.searches.questions.add(question, cx.request_deadline());
+                cx.queue_control(node, &Control::CursorQuestion(number, message));
+            }
+            Some(node) if cx.peers.map.contains_key(&node) => {
+                self.answer_waiting(cx, &question.client, &[UNREACHABLE]);
+            }
+            _ => self.continue_cursor_command(cx, shards, question, CursorAnswer::NotFound),
+        }
+    }
+
+    fn continue_cursor_command(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        question: Question,
+        answer: CursorAnswer,
+    ) {
+        let reply = match answer {
+            CursorAnswer::Page(page) => return self.begin_page(cx, shards, question, &page),
+            CursorAnswer::Done => question.reply.as_deref().unwrap_or(NOT_FOUND),
+            CursorAnswer::NotFound => not_found(question.reply.as_deref() == Some(encode::OK)),
+            CursorAnswer::Overtaken => OVERTAKEN,
+            CursorAnswer::TooLarge => TOO_LARGE,
+        };
+        self.answer_waiting(cx, &question.client, &[reply]);
+    }
+
+    /// Begins the rounds for the page that the holder has described.
+    fn begin_page(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        question: Question,
+        page: &CursorPage,
+    ) {
+        let Question { client, cursor, .. } = question;
+        let Some(caller) = self.connections.get(client.conn) else { return };
+        let is_resp3 = caller.client.protocol() == Protocol::Resp3;
+        self.run_search(cx, shards, client, Search::for_page(cx, cursor, page, is_resp3));
+    }
+}
+
+fn not_found(is_deletion: bool) -> &'static [u8] {
+    if is_deletion { NOT_FOUND_FOR_DELETION } else { NOT_FOUND }
+}

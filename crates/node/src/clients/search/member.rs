@@ -1,0 +1,66 @@
+//! One command among those that read the shards together.
+
+use flotilla_kv::index_catalog::{Catalog, NamedIndex};
+use flotilla_kv::indexes::{Query, guarded};
+use flotilla_kv::rare::{Limit, may_panic};
+use flotilla_search::{Error, Gatherer, Request, Verb};
+use flotilla_shard::Gate;
+
+use crate::context::Context;
+
+/// A shard loads all its hits at once if their documents have at most this size together, although
+/// other shards may have better hits. Another round would cost more.
+const EAGER_BYTES: usize = 128 << 10;
+
+/// A parsed command, with the state of its rounds.
+#[derive(Debug)]
+pub(crate) struct Member {
+    pub(super) index: NamedIndex,
+    verb: Verb,
+    /// The arguments from the index's name on.
+    pub(super) words: Vec<Vec<u8>>,
+    pub(super) gatherer: Gatherer,
+}
+
+impl Member {
+    /// Parses a command. `options` follow the index's name.
+    pub(super) fn parse(
+        cx: &Context,
+        index: &NamedIndex,
+        verb: Verb,
+        options: &[&[u8]],
+    ) -> Result<Self, Error> {
+        let words = [&[&index.name[..]], options].concat();
+        let mut request = guarded(|| {
+            may_panic();
+            Request::parse(verb, &index.definition, &words)
+        })??;
+        request.set_released(!cx.has(Gate::SearchRounds));
+        if cx.has(Gate::SearchRounds) {
+            request.allow_work(cx.search_work_max);
+        }
+        let eager_bytes = Limit::EagerBytes.of(EAGER_BYTES, 0);
+        Ok(Self {
+            index: index.clone(),
+            verb,
+            words: words.into_iter().map(<[u8]>::to_vec).collect(),
+            gatherer: Gatherer::new(request, cx.data_shards.len(), eager_bytes),
+        })
+    }
+
+    /// The next round's query for the shard at this position among the data shards.
+    pub(super) fn query(&self, position: usize) -> Query<'_> {
+        Query {
+            index: self.index.id,
+            verb: self.verb,
+            fetch: self.gatherer.fetch(position),
+            statistics: self.gatherer.statistics(),
+            words: self.words.iter().map(Vec::as_slice).collect(),
+        }
+    }
+
+    /// Whether the index still has the definition under which the command was parsed.
+    pub(super) fn is_defined(&self, catalog: &Catalog) -> bool {
+        catalog.find(&self.index.name).is_some_and(|index| index.id == self.index.id)
+    }
+}

@@ -1,0 +1,60 @@
+//! The `FT.CURSOR` commands of this node's clients that wait for the holder of their cursor.
+
+use std::collections::BTreeMap;
+
+use flotilla_kv::index_catalog::NamedIndex;
+use flotilla_raft::Time;
+
+use crate::coordinator::WaitingClient;
+
+/// The questions without an answer.
+#[derive(Debug, Default)]
+pub(crate) struct Questions {
+    /// By number. All have the same timeout, so the first one ends first.
+    open: BTreeMap<u64, (Time, Question)>,
+    last_number: u64,
+}
+
+/// A client's command at one of its questions.
+#[derive(Debug)]
+pub(crate) struct Question {
+    pub(crate) client: WaitingClient,
+    pub(crate) cursor: CursorRef,
+    /// The client's reply once the holder has advanced or deleted the cursor; `None` for a peek.
+    pub(crate) reply: Option<Vec<u8>>,
+}
+
+/// The cursor that a command names.
+#[derive(Clone, Debug)]
+pub(crate) struct CursorRef {
+    pub(crate) id: u64,
+    /// The index to which the client has the rights.
+    pub(crate) index: NamedIndex,
+}
+
+impl Questions {
+    /// Keeps a question until its answer or its deadline. Returns the question's number.
+    pub(crate) fn add(&mut self, question: Question, deadline: Time) -> u64 {
+        self.last_number += 1;
+        self.open.insert(self.last_number, (deadline, question));
+        self.last_number
+    }
+
+    /// Takes the question with this number, unless its deadline has passed.
+    pub(crate) fn take(&mut self, number: u64) -> Option<Question> {
+        self.open.remove(&number).map(|(_, question)| question)
+    }
+
+    /// Takes a question whose deadline has passed.
+    pub(crate) fn take_overdue(&mut self, now: Time) -> Option<Question> {
+        if now < self.deadline() {
+            return None;
+        }
+        self.open.pop_first().map(|(_, (_, question))| question)
+    }
+
+    #[inline]
+    pub(super) fn deadline(&self) -> Time {
+        self.open.first_key_value().map_or(Time::NEVER, |(_, (deadline, _))| *deadline)
+    }
+}

@@ -1,0 +1,177 @@
+//! One client's search, and what becomes of its replies.
+
+use flotilla_kv::index_catalog::NamedIndex;
+use flotilla_resp::encode;
+use flotilla_search::{Sequel, Verb};
+
+use super::deletion::Deletion;
+use super::rounds::{Finished, Rounds, Step};
+use super::{CursorRef, Cursors, Env, Event, Member, Progress, refusal};
+use crate::context::Context;
+use crate::transport::codec::CursorPage;
+
+/// A client's command that asks all shards.
+#[derive(Debug)]
+pub(crate) struct Search(Task);
+
+#[derive(Debug)]
+enum Task {
+    Reading(Box<Rounds>, Goal),
+    Deletion(Deletion),
+}
+
+/// The use of the replies.
+#[derive(Clone, Debug)]
+enum Goal {
+    /// The reply of a single command.
+    Command,
+    /// The elements of the reply to `EXEC`.
+    Transaction,
+    /// The next page of a cursor, whose holder had this version.
+    Page(CursorRef, u64),
+}
+
+/// The replies of a search, of which each may still lack the id of a new cursor.
+pub(crate) struct Replies {
+    commands: Vec<Result<Finished, Vec<u8>>>,
+    is_transaction: bool,
+}
+
+/// A page that the client gets once its cursor has advanced.
+pub(crate) struct PageRead {
+    pub(crate) cursor: CursorRef,
+    /// The version of the cursor before the page.
+    pub(crate) version: u64,
+    /// The cursor's way past the page; `None` after the last page.
+    pub(crate) progress: Option<Vec<u8>>,
+    pub(crate) reply: Vec<u8>,
+}
+
+impl Search {
+    /// A single command.
+    pub(crate) fn for_command(cx: &Context, member: Member, is_resp3: bool) -> Self {
+        Self::reading(cx, vec![Ok(member)], is_resp3, Goal::Command)
+    }
+
+    /// A transaction. Each of its commands is admitted, or has its error reply.
+    pub(crate) fn for_transaction(
+        cx: &Context,
+        members: Vec<Result<Member, Vec<u8>>>,
+        is_resp3: bool,
+    ) -> Self {
+        Self::reading(cx, members, is_resp3, Goal::Transaction)
+    }
+
+    /// The next page of a cursor.
+    pub(crate) fn for_page(
+        cx: &Context,
+        cursor: CursorRef,
+        page: &CursorPage,
+        is_resp3: bool,
+    ) -> Self {
+        let options: Vec<&[u8]> = page.words.iter().skip(1).map(Vec::as_slice).collect();
+        let member = Member::parse(cx, &cursor.index, Verb::Aggregate, &options);
+        let member = member.and_then(|mut member| {
+            member.gatherer.resume(&page.portion)?;
+            Ok(member)
+        });
+        Self::reading(cx, vec![member.map_err(refusal)], is_resp3, Goal::Page(cursor, page.version))
+    }
+
+    /// The deletion of all keys of an index, and then of the index.
+    pub(super) fn for_deletion(index: &NamedIndex) -> Self {
+        Self(Task::Deletion(Deletion::new(index)))
+    }
+
+    fn reading(
+        cx: &Context,
+        members: Vec<Result<Member, Vec<u8>>>,
+        is_resp3: bool,
+        goal: Goal,
+    ) -> Self {
+        Self(Task::Reading(Box::new(Rounds::new(cx, members, is_resp3)), goal))
+    }
+
+    pub(super) fn handle(&mut self, env: &mut Env<'_>, event: Event<'_>) -> Progress {
+        let (step, goal) = match &mut self.0 {
+            Task::Reading(rounds, goal) => (rounds.handle(env, event), goal),
+            Task::Deletion(deletion) => return deletion.handle(env, event),
+        };
+        match step {
+            Step::Waits => Progress::Waits,
+            Step::Pauses(until) => Progress::Pauses(until),
+            Step::Merges(job) => Progress::Merges(job),
+            Step::Fails(error) => Progress::Done(error),
+            Step::Replies(commands) => goal.reached(commands),
+        }
+    }
+
+    pub(super) fn part_bytes(&self) -> usize {
+        match &self.0 {
+            Task::Reading(rounds, _) => rounds.part_bytes(),
+            Task::Deletion(deletion) => deletion.part_bytes(),
+        }
+    }
+
+    pub(crate) fn deletes_keys(&self) -> bool {
+        matches!(self.0, Task::Deletion(_))
+    }
+}
+
+impl Goal {
+    fn reached(&self, mut commands: Vec<Result<Finished, Vec<u8>>>) -> Progress {
+        let Self::Page(cursor, version) = self else {
+            let is_transaction = matches!(self, Self::Transaction);
+            return Progress::Replies(Replies { commands, is_transaction });
+        };
+        let Some(Ok(Finished { reply, .. })) = commands.pop_if(|page| page.is_ok()) else {
+            return Progress::Replies(Replies { commands, is_transaction: false });
+        };
+        let progress = match reply.sequel {
+            Some(Sequel::Advances(progress)) => Some(progress),
+            _ => None,
+        };
+        let mut reply = reply.bytes;
+        encode::integer(&mut reply, if progress.is_some() { cursor.id as i64 } else { 0 });
+        let page = PageRead { cursor: cursor.clone(), version: *version, progress, reply };
+        Progress::Page(Box::new(page))
+    }
+}
+
+impl Replies {
+    /// The client's reply. Opens a cursor of `user` for each aggregation that has further pages.
+    pub(crate) fn finish(self, cx: &mut Context, cursors: &mut Cursors, user: &[u8]) -> Vec<u8> {
+        let mut out = Vec::new();
+        if self.is_transaction {
+            encode::array_header(&mut out, self.commands.len());
+        }
+        for command in self.commands {
+            let (Ok(reply) | Err(reply)) = command.and_then(|it| with_id(cx, cursors, user, it));
+            // A single reply may be long, and needs no copy.
+            if out.is_empty() {
+                out = reply;
+            } else {
+                out.extend(reply);
+            }
+        }
+        out
+    }
+}
+
+/// A command's reply, with the id of its cursor if the client has asked for one.
+fn with_id(
+    cx: &mut Context,
+    cursors: &mut Cursors,
+    user: &[u8],
+    finished: Finished,
+) -> Result<Vec<u8>, Vec<u8>> {
+    let Finished { member, reply } = finished;
+    let mut bytes = reply.bytes;
+    let id = match reply.sequel {
+        None => return Ok(bytes),
+        Some(Sequel::Opens(cursor)) => cursors.open(cx, user, member, cursor)?,
+        Some(Sequel::Advances(_) | Sequel::Ends) => 0,
+    };
+    encode::integer(&mut bytes, id as i64);
+    Ok(bytes)
+}

@@ -1,0 +1,267 @@
+//! The origin's state between the rounds of one request.
+//!
+//! A round of hits tells which positions of each shard's order lie on the page. If the round has
+//! not brought the rows at those positions, the next round asks for them, and for all hits again.
+//!
+//! Invariant: a reply comes from the parts of one round alone, and so from one state of each shard.
+//! Writes may move the page between two rounds. So each further round adds a wider margin, and the
+//! margin ends by covering all hits.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::cursor::{CursorCounts, CursorOptions, Portion, Sequel};
+use super::fetch::{Fetch, Hits};
+use super::{Action, Request, Search};
+use crate::aggregate::Pipeline;
+use crate::error::{Error, Result};
+use crate::score::merge_statistics;
+use crate::work::Work;
+
+/// The factor by which the margin grows in each round.
+const MARGIN_GROWTH: usize = 16;
+/// Another round would repeat a scan of vectors, so such a search loads this much more at once.
+const VECTOR_EAGERNESS: usize = 32;
+
+/// Tells what to fetch from each shard, and turns the parts into a reply or into the next round.
+#[derive(Clone, Debug)]
+pub struct Gatherer {
+    pub(super) request: Request,
+    shard_count: usize,
+    /// A shard loads all its hits in the first round if their documents have at most this size.
+    eager_bytes: usize,
+    /// The sum of all shards' statistics.
+    statistics: Option<Vec<u8>>,
+    /// The positions whose rows each shard must load. Empty until a round has lacked a row.
+    loaded: Vec<Range<usize>>,
+    /// The positions that the next miss adds on both sides of the page.
+    margin: usize,
+    /// The input of a later page of a cursor.
+    pub(super) portion: Option<Arc<Portion>>,
+}
+
+/// The outcome of a round.
+#[derive(Debug)]
+pub enum Gathered {
+    /// The client's reply.
+    Reply(Reply),
+    /// The state for another round.
+    Again(Box<Gatherer>),
+}
+
+/// The reply to a request.
+#[derive(Debug)]
+pub struct Reply {
+    /// The reply. With a sequel, the caller appends the cursor's id as an integer.
+    pub bytes: Vec<u8>,
+    /// The fate of the request's cursor.
+    pub sequel: Option<Sequel>,
+}
+
+/// The facts about the client that a reply shows.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Format {
+    /// Selects the reply's shape. Nulls are those of RESP3 in both shapes.
+    pub is_resp3: bool,
+    /// The time since the command began, which `FT.HYBRID` reports.
+    pub elapsed_micros: u64,
+}
+
+/// The result of looking for the page in the parts of a round.
+pub(super) enum Page {
+    Complete(Reply),
+    /// A row is not loaded. The page lies at these positions of each shard's order.
+    LiesAt(Vec<Range<usize>>),
+}
+
+impl Gatherer {
+    /// The state before the first round.
+    ///
+    /// A shard loads all its hits at once if their documents have at most `eager_bytes` together.
+    pub fn new(request: Request, shard_count: usize, eager_bytes: usize) -> Self {
+        Self {
+            request,
+            shard_count,
+            eager_bytes,
+            statistics: None,
+            loaded: Vec::new(),
+            margin: 0,
+            portion: None,
+        }
+    }
+
+    /// Makes this the request for a later page, from a [`super::Cursor::portion`].
+    pub fn resume(&mut self, portion: &[u8]) -> Result<()> {
+        self.cursor_options().ok_or(Error::MalformedPart)?;
+        self.portion = Some(Portion::decode(portion)?.into());
+        Ok(())
+    }
+
+    /// Lets the reply show the origin's cursors, if the request is `FT.INFO`.
+    pub fn show_cursors(&mut self, count: impl FnOnce() -> CursorCounts) {
+        if let Action::Info { cursors, .. } = &mut self.request.action {
+            *cursors = count();
+        }
+    }
+
+    /// The request.
+    pub fn request(&self) -> &Request {
+        &self.request
+    }
+
+    /// The options of `WITHCURSOR`, if the request has those.
+    pub fn cursor_options(&self) -> Option<CursorOptions> {
+        self.request.search()?.cursor
+    }
+
+    /// The statistics of all shards, for [`crate::Inputs::statistics`].
+    pub fn statistics(&self) -> Option<&[u8]> {
+        self.statistics.as_deref()
+    }
+
+    /// Whether the next round fetches only statistics.
+    pub fn needs_statistics(&self) -> bool {
+        let is_scored = self.request.search().is_some_and(Search::is_scored);
+        let ranks_matches = self.held_keys().is_none();
+        is_scored && ranks_matches && self.shard_count > 1 && self.statistics.is_none()
+    }
+
+    /// Whether the next round has parts. A cursor may hold all values of its page.
+    pub fn needs_shards(&self) -> bool {
+        let pipeline = self.request.search().and_then(|search| search.pipeline.as_ref());
+        self.held_keys().is_none() || pipeline.is_some_and(Pipeline::has_late_loads)
+    }
+
+    /// The size of the rows that the next merge reads beside the parts.
+    pub fn held_bytes(&self) -> usize {
+        self.portion.as_ref().map_or(0, |portion| portion.bytes())
+    }
+
+    /// The content of the next round for the shard at this position among all shards.
+    pub fn fetch(&self, shard: usize) -> Fetch {
+        if self.needs_statistics() {
+            return Fetch::Statistics;
+        }
+        if let Some(keys) = self.held_keys() {
+            return Fetch::Keys(keys.to_vec());
+        }
+        match &self.request.action {
+            Action::Search(search) if !self.request.is_released => match &search.pipeline {
+                Some(pipeline) => self.fetch_aggregated(search, pipeline, shard),
+                None => self.fetch_found(search, shard),
+            },
+            _ => Fetch::All,
+        }
+    }
+
+    /// Merges the parts of a round, which come in the order of the shards, within `work_max`.
+    pub fn gather(&self, parts: &[&[u8]], format: Format, work_max: u64) -> Result<Gathered> {
+        if self.needs_statistics() {
+            let statistics = Some(merge_statistics(parts)?);
+            return Ok(Gathered::Again(Box::new(Self { statistics, ..self.clone() })));
+        }
+        Ok(match self.page(&self.fetch(0), parts, format, work_max)? {
+            Page::Complete(reply) => Gathered::Reply(reply),
+            Page::LiesAt(positions) => Gathered::Again(Box::new(self.loading(positions))),
+        })
+    }
+
+    /// The reply in RESP2 if the shard of this part were the only one. `None` if the part alone
+    /// can't give all rows of that reply.
+    #[doc(hidden)]
+    pub fn audit(request: &Request, fetch: &Fetch, part: &[u8]) -> Result<Option<Vec<u8>>> {
+        let gatherer = Self::new(request.clone(), 1, 0);
+        if !fetch.evaluates_query() || gatherer.cursor_options().is_some() {
+            return Ok(None);
+        }
+        Ok(match gatherer.page(fetch, &[part], Format::default(), u64::MAX)? {
+            Page::Complete(reply) => Some(reply.bytes),
+            Page::LiesAt(_) => None,
+        })
+    }
+
+    /// Looks for the page in the parts that the shards have sent for such a `fetch`.
+    fn page(&self, fetch: &Fetch, parts: &[&[u8]], format: Format, work_max: u64) -> Result<Page> {
+        let request = self.request.limited_to(work_max);
+        if let Action::Search(search) = &request.action
+            && !request.is_released
+        {
+            if let Some(pipeline) = &search.pipeline {
+                let work = &mut Work::up_to(request.work_max());
+                return self.aggregated_page(search, pipeline, fetch, parts, format, work);
+            }
+            if *fetch != Fetch::All {
+                return search.page_of_hits(parts, format);
+            }
+        }
+        let mut bytes = Vec::new();
+        request.merge_as(parts, format, &mut bytes)?;
+        Ok(Page::Complete(Reply { bytes, sequel: None }))
+    }
+
+    /// The state that asks for the rows at these positions, and for a margin around them.
+    fn loading(&self, positions: Vec<Range<usize>>) -> Self {
+        let widened = |range: Range<usize>| {
+            range.start.saturating_sub(self.margin)..range.end.saturating_add(self.margin)
+        };
+        Self {
+            loaded: positions.into_iter().map(widened).collect(),
+            margin: self.margin.max(1).saturating_mul(MARGIN_GROWTH),
+            ..self.clone()
+        }
+    }
+
+    fn fetch_found(&self, search: &Search, shard: usize) -> Fetch {
+        let is_alone = self.shard_count == 1;
+        let has_small_rows = !search.loads.reads_documents();
+        if search.count == 0 || (search.offset == 0 && (is_alone || has_small_rows)) {
+            Fetch::All
+        } else if is_alone {
+            Fetch::Page
+        } else {
+            Fetch::Hits(self.hits(search, 0..usize::MAX, shard))
+        }
+    }
+
+    fn fetch_aggregated(&self, search: &Search, pipeline: &Pipeline, shard: usize) -> Fetch {
+        let page_len = self.page_len(search);
+        let is_by_key = page_len.is_some() && pipeline.is_row_wise();
+        let has_page = page_len.is_some() || pipeline.rows_per_shard().is_some();
+        if !is_by_key && !(has_page && pipeline.has_late_loads()) {
+            return Fetch::All;
+        }
+        // With several shards, the rows before the page may all lie on the others.
+        let offset = pipeline.offset();
+        let start = if self.shard_count == 1 { offset } else { 0 };
+        let end = offset.saturating_add(page_len.unwrap_or(usize::MAX));
+        Fetch::Hits(Hits {
+            rows_max: page_len.filter(|_| is_by_key),
+            after: self.portion.as_ref().and_then(|it| it.last_key()).map(<[u8]>::to_vec),
+            ..self.hits(search, start..end, shard)
+        })
+    }
+
+    /// Asks for the rows that an earlier round has found on the page, or else the `likely` ones.
+    fn hits(&self, search: &Search, likely: Range<usize>, shard: usize) -> Hits {
+        let known = self.loaded.get(shard).cloned();
+        let document_bytes_max = if known.is_some() || self.shard_count == 1 {
+            usize::MAX
+        } else if search.query.probes.is_empty() {
+            self.eager_bytes
+        } else {
+            self.eager_bytes.saturating_mul(VECTOR_EAGERNESS)
+        };
+        Hits { loaded: known.unwrap_or(likely), document_bytes_max, rows_max: None, after: None }
+    }
+
+    /// The most rows on this page of a cursor.
+    pub(super) fn page_len(&self, search: &Search) -> Option<usize> {
+        let options = search.cursor?;
+        Some(self.portion.as_ref().map_or(options.count, |portion| portion.count))
+    }
+
+    /// The keys of the page, if a cursor has held its rows.
+    fn held_keys(&self) -> Option<&[Vec<u8>]> {
+        self.portion.as_ref()?.keys()
+    }
+}
