@@ -181,6 +181,10 @@ counters! {
     cached_dropped,
     /// Replies to searches that their client has compared with its own documents.
     searches_checked,
+    /// Transactions of searches whose balances have added up.
+    audits_checked,
+    /// Cursors that were read to their end.
+    exports_checked,
     /// Committed moves of keys between shards.
     moves_of_keys,
     /// Reads of entries that had left a leader's memory.

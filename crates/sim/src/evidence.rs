@@ -33,7 +33,7 @@ const LONG_RUNS_FOR_PAIRS: u64 = 348;
 const SHORT_RUNS_FOR_PAIRS: u64 = 3_480;
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 121] = [
+const FLOORS: [(&str, u64); 123] = [
     ("kills_checked", 900),
     ("trials_beside_watches", 1_300),
     ("read_indexes_checked", 800_000),
@@ -148,6 +148,8 @@ const FLOORS: [(&str, u64); 121] = [
     ("cached_checked", 20_000),
     ("cached_dropped", 10_000),
     ("searches_checked", 1_000),
+    ("audits_checked", 100),
+    ("exports_checked", 10),
     ("entries_loaded", 100),
     ("masters_switched", 100),
     ("effects_applied", 1_000),

@@ -54,6 +54,8 @@ pub(crate) enum Party {
     Killer,
     /// The client that searches.
     Searcher,
+    /// The client that changes the accounts that the searcher adds up.
+    Teller,
     /// The scanner's connection to a machine.
     Scanner {
         /// The machine's index.

@@ -12,7 +12,7 @@
 //! | [`moves`] | numbers of shards, and groups | all other clients; the end of all moves |
 //! | [`redis_replicas`] | `PSYNC` | a new copy |
 //! | [`archiver`] | `PSYNC` | restores from its [`archive`] |
-//! | [`searcher`] | `FT.*` | searches without an index |
+//! | [`searcher`] | `FT.*` | searches without an index; a sum that transfers keep |
 //! | [`scanner`] | `SCAN`, `KEYS`, `DBSIZE` at all primaries | the keys that stay |
 //! | [`scripted`] | the commands of a scenario | that scenario |
 
@@ -47,7 +47,7 @@ use logins::{Login, Logins};
 use redis_replicas::RedisReplicas;
 use scanner::Scanner;
 use scripted::ScriptedClients;
-use searcher::Searcher;
+use searcher::{Searcher, Teller};
 use sessions::Sessions;
 use workers::Workers;
 
@@ -65,6 +65,7 @@ pub(crate) struct Clients {
     archiver: Option<ArchiverClient>,
     killer: Killer,
     searcher: Searcher,
+    teller: Teller,
     scanner: Scanner,
     logins: Logins,
 }
@@ -95,6 +96,7 @@ impl Clients {
             archiver: ArchiverClient::start(cluster),
             killer,
             searcher: Searcher::start(cluster),
+            teller: Teller::start(cluster),
             scanner: Scanner::start(cluster),
             logins,
         }
@@ -136,6 +138,7 @@ impl Clients {
             }
             ClientEvent::Poll { party: Party::Killer } => self.killer.poll(cluster),
             ClientEvent::Poll { party: Party::Searcher } => self.searcher.poll(cluster),
+            ClientEvent::Poll { party: Party::Teller } => self.teller.poll(cluster),
             ClientEvent::Poll { party: Party::Scanner { .. } } => self.scanner.poll(cluster),
             ClientEvent::Poll { .. } => self.operator.poll(cluster),
             ClientEvent::ReadsAgain { id } => {
@@ -215,6 +218,7 @@ impl Clients {
             }
             (Party::Killer, piece) => self.killer.receive(cluster, id, piece),
             (Party::Searcher, piece) => self.searcher.receive(cluster, id, piece),
+            (Party::Teller, piece) => self.teller.receive(id, piece),
             (Party::Scanner { at }, piece) => self.scanner.receive(cluster, at, id, piece),
             (Party::CacheOperator, piece) => self.operator.receive(cluster, id, piece),
         }
@@ -232,6 +236,7 @@ impl Clients {
             Party::Archiver => self.archiver.iter_mut().for_each(|it| it.on_dialed(cluster, id)),
             Party::Killer => self.killer.poller.on_dialed(id),
             Party::Searcher => self.searcher.poller.on_dialed(id),
+            Party::Teller => self.teller.poller.on_dialed(id),
             Party::Scanner { at } => self.scanner.on_dialed(cluster, at, id),
             Party::CacheOperator => self.operator.on_dialed(id),
             Party::Node { .. } => unreachable!("the cluster handles the dials of nodes"),

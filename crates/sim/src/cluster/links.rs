@@ -260,6 +260,7 @@ impl Cluster {
             | Party::Listener { .. }
             | Party::CacheOperator
             | Party::Searcher
+            | Party::Teller
             | Party::Scanner { .. }
             | Party::Killer
             | Party::Archiver
