@@ -1,5 +1,7 @@
 //! Searches: over the hashes that the other workloads change, and for a document just written.
 
+use std::collections::BTreeSet;
+
 use super::Workload;
 use crate::soak::session::{Outcome, Session, Setback, claim, elements, number, text};
 
@@ -9,6 +11,7 @@ const NOTES: u64 = 12;
 pub(super) fn workloads() -> Vec<Workload> {
     vec![Workload::new("searches", 3, |session, _| {
         find_new_note(session)?;
+        export_notes(session)?;
         find_counts(session)
     })]
 }
@@ -42,6 +45,27 @@ fn find_new_note(session: &mut Session) -> Outcome {
     claim!(found.contains(&key), "{key} has {edits} edits, but a search finds only {found:?}");
     let all = search(session, "notes", "*=>[KNN 99 @place $here]")?;
     claim!(all.len() as u64 == NOTES, "the {NOTES} notes are not {all:?}");
+    Ok(())
+}
+
+/// The pages of a cursor have each note once, whatever moves meanwhile.
+fn export_notes(session: &mut Session) -> Outcome {
+    let order = if session.random.below(2) == 0 { "" } else { " SORTBY 1 @edits MAX 99" };
+    let first = format!("FT.AGGREGATE notes * LOAD 2 __key place{order} WITHCURSOR COUNT 5");
+    let mut reply = session.run(&first)?;
+    let mut keys = Vec::new();
+    loop {
+        let rows = elements(&elements(&reply)[0]).iter().skip(1);
+        keys.extend(rows.map(|row| text(&elements(row)[1]).to_owned()));
+        let cursor = number(&elements(&reply)[1])?;
+        if cursor == 0 {
+            break;
+        }
+        reply = session.run(&format!("FT.CURSOR READ notes {cursor}"))?;
+    }
+    let distinct: BTreeSet<_> = keys.iter().collect();
+    let is_whole = keys.len() as u64 == NOTES && distinct.len() == keys.len();
+    claim!(is_whole, "the pages of a cursor have {keys:?}, not the {NOTES} notes");
     Ok(())
 }
 
