@@ -13,7 +13,7 @@ use crate::commands;
 use crate::commands::generic::whole::DRAW_ELEMENTS;
 use crate::entry::{Chunk, EntryView};
 use crate::execute::home_call::{commands_of, is_long_call};
-use crate::execute::{BYTES_PER_ELEMENT, ELEMENT_BYTES, compound};
+use crate::execute::{BYTES_PER_ELEMENT, ELEMENT_BYTES, MAX_VALUE_BYTES, compound};
 use crate::parse::parse_i64;
 use crate::scripts::{ScriptCall, is_long, level_of_call};
 use crate::transactions::LockQueue;
@@ -24,6 +24,9 @@ const PACKED_ARGUMENT_ELEMENTS: usize = 16;
 
 /// Storing this many bytes in fresh memory takes as long as the work on one element.
 const STORED_BYTES_PER_ELEMENT: usize = 256;
+
+/// The padding up to a lower offset is not worth a lookup of the key.
+const SHORT_PADDING_BYTES: usize = 16 << 10;
 
 /// A long script counts as more elements than any host processes on its event loop.
 const LONG_SCRIPT_ELEMENTS: usize = u32::MAX as usize;
@@ -131,12 +134,13 @@ impl Machine {
                 }
                 Cost::Arguments if scans_strings(spec) => values(),
                 Cost::Arguments if draws_key(spec) => DRAW_ELEMENTS,
+                Cost::Arguments if pads_string(spec) => self.cost_of_padding(spec, args),
                 Cost::Arguments | Cost::Page => self.cost_by_options(spec, args).unwrap_or(0),
                 Cost::Values if spec.reads_pattern_keys(args) => values() * args.len(),
                 Cost::Values if spec.role == Role::Pack => {
                     let packed = compound::commands(args).flatten();
-                    let paths: usize = packed.map(|(_, it)| self.cost_of_paths(it)).sum();
-                    values() + args.len() * PACKED_ARGUMENT_ELEMENTS + paths
+                    let further: usize = packed.map(|(_, it)| self.cost_in_pack(it)).sum();
+                    values() + args.len() * PACKED_ARGUMENT_ELEMENTS + further
                 }
                 Cost::Values => values() + self.cost_by_options(spec, args).unwrap_or(0),
                 Cost::Paths => commands::json::work::estimate(spec, args, values()),
@@ -161,10 +165,22 @@ impl Machine {
             }
     }
 
-    /// The work of a JSON command, which may read its documents many times; 0 for other commands.
-    fn cost_of_paths(&self, args: Args<'_>) -> usize {
-        let has_paths = entry_of(args).is_some_and(|spec| spec.cost == Cost::Paths);
-        if has_paths { self.cost_of(args) } else { 0 }
+    /// The work of a packed command that may do more than one pass over its value; 0 for others.
+    /// A JSON command may read its document many times.
+    fn cost_in_pack(&self, args: Args<'_>) -> usize {
+        let spec = entry_of(args).filter(|spec| spec.cost == Cost::Paths || pads_string(spec));
+        spec.map_or(0, |spec| self.cost_as(spec, args))
+    }
+
+    /// The work of extending a string with zeros.
+    #[inline(never)]
+    fn cost_of_padding(&self, spec: &Spec, args: Args<'_>) -> usize {
+        let end_bytes = spec.padding_of(args).min(MAX_VALUE_BYTES);
+        if end_bytes < SHORT_PADDING_BYTES {
+            return 0;
+        }
+        let present_bytes = self.elements_in(args, args.first().into_iter()) * BYTES_PER_ELEMENT;
+        end_bytes.saturating_sub(present_bytes) / STORED_BYTES_PER_ELEMENT
     }
 
     /// The work on a large collection that a command has only with certain arguments.
@@ -198,6 +214,13 @@ impl Machine {
 /// Whether a command may go through the whole collections or documents at its keys.
 fn scans_values(spec: &Spec) -> bool {
     matches!(spec.cost, Cost::Values | Cost::Paths)
+}
+
+/// Whether a command may extend the string at its key up to an offset, as `SETRANGE` does.
+fn pads_string(spec: &Spec) -> bool {
+    spec.padding.is_some()
+        && matches!(spec.family, Family::String | Family::Bitmap)
+        && spec.has_one_key()
 }
 
 /// Whether a command is `RANDOMKEY`.
@@ -328,6 +351,20 @@ mod tests {
             crate::execute::take_work() as usize
         };
         assert_eq!([4, 5].map(work_at), [0, DRAW_ELEMENTS]);
+    }
+
+    #[test]
+    fn long_padding_and_moves_of_long_strings_are_heavy() {
+        let machine = &mut Machine::new(1, &[]);
+        run(machine, "SETRANGE k 999999 x");
+        let is_heavy = |line| machine.is_heavy(&entry(line, line, 99), 50_000);
+        assert!(is_heavy("SETRANGE {k}new 999999 x") && is_heavy("SETBIT k 16000000 1"));
+        assert!(!is_heavy("SETRANGE k 999999 y"), "the string has that length");
+        assert!(is_heavy("MOVE k 1") && !is_heavy("MOVE {k}new 1"));
+
+        let mut pack = compound::begin(true, 0);
+        compound::add(&mut pack, b"new", command("SETRANGE new 99999999 x").as_args());
+        assert!(machine.cost_of(pack.as_args()) > 50_000);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::{BYTES_PER_ELEMENT, Failure, Lookup, WriteCall, keyed_slot, record_work};
 use crate::keyspace::{DATABASES, Entry, KeyCopy, TableId};
+use crate::values::Value;
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
 
@@ -104,10 +105,15 @@ fn database(text: &[u8]) -> Result<u8, Failure> {
     u8::try_from(number).ok().filter(|&it| it < DATABASES).ok_or(NO_DATABASE)
 }
 
+/// The work of copying a value, in elements. A tree is shared, and costs nothing.
+pub(super) fn work_of_copy(value: Value<'_>) -> usize {
+    value.text_bytes() / BYTES_PER_ELEMENT
+}
+
 impl WriteCall<'_> {
     /// The value that a command copies. Its length counts as work even if no copy follows.
     fn source(&self, key: &[u8]) -> Option<Entry<'_>> {
-        self.entry(key).inspect(|entry| record_work(entry.value.text_bytes() / BYTES_PER_ELEMENT))
+        self.entry(key).inspect(|entry| record_work(work_of_copy(entry.value)))
     }
 
     /// Stores a copy in any database.

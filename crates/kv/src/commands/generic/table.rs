@@ -259,6 +259,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key db",
         since: "1.0.0",
         level: 1,
+        work_by_options: Some(|_, value| Some(rename_copy::work_of_copy(value))),
         run: Run::Write(rename_copy::move_key),
         role: Role::Move,
         shipping: Shipping::Renaming,

@@ -84,8 +84,8 @@ pub(crate) fn write_part(
     let mut bytes = before_bytes;
     if !beyond.is_empty() {
         let gap = offset.saturating_sub(before_bytes);
-        let mut tail = vec![0; gap];
-        tail.extend_from_slice(beyond);
+        let mut tail = vec![0; gap + beyond.len()];
+        tail[gap..].copy_from_slice(beyond);
         call.state.context.generated_bytes += gap;
         bytes = call.state.keyspace.append(call.table_of(key), key, &tail, call.scope.now_ms);
     }
