@@ -86,7 +86,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::LastSave => encode::integer(out, view.save_status().last_success_seconds as i64),
         Local::ModuleList => modules::list(view.level(), out),
         Local::SearchConfig if client.args().get(2).is_some() => {
-            modules::search_config(client, out)
+            modules::search_config(client, out);
         }
         Local::Acl(verb) => return acl::reply(client, verb, view, out),
         Local::Client(verb) => return client_command(client, verb, view, out),
