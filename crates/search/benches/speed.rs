@@ -1,7 +1,6 @@
 //! `cargo bench -p flotilla-search`: the CPU time of one index, without a node.
 //!
-//! `nearest_in_faiss.py` measures the same vector search in faiss's flat index. Arguments after
-//! `--` choose among `nearest`, `selective`, `indexing` and `work`.
+//! Arguments after `--` choose among `selective`, `indexing` and `work`.
 #![expect(clippy::print_stdout, reason = "the figures are the output")]
 
 use std::hint::black_box;
@@ -15,9 +14,6 @@ fn main() {
     let chosen: Vec<_> = env::args().skip(1).filter(|it| it != "--bench").collect();
     let is_chosen = |name: &str| chosen.is_empty() || chosen.iter().any(|it| it == name);
     let random = || Rng::with_seed(1);
-    if is_chosen("nearest") {
-        nearest(&mut random());
-    }
     if is_chosen("selective") {
         selective(10_000, &mut random());
         selective(1_000_000, &mut random());
@@ -28,29 +24,6 @@ fn main() {
     if is_chosen("work") {
         work_of_writes(&mut random());
         work_of_searches(&mut random());
-    }
-}
-
-fn nearest(random: &mut Rng) {
-    let mut vector = || (0..768).flat_map(|_| random.f32().to_le_bytes()).collect::<Vec<_>>();
-    for metric in ["L2", "COSINE"] {
-        let mut index =
-            index(&format!("v VECTOR FLAT 6 TYPE FLOAT32 DIM 768 DISTANCE_METRIC {metric}"));
-        for n in 0..100_000 {
-            index.put(format!("doc:{n}").as_bytes(), Document::Hash(&[(b"v", &vector())]));
-        }
-        let request = request(&index, "*=>[KNN 10 @v $v]", &vector());
-        let scan = || index.scan(&request).expect("the query has a vector");
-        let finish = |distances: &_| {
-            search(&index, &request, Inputs { distances: Some(distances), ..Inputs::default() });
-        };
-        let whole = cpu_per_round(80, || finish(&scan().run()));
-        let distances = scan().run();
-        let inside = cpu_per_round(700, || {
-            black_box(scan());
-            finish(&distances);
-        });
-        println!("10 nearest of 100,000 x 768, {metric}: {whole:.1?}, {inside:.1?} in the shard");
     }
 }
 
@@ -68,7 +41,7 @@ fn selective(documents: usize, random: &mut Rng) {
     }
     let each = cpu_per_round(200_000, || {
         let query = format!("@state:{{open}} @time:[0 inf] @user:{{{}}}", random.usize(..users));
-        search(&index, &request(&index, &query, b""), Inputs::default());
+        search(&index, &request(&index, &query), Inputs::default());
     });
     println!("selective search among {documents}: {each:.1?}, {} MiB", index.bytes() >> 20);
 }
@@ -167,9 +140,8 @@ fn index(fields: &str) -> Index {
     Index::new(Definition::parse(&words).expect("the schema is valid"), 1)
 }
 
-fn request(index: &Index, query: &str, vector: &[u8]) -> Request {
-    let words = ["i", query, "NOCONTENT", "DIALECT", "2", "PARAMS", "2", "v"].map(str::as_bytes);
-    let words = [&words[..], &[vector]].concat();
+fn request(index: &Index, query: &str) -> Request {
+    let words = ["i", query, "NOCONTENT", "DIALECT", "2"].map(str::as_bytes);
     Request::parse(Verb::Search, index.definition(), &words).expect("the query is valid")
 }
 
@@ -178,7 +150,7 @@ fn search(index: &Index, request: &Request, inputs: Inputs<'_>) {
     let part = index.search(request, &NoContent, inputs).expect("the search is within its limits");
     let mut reply = Vec::new();
     request.merge(&[&part.bytes], false, &mut reply).expect("the part is whole");
-    assert!(reply.starts_with(b"*6\r\n") || reply.starts_with(b"*11\r\n"), "five or ten rows");
+    assert!(reply.starts_with(b"*6\r\n"), "five rows");
 }
 
 struct NoContent;

@@ -162,7 +162,7 @@ impl<'a> Values<'a> {
     /// The most memory of the indexed values that are no texts.
     fn other_bytes(&self) -> usize {
         let tags: usize = self.tags.iter().map(|tag| NEW_WORD_BYTES + tag.len()).sum();
-        let vectors: usize = self.vectors.iter().map(|vector| vector.bytes.len()).sum();
+        let vectors: usize = self.vectors.iter().map(|it| it.space.indexed_bytes()).sum();
         let shape = self.shape.as_ref().map_or(0, |shape| SHAPE_BYTES + shape.bytes());
         tags + vectors + shape + (self.numbers.len() + self.places.len()) * NUMBER_BYTES
     }

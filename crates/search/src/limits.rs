@@ -42,7 +42,7 @@ pub const CLAUSES_MAX: usize = 10_000;
 
 /// Vectors in a query.
 ///
-/// The search fails. A scan keeps a table of distances for each.
+/// The search fails. A scan keeps a set of candidates for each.
 pub const PROBES_MAX: usize = 32;
 
 /// Work of validating the shapes of a query: enough for a polygon of about 2,000 vertices.

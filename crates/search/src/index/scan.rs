@@ -1,18 +1,18 @@
 //! The plan of a search: its cost, and the vector scan that can run outside the shard.
 //!
 //! A plan is the search's own filter, evaluated without distances. A scan only fills a cache. The
-//! search then filters again, and measures each vector that the cache lacks. So the search reads
-//! one state of the shard, whatever was written during the scan, and never has to start over.
+//! search then filters again, and measures the vectors that the scan has not seen. So the search
+//! reads one state of the shard, whatever was written during the scan.
 
 use roaring::RoaringBitmap;
 
 use super::Index;
 use super::aggregate::aggregation_work;
-use super::nearest::CANDIDATE_WORK;
+use super::column::Column;
 use super::rank::HIT_WORK;
 use super::scoring::SCORED_WORK;
 use super::select::{CELL_WORK, Selection};
-use super::vectors::{Measured, Snapshot};
+use super::vectors::{Goal, Measured, Snapshot};
 use crate::error::Result;
 use crate::query::Probe;
 use crate::request::{Action, Order, Request, Search};
@@ -32,13 +32,13 @@ pub struct Estimate {
     pub scan_work: u64,
 }
 
-/// The vectors that a search will compare. A scan does not borrow its index.
+/// The vectors that searches will compare. A scan does not borrow its indexes.
 #[derive(Debug)]
-pub struct Scan(Vec<(usize, Snapshot)>);
+pub struct Scan(Vec<Snapshot>);
 
-/// The result of a [`Scan`], for [`super::Inputs::distances`].
-#[derive(Debug)]
-pub struct Distances(pub(super) Vec<(usize, Measured)>);
+/// The result of a [`Scan`], for [`super::Inputs::distances`]. The default knows no distances.
+#[derive(Debug, Default)]
+pub struct Distances(pub(super) Vec<Measured>);
 
 impl Scan {
     /// Adds the scan of another search, which may be of another index. Each search finds its own
@@ -47,9 +47,15 @@ impl Scan {
         self.0.extend(other.0);
     }
 
-    /// The work of [`Self::run`].
-    pub fn work(&self) -> u64 {
-        self.0.iter().map(|(_, snapshot)| snapshot.work()).sum()
+    /// Cuts the scan into `count` parts of equal size, for as many threads.
+    /// [`Distances::merge`] joins their results.
+    pub fn split(mut self, count: usize) -> Vec<Self> {
+        let mut parts = Vec::new();
+        for shares in (2..=count as u64).rev() {
+            parts.push(Self(self.0.iter_mut().map(|it| it.split_off(shares)).collect()));
+        }
+        parts.push(self);
+        parts
     }
 
     /// Measures the distances.
@@ -59,14 +65,32 @@ impl Scan {
 
     /// Measures the distances, or stops early once the result is no longer wanted.
     pub fn run_while(self, is_wanted: &dyn Fn() -> bool) -> Option<Distances> {
-        let mut measured = Vec::new();
-        for (probe, snapshot) in self.0 {
-            measured.push((probe, snapshot.measure(is_wanted)?));
-        }
-        Some(Distances(measured))
+        let measured = self.0.into_iter().map(|snapshot| snapshot.measure(is_wanted));
+        Some(Distances(measured.collect::<Option<_>>()?))
+    }
+
+    /// The work of [`Self::run`].
+    pub fn work(&self) -> u64 {
+        self.0.iter().map(Snapshot::work).sum()
     }
 }
 
+impl Distances {
+    /// Joins the results of some parts of one [split](Scan::split) scan, in any order. A search
+    /// measures the vectors of a missing part itself.
+    pub fn merge(parts: Vec<Self>) -> Self {
+        let mut parts = parts.into_iter();
+        let mut whole = parts.next().unwrap_or_default();
+        for part in parts {
+            for (measured, other) in whole.0.iter_mut().zip(part.0) {
+                measured.merge(other);
+            }
+        }
+        whole
+    }
+}
+
+/// The outcome of a filter whose vector clauses exclude nothing.
 struct Plan {
     matches: RoaringBitmap,
     /// Each probe with its candidates.
@@ -74,6 +98,17 @@ struct Plan {
 }
 
 impl Index {
+    /// Lets a few short vectors take all the paths of a million: blocks of four, codes at any
+    /// dimension, and an assertion for each bound. For tests of an index that is still empty.
+    #[doc(hidden)]
+    pub fn use_tiny_vector_blocks(&mut self) {
+        for column in &mut self.columns {
+            if let Column::Vectors(vectors) = column {
+                vectors.use_tiny_layout();
+            }
+        }
+    }
+
     /// Guesses the work of [`Self::search`], within about 0.3 ms.
     pub fn estimate(&self, request: &Request) -> Estimate {
         match &request.action {
@@ -98,12 +133,17 @@ impl Index {
         let search = request.searches().last().filter(|search| !search.query.probes.is_empty())?;
         let mut work = Work::up_to(request.work_max());
         let plan = Selection::new(self, &search.query, &mut work).ok()?.plan().ok()?;
+        // After a `VECTOR_RANGE`, any of the planned candidates may turn out to be the nearest match.
+        let nearest = search.query.nearest.filter(|_| plan.scans.len() == 1);
+        let count = nearest.map_or(usize::MAX, |nearest| nearest.count);
         let mut snapshots = Vec::new();
         for (position, candidates) in plan.scans {
             let probe = &search.query.probes[position];
-            let snapshot = self.columns[probe.field].vectors().snapshot(&candidates, &probe.vector);
-            work.spend(1, snapshot.work()).ok()?;
-            snapshots.push((position, snapshot));
+            let scan_work = self.scan_work(probe, &candidates);
+            work.spend(1, scan_work).ok()?;
+            let goal = Goal { count, radius: probe.radius };
+            let vectors = self.columns[probe.field].vectors();
+            snapshots.push(vectors.snapshot(candidates, &probe.vector, goal, scan_work));
         }
         Some(Scan(snapshots))
     }
@@ -122,7 +162,6 @@ impl Index {
             Plan { matches: self.live.clone(), scans }
         });
         for (probe, candidates) in &plan.scans {
-            estimate.work += candidates.len() * CANDIDATE_WORK;
             estimate.scan_work += self.scan_work(&probes[*probe], candidates);
         }
         estimate.work = estimate.work.saturating_add(self.rows_work(search, &plan.matches));
@@ -164,15 +203,16 @@ impl Index {
         hits.saturating_mul(hit_work).saturating_add(rows.saturating_mul(row_work))
     }
 
-    /// The work of measuring `candidates` that have the average number of vectors.
+    /// The work of scanning `candidates` that have the average number of vectors.
     pub(super) fn scan_work(&self, probe: &Probe, candidates: &RoaringBitmap) -> u64 {
         let all = self.columns[probe.field].vectors().count() as u64;
         let vectors = (all * candidates.len()).div_ceil(self.live.len().max(1));
-        vectors * probe.vector.space.distance_work()
+        probe.vector.space.scan_work(vectors)
     }
 }
 
 impl Selection<'_> {
+    /// Evaluates the filter, and notes the candidates of each vector clause.
     fn plan(&mut self) -> Result<Plan> {
         self.planned = Some(Vec::new());
         let matches = self.filtered()?;

@@ -50,7 +50,9 @@ impl Documents for Cluster {
 
 impl Cluster {
     pub(crate) fn new(definition: &Definition, shards: u64) -> Self {
-        let shards = (0..shards).map(|seed| Index::new(definition.clone(), seed)).collect();
+        let mut shards: Vec<_> =
+            (0..shards).map(|seed| Index::new(definition.clone(), seed)).collect();
+        shards.iter_mut().for_each(Index::use_tiny_vector_blocks);
         Self { keys: BTreeMap::new(), shards }
     }
 

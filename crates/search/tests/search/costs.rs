@@ -40,7 +40,7 @@ fn limits_fail_a_search_instead_of_shortening_it() {
 
 #[test]
 fn scan_takes_the_distances_out_of_the_search() {
-    // Sixteen vectors need three chunks, and 5,001 elements leave a rest beside the lanes.
+    // A page holds one such vector, and 5,001 elements leave a rest beside the lanes.
     let schema = "SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 5001 DISTANCE_METRIC L2";
     let vector = |n: u8| f32::from(n).to_le_bytes().repeat(5001);
     let hash = |n| Stored::Hash(vec![b"v".to_vec(), vector(n)]);
@@ -53,14 +53,14 @@ fn scan_takes_the_distances_out_of_the_search() {
     let scan_work = scan.work();
     assert_eq!(cluster.shards[0].estimate(&request).scan_work, scan_work);
 
-    (0..7).for_each(|n| cluster.remove(&[b'a' + n]));
-    cluster.put(b"new", hash(2));
+    (0..2).for_each(|n| cluster.remove(&[b'a' + n]));
+    cluster.put(b"new", hash(1));
     let distances = scan.run();
     let inputs = Inputs { distances: Some(&distances), ..Inputs::default() };
     let part = cluster.shards[0].search(&request, &cluster, inputs).expect("a part");
     let mut reply = Vec::new();
     request.merge(&[&part.bytes], false, &mut reply).expect("a reply");
-    assert_eq!(shown(&reply), "[:2 new [d 20004] h [d 245049]]");
+    assert_eq!(shown(&reply), "[:2 new [d 5001] c [d 20004]]");
     assert!(part.work < scan_work / 3);
 }
 

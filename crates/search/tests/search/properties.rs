@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use flotilla_search::{Index, Inputs, Request, Verb};
+use flotilla_search::{Distances, Index, Inputs, Request, Scan, Verb};
 
 use crate::generate::Generator;
 use crate::laws::{self, Cluster, HASHES, Stored, definition, words};
@@ -111,7 +111,7 @@ fn writes_during_a_scan_are_seen() {
             generator.write(&mut cluster, 4);
             // The distances of a clone, and those of the request before.
             foreign.push(twin.shards[0].scan(&request).expect("a vector clause").run());
-            let own = scan.run();
+            let own = Distances::merge(scan.split(3).into_iter().map(Scan::run).collect());
             let part = |distances| {
                 let inputs = Inputs { distances, ..Inputs::default() };
                 cluster.shards[0].search(&request, &cluster, inputs).expect("a part").bytes

@@ -1,0 +1,215 @@
+//! The vectors of one field, and the exact search for the nearest.
+//!
+//! Each vector has a *slot* in the [`Store`], which is copied on write. A [`Snapshot`] shares the
+//! store, and another thread scans it while writes go on. The search then takes the neighbours that
+//! are unchanged, and scans only the documents that the snapshot has not seen. So the search reads
+//! one state of the column, and its own work does not grow with the vectors.
+
+mod block;
+mod journal;
+mod layout;
+mod neighbours;
+mod pages;
+mod snapshot;
+mod store;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use journal::Journal;
+use layout::Layout;
+pub(super) use neighbours::{Goal, Neighbours};
+use roaring::RoaringBitmap;
+use snapshot::Question;
+pub(super) use snapshot::{Measured, Snapshot};
+use store::Store;
+
+use crate::error::Result;
+use crate::vector::{Space, Vector};
+use crate::work::{STEP, Work};
+
+/// The changes that the journal keeps beyond one for each vector. After more changes than that, a
+/// new scan costs less than the writes did.
+const JOURNAL_LENGTH_MIN: usize = 64;
+
+/// The column of a `VECTOR` field. A document may have any number of vectors.
+#[derive(Clone, Debug)]
+pub(super) struct Vectors {
+    layout: Layout,
+    store: Arc<Store>,
+    /// The unused slots below `slots_end`.
+    free: RoaringBitmap,
+    slots_end: u32,
+    /// A bound above the ids of all documents.
+    ids_end: u32,
+    count: usize,
+    journal: Journal,
+}
+
+impl Vectors {
+    pub(super) fn new(space: Space) -> Self {
+        Self::with_layout(Layout::new(space))
+    }
+
+    fn with_layout(layout: Layout) -> Self {
+        Self {
+            layout,
+            store: Arc::new(Store::new(layout)),
+            free: RoaringBitmap::new(),
+            slots_end: 0,
+            ids_end: 0,
+            count: 0,
+            journal: Journal::default(),
+        }
+    }
+
+    /// Gives an empty column the [layout for tests](Layout::tiny).
+    pub(super) fn use_tiny_layout(&mut self) {
+        assert_eq!(self.count, 0, "a layout is chosen before the first write");
+        *self = Self::with_layout(Layout::tiny(self.layout.space));
+    }
+
+    /// Adds a vector to the document `id`.
+    pub(super) fn insert(&mut self, id: u32, vector: &Vector) {
+        // Reusing the least slot keeps the blocks dense.
+        let slot = self.free.min().unwrap_or(self.slots_end);
+        if !self.free.remove(slot) {
+            self.slots_end += 1;
+        }
+        Arc::make_mut(&mut self.store).insert(slot, id, vector);
+        self.ids_end = self.ids_end.max(id + 1);
+        self.count += 1;
+        self.record_change(id);
+    }
+
+    /// Removes all vectors of the document `id`.
+    pub(super) fn remove(&mut self, id: u32) {
+        let count = self.store.slots_of(id).count();
+        if count == 0 {
+            return;
+        }
+        self.count -= count;
+        if self.count == 0 {
+            *self = Self::with_layout(self.layout);
+            return;
+        }
+        let store = Arc::make_mut(&mut self.store);
+        for _ in 0..count {
+            let slot = store.pop(id);
+            self.free.insert(slot);
+            let block_start = slot - self.layout.row(slot);
+            let block_end = self.slots_end.min(block_start + self.layout.block_slots());
+            if self.free.contains_range(block_start..block_end) {
+                store.release_block(slot);
+            }
+        }
+        self.record_change(id);
+    }
+
+    fn record_change(&mut self, id: u32) {
+        self.journal.record(id, JOURNAL_LENGTH_MIN + self.count);
+    }
+
+    /// The distance of the document's nearest vector, if the document has one.
+    pub(super) fn distance(&self, id: u32, query: &Vector, work: &mut Work) -> Result<Option<f64>> {
+        work.spend(self.store.slots_of(id).count(), query.space.distance_work())?;
+        let distances = self.store.slots_of(id).map(|slot| self.store.distance(slot, query));
+        Ok(distances.min_by(f64::total_cmp))
+    }
+
+    /// The documents among `candidates` that reach the goal.
+    ///
+    /// `measured` only saves work, and may have the answers of any snapshots of any columns.
+    pub(super) fn neighbours(
+        &self,
+        candidates: &RoaringBitmap,
+        query: &Vector,
+        goal: Goal,
+        measured: &[Measured],
+        work: &mut Work,
+    ) -> Result<Neighbours> {
+        let usable = measured.iter().filter(|it| self.is_usable(&it.question, query, goal));
+        let closest =
+            usable.min_by_key(|it| it.question.candidates.symmetric_difference_len(candidates));
+        if let Some(measured) = closest {
+            let neighbours = self.updated(measured, candidates, goal, work)?;
+            // Otherwise too many have gone, and the next nearest lie beyond the snapshot's radius.
+            if neighbours.all().len() >= goal.count || neighbours.radius() >= goal.radius {
+                return Ok(neighbours);
+            }
+        }
+        let mut neighbours = Neighbours::new(goal);
+        self.scan(candidates, query, &mut neighbours, work)?;
+        Ok(neighbours)
+    }
+
+    /// Whether the answer to a snapshot's question helps a search with this query and goal.
+    fn is_usable(&self, question: &Question, query: &Vector, goal: Goal) -> bool {
+        self.journal.reaches(&question.version)
+            && question.goal.count >= goal.count
+            && question.goal.radius.to_bits() == goal.radius.to_bits()
+            && question.query == *query
+    }
+
+    /// The present neighbours among `candidates`, as far as they lie within a snapshot's radius.
+    fn updated(
+        &self,
+        measured: &Measured,
+        candidates: &RoaringBitmap,
+        goal: Goal,
+        work: &mut Work,
+    ) -> Result<Neighbours> {
+        let Measured { question, neighbours: earlier } = measured;
+        let changed = self.journal.changed_since(&question.version);
+        let unchanged = (candidates & &question.candidates) - changed;
+        let mut neighbours = Neighbours::new(Goal { radius: earlier.radius(), ..goal });
+        work.spend(earlier.all().len(), 2 * STEP)?;
+        for neighbour in earlier.all().iter().filter(|it| unchanged.contains(it.id)) {
+            neighbours.offer(*neighbour);
+        }
+        self.scan(&(candidates - unchanged), &question.query, &mut neighbours, work)?;
+        Ok(neighbours)
+    }
+
+    fn scan(
+        &self,
+        candidates: &RoaringBitmap,
+        query: &Vector,
+        neighbours: &mut Neighbours,
+        work: &mut Work,
+    ) -> Result<()> {
+        let slots = self.store.slots_of_all(candidates);
+        work.spend(candidates.len() as usize, STEP)?;
+        work.spend(1, query.space.scan_work(slots.len() as u64))?;
+        self.store.scan(&slots, query, neighbours, &|| true).expect("nothing stops the scan");
+        Ok(())
+    }
+
+    /// Shares the present vectors with a scan that counts as `work`.
+    pub(super) fn snapshot(
+        &self,
+        candidates: RoaringBitmap,
+        query: &Vector,
+        goal: Goal,
+        work: u64,
+    ) -> Snapshot {
+        let question = Question {
+            version: self.journal.version(),
+            query: query.clone(),
+            goal: Goal { count: goal.count.saturating_add(self.layout.spare_neighbours), ..goal },
+            candidates,
+        };
+        Snapshot { store: self.store.clone(), question, work }
+    }
+
+    /// The number of vectors.
+    pub(super) fn count(&self) -> usize {
+        self.count
+    }
+
+    /// An estimate of the memory in use.
+    pub(super) fn bytes(&self) -> usize {
+        self.count * self.layout.space.indexed_bytes() + self.ids_end as usize * size_of::<u32>()
+    }
+}

@@ -1,0 +1,72 @@
+//! Rows of one width, in shared pages that are copied on write.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A write during a scan copies one page. A page holds one row even if that row is longer.
+const PAGE_BYTES_MAX: usize = 32 << 10;
+
+/// A table whose clone shares all rows. A page without rows has no memory.
+#[derive(Clone, Debug)]
+pub(super) struct Pages<T> {
+    pages: Vec<Option<Arc<Vec<T>>>>,
+    /// The values of a row.
+    width: usize,
+    /// The rows of a page are a power of two, which saves a division for each row that is read.
+    rows_log2: u32,
+}
+
+impl<T: Clone + Default> Pages<T> {
+    pub(super) fn new(width: usize) -> Self {
+        let rows = PAGE_BYTES_MAX / (width * size_of::<T>());
+        Self { pages: Vec::new(), width, rows_log2: rows.max(1).ilog2() }
+    }
+
+    /// Returns a row to write to. A new row has default values.
+    pub(super) fn row_mut(&mut self, row: u32) -> &mut [T] {
+        let (page, range) = self.place(row);
+        if page >= self.pages.len() {
+            self.pages.resize(page + 1, None);
+        }
+        let values = Arc::make_mut(self.pages[page].get_or_insert_default());
+        if range.end > values.capacity() {
+            // Only the first page grows by doubling, which keeps a small index small.
+            let full = self.width << self.rows_log2;
+            let capacity = if page == 0 { full.min(2 * range.end) } else { full };
+            values.reserve_exact(capacity - values.len());
+        }
+        if range.end > values.len() {
+            values.resize(range.end, T::default());
+        }
+        &mut values[range]
+    }
+
+    /// Drops the page of `row`, if all rows of that page are unused.
+    pub(super) fn release(&mut self, row: u32, are_unused: impl Fn(Range<usize>) -> bool) {
+        let (page, _) = self.place(row);
+        if are_unused(page << self.rows_log2..(page + 1) << self.rows_log2) {
+            self.pages[page] = None;
+        }
+    }
+
+    /// Returns a row, which has default values or is `None` unless it was written.
+    #[inline]
+    pub(super) fn get(&self, row: u32) -> Option<&[T]> {
+        let (page, range) = self.place(row);
+        self.pages.get(page)?.as_ref()?.get(range)
+    }
+
+    /// Returns a row that was written.
+    #[inline]
+    pub(super) fn row(&self, row: u32) -> &[T] {
+        self.get(row).expect("the row was written")
+    }
+
+    /// The page of `row`, and the row's values in that page.
+    #[inline]
+    fn place(&self, row: u32) -> (usize, Range<usize>) {
+        let page = row >> self.rows_log2;
+        let start = (row - (page << self.rows_log2)) as usize * self.width;
+        (page as usize, start..start + self.width)
+    }
+}

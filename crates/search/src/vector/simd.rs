@@ -1,0 +1,148 @@
+//! All code that depends on the processor. No result does.
+//!
+//! The program is built for the baseline of its architecture, which on arm64 includes NEON. On
+//! x86-64 these functions use AVX2 if the processor has it. Wider vectors would gain little, since
+//! a scan waits for memory.
+
+#[cfg(target_arch = "x86_64")]
+use fearless_simd::{Level, Simd};
+
+/// A code is a whole number of groups, each of which fills one register of AVX2.
+pub(super) const GROUP_BYTES: usize = 32;
+
+/// Runs a loop with the widest vector instructions. Mark the closure `#[inline(always)]`, since
+/// only inlined code is compiled for these instructions.
+#[inline(always)]
+pub(super) fn vectorized<R>(hot_loop: impl FnOnce() -> R) -> R {
+    /// If a loop is inlined, the code around it decides whether the compiler uses SIMD.
+    #[inline(never)]
+    fn with_baseline<R>(hot_loop: impl FnOnce() -> R) -> R {
+        hot_loop()
+    }
+
+    #[cfg(target_arch = "x86_64")]
+    if let Some(avx2) = Level::new().as_avx2() {
+        return avx2.vectorize(hot_loop);
+    }
+    with_baseline(hot_loop)
+}
+
+/// The dot product of `weights` with the low four bits of each byte of `code`, followed by the high
+/// four bits of each.
+#[inline]
+pub(super) fn code_product(code: &[u8], weights: &[i8]) -> i32 {
+    assert_eq!(2 * code.len(), weights.len(), "a space has one length");
+    let (low_weights, high_weights) = weights.split_at(code.len());
+    let (code, _) = code.as_chunks();
+    let (low_weights, _) = low_weights.as_chunks();
+    let (high_weights, _) = high_weights.as_chunks();
+    #[cfg(target_arch = "x86_64")]
+    if let Some(avx2) = Level::new().as_avx2() {
+        return x86::code_product(avx2, code, low_weights, high_weights);
+    }
+    portable_code_product(code, low_weights, high_weights)
+}
+
+/// Asks the processor to begin loading `bytes` into its cache.
+#[inline]
+pub(crate) fn prefetch(bytes: &[u8]) {
+    #[cfg(target_arch = "x86_64")]
+    if let Some(sse2) = Level::baseline().as_sse2() {
+        x86::prefetch(sse2, bytes);
+    }
+    // Stable Rust has no such hint for other processors.
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = bytes;
+}
+
+#[inline(never)]
+fn portable_code_product(
+    code: &[[u8; GROUP_BYTES]],
+    low_weights: &[[i8; GROUP_BYTES]],
+    high_weights: &[[i8; GROUP_BYTES]],
+) -> i32 {
+    let weights = low_weights.as_flattened().iter().zip(high_weights.as_flattened());
+    let mut sum: i32 = 0;
+    // No sum overflows, and a check for overflow would prevent SIMD.
+    for (byte, (low_weight, high_weight)) in code.as_flattened().iter().zip(weights) {
+        let low = i16::from(byte & 0xf).wrapping_mul(i16::from(*low_weight));
+        let high = i16::from(byte >> 4).wrapping_mul(i16::from(*high_weight));
+        sum = sum.wrapping_add(low.wrapping_add(high).into());
+    }
+    sum
+}
+
+#[cfg(target_arch = "x86_64")]
+mod x86 {
+    use std::arch::x86_64::{
+        __m256i, _MM_HINT_T0, _mm_prefetch, _mm256_add_epi16, _mm256_add_epi32, _mm256_and_si256,
+        _mm256_madd_epi16, _mm256_maddubs_epi16, _mm256_set1_epi8, _mm256_set1_epi16,
+        _mm256_setzero_si256, _mm256_srli_epi16,
+    };
+
+    use fearless_simd::{SimdBase, SimdFrom, i8x32, i32x8, kernel, u8x32};
+
+    use super::GROUP_BYTES;
+
+    const CACHE_LINE_BYTES: usize = 64;
+
+    kernel!(
+        #[inline]
+        pub(super) fn code_product(
+            avx2: Avx2,
+            code: &[[u8; GROUP_BYTES]],
+            low_weights: &[[i8; GROUP_BYTES]],
+            high_weights: &[[i8; GROUP_BYTES]],
+        ) -> i32 {
+            let four_bits = _mm256_set1_epi8(0xf);
+            let ones = _mm256_set1_epi16(1);
+            let mut sums = _mm256_setzero_si256();
+            let weights = low_weights.iter().zip(high_weights);
+            for (bytes, (low_weights, high_weights)) in code.iter().zip(weights) {
+                let bytes: __m256i = u8x32::load_array_ref(avx2, bytes).into();
+                let low = _mm256_and_si256(bytes, four_bits);
+                let high = _mm256_and_si256(_mm256_srli_epi16::<4>(bytes), four_bits);
+                let low_weights = i8x32::load_array_ref(avx2, low_weights).into();
+                let high_weights = i8x32::load_array_ref(avx2, high_weights).into();
+                // A lane of 16 bits sums four products of at most 15 × 128, so none saturates.
+                let products = _mm256_add_epi16(
+                    _mm256_maddubs_epi16(low, low_weights),
+                    _mm256_maddubs_epi16(high, high_weights),
+                );
+                sums = _mm256_add_epi32(sums, _mm256_madd_epi16(products, ones));
+            }
+            i32x8::simd_from(avx2, sums).to_array().into_iter().fold(0, i32::wrapping_add)
+        }
+    );
+
+    kernel!(
+        #[inline]
+        pub(super) fn prefetch(_sse2: Sse2, bytes: &[u8]) {
+            for line in bytes.chunks(CACHE_LINE_BYTES) {
+                _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().cast());
+            }
+        }
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::DIMENSIONS_MAX;
+
+    #[test]
+    fn all_kernels_give_the_exact_product() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let code = (0..96).map(|_| random.u8(..)).collect();
+        let weights = (0..192).map(|_| random.i8(..)).collect();
+        let largest = (vec![u8::MAX; DIMENSIONS_MAX / 2], vec![i8::MIN; DIMENSIONS_MAX]);
+        for (code, weights) in [(code, weights), largest] {
+            let levels = code.iter().map(|byte| byte & 0xf).chain(code.iter().map(|it| it >> 4));
+            let products = levels.zip(&weights).map(|(a, b)| i32::from(a) * i32::from(*b));
+            let expected: i32 = products.sum();
+            assert_eq!(code_product(&code, &weights), expected);
+            let (low, high) = weights.as_chunks().0.split_at(code.len() / GROUP_BYTES);
+            assert_eq!(portable_code_product(code.as_chunks().0, low, high), expected);
+        }
+    }
+}
