@@ -1,8 +1,11 @@
 //! The scenes. Each makes one thing large, and names the commands that meet that thing.
 
+use std::iter;
+
 use flotilla_kv::command::Spec;
 
 use super::requests::{line, numbered, series};
+use crate::random::Random;
 use crate::sweeps::forms::Words;
 
 /// The key of a scene's large value. Each request works on copies of that key.
@@ -63,7 +66,17 @@ const GROW_WITH_STREAM: &str = "xrange xrevrange xread xreadgroup xtrim xadd xin
     xgroup|destroy xgroup|delconsumer xpending";
 const INDEXED_WRITES: &[&str] = &["HSET k t other", "HSET k n 1", "HDEL k t", "DEL k"];
 
-pub(super) static SCENES: [Scene; 23] = [
+/// A vector of 64 floats between 2 and 4, whose bytes are all printable.
+macro_rules! query_vector {
+    () => {
+        "aa0@aa9@aa3@aaz@aak@aa1@aau@aaQ@aaZ@aa7@aab@aaM@aax@aa5@aaE@aap@\
+         aaw@aaB@aa2@aag@aaT@aa8@aay@aaH@aa4@aam@aaV@aac@aa6@aar@aaK@aae@\
+         aaD@aas@aaX@aa0@aai@aaO@aav@aa3@aaa@aaG@aa9@aan@aaS@aaz@aa1@aaf@\
+         aaq@aa5@aaL@aah@aaY@aa2@aat@aaC@aal@aa7@aaR@aad@aaJ@aao@aa4@aaW@"
+    };
+}
+
+pub(super) static SCENES: [Scene; 24] = [
     Scene {
         name: "keys",
         build: |size| numbered("SET key:# value EX 9999999", size),
@@ -240,6 +253,23 @@ pub(super) static SCENES: [Scene; 23] = [
         ..NO_DATA
     },
     Scene {
+        name: "vectors",
+        build: |size| {
+            let schema = "v VECTOR FLAT 6 TYPE FLOAT32 DIM 64 DISTANCE_METRIC COSINE g TAG";
+            let hash = |number| line(&format!("HSET d:{number} g g{number} v {}", vector(number)));
+            let index = line(&format!("FT.CREATE i SCHEMA {schema}"));
+            iter::once(index).chain((0..size / 2).map(hash)).collect()
+        },
+        requests: &[
+            concat!("HSET k v ", query_vector!()),
+            concat!("FT.SEARCH i *=>[KNN~10~@v~$v] DIALECT 2 PARAMS 2 v ", query_vector!()),
+            concat!("FT.SEARCH i @g:{g77}=>[KNN~1~@v~$v] DIALECT 2 PARAMS 2 v ", query_vector!()),
+            concat!("FT.SEARCH i @v:[VECTOR_RANGE~0~$v] DIALECT 2 PARAMS 2 v ", query_vector!()),
+        ],
+        growing: "ft.search",
+        ..KEYS
+    },
+    Scene {
         name: "fields",
         build: |size| {
             let fields = series("t AS t# TEXT", definitions(size), " ");
@@ -304,6 +334,13 @@ pub(super) static SCENES: [Scene; 23] = [
 /// The number of fields or indexes. The largest size comes close to their limit.
 fn definitions(size: usize) -> usize {
     size / 200
+}
+
+/// A random vector in the form of [`query_vector`].
+fn vector(seed: usize) -> String {
+    let mut random = Random::new(seed as u64);
+    let mut letter = || char::from(random.between(b'0'.into(), b'z'.into()) as u8);
+    (0..64).flat_map(|_| ['a', 'a', letter(), '@']).collect()
 }
 
 fn indexed_text() -> Words {
