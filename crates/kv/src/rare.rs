@@ -172,7 +172,7 @@ points! {
         DirtyBytes,
         /// Work that one job spends on indexes.
         IndexWork,
-        /// Scans of vectors that one node has under way.
+        /// Scans of vectors that one node has under way, and the sizes of their parts and blocks.
         VectorScans,
         /// Keys that `FT.DROPINDEX DD` deletes in one round.
         DroppedKeys,

@@ -16,6 +16,8 @@ const THREADS_MAX: usize = 16;
 /// Workers that return each job after running it. Jobs may end in any order.
 #[derive(Debug)]
 pub(crate) struct JobPool<J> {
+    /// The name of each thread.
+    name: &'static str,
     threads: Vec<JobThread<J>>,
     run: fn(J) -> Option<J>,
     waker: Arc<dyn Wake>,
@@ -32,11 +34,12 @@ struct JobThread<J> {
 impl<J: Send + 'static> JobPool<J> {
     /// Starts the first thread. The others start when jobs need them.
     pub(crate) fn start(
+        name: &'static str,
         threads_max: usize,
         waker: Arc<dyn Wake>,
         run: fn(J) -> Option<J>,
     ) -> Result<Self, ServerError> {
-        let mut pool = Self { threads: Vec::new(), run, waker, threads_max };
+        let mut pool = Self { name, threads: Vec::new(), run, waker, threads_max };
         pool.add_thread()?;
         Ok(pool)
     }
@@ -66,7 +69,7 @@ impl<J: Send + 'static> JobPool<J> {
     }
 
     fn add_thread(&mut self) -> Result<(), ServerError> {
-        let worker = Worker::start("job thread", Arc::clone(&self.waker), self.run)?;
+        let worker = Worker::start(self.name, Arc::clone(&self.waker), self.run)?;
         self.threads.push(JobThread { worker, jobs: 0 });
         Ok(())
     }
@@ -91,7 +94,7 @@ mod tests {
         let poll = Poll::new().expect("a poller");
         let waker = Arc::new(Waker::new(poll.registry(), Token(0)).expect("a waker"));
         let run = |job: (u8, Receiver<()>)| job.1.recv().is_err().then_some(job);
-        let mut pool = JobPool::start(3, waker, run).expect("a thread");
+        let mut pool = JobPool::start("test", 3, waker, run).expect("a thread");
         let (holds_long_job, gate) = channel();
         pool.enqueue((0, gate)).expect("the thread runs");
         for number in 1..4 {

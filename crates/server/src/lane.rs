@@ -83,7 +83,7 @@ pub(crate) struct Lane {
     disk_probe: Worker<(), ()>,
     script_executor: Executor,
     /// Runs the jobs for which only one search waits.
-    search_executor: Executor,
+    search_executor: JobPool<flotilla_node::Job>,
     backups: LaneEnd,
     shared: Arc<SharedState>,
     console: Console,
@@ -145,7 +145,7 @@ pub(crate) struct Parts {
     /// The thread for scripts that may run until a client kills them.
     pub(crate) script_executor: Executor,
     /// Runs the jobs for which only one search waits.
-    pub(crate) search_executor: Executor,
+    pub(crate) search_executor: JobPool<flotilla_node::Job>,
     /// The backup requests from the HTTP port.
     pub(crate) backups: LaneEnd,
     /// The state shared with other threads.
@@ -257,10 +257,10 @@ impl Lane {
         self.shared.count_turn();
         let now = self.clock.now();
         self.collect_file_results(now)?;
-        while let Some(job) = self.executor.take()? {
+        while let Some(job) = self.script_executor.take()? {
             self.node.finish_job(now, job);
         }
-        for executor in [&mut self.script_executor, &mut self.search_executor] {
+        for executor in [&mut self.executor, &mut self.search_executor] {
             while let Some(job) = executor.take()? {
                 self.node.finish_job(now, job);
             }

@@ -19,7 +19,7 @@
 //! | read-ahead | the next parts of a long snapshot file, while the helper reads that file |
 //! | jobs (up to one for each core) | commands on many elements, for which only their own shard waits; the tables of a snapshot |
 //! | script | scripts that may run until a client kills them |
-//! | search | scans of vectors and merges of long results, for which no shard waits |
+//! | search (up to one for each core) | scans of vectors and merges of long results, for which no shard waits |
 //! | settings writer | the files of `CONFIG REWRITE` and `ACL SAVE`, if the node has such files |
 //! | admin | health checks, status, metrics and the page; copies of shards for backups |
 //! | disk probe | a sync now and then while the log is idle, which shows a slow or hung disk |

@@ -123,9 +123,10 @@ pub(crate) fn run_node(
         job.run();
         Some(job)
     };
-    let executor = JobPool::start(node.options().job_threads, network.waker(), run)?;
+    let threads = node.options().job_threads;
+    let executor = JobPool::start("job thread", threads, network.waker(), run)?;
     let script_executor = Worker::start("script thread", network.waker(), run)?;
-    let search_executor = Worker::start("search thread", network.waker(), run)?;
+    let search_executor = JobPool::start("search thread", threads, network.waker(), run)?;
     let disk_probe = crate::probe::start_thread(&config.data, network.waker())?;
     let frames = Frames::new(log, disk.another(), probe.sync_micros, network.waker())?;
 

@@ -7,6 +7,7 @@ use flotilla_shard::SLOTS;
 
 use super::{Room, WORK_PER_ELEMENT};
 use crate::keyspace::{BuildCursor, Keyspace};
+use crate::rare::Limit;
 
 /// A document that takes at most this much memory enters without room, and leaves if its index has
 /// grown. So a full node still indexes the documents that shrink.
@@ -53,7 +54,10 @@ impl LocalIndex {
         keyspace: &Keyspace,
         build: Build,
     ) -> Self {
-        let index = Index::new(definition.clone(), keyspace.hash_seed());
+        let mut index = Index::new(definition.clone(), keyspace.hash_seed());
+        if Limit::VectorScans.of(false, true) {
+            index.use_tiny_vector_blocks();
+        }
         Self { name, index, build: Some(build) }
     }
 

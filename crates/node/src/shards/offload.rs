@@ -172,7 +172,7 @@ impl Shards {
                 }
             },
             Task::Read(reads) => self.finish_reads(shard, reads),
-            Task::Search(search) => self.finish_search(shard, *search),
+            Task::Search(search) => self.finish_search(cx, shard, *search),
             Task::Index => {}
         }
     }

@@ -2,13 +2,14 @@
 //!
 //! A heavy search is a job with the shard's table, like any heavy read. If most of its work is a
 //! scan of vectors, that job only shares the vectors, copy on write, and returns the table. The
-//! shard serves reads and writes while a second job computes the distances. Then the read passes
-//! the checks for locks and expiry again, and a third job answers it from the present state. The
-//! distances are only a cache: that job computes those of the vectors that have changed.
+//! shard serves reads and writes while the scan runs, in one job for each free thread. Then the
+//! read passes the checks for locks and expiry again, and a last job answers it from the present
+//! state. The distances are only a cache: that job measures the vectors that have changed.
 //!
 //! Later reads overtake the scan. None is of the same client, since a search runs alone.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use flotilla_kv::execute::charge;
 use flotilla_kv::indexes::{NotReady, Searched};
@@ -26,15 +27,20 @@ use crate::shards::leader::heavy_reads::HeavyReads;
 /// The most scans under way on a node. Each keeps old vectors alive. The origin of a further search
 /// asks again.
 const SCANS_MAX: usize = 8;
+/// The least work of a part of a scan, about 2 ms. Each part must find its own near vectors before
+/// it can skip the others.
+const PART_WORK_MIN: u64 = 2_000_000;
 
 /// The scans of a node's leaders.
 #[derive(Debug, Default)]
 pub(crate) struct Scans {
     /// The jobs that the driver has yet to take.
     pub(crate) due: VecDeque<Box<ScanJob>>,
-    under_way: usize,
+    /// The scans with unfinished jobs, by number.
+    under_way: BTreeMap<u64, RunningScan>,
+    next_number: u64,
     /// The latest results whose reads are not answered. A read that finds none scans again.
-    results: VecDeque<(ReadKey, Distances)>,
+    results: VecDeque<(ReadKey, Vec<Distances>)>,
     /// The shard whose heavy read gets the next free thread.
     next_shard: ShardId,
 }
@@ -46,18 +52,28 @@ type ReadKey = (ShardId, Origin, u64);
 #[derive(Debug)]
 pub(super) struct HeavySearch {
     reads: HeavyReads,
-    distances: Option<Distances>,
+    /// The results of the parts of the search's scan, once that scan has run.
+    scanned: Option<Vec<Distances>>,
     /// The scan that the job has handed out in place of a reply.
     scan: Option<Box<Scan>>,
 }
 
 /// The scan of one search.
 #[derive(Debug)]
-pub(crate) struct ScanJob {
+struct RunningScan {
     read: ReadKey,
+    jobs_left: usize,
+    scanned: Vec<Distances>,
+}
+
+/// One part of a scan.
+#[derive(Debug)]
+pub(crate) struct ScanJob {
+    /// The number of the whole scan.
+    number: u64,
     /// Raised once nobody waits for the result.
     interrupt: Interrupt,
-    scan: Option<Box<Scan>>,
+    part: Option<Scan>,
     distances: Option<Distances>,
 }
 
@@ -67,7 +83,33 @@ impl Scans {
         let own = key_of(shard, reads.first());
         let place = self.results.iter().position(|(key, _)| *key == own);
         let result = place.and_then(|place| self.results.remove(place));
-        HeavySearch { reads, distances: result.map(|(_, distances)| distances), scan: None }
+        HeavySearch { reads, scanned: result.map(|(_, scanned)| scanned), scan: None }
+    }
+
+    /// Splits a scan over those of the `threads` that have no other scan.
+    fn begin_scan(&mut self, read: ReadKey, scan: Scan, interrupt: &Interrupt, threads: usize) {
+        let busy: usize = self.under_way.values().map(|scan| scan.jobs_left).sum();
+        let worthwhile = (scan.work() / PART_WORK_MIN) as usize;
+        let jobs = Limit::VectorScans.of(threads.saturating_sub(busy).min(worthwhile).max(1), 3);
+        let number = self.next_number;
+        self.next_number += 1;
+        self.under_way.insert(number, RunningScan { read, jobs_left: jobs, scanned: Vec::new() });
+        for part in scan.split(jobs) {
+            let interrupt = interrupt.clone();
+            let job = ScanJob { number, interrupt, part: Some(part), distances: None };
+            self.due.push_back(Box::new(job));
+        }
+    }
+
+    /// Keeps the result of a job. Returns the job's scan, if that scan has no other job left.
+    fn finish_part(&mut self, number: u64, distances: Option<Distances>) -> Option<RunningScan> {
+        let scan = self.under_way.get_mut(&number).expect("a scan outlasts its jobs");
+        scan.scanned.extend(distances);
+        scan.jobs_left -= 1;
+        if scan.jobs_left > 0 {
+            return None;
+        }
+        self.under_way.remove(&number)
     }
 }
 
@@ -75,7 +117,8 @@ impl HeavySearch {
     pub(super) fn execute(&mut self, machine: &mut Machine) {
         let HeavyReads { scan_work_max, bytes_max, .. } = self.reads;
         let args = self.reads.first().args.as_args();
-        match machine.search(args, self.distances.take().as_ref(), scan_work_max, bytes_max) {
+        let distances = self.scanned.take().map(Distances::merge);
+        match machine.search(args, distances.as_ref(), scan_work_max, bytes_max) {
             Searched::Reply(reply) => self.reads.add_reply(reply),
             Searched::Scan(scan) => self.scan = Some(scan),
         }
@@ -84,20 +127,21 @@ impl HeavySearch {
 
 impl ScanJob {
     pub(crate) fn run(&mut self) {
-        charge(self.scan.as_ref().map_or(0, |scan| scan.work()));
+        let part = self.part.take().expect("a job runs once");
+        charge(part.work());
         let is_wanted = || !self.interrupt.is_raised();
-        self.distances = self.scan.take().and_then(|scan| scan.run_while(&is_wanted));
+        // After a panic, the search measures these vectors itself, and fails alone if it panics too.
+        let outcome = catch_unwind(AssertUnwindSafe(|| part.run_while(&is_wanted)));
+        self.distances = outcome.unwrap_or(None);
     }
 }
 
 impl Shards {
     /// Answers a search whose job has returned the table, or sets the search aside for its scan.
-    pub(super) fn finish_search(&mut self, shard: ShardId, search: HeavySearch) {
+    pub(super) fn finish_search(&mut self, cx: &Context, shard: ShardId, search: HeavySearch) {
         let HeavySearch { mut reads, scan, .. } = search;
-        if scan.is_none() {
-            return self.finish_reads(shard, reads);
-        }
-        if self.scans.under_way >= Limit::VectorScans.of(SCANS_MAX, 1) {
+        let Some(scan) = scan else { return self.finish_reads(shard, reads) };
+        if self.scans.under_way.len() >= Limit::VectorScans.of(SCANS_MAX, 1) {
             reads.add_reply(NotReady::Busy.reply().to_vec());
             return self.finish_reads(shard, reads);
         }
@@ -108,21 +152,20 @@ impl Shards {
         if lead.end_heavy_turn() {
             let read = key_of(shard, reads.first());
             let interrupt = lead.heavy_queue.begin_scan(reads.first().clone());
-            self.scans.due.push_back(Box::new(ScanJob { read, interrupt, scan, distances: None }));
-            self.scans.under_way += 1;
+            self.scans.begin_scan(read, *scan, &interrupt, cx.options.job_threads);
         }
     }
 
-    /// Gives the result of a scan to its search, if that one still waits.
+    /// Handles a part of a scan. After the last part the search gets its turn, if it still waits.
     pub(crate) fn finish_scan(&mut self, job: ScanJob) {
-        self.scans.under_way -= 1;
-        let (shard, origin, id) = job.read;
-        if let Some(distances) = job.distances
+        let Some(scan) = self.scans.finish_part(job.number, job.distances) else { return };
+        let (shard, origin, id) = scan.read;
+        if !job.interrupt.is_raised()
             && let Some(lead) = self.replicas.get_mut(shard).and_then(|it| it.lead.as_mut())
             && lead.heavy_queue.end_scan(origin, id)
         {
             self.scans.results.truncate(2 * SCANS_MAX);
-            self.scans.results.push_front((job.read, distances));
+            self.scans.results.push_front((scan.read, scan.scanned));
         }
     }
 

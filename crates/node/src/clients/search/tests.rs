@@ -243,6 +243,28 @@ fn shard_takes_writes_during_a_scan_of_vectors() {
 }
 
 #[test]
+fn search_waits_for_all_parts_of_its_scan() {
+    simulate(None, &[Limit::VectorScans]);
+    let host = &mut host(1, 0);
+    ask(host, "FT.CREATE v SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2");
+    for letter in 'b'..='m' {
+        ask(host, &format!("HSET {letter} v aa{letter}@"));
+    }
+    host.node.cx.options.max_inline_elements = 0;
+    host.holds_jobs = true;
+    ask(host, "FT.SEARCH v '*=>[KNN 1 @v $v]' NOCONTENT PARAMS 2 v aaa@ DIALECT 2");
+    assert!(!run_job(host));
+    let mut parts: Vec<_> = host.jobs.drain(..).collect();
+    assert_eq!(parts.len(), 3);
+    let first = parts.remove(0);
+    host.holds_jobs = false;
+    host.jobs.extend(parts);
+    assert_eq!(after_ms(host, 1), "");
+    host.jobs.push(first);
+    assert_eq!(after_ms(host, 1), ":1 b");
+}
+
+#[test]
 fn search_waits_while_a_merge_has_the_memory_for_parts() {
     let host = &mut host(1, 3);
     let reply = ask(host, "FT.SEARCH i *");
