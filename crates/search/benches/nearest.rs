@@ -41,8 +41,8 @@ fn main() {
         let (index, build) = build(&schema, count, &mut source);
         let (whole, inside) = search(&index, &queries);
         println!(
-            "{count} x {DIMENSIONS} {element} {metric}: a search {whole:.1?}, {inside:.2?} of it in \
-             the shard; the build {build:.1?}, {} bytes a vector",
+            "{count} x {DIMENSIONS} {element} {metric}: a search {whole:.1?}, {inside:.2?} of it \
+             in the shard; the build {build:.1?}, {} bytes a vector",
             index.bytes() / count
         );
     }

@@ -1,4 +1,4 @@
-"""`nearest_in_faiss.py [COUNT [FILE]]`: the baseline for nearest.rs. Needs `pip install faiss-cpu`."""
+"""`nearest_in_faiss.py [COUNT [FILE]]`: the baseline for nearest.rs. Needs faiss-cpu."""
 
 import sys
 import time

@@ -130,7 +130,7 @@ impl ScanJob {
         let part = self.part.take().expect("a job runs once");
         charge(part.work());
         let is_wanted = || !self.interrupt.is_raised();
-        // After a panic, the search measures these vectors itself, and fails alone if it panics too.
+        // After a panic, the search measures these vectors itself, and fails alone if that panics.
         let outcome = catch_unwind(AssertUnwindSafe(|| part.run_while(&is_wanted)));
         self.distances = outcome.unwrap_or(None);
     }

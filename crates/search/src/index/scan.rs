@@ -133,7 +133,7 @@ impl Index {
         let search = request.searches().last().filter(|search| !search.query.probes.is_empty())?;
         let mut work = Work::up_to(request.work_max());
         let plan = Selection::new(self, &search.query, &mut work).ok()?.plan().ok()?;
-        // After a `VECTOR_RANGE`, any of the planned candidates may turn out to be the nearest match.
+        // After a `VECTOR_RANGE`, any planned candidate may turn out to be the nearest match.
         let nearest = search.query.nearest.filter(|_| plan.scans.len() == 1);
         let count = nearest.map_or(usize::MAX, |nearest| nearest.count);
         let mut snapshots = Vec::new();

@@ -1,8 +1,8 @@
 //! Scalar quantization: two codes of four bits an element for each vector.
 //!
 //! Embeddings share a large common part, which would waste the few bits. So the codes describe the
-//! *residual* `r = x − m` of a vector `x`, where `m` is the [`Centre`] of its block. The coarse code
-//! rounds `r` to 16 levels, and the fine code rounds the error of the coarse one.
+//! *residual* `r = x − m` of a vector `x`, where `m` is the [`Centre`] of its block. The coarse
+//! code rounds `r` to 16 levels, and the fine code rounds the error of the coarse one.
 //!
 //! Codes only decide which vectors a scan skips. They may depend on history, and no file has them.
 

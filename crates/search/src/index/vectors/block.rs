@@ -1,7 +1,7 @@
 //! Up to 1,024 vectors with a common centre, and the scan over them.
 //!
-//! A scan has three passes, each over the vectors that the pass before could not exclude: the coarse
-//! codes, the fine codes, and the elements. Most vectors end after an eighth of their bytes.
+//! A scan has three passes, each over the vectors that the pass before could not exclude: the
+//! coarse codes, the fine codes, and the elements. Most vectors end after an eighth of their bytes.
 
 use std::ops::Range;
 use std::sync::Arc;
