@@ -155,6 +155,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "chrono",
     "ciborium-ll",
     "crc-fast",
+    "fearless_simd",
     "foldhash",
     "frostem",
     "geo",

@@ -157,14 +157,10 @@ fn measure(snapshot: Snapshot) -> Measured {
     snapshot.measure(&|| true).expect("wanted")
 }
 
-fn seeds(default: u64) -> impl Iterator<Item = u64> {
-    0..std::env::var("SEARCH_SEEDS").map_or(default, |count| count.parse().expect("a count"))
-}
-
 /// The tiny layout also asserts every bound.
 #[test]
 fn bounds_skip_no_neighbour() {
-    for seed in seeds(200) {
+    for seed in 0..200 {
         let mut cloud = Cloud::new(seed);
         let mut twins = Twins::new(Layout::tiny(cloud.space));
         for _ in 0..5 {
@@ -177,7 +173,7 @@ fn bounds_skip_no_neighbour() {
 
 #[test]
 fn split_snapshot_and_later_writes_give_the_present_neighbours() {
-    for seed in seeds(100) {
+    for seed in 0..100 {
         let mut cloud = Cloud::new(seed);
         let mut twins = Twins::new(Layout::tiny(cloud.space));
         cloud.write(&mut twins, 20);
