@@ -79,11 +79,14 @@ impl<'a> Parser<'a> {
         if self.peek().is_none() {
             return Ok(Filter::Nothing);
         }
-        let mut filter = self.expression()?.unwrap_or_default();
-        filter.require(self.options.proximity);
+        let mut clause = self.expression()?;
         if self.cursor.take("=>") {
             self.nearest()?;
+            // Stop words alone match nothing, but as in Redis they don't restrict the neighbours.
+            clause.get_or_insert(Filter::All);
         }
+        let mut filter = clause.unwrap_or_default();
+        filter.require(self.options.proximity);
         if self.peek().is_some() {
             return Err(self.cursor.expected("the end of the query"));
         }
@@ -183,7 +186,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Applies attributes to a clause, whose terms begin at `first_term`.
-    fn apply(
+    pub(super) fn apply(
         &mut self,
         attributes: &[(String, &[u8])],
         filter: &mut Filter,

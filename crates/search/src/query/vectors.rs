@@ -7,7 +7,7 @@ use crate::definition::{Kind, Schema};
 use crate::error::{Error, Result};
 use crate::limits::{PROBES_MAX, ROWS_MAX};
 use crate::vector::Space;
-use crate::words::{bad_arguments, count, keyword, magnitude, unknown_argument};
+use crate::words::{bad_arguments, count, keyword, magnitude, number, unknown_argument};
 
 impl Parser<'_> {
     /// Reads `[KNN count @field $vector option value …]` and its attributes.
@@ -26,21 +26,24 @@ impl Parser<'_> {
             let value = self.argument()?;
             self.vector_option(probe, &option, value)?;
         }
-        for (option, value) in self.attributes()? {
-            self.vector_option(probe, &option, value)?;
-        }
+        // `KNN` has the attributes of a range. As in Redis, those of words don't reach its filter.
+        let attributes = self.attributes()?;
+        self.apply(&attributes, &mut Filter::VectorRange(probe), self.query.terms.len())?;
         self.query.nearest = Some(Nearest { probe, count });
         Ok(())
     }
 
     /// Reads the rest of `@name:[VECTOR_RANGE radius $vector]`.
     pub(super) fn vector_range(&mut self, name: &[u8]) -> Result<Filter> {
-        let radius = magnitude(self.argument()?, "VECTOR_RANGE")?;
+        let word = self.argument()?;
+        let is_unbounded = number(word) == Some(f64::INFINITY);
+        let radius = if is_unbounded { f64::INFINITY } else { magnitude(word, "VECTOR_RANGE")? };
         let probe = self.probe(name, radius)?;
         self.cursor.expect("]")?;
         Ok(Filter::VectorRange(probe))
     }
 
+    /// Applies an option of `KNN`, or an attribute of either clause.
     pub(super) fn vector_option(&mut self, probe: usize, option: &str, value: &[u8]) -> Result<()> {
         match option {
             "AS" | "YIELD_DISTANCE_AS" => self.query.probes[probe].name = Some(value.to_vec()),
@@ -55,6 +58,7 @@ impl Parser<'_> {
         Ok(())
     }
 
+    /// Reads `$vector`, and returns the position of its probe for the field `name`.
     fn probe(&mut self, name: &[u8], radius: f64) -> Result<usize> {
         let (field, space) = vector_field(self.schema, name)?;
         if self.query.probes.len() == PROBES_MAX {
@@ -86,6 +90,8 @@ impl Query {
 impl Probe {
     fn new(field: usize, space: Space, vector: &[u8], radius: f64) -> Result<Self> {
         let vector = space.vector(vector).map_err(|cause| Error::QueryVector(Box::new(cause)))?;
+        // A distance that a reply has printed, used as a radius, then includes its document.
+        let radius = space.rounded(radius);
         Ok(Self { field, vector, radius, name: None })
     }
 }
