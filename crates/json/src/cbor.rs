@@ -8,24 +8,25 @@ use ciborium_ll::{Decoder, Header, simple};
 use half::{bf16, f16};
 
 use crate::document::{close, write_string};
-use crate::{BYTES_MAX, DEPTH_MAX, Document, Error, Number};
+use crate::{DEPTH_MAX, Document, Error, Number};
 
 /// RFC 8746 has no tag for this type.
 const BFLOAT16_TAG: u64 = 1 << 16;
 
 impl Document {
-    /// Converts CBOR with definite lengths.
-    pub fn from_cbor(bytes: &[u8]) -> Result<Self, Error> {
-        let mut converter = Converter { rest: bytes, out: Vec::new() };
+    /// Converts CBOR with definite lengths, for a compact text of at most `bytes_max`.
+    pub fn from_cbor(bytes: &[u8], bytes_max: usize) -> Result<Self, Error> {
+        let mut converter = Converter { rest: bytes, out: Vec::new(), bytes_max };
         converter.value(0)?;
         // The parser refuses bad UTF-8, names that are no strings, and numbers that are not finite.
-        Self::parse(&converter.out)
+        Self::parse_within(&converter.out, bytes_max)
     }
 }
 
 struct Converter<'a> {
     rest: &'a [u8],
     out: Vec<u8>,
+    bytes_max: usize,
 }
 
 impl<'a> Converter<'a> {
@@ -40,7 +41,7 @@ impl<'a> Converter<'a> {
             Header::Simple(simple::FALSE) => self.print(false),
             Header::Simple(simple::TRUE) => self.print(true),
             Header::Simple(simple::NULL) => self.print("null"),
-            Header::Text(Some(len)) if len > BYTES_MAX => Err(Error::TooLong),
+            Header::Text(Some(len)) if len > self.bytes_max => Err(Error::TooLong(self.bytes_max)),
             Header::Text(Some(len)) => self.take(len).map(|text| write_string(text, &mut self.out)),
             Header::Array(Some(len)) => self.items(*b"[]", len, |this, _| this.value(depth + 1)),
             Header::Map(Some(len)) => self.items(*b"{}", len, |this, _| {
@@ -102,7 +103,7 @@ impl<'a> Converter<'a> {
 
     fn print(&mut self, token: impl ToString) -> Result<(), Error> {
         self.out.extend_from_slice(token.to_string().as_bytes());
-        if self.out.len() > BYTES_MAX { Err(Error::TooLong) } else { Ok(()) }
+        if self.out.len() > self.bytes_max { Err(Error::TooLong(self.bytes_max)) } else { Ok(()) }
     }
 
     fn header(&mut self) -> Result<Header, Error> {

@@ -17,21 +17,26 @@ pub struct Document(Vec<u8>);
 impl Document {
     /// Parses JSON. A repeated name keeps its first place and its last value.
     pub fn parse(text: &[u8]) -> Result<Self, Error> {
-        let out = Vec::with_capacity(text.len().min(BYTES_MAX));
-        let mut printer = Printer { out, names: Vec::new() };
+        Self::parse_within(text, BYTES_MAX)
+    }
+
+    /// Like [`Document::parse`], with a lower limit on the compact text.
+    pub fn parse_within(text: &[u8], bytes_max: usize) -> Result<Self, Error> {
+        let out = Vec::with_capacity(text.len().min(bytes_max));
+        let mut printer = Printer { out, names: Vec::new(), bytes_max };
         let mut parser = serde_json::Deserializer::from_slice(text);
         match printer.deserialize(&mut parser).and_then(|()| parser.end()) {
             Ok(()) => Ok(Self(printer.out)),
-            Err(_) if printer.out.len() > BYTES_MAX => Err(Error::TooLong),
+            Err(_) if printer.out.len() > bytes_max => Err(Error::TooLong(bytes_max)),
             Err(_) if Json::new(text.trim_ascii_start()).depth() > DEPTH_MAX => Err(Error::TooDeep),
             Err(error) => Err(Error::Syntax(error.to_string())),
         }
     }
 
     /// Checks the limits of a text that is made of compact values.
-    pub(crate) fn checked(text: Vec<u8>) -> Result<Self, Error> {
-        if text.len() > BYTES_MAX {
-            return Err(Error::TooLong);
+    pub(crate) fn checked(text: Vec<u8>, bytes_max: usize) -> Result<Self, Error> {
+        if text.len() > bytes_max {
+            return Err(Error::TooLong(bytes_max));
         }
         if Json::new(&text).depth() > DEPTH_MAX {
             return Err(Error::TooDeep);
@@ -94,6 +99,7 @@ struct Printer {
     out: Vec<u8>,
     /// The places of the names in the objects that are still open.
     names: Vec<Range<usize>>,
+    bytes_max: usize,
 }
 
 impl Printer {
@@ -132,8 +138,8 @@ impl<'de> DeserializeSeed<'de> for &mut Printer {
 
     fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {
         parser.deserialize_any(&mut *self)?;
-        if self.out.len() > BYTES_MAX {
-            return Err(de::Error::custom(Error::TooLong));
+        if self.out.len() > self.bytes_max {
+            return Err(de::Error::custom(Error::TooLong(self.bytes_max)));
         }
         Ok(())
     }
@@ -155,11 +161,13 @@ impl<'de> Visitor<'de> for &mut Printer {
     }
 
     fn visit_i64<E: de::Error>(self, integer: i64) -> Result<(), E> {
-        self.print(integer)
+        self.out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
+        Ok(())
     }
 
     fn visit_u64<E: de::Error>(self, integer: u64) -> Result<(), E> {
-        self.print(integer)
+        self.out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
+        Ok(())
     }
 
     fn visit_f64<E: de::Error>(self, double: f64) -> Result<(), E> {
@@ -168,7 +176,15 @@ impl<'de> Visitor<'de> for &mut Printer {
 
     fn visit_str<E: de::Error>(self, string: &str) -> Result<(), E> {
         // Escapes could make a huge string six times as long before the limit is checked.
-        write_string(&string.as_bytes()[..string.len().min(BYTES_MAX)], &mut self.out);
+        write_string(&string.as_bytes()[..string.len().min(self.bytes_max)], &mut self.out);
+        Ok(())
+    }
+
+    /// The parser lends only a string without escapes, which needs none here either.
+    fn visit_borrowed_str<E: de::Error>(self, string: &'de str) -> Result<(), E> {
+        self.out.push(b'"');
+        self.out.extend_from_slice(&string.as_bytes()[..string.len().min(self.bytes_max)]);
+        self.out.push(b'"');
         Ok(())
     }
 

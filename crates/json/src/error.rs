@@ -1,7 +1,7 @@
 //! The errors of texts, paths and edits.
 
 use crate::limits::{AUTOMATON_BYTES_MAX, PATTERN_BYTES_MAX};
-use crate::{BYTES_MAX, DEPTH_MAX, FILTER_DEPTH_MAX, MATCHES_MAX, PATH_BYTES_MAX};
+use crate::{DEPTH_MAX, FILTER_DEPTH_MAX, MATCHES_MAX, PATH_BYTES_MAX};
 
 /// The reason why a text, a path or an edit is refused. Each message is one line for a client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -18,9 +18,9 @@ pub enum Error {
     /// The result is infinite or undefined.
     #[error("result is not a number")]
     NotFinite,
-    /// The document would exceed [`BYTES_MAX`].
-    #[error("a JSON document has at most {BYTES_MAX} bytes: split it over several keys")]
-    TooLong,
+    /// The document would exceed this many bytes.
+    #[error("a JSON document has at most {0} bytes: split it over several keys")]
+    TooLong(usize),
     /// The document would exceed [`DEPTH_MAX`].
     #[error("a JSON document has at most {DEPTH_MAX} levels of arrays and objects: flatten it")]
     TooDeep,

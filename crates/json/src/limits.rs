@@ -4,8 +4,13 @@
 
 /// Size of a document without white space.
 ///
-/// The command fails and changes nothing. Each edit copies the document.
-pub const BYTES_MAX: usize = 16 << 20;
+/// The command fails and changes nothing. A client must be able to send the document back.
+pub const BYTES_MAX: usize = 128 << 20;
+
+/// Size of a document below feature level 5.
+///
+/// The command fails and changes nothing. Such a document has no pieces, so each edit copies it.
+pub const FLAT_BYTES_MAX: usize = 16 << 20;
 
 /// Arrays and objects around each other.
 ///
@@ -39,7 +44,7 @@ pub(crate) const PATTERN_WORK_BYTES_MAX: usize = 256 << 20;
 
 /// Values that one step of a path selects.
 ///
-/// The command fails and changes nothing. Each value takes 24 bytes of memory.
+/// The command fails and changes nothing. Each value takes 40 bytes of memory.
 pub const MATCHES_MAX: usize = 1_000_000;
 
 /// Times that a path reads a document of over 2 KiB.

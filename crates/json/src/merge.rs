@@ -3,14 +3,63 @@
 use std::collections::BTreeMap;
 
 use crate::document::close;
-use crate::{Budget, Document, Error, Json, Kind};
+use crate::{Budget, Document, Edit, Error, Json, Kind, Node};
 
-impl Json<'_> {
-    /// The value after a merge patch. New members follow the old ones.
-    pub fn merged(self, patch: Json<'_>, budget: &mut Budget) -> Result<Document, Error> {
+/// Stands for a value that a patch ignores, or for a missing one.
+const NOTHING: Json<'_> = Json::new(b"null");
+
+impl<'a> Edit<'a> {
+    /// Applies a merge patch to a value. New members follow the old ones.
+    pub fn merge(
+        &mut self,
+        old: Node<'a>,
+        patch: Json<'_>,
+        budget: &mut Budget,
+    ) -> Result<(), Error> {
+        let are_objects = old.kind() == Kind::Object && patch.kind() == Kind::Object;
         let mut text = Vec::new();
-        write_merged(self, patch, budget, &mut text)?;
-        Document::checked(text)
+        match old {
+            Node::Flat(old) => write_merged(old, patch, budget, &mut text)?,
+            Node::Spread(_) if !are_objects => write_merged(NOTHING, patch, budget, &mut text)?,
+            Node::Spread(_) if patch.members().count() * old.walk_bytes() <= old.text_len() => {
+                return self.merge_by_name(old, patch, budget);
+            }
+            // One pass is cheaper than a search for each name.
+            Node::Spread(_) => write_merged(Json::new(&old.text()), patch, budget, &mut text)?,
+        }
+        self.replace(old, Document::checked(text, self.bytes_max())?.root())
+    }
+
+    /// Changes only the members of an object that the patch names.
+    fn merge_by_name(
+        &mut self,
+        object: Node<'a>,
+        patch: Json<'_>,
+        budget: &mut Budget,
+    ) -> Result<(), Error> {
+        budget.spend(object.walk_bytes() + patch.text().len())?;
+        let mut kept = object.count();
+        let mut added = Vec::new();
+        for (name, change) in patch.members() {
+            let member = object.member(name.text(), budget)?;
+            budget.spend(object.walk_bytes() + member.map_or(0, Node::walk_bytes))?;
+            match (member, change.kind()) {
+                (None, Kind::Null) => {}
+                (None, _) => {
+                    added.push(b',');
+                    write_name(name, &mut added);
+                    write_merged(NOTHING, change, budget, &mut added)?;
+                }
+                (Some(value), Kind::Null) => {
+                    self.remove(value);
+                    kept -= 1;
+                }
+                (Some(value), _) => self.merge(value, change, budget)?,
+            }
+        }
+        let first_comma = usize::from(kept == 0 && !added.is_empty());
+        // Even without new members the patch counts as a change, as it does in a flat text.
+        self.extend(object, &[&added[first_comma..]])
     }
 }
 
@@ -36,7 +85,7 @@ fn write_merged(
             (_, Some(change)) if change.kind() == Kind::Null => continue,
             (_, Some(change)) => {
                 write_name(name, out);
-                write_merged(value.unwrap_or(Json::new(b"null")), change, budget, out)?;
+                write_merged(value.unwrap_or(NOTHING), change, budget, out)?;
             }
             (Some(value), None) => {
                 write_name(name, out);

@@ -20,7 +20,7 @@ mod select;
 pub use budget::Budget;
 
 use crate::compat::Rules;
-use crate::{Error, Json};
+use crate::{Error, Json, Node};
 
 /// A parsed path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +79,16 @@ impl Path {
         root: Json<'a>,
         budget: &mut Budget,
     ) -> Result<Vec<Json<'a>>, Error> {
+        let nodes = self.nodes_within(Node::Flat(root), budget)?;
+        Ok(nodes.into_iter().filter_map(Node::as_flat).collect())
+    }
+
+    /// Like [`Path::select_within`], in a document of either form.
+    pub fn nodes_within<'a>(
+        &self,
+        root: Node<'a>,
+        budget: &mut Budget,
+    ) -> Result<Vec<Node<'a>>, Error> {
         select::matches(self, root, budget)
     }
 }

@@ -1,5 +1,7 @@
 //! Finds the ends of values in a compact text. Any other text gives some offset, but no panic.
 
+use std::ops::Range;
+
 /// The length of the value at the start of `text`.
 pub(crate) fn value_len(text: &[u8]) -> usize {
     match text.first() {
@@ -7,6 +9,11 @@ pub(crate) fn value_len(text: &[u8]) -> usize {
         Some(b'[' | b'{') => container(text).len,
         _ => text.iter().position(|&byte| byte == b',').unwrap_or(text.len()),
     }
+}
+
+/// The length of the number, boolean or null at the start of `text`.
+pub(crate) fn scalar_len(text: &[u8]) -> usize {
+    text.iter().position(|byte| b",]}".contains(byte)).unwrap_or(text.len())
 }
 
 /// The length of the string at the start of `text`, with both quotes.
@@ -56,4 +63,54 @@ pub(crate) fn container(text: &[u8]) -> Extent {
         };
     }
     extent
+}
+
+/// A part of a text that shows its structure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Token {
+    /// `[` or `{`.
+    Open,
+    /// `]` or `}`.
+    Close,
+    Comma,
+    Colon,
+    /// A name or a string, with its quotes.
+    String,
+}
+
+impl Token {
+    /// The number of open arrays and objects after this token.
+    #[inline]
+    pub(crate) fn depth_after(self, depth: u16) -> u16 {
+        match self {
+            Self::Open => depth.saturating_add(1),
+            Self::Close => depth.saturating_sub(1),
+            Self::Comma | Self::Colon | Self::String => depth,
+        }
+    }
+}
+
+/// The tokens of a text that begins outside strings, and their places.
+#[inline]
+pub(crate) fn tokens(text: &[u8]) -> impl Iterator<Item = (Token, Range<usize>)> {
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        loop {
+            let start = at;
+            let byte = *text.get(at)?;
+            at += 1;
+            let token = match byte {
+                b'[' | b'{' => Token::Open,
+                b']' | b'}' => Token::Close,
+                b',' => Token::Comma,
+                b':' => Token::Colon,
+                b'"' => {
+                    at = start + string_len(&text[start..]);
+                    Token::String
+                }
+                _ => continue,
+            };
+            return Some((token, start..at));
+        }
+    })
 }

@@ -50,6 +50,11 @@ impl<'a> Json<'a> {
         Self { text, start: 0 }
     }
 
+    /// A value that begins at this offset in its document.
+    pub(crate) fn at(text: &'a [u8], start: usize) -> Self {
+        Self { text, start }
+    }
+
     /// The value's compact text. A string has its quotes and escapes.
     pub fn text(self) -> &'a [u8] {
         self.text
@@ -177,6 +182,11 @@ impl<'a> Json<'a> {
             [_, inside @ .., _] => inside,
             _ => &[],
         }
+    }
+
+    /// The elements of an array, or the names and values of an object in turns.
+    pub(crate) fn items(self) -> Elements<'a> {
+        self.items_of(if self.kind() == Kind::Object { Kind::Object } else { Kind::Array })
     }
 
     /// The elements, or the names and values in the order of the names.

@@ -2,7 +2,9 @@
 
 mod laws;
 
-use flotilla_json::{BYTES_MAX, Budget, DEPTH_MAX, Document, Edit, Error, Json, Kind, Path};
+use flotilla_json::{
+    BYTES_MAX, Budget, DEPTH_MAX, Document, Edit, Error, Json, Kind, Node, Path, Stored,
+};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -30,12 +32,16 @@ fn document(tree: &Value) -> Document {
     Document::parse(format!("{tree:#}").as_bytes()).expect("the text is JSON")
 }
 
-fn tree_of(value: Json<'_>) -> Value {
-    serde_json::from_slice(value.text()).expect("the text is JSON")
+fn tree_of(value: Node<'_>) -> Value {
+    serde_json::from_slice(&value.text()).expect("the text is JSON")
 }
 
-fn matches<'a>(path: &str, root: Json<'a>) -> Result<Vec<Json<'a>>, Error> {
-    Path::parse(path.as_bytes())?.select(root)
+fn matches<'a>(path: &str, root: Json<'a>) -> Result<Vec<Node<'a>>, Error> {
+    Ok(Path::parse(path.as_bytes())?.select(root)?.into_iter().map(Node::Flat).collect())
+}
+
+fn edit_of(root: Json<'_>) -> Edit<'_> {
+    Edit::new(Stored::Flat(root.text()), BYTES_MAX)
 }
 
 fn children(tree: &Value) -> Vec<&Value> {
@@ -110,7 +116,7 @@ proptest! {
         });
         prop_assert_eq!(found.iter().copied().map(tree_of).collect::<Value>(), json!(expected));
         for change in [Change::Remove, Change::Replace, Change::Insert, Change::Trim] {
-            let mut edit = Edit::new(old.root());
+            let mut edit = edit_of(old.root());
             for &value in &found {
                 match (change, value.kind()) {
                     (Change::Remove, _) => edit.remove(value),
@@ -120,7 +126,7 @@ proptest! {
                     _ => {}
                 }
             }
-            let new = tree_of(edit.finish()?.as_ref().unwrap_or(&old).root());
+            let new = edit.finish()?.map_or(tree.clone(), |new| tree_of(new.as_stored().root()));
             prop_assert_eq!(Some(new), twin_edit(&tree, &expected, change), "{:?}", change);
         }
     }
@@ -128,12 +134,16 @@ proptest! {
     #[test]
     fn merges_and_equality_agree_with_the_twin(old in trees(), patch in trees()) {
         let budget = &mut Budget::for_bytes(0);
-        let merged = document(&old).root().merged(document(&patch).root(), budget)?;
+        let before = document(&old);
+        let mut edit = edit_of(before.root());
+        edit.merge(Node::Flat(before.root()), document(&patch).root(), budget)?;
+        let merged = edit.finish()?.expect("a merge is a change");
+        let merged = merged.as_stored().root().as_flat().expect("an edit keeps the form");
         let expected = twin_merge(&old, &patch);
-        prop_assert_eq!(&tree_of(merged.root()), &expected);
+        prop_assert_eq!(&tree_of(Node::Flat(merged)), &expected);
         // The twin sorts its members.
-        prop_assert!(merged.root().equals(document(&expected).root(), budget)?);
-        prop_assert_eq!(merged.root().equals(document(&old).root(), budget)?, old == expected);
+        prop_assert!(merged.equals(document(&expected).root(), budget)?);
+        prop_assert_eq!(merged.equals(document(&old).root(), budget)?, old == expected);
     }
 
     #[test]
@@ -177,11 +187,15 @@ fn cbor_gives_the_shortest_digits_of_each_type() {
         (b"\xda\x00\x01\x00\x00\x42\x9a\x3e", "[0.3]"),
     ];
     for (cbor, text) in cases {
-        assert_eq!(Document::from_cbor(cbor), Document::parse(text.as_bytes()), "{text}");
+        assert_eq!(
+            Document::from_cbor(cbor, BYTES_MAX),
+            Document::parse(text.as_bytes()),
+            "{text}"
+        );
     }
     for wrong in [&b"\xa1\x01\x01"[..], b"\xf9\x7c\x00", b"\xd8\x45\x41\x00", &vec![0x81; 100_000]]
     {
-        assert!(Document::from_cbor(wrong).is_err());
+        assert!(Document::from_cbor(wrong, BYTES_MAX).is_err());
     }
 }
 
@@ -193,21 +207,23 @@ fn nested(depth: usize) -> Result<Document, Error> {
 fn neither_a_text_nor_an_edit_exceeds_the_depth() -> Result<(), Error> {
     assert_eq!(nested(DEPTH_MAX + 1), Err(Error::TooDeep));
     let root = Json::new(b"[1]");
-    let mut edit = Edit::new(root);
+    let mut edit = edit_of(root);
     edit.replace(matches("$[0]", root)?[0], nested(DEPTH_MAX)?.root())?;
-    assert_eq!(edit.finish(), Err(Error::TooDeep));
+    assert_eq!(edit.finish().err(), Some(Error::TooDeep));
     Ok(())
 }
 
 #[test]
 fn an_edit_stops_at_the_length() -> Result<(), Error> {
-    let text = format!("\"{}\"", "x".repeat(BYTES_MAX - 2));
+    const LIMIT: usize = 100;
+    let text = format!("\"{}\"", "x".repeat(LIMIT - 2));
+    assert_eq!(Document::parse_within(text.as_bytes(), LIMIT - 1), Err(Error::TooLong(LIMIT - 1)));
     let root = Json::new(b"[1,2]");
     let elements = matches("$[*]", root)?;
-    let mut edit = Edit::new(root);
+    let mut edit = Edit::new(Stored::Flat(root.text()), LIMIT);
     edit.replace(elements[0], Json::new(text.as_bytes()))?;
-    assert_eq!(edit.replace(elements[1], root), Err(Error::TooLong));
-    assert_eq!(edit.finish(), Err(Error::TooLong));
+    assert_eq!(edit.replace(elements[1], root), Err(Error::TooLong(LIMIT)));
+    assert_eq!(edit.finish().err(), Some(Error::TooLong(LIMIT)));
     Ok(())
 }
 

@@ -42,7 +42,7 @@ pub use crate::limits::{MAX_REPLY_BYTES, MAX_VALUE_BYTES};
 pub use crate::parse::Glob;
 #[doc(hidden)]
 pub use work::{WORK_PER_BYTE, charge, charged, reply_too_long, take_work, with_reply_limit};
-pub(crate) use work::{full_reply_max, value_max};
+pub(crate) use work::{full_reply_max, json_bytes_max, value_max};
 
 use crate::args::Args;
 use crate::command::{Family, Rejected, Role, Run, Spec, entry_of, find};

@@ -118,6 +118,8 @@ points! {
         GrowthPostponed,
         /// A full shard refuses a command beyond the room of its batch.
         GrowthRefused,
+        /// A write edits a JSON document that is in pieces.
+        JsonPiecesEdited,
     }
 }
 
@@ -178,6 +180,8 @@ points! {
         DroppedKeys,
         /// Bytes of documents that a shard loads before the origin of a search knows the page.
         EagerBytes,
+        /// Bytes of a piece of a JSON document.
+        JsonPieceBytes,
     }
 }
 

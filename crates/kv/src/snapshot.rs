@@ -21,7 +21,7 @@
 //! | 8 | 2 + 8 + 4 + 4 | key: slot, expiry or 0, length of key, of value; bodies follow |
 //! | 9 | 4 + … | body: length, next bytes of a reply or of key and value |
 //! | 10 | 8 + 8 | end: number of keys, hash of the whole snapshot state |
-//! | 11 | 2 + 8 + 4 + 4 | key with a packed collection or a JSON document: as kind 8; bodies follow |
+//! | 11 | 2 + 8 + 4 + 4 | key with a packed collection or a packed JSON document: as kind 8; bodies follow |
 //! | 12 | 2 + 8 + 4 + 1 + 8 | key with a tree: slot, expiry or 0, length of key, kind of the collection, number of entries; bodies follow: the key, then the entries |
 //! | 13 | 1 | table number of the next key's database, if above 0 |
 //! | 14 | 16 | table number of each database, if databases were swapped |
@@ -40,7 +40,8 @@
 //! order, and a body may end anywhere. In a hash with expiring fields, an 8-byte score precedes
 //! each entry: first come all fields with score 0, then the expiring fields with their expiry times
 //! as scores. A stream's entries have such a prefix too, and are of several sorts, which the module
-//! for stream values lists.
+//! for stream values lists. From feature level 5 on, a long JSON document is a tree: each entry is
+//! one text, a part of the compact text that ends between tokens. The reader computes summaries.
 //!
 //! If the shard's clock is ahead of the wall clock (P9), the first checkpoint has index 0, and its
 //! hash field holds the offset in milliseconds plus one.

@@ -82,7 +82,7 @@ impl<'a> Reader<'a> {
     /// Makes a JSON document, which is of [`Kind::Other`], one [`Piece::Text`] without white space.
     /// A document that is invalid, too large or of an unknown version stays an [`Omission`].
     pub fn with_json(mut self) -> Self {
-        self.parser.reads_json = true;
+        self.parser.json_bytes_max = Some(flotilla_json::BYTES_MAX);
         self
     }
 

@@ -39,15 +39,19 @@ impl Parser<'_> {
     /// Reads a module's value. Only a valid document within the limits has a piece.
     pub(crate) fn module_value(&mut self, sink: Sink<'_>) -> Result<Option<Omission>, Problem> {
         let id = self.input.length()?;
-        let parse = match id.wrapping_sub(ID) {
-            OLD_TEXT_VERSION | TEXT_VERSION if self.reads_json => Document::parse,
-            CBOR_VERSION if self.reads_json => Document::from_cbor,
-            _ => return self.skip_module_items().map(|()| Some(Omission::Module(module_name(id)))),
+        let version = id.wrapping_sub(ID);
+        let (OLD_TEXT_VERSION | TEXT_VERSION | CBOR_VERSION, Some(bytes_max)) =
+            (version, self.json_bytes_max)
+        else {
+            self.skip_module_items()?;
+            return Ok(Some(Omission::Module(module_name(id))));
         };
+        let parse =
+            if version == CBOR_VERSION { Document::from_cbor } else { Document::parse_within };
         if self.input.length()? != STRING_TAG {
             return Err(Problem::Damaged("JSON document"));
         }
-        let document = parse(self.text()?);
+        let document = parse(self.text()?, bytes_max);
         self.skip_module_items()?;
         let Ok(document) = document else { return Ok(Some(Omission::Module(JSON_TYPE.into()))) };
         self.emit(Piece::Text(document.text()), sink);

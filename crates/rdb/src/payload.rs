@@ -18,7 +18,8 @@ pub struct Payload<'a> {
     /// The format version.
     pub version: u16,
     dialect: Dialect,
-    reads_json: bool,
+    /// The limit on a JSON document; `None` if documents are skipped.
+    json_bytes_max: Option<usize>,
 }
 
 impl<'a> Payload<'a> {
@@ -28,7 +29,12 @@ impl<'a> Payload<'a> {
         let (body, version) = summed.split_last_chunk()?;
         let version = u16::from_le_bytes(*version);
         let is_whole = crc_fast::checksum(CHECKSUM, summed) == u64::from_le_bytes(*sum);
-        is_whole.then_some(Self { body, version, dialect: Dialect::of(version), reads_json: false })
+        is_whole.then_some(Self {
+            body,
+            version,
+            dialect: Dialect::of(version),
+            json_bytes_max: None,
+        })
     }
 
     /// Restricts the payload to a grammar that never changes, for replaying old logs: the types of
@@ -39,7 +45,13 @@ impl<'a> Payload<'a> {
 
     /// Reads a JSON document as [`Reader::with_json`](crate::Reader::with_json) does.
     pub fn with_json(self) -> Self {
-        Self { reads_json: true, ..self }
+        self.with_json_within(flotilla_json::BYTES_MAX)
+    }
+
+    /// Like [`Payload::with_json`], but omits a document whose compact text exceeds `bytes_max`.
+    #[doc(hidden)]
+    pub fn with_json_within(self, bytes_max: usize) -> Self {
+        Self { json_bytes_max: Some(bytes_max), ..self }
     }
 
     /// Reads the value. The error is [`Problem::TooLong`] if its strings exceed `budget` bytes.
@@ -49,7 +61,7 @@ impl<'a> Payload<'a> {
         sink: &mut dyn FnMut(Piece<'_>),
     ) -> Result<(Kind, Option<Omission>), Problem> {
         let mut parser = Parser::new(Input::of_payload(self.body, budget), self.dialect);
-        parser.reads_json = self.reads_json;
+        parser.json_bytes_max = self.json_bytes_max;
         let mut read = || {
             let (mut code, mut metadata) = (parser.input.byte()?, None);
             if code == opcode::KEY_METADATA && self.dialect == Dialect::Redis {
@@ -87,7 +99,7 @@ mod tests {
     use super::*;
 
     fn is_read(body: &[u8]) -> bool {
-        Payload { body, version: 12, dialect: Dialect::Redis, reads_json: false }
+        Payload { body, version: 12, dialect: Dialect::Redis, json_bytes_max: None }
             .value(1 << 20, &mut |_| ())
             .is_ok()
     }
@@ -128,7 +140,7 @@ mod tests {
             body: b"\x01\x02\x02ab\x02cd",
             version: 9,
             dialect: Dialect::Frozen,
-            reads_json: false,
+            json_bytes_max: None,
         };
         assert!(payload.value(4, &mut |_| ()).is_ok());
         assert!(matches!(payload.value(3, &mut |_| ()), Err(Problem::TooLong)));

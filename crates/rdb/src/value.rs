@@ -30,15 +30,15 @@ pub(crate) type Sink<'a> = &'a mut dyn FnMut(Piece<'_>);
 pub(crate) struct Parser<'a> {
     pub(crate) input: Input<'a>,
     pub(crate) dialect: Dialect,
-    /// Whether a JSON document has a piece.
-    pub(crate) reads_json: bool,
+    /// The limit on a JSON document; `None` if no document has a piece.
+    pub(crate) json_bytes_max: Option<usize>,
     /// The strings that were read last.
     pub(crate) texts: [Vec<u8>; 2],
 }
 
 impl<'a> Parser<'a> {
     pub(crate) fn new(input: Input<'a>, dialect: Dialect) -> Self {
-        Self { input, dialect, reads_json: false, texts: Default::default() }
+        Self { input, dialect, json_bytes_max: None, texts: Default::default() }
     }
 
     /// Reads a value of a type that [`kind_of`] accepts.

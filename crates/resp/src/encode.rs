@@ -46,6 +46,17 @@ pub fn bulk(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
     end(out);
 }
 
+/// Appends a bulk string of `len` bytes, which `write` appends.
+#[doc(hidden)]
+pub fn bulk_with(out: &mut Vec<u8>, len: usize, write: impl FnOnce(&mut Vec<u8>)) {
+    header(out, b'$', len);
+    out.reserve(len + HEADER_AND_END);
+    let start = out.len();
+    write(out);
+    assert_eq!(out.len() - start, len, "a bulk string has its announced length");
+    end(out);
+}
+
 /// The framing bytes of most bulk strings: `$999\r\n` and the final CRLF.
 const HEADER_AND_END: usize = 8;
 

@@ -1,8 +1,10 @@
 //! Documents, and how a field's identifier selects values in them.
 
 use std::borrow::Cow;
+use std::fmt;
 
-use flotilla_json::{Budget, Json, Kind, Path};
+use flotilla_json::{Budget, Json, Kind, Node, Path, Pieces, Stored};
+use typed_arena::Arena;
 
 use crate::definition::KeyType;
 use crate::error::{Error, Result, shown};
@@ -17,6 +19,28 @@ pub enum Document<'a> {
     Hash(&'a [(&'a [u8], &'a [u8])]),
     /// The compact text of a JSON document.
     Json(&'a [u8]),
+    /// A long JSON document, of which a path reads only a few pieces.
+    Pieces(&'a JsonPieces<'a>),
+}
+
+/// A JSON document in pieces, while it is read.
+pub struct JsonPieces<'a> {
+    pieces: &'a Pieces,
+    /// The texts of the matches that are spread over several pieces.
+    joined: Arena<Vec<u8>>,
+}
+
+impl<'a> JsonPieces<'a> {
+    /// Begins to read a document.
+    pub fn new(pieces: &'a Pieces) -> Self {
+        Self { pieces, joined: Arena::new() }
+    }
+}
+
+impl fmt::Debug for JsonPieces<'_> {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.pieces.fmt(out)
+    }
 }
 
 /// The keys of a shard, in the state that its index holds.
@@ -25,11 +49,20 @@ pub trait Documents {
     fn read(&self, key: &[u8], visit: &mut dyn FnMut(Document<'_>));
 }
 
-impl Document<'_> {
+impl<'a> Document<'a> {
+    /// The document, if it is JSON.
+    pub fn json(self) -> Option<Stored<'a>> {
+        match self {
+            Self::Hash(_) => None,
+            Self::Json(text) => Some(Stored::Flat(text)),
+            Self::Pieces(long) => Some(Stored::Pieces(long.pieces)),
+        }
+    }
+
     pub(crate) fn key_type(self) -> KeyType {
         match self {
             Self::Hash(_) => KeyType::Hash,
-            Self::Json(_) => KeyType::Json,
+            Self::Json(_) | Self::Pieces(_) => KeyType::Json,
         }
     }
 
@@ -37,7 +70,25 @@ impl Document<'_> {
         match self {
             Self::Hash(pairs) => pairs.iter().map(|(name, value)| name.len() + value.len()).sum(),
             Self::Json(text) => text.len(),
+            Self::Pieces(long) => long.pieces.text_len(),
         }
+    }
+
+    /// The whole text, perhaps as the only element of an array. Panics for a hash.
+    pub(crate) fn whole_json(self, as_array: bool) -> Value {
+        let text = self.json().expect("the document is JSON").root().text();
+        Value::Text(if as_array { [b"[", &*text, b"]"].concat() } else { text.into_owned() })
+    }
+
+    /// A match of a path in this document, as one text.
+    fn item_of(self, node: Node<'a>) -> Item<'a> {
+        Item::Json(match (node, self) {
+            (Node::Flat(json), _) => json,
+            (Node::Spread(_), Self::Pieces(long)) => {
+                Json::new(long.joined.alloc(node.text().into_owned()))
+            }
+            (Node::Spread(_), _) => unreachable!("only pieces have spread values"),
+        })
     }
 }
 
@@ -64,24 +115,22 @@ impl Source {
         work: &mut Work,
     ) -> Result<Vec<Item<'a>>> {
         work.spend(1, LOOKUP)?;
-        match (document, &self.path) {
-            (Document::Hash(pairs), _) => {
-                work.spend(pairs.len(), STEP)?;
-                let pair = pairs.iter().find(|(name, _)| *name == self.identifier);
-                Ok(Vec::from_iter(pair.map(|(_, value)| Item::Bytes(value))))
-            }
-            (Document::Json(text), Some(path)) => {
-                let mut budget = Budget::for_bytes(text.len()).at_most(work.left() as usize);
-                let matches = path.select_within(Json::new(text), &mut budget);
-                work.spend(budget.spent(), 1)?;
-                let matches = matches.map_err(Error::Path)?;
-                // Callers walk through an array, even if all its elements are null.
-                let arrays = matches.iter().filter(|it| it.kind() == Kind::Array);
-                work.spend(arrays.map(|array| array.text().len()).sum(), BYTE)?;
-                Ok(matches.into_iter().map(Item::Json).collect())
-            }
-            (Document::Json(_), None) => Ok(Vec::new()),
+        if let Document::Hash(pairs) = document {
+            work.spend(pairs.len(), STEP)?;
+            let pair = pairs.iter().find(|(name, _)| *name == self.identifier);
+            return Ok(Vec::from_iter(pair.map(|(_, value)| Item::Bytes(value))));
         }
+        let Some((json, path)) = document.json().zip(self.path.as_ref()) else {
+            return Ok(Vec::new());
+        };
+        let mut budget = Budget::for_bytes(json.text_len()).at_most(work.left() as usize);
+        let matches = path.nodes_within(json.root(), &mut budget);
+        work.spend(budget.spent(), 1)?;
+        let matches = matches.map_err(Error::Path)?;
+        // Callers walk through an array, even one of nulls. A spread value is joined.
+        let read = matches.iter().filter(|it| it.kind() == Kind::Array || it.as_flat().is_none());
+        work.spend(read.map(|it| it.text_len()).sum(), BYTE)?;
+        Ok(matches.into_iter().map(|node| document.item_of(node)).collect())
     }
 
     /// The value for a reply: the first match, shown as an array of all matches if `as_array`.
@@ -164,6 +213,33 @@ impl<'a> Item<'a> {
             (b"true", _) => Value::boolean(true),
             (b"false", _) => Value::boolean(false),
             (container, _) => Value::Text(container.to_vec()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The texts of a path's matches, and the work of finding them.
+    fn selected(path: &str, document: Document<'_>) -> (Vec<Vec<u8>>, u64) {
+        let source = Source::parse(path.as_bytes(), KeyType::Json).expect("the path is valid");
+        let mut work = Work::up_to(1 << 30);
+        let items = source.select(document, &mut work).expect("the work suffices");
+        (items.iter().map(|item| item.bytes().to_vec()).collect(), work.done())
+    }
+
+    #[test]
+    fn field_reads_only_its_own_pieces() {
+        let array = |len| format!("[{}0]", "1.5,".repeat(len));
+        let text = format!(r#"{{"log":{},"v":{},"t":"cat"}}"#, array(10_000), array(100));
+        let pieces = Pieces::cut(Json::new(text.as_bytes()), 64);
+        let long = JsonPieces::new(&pieces);
+        for path in ["$.t", "$.v", "$['v','t']", "$.log[-1]"] {
+            let (expected, flat_work) = selected(path, Document::Json(text.as_bytes()));
+            let (texts, work) = selected(path, Document::Pieces(&long));
+            assert_eq!(texts, expected, "{path}");
+            assert!(work < flat_work / 10, "{path}: {work} of {flat_work}");
         }
     }
 }

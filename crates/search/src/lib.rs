@@ -46,7 +46,7 @@ mod words;
 mod work;
 
 pub use definition::{Definition, Grammar, KeyType, Synonyms};
-pub use document::{Document, Documents};
+pub use document::{Document, Documents, JsonPieces};
 pub use error::Error;
 pub use index::{Distances, Estimate, Excess, Index, Inputs, Scan};
 pub use matcher::{matches, reply_without_index};

@@ -152,6 +152,8 @@ gates! {
     CountedDraws = 5,
     /// Shards load only the rows of a page, and form groups; cursors; transactions of searches.
     SearchRounds = 5,
+    /// A long JSON document is stored in pieces, and may be as long as any other value.
+    JsonPieces = 5,
 }
 
 impl Gate {

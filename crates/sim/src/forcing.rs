@@ -77,6 +77,7 @@ impl Forcing {
                 | Branch::WaitingWritePostponed
                 | Branch::QueueFull
                 | Branch::LeasedClusterRead
+                | Branch::JsonPiecesEdited
                 | Branch::GrowthPostponed
                 | Branch::GrowthRefused => continue,
                 _ => (25, [50, 300]),

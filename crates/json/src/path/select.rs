@@ -1,4 +1,4 @@
-//! Applies the steps of a path to a text. Every byte that is read counts against the budget.
+//! Applies the steps of a path to a document. Every byte that is read counts against the budget.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use super::pattern::Patterns;
 use super::{Budget, Comparison, Filter, Operand, Path, Step};
 use crate::compat::Rules;
-use crate::{Error, Json, Kind, MATCHES_MAX};
+use crate::{Error, Json, Kind, MATCHES_MAX, Node};
 
 /// The values that the path selects, from the root on.
 pub(super) fn matches<'a>(
     path: &Path,
-    root: Json<'a>,
+    root: Node<'a>,
     budget: &mut Budget,
-) -> Result<Vec<Json<'a>>, Error> {
+) -> Result<Vec<Node<'a>>, Error> {
     let mut selector = Selector {
         root,
         rules: path.rules,
@@ -25,16 +25,16 @@ pub(super) fn matches<'a>(
 }
 
 struct Selector<'a, 'b> {
-    root: Json<'a>,
+    root: Node<'a>,
     rules: Rules,
     budget: &'b mut Budget,
     /// The values of the operands that begin at `$`: they are the same for every tested value.
-    absolutes: BTreeMap<usize, Option<Json<'a>>>,
+    absolutes: BTreeMap<usize, Option<Node<'a>>>,
     patterns: Patterns,
 }
 
 impl<'a> Selector<'a, '_> {
-    fn follow(&mut self, steps: &[Step], from: Json<'a>) -> Result<Vec<Json<'a>>, Error> {
+    fn follow(&mut self, steps: &[Step], from: Node<'a>) -> Result<Vec<Node<'a>>, Error> {
         let mut values = vec![from];
         for (index, step) in steps.iter().enumerate() {
             // Only a filter can select anything from a scalar.
@@ -50,62 +50,88 @@ impl<'a> Selector<'a, '_> {
     fn step(
         &mut self,
         step: &Step,
-        value: Json<'a>,
+        value: Node<'a>,
         needs_scalars: bool,
-        out: &mut Vec<Json<'a>>,
+        out: &mut Vec<Node<'a>>,
     ) -> Result<(), Error> {
         match step {
             Step::Names(names) => names.iter().try_for_each(|name| {
-                let member = value.members().find(|member| member.0.text() == name);
-                self.found(value, member.map(|member| member.1), out)
+                let member = value.member(name, self.budget)?;
+                self.found(value, member, out)
             }),
             Step::Positions(positions) => positions.iter().try_for_each(|&position| {
                 let index = self.index(value, position)?;
-                self.found(value, value.elements().nth(index), out)
+                self.found(value, value.element(index), out)
             }),
             Step::Slice { start, end, stride } => {
                 let start = self.index(value, *start)?;
                 let end = self.index(value, *end)?;
-                self.budget.spend(value.text().len())?;
-                let mut elements = value.elements().take(end).skip(start).step_by(*stride);
-                elements.try_for_each(|element| self.push(element, out))
+                self.budget.spend(value.walk_bytes())?;
+                let elements = value.elements_from(start).take(end.saturating_sub(start));
+                let mut is_selected = (0..*stride).map(|offset| offset == 0).cycle();
+                self.visit(value, elements, |this, element| match is_selected.next() {
+                    Some(true) => this.push(element, out),
+                    _ => Ok(()),
+                })
             }
             Step::Children => {
-                self.budget.spend(value.text().len())?;
-                value.children().try_for_each(|child| self.push(child, out))
+                self.budget.spend(value.walk_bytes())?;
+                self.visit(value, value.children(), |this, child| this.push(child, out))
             }
             Step::Descendants => {
-                self.budget.spend(value.text().len())?;
+                self.budget.spend(value.walk_bytes())?;
                 if needs_scalars || value.is_container() {
                     self.push(value, out)?;
                 }
-                value.children().try_for_each(|child| self.step(step, child, needs_scalars, out))
+                self.visit(value, value.children(), |this, child| {
+                    this.step(step, child, needs_scalars, out)
+                })
             }
             Step::Filter(filter) => {
-                self.budget.spend(value.text().len())?;
+                self.budget.spend(value.walk_bytes())?;
                 let scalar = (!value.is_container()).then_some(value);
-                for candidate in value.children().chain(scalar) {
-                    if self.passes(filter, candidate)? {
-                        self.push(candidate, out)?;
-                    }
-                }
-                Ok(())
+                self.visit(value, value.children().chain(scalar), |this, candidate| {
+                    if this.passes(filter, candidate)? { this.push(candidate, out) } else { Ok(()) }
+                })
             }
         }
     }
 
-    /// Takes the result of a search, which has read `parent` up to the end of `child`.
+    /// Passes consecutive children to `visitor`. The caller has counted a walk through the parent,
+    /// which covers all children only if the parent is flat.
+    fn visit(
+        &mut self,
+        parent: Node<'a>,
+        children: impl Iterator<Item = Node<'a>>,
+        mut visitor: impl FnMut(&mut Self, Node<'a>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut previous_end = None;
+        for child in children {
+            if let Node::Spread(_) = parent {
+                let name_bytes = previous_end.map_or(0, |end| child.range().start - end);
+                self.budget.spend(name_bytes + child.walk_bytes())?;
+                previous_end = Some(child.range().end);
+            }
+            visitor(self, child)?;
+        }
+        Ok(())
+    }
+
+    /// Takes the result of a search, which has walked through `parent` to the end of `child`.
     fn found(
         &mut self,
-        parent: Json<'a>,
-        child: Option<Json<'a>>,
-        out: &mut Vec<Json<'a>>,
+        parent: Node<'a>,
+        child: Option<Node<'a>>,
+        out: &mut Vec<Node<'a>>,
     ) -> Result<(), Error> {
-        self.budget.spend(child.unwrap_or(parent).range().end - parent.range().start)?;
+        self.budget.spend(match parent {
+            Node::Flat(_) => child.unwrap_or(parent).range().end - parent.range().start,
+            Node::Spread(_) => parent.walk_bytes() + child.map_or(0, Node::walk_bytes),
+        })?;
         child.map_or(Ok(()), |child| self.push(child, out))
     }
 
-    fn push(&mut self, value: Json<'a>, out: &mut Vec<Json<'a>>) -> Result<(), Error> {
+    fn push(&mut self, value: Node<'a>, out: &mut Vec<Node<'a>>) -> Result<(), Error> {
         if out.len() == MATCHES_MAX {
             return Err(Error::TooManyMatches);
         }
@@ -114,16 +140,16 @@ impl<'a> Selector<'a, '_> {
     }
 
     /// Resolves a position, which counts from the array's end if it is negative.
-    fn index(&mut self, array: Json<'a>, position: i64) -> Result<usize, Error> {
+    fn index(&mut self, array: Node<'a>, position: i64) -> Result<usize, Error> {
         let distance = usize::try_from(position.unsigned_abs()).unwrap_or(usize::MAX);
         if position >= 0 {
             return Ok(distance);
         }
-        self.budget.spend(array.text().len())?;
-        Ok(array.elements().count().saturating_sub(distance))
+        self.budget.spend(array.walk_bytes())?;
+        Ok(array.count().saturating_sub(distance))
     }
 
-    fn passes(&mut self, filter: &Filter, value: Json<'a>) -> Result<bool, Error> {
+    fn passes(&mut self, filter: &Filter, value: Node<'a>) -> Result<bool, Error> {
         self.budget.spend(0)?;
         match filter {
             Filter::Any(filters) => self.any_gives(true, filters, value),
@@ -135,14 +161,18 @@ impl<'a> Selector<'a, '_> {
                 let Some((left, right)) = left.zip(right) else {
                     return Ok(*comparison == Comparison::NotEqual);
                 };
-                self.budget.spend(left.text().len() + right.text().len())?;
-                self.holds(left, *comparison, right)
+                // A container has no order, and equals only one of its type. Spare its copy.
+                if left.kind() != right.kind() && left.as_flat().zip(right.as_flat()).is_none() {
+                    return Ok(*comparison == Comparison::NotEqual);
+                }
+                self.budget.spend(left.text_len() + right.text_len())?;
+                self.holds(Json::new(&left.text()), *comparison, Json::new(&right.text()))
             }
             // As in RedisJSON, only a string of the document can match.
             Filter::Match(Operand::Literal(_), _) => Ok(false),
             Filter::Match(text, pattern) => {
-                let text = self.evaluate(text, value)?;
-                let pattern = self.evaluate(pattern, value)?;
+                let text = self.evaluate(text, value)?.and_then(Node::as_flat);
+                let pattern = self.evaluate(pattern, value)?.and_then(Node::as_flat);
                 let Some((text, pattern)) = text.zip(pattern) else { return Ok(false) };
                 self.budget.spend(text.text().len() + pattern.text().len())?;
                 match text.as_str().zip(pattern.as_str()) {
@@ -176,7 +206,7 @@ impl<'a> Selector<'a, '_> {
         &mut self,
         result: bool,
         filters: &[Filter],
-        value: Json<'a>,
+        value: Node<'a>,
     ) -> Result<bool, Error> {
         for filter in filters {
             if self.passes(filter, value)? == result {
@@ -189,13 +219,13 @@ impl<'a> Selector<'a, '_> {
     fn evaluate<'o>(
         &mut self,
         operand: &'o Operand,
-        value: Json<'a>,
-    ) -> Result<Option<Json<'o>>, Error>
+        value: Node<'a>,
+    ) -> Result<Option<Node<'o>>, Error>
     where
         'a: 'o,
     {
         match operand {
-            Operand::Literal(text) => Ok(Some(Json::new(text))),
+            Operand::Literal(text) => Ok(Some(Node::Flat(Json::new(text)))),
             Operand::Relative(steps) => self.only_match(steps, value),
             Operand::Absolute { position, steps } => {
                 if !self.absolutes.contains_key(position) {
@@ -207,7 +237,7 @@ impl<'a> Selector<'a, '_> {
         }
     }
 
-    fn only_match(&mut self, steps: &[Step], from: Json<'a>) -> Result<Option<Json<'a>>, Error> {
+    fn only_match(&mut self, steps: &[Step], from: Node<'a>) -> Result<Option<Node<'a>>, Error> {
         match self.follow(steps, from)?[..] {
             [only] => Ok(Some(only)),
             _ => Ok(None),

@@ -3,22 +3,23 @@
 //! Functions read values through the methods of `Lookup`, one per value type, and change
 //! collections through `WriteCall::edit`. Both answer `WRONGTYPE` if the key holds another type.
 
-use flotilla_json::Json;
+use flotilla_json::Stored;
 use flotilla_resp::encode;
 use flotilla_shard::{Slot, slot_of};
 
 use super::ownership::WritableKeys;
 use super::random::Random;
-use super::{Failure, reply_max};
+use super::{Failure, record_work, reply_max};
 use crate::args::Args;
 use crate::command::Spec;
 use crate::documents::Documents;
 use crate::keyspace::{Entry, Flat, Found, Keyspace, TableId};
+use crate::rare::Branch;
 use crate::scope::Scope;
 use crate::state::{EntryContext, ShardState, ShardView};
 use crate::transactions::LockQueue;
 use crate::values::{
-    self, Collection, Element, Form, Hash, HashEdit, Kind, Rows, Set, SortedSet, StreamTree, Value,
+    self, Collection, Element, Form, Hash, HashEdit, Rows, Set, SortedSet, StreamTree, Value,
 };
 
 /// The context of a read command.
@@ -138,8 +139,8 @@ pub(crate) trait Lookup {
         self.collection(key, values::stream::stream_of)
     }
 
-    /// The root of a JSON document.
-    fn json(&self, key: &[u8]) -> Result<Option<Json<'_>>, Failure> {
+    /// A JSON document.
+    fn json(&self, key: &[u8]) -> Result<Option<Stored<'_>>, Failure> {
         self.collection(key, values::json::json_of)
     }
 
@@ -298,16 +299,26 @@ impl<'a> WriteCall<'a> {
     }
 
     /// Sets a JSON document. A key that exists keeps its expiry.
-    pub(crate) fn set_json(&mut self, key: &[u8], root: Json<'_>) {
+    pub(crate) fn set_json(&mut self, key: &[u8], document: Stored<'_>) {
         if self.check_writable(key).is_err() {
             return;
         }
         let at = self.table_of(key);
         let old = self.state.keyspace.find(at, key, self.scope.now_ms);
         let expires_at_ms = old.and_then(|entry| entry.expires_at_ms);
-        let packed = values::json::pack(root);
-        self.state.context.generated_bytes += packed.len();
-        self.state.keyspace.set_value(at, key, Value::Packed(Kind::Json, &packed), expires_at_ms);
+        if let Stored::Pieces(_) = document {
+            Branch::JsonPiecesEdited.note();
+        }
+        let value = values::json::value_of(document, self.level());
+        let value = value.as_value();
+        let mut generated_bytes = value.bytes() as usize;
+        if let Value::Large(_) = value {
+            generated_bytes = document.new_bytes();
+            // Cutting reads the new text once more.
+            record_work(generated_bytes / values::json::ELEMENT_BYTES);
+        }
+        self.state.context.generated_bytes += generated_bytes;
+        self.state.keyspace.set_value(at, key, value, expires_at_ms);
     }
 
     /// A source of random choices that are the same on all replicas.

@@ -12,6 +12,7 @@
 
 use std::cell::Cell;
 
+use flotilla_json::{BYTES_MAX, FLAT_BYTES_MAX};
 use flotilla_shard::Gate;
 
 use super::{Failure, MAX_REPLY_BYTES};
@@ -99,6 +100,11 @@ pub(crate) fn full_reply_max() -> usize {
 /// The longest string that the running command may build.
 pub(crate) fn value_max() -> usize {
     if Gate::LargeValues.is_open(LEVEL.get()) { LARGE_VALUE_BYTES_MAX } else { MAX_VALUE_BYTES }
+}
+
+/// The longest JSON document that the running command may build.
+pub(crate) fn json_bytes_max() -> usize {
+    if Gate::JsonPieces.is_open(LEVEL.get()) { BYTES_MAX } else { FLAT_BYTES_MAX }
 }
 
 /// Runs a read outside the log with another limit on its reply.

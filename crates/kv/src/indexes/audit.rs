@@ -23,7 +23,10 @@ impl Keyspace {
                     let fields = fields.iter().map(|(name, text)| (name.to_vec(), text.to_vec()));
                     hashes.push((key.to_vec(), fields.collect::<Vec<_>>()));
                 }
-                Document::Json(text) => texts.push((key.to_vec(), text.to_vec())),
+                Document::Json(_) | Document::Pieces(_) => {
+                    let text = document.json().expect("the document is JSON").root().text();
+                    texts.push((key.to_vec(), text.into_owned()));
+                }
             });
         });
         let hashes: Vec<_> = hashes.iter().map(|(key, fields)| (key, borrowed(fields))).collect();

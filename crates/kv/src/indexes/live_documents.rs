@@ -3,12 +3,13 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use flotilla_search::{Document, Documents};
+use flotilla_json::Stored;
+use flotilla_search::{Document, Documents, JsonPieces};
 use flotilla_shard::slot_of;
 
 use crate::keyspace::{Entry, Keyspace};
 use crate::values::hash::each_expiry;
-use crate::values::{Element, Hash, Kind, json};
+use crate::values::{Element, Hash, Kind, Large, Value, json};
 
 /// The keys of database 0 at one time of the shard's clock.
 pub(super) struct LiveDocuments<'a> {
@@ -74,7 +75,13 @@ impl LiveValue<'_> {
     pub(super) fn with_document<R>(&self, visit: impl FnOnce(Option<Document<'_>>) -> R) -> R {
         let Some(Entry { value, .. }) = self.entry else { return visit(None) };
         let Some(hash) = Hash::of(self.keyspace.hasher(), value, self.now_ms) else {
-            return visit(json::json_of(value).map(|root| Document::Json(root.text())));
+            return match json::json_of(value) {
+                None => visit(None),
+                Some(Stored::Flat(text)) => visit(Some(Document::Json(text))),
+                Some(Stored::Pieces(pieces)) => {
+                    visit(Some(Document::Pieces(&JsonPieces::new(pieces))))
+                }
+            };
         };
         // A hash stores a decimal number as an integer, whose text needs a buffer.
         let mut buffers = vec![[[0; 20]; 2]; hash.len()];
@@ -99,7 +106,11 @@ impl LiveValue<'_> {
         of_field.into_iter().chain(entry.expires_at_ms).min()
     }
 
+    /// The bytes that a reader may touch without counting them. A path in pieces counts its own.
     pub(super) fn bytes(&self) -> u64 {
-        self.entry.map_or(0, |entry| entry.value.bytes())
+        self.entry.map_or(0, |entry| match entry.value {
+            Value::Large(Large::Json(_)) => json::piece_bytes() as u64,
+            value => value.bytes(),
+        })
     }
 }

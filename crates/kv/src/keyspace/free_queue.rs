@@ -6,6 +6,7 @@ use super::item::Item;
 use super::slot_table::{Part, SlotTable};
 use super::slots::Page;
 use super::snapshot_view::{CowEntries, CowEntry};
+use crate::values::Kind;
 
 /// An item larger than this is queued and freed later, in a step of its own.
 const BIG_BYTES: usize = 64 << 10;
@@ -34,13 +35,15 @@ pub(super) struct FreeQueue {
 impl FreeQueue {
     /// Queues a big item, unless the queue is full; frees a small item at once. A big tree is
     /// always queued: commands had to carry each of its entries, and freeing it takes long.
+    /// The pieces of a document are few, and each edit leaves an old version.
     pub(super) fn push_item(&mut self, mut item: Item) {
         if let Some(Some(large)) = item.large_mut() {
             // The undo log may have to rewind this tree while it waits here.
             large.seal();
         }
         let bytes = item.allocated();
-        let may_wait = self.waiting < WAITING_BYTES_MAX || item.large().is_some();
+        let frees_slowly = item.large().is_some_and(|large| large.kind() != Kind::Json);
+        let may_wait = self.waiting < WAITING_BYTES_MAX || frees_slowly;
         if bytes > BIG_BYTES && may_wait {
             self.waiting += bytes;
             self.items.push(item);

@@ -9,8 +9,8 @@ use super::Machine;
 use super::trial::runs_script;
 use crate::args::Args;
 use crate::command::{Cost, Family, Flag, Merge, Role, Route, Spec, entry_of};
-use crate::commands;
 use crate::commands::generic::whole::DRAW_ELEMENTS;
+use crate::commands::json::estimate;
 use crate::entry::{Chunk, EntryView};
 use crate::execute::home_call::{commands_of, is_long_call};
 use crate::execute::{BYTES_PER_ELEMENT, ELEMENT_BYTES, MAX_VALUE_BYTES, compound};
@@ -113,7 +113,7 @@ impl Machine {
             }
         }
         match spec.cost {
-            Cost::Paths if grown > 0 => commands::json::work::estimate(spec, args, grown),
+            Cost::Paths if grown > 0 => estimate::of_whole_documents(spec, args, grown),
             Cost::Values => grown,
             _ => 0,
         }
@@ -143,7 +143,9 @@ impl Machine {
                     values() + args.len() * PACKED_ARGUMENT_ELEMENTS + further
                 }
                 Cost::Values => values() + self.cost_by_options(spec, args).unwrap_or(0),
-                Cost::Paths => commands::json::work::estimate(spec, args, values()),
+                Cost::Paths => {
+                    estimate::of_command(spec, args, &self.state.keyspace, self.clock_ms)
+                }
                 Cost::Count => match args.iter().skip(2).filter_map(parse_i64).max() {
                     Some(count @ 2..) => values().min(count as usize),
                     _ => 0,
@@ -201,7 +203,7 @@ impl Machine {
         let elements = |key| {
             let at = self.state.keyspace.table(slot_of(key), args.database());
             match self.state.keyspace.find(at, key, self.clock_ms).map(|entry| entry.value) {
-                Some(Value::Large(large)) => large.len(),
+                Some(Value::Large(large)) => large.elements(),
                 Some(Value::Packed(Kind::Json, text)) => text.len() / json::ELEMENT_BYTES,
                 Some(Value::String(text)) => text.len() / BYTES_PER_ELEMENT,
                 _ => 0,

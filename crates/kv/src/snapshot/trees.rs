@@ -117,7 +117,7 @@ impl OpenTree {
         if entries == 0 {
             return Err(Malformed::new("snapshot: a collection without entries"));
         }
-        let large = Large::new(kind).ok_or(Malformed::new("kind of a collection"))?;
+        let large = Large::new(kind);
         Ok(Self { slot, expires_at_ms, key_len, key: None, large, entries, rest: Vec::new() })
     }
 

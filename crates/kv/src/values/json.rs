@@ -1,29 +1,65 @@
-//! A JSON document as a packed string: the byte of its kind, and then its compact text.
+//! The two forms of a JSON document.
 //!
-//! Unlike a collection, a document stays packed at any length. So the undo log, digests, snapshots
-//! and moves treat a document like a long string, and an edit costs the document's length.
+//! A short document is a packed string: the byte of its kind, and then its compact text. A longer
+//! one is in [`Pieces`], which count as a tree with an entry for each piece. Pieces never change:
+//! an edit stores a new version, which shares most of them. So the undo log and snapshots keep the
+//! old version as they keep any replaced value, and need no journal.
+//!
+//! The form and the cuts are replicated state, since digests and counted work follow them. Below
+//! feature level 5, a document stays packed at any length, until its next write at that level.
 
-use flotilla_json::{BYTES_MAX, DEPTH_MAX, Json};
+use flotilla_json::{DEPTH_MAX, FLAT_BYTES_MAX, Json, PIECE_BYTES, Pieces, Stored};
+use flotilla_shard::Gate;
 
-use super::{Kind, Value};
+use super::{Kind, Large, Owned, Value};
+use crate::rare::Limit;
 
 /// Reading this many bytes of a document costs as much as one element of a collection.
 pub(crate) const ELEMENT_BYTES: usize = 32;
 
-/// The root of a document; `None` for any other value.
-pub(crate) fn json_of(value: Value<'_>) -> Option<Json<'_>> {
+/// A document stays packed up to the length of this many pieces: a path would open as many.
+const PACKED_PIECES_MAX: usize = 4;
+
+/// A document; `None` for any other value.
+pub(crate) fn json_of(value: Value<'_>) -> Option<Stored<'_>> {
     match value {
-        Value::Packed(Kind::Json, packed) => Some(Json::new(&packed[1..])),
+        Value::Packed(Kind::Json, packed) => Some(Stored::Flat(&packed[1..])),
+        Value::Large(Large::Json(pieces)) => Some(Stored::Pieces(pieces)),
         _ => None,
     }
 }
 
-/// The packed string of a document.
-pub(crate) fn pack(root: Json<'_>) -> Vec<u8> {
-    [&[Kind::Json as u8], root.text()].concat()
+/// The value in which a write at this feature level stores a document.
+///
+/// Another shard may send pieces or a very long text before this one has learnt of the level (P12).
+pub(crate) fn value_of(document: Stored<'_>, level: u8) -> Owned {
+    let packed_bytes_max = if Gate::JsonPieces.is_open(level) {
+        PACKED_PIECES_MAX * piece_bytes()
+    } else {
+        FLAT_BYTES_MAX
+    };
+    match document {
+        Stored::Flat(text) if text.len() > packed_bytes_max => {
+            Owned::Large(Large::Json(Box::new(Pieces::cut(Json::new(text), piece_bytes()))))
+        }
+        Stored::Pieces(pieces) if pieces.text_len() > piece_bytes() => {
+            Owned::Large(Large::Json(Box::new(pieces.clone())))
+        }
+        _ => {
+            let mut packed = Vec::with_capacity(1 + document.text_len());
+            packed.push(Kind::Json as u8);
+            document.root().write_to(&mut packed);
+            Owned::Packed(Kind::Json, packed)
+        }
+    }
+}
+
+/// The size at which pieces are cut.
+pub(crate) fn piece_bytes() -> usize {
+    Limit::JsonPieceBytes.of(PIECE_BYTES, 8)
 }
 
 /// Whether a text from a snapshot is within the limits. The snapshot's hash vouches for the syntax.
 pub(super) fn is_within_limits(text: &[u8]) -> bool {
-    (1..=BYTES_MAX).contains(&text.len()) && Json::new(text).depth() <= DEPTH_MAX
+    (1..=FLAT_BYTES_MAX).contains(&text.len()) && Json::new(text).depth() <= DEPTH_MAX
 }

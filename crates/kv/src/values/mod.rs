@@ -31,6 +31,8 @@ pub(crate) use rows::Rows;
 pub(crate) use sorted_set::{ScoredMember, SortedSet, SortedSetEdit, sort_by_score};
 pub(crate) use stream::{StreamEdit, StreamTree};
 
+use flotilla_json::Pieces;
+
 use crate::hashing::{KeyHasher, hash_words};
 
 use hash::HashTree;
@@ -72,7 +74,7 @@ kinds! {
     ExpiringHash = 5,
     /// Entries with ids, and consumer groups. A stream has no packed form.
     Stream = 6,
-    /// A JSON document, from feature level 4 on. A document has no tree form.
+    /// A JSON document, from feature level 4 on. Its tree form is its pieces, from level 5 on.
     Json = 7,
 }
 
@@ -115,7 +117,7 @@ impl Value<'_> {
         }
     }
 
-    /// Bytes of a string or a document: the values that can be long, and that a copy can't share.
+    /// Bytes of a string or a packed document, which can be long, and which a copy can't share.
     pub(crate) fn text_bytes(&self) -> usize {
         match self {
             Self::String(text) | Self::Packed(Kind::Json, text) => text.len(),
@@ -191,6 +193,8 @@ pub(crate) enum Large {
     SortedSet(ScoredTree),
     /// A stream.
     Stream(Box<StreamTree>),
+    /// A JSON document.
+    Json(Box<Pieces>),
 }
 
 /// Changing one entry of a tree costs as much as adding this many entries to a new tree.
@@ -242,9 +246,9 @@ fn element_bytes(element: Element<'_>) -> u64 {
 }
 
 impl Large {
-    /// An empty collection of this kind, for loading a snapshot; `None` if the kind has no tree.
-    pub(crate) fn new(kind: Kind) -> Option<Self> {
-        Some(match kind {
+    /// An empty collection of this kind, for loading a snapshot.
+    pub(crate) fn new(kind: Kind) -> Self {
+        match kind {
             Kind::Hash => Self::Hash(HashTree::default()),
             Kind::ExpiringHash => {
                 Self::Hash(HashTree { expiries: Some(Box::default()), ..HashTree::default() })
@@ -253,8 +257,8 @@ impl Large {
             Kind::Set => Self::Set(KeyedTree::default()),
             Kind::SortedSet => Self::SortedSet(ScoredTree::default()),
             Kind::Stream => Self::Stream(Box::default()),
-            Kind::Json => return None,
-        })
+            Kind::Json => Self::Json(Box::new(Pieces::empty(json::piece_bytes()))),
+        }
     }
 
     /// Returns the collection's kind.
@@ -266,6 +270,7 @@ impl Large {
             Self::Set(_) => Kind::Set,
             Self::SortedSet(_) => Kind::SortedSet,
             Self::Stream(_) => Kind::Stream,
+            Self::Json(_) => Kind::Json,
         }
     }
 
@@ -277,6 +282,15 @@ impl Large {
             Self::Set(set) => set.entries_tree().len(),
             Self::SortedSet(set) => set.entries_tree().len(),
             Self::Stream(stream) => stream.rows_len(),
+            Self::Json(pieces) => pieces.count(),
+        }
+    }
+
+    /// The work of going through the whole value, in elements.
+    pub(crate) fn elements(&self) -> usize {
+        match self {
+            Self::Json(pieces) => pieces.text_len() / json::ELEMENT_BYTES,
+            _ => self.len(),
         }
     }
 
@@ -288,6 +302,9 @@ impl Large {
             Self::Set(set) => set.sums(),
             Self::SortedSet(set) => set.sums(),
             Self::Stream(stream) => stream.sums(),
+            Self::Json(pieces) => {
+                Sums { bytes: pieces.memory_bytes() as u64, digest: pieces.digest() }
+            }
         }
     }
 
@@ -330,6 +347,9 @@ impl Large {
                 .entries(position)
                 .all(|(word, entry)| visitor(word, &entry)),
             Self::Stream(stream) => stream.visit(position, &mut visitor),
+            Self::Json(pieces) => {
+                pieces.texts_from(position).all(|text| visitor(0, &[Element::Text(text)]))
+            }
         };
     }
 
@@ -355,7 +375,11 @@ impl Large {
             }
             (Self::SortedSet(set), &[member]) => set.push_loaded(hasher, word, member),
             (Self::Stream(stream), row) => stream.push_loaded(word, row),
-            (Self::Hash(_) | Self::Set(_) | Self::List(_) | Self::SortedSet(_), _) => None,
+            (Self::Json(pieces), &[Element::Text(text)]) => pieces.push(text).ok(),
+            (
+                Self::Hash(_) | Self::Set(_) | Self::List(_) | Self::SortedSet(_) | Self::Json(_),
+                _,
+            ) => None,
         }
     }
 
@@ -383,7 +407,7 @@ impl Large {
         wide.for_each(Tree::rewind);
     }
 
-    /// The trees with one and with two elements per entry. Consumer groups have no journals.
+    /// The trees with one and with two elements per entry. Groups and pieces have no journals.
     fn trees(
         &mut self,
     ) -> (impl Iterator<Item = &mut Tree<1>>, impl Iterator<Item = &mut Tree<2>>) {
@@ -399,6 +423,7 @@ impl Large {
                 (Some(by_score), [Some(by_member), None])
             }
             Self::Stream(stream) => (None, [Some(stream.entries_tree_mut()), None]),
+            Self::Json(_) => (None, [None, None]),
         };
         (narrow.into_iter(), wide.into_iter().flatten())
     }
@@ -411,6 +436,7 @@ impl Large {
             Self::List(list) => list.entries_tree_mut().free_step(),
             Self::SortedSet(set) => set.free_step(),
             Self::Stream(stream) => stream.free_step(),
+            Self::Json(pieces) => pieces.free_step(),
         }
     }
 }

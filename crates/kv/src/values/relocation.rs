@@ -14,6 +14,8 @@ impl Large {
             Self::List(list) => list.tree.relocate(row, relocate),
             Self::Set(set) => set.tree.relocate(row, relocate),
             Self::Stream(stream) => stream.entries.records.tree.relocate(row, relocate),
+            // Several versions may share a piece.
+            Self::Json(_) => None,
             Self::SortedSet(ScoredTree { by_score, by_member, .. }) => {
                 match row.checked_sub(by_score.len()) {
                     None => by_score.relocate(row, relocate).or(Some(by_score.len())),

@@ -144,7 +144,13 @@ impl<'a> Serializer<'a> {
             Kind::Hash | Kind::ExpiringHash => {
                 return self.hash(Hash::of(self.hasher, value, self.now_ms).expect(OPENS), out);
             }
-            Kind::Json => write::json(json_of(value).expect(OPENS).text(), out),
+            Kind::Json => {
+                let document = json_of(value).expect(OPENS);
+                if matches!(value, Value::Large(_)) && document.text_len() > self.bytes_max {
+                    return Err(Excess::Bytes);
+                }
+                write::json(&document.root().text(), out);
+            }
             Kind::Stream => return self.stream(stream_of(value).expect(OPENS), out),
         }
         Ok(VERSION)

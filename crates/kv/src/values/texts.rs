@@ -1,5 +1,6 @@
 //! A value as the texts that clients see, independent of its stored form.
 
+use flotilla_json::Stored;
 use flotilla_rdb::Piece;
 
 use super::element::{Digits, Element};
@@ -59,6 +60,9 @@ impl Value<'_> {
         match *self {
             Self::String(_) | Self::Packed(Kind::Stream, _) | Self::Large(Large::Stream(_)) => {}
             Self::Packed(Kind::Json, packed) => visitor(&[b"$", &packed[1..]]),
+            Self::Large(Large::Json(pieces)) => {
+                visitor(&[b"$", &Stored::Pieces(pieces).root().text()]);
+            }
             Self::Packed(kind @ (Kind::Hash | Kind::ExpiringHash), bytes) => {
                 let is_plain = kind == Kind::Hash;
                 let fields = if is_plain { bytes } else { packed_fields(bytes) };

@@ -232,8 +232,7 @@ fn whole(
 ) -> Result<Value> {
     work.spend(document.bytes(), BYTE)?;
     match document {
-        Document::Json(text) if as_array => Ok(Value::Text([b"[", text, b"]"].concat())),
-        Document::Json(text) => Ok(Value::Text(text.to_vec())),
+        Document::Json(_) | Document::Pieces(_) => Ok(document.whole_json(as_array)),
         Document::Hash(pairs) => {
             work.spend(pairs.len(), LOOKUP)?;
             let pairs =

@@ -123,10 +123,9 @@ impl Loads {
     ) -> Result<()> {
         work.spend(document.bytes(), BYTE)?;
         match document {
-            Document::Json(text) if self.as_arrays => {
-                to.set(b"$", Value::Text([b"[", text, b"]"].concat()));
+            Document::Json(_) | Document::Pieces(_) => {
+                to.set(b"$", document.whole_json(self.as_arrays));
             }
-            Document::Json(text) => to.set(b"$", Value::Text(text.to_vec())),
             Document::Hash(pairs) => {
                 let named = to.0.len();
                 work.spend(pairs.len(), LOOKUP + named as u64 * STEP)?;

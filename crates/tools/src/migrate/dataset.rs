@@ -214,7 +214,7 @@ impl Dataset {
 fn reason(omission: &Omission) -> String {
     match omission {
         Omission::Module(name) if name == JSON_TYPE => {
-            "the JSON document is above 16 MiB or 127 levels, or in a format that is not that of \
+            "the JSON document is above 128 MiB or 127 levels, or in a format that is not that of \
              RedisJSON 2.0 to 8.8"
                 .to_owned()
         }

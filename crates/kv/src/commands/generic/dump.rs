@@ -9,7 +9,9 @@ mod content;
 
 use crate::execute::number::integer;
 use crate::execute::options::{Keyword, Unit};
-use crate::execute::{Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, reply_max, work_max};
+use crate::execute::{
+    Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, json_bytes_max, reply_max, work_max,
+};
 use crate::values::Value;
 use crate::values::serialize::{Excess, Serializer, Server};
 use content::Content;
@@ -130,8 +132,10 @@ pub(crate) fn restore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
     let mut payload = open(call.arg(3), call.level()).ok_or(BAD_CHECKSUM)?;
     // A quiet command carries a value of another shard. That shard may have committed already,
     // while this entry's leader had yet to learn of the level.
-    if Gate::Json.is_open(call.level()) || call.args.is_quiet() {
+    if call.args.is_quiet() {
         payload = payload.with_json();
+    } else if Gate::Json.is_open(call.level()) {
+        payload = payload.with_json_within(json_bytes_max());
     }
     let content = Content::read(payload)?;
     let unit = if is_absolute { Unit::MillisecondsAt } else { Unit::Milliseconds };

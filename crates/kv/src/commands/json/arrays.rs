@@ -6,7 +6,7 @@ use flotilla_resp::encode;
 use super::editing::edit_each;
 use super::inspect::Selection;
 use super::work::Work;
-use super::{NO_KEY, PathArgument, check_argument_count};
+use super::{NO_KEY, PathArgument, check_argument_count, write_bulk};
 use crate::execute::number::integer;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
 
@@ -28,10 +28,10 @@ pub(super) fn pop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
     let path = PathArgument::after_key(call.args, call.level())?;
     let index = call.args.get(3).map_or(Ok(-1), integer)?;
     edit_each(call, &path, Work::default(), Kind::Array, out, |edit, array, out| {
-        match array.elements().nth(nearest(index, array.elements().count())) {
+        match array.element(nearest(index, array.count())) {
             Some(element) => {
                 edit.remove(element);
-                encode::bulk(out, element.text());
+                write_bulk(element, out);
             }
             None => encode::null(out),
         }
@@ -45,7 +45,7 @@ pub(super) fn trim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     let start = integer(call.arg(3))?;
     let stop = integer(call.arg(4))?;
     edit_each(call, &path, Work::default(), Kind::Array, out, |edit, array, out| {
-        let len = array.elements().count();
+        let len = array.count();
         let kept = from_start(start, len).max(0) as usize..len.min(nearest(stop, len) + 1);
         encode::integer(out, kept.len() as i64);
         edit.trim(array, kept);
@@ -61,8 +61,10 @@ pub(super) fn index(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     let wanted = work.parse(call.arg(3))?;
     let start = call.args.get(4).map_or(Ok(0), integer)?;
     let stop = call.args.get(5).map_or(Ok(0), integer)?;
-    let root = call.json(call.arg(1))?.ok_or(NO_KEY)?;
-    Selection::new(path, root, work)?.reply(Some(Kind::Array), out, |array, work, out| {
+    let document = call.json(call.arg(1))?.ok_or(NO_KEY)?;
+    Selection::new(path, document, work)?.reply(Some(Kind::Array), out, |array, work, out| {
+        let text = work.text(array)?;
+        let array = Json::new(&text);
         let len = array.elements().count();
         let end = if stop == 0 { len } else { from_start(stop, len).max(0) as usize };
         let candidates = array.elements().zip(0..).take(end).skip(nearest(start, len));
@@ -92,7 +94,7 @@ fn insert_values(
     let mut new = Vec::new();
     write_array(values.iter().map(Document::text), &mut new);
     edit_each(call, &path, work, Kind::Array, out, |edit, array, out| {
-        let len = array.elements().count();
+        let len = array.count();
         let index = index.map_or(len as i64, |index| from_start(index, len));
         if !(0..=len as i64).contains(&index) {
             return Err(OUT_OF_BOUNDS);

@@ -1,6 +1,6 @@
 //! The steps that the writes inside a document share: select, edit, reply, store.
 
-use flotilla_json::{Edit, Json, Kind};
+use flotilla_json::{Edit, Kind, Node};
 use flotilla_resp::encode;
 
 use super::work::Work;
@@ -12,14 +12,14 @@ pub(super) fn edit_matches<T>(
     call: &mut WriteCall<'_>,
     path: &PathArgument<'_>,
     mut work: Work,
-    change: impl for<'a> FnOnce(&mut Edit<'a>, Vec<Json<'a>>) -> Result<T, Failure>,
+    change: impl for<'a> FnOnce(&mut Edit<'a>, Vec<Node<'a>>) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let key = call.arg(1);
-    let root = call.json(key)?.ok_or(NO_KEY)?;
-    let matches = work.select(path, root)?;
-    let (result, new) = work.edit(root, |edit, _| change(edit, matches))?;
+    let old = call.json(key)?.ok_or(NO_KEY)?;
+    let matches = work.select(path, old)?;
+    let (result, new) = work.edit(old, |edit, _| change(edit, matches))?;
     if let Some(document) = new {
-        call.set_json(key, document.root());
+        call.set_json(key, document.as_stored());
     }
     Ok(result)
 }
@@ -31,7 +31,7 @@ pub(super) fn edit_each(
     work: Work,
     kind: Kind,
     out: &mut Vec<u8>,
-    change: impl for<'a> Fn(&mut Edit<'a>, Json<'a>, &mut Vec<u8>) -> Result<(), Failure>,
+    change: impl for<'a> Fn(&mut Edit<'a>, Node<'a>, &mut Vec<u8>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     edit_matches(call, path, work, |edit, mut matches| {
         let start = out.len();

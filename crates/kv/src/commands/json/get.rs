@@ -1,9 +1,8 @@
 //! `JSON.GET` and `JSON.MGET`, which reply with JSON text.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use flotilla_json::{Json, Layout, is_legacy, write_array, write_string};
+use flotilla_json::{Layout, Node, Stored, is_legacy, write_string};
 use flotilla_resp::encode;
 
 use super::work::Work;
@@ -17,25 +16,26 @@ const FORMAT: Failure =
 /// `JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [path [path ...]]`
 pub(super) fn get(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (layout, paths) = arguments(call)?;
-    let Some(root) = call.json(call.arg(1))? else {
+    let Some(document) = call.json(call.arg(1))? else {
         encode::null(out);
         return Ok(());
     };
     let work = &mut Work::default();
-    let mut text = match paths[..] {
-        [] => Cow::Borrowed(root.text()),
+    let text = match paths[..] {
+        [] => Text::Value(document.root()),
         [path] => {
             let path = PathArgument::parse(path, call.level())?;
-            required_text(root, &path, path.is_legacy(), work)?
+            required_text(document, &path, path.is_legacy(), work)?
         }
-        _ => Cow::Owned(object_of_paths(root, &paths, call.level(), work)?),
+        _ => Text::Built(object_of_paths(document, &paths, call.level(), work)?),
     };
-    if layout != Layout::default() {
-        work.add(text.len())?;
-        text = Cow::Owned(layout.apply(&text, reply_max()).ok_or(Failure::ReplyTooLong)?);
+    if layout == Layout::default() {
+        return text.write_bulk(out);
     }
-    check_reply_len(text.len())?;
-    encode::bulk(out, text);
+    work.add(text.len())?;
+    let mut compact = Vec::new();
+    text.write_to(&mut compact);
+    encode::bulk(out, layout.apply(&compact, reply_max()).ok_or(Failure::ReplyTooLong)?);
     Ok(())
 }
 
@@ -49,13 +49,13 @@ pub(super) fn mget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     encode::array_header(out, count);
     for key in call.args.iter().skip(1).take(count) {
         let text = match call.json(key) {
-            Ok(Some(root)) if !path.is_malformed() => {
-                text_of(&work.select(&path, root)?, path.is_legacy())?
+            Ok(Some(document)) if !path.is_malformed() => {
+                text_of(work.select(&path, document)?, path.is_legacy())?
             }
             _ => None,
         };
         match text {
-            Some(text) => encode::bulk(out, text),
+            Some(text) => text.write_bulk(out)?,
             None => encode::null(out),
         }
         check_reply_len(out.len() - start)?;
@@ -85,7 +85,7 @@ fn arguments<'a>(call: &ReadCall<'a>) -> Result<(Layout<'a>, Vec<&'a [u8]>), Fai
 
 /// An object with a member for each valid path. One `$` path makes all of them reply with arrays.
 fn object_of_paths(
-    root: Json<'_>,
+    document: Stored<'_>,
     paths: &[&[u8]],
     level: u8,
     work: &mut Work,
@@ -98,13 +98,13 @@ fn object_of_paths(
         if path.is_malformed() {
             continue;
         }
-        let text = required_text(root, &path, are_legacy, work)?;
+        let text = required_text(document, &path, are_legacy, work)?;
         if object.len() > 1 {
             object.push(b',');
         }
         write_string(path.text, &mut object);
         object.push(b':');
-        object.extend_from_slice(&text);
+        text.write_to(&mut object);
         check_reply_len(object.len())?;
     }
     object.push(b'}');
@@ -112,22 +112,65 @@ fn object_of_paths(
 }
 
 fn required_text<'a>(
-    root: Json<'a>,
+    document: Stored<'a>,
     path: &PathArgument<'_>,
     is_legacy: bool,
     work: &mut Work,
-) -> Result<Cow<'a, [u8]>, Failure> {
-    text_of(&work.select(path, root)?, is_legacy)?.ok_or_else(|| path.missing())
+) -> Result<Text<'a>, Failure> {
+    text_of(work.select(path, document)?, is_legacy)?.ok_or_else(|| path.missing())
 }
 
 /// The first match of a legacy path, or else an array of all matches.
-fn text_of<'a>(matches: &[Json<'a>], is_legacy: bool) -> Result<Option<Cow<'a, [u8]>>, Failure> {
-    if is_legacy {
-        return Ok(matches.first().map(|first| Cow::Borrowed(first.text())));
+fn text_of(matches: Vec<Node<'_>>, is_legacy: bool) -> Result<Option<Text<'_>>, Failure> {
+    let text = match matches.first() {
+        _ if !is_legacy => Text::Array(matches),
+        Some(&first) => Text::Value(first),
+        None => return Ok(None),
+    };
+    check_reply_len(text.len())?;
+    Ok(Some(text))
+}
+
+/// A compact text for a reply, into which the values are copied straight from their document.
+enum Text<'a> {
+    Value(Node<'a>),
+    Array(Vec<Node<'a>>),
+    Built(Vec<u8>),
+}
+
+impl Text<'_> {
+    fn len(&self) -> usize {
+        match self {
+            Self::Value(value) => value.text_len(),
+            Self::Array(values) => {
+                let commas = values.len().saturating_sub(1);
+                b"[]".len() + commas + values.iter().map(|value| value.text_len()).sum::<usize>()
+            }
+            Self::Built(text) => text.len(),
+        }
     }
-    let len = matches.iter().map(|value| value.text().len() + 1).sum();
-    check_reply_len(len)?;
-    let mut array = Vec::with_capacity(len + 1);
-    write_array(matches.iter().map(|value| value.text()), &mut array);
-    Ok(Some(Cow::Owned(array)))
+
+    fn write_to(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Value(value) => value.write_to(out),
+            Self::Array(values) => {
+                out.push(b'[');
+                for (index, value) in values.iter().enumerate() {
+                    if index > 0 {
+                        out.push(b',');
+                    }
+                    value.write_to(out);
+                }
+                out.push(b']');
+            }
+            Self::Built(text) => out.extend_from_slice(text),
+        }
+    }
+
+    fn write_bulk(&self, out: &mut Vec<u8>) -> Result<(), Failure> {
+        let len = self.len();
+        check_reply_len(len)?;
+        encode::bulk_with(out, len, |out| self.write_to(out));
+        Ok(())
+    }
 }

@@ -1,6 +1,6 @@
 //! The reads that describe each match: its type, size, names, or its contents in RESP.
 
-use flotilla_json::{Json, Kind, Number};
+use flotilla_json::{Json, Kind, Node, Number, Stored};
 use flotilla_resp::encode;
 
 use super::work::Work;
@@ -39,7 +39,7 @@ pub(super) fn strlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
 pub(super) fn arrlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let Some(selection) = Selection::of(call)? else { return without_key(call, out) };
     selection.require(Kind::Array)?;
-    selection.reply(Some(Kind::Array), out, |array, _, out| size(array.elements().count(), out))
+    selection.reply(Some(Kind::Array), out, |array, _, out| size(array.count(), out))
 }
 
 /// `JSON.OBJLEN key [path]`
@@ -48,7 +48,7 @@ pub(super) fn objlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
     if selection.is_missing() {
         return null(out);
     }
-    selection.reply(Some(Kind::Object), out, |object, _, out| size(object.members().count(), out))
+    selection.reply(Some(Kind::Object), out, |object, _, out| size(object.count(), out))
 }
 
 /// `JSON.OBJKEYS key [path]`
@@ -59,8 +59,14 @@ pub(super) fn objkeys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fail
     }
     selection.require(Kind::Object)?;
     selection.reply(Some(Kind::Object), out, |object, work, out| {
-        encode::array_header(out, object.members().count());
-        object.members().try_for_each(|(name, _)| write_resp(name, work, out))
+        encode::array_header(out, object.count());
+        for (name, value) in object.members() {
+            if let Node::Spread(_) = object {
+                work.add(value.walk_bytes())?;
+            }
+            write_resp(name, work, out)?;
+        }
+        Ok(())
     })
 }
 
@@ -68,6 +74,8 @@ pub(super) fn objkeys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 pub(super) fn resp(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let Some(selection) = Selection::of(call)? else { return null(out) };
     selection.reply(None, out, |value, work, out| {
+        let text = work.text(value)?;
+        let value = Json::new(&text);
         if value.depth() > JSON_RESP_DEPTH_MAX {
             return Err(TOO_DEEP);
         }
@@ -80,9 +88,12 @@ pub(super) fn memory(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
     check_argument_count(call.args, 4)?;
     let path = PathArgument::parse(call.args.get(3).unwrap_or(ROOT), call.level())?;
     match call.json(call.arg(2))? {
-        Some(root) => {
-            Selection::new(path, root, Work::default())?
-                .reply(None, out, |value, _, out| size(value.text().len(), out))?;
+        Some(document) => {
+            Selection::new(path, document, Work::default())?.reply(
+                None,
+                out,
+                |value, _, out| size(value.text_len(), out),
+            )?;
         }
         None if path.is_legacy() => encode::integer(out, 0),
         None => encode::array_header(out, 0),
@@ -93,32 +104,32 @@ pub(super) fn memory(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
 /// The matches of a read's path.
 pub(super) struct Selection<'a> {
     path: PathArgument<'a>,
-    matches: Vec<Json<'a>>,
+    matches: Vec<Node<'a>>,
     work: Work,
 }
 
 impl<'a> Selection<'a> {
     pub(super) fn new(
         path: PathArgument<'a>,
-        root: Json<'a>,
+        document: Stored<'a>,
         mut work: Work,
     ) -> Result<Self, Failure> {
-        Ok(Self { matches: work.select(&path, root)?, path, work })
+        Ok(Self { matches: work.select(&path, document)?, path, work })
     }
 
     /// Selects by the arguments `key [path]`; `None` if the key does not exist.
     fn of(call: &'a ReadCall<'_>) -> Result<Option<Self>, Failure> {
-        let Some((path, root)) = path_and_root(call)? else { return Ok(None) };
-        Self::new(path, root, Work::default()).map(Some)
+        let Some((path, document)) = path_and_document(call)? else { return Ok(None) };
+        Self::new(path, document, Work::default()).map(Some)
     }
 
     /// Like [`Selection::of`], but a malformed legacy path has no match.
     fn lenient(call: &'a ReadCall<'_>) -> Result<Option<Self>, Failure> {
-        let Some((path, root)) = path_and_root(call)? else { return Ok(None) };
+        let Some((path, document)) = path_and_document(call)? else { return Ok(None) };
         if path.is_legacy() && path.is_malformed() {
             return Ok(Some(Self { path, matches: Vec::new(), work: Work::default() }));
         }
-        Self::new(path, root, Work::default()).map(Some)
+        Self::new(path, document, Work::default()).map(Some)
     }
 
     /// Replies with the results that `write` gives for the matches of one type, or of any.
@@ -126,7 +137,7 @@ impl<'a> Selection<'a> {
         mut self,
         kind: Option<Kind>,
         out: &mut Vec<u8>,
-        write: impl Fn(Json<'_>, &mut Work, &mut Vec<u8>) -> Result<(), Failure>,
+        write: impl Fn(Node<'_>, &mut Work, &mut Vec<u8>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let start = out.len();
         if self.is_missing() {
@@ -162,12 +173,12 @@ impl<'a> Selection<'a> {
 }
 
 /// The arguments `key [path]`; `None` if the key does not exist.
-fn path_and_root<'a>(
+fn path_and_document<'a>(
     call: &'a ReadCall<'_>,
-) -> Result<Option<(PathArgument<'a>, Json<'a>)>, Failure> {
+) -> Result<Option<(PathArgument<'a>, Stored<'a>)>, Failure> {
     check_argument_count(call.args, 3)?;
     let path = PathArgument::after_key(call.args, call.level())?;
-    Ok(call.json(call.arg(1))?.map(|root| (path, root)))
+    Ok(call.json(call.arg(1))?.map(|document| (path, document)))
 }
 
 /// A missing key is null for a legacy path, and an error for a `$` path.

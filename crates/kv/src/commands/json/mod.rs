@@ -11,11 +11,11 @@
 //!
 //! A malformed path or operand is an error only once a document or a match needs it.
 //!
-//! A write builds the whole new document and its reply before it stores anything, so a failed
+//! A write builds the new document and its reply before it stores anything, so a failed
 //! command changes nothing. A key keeps its expiry through every write.
 
+pub(crate) mod estimate;
 pub(crate) mod table;
-pub(crate) mod work;
 
 mod arrays;
 mod editing;
@@ -23,8 +23,10 @@ mod get;
 mod inspect;
 mod scalars;
 mod set;
+mod work;
 
-use flotilla_json::{Error, Json, Kind, PATH_BYTES_MAX, Path, is_legacy};
+use flotilla_json::{Error, Json, Kind, Node, PATH_BYTES_MAX, Path, is_legacy};
+use flotilla_resp::encode;
 use flotilla_shard::Gate;
 
 use crate::args::Args;
@@ -125,12 +127,13 @@ fn may_match_many(path: &[u8]) -> bool {
 }
 
 /// The name that `JSON.TYPE` returns.
-fn type_name(value: Json<'_>) -> &'static str {
-    let is_integer = value.text().iter().all(|byte| matches!(byte, b'-' | b'0'..=b'9'));
+fn type_name(value: Node<'_>) -> &'static str {
+    let is_integer = value.kind() == Kind::Number
+        && value.text().iter().all(|byte| matches!(byte, b'-' | b'0'..=b'9'));
     if is_integer { "integer" } else { value.kind().name() }
 }
 
-fn wrong_type(expected: Kind, found: Json<'_>) -> Failure {
+fn wrong_type(expected: Kind, found: Node<'_>) -> Failure {
     let text = format!(
         "WRONGTYPE wrong type of path value - expected {} but found {}",
         expected.name(),
@@ -140,8 +143,13 @@ fn wrong_type(expected: Kind, found: Json<'_>) -> Failure {
 }
 
 /// The bytes of a string in UTF-8.
-fn string_len(string: Json<'_>) -> usize {
-    string.as_str().map_or(0, |string| string.len())
+fn string_len(string: Node<'_>) -> usize {
+    string.as_flat().and_then(Json::as_str).map_or(0, |string| string.len())
+}
+
+/// Appends a value's text as a bulk string.
+fn write_bulk(value: Node<'_>, out: &mut Vec<u8>) {
+    encode::bulk_with(out, value.text_len(), |out| value.write_to(out));
 }
 
 /// Refuses arguments beyond the last optional one, which the arity can't express.

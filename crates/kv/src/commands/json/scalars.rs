@@ -1,6 +1,6 @@
 //! The writes of numbers, strings and booleans.
 
-use flotilla_json::{Json, Kind, Number, Operation, write_array};
+use flotilla_json::{Json, Kind, Node, Number, Operation, write_array};
 use flotilla_resp::encode;
 
 use super::editing::{edit_each, edit_matches};
@@ -35,7 +35,10 @@ pub(super) fn strappend(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(
     let path = PathArgument::parse(path, call.level())?;
     let mut work = Work::default();
     let tail = work.parse(call.arg(call.args.len() - 1)).and_then(|tail| {
-        let string = tail.root().as_str().ok_or_else(|| wrong_type(Kind::String, tail.root()))?;
+        let string = tail
+            .root()
+            .as_str()
+            .ok_or_else(|| wrong_type(Kind::String, Node::Flat(tail.root())))?;
         let len = string.len();
         Ok((tail, len))
     });
@@ -51,7 +54,7 @@ pub(super) fn strappend(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(
 pub(super) fn toggle(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let path = PathArgument::after_key(call.args, call.level())?;
     edit_each(call, &path, Work::default(), Kind::Boolean, out, |edit, old, out| {
-        let new = old.as_bool() == Some(false);
+        let new = old.as_flat().and_then(Json::as_bool) == Some(false);
         let text = new.to_string();
         if path.is_legacy() {
             encode::bulk(out, &text);
@@ -74,7 +77,7 @@ fn calculate(
     check_operand_early(&operand, call.level())?;
     let results: Vec<Option<Number>> = edit_matches(call, &path, work, |edit, matches| {
         let results = matches.into_iter().map(|value| {
-            let Some(old) = value.as_number() else { return Ok(None) };
+            let Some(old) = value.as_flat().and_then(Json::as_number) else { return Ok(None) };
             let new = operation.apply(old, operand.clone()?)?;
             edit.replace(value, Json::new(new.to_string().as_bytes()))?;
             Ok(Some(new))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_json::{Document, Edit, Json, Kind, outermost};
+use flotilla_json::{Edit, Edited, Json, Kind, Stored, outermost};
 use flotilla_resp::encode;
 
 use super::editing::edit_matches;
@@ -51,21 +51,24 @@ pub(super) fn merge(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
 pub(super) fn mset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let words: Vec<&[u8]> = call.args.iter().skip(1).collect();
     let mut work = Work::default();
-    let mut staged = BTreeMap::<&[u8], Document>::new();
+    let mut staged = BTreeMap::<&[u8], Edited>::new();
     let mut staged_bytes = 0;
     for &[key, path, value] in words.as_chunks().0 {
         call.check_writable(key)?;
-        let old = staged.get(key).map(Document::root).or(call.json(key)?);
+        let old = staged.get(key).map(Edited::as_stored).or(call.json(key)?);
         let path = PathArgument::parse(path, call.level())?;
         let Some(new) = written(old, path, value, Mode::Always, &mut work)? else { continue };
-        staged_bytes += new.text().len();
-        staged_bytes -= staged.insert(key, new).map_or(0, |earlier| earlier.text().len());
+        staged_bytes += new.as_stored().new_bytes();
+        // A later version keeps the new pieces of an earlier one.
+        if let Some(Edited::Flat(earlier)) = staged.insert(key, new) {
+            staged_bytes -= earlier.text().len();
+        }
         if staged_bytes > JSON_MSET_BYTES_MAX {
             return Err(TOO_MANY_BYTES);
         }
     }
     for (key, document) in staged {
-        call.set_json(key, document.root());
+        call.set_json(key, document.as_stored());
     }
     encode::ok(out);
     Ok(())
@@ -80,7 +83,7 @@ pub(super) fn del(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
         None => 0,
         Some(_) if path.is_root() => usize::from(call.remove(key)),
         // A filter may select a scalar root, which has no parent to be removed from.
-        Some(root) if !root.is_container() && !path.is_malformed() => 0,
+        Some(old) if !old.root().is_container() && !path.is_malformed() => 0,
         Some(_) => edit_matches(call, &path, Work::default(), |edit, matches| {
             let removed = outermost(matches);
             for &value in &removed {
@@ -101,9 +104,9 @@ pub(super) fn clear(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
         let mut count = 0;
         for value in outermost(matches) {
             let cleared: &[u8] = match value.kind() {
-                Kind::Array if value.text() != b"[]" => b"[]",
-                Kind::Object if value.text() != b"{}" => b"{}",
-                Kind::Number if value.as_f64() != Some(0.0) => b"0",
+                Kind::Array if value.text_len() > b"[]".len() => b"[]",
+                Kind::Object if value.text_len() > b"{}".len() => b"{}",
+                Kind::Number if value.as_flat().and_then(Json::as_f64) != Some(0.0) => b"0",
                 _ => continue,
             };
             edit.replace(value, Json::new(cleared))?;
@@ -121,7 +124,7 @@ fn set_one(call: &mut WriteCall<'_>, mode: Mode, out: &mut Vec<u8>) -> Result<()
     let path = PathArgument::parse(call.arg(2), call.level())?;
     match written(old, path, call.arg(3), mode, &mut Work::default())? {
         Some(document) => {
-            call.set_json(key, document.root());
+            call.set_json(key, document.as_stored());
             encode::ok(out);
         }
         None => encode::null(out),
@@ -131,29 +134,31 @@ fn set_one(call: &mut WriteCall<'_>, mode: Mode, out: &mut Vec<u8>) -> Result<()
 
 /// The document after a write; `None` if the mode or a missing parent prevents the write.
 fn written(
-    old: Option<Json<'_>>,
+    old: Option<Stored<'_>>,
     path: PathArgument<'_>,
     value: &[u8],
     mode: Mode,
     work: &mut Work,
-) -> Result<Option<Document>, Failure> {
+) -> Result<Option<Edited>, Failure> {
     let value = work.parse(value)?;
     let is_root = path.is_root();
-    let root = match (old, mode) {
+    let document = match (old, mode) {
         (None, Mode::IfPresent) => return Ok(None),
-        (None, _) | (_, Mode::Always | Mode::IfPresent) if is_root => return Ok(Some(value)),
+        (None, _) | (_, Mode::Always | Mode::IfPresent) if is_root => {
+            return Ok(Some(Edited::Flat(value)));
+        }
         (None, _) => return Err(NOT_AT_ROOT),
-        (Some(root), _) => root,
+        (Some(document), _) => document,
     };
     let value = value.root();
-    let matches = outermost(work.select(&path, root)?);
-    let ((), new) = work.edit(root, |edit, work| match mode {
+    let matches = outermost(work.select(&path, document)?);
+    let ((), new) = work.edit(document, |edit, work| match mode {
         Mode::IfPresent if matches.is_empty() => Ok(()),
-        _ if matches.is_empty() => add_member(edit, root, path, value, work),
+        _ if matches.is_empty() => add_member(edit, document, path, value, work),
         Mode::IfAbsent if path.checked()?.is_singular() => Ok(()),
         Mode::IfAbsent => Err(NOT_SINGULAR),
-        Mode::Merge => work.within(root.text().len() + value.text().len(), |budget| {
-            matches.iter().try_for_each(|&old| edit.replace(old, old.merged(value, budget)?.root()))
+        Mode::Merge => work.within(document.text_len() + value.text().len(), |budget| {
+            matches.iter().try_for_each(|&old| edit.merge(old, value, budget))
         }),
         _ => Ok(matches.iter().try_for_each(|&old| edit.replace(old, value))?),
     })?;
@@ -163,7 +168,7 @@ fn written(
 /// Adds the member that a path without matches names, if its parent is an object.
 fn add_member<'a>(
     edit: &mut Edit<'a>,
-    root: Json<'a>,
+    document: Stored<'a>,
     path: PathArgument<'_>,
     value: Json<'_>,
     work: &mut Work,
@@ -174,7 +179,7 @@ fn add_member<'a>(
     }
     let name = steps.pop_name().ok_or(OUT_OF_RANGE)?;
     let to_parent = PathArgument { path: Ok(steps), text: path.text };
-    match work.select(&to_parent, root)?[..] {
+    match work.select(&to_parent, document)?[..] {
         [parent] if parent.kind() == Kind::Object => {
             Ok(edit.add(parent, Json::new(&name), value)?)
         }

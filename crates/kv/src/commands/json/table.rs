@@ -16,7 +16,7 @@ const READ_JSON: Spec = Spec {
     categories: &[Category::Read, Category::Json, Category::Slow],
     syntax: "key [path]",
     since: "1.0.0",
-    complexity: "O(N) in the size of the document",
+    complexity: "O(N) in the size of the values that the path selects or tests",
     cost: Cost::Paths,
     ..READ
 };

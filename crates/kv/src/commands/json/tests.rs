@@ -1,6 +1,8 @@
 //! The rules for documents that a golden script can't show: levels, work, snapshots.
 
-use flotilla_json::{BYTES_MAX, DEPTH_MAX};
+mod pieces;
+
+use flotilla_json::{DEPTH_MAX, FLAT_BYTES_MAX};
 use flotilla_shard::{Gate, SLOTS, Slot, slot_of};
 
 use crate::command::table_version;
@@ -82,7 +84,8 @@ fn failed_edit_counts_its_copies_as_work() {
     let deep = "[".repeat(DEPTH_MAX) + &"]".repeat(DEPTH_MAX);
     run(machine, &format!("JSON.SET k $ [{}{long}]", "[],".repeat(200)));
     for name in ["JSON.SET", "JSON.ARRAPPEND"] {
-        for (path, value, copied) in [("$[0]", &deep, long.len()), ("$[*]", &long, BYTES_MAX)] {
+        for (path, value, copied) in [("$[0]", &deep, long.len()), ("$[*]", &long, FLAT_BYTES_MAX)]
+        {
             take_work();
             let reply = run(machine, &format!("{name} k {path} {value}"));
             assert!(reply.starts_with("-ERR a JSON document has at most"), "{reply}");

@@ -1,18 +1,15 @@
-//! Converts the bytes that a command reads in documents into work (P15). So a command on a long
-//! document leaves the event loop, and counts against a script's budget.
+//! Converts the bytes that a command reads in documents into work (P15). So a command that reads
+//! much leaves the event loop, and counts against a script's budget.
 
-use flotilla_json::{Budget, Document, Edit, Error, Json};
+use std::borrow::Cow;
+
+use flotilla_json::{BYTES_MAX, Budget, Document, Edit, Edited, Error, Node, Stored};
 
 use super::{PathArgument, may_match_many};
 use crate::args::Args;
-use crate::command::Spec;
 use crate::commands::string::range::copy_padding;
-use crate::execute::{Failure, record_work, work_max};
-use crate::limits::WORK_MAX;
+use crate::execute::{Failure, json_bytes_max, record_work, work_max};
 use crate::values::json::ELEMENT_BYTES;
-
-/// The shortest value of a document with its comma.
-const VALUE_BYTES_MIN: usize = 2;
 
 /// The work of one command so far, over all its keys and paths.
 #[derive(Default)]
@@ -31,20 +28,29 @@ impl Work {
 
     pub(super) fn parse(&mut self, text: &[u8]) -> Result<Document, Failure> {
         self.add(text.len())?;
-        Ok(Document::parse(text)?)
+        Ok(Document::parse_within(text, json_bytes_max())?)
     }
 
-    /// The matches of a path. The work includes one reading of each.
+    /// The whole text of a match.
+    pub(super) fn text<'a>(&mut self, value: Node<'a>) -> Result<Cow<'a, [u8]>, Failure> {
+        // The selection has counted all of a flat value.
+        if let Node::Spread(_) = value {
+            self.add(value.text_len())?;
+        }
+        Ok(value.text())
+    }
+
+    /// The matches of a path. The work includes one walk through each.
     pub(super) fn select<'a>(
         &mut self,
         argument: &PathArgument<'_>,
-        root: Json<'a>,
-    ) -> Result<Vec<Json<'a>>, Failure> {
+        document: Stored<'a>,
+    ) -> Result<Vec<Node<'a>>, Failure> {
         self.add(argument.text.len())?;
         let path = argument.checked()?;
-        self.within(root.text().len(), |budget| {
-            let matches = path.select_within(root, budget)?;
-            matches.iter().try_for_each(|value| budget.spend(value.text().len()))?;
+        self.within(document.text_len(), |budget| {
+            let matches = path.nodes_within(document.root(), budget)?;
+            matches.iter().try_for_each(|value| budget.spend(value.walk_bytes()))?;
             Ok(matches)
         })
     }
@@ -52,10 +58,15 @@ impl Work {
     /// Lets `change` edit a document. Returns its result, and the new document if there is one.
     pub(super) fn edit<'a, T>(
         &mut self,
-        root: Json<'a>,
+        document: Stored<'a>,
         change: impl FnOnce(&mut Edit<'a>, &mut Self) -> Result<T, Failure>,
-    ) -> Result<(T, Option<Document>), Failure> {
-        let mut edit = Edit::new(root);
+    ) -> Result<(T, Option<Edited>), Failure> {
+        let bytes_max = match document {
+            Stored::Flat(_) => json_bytes_max(),
+            // Pieces prove their level, even if this shard has yet to learn of it.
+            Stored::Pieces(_) => BYTES_MAX,
+        };
+        let mut edit = Edit::new(document, bytes_max);
         let result = change(&mut edit, self);
         // A failed edit counts too, or a script could repeat the edit for hours.
         self.add(edit.copied_bytes())?;
@@ -75,25 +86,6 @@ impl Work {
         self.add(budget.spent())?;
         Ok(result?)
     }
-}
-
-/// Estimates the elements that a command processes, if its documents count as so many `elements`.
-pub(crate) fn estimate(spec: &Spec, args: Args<'_>, elements: usize) -> usize {
-    // Any argument of a read may be a path. In a write, one path follows each key.
-    let count = if spec.is_write() && spec.has_one_key() { 1 } else { usize::MAX };
-    let paths = args.iter().skip(2).step_by(spec.key_step as usize).take(count);
-    let len = elements * ELEMENT_BYTES;
-    let mut read = 0;
-    let mut copies = 1;
-    for path in paths {
-        read += Budget::estimate(path, len);
-        // A write copies or merges its values once for each match.
-        if spec.is_write() && may_match_many(path) {
-            copies = (len + ELEMENT_BYTES) / VALUE_BYTES_MIN;
-        }
-    }
-    let bytes = args.bytes().len().saturating_mul(copies).saturating_add(read);
-    elements + (bytes / ELEMENT_BYTES).min(WORK_MAX)
 }
 
 /// The padding of a write with one path. A short value for many matches can make a long document.

@@ -140,7 +140,7 @@ impl FrozenKeys {
                     break 'walk;
                 }
                 // Such a value would stall the event loop, so the read must run as a job.
-                if matches!(entry.value, Value::Large(large) if large.len() > elements_max) {
+                if matches!(entry.value, Value::Large(large) if large.elements() > elements_max) {
                     return Err(CopyError::Heavy);
                 }
                 body.clear();

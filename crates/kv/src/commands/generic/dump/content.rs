@@ -1,6 +1,6 @@
 //! A value of `RESTORE`, which is decoded completely before the key changes.
 
-use flotilla_json::Json;
+use flotilla_json::Stored;
 use flotilla_rdb::{Kind, Payload, Piece, Problem};
 use flotilla_shard::Gate;
 
@@ -101,7 +101,7 @@ impl Content {
             }),
             Kind::Other => {
                 record_work(self.texts[0].len() / json::ELEMENT_BYTES);
-                call.set_json(key, Json::new(&self.texts[0]));
+                call.set_json(key, Stored::Flat(&self.texts[0]));
                 Ok(())
             }
         }

@@ -1,0 +1,156 @@
+//! Makes the next version of a document in pieces.
+//!
+//! The pieces that a splice touches are joined with the new text, and cut again. The version shares
+//! all other pieces, and all groups without a change. Removed pieces are never read.
+
+use std::mem::take;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::piece::{Piece, Summary};
+use super::{GROUP_PIECES_MAX, Group, Pieces};
+use crate::Error;
+
+/// A new piece or group that is below this part of the usual size takes in its successor.
+const SHORT_PART: usize = 4;
+
+impl Pieces {
+    /// The document with new texts in place of these ranges, which must be in order and disjoint.
+    pub(crate) fn spliced<'a>(
+        &self,
+        splices: impl Iterator<Item = (Range<usize>, &'a [u8])>,
+    ) -> Result<Self, Error> {
+        let mut builder = Builder::new(self.piece_bytes);
+        let mut kept_from = 0;
+        for (old, new) in splices {
+            assert!(kept_from <= old.start, "splices are in order and disjoint");
+            builder.keep(self, kept_from..old.start);
+            builder.uncut.extend_from_slice(new);
+            kept_from = old.end;
+        }
+        builder.keep(self, kept_from..self.text_len());
+        let new = builder.finish();
+        new.check_limits()?;
+        Ok(new)
+    }
+}
+
+/// A document that is built from its start: its groups, then loose pieces, then uncut text.
+pub(super) struct Builder {
+    groups: Vec<Group>,
+    /// The summary of `groups`.
+    total: Summary,
+    loose: Vec<Piece>,
+    uncut: Vec<u8>,
+    /// The depth at the start of `uncut`.
+    depth: u16,
+    piece_bytes: usize,
+    /// The bytes that were cut so far.
+    new_bytes: usize,
+}
+
+impl Builder {
+    pub(super) fn new(piece_bytes: usize) -> Self {
+        Self {
+            groups: Vec::new(),
+            total: Summary::EMPTY,
+            loose: Vec::new(),
+            uncut: Vec::new(),
+            depth: 0,
+            piece_bytes,
+            new_bytes: 0,
+        }
+    }
+
+    /// Appends new pieces with this text, which must end between tokens.
+    pub(super) fn cut(&mut self, mut text: &[u8]) {
+        self.new_bytes += text.len();
+        while !text.is_empty() {
+            let piece = Piece::first_of(text, self.depth, self.piece_bytes);
+            text = &text[piece.text.len()..];
+            self.push_piece(piece);
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Pieces {
+        self.cut_uncut();
+        self.group_loose();
+        assert_eq!(self.depth, 0, "a document is balanced");
+        Pieces {
+            groups: Arc::new(self.groups),
+            total: self.total,
+            piece_bytes: self.piece_bytes,
+            new_bytes: self.new_bytes,
+        }
+    }
+
+    /// Appends the part of the old version that lies between two splices.
+    fn keep(&mut self, old: &Pieces, range: Range<usize>) {
+        // A piece next to a splice is cut again, or repeated insertions would leave tiny pieces.
+        let untouched_start = range.start + usize::from(range.start > 0);
+        let untouched_end = range.end.saturating_sub(usize::from(range.end < old.text_len()));
+        let is_untouched = |start, end| untouched_start <= start && end <= untouched_end;
+        let mut at = range.start;
+        while at < range.end {
+            let cursor = old.locate(at);
+            let group = &old.groups[cursor.group];
+            let group_end = group.start + group.summary.bytes;
+            if at == group.start && is_untouched(at, group_end) && self.uncut.is_empty() {
+                self.push_group(group);
+                at = group_end;
+                continue;
+            }
+            let end = cursor.end().min(range.end);
+            let is_shared = if cursor.piece.is_string && end - at > self.piece_bytes {
+                at == cursor.start && end == cursor.end()
+            } else {
+                is_untouched(cursor.start, cursor.end()) && !self.has_short_uncut()
+            };
+            if is_shared {
+                self.cut_uncut();
+                assert_eq!(self.depth, cursor.piece.start_depth, "an edit is balanced");
+                self.push_piece(cursor.piece.clone());
+            } else {
+                self.uncut.extend_from_slice(cursor.text(at..end));
+            }
+            at = end;
+        }
+    }
+
+    fn has_short_uncut(&self) -> bool {
+        (1..self.piece_bytes / SHORT_PART).contains(&self.uncut.len())
+    }
+
+    fn cut_uncut(&mut self) {
+        let uncut = take(&mut self.uncut);
+        self.cut(&uncut);
+    }
+
+    fn push_piece(&mut self, piece: Piece) {
+        self.depth = piece.end_depth;
+        self.loose.push(piece);
+    }
+
+    fn push_group(&mut self, group: &Group) {
+        let (_, last) = group.pieces.last().expect("a group has a piece");
+        self.depth = last.end_depth;
+        if (1..=GROUP_PIECES_MAX / SHORT_PART).contains(&self.loose.len()) {
+            self.loose.extend(group.cloned_pieces());
+            return;
+        }
+        self.group_loose();
+        self.groups.push(Group { start: self.total.bytes, ..group.clone() });
+        self.total = self.total.then(group.summary);
+    }
+
+    /// Forms groups of about equal sizes.
+    fn group_loose(&mut self) {
+        let mut loose = take(&mut self.loose).into_iter();
+        while loose.len() > 0 {
+            let size = loose.len() / loose.len().div_ceil(GROUP_PIECES_MAX);
+            let group = Group::new(self.total.bytes, loose.by_ref().take(size));
+            self.total = self.total.then(group.summary);
+            self.groups.push(group);
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Finds the items of an array or object that is spread over several pieces.
+
+use std::ops::Range;
+
+use super::names::{NameFilter, NameHash};
+use super::piece::Summary;
+use super::{Cursor, Pieces};
+use crate::scan::{self, Token, tokens};
+use crate::{Budget, Error, Json, Kind, Node};
+
+/// Skipping this many bytes by their summaries costs as much as reading one.
+const SKIPPED_PER_READ_BYTE: usize = 1 << 10;
+
+/// An array or object that begins in one piece, and ends in a later one.
+#[derive(Clone, Copy, Debug)]
+pub struct Span<'a> {
+    pieces: &'a Pieces,
+    start: usize,
+    end: usize,
+    /// The commas between the items. The search for the end counts them, but the root needs none.
+    commas: Option<u32>,
+    /// The depth of the items.
+    depth: u16,
+    kind: Kind,
+}
+
+/// The place at which a walk has stopped: a comma, or the container's closing bracket.
+struct Stop {
+    offset: usize,
+    /// The container's commas before that place.
+    commas: usize,
+}
+
+impl Pieces {
+    /// The outermost value.
+    pub(crate) fn root(&self) -> Node<'_> {
+        let first = Json::new(&self.locate(0).piece.text);
+        if self.count() == 1 {
+            return Node::Flat(first);
+        }
+        let end = self.text_len();
+        let kind = first.kind();
+        Node::Spread(Span { pieces: self, start: 0, end, commas: None, depth: 1, kind })
+    }
+
+    /// The value or name that begins at this offset in the cursor's piece, and at this depth.
+    fn node_at<'a>(&'a self, cursor: Cursor<'a>, start: usize, depth: u16) -> Node<'a> {
+        let rest = cursor.text(start..cursor.end());
+        let kind = Json::new(rest).kind();
+        let len = match kind {
+            Kind::String if cursor.piece.is_string => rest.len(),
+            Kind::String => scan::string_len(rest),
+            Kind::Null | Kind::Boolean | Kind::Number => scan::scalar_len(rest),
+            Kind::Array | Kind::Object => {
+                let depth = depth + 1;
+                let stop = self.pass_commas(cursor, start, depth, usize::MAX);
+                let end = stop.offset + 1;
+                if end > cursor.end() {
+                    let commas = Some(stop.commas as u32);
+                    return Node::Spread(Span { pieces: self, start, end, commas, depth, kind });
+                }
+                end - start
+            }
+        };
+        Node::Flat(Json::at(&rest[..len], start))
+    }
+
+    /// Walks through the container that opens at this offset in the cursor's piece, and whose items
+    /// have this depth. Passes `count` commas, and stops at the next one or at the end.
+    fn pass_commas<'a>(
+        &'a self,
+        mut cursor: Cursor<'a>,
+        opening: usize,
+        items_depth: u16,
+        count: usize,
+    ) -> Stop {
+        let mut from = opening + 1;
+        let mut depth = items_depth;
+        let mut commas = 0;
+        loop {
+            for (token, range) in tokens(cursor.text(from..cursor.end())) {
+                depth = token.depth_after(depth);
+                let is_own_comma = token == Token::Comma && depth == items_depth;
+                if depth < items_depth || (is_own_comma && commas == count) {
+                    return Stop { offset: from + range.start, commas };
+                }
+                commas += usize::from(is_own_comma);
+            }
+            cursor = self.next_needed(cursor, |summary, _| {
+                let commas_after = commas + summary.commas_at(items_depth);
+                let is_needed = summary.least_depth < items_depth || commas_after > count;
+                if !is_needed {
+                    commas = commas_after;
+                }
+                is_needed
+            });
+            from = cursor.start;
+            depth = cursor.piece.start_depth;
+        }
+    }
+
+    /// The first piece after the cursor that `is_needed`. That function gets the summary of a whole
+    /// group, without names, before those of the group's pieces.
+    fn next_needed(
+        &self,
+        cursor: Cursor<'_>,
+        mut is_needed: impl FnMut(&Summary, Option<&NameFilter>) -> bool,
+    ) -> Cursor<'_> {
+        for (number, group) in self.groups.iter().enumerate().skip(cursor.group) {
+            let first = if number == cursor.group { cursor.index + 1 } else { 0 };
+            if first == 0 && !is_needed(&group.summary, None) {
+                continue;
+            }
+            for (index, (_, piece)) in group.pieces.iter().enumerate().skip(first) {
+                if is_needed(&piece.summary, Some(&piece.names)) {
+                    return self.cursor(number, index);
+                }
+            }
+        }
+        unreachable!("every walk needs the piece with its container's end")
+    }
+
+    fn is_colon_at(&self, offset: usize) -> bool {
+        self.locate(offset).text(offset..offset + 1) == b":"
+    }
+}
+
+impl<'a> Span<'a> {
+    pub(crate) fn kind(self) -> Kind {
+        self.kind
+    }
+
+    pub(crate) fn range(self) -> Range<usize> {
+        self.start..self.end
+    }
+
+    pub(crate) fn write_to(self, out: &mut Vec<u8>) {
+        self.pieces.write_range(self.range(), out);
+    }
+
+    /// The work of one walk, in bytes read: two pieces, and the summaries between them.
+    pub(crate) fn walk_bytes(self) -> usize {
+        let len = self.range().len();
+        len.min(2 * self.pieces.piece_bytes + len / SKIPPED_PER_READ_BYTE)
+    }
+
+    /// The number of elements or members. There is always one, since nothing cuts `[]` or `{}`.
+    pub(crate) fn count(self) -> usize {
+        1 + self.commas.map_or_else(|| self.pass_commas(usize::MAX).commas, |it| it as usize)
+    }
+
+    /// The elements, or the names and values, from the item with this index on.
+    pub(crate) fn items_from(self, index: usize) -> SpanItems<'a> {
+        let offset = match index.checked_sub(1) {
+            None => self.start + 1,
+            Some(_) if self.commas.is_some_and(|commas| index > commas as usize) => self.end,
+            Some(earlier_commas) => self.pass_commas(earlier_commas).offset + 1,
+        };
+        SpanItems { span: self, cursor: self.pieces.locate(self.start), offset }
+    }
+
+    /// The value of the member whose name has this compact text. The budget pays for the pieces
+    /// that are opened after the first, since many names may collide in the filters.
+    pub(crate) fn member(
+        self,
+        name: &[u8],
+        budget: &mut Budget,
+    ) -> Result<Option<Node<'a>>, Error> {
+        let hash = NameHash::of(name);
+        let mut cursor = self.pieces.locate(self.start);
+        let mut from = self.start + 1;
+        let mut depth = self.depth;
+        loop {
+            let text = cursor.text(from..cursor.end());
+            for (token, range) in tokens(text) {
+                depth = token.depth_after(depth);
+                if depth < self.depth {
+                    return Ok(None);
+                }
+                let end = from + range.end;
+                let is_candidate = token == Token::String && depth == self.depth;
+                if is_candidate && &text[range] == name && self.pieces.is_colon_at(end) {
+                    let value = self.pieces.locate(end + 1);
+                    return Ok(Some(self.pieces.node_at(value, end + 1, self.depth)));
+                }
+            }
+            cursor = self.pieces.next_needed(cursor, |summary, names| {
+                summary.least_depth < self.depth
+                    || (summary.least_depth == self.depth
+                        && names.is_none_or(|names| names.may_have(hash)))
+            });
+            budget.spend(cursor.piece.text.len())?;
+            from = cursor.start;
+            depth = cursor.piece.start_depth;
+        }
+    }
+
+    fn pass_commas(self, count: usize) -> Stop {
+        self.pieces.pass_commas(self.pieces.locate(self.start), self.start, self.depth, count)
+    }
+}
+
+/// The elements of a spread array, or the names and values of a spread object in turns.
+#[derive(Clone, Debug)]
+pub(crate) struct SpanItems<'a> {
+    span: Span<'a>,
+    /// The piece with the next item, or an earlier one.
+    cursor: Cursor<'a>,
+    /// The start of the next item, or the container's end.
+    offset: usize,
+}
+
+impl<'a> Iterator for SpanItems<'a> {
+    type Item = Node<'a>;
+
+    fn next(&mut self) -> Option<Node<'a>> {
+        let Span { pieces, end, depth, .. } = self.span;
+        if self.offset >= end {
+            return None;
+        }
+        if self.offset >= self.cursor.end() {
+            self.cursor = pieces.locate(self.offset);
+        }
+        let item = pieces.node_at(self.cursor, self.offset, depth);
+        // A comma, a colon or the closing bracket follows.
+        self.offset = item.range().end + 1;
+        Some(item)
+    }
+}

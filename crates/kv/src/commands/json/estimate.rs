@@ -1,0 +1,93 @@
+//! Estimates the work of a command before it runs, so that a host can keep a heavy one off its
+//! event loop (P15). No result depends on an estimate.
+//!
+//! A packed document counts with its whole length. In pieces, the estimate follows the path.
+
+use flotilla_json::{Budget, Node, Path, Stored};
+use flotilla_shard::slot_of;
+
+use super::{ROOT, may_match_many};
+use crate::args::Args;
+use crate::command::{Effect, Spec};
+use crate::keyspace::Keyspace;
+use crate::limits::WORK_MAX;
+use crate::values::json::{ELEMENT_BYTES, json_of, piece_bytes};
+
+/// The shortest value of a document with its comma.
+const VALUE_BYTES_MIN: usize = 2;
+/// The shortest member of an object with its comma.
+const MEMBER_BYTES_MIN: usize = 5;
+/// The work that an estimate spends on the paths of one command, in bytes read.
+const TRIAL_BYTES_MAX: usize = 256 << 10;
+/// The pieces that a write copies and cuts for each match.
+const PIECES_PER_MATCH: usize = 4;
+
+/// The elements that a command processes in the documents that its keys have now.
+pub(crate) fn of_command(spec: &Spec, args: Args<'_>, keyspace: &Keyspace, now_ms: u64) -> usize {
+    let feeds_get_value = spec.effect == Effect::Value && keyspace.feeds().is_some();
+    let mut trial = Budget::for_bytes(TRIAL_BYTES_MAX).at_most(TRIAL_BYTES_MAX);
+    let mut whole_bytes = 0;
+    let mut path_bytes = 0;
+    for (index, key) in spec.keys(args).into_iter().flatten() {
+        let entry = keyspace.find(keyspace.table(slot_of(key), args.database()), key, now_ms);
+        let Some(document) = entry.and_then(|entry| json_of(entry.value)) else { continue };
+        // A write has one path after each key. A read with more arguments may have several.
+        let has_one_path = spec.is_write() || args.len() <= index + 2;
+        let mut tried = None;
+        if matches!(document, Stored::Pieces(_)) && has_one_path && !feeds_get_value {
+            let path = args.get(index + 1).unwrap_or(ROOT);
+            tried = bytes_along(path, document, spec, args, &mut trial);
+        }
+        match tried {
+            Some(bytes) => path_bytes += bytes,
+            None => whole_bytes += document.text_len(),
+        }
+    }
+    of_whole_documents(spec, args, whole_bytes / ELEMENT_BYTES) + path_bytes / ELEMENT_BYTES
+}
+
+/// The elements that a command processes, if it reads documents of so many `elements` whole.
+pub(crate) fn of_whole_documents(spec: &Spec, args: Args<'_>, elements: usize) -> usize {
+    // Any argument of a read may be a path. In a write, one path follows each key.
+    let count = if spec.is_write() && spec.has_one_key() { 1 } else { usize::MAX };
+    let paths = args.iter().skip(2).step_by(spec.key_step as usize).take(count);
+    let len = elements * ELEMENT_BYTES;
+    let mut read = 0;
+    let mut copies = 1;
+    for path in paths {
+        read += Budget::estimate(path, len);
+        // A write copies or merges its values once for each match.
+        if spec.is_write() && may_match_many(path) {
+            copies = (len + ELEMENT_BYTES) / VALUE_BYTES_MIN;
+        }
+    }
+    let bytes = args.bytes().len().saturating_mul(copies).saturating_add(read);
+    elements + (bytes / ELEMENT_BYTES).min(WORK_MAX)
+}
+
+/// The bytes that a command reads and copies for one path; `None` if the trial of the path fails.
+fn bytes_along(
+    path: &[u8],
+    document: Stored<'_>,
+    spec: &Spec,
+    args: Args<'_>,
+    trial: &mut Budget,
+) -> Option<usize> {
+    let spent_before = trial.spent();
+    trial.spend(path.len()).ok()?;
+    let matches = Path::parse(path).ok()?.nodes_within(document.root(), trial).ok()?;
+    let argument_bytes = args.bytes().len();
+    let read_bytes = |value: &Node<'_>| match spec.name {
+        "json.merge" => {
+            value.text_len().min(argument_bytes / MEMBER_BYTES_MIN * value.walk_bytes())
+        }
+        // Nearly the whole array may be one element, which is only copied.
+        "json.arrpop" => value.walk_bytes() + value.text_len() / ELEMENT_BYTES,
+        _ if spec.is_write() => value.walk_bytes(),
+        _ => value.text_len(),
+    };
+    // Without a match, a write follows its path again, and adds a member.
+    let path_bytes = 2 * (trial.spent() - spent_before);
+    let copied = matches.len().max(1) * (argument_bytes + PIECES_PER_MATCH * piece_bytes());
+    Some(path_bytes + copied + matches.iter().map(read_bytes).sum::<usize>())
+}
