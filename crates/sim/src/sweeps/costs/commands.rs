@@ -87,7 +87,7 @@ pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<u
                 breaches.extend(large.check_peak(&outcome));
                 let nanos = outcome.cost.cpu_nanos;
                 let noise = GROWN_PIPELINE_NANOS.max(copies * GROWN_REQUEST_NANOS);
-                if !scene.may_grow(case.spec.name) && judge.exceeds(nanos, noise) {
+                if !scene.may_grow(case.spec.name, &case.request) && judge.exceeds(nanos, noise) {
                     breaches.extend(growth(&usual.play(&case, manner, copies)?, &outcome));
                 }
                 Ok(breaches)

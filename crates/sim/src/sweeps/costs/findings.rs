@@ -49,12 +49,6 @@ struct Exception {
 
 const EXCEPTIONS: &[Exception] = &[
     Exception {
-        scenes: "json",
-        commands: "json.*",
-        rules: &[Rule::Growth],
-        reason: "a document is one text, which each command scans",
-    },
-    Exception {
         scenes: "string",
         commands: "rename renamenx",
         rules: &[Rule::Growth],
@@ -189,7 +183,7 @@ mod tests {
     use super::*;
 
     fn result_of(command: &str, rules: &[Rule]) -> Result<usize, String> {
-        let mut findings = Findings::new("json");
+        let mut findings = Findings::new("string");
         let mut rules = rules.iter();
         findings
             .check(command, "case", || Ok(vec![(*rules.next().expect("a rule"), "slow".into())]))?;
@@ -206,7 +200,7 @@ mod tests {
 
     #[test]
     fn exception_covers_only_its_commands() {
-        assert_eq!(result_of("json.get", &[Rule::Growth]), Ok(1));
+        assert_eq!(result_of("rename", &[Rule::Growth]), Ok(1));
         assert!(result_of("ttl", &[Rule::Growth; 3]).is_err());
     }
 }

@@ -49,7 +49,7 @@ pub(super) static OF_WORK: [Flood; 3] = [
             let items = series(r#"{"id":#}"#, 100_000, ",");
             vec![line(&format!(r#"JSON.SET big $ {{"a":[{items}],"n":1}}"#))]
         },
-        requests: || numbered("JSON.NUMINCRBY big $.n 1", 10),
+        requests: || numbered("JSON.NUMINCRBY big $..n 1", 10),
     },
     Flood {
         name: "unions",

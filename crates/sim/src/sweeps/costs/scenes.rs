@@ -37,10 +37,20 @@ impl Scene {
         is_listed(self.groups, spec.group) || self.has_value && spec.group == "generic"
     }
 
-    pub(super) fn may_grow(&self, command: &str) -> bool {
+    pub(super) fn may_grow(&self, command: &str, request: &Words) -> bool {
         is_listed(self.growing, command)
+            || has_path_to_many(command, request)
             || self.has_value && is_listed(GROW_WITH_ANY_VALUE, command)
     }
+}
+
+/// Whether a JSON command has a wildcard, a filter or `..`, with which Redis takes time in
+/// proportion to the document.
+fn has_path_to_many(command: &str, request: &Words) -> bool {
+    let selects_many = |word: &Vec<u8>| {
+        word.contains(&b'*') || word.contains(&b'?') || word.windows(2).any(|pair| pair == b"..")
+    };
+    command.starts_with("json.") && request.iter().any(selects_many)
 }
 
 /// Whether a list has a name. An item that ends with `*` stands for all names that begin so.
@@ -166,12 +176,21 @@ pub(super) static SCENES: [Scene; 24] = [
     Scene {
         name: "json",
         build: |size| {
-            let items = series(r#"{"id":#}"#, size / 4, ",");
+            let items = series(r#"{"id":#,"t":"é#"}"#, size / 4, ",");
             let rest = r#""n":1,"s":"x","b":true,"o":{}"#;
             vec![line(&format!(r#"JSON.SET big $ {{"a":[{items}],{rest}}}"#))]
         },
         groups: "json",
-        requests: &["JSON.NUMINCRBY k $.n 1", "JSON.ARRAPPEND k $.a 1", "JSON.GET k $.n"],
+        requests: &[
+            "JSON.NUMINCRBY k $.n 1",
+            "JSON.ARRAPPEND k $.a 1",
+            "JSON.GET k $.n",
+            "JSON.SET k $.a[9].id 1",
+            r#"JSON.MERGE k $ {"n":2}"#,
+            r#"JSON.GET k $.a[?(@.t≈"(?i)\\w{9}x")]"#,
+            r#"JSON.DEL k $.a[?(@.t≈"\\bx")]"#,
+        ],
+        growing: "json.arrindex",
         ..VALUE
     },
     Scene {
