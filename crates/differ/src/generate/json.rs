@@ -1,5 +1,7 @@
 //! JSON documents, paths and commands.
 
+use serde_json::Value;
+
 use super::Random;
 use crate::Command;
 
@@ -20,16 +22,15 @@ const STRINGS: [&str; 11] = [
     r#""\ud83d\ude42""#,
 ];
 
+/// Flotilla stores a longer document in pieces.
+const FLAT_BYTES_MAX: usize = 16 << 10;
+
 /// Two documents, and commands for them. A read of the whole document follows each write.
-pub(super) fn commands(random: &mut Random) -> Vec<Command> {
+pub(super) fn commands(random: &mut Random, document: fn(&mut Random) -> String) -> Vec<Command> {
     let mut commands = Vec::new();
     for key in ["j", "k"] {
         let mut set = Command::new("JSON.SET");
-        set.arg(key).arg("$").arg(if random.chance(85) {
-            object(random, 3)
-        } else {
-            value(random, 3)
-        });
+        set.arg(key).arg("$").arg(document(random));
         commands.push(set);
     }
     for _ in 0..30 {
@@ -43,6 +44,37 @@ pub(super) fn commands(random: &mut Random) -> Vec<Command> {
         }
     }
     commands
+}
+
+pub(super) fn short_document(random: &mut Random) -> String {
+    if random.chance(85) { object(random, 3) } else { value(random, 3) }
+}
+
+/// A short document in which some scalars have become long strings and arrays.
+pub(super) fn long_document(random: &mut Random) -> String {
+    loop {
+        let mut document = serde_json::from_str(&object(random, 3)).expect("the text is JSON");
+        lengthen(random, &mut document);
+        let text = document.to_string();
+        if text.len() > FLAT_BYTES_MAX {
+            return text;
+        }
+    }
+}
+
+fn lengthen(random: &mut Random, value: &mut Value) {
+    match value {
+        Value::Array(elements) => elements.iter_mut().for_each(|it| lengthen(random, it)),
+        Value::Object(members) => members.values_mut().for_each(|it| lengthen(random, it)),
+        _ if random.chance(60) => {}
+        _ if random.chance(50) => *value = long_string(random, 1_000),
+        _ => *value = random.several(2, 40, |it| long_string(it, 40)).into(),
+    }
+}
+
+/// A string that looks like the structure around it.
+fn long_string(random: &mut Random, repeats_max: u32) -> Value {
+    r#"],"a":{"#.repeat(random.between(1, repeats_max) as usize).into()
 }
 
 fn read(random: &mut Random, key: &str) -> Command {

@@ -29,19 +29,22 @@ pub enum Area {
     Aggregate,
     /// `FT.INFO`, `FT.CONFIG`, aliases and lists.
     Info,
+    /// The JSON commands on documents that are long enough to be in pieces.
+    Pieces,
 }
 
 impl Area {
     /// All areas.
-    pub const ALL: [Self; 5] =
-        [Self::Json, Self::Schema, Self::Search, Self::Aggregate, Self::Info];
+    pub const ALL: [Self; 6] =
+        [Self::Json, Self::Schema, Self::Search, Self::Aggregate, Self::Info, Self::Pieces];
 
     /// Generates the case of a seed.
     pub fn case(self, seed: u64) -> Case {
         let random = &mut Random(fastrand::Rng::with_seed(seed ^ ((self as u64) << 56)));
         let protocol = if random.chance(50) { Protocol::Resp2 } else { Protocol::Resp3 };
         let mut commands = match self {
-            Self::Json => json::commands(random),
+            Self::Json => json::commands(random, json::short_document),
+            Self::Pieces => json::commands(random, json::long_document),
             Self::Schema => schema::commands(random),
             Self::Search => search::commands(random),
             Self::Aggregate => aggregate::commands(random),
