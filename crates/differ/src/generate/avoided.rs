@@ -15,8 +15,8 @@ fn replaces_nested_matches(command: &Command) -> bool {
     let shortens =
         ["JSON.ARRPOP", "JSON.ARRTRIM", "JSON.CLEAR"].iter().any(|name| command.is(name));
     let path = command.text(2);
-    let matches_elements = path.contains("..") && path.contains(['*', '[']);
-    matches_elements && (shortens || (replaces && command.text(3).starts_with('[')))
+    let shortens_nested = shortens && path.contains(['*', '[']);
+    path.contains("..") && (shortens_nested || (replaces && command.text(3).starts_with('[')))
 }
 
 /// Highlights in JSON documents, or in matches of a vector or a shape.

@@ -5,7 +5,13 @@ use serde_json::Value;
 use super::Random;
 use crate::Command;
 
-const NAMES: &str = "a b c a b c d é a_1";
+/// The path of an array that is set before a write filters it.
+pub(crate) const FILTERED_ARRAY: &str = "$.list";
+
+/// No name begins with another one: RedisJSON takes `ab` for a part of `a` when it deletes both.
+const NAMES: &str = "a b c a b c d é e_1";
+/// The names that RedisJSON accepts without quotes.
+const BARE_NAMES: &str = "a b c a b c d e_1";
 const NUMBERS: &str = "0 1 2 3 -1 7 10 1.5 -0.25 2.0 1e2 1.10 -0 1e-7 1e21 9007199254740993 \
     9223372036854775807 -9223372036854775808 18446744073709551615";
 const STRINGS: [&str; 11] = [
@@ -35,7 +41,17 @@ pub(super) fn commands(random: &mut Random, document: fn(&mut Random) -> String)
     }
     for _ in 0..30 {
         let key = if random.chance(3) { "missing" } else { random.word("j k") };
-        let command = if random.chance(55) { read(random, key) } else { write(random, key) };
+        let command = if random.chance(55) {
+            read(random, key)
+        } else if random.chance(85) {
+            write(random, key, path)
+        } else {
+            let array = format!("[{}]", random.several(1, 6, |it| value(it, 2)).join(","));
+            let mut set = Command::new(&format!("JSON.SET {key} {FILTERED_ARRAY}"));
+            set.arg(array);
+            commands.push(set);
+            write(random, key, filtered_elements)
+        };
         let command = random.sometimes_spoil(command);
         let is_write = command.is_write();
         commands.push(command);
@@ -68,7 +84,7 @@ fn lengthen(random: &mut Random, value: &mut Value) {
         Value::Object(members) => members.values_mut().for_each(|it| lengthen(random, it)),
         _ if random.chance(60) => {}
         _ if random.chance(50) => *value = long_string(random, 1_000),
-        _ => *value = random.several(2, 40, |it| long_string(it, 40)).into(),
+        _ => *value = random.several(2, 5, |it| long_string(it, 300)).into(),
     }
 }
 
@@ -103,7 +119,7 @@ fn read(random: &mut Random, key: &str) -> Command {
     command
 }
 
-fn write(random: &mut Random, key: &str) -> Command {
+fn write(random: &mut Random, key: &str, path: fn(&mut Random) -> String) -> Command {
     let name = random.word(
         "SET SET SET SET MSET MERGE MERGE DEL FORGET CLEAR TOGGLE NUMINCRBY NUMINCRBY NUMMULTBY \
          NUMPOWBY STRAPPEND ARRAPPEND ARRINSERT ARRPOP ARRTRIM",
@@ -173,17 +189,23 @@ fn path(random: &mut Random) -> String {
     }
 }
 
+fn filtered_elements(random: &mut Random) -> String {
+    let rest = random.phrase(&["", "", ".a", "[0]", ".*"]);
+    format!("{FILTERED_ARRAY}[?({})]{rest}", filter(random, 2))
+}
+
 fn step(random: &mut Random) -> String {
     let name = random.word(NAMES);
+    let bare_name = random.word(BARE_NAMES);
     match random.between(0, 19) {
-        0..=6 => format!(".{name}"),
+        0..=6 => format!(".{bare_name}"),
         7 => format!("['{name}']"),
         8 => format!("[\"{name}\",'{}']", random.word(NAMES)),
         9 | 10 => format!("[{}]", random.several(1, 2, position).join(",")),
         11 => random.word("[:] [1:] [:2] [0:-1] [-2:] [::2] [1:9:2] [2:1]").to_owned(),
         12 | 13 => random.word(".* [*]").to_owned(),
-        14 | 15 => format!("..{name}"),
-        16 => random.word(r#"..* ..[0] ..* ["\u00e9"] ['a\'b'] ["a\"b"]"#).to_owned(),
+        14 | 15 => format!("..{bare_name}"),
+        16 => random.word(r#"..* ..[0] ..* .é ["\u00e9"] ['a\'b'] ["a\"b"]"#).to_owned(),
         _ => format!("[?({})]", filter(random, 2)),
     }
 }

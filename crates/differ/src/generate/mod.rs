@@ -11,6 +11,7 @@ mod words;
 
 use std::fmt;
 
+pub(crate) use self::json::FILTERED_ARRAY;
 use crate::{Case, Command, Protocol};
 
 /// The share of commands, in percent, that [`Random::sometimes_spoil`] changes.

@@ -71,11 +71,11 @@ const DIFFERENCES: &[(&str, &str)] = &[
         "The `JSON.*` commands follow RedisJSON 2.8. Paths may also have names without quotes \
          such as `$.José` and `$.@type`, numbers such as `1e3`, `+1` and `01`, and `TRUE` for \
          `true`. The escapes in a filter's strings and regular expressions work; RedisJSON's then \
-         match nothing. A deletion keeps the order of members. A write selects its matches first \
-         and changes each once, or none if it fails; a change inside a replaced or removed match \
-         is dropped. Surplus arguments, and text after a value, are errors. Errors begin with \
-         `ERR` or `WRONGTYPE`, and some have other words. A filter on an object's members also \
-         works in writes. Doubles are read exactly; RedisJSON may change the last digit.",
+         match nothing. A write that fails changes no match. `JSON.DEL` removes all its matches; \
+         RedisJSON spares a name or a position that begins with another one. Surplus arguments, \
+         and text after a value, are errors. Errors begin with `ERR` or `WRONGTYPE`. Doubles are \
+         read exactly; RedisJSON may change the last digit. [The listed \
+         differences](#json-replies) have the rest.",
     ),
     (
         "Search",
