@@ -50,9 +50,9 @@ struct Exception {
 const EXCEPTIONS: &[Exception] = &[
     Exception {
         scenes: "string",
-        commands: "rename renamenx",
+        commands: "rename renamenx set",
         rules: &[Rule::Growth],
-        reason: "the digest that replicas compare hashes a string together with its key",
+        reason: "the replicas' digest hashes each string that a command moves or replaces",
     },
     Exception {
         scenes: "padding copies bitmaps replies unions",

@@ -28,7 +28,8 @@ pub(super) struct Scene {
     groups: &'static str,
     /// Requests beyond the drawn ones. Their keys get the large value too.
     pub(super) requests: &'static [&'static str],
-    /// The commands whose time grows with the scene by Redis's documentation; `*` for all.
+    /// The commands whose time grows with the scene in Redis; `*` for all. Redis documents most of
+    /// these as linear. The others return the large value, or visit a stream's groups or entries.
     growing: &'static str,
 }
 
@@ -105,7 +106,7 @@ pub(super) static SCENES: [Scene; 24] = [
         name: "string",
         build: |size| vec![line(&format!("SET big {}", "x".repeat(size * 50)))],
         groups: "string bitmap",
-        growing: "get getdel getex getrange getset substr mget set lcs digest delex bitcount \
+        growing: "get getdel getex getrange getset substr mget lcs digest delex bitcount \
             bitop bitpos",
         ..VALUE
     },
