@@ -202,7 +202,8 @@ fn name_that_only_collides_in_a_filter_does_not_match() {
     let pieces = Pieces::cut(document(&format!("{{{}}}", members.join(","))).root(), 64);
     let filter = &pieces.locate(pieces.text_len() / 2).piece.names;
     let collides = |name: &String| filter.may_have(NameHash::of(name.as_bytes()));
-    let name = (0..).map(|number| format!(r#""x{number}""#)).find(collides).expect("a collision");
+    let mut names = (0..1_000_000).map(|number| format!(r#""x{number}""#));
+    let name = names.find(collides).expect("a collision");
     assert_eq!(seen(&format!("$[{name}]"), Stored::Pieces(&pieces)), []);
 }
 
@@ -273,7 +274,7 @@ fn pieces_and_groups_stay_filled_through_many_edits() -> Result<(), Error> {
 
 #[test]
 fn freeing_takes_a_step_for_each_group_of_its_own() -> Result<(), Error> {
-    let steps = |mut pieces: Pieces| (1..).find(|_| pieces.free_step());
+    let steps = |mut pieces: Pieces| (1..1_000).find(|_| pieces.free_step());
     let old = Pieces::cut(document(&format!("[{}1]", "1,".repeat(1_000))).root(), 16);
     assert_eq!(steps(old.clone()), Some(1));
     let new = edited(&old, "$[500]", Change::Replace, "2")?;
