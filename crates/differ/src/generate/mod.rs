@@ -7,6 +7,7 @@ mod json;
 mod query;
 mod schema;
 mod search;
+mod vectors;
 mod words;
 
 use std::fmt;
@@ -32,12 +33,21 @@ pub enum Area {
     Info,
     /// The JSON commands on documents that are long enough to be in pieces.
     Pieces,
+    /// Vectors of all types and metrics, `KNN` and `VECTOR_RANGE`.
+    Vector,
 }
 
 impl Area {
     /// All areas.
-    pub const ALL: [Self; 6] =
-        [Self::Json, Self::Schema, Self::Search, Self::Aggregate, Self::Info, Self::Pieces];
+    pub const ALL: [Self; 7] = [
+        Self::Json,
+        Self::Schema,
+        Self::Search,
+        Self::Aggregate,
+        Self::Info,
+        Self::Pieces,
+        Self::Vector,
+    ];
 
     /// Generates the case of a seed.
     pub fn case(self, seed: u64) -> Case {
@@ -50,6 +60,7 @@ impl Area {
             Self::Search => search::commands(random),
             Self::Aggregate => aggregate::commands(random),
             Self::Info => info::commands(random),
+            Self::Vector => vectors::commands(random),
         };
         let first = commands[0].clone();
         commands.retain(|command| !avoided::is_avoided(command, &first));

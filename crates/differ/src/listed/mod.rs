@@ -9,6 +9,7 @@ mod general;
 mod info;
 mod json;
 mod search;
+mod vectors;
 
 use std::fmt::Write as _;
 
@@ -86,7 +87,7 @@ struct Table {
     rules: &'static [Rule],
 }
 
-static TABLES: [Table; 5] = [
+static TABLES: [Table; 6] = [
     Table { title: "All replies", covers: |_| true, rules: general::RULES },
     Table {
         title: "JSON replies",
@@ -97,6 +98,11 @@ static TABLES: [Table; 5] = [
         title: "Replies of indexes and searches",
         covers: |command| command.name().starts_with("FT."),
         rules: search::RULES,
+    },
+    Table {
+        title: "Replies of vector queries",
+        covers: |command| command.name().starts_with("FT."),
+        rules: vectors::RULES,
     },
     Table {
         title: "Replies of aggregations",

@@ -3,10 +3,7 @@
 use flotilla_resp::Value;
 
 use super::{Exchange, Rule};
-use crate::reply::{entry, entry_mut, number, rows, rows_mut, show, text, visit_both};
-
-/// The error of a distance that was summed in 32-bit floats, in another order.
-const DISTANCE_ERROR_MAX: f64 = 1e-5;
+use crate::reply::{entry, entry_mut, rows, rows_mut, show, text};
 
 pub(super) const RULES: &[Rule] = &[
     Rule::adjusting(
@@ -26,12 +23,6 @@ pub(super) const RULES: &[Rule] = &[
         "The fields of a row may come in another order. In Redis, that order depends on the \
          hash's history and on which fields are `SORTABLE`.",
         order_of_fields,
-    ),
-    Rule::adjusting(
-        "digits of distances",
-        "The distance of two vectors may differ from the sixth digit on. In Redis, those digits \
-         depend on the processor.",
-        digits_of_distances,
     ),
     Rule::excusing(
         "refused by name",
@@ -91,24 +82,6 @@ fn order_of_fields(exchange: &mut Exchange<'_>) {
             fields.sort_by_cached_key(|(name, _)| show(name));
         }
     }
-}
-
-fn digits_of_distances(exchange: &mut Exchange<'_>) {
-    let is_sorted_by_distance = exchange.command.option("SORTBY").is_some_and(is_distance);
-    visit_both("", &mut exchange.ours, &mut exchange.theirs, &mut |name, ours, theirs| {
-        let read = |value: &Value| number(value).or(text(value).trim_matches('#').parse().ok());
-        if (is_distance(name) || (name == "sortkey" && is_sorted_by_distance))
-            && let (Some(our), Some(their)) = (read(ours), read(theirs))
-            && (our - their).abs() <= DISTANCE_ERROR_MAX * their.abs().max(1.0)
-        {
-            *ours = theirs.clone();
-        }
-    });
-}
-
-/// Whether the generator uses this name for a distance.
-fn is_distance(name: &str) -> bool {
-    name == "dist" || (name.starts_with("__") && name.ends_with("_score"))
 }
 
 fn id(row: &Value) -> &str {
