@@ -152,9 +152,9 @@ mod tests {
     fn long_reads_with_short_replies_take_several_turns() {
         const READS: usize = 500;
         let mut host = Host::start(None, <_>::default());
-        let document = format!(r#"{{"long":"{}","last":true}}"#, "x".repeat(100_000));
+        let document = format!(r#"{{"long":"{}","last":true}}"#, "x".repeat(40_000));
         host.ask_args(&["JSON.SET", "k", "$", &document]);
-        let commands = b"JSON.GET k .last\r\n".repeat(READS);
+        let commands = b"JSON.GET k $[?(@==true)]\r\n".repeat(READS);
         host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: &commands });
         let mut outputs = Vec::new();
         let write = host.node.end_turn(host.now, &mut outputs);
