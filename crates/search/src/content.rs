@@ -49,8 +49,8 @@ pub(crate) struct Values<'a> {
 }
 
 impl<'a> Content<'a> {
-    /// Also counts the work of indexing the content. No result depends on `seed`. After an error,
-    /// work is left unless the limit has caused the error.
+    /// Also counts the work of indexing the content. Fails with
+    /// [`Error::DocumentTooLarge`] if the work might pass its limit. No result depends on `seed`.
     pub(crate) fn of(
         schema: &Schema,
         document: Document<'a>,
@@ -62,10 +62,7 @@ impl<'a> Content<'a> {
                 Ok(content)
             }
             Err(error) if !error.is_out_of_work() => Err(error),
-            _ => {
-                work.give_up();
-                Err(Error::DocumentTooLarge)
-            }
+            _ => Err(Error::DocumentTooLarge),
         }
     }
 

@@ -23,6 +23,7 @@ pub(crate) struct Work {
 }
 
 impl Work {
+    /// No work so far, and a limit of `max` units.
     pub(crate) fn up_to(max: u64) -> Self {
         Self { done: 0, max }
     }
@@ -42,15 +43,12 @@ impl Work {
         }
     }
 
-    /// Lowers the limit to the work that is done.
-    pub(crate) fn give_up(&mut self) {
-        self.max = self.max.min(self.done);
-    }
-
+    /// The units that were spent.
     pub(crate) fn done(&self) -> u64 {
         self.done
     }
 
+    /// The units that may still be spent.
     pub(crate) fn left(&self) -> u64 {
         self.max.saturating_sub(self.done)
     }

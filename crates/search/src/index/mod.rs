@@ -42,6 +42,7 @@ use summary::EntrySums;
 use crate::content::Content;
 use crate::definition::Definition;
 use crate::document::Document;
+use crate::error::Error;
 use crate::limits::WORK_MAX;
 use crate::value::Value;
 use crate::work::{LOOKUP, NEW_WORD, STEP, Work};
@@ -150,7 +151,7 @@ impl Index {
         let content = Content::of(schema, document, self.seed, &mut work);
         match &content {
             // Only the full limit decides whether a document fails, so that all replicas agree.
-            Err(_) if work_max < WORK_MAX && work.left() == 0 => return Err(Excess::Work),
+            Err(Error::DocumentTooLarge) if work_max < WORK_MAX => return Err(Excess::Work),
             Ok(content) if !content.fits(bytes_max, &schema.stop_words, self.seed) => {
                 return Err(Excess::Memory);
             }
