@@ -22,6 +22,9 @@ pub(super) const HIT_WORK: u64 = CELL_WORK;
 const COMPARED_BYTES_PER_UNIT: usize = 8;
 /// The work of one step through the keys in their order.
 const KEY_STEP_WORK: u64 = 4 * STEP;
+/// Ranking a match by its key usually takes the time of this many steps, since the cache misses of
+/// several matches overlap.
+const KEY_STEPS_PER_HIT: u64 = 3;
 
 /// A match with the value by which it is ordered.
 pub(super) struct Hit<'a> {
@@ -105,7 +108,7 @@ impl<'a> Selection<'a> {
         let steps_max = matches.len() * HIT_WORK / KEY_STEP_WORK;
         if search.order != Order::Key
             || matches.len() <= wanted as u64
-            || expected_steps > steps_max
+            || expected_steps > matches.len() * KEY_STEPS_PER_HIT
         {
             return Ok(matches);
         }
