@@ -197,6 +197,10 @@ impl<'a> Item<'a> {
     /// The item's number, which is never a negative zero.
     pub(crate) fn number(self) -> Option<f64> {
         match self {
+            // Redis reads the numbers of a hash as C does.
+            Self::Bytes([b'0', b'x' | b'X', digits @ ..]) => {
+                Some(u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()? as f64)
+            }
             Self::Bytes(bytes) => number(bytes),
             Self::Json(json) => Some(json.as_f64()? + 0.0),
         }

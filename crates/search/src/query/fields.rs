@@ -188,15 +188,21 @@ impl Parser<'_> {
         Ok(filter.unwrap_or_default())
     }
 
+    /// Like [`Self::known_text_fields`], but from dialect 2 on each name must be a text field.
+    fn text_fields(&self, names: &[&[u8]]) -> Result<Arc<[usize]>> {
+        let fields = self.known_text_fields(names)?;
+        for name in names {
+            self.field(name, "TEXT")?;
+        }
+        Ok(fields)
+    }
+
     /// The positions of those text fields with these names that `INFIELDS` allows.
-    pub(super) fn text_fields(&self, names: &[&[u8]]) -> Result<Arc<[usize]>> {
+    pub(super) fn known_text_fields(&self, names: &[&[u8]]) -> Result<Arc<[usize]>> {
         if names.len() > FIELDS_MAX {
             return Err(Error::too_many("fields to search", FIELDS_MAX));
         }
-        let mut fields = Vec::new();
-        for name in names {
-            fields.extend(self.field(name, "TEXT")?);
-        }
+        let mut fields: Vec<_> = names.iter().filter_map(|it| self.schema.position(it)).collect();
         fields.retain(|field| self.allowed.binary_search(field).is_ok());
         fields.sort_unstable();
         fields.dedup();

@@ -58,7 +58,8 @@ impl Query {
             bytes: text.len(),
         };
         if !options.in_fields.is_empty() {
-            parser.allowed = parser.text_fields(options.in_fields)?;
+            // As in Redis, `INFIELDS` may name fields that the index lacks, in every dialect.
+            parser.allowed = parser.known_text_fields(options.in_fields)?;
             parser.scope = parser.allowed.clone();
         }
         let mut filters = vec![parser.whole()?];

@@ -30,6 +30,7 @@ pub(super) fn search(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
             "RETURN" => returned = Some(words.list(&option)?),
             "SORTBY" => {
                 sort_by = Some(property(words.value(&option)?));
+                search.has_sort_by = true;
                 search.descending = !words.take("ASC") && words.take("DESC");
             }
             "LIMIT" => {

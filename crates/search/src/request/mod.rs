@@ -234,6 +234,8 @@ pub(crate) struct Search {
     no_content: bool,
     with_scores: bool,
     with_sort_keys: bool,
+    /// Whether `SORTBY` gives the order. Otherwise rows have no sort key.
+    has_sort_by: bool,
     cursor: Option<CursorOptions>,
     pub(crate) pipeline: Option<Pipeline>,
     timeout_ms: Option<u64>,

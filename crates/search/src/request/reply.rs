@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use flotilla_resp::encode;
 
-use super::{Order, Search, clamped};
+use super::{Search, clamped};
 use crate::aggregate::{Output, Pipeline};
 use crate::part::Row;
 use crate::value::{Properties, Value};
@@ -89,7 +89,7 @@ impl Search {
         if self.with_sort_keys {
             label("sortkey", resp3, out);
             match &row.rank {
-                Value::Number(number) if self.order != Order::Score => {
+                Value::Number(number) if self.has_sort_by => {
                     encode::bulk(out, format!("#{number}"));
                 }
                 Value::Text(text) => encode::bulk(out, [b"$", text.as_slice()].concat()),
