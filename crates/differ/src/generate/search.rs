@@ -43,6 +43,10 @@ fn search(random: &mut Random, index: &Index) -> Command {
     search.arg(query.text(depth));
     let has_distance = query.has_distance;
     let mut options = vec![query.options()];
+    // Without stems, fewer listed differences can excuse a search.
+    if random.chance(25) {
+        options.push(Command::new("VERBATIM").args);
+    }
     for _ in 0..random.between(0, 5) {
         let option = option(random, index, has_distance);
         if options.iter().all(|other| other.first() != option.args.first()) {

@@ -86,8 +86,12 @@ impl Language {
         let words_max = if random.chance(10) { 40 } else { 7 };
         let mut text = self.word(random).to_owned();
         for _ in 0..random.between(0, words_max) {
-            let odd = [", ", ". ", "-", "! ", "  ", "\t", "'", "/", " (", ": ", "\\-", "\n"];
-            text += if random.chance(85) { " " } else { random.phrase(&odd) };
+            let odd = [", ", ". ", "-", "! ", "  ", "\t", "'", "/", " (", ": ", "\\-"];
+            text += match random.between(0, 199) {
+                0 => random.phrase(&["\n", "\u{a0}", "’"]),
+                1..=30 => random.phrase(&odd),
+                _ => " ",
+            };
             text += self.word(random);
         }
         text

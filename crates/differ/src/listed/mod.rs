@@ -8,6 +8,8 @@ mod aggregate;
 mod general;
 mod info;
 mod json;
+mod matches;
+mod query;
 mod search;
 mod vectors;
 
@@ -87,7 +89,7 @@ struct Table {
     rules: &'static [Rule],
 }
 
-static TABLES: [Table; 6] = [
+static TABLES: [Table; 7] = [
     Table { title: "All replies", covers: |_| true, rules: general::RULES },
     Table {
         title: "JSON replies",
@@ -98,6 +100,11 @@ static TABLES: [Table; 6] = [
         title: "Replies of indexes and searches",
         covers: |command| command.name().starts_with("FT."),
         rules: search::RULES,
+    },
+    Table {
+        title: "Matches of queries",
+        covers: |command| command.name().starts_with("FT."),
+        rules: matches::RULES,
     },
     Table {
         title: "Replies of vector queries",

@@ -2,10 +2,16 @@
 
 use flotilla_resp::Value;
 
+use super::query::Query;
 use super::{Exchange, Rule};
-use crate::reply::{entry, entry_mut, rows, rows_mut, show, text};
+use crate::reply::{entry, entry_mut, rows, rows_mut, show, text, visit_both};
 
 pub(super) const RULES: &[Rule] = &[
+    Rule::adjusting(
+        "totals in dialect 4",
+        "The total is exact also without `WITHCOUNT`.",
+        totals_in_dialect_4,
+    ),
     Rule::adjusting(
         "ties",
         "Rows with equal sort values or scores come in the order of their keys. In Redis, their \
@@ -24,12 +30,72 @@ pub(super) const RULES: &[Rule] = &[
          hash's history and on which fields are `SORTABLE`.",
         order_of_fields,
     ),
+    Rule::adjusting(
+        "stored numbers",
+        "A stored number comes back as it was written, and as a sort key always with `#`. In \
+         Redis, both depend on `RETURN` and `SORTABLE`.",
+        stored_numbers,
+    ),
+    Rule::adjusting(
+        "sortable paths",
+        "`SORTABLE` does not change how the matches of a path are returned. Redis may then return \
+         only the first value, or nothing for a null.",
+        sortable_paths,
+    ),
+    Rule::adjusting(
+        "tags of the past",
+        "`FT.TAGVALS` has the tags of the live documents, with all capitals folded. Redis keeps \
+         the tags of changed documents until it collects its garbage.",
+        tags_of_the_past,
+    ),
+    Rule::excusing(
+        "order of arrays",
+        "An array sorts by its first value. Below dialect 3, Redis sorts it by its JSON text \
+         unless the field is `SORTABLE`.",
+        sorts_by_arrays,
+    ),
+    Rule::excusing(
+        "unknown fields",
+        "From dialect 2 on, a clause on a field that the index lacks is an error. In RediSearch \
+         2.10 it finds nothing.",
+        |exchange| {
+            let error = text(&exchange.ours);
+            error.contains("Unknown field `") || error.contains("requires field 'unknown'")
+        },
+    ),
+    Rule::excusing(
+        "empty counts",
+        "An empty argument is no count. Redis reads it as 0.",
+        |exchange| text(&exchange.ours).contains("`` is not a"),
+    ),
+    Rule::excusing(
+        "more queries work",
+        "RediSearch 2.10 refuses these: a field after some `|`, a tag with unescaped punctuation, \
+         a stop word in a phrase, a parameter before `)` in a comparison, an empty string in some \
+         unions and in dialect 1, `SLOP` beside a path with several matches, and a suffix in a \
+         field without `WITHSUFFIXTRIE` if another field has that option.",
+        is_refused_only_by_redis,
+    ),
     Rule::excusing(
         "refused by name",
         "[Some commands and options](#missing-commands) are refused.",
         |exchange| text(&exchange.ours).contains("is not supported"),
     ),
 ];
+
+fn totals_in_dialect_4(exchange: &mut Exchange<'_>) {
+    let command = exchange.command;
+    if !command.is("FT.SEARCH")
+        || command.option("DIALECT") != Some("4")
+        || command.has("WITHCOUNT")
+    {
+        return;
+    }
+    // The ranking has all rows, and so shows the true total.
+    if let Some(total) = entry_mut(&mut exchange.theirs, "total_results") {
+        *total = Value::Integer(rows(exchange.their_ranking).len() as i64);
+    }
+}
 
 fn ties(exchange: &mut Exchange<'_>) {
     let column = if exchange.command.has("SORTBY") { "sortkey" } else { "score" };
@@ -84,6 +150,101 @@ fn order_of_fields(exchange: &mut Exchange<'_>) {
     }
 }
 
+fn stored_numbers(exchange: &mut Exchange<'_>) {
+    if !exchange.command.is("FT.SEARCH") {
+        return;
+    }
+    let read = |value: &Value| text(value).trim_start_matches(['#', '$']).parse::<f64>().ok();
+    visit_both("", &mut exchange.ours, &mut exchange.theirs, &mut |name, ours, theirs| {
+        let is_numeric = ["sortkey", "n", "m", "xn", "xm"].contains(&name);
+        if is_numeric && read(ours).is_some() && read(ours) == read(theirs) {
+            *ours = theirs.clone();
+        }
+    });
+}
+
+fn sortable_paths(exchange: &mut Exchange<'_>) {
+    let query = Query::of(exchange);
+    if !exchange.command.is("FT.SEARCH") || !query.index_has("JSON") {
+        return;
+    }
+    for row in exchange.both().into_iter().filter_map(rows_mut).flatten() {
+        let Some(Value::Map(fields)) = entry_mut(row, "extra_attributes") else { continue };
+        fields.retain_mut(|(name, value)| {
+            let name = text(name);
+            if query.field_has(name.strip_prefix('x').unwrap_or(name), "SORTABLE") {
+                *value = first_value(value);
+                return *value != Value::Null;
+            }
+            true
+        });
+    }
+}
+
+/// The first scalar of a JSON array, or else the value itself. Numbers get one spelling.
+fn first_value(value: &Value) -> Value {
+    let Ok(mut json) = serde_json::from_str::<serde_json::Value>(text(value)) else {
+        return value.clone();
+    };
+    while json.is_array() {
+        json = json.get(0).cloned().unwrap_or_default();
+    }
+    match json {
+        serde_json::Value::Null => Value::Null,
+        serde_json::Value::String(text) => first_value(&Value::Bulk(text.into_bytes())),
+        _ => json.as_f64().map_or_else(|| value.clone(), Value::Double),
+    }
+}
+
+fn tags_of_the_past(exchange: &mut Exchange<'_>) {
+    if !exchange.command.is("FT.TAGVALS") {
+        return;
+    }
+    let keeps_case = Query::of(exchange).field_has(exchange.command.text(2), "CASESENSITIVE");
+    let writes = || exchange.earlier.iter().filter(|it| it.is_write() && !it.is("FT.CREATE"));
+    let is_changed = |key: &str| writes().filter(|it| it.text(1) == key).count() > 1;
+    let has_past = writes().any(|it| is_changed(it.text(1)));
+    let (Value::Array(ours) | Value::Set(ours)) = &mut exchange.ours else { return };
+    let (Value::Array(theirs) | Value::Set(theirs)) = &mut exchange.theirs else { return };
+    for tag in theirs.iter_mut().filter(|_| !keeps_case) {
+        *tag = Value::Bulk(text(tag).to_lowercase().into_bytes());
+    }
+    theirs.retain(|tag| !has_past || ours.contains(tag));
+    theirs.sort_by(|left, right| text(left).cmp(text(right)));
+    theirs.dedup();
+}
+
+fn sorts_by_arrays(exchange: &Exchange<'_>) -> bool {
+    let query = Query::of(exchange);
+    let Some(name) = exchange.command.option("SORTBY") else { return false };
+    let keys = sorted_ids(exchange.our_ranking);
+    let array = format!("\"{name}\":[");
+    !query.field_has(name, "SORTABLE")
+        && !query.index_has(&format!("$.{name}[*]"))
+        && keys == sorted_ids(exchange.their_ranking)
+        && keys.iter().flat_map(|key| query.written(key)).any(|json| json.contains(&array))
+}
+
+fn is_refused_only_by_redis(exchange: &Exchange<'_>) -> bool {
+    let (None, Some(error)) = (exchange.ours.as_error(), exchange.theirs.as_error()) else {
+        return false;
+    };
+    let query = Query::of(exchange);
+    let source = exchange.command.text(2);
+    if error.starts_with("Syntax error") {
+        let has_later_field = query.outline.split_once('|').is_some_and(|it| it.1.contains('@'));
+        let mut tags = source.split('{').skip(1).filter_map(|it| it.split('}').next());
+        return has_later_field
+            || tags.any(|tag| tag.replace("\\.", "").contains('.'))
+            || query.quotes_stop_word()
+            || (query.is_dialect_1() && source.contains("\"\""));
+    }
+    error.contains("undefined ordering")
+        || error.contains("without WITHSUFFIXTRIE")
+        || (error.starts_with("No such parameter") && error.contains(')'))
+        || (error.contains("INDEXEMPTY") && source.contains('|'))
+}
+
 fn id(row: &Value) -> &str {
     entry(row, "id").map(text).unwrap_or_default()
 }
@@ -92,7 +253,8 @@ fn find<'a>(page: &'a Value, key: &str) -> Option<&'a Value> {
     rows(page).iter().find(|row| id(row) == key)
 }
 
-fn sorted_ids(page: &Value) -> Vec<String> {
+/// The keys of a page, in ascending order.
+pub(super) fn sorted_ids(page: &Value) -> Vec<String> {
     let mut ids: Vec<String> = rows(page).iter().map(|row| id(row).to_owned()).collect();
     ids.sort();
     ids

@@ -1,0 +1,160 @@
+//! The listed differences in which documents a query finds.
+//!
+//! A document that only one server finds is a *dispute*. Each rule has a *cause*, which looks at
+//! the query, at the document, and at which server has found it. A search is excused only if each
+//! of its disputes has a cause.
+
+use super::query::{Query, is_pattern};
+use super::search::sorted_ids;
+use super::{Exchange, Rule};
+
+/// Declares the rules, each with its cause.
+macro_rules! causes {
+    ($($cause:ident: $name:literal, $text:literal;)*) => {
+        pub(super) const RULES: &[Rule] =
+            &[$(Rule::excusing($name, $text, |exchange| is_excused(exchange, $cause))),*];
+        const CAUSES: &[Cause] = &[$($cause),*];
+    };
+}
+
+causes! {
+    separators: "separators",
+        "A line break separates words, as do spaces and punctuation beyond ASCII. Redis joins the \
+         words around them.";
+    capitals: "capitals beyond ASCII",
+        "`É` equals `é` in words and tags. RediSearch 2.10 folds only ASCII there.";
+    odd_values: "odd values",
+        "A number may have spaces around it, a geo point needs two numbers, and a `SORTABLE` field \
+         may have an empty array. In Redis, the reverse holds for each.";
+    hidden_stems: "patterns and stems",
+        "A suffix, an infix, a wildcard or a fuzzy word finds only words of documents. In Redis it \
+         also finds their stems and phonetic codes: `*di` finds `studies`.";
+    unstemmed_fields: "`NOSTEM`",
+        "In such a field, `running` does not find `run`. In RediSearch 2.10 it does.";
+    unexpanded_words: "words under `-` and `KNN`",
+        "Stems, sounds and synonyms count there too. In RediSearch 2.10 they don't, so both \
+         `shoes` and `-shoes` find `shoe`.";
+    quoted_stop_words: "stop words in phrases and parameters",
+        "They are dropped, as in documents. In Redis, such a clause finds nothing.";
+    proximity_of_filters: "`SLOP` and `INORDER` beside other clauses",
+        "Only words have positions. In Redis, a word beside a tag, a range, a `-` or a `~` may \
+         then find nothing.";
+    proximity_across_texts: "phrases across texts",
+        "The words of a phrase or a `SLOP` stand in one text. In Redis, the end of a field is next \
+         to the start of the next.";
+    proximity_of_equal_words: "a word twice in a phrase",
+        "In order, each word of a query needs a word of its own, and without order it does not. \
+         In Redis, `\"go go\"` finds a single `go`, and `go go` with `SLOP` does not.";
+    precedence_of_patterns: "patterns after `-`, `~` and `@field:`",
+        "From dialect 2 on, these take one clause. In RediSearch 2.10 they also take a pattern or \
+         a number that follows: `-red big*` means `-(red big*)`, but `-red big` does not.";
+    alternatives_after_fields: "alternatives after a field in dialect 1",
+        "`@a:x | @b:y` and `@tag:{x} | y` find both alternatives. Redis loses the second.";
+}
+
+type Cause = fn(&Query<'_>, &Dispute<'_>) -> bool;
+
+/// A document that only one server finds.
+struct Dispute<'a> {
+    /// The arguments of the document's writes.
+    written: Vec<&'a str>,
+    /// Whether a clause that finds too little in Redis would explain the dispute.
+    may_be_missed: bool,
+    /// Whether a clause that finds too much in Redis would.
+    may_be_added: bool,
+}
+
+impl Dispute<'_> {
+    fn has(&self, test: impl Fn(char) -> bool) -> bool {
+        self.written.iter().any(|text| text.contains(&test))
+    }
+}
+
+/// Whether `cause` explains a dispute, and the other disputes have causes too.
+fn is_excused(exchange: &Exchange<'_>, cause: Cause) -> bool {
+    if exchange.ours.as_error().is_some() || exchange.theirs.as_error().is_some() {
+        return false;
+    }
+    let query = Query::of(exchange);
+    let ours = sorted_ids(exchange.our_ranking);
+    let theirs = sorted_ids(exchange.their_ranking);
+    let mut disputes = Vec::new();
+    for key in ours.iter().chain(&theirs).filter(|key| ours.contains(key) != theirs.contains(key)) {
+        disputes.push(Dispute {
+            written: query.written(key),
+            may_be_missed: ours.contains(key) || query.has_negation(),
+            may_be_added: theirs.contains(key) || query.has_negation(),
+        });
+    }
+    let has_cause = |dispute: &Dispute<'_>| CAUSES.iter().any(|cause| cause(&query, dispute));
+    // Among the nearest, a disputed document displaces another one.
+    disputes.iter().any(|dispute| cause(&query, dispute))
+        && (query.has_knn() || disputes.iter().all(has_cause))
+}
+
+fn separators(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let has_separator = dispute.has(|c| ['\n', '\u{a0}', '’'].contains(&c))
+        || dispute.written.iter().any(|json| json.contains("\\n"));
+    has_separator && !query.words().is_empty()
+}
+
+fn capitals(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let is_capital = |c: char| !c.is_ascii() && c.is_uppercase();
+    query.text.contains(is_capital) || (!query.text.is_ascii() && dispute.has(is_capital))
+}
+
+fn odd_values(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let is_odd = |value: &&str| {
+        let has_empty_array = value.contains(":[]") || value.contains(":[null]");
+        [" ", " 5", "5 "].contains(value) || (has_empty_array && query.index_has("SORTABLE"))
+    };
+    dispute.written.iter().any(is_odd)
+}
+
+fn hidden_stems(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let is_prefix = |word: &str| !is_pattern(word.strip_suffix('*').unwrap_or(word));
+    dispute.may_be_added && !query.words().into_iter().all(is_prefix)
+}
+
+fn unstemmed_fields(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    dispute.may_be_added && query.expands() && query.index_has("NOSTEM")
+}
+
+fn unexpanded_words(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    dispute.may_be_missed && query.expands() && (query.has_negation() || query.has_knn())
+}
+
+fn quoted_stop_words(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    dispute.may_be_missed && query.quotes_stop_word()
+}
+
+fn proximity_of_filters(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let has_filter = query.outline.contains(['{', '[', '-', '~'])
+        || ["FILTER", "GEOFILTER", "INKEYS"].iter().any(|option| query.command.has(option));
+    dispute.may_be_missed && query.has_proximity_option() && has_filter
+}
+
+fn proximity_across_texts(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let is_second_text = |it: &&str| *it == "u" || it.contains("\"u\":") || it.contains("\"t\":[");
+    dispute.may_be_added && query.has_proximity() && dispute.written.iter().any(is_second_text)
+}
+
+fn proximity_of_equal_words(query: &Query<'_>, _: &Dispute<'_>) -> bool {
+    // Words that begin alike may have one stem, and a pattern may find any word.
+    let start = |word: &str| word.chars().take(3).collect::<String>();
+    let may_meet = |a: &str, b: &str| start(a) == start(b) || is_pattern(a) || is_pattern(b);
+    let words = query.words();
+    let has_twin = |at: usize| words[..at].iter().any(|earlier| may_meet(earlier, words[at]));
+    query.has_proximity() && (0..words.len()).any(has_twin)
+}
+
+fn precedence_of_patterns(query: &Query<'_>, _: &Dispute<'_>) -> bool {
+    let Some(start) = query.outline.find(['-', '~', '@']) else { return false };
+    let is_taken = |clause: &str| is_pattern(clause) || clause.starts_with(char::is_numeric);
+    !query.is_dialect_1() && query.outline[start..].split([' ', ',', '.']).skip(1).any(is_taken)
+}
+
+fn alternatives_after_fields(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let has_bar = query.outline.split_once('@').is_some_and(|(_, after)| after.contains('|'));
+    dispute.may_be_missed && query.is_dialect_1() && has_bar
+}
