@@ -12,7 +12,7 @@ use hashbrown::HashSet;
 use crate::definition::{Field, Kind, Schema};
 use crate::document::{Document, Item};
 use crate::error::{Error, Result, shown};
-use crate::geo::Place;
+use crate::geo::GeoPoint;
 use crate::shape::{SHAPE_BYTES, Shape};
 use crate::text::{self, StopWords, fully_folded};
 use crate::value::Value;
@@ -21,7 +21,7 @@ use crate::work::{BYTE, INDEXED_BYTE, INSERTION, NEW_WORD, STEP, Work};
 
 /// The most memory of a word or a tag that is new to its index, beyond its text.
 const NEW_WORD_BYTES: usize = 220;
-/// The memory of a number or a place in an index.
+/// The memory of a number or a geo point in an index.
 const NUMBER_BYTES: usize = 48;
 
 /// The values of a document in all fields of a schema.
@@ -41,7 +41,7 @@ pub(crate) struct Values<'a> {
     pub(crate) texts: Vec<Cow<'a, [u8]>>,
     pub(crate) tags: Vec<Vec<u8>>,
     pub(crate) numbers: Vec<f64>,
-    pub(crate) places: Vec<Place>,
+    pub(crate) points: Vec<GeoPoint>,
     pub(crate) shape: Option<Shape>,
     pub(crate) vectors: Vec<Vector>,
     /// The value to sort by, if the field is `SORTABLE` or a number.
@@ -161,7 +161,7 @@ impl<'a> Values<'a> {
         let tags: usize = self.tags.iter().map(|tag| NEW_WORD_BYTES + tag.len()).sum();
         let vectors: usize = self.vectors.iter().map(|it| it.space.indexed_bytes()).sum();
         let shape = self.shape.as_ref().map_or(0, |shape| SHAPE_BYTES + shape.bytes());
-        tags + vectors + shape + (self.numbers.len() + self.places.len()) * NUMBER_BYTES
+        tags + vectors + shape + (self.numbers.len() + self.points.len()) * NUMBER_BYTES
     }
 
     /// Adds one value, or fails if its type is wrong.
@@ -190,7 +190,7 @@ impl<'a> Values<'a> {
                 }
             }
             Kind::Numeric => self.numbers.push(item.number().ok_or_else(invalid)?),
-            Kind::Geo => self.places.push(Place::parse(&item.text().ok_or_else(invalid)?)?),
+            Kind::Geo => self.points.push(GeoPoint::parse(&item.text().ok_or_else(invalid)?)?),
             Kind::Shape { .. } if self.shape.is_some() => {
                 return Err(Error::InvalidShape("a field holds only one shape"));
             }

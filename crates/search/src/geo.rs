@@ -7,14 +7,14 @@ use crate::words::{bad_arguments, keyword, magnitude, number};
 
 const EARTH_RADIUS_METERS: f64 = 6_372_797.560_856;
 
-/// A place, in degrees.
+/// A point, in degrees.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct GeoPoint {
     pub(crate) longitude: f64,
     pub(crate) latitude: f64,
 }
 
-impl Place {
+impl GeoPoint {
     /// Parses a longitude and a latitude, with a comma or a space between them.
     pub(crate) fn parse(text: &[u8]) -> Result<Self> {
         let mut parts = text.trim_ascii().splitn(2, |byte| b", ".contains(byte)).map(number);
@@ -50,7 +50,7 @@ impl Place {
 /// The area of a geo filter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Circle {
-    center: Place,
+    center: GeoPoint,
     radius_meters: f64,
 }
 
@@ -64,13 +64,13 @@ impl Circle {
             "FT" => 0.3048,
             _ => return Err(bad_arguments("a geo filter", "the unit must be m, km, mi or ft")),
         };
-        let center = Place::parse(&[longitude, latitude].join(&b','))?;
+        let center = GeoPoint::parse(&[longitude, latitude].join(&b','))?;
         Ok(Self { center, radius_meters: magnitude(radius, "a geo filter")? * unit_meters })
     }
 
     /// Whether a point lies inside the circle or on it.
-    pub(crate) fn contains(&self, place: Place) -> bool {
-        self.center.meters_to(place) <= self.radius_meters
+    pub(crate) fn contains(&self, point: GeoPoint) -> bool {
+        self.center.meters_to(point) <= self.radius_meters
     }
 
     /// A band of latitudes that covers the circle.

@@ -143,8 +143,8 @@ impl<'a> Candidate<'a> {
             Filter::Numbers { field, range } => {
                 fields[*field].numbers.iter().any(|it| range.contains(it))
             }
-            Filter::Places { field, circle } => {
-                fields[*field].places.iter().any(|it| circle.contains(*it))
+            Filter::Circle { field, circle } => {
+                fields[*field].points.iter().any(|it| circle.contains(*it))
             }
             Filter::Shapes { field, filter } => {
                 fields[*field].shape.as_ref().is_some_and(|shape| {

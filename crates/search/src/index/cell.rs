@@ -8,7 +8,7 @@
 //!
 //! Integers are little-endian. The bytes never leave the process.
 
-use crate::geo::Place;
+use crate::geo::GeoPoint;
 
 /// Ends each text in a cell, so that no phrase spans two elements of an array.
 const END_OF_TEXT: u8 = 0;
@@ -30,12 +30,12 @@ pub(super) enum Format {
     /// An `f64` for each number.
     Numbers,
     /// Two `f64` for each geo point.
-    Places,
+    Points,
 }
 
 impl Format {
     /// The formats in the order of their declaration.
-    const ALL: [Self; 5] = [Self::Empty, Self::Texts, Self::Tags, Self::Numbers, Self::Places];
+    const ALL: [Self; 5] = [Self::Empty, Self::Texts, Self::Tags, Self::Numbers, Self::Points];
 }
 
 /// The cells of a document: one for each field that the document has.
@@ -112,8 +112,8 @@ impl CellWriter {
     }
 
     /// Appends a geo point.
-    pub(super) fn push_place(&mut self, place: Place) {
-        self.values.extend_from_slice(place.to_bytes().as_flattened());
+    pub(super) fn push_point(&mut self, point: GeoPoint) {
+        self.values.extend_from_slice(point.to_bytes().as_flattened());
     }
 
     /// Ends the cell of a field. Fields must ascend.
@@ -161,9 +161,9 @@ impl<'a> Cell<'a> {
     }
 
     /// The geo points.
-    pub(super) fn places(self) -> impl ExactSizeIterator<Item = Place> {
-        let numbers = self.bytes_in(Format::Places).as_chunks().0;
-        numbers.as_chunks().0.iter().copied().map(Place::from_bytes)
+    pub(super) fn points(self) -> impl ExactSizeIterator<Item = GeoPoint> {
+        let numbers = self.bytes_in(Format::Points).as_chunks().0;
+        numbers.as_chunks().0.iter().copied().map(GeoPoint::from_bytes)
     }
 
     /// The number of words, tags, numbers or geo points.
@@ -172,7 +172,7 @@ impl<'a> Cell<'a> {
             Format::Texts | Format::Tags => {
                 self.bytes.iter().filter(|&&byte| byte != END_OF_TEXT && ends_word(byte)).count()
             }
-            _ => self.numbers().len() + self.places().len(),
+            _ => self.numbers().len() + self.points().len(),
         }
     }
 

@@ -73,11 +73,11 @@ impl Column {
                     cell.push_number(number);
                     sorted.insert((sort_key(number), id));
                 }
-                for &place in &values.places {
-                    cell.push_place(place);
-                    sorted.insert((sort_key(place.latitude), id));
+                for &point in &values.points {
+                    cell.push_point(point);
+                    sorted.insert((sort_key(point.latitude), id));
                 }
-                if values.places.is_empty() { Format::Numbers } else { Format::Places }
+                if values.points.is_empty() { Format::Numbers } else { Format::Points }
             }
             Self::Shapes(shapes) => {
                 if let Some(shape) = &values.shape {
@@ -100,7 +100,7 @@ impl Column {
             Self::Text(dictionary) => dictionary.remove(id, cell.texts().flatten().collect()),
             Self::Tags(dictionary) => dictionary.remove(id, cell.tags().collect()),
             Self::Sorted(sorted) => {
-                let latitudes = cell.places().map(|place| place.latitude);
+                let latitudes = cell.points().map(|point| point.latitude);
                 let keys: BTreeSet<i64> = cell.numbers().chain(latitudes).map(sort_key).collect();
                 for key in keys {
                     assert!(sorted.remove(&(key, id)), "the column has each number of a cell");

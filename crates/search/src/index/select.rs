@@ -126,10 +126,10 @@ impl<'a> Selection<'a> {
                     })?,
                 }
             }
-            Filter::Places { field, circle } => {
+            Filter::Circle { field, circle } => {
                 let band = self.between(*field, circle.latitudes(), within)?;
                 self.with_cell(*field, band.as_ref().unwrap_or(within), &|cell| {
-                    cell.places().any(|place| circle.contains(place))
+                    cell.points().any(|point| circle.contains(point))
                 })?
             }
             Filter::Shapes { field, filter } => {
@@ -191,7 +191,7 @@ impl<'a> Selection<'a> {
                 self.postings_size(&postings)?
             }
             Filter::Numbers { field, range } => self.range_size(*field, range.clone())?,
-            Filter::Places { field, circle } => self.range_size(*field, circle.latitudes())?,
+            Filter::Circle { field, circle } => self.range_size(*field, circle.latitudes())?,
             Filter::Missing { field } => self.index.missing[field].len(),
             Filter::Keys(keys) => keys.len() as u64,
             Filter::Near { .. } | Filter::VectorRange(_) => u64::MAX,
@@ -279,7 +279,7 @@ impl<'a> Selection<'a> {
         self.those(within, &|this, id| {
             let cell = this.index.entries[id].cell(field);
             this.work.spend(1, CELL_WORK + cell.numbers().len() as u64)?;
-            this.work.spend(cell.places().len(), LOOKUP)?;
+            this.work.spend(cell.points().len(), LOOKUP)?;
             Ok(passes(cell))
         })
     }

@@ -52,11 +52,11 @@ pub(crate) struct FailedField<'a> {
 pub(crate) struct Sizes {
     /// The distinct words of each text field. A word counts once for each shard that has it.
     pub(crate) terms: u64,
-    /// The pairs of a document and one of its distinct words, tags, numbers or places.
+    /// The pairs of a document and one of its distinct words, tags, numbers or geo points.
     pub(crate) records: u64,
     /// The words of all texts, with repetitions.
     pub(crate) positions: u64,
-    /// The structures that lead from words, tags, numbers and places to documents.
+    /// The structures that lead from words, tags, numbers and geo points to documents.
     pub(crate) inverted_bytes: u64,
     pub(crate) position_bytes: u64,
     /// The documents' entries, without their positions, sort values and keys.

@@ -181,7 +181,7 @@ impl Parser<'_> {
             }
             [longitude, latitude, radius, unit] => {
                 let circle = Circle::parse([longitude, latitude, radius, unit])?;
-                self.field(name, "GEO")?.map(|field| Filter::Places { field, circle })
+                self.field(name, "GEO")?.map(|field| Filter::Circle { field, circle })
             }
             _ => return Err(self.cursor.expected("[min max] or [longitude latitude radius unit]")),
         };

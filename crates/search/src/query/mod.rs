@@ -76,7 +76,7 @@ pub(crate) enum Filter {
         field: usize,
         range: RangeInclusive<f64>,
     },
-    Places {
+    Circle {
         field: usize,
         circle: Circle,
     },

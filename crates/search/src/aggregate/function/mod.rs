@@ -15,7 +15,7 @@ use chrono::Datelike;
 
 use super::Budget;
 use crate::error::{Error, Result};
-use crate::geo::Place;
+use crate::geo::GeoPoint;
 use crate::value::Value;
 use crate::words::bad_arguments;
 use crate::work::{BYTE, LOOKUP};
@@ -138,14 +138,14 @@ fn geodistance(mut arguments: &[&Value], _: &mut Budget<'_>) -> Result<Value> {
 }
 
 /// Reads a point from the first arguments. Gives `None` if those are no text and no two numbers.
-fn take_point(arguments: &mut &[&Value]) -> Result<Option<Place>> {
+fn take_point(arguments: &mut &[&Value]) -> Result<Option<GeoPoint>> {
     let Some(first) = arguments.split_off_first() else { return Ok(None) };
     if let Some(longitude) = first.number() {
         let latitude = arguments.split_off_first().and_then(|second| second.number());
-        return Ok(latitude.map(|latitude| Place { longitude, latitude }));
+        return Ok(latitude.map(|latitude| GeoPoint { longitude, latitude }));
     }
     let Value::Text(text) = first else { return Ok(None) };
-    match Place::parse(text) {
+    match GeoPoint::parse(text) {
         Ok(point) => Ok(Some(point)),
         Err(_) => Err(bad_arguments("geodistance", "Invalid geo string; use longitude,latitude")),
     }
