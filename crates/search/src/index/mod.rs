@@ -13,6 +13,7 @@ mod dictionary;
 mod failures;
 mod id_set;
 mod late;
+mod lengths;
 mod nearest;
 mod postings;
 mod proximity;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 use cell::{Cell, CellWriter, Cells};
 use column::Column;
 use failures::Failures;
+use lengths::Lengths;
 use roaring::RoaringBitmap;
 pub use scan::{Distances, Estimate, Scan};
 pub use search::Inputs;
@@ -70,10 +72,9 @@ pub struct Index {
     missing: BTreeMap<usize, RoaringBitmap>,
     /// The number of words in all documents.
     words: u64,
-    /// No document that has words has fewer. Removals don't tighten this bound or the next, which
-    /// only decide how many documents a search skips.
-    words_min: u32,
-    /// No document has a higher score of its own.
+    lengths: Lengths,
+    /// No document has a higher score of its own. Removals don't tighten this bound, which only
+    /// decides how many documents a search skips.
     score_max: f64,
     bytes: usize,
 }
@@ -117,7 +118,7 @@ impl Index {
             entry_sums: EntrySums::default(),
             missing: tracked.map(|field| (field, RoaringBitmap::new())).collect(),
             words: 0,
-            words_min: u32::MAX,
+            lengths: Lengths::default(),
             score_max: 0.0,
             bytes: size_of::<Self>() + size_of_val(columns.as_slice()),
             columns,
@@ -206,9 +207,7 @@ impl Index {
         entry.ranks = ranks.into();
         entry.score = content.score;
         self.words += u64::from(entry.words);
-        if entry.words > 0 {
-            self.words_min = self.words_min.min(entry.words);
-        }
+        self.lengths.insert(id, entry.words);
         self.score_max = self.score_max.max(entry.score);
         assert!(self.live.insert(id), "a new entry has an unused id");
         work
@@ -219,7 +218,11 @@ impl Index {
         let Some(id) = self.ids.remove(key) else { return KEY_WORK };
         let entry = self.entries.remove(id);
         let failure_bytes = self.failures.remove(key);
-        assert_eq!(self.live.remove(id), failure_bytes == 0, "an entry is live unless it failed");
+        let was_live = self.live.remove(id);
+        assert_eq!(was_live, failure_bytes == 0, "an entry is live unless it failed");
+        if was_live {
+            self.lengths.remove(id, entry.words);
+        }
         self.bytes -= failure_bytes;
         let mut work = KEY_WORK + self.missing.len() as u64 * LOOKUP;
         for (field, cell) in entry.cells.iter() {

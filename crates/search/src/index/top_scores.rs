@@ -5,12 +5,17 @@
 //! are scored first. A match that is left lacks all these tiers, which bounds its frequencies, and
 //! so its score. Once that bound is below the page's last score, the rest is skipped.
 //!
+//! A large tier is scored by [length](super::lengths), the shortest documents first. The same bound
+//! then skips the longer ones.
+//!
 //! The filter has already counted the matches, and each score that is computed is exact. Only a
 //! *strictly* lower bound skips, since ties go by key.
 
+use std::mem;
+
 use roaring::RoaringBitmap;
 
-use super::id_set::union;
+use super::id_set::{set_work, union};
 use super::postings::Postings;
 use super::rank::{Best, Hit};
 use super::scoring::Formula;
@@ -44,6 +49,23 @@ struct Step {
     tier: usize,
 }
 
+/// A bound on the scores of the matches that are not yet scored.
+struct Bound {
+    /// Each term that scores, with its highest frequency in those matches.
+    terms: Vec<(TermScorer, f64)>,
+    /// The highest factor of a document's score.
+    factor: f64,
+}
+
+impl Bound {
+    /// Whether no such match with at least so many words can be among the best.
+    fn excludes(&self, words: u32, best: &mut Best<'_>) -> bool {
+        let scores = self.terms.iter().map(|(scorer, term_freq)| scorer.score(*term_freq, words));
+        let score_max = scores.sum::<f64>() * self.factor;
+        best.last_score().is_some_and(|last| score_max < last)
+    }
+}
+
 impl<'a> Selection<'a> {
     /// Offers `best` every match whose score may be among the highest.
     pub(super) fn offer_top_scores(
@@ -55,9 +77,10 @@ impl<'a> Selection<'a> {
         let mut round_ids = FIRST_ROUND_IDS_PER_ROW * best.wanted as u64;
         let mut terms = match formula {
             Formula::Sum(terms) if rest.len() > round_ids => self.tiers(terms)?,
-            _ => Vec::new(),
+            _ => return self.offer_all(&rest, formula, best),
         };
         let mut steps = steps_of(&terms).into_iter().peekable();
+        let mut bound = self.bound(&terms)?;
         while rest.len() > round_ids
             && let Some(first) = steps.next()
         {
@@ -71,15 +94,46 @@ impl<'a> Selection<'a> {
                 ids += next.as_ref().map_or(0, |step| step.ids);
             }
             let round = union(&sets, &rest, self.work)?;
-            self.offer_all(&round, formula, best)?;
+            self.offer_by_length(&round, round_ids, &bound, formula, best)?;
             rest -= round;
-            let score_max = self.score_max(&terms)?;
-            if best.last_score().is_some_and(|last| score_max < last) {
+            // Only the matches that are left lack the tiers of this round.
+            bound = self.bound(&terms)?;
+            // A document without words scores 0, which no bound is below.
+            if bound.excludes(self.index.lengths.words_min(), best) {
                 return Ok(());
             }
             round_ids *= ROUND_GROWTH;
         }
-        self.offer_all(&rest, formula, best)
+        self.offer_by_length(&rest, round_ids, &bound, formula, best)
+    }
+
+    /// Offers matches in growing chunks, the shortest first, until `bound` excludes the others.
+    fn offer_by_length(
+        &mut self,
+        ids: &RoaringBitmap,
+        mut chunk_ids: u64,
+        bound: &Bound,
+        formula: &Formula,
+        best: &mut Best<'a>,
+    ) -> Result<()> {
+        if ids.len() <= chunk_ids {
+            return self.offer_all(ids, formula, best);
+        }
+        let index = self.index;
+        let mut chunk = RoaringBitmap::new();
+        for class in index.lengths.classes() {
+            self.work.spend(bound.terms.len(), 2 * STEP)?;
+            if bound.excludes(class.words_min, best) {
+                break;
+            }
+            self.work.spend(1, set_work(ids))?;
+            chunk |= ids & &class.ids;
+            if chunk.len() >= chunk_ids {
+                self.offer_all(&mem::take(&mut chunk), formula, best)?;
+                chunk_ids *= ROUND_GROWTH;
+            }
+        }
+        self.offer_all(&chunk, formula, best)
     }
 
     fn offer_all(
@@ -115,18 +169,17 @@ impl<'a> Selection<'a> {
         Ok(all)
     }
 
-    /// A bound on the score of each match that is not yet scored.
-    fn score_max(&mut self, terms: &[Tiers<'_>]) -> Result<f64> {
-        let mut sum = 0.0;
-        for Tiers { scorer, words, scored_from } in terms {
+    fn bound(&mut self, tiers: &[Tiers<'_>]) -> Result<Bound> {
+        let mut terms = Vec::new();
+        for Tiers { scorer, words, scored_from } in tiers {
             self.work.spend(words.len(), 4 * STEP)?;
             let mut term_freq_max = 0.0;
             for (word, weight) in words {
                 term_freq_max += word.frequency_max_below(*scored_from) * weight;
             }
-            sum += scorer.score(term_freq_max, self.index.words_min);
+            terms.push((*scorer, term_freq_max));
         }
-        Ok(sum * self.index.score_max * ROUNDING_FACTOR)
+        Ok(Bound { terms, factor: self.index.score_max * ROUNDING_FACTOR })
     }
 }
 

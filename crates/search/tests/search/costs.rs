@@ -144,6 +144,21 @@ fn short_page_skips_the_scores_of_most_matches() {
 }
 
 #[test]
+fn short_page_skips_the_scores_of_long_documents() {
+    let mut cluster = Cluster::new(&definition("SCHEMA t TEXT"), 1);
+    for n in 0..3000 {
+        let text = if n % 10 == 0 { "cat,eats" } else { "cat,eats,fish" };
+        cluster.put(format!("a:{n}").as_bytes(), Stored::Hash(words(&format!("t {text}"))));
+    }
+    let [cat, fish] = ["cat NOCONTENT", "fish NOCONTENT"].map(|query| {
+        let request = search(&cluster, query);
+        cluster.shards[0].search(&request, &cluster, Inputs::default()).expect("a part").work
+    });
+    // All matches of `fish` are tied, so each needs its score.
+    assert!(4 * cat < fish, "{cat} and {fish}");
+}
+
+#[test]
 fn lowered_limit_stops_a_search_and_a_merge() {
     let cluster = numbered(10);
     let arguments = words(&format!("i * SORTBY 1 @n FILTER {}1", "1+".repeat(1000)));
