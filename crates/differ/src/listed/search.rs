@@ -21,7 +21,8 @@ pub(super) const RULES: &[Rule] = &[
     Rule::adjusting(
         "scores",
         "The default scorer is `BM25STD`, as in Redis 8, and scores depend only on the live data. \
-         So scores, and the order by score, differ from those of RediSearch 2.10.",
+         So scores, and the order by score, differ from those of RediSearch 2.10. Without \
+         `SORTBY`, the rows of `KNN` come nearest first.",
         scores,
     ),
     Rule::adjusting(

@@ -3,7 +3,7 @@
 use flotilla_resp::Value;
 
 use super::{Exchange, Rule};
-use crate::reply::{entry, entry_mut, number, rows, rows_mut, text, visit_both};
+use crate::reply::{entry, number, rows, text, visit_both};
 
 /// The error of a distance that was summed in 32-bit floats, in another order.
 const DISTANCE_ERROR_MAX: f64 = 1e-5;
@@ -11,12 +11,6 @@ const DISTANCE_ERROR_MAX: f64 = 1e-5;
 const HALF_COSINE_ERROR_MAX: f64 = 1.0 / 128.0;
 
 pub(super) const RULES: &[Rule] = &[
-    Rule::adjusting(
-        "nearest first",
-        "Without `SORTBY`, the rows of `KNN` come nearest first, and the distance is their sort \
-         key. Redis orders them by score, and then by the order of the writes.",
-        nearest_first,
-    ),
     Rule::adjusting(
         "digits of distances",
         "The distance of two vectors may differ from the sixth digit on. In Redis, those digits \
@@ -58,18 +52,6 @@ pub(super) const RULES: &[Rule] = &[
         |exchange| text(&exchange.ours).contains("NaN, infinite or too large"),
     ),
 ];
-
-/// The rule for scores has already set the order aside.
-fn nearest_first(exchange: &mut Exchange<'_>) {
-    if !exchange.command.text(2).contains("[KNN") || exchange.command.has("SORTBY") {
-        return;
-    }
-    for row in rows_mut(&mut exchange.ours).into_iter().flatten() {
-        if let Some(sort_key) = entry_mut(row, "sortkey") {
-            *sort_key = Value::Null;
-        }
-    }
-}
 
 fn cosines_of_half_floats(exchange: &mut Exchange<'_>) {
     let Some(create) = exchange.earlier.first() else { return };
