@@ -50,6 +50,10 @@ const EDGES: &[(&str, &[&str])] = &[
     ("flotilla-disk", &["flotilla-storage"]),
     ("flotilla-linearizability", &[]),
     (
+        "flotilla-raft-host",
+        &["flotilla-disk", "flotilla-raft", "flotilla-shard", "flotilla-storage"],
+    ),
+    (
         "flotilla-node",
         &[
             "flotilla-search",

@@ -1,0 +1,210 @@
+//! The TCP connections between members. Each has a task, which reports to the driver's inbox.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::{Inbox, Notice};
+use crate::host::{Event, LinkId, packet_length};
+use crate::{Config, StateMachine};
+
+/// Leaves room for two links to each member of the largest group, and for as many strangers.
+const LINKS_MAX: usize = 4 * crate::config::MEMBERS_MAX;
+/// A link with more unsent bytes is closed. All waiting proposals fit, beside a window of entries.
+const UNSENT_BYTES_MAX: usize = 128 << 20;
+const READ_BUFFER_BYTES: usize = 64 << 10;
+/// The time for the TCP and TLS handshakes.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a failed `accept`, which would fail again at once if descriptors are short.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// Bytes to send, with their share of [`UNSENT_BYTES_MAX`].
+type Unsent = (Vec<u8>, OwnedSemaphorePermit);
+
+/// The sending end of a link. Dropping it closes the link.
+pub(super) struct Outbox {
+    queue: mpsc::UnboundedSender<Unsent>,
+    room: Arc<Semaphore>,
+    _keeps_open: oneshot::Sender<()>,
+}
+
+/// All connections of a replica.
+pub(super) struct Links<M> {
+    inbox: Inbox<M>,
+    config: Arc<Config>,
+    tasks: JoinSet<()>,
+    outboxes: BTreeMap<LinkId, Outbox>,
+    last_id: LinkId,
+}
+
+impl<M: StateMachine> Links<M> {
+    /// Begins to accept connections.
+    pub(super) fn new(listener: TcpListener, config: Config, inbox: Inbox<M>) -> Self {
+        let mut tasks = JoinSet::new();
+        tasks.spawn(listen(listener, inbox.clone()));
+        let config = Arc::new(config);
+        Self { inbox, config, tasks, outboxes: BTreeMap::new(), last_id: LinkId(0) }
+    }
+
+    pub(super) fn dial(&mut self, address: String) {
+        let dialed = address.clone();
+        self.spawn(async move { TcpStream::connect(address).await }, Some(dialed));
+    }
+
+    pub(super) fn accept(&mut self, socket: TcpStream) {
+        while self.tasks.try_join_next().is_some() {}
+        if self.tasks.len() < LINKS_MAX {
+            self.spawn(async { Ok(socket) }, None);
+        }
+    }
+
+    /// Registers a link whose handshake has succeeded.
+    pub(super) fn add(&mut self, link: LinkId, outbox: Outbox) {
+        self.outboxes.insert(link, outbox);
+    }
+
+    /// Queues bytes, or closes a link whose peer does not read.
+    pub(super) fn send(&mut self, link: LinkId, bytes: Vec<u8>) {
+        let Some(outbox) = self.outboxes.get(&link) else { return };
+        let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+        match Arc::clone(&outbox.room).try_acquire_many_owned(length) {
+            // A task that has ended has also reported so.
+            Ok(permit) => _ = outbox.queue.send((bytes, permit)),
+            Err(_) => self.close(link),
+        }
+    }
+
+    pub(super) fn close(&mut self, link: LinkId) {
+        self.outboxes.remove(&link);
+    }
+
+    /// Closes all links and the listener.
+    pub(super) async fn shut_down(mut self) {
+        self.tasks.shutdown().await;
+    }
+
+    fn spawn(
+        &mut self,
+        socket: impl Future<Output = io::Result<TcpStream>> + Send + 'static,
+        dialed: Option<String>,
+    ) {
+        while self.tasks.try_join_next().is_some() {}
+        self.last_id.0 += 1;
+        let link = self.last_id;
+        let inbox = self.inbox.clone();
+        let config = Arc::clone(&self.config);
+        self.tasks.spawn(async move {
+            let connect = async { handshake(socket.await?, dialed.as_deref(), &config).await };
+            let stream = timeout(CONNECT_TIMEOUT, connect).await;
+            let event = match (stream.unwrap_or_else(|late| Err(late.into())), dialed) {
+                (Ok(stream), dialed) => {
+                    let reason = serve(stream, link, dialed, &inbox).await.to_string();
+                    Event::Disconnected { link, reason }
+                }
+                (Err(error), Some(address)) => {
+                    Event::DialFailed { address, reason: error.to_string() }
+                }
+                (Err(error), None) => {
+                    return log::debug!("{}: refused a link: {error}", config.address);
+                }
+            };
+            let _ = inbox.send(Notice::Event(event)).await;
+        });
+    }
+}
+
+async fn listen<M>(listener: TcpListener, inbox: Inbox<M>) {
+    loop {
+        match listener.accept().await {
+            Ok((socket, _)) => _ = inbox.send(Notice::Accepted(socket)).await,
+            Err(error) => {
+                log::warn!("can't accept a link: {error}");
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+#[cfg_attr(not(feature = "tls"), expect(unused_variables, clippy::unused_async))]
+async fn handshake(
+    socket: TcpStream,
+    dialed: Option<&str>,
+    config: &Config,
+) -> io::Result<Box<dyn Stream>> {
+    socket.set_nodelay(true)?;
+    #[cfg(feature = "tls")]
+    if let Some(tls) = &config.tls {
+        return Ok(Box::new(tls.handshake(socket, dialed).await?));
+    }
+    Ok(Box::new(socket))
+}
+
+/// Carries packets in both directions. Returns the reason why the link has ended.
+async fn serve<M>(
+    stream: Box<dyn Stream>,
+    link: LinkId,
+    dialed: Option<String>,
+    inbox: &Inbox<M>,
+) -> io::Error {
+    let (queue, unsent) = mpsc::unbounded_channel();
+    let (keeps_open, closed) = oneshot::channel();
+    let room = Arc::new(Semaphore::new(UNSENT_BYTES_MAX));
+    let outbox = Outbox { queue, room, _keeps_open: keeps_open };
+    let _ = inbox.send(Notice::Connected { link, dialed, outbox }).await;
+    let (reader, writer) = tokio::io::split(stream);
+    let ended = tokio::select! {
+        biased;
+        ended = write_packets(writer, unsent) => ended,
+        ended = read_packets(reader, link, inbox) => ended,
+        _ = closed => Ok(()),
+    };
+    match ended {
+        Ok(()) => io::Error::other("this replica has closed the link"),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            io::Error::other("the peer has closed the link: it has stopped, or its TLS differs")
+        }
+        Err(error) => error,
+    }
+}
+
+async fn write_packets(
+    mut writer: impl AsyncWrite + Unpin,
+    mut unsent: mpsc::UnboundedReceiver<Unsent>,
+) -> io::Result<()> {
+    while let Some((bytes, _permit)) = unsent.recv().await {
+        writer.write_all(&bytes).await?;
+        writer.flush().await?;
+    }
+    Ok(())
+}
+
+async fn read_packets<M>(
+    reader: impl AsyncRead + Unpin,
+    link: LinkId,
+    inbox: &Inbox<M>,
+) -> io::Result<()> {
+    let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
+    loop {
+        let mut prefix = [0; 4];
+        reader.read_exact(&mut prefix).await?;
+        let length = packet_length(prefix).ok_or_else(|| {
+            io::Error::other("the peer speaks another protocol, or only one side uses TLS")
+        })?;
+        let mut body = vec![0; length];
+        reader.read_exact(&mut body).await?;
+        if inbox.send(Notice::Event(Event::Packet { link, body })).await.is_err() {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Runs a [`Host`] on tokio, with real sockets, files and time. The driver decides nothing.
+
+mod directory;
+mod links;
+mod workers;
+
+use std::any::Any;
+use std::pin::pin;
+use std::time::Duration;
+
+pub(crate) use directory::Directory;
+use flotilla_raft::Time;
+use flotilla_storage::Options;
+use links::{Links, Outbox};
+use rustix::rand::{GetRandomFlags, getrandom};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinError, spawn_blocking, yield_now};
+use tokio::time::{Instant, sleep_until};
+use workers::Workers;
+
+use crate::host::{Event, Host, LinkId, Output, Request};
+use crate::{Cause, Config, Error, Failure, StateMachine};
+
+/// Further callers wait until the driver has taken these requests.
+const REQUESTS_MAX: usize = 4096;
+/// Links stop reading while this many notices wait.
+const NOTICES_MAX: usize = 64;
+
+/// A report to the driver from one of its tasks or threads.
+enum Notice<M> {
+    Event(Event<M>),
+    Accepted(TcpStream),
+    Connected { link: LinkId, dialed: Option<String>, outbox: Outbox },
+    Panicked(String),
+}
+
+type Inbox<M> = mpsc::Sender<Notice<M>>;
+
+/// The callers' side of a driver.
+pub(crate) struct Handle<M> {
+    requests: mpsc::Sender<Request<M>>,
+    outcome: watch::Receiver<Option<Result<(), Failure>>>,
+}
+
+impl<M> Handle<M> {
+    pub(crate) async fn send(&self, request: Request<M>) -> Result<(), Error> {
+        self.requests.send(request).await.map_err(|_| Error::NotApplied(Cause::Stopped))
+    }
+
+    pub(crate) async fn stopped(&self) -> Result<(), Failure> {
+        let mut outcome = self.outcome.clone();
+        let outcome = outcome.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+        outcome.unwrap_or_else(|| Err(Failure::Aborted("its runtime has shut down".to_owned())))
+    }
+}
+
+impl<M> Clone for Handle<M> {
+    fn clone(&self) -> Self {
+        Self { requests: self.requests.clone(), outcome: self.outcome.clone() }
+    }
+}
+
+/// Recovers a replica, and spawns its tasks and threads.
+pub(crate) async fn start<M: StateMachine>(
+    config: Config,
+    machine: M,
+) -> Result<Handle<M>, Failure> {
+    let path = config.directory.clone();
+    let mut directory = spawn_blocking(move || Directory::open(&path)).await.map_err(aborted)??;
+    // A wrong address must fail before a new directory records it.
+    let listen = config.listen.as_ref().unwrap_or(&config.address);
+    let listener = TcpListener::bind(listen).await;
+    let listener = listener.map_err(|error| Failure::Listen(format!("{listen}: {error}")))?;
+    let settings = config.clone();
+    let recover = move || {
+        let host = Host::recover(&settings, log_options(), &mut directory.disk, machine, random());
+        host.map(|host| (host, directory))
+    };
+    let (host, directory) = spawn_blocking(recover).await.map_err(aborted)??;
+
+    let (inbox, notices) = mpsc::channel(NOTICES_MAX);
+    let (workers, threads) = Workers::start(&directory, &inbox)?;
+    let address = config.address.clone();
+    let links = Links::new(listener, config, inbox);
+    let (requests, queue) = mpsc::channel(REQUESTS_MAX);
+    let driver = Driver { host, links, workers, origin: Instant::now() };
+    let running = tokio::spawn(driver.run(queue, notices));
+
+    let (report, outcome) = watch::channel(None);
+    tokio::spawn(async move {
+        let result = running.await.unwrap_or_else(|error| Err(aborted(error)));
+        // The threads hold the directory's lock, and have reported their panics.
+        let _ = spawn_blocking(|| threads.map(std::thread::JoinHandle::join)).await;
+        if let Err(failure) = &result {
+            log::error!("{address}: {failure}");
+        }
+        report.send_replace(Some(result));
+    });
+    Ok(Handle { requests, outcome })
+}
+
+struct Driver<M> {
+    host: Host<M>,
+    links: Links<M>,
+    workers: Workers<M>,
+    /// The instant at which the host's time is zero.
+    origin: Instant,
+}
+
+impl<M: StateMachine> Driver<M> {
+    /// Runs turns until the host has stopped. A turn takes all waiting requests and notices, so
+    /// that they share one entry, one sync and one packet for each peer.
+    async fn run(
+        mut self,
+        mut requests: mpsc::Receiver<Request<M>>,
+        mut notices: mpsc::Receiver<Notice<M>>,
+    ) -> Result<(), Failure> {
+        let mut timer = pin!(sleep_until(self.origin));
+        let mut new_requests = Vec::new();
+        let mut new_notices = Vec::new();
+        let mut has_callers = true;
+        let outcome = loop {
+            tokio::select! {
+                biased;
+                _ = notices.recv_many(&mut new_notices, NOTICES_MAX) => {}
+                count = requests.recv_many(&mut new_requests, REQUESTS_MAX), if has_callers => {
+                    if count == 0 {
+                        has_callers = false;
+                        new_requests.push(Request::Stop);
+                    }
+                }
+                () = &mut timer => {}
+            }
+            if new_requests.is_empty() && !requests.is_empty() {
+                requests.recv_many(&mut new_requests, REQUESTS_MAX).await;
+            }
+            let now = Time(self.origin.elapsed().as_micros() as u64);
+            self.host.begin_turn(now);
+            new_notices.drain(..).for_each(|notice| self.on_notice(notice));
+            new_requests.drain(..).for_each(|request| self.host.on_request(request));
+            self.end_turn();
+            if let Some(outcome) = self.host.outcome() {
+                break outcome;
+            }
+            // Moving the timer is costly, and an early wake-up is harmless.
+            let deadline = self.origin + Duration::from_micros(self.host.deadline().0);
+            if timer.is_elapsed() || deadline < timer.deadline() {
+                timer.as_mut().reset(deadline);
+            }
+            if self.host.deadline() <= now {
+                yield_now().await;
+            }
+        };
+        // The host refuses the requests that it has not seen, so that their outcome is known.
+        requests.close();
+        while let Some(request) = requests.recv().await {
+            self.host.on_request(request);
+        }
+        self.links.shut_down().await;
+        outcome
+    }
+
+    fn on_notice(&mut self, notice: Notice<M>) {
+        match notice {
+            Notice::Event(event) => {
+                if let Event::Disconnected { link, .. } = event {
+                    self.links.close(link);
+                }
+                self.host.on_event(event);
+            }
+            Notice::Accepted(socket) => self.links.accept(socket),
+            Notice::Connected { link, dialed, outbox } => {
+                self.links.add(link, outbox);
+                self.host.on_event(Event::Connected { link, dialed });
+            }
+            Notice::Panicked(text) => self.host.fail(Failure::Aborted(text)),
+        }
+    }
+
+    fn end_turn(&mut self) {
+        for output in self.host.end_turn() {
+            match output {
+                Output::Dial(address) => self.links.dial(address),
+                Output::Send(link, bytes) => self.links.send(link, bytes),
+                Output::Close(link) => self.links.close(link),
+                Output::Write(frame) => self.workers.write(frame),
+                Output::Run(job) => self.workers.run(job),
+            }
+        }
+    }
+}
+
+/// The settings of the log. Segments begin small, so that a new replica starts at once.
+pub(crate) fn log_options() -> Options {
+    Options {
+        first_segment_bytes: Some(2 << 20),
+        // One snapshot frees all old segments, so the log need not relocate entries.
+        max_segments: usize::MAX,
+        ..Options::default()
+    }
+}
+
+/// Returns a number from the kernel's generator.
+pub(crate) fn random() -> u64 {
+    let mut bytes = [0; 8];
+    let filled = rustix::io::retry_on_intr(|| getrandom(&mut bytes[..], GetRandomFlags::empty()));
+    assert_eq!(filled, Ok(8), "Linux fills a request of up to 256 bytes");
+    u64::from_le_bytes(bytes)
+}
+
+fn aborted(error: JoinError) -> Failure {
+    Failure::Aborted(match error.try_into_panic() {
+        Ok(panic) => panic_text(&*panic),
+        Err(error) => error.to_string(),
+    })
+}
+
+fn panic_text(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+    format!("panicked: {}", text.unwrap_or("no message"))
+}

@@ -1,0 +1,107 @@
+//! The threads that use the disk.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::mpsc::{Sender, channel};
+use std::thread::{Builder, JoinHandle};
+
+use flotilla_disk::{FileDisk, LogFile};
+use flotilla_storage::{DiskError, FrameWrite};
+
+use super::{Directory, Inbox, Notice, panic_text};
+use crate::host::{Event, FrameOutcome, Job};
+use crate::{Failure, StateMachine};
+
+/// Three threads, so that no frame waits for a new segment, and no new segment for a snapshot.
+///
+/// The host bounds the queues: it has one frame, one snapshot and a window of chunks in flight.
+pub(super) struct Workers<M> {
+    frames: Sender<FrameWrite>,
+    chores: Sender<Job<M>>,
+    snapshots: Sender<Job<M>>,
+}
+
+impl<M: StateMachine> Workers<M> {
+    /// Starts the threads. They end once the workers are dropped.
+    pub(super) fn start(
+        directory: &Directory,
+        inbox: &Inbox<M>,
+    ) -> Result<(Self, [JoinHandle<()>; 3]), Failure> {
+        let mut writer = FrameWriter::default();
+        let write = move |frame: FrameWrite, disk: &mut FileDisk| {
+            let outcome = writer.write(&frame, disk);
+            Event::Written(frame, outcome)
+        };
+        let run = |job: Job<M>, disk: &mut FileDisk| Event::Done(job.run(disk));
+        let (frames, first) = spawn("raft log", directory, inbox, write)?;
+        let (chores, second) = spawn("raft chores", directory, inbox, run)?;
+        let (snapshots, third) = spawn("raft snapshots", directory, inbox, run)?;
+        Ok((Self { frames, chores, snapshots }, [first, second, third]))
+    }
+
+    pub(super) fn write(&self, frame: FrameWrite) {
+        // A thread that has ended has also reported why.
+        let _ = self.frames.send(frame);
+    }
+
+    pub(super) fn run(&self, job: Job<M>) {
+        let queue = if matches!(job, Job::Chore(_)) { &self.chores } else { &self.snapshots };
+        let _ = queue.send(job);
+    }
+}
+
+/// Starts a thread that turns each task of its queue into an event.
+fn spawn<M: StateMachine, T: Send + 'static>(
+    name: &str,
+    directory: &Directory,
+    inbox: &Inbox<M>,
+    mut work: impl FnMut(T, &mut FileDisk) -> Event<M> + Send + 'static,
+) -> Result<(Sender<T>, JoinHandle<()>), Failure> {
+    let (queue, tasks) = channel();
+    let directory = directory.another();
+    let inbox = inbox.clone();
+    let thread = Builder::new().name(name.to_owned()).spawn(move || {
+        // The closure must own the lock too, not only the field that it uses.
+        let mut directory = directory;
+        for task in tasks {
+            let notice = match catch_unwind(AssertUnwindSafe(|| work(task, &mut directory.disk))) {
+                Ok(event) => Notice::Event(event),
+                Err(panic) => Notice::Panicked(panic_text(&*panic)),
+            };
+            let is_last = matches!(notice, Notice::Panicked(_));
+            if inbox.blocking_send(notice).is_err() || is_last {
+                return;
+            }
+        }
+    });
+    let thread = thread.map_err(|error| Failure::Aborted(format!("no new thread: {error}")))?;
+    Ok((queue, thread))
+}
+
+/// Writes frames, and keeps the active segment open.
+#[derive(Default)]
+struct FrameWriter {
+    segment: Option<(Arc<str>, LogFile)>,
+}
+
+impl FrameWriter {
+    fn write(&mut self, frame: &FrameWrite, disk: &mut FileDisk) -> FrameOutcome {
+        if let Some(bytes) = frame.create {
+            match disk.create_unfilled(&frame.file, bytes) {
+                Ok(()) => {}
+                Err(DiskError::NoRoom(_)) => return FrameOutcome::NoRoom,
+                Err(error) => return FrameOutcome::Failed(error),
+            }
+        }
+        self.write_durably(frame, disk)
+            .map_or_else(FrameOutcome::Failed, |()| FrameOutcome::Durable)
+    }
+
+    fn write_durably(&mut self, frame: &FrameWrite, disk: &FileDisk) -> Result<(), DiskError> {
+        let (_, file) = match self.segment.take().filter(|(name, _)| *name == frame.file) {
+            Some(open) => self.segment.insert(open),
+            None => self.segment.insert((Arc::clone(&frame.file), disk.open_log(&frame.file)?)),
+        };
+        file.write_durably(frame.offset, &frame.data)
+    }
+}

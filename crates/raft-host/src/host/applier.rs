@@ -1,0 +1,111 @@
+//! Applies committed entries to the state machine, and replaces its state with snapshots.
+//!
+//! Invariant: a read or a snapshot sees the machine only while it has the state at `applied`.
+
+use std::collections::VecDeque;
+
+use flotilla_raft::{Entry, EntryKind, Index};
+use flotilla_storage::SnapshotFile;
+
+use super::Job;
+use super::batch::Header;
+use super::proposals::Proposals;
+use super::sessions::Sessions;
+use crate::StateMachine;
+
+/// A turn applies about this many bytes at most, so that a long backlog delays no heartbeat.
+const TURN_BYTES_MAX: usize = 256 << 10;
+
+/// The replicated state, and the entries that wait for it.
+pub(super) struct Applier<M> {
+    /// `None` while a job restores the machine.
+    machine: Option<M>,
+    /// `None` while the machine has no valid state.
+    sessions: Option<Sessions>,
+    applied: Index,
+    /// The snapshot to restore next. The backlog follows that snapshot.
+    next_snapshot: Option<Box<SnapshotFile>>,
+    backlog: VecDeque<Entry>,
+}
+
+impl<M: StateMachine> Applier<M> {
+    /// Takes a machine with the state at `applied`, or without `sessions` one whose state is lost.
+    pub(super) fn new(machine: M, sessions: Option<Sessions>, applied: Index) -> Self {
+        let machine = Some(machine);
+        Self { machine, sessions, applied, next_snapshot: None, backlog: VecDeque::new() }
+    }
+
+    pub(super) fn on_committed(&mut self, entries: Vec<Entry>) {
+        self.backlog.extend(entries);
+    }
+
+    /// Schedules a snapshot that covers all waiting entries. Returns the snapshot that it replaces.
+    pub(super) fn on_snapshot(&mut self, file: SnapshotFile) -> Option<Box<SnapshotFile>> {
+        self.backlog.clear();
+        self.sessions = None;
+        self.next_snapshot.replace(Box::new(file))
+    }
+
+    /// Returns the job that restores the scheduled snapshot, unless another such job is running.
+    pub(super) fn next_job(&mut self) -> Option<Job<M>> {
+        self.next_snapshot.as_ref()?;
+        Some(Job::Restore { machine: self.machine.take()?, file: self.next_snapshot.take()? })
+    }
+
+    /// Takes the machine back from its job, with `sessions` if it has the state at `index`.
+    /// Returns whether the state is lost.
+    pub(super) fn on_restored(
+        &mut self,
+        machine: M,
+        sessions: Option<Sessions>,
+        index: Index,
+    ) -> bool {
+        self.machine = Some(machine);
+        if self.next_snapshot.is_some() {
+            return false;
+        }
+        if sessions.is_none() {
+            // The core emits these entries again, after the next snapshot.
+            self.backlog.clear();
+        }
+        self.applied = index;
+        self.sessions = sessions;
+        self.sessions.is_none()
+    }
+
+    /// Applies some waiting entries, and answers their callers. Returns the last of their indexes.
+    pub(super) fn apply(&mut self, proposals: &mut Proposals) -> Option<Index> {
+        let machine = self.machine.as_mut()?;
+        let sessions = self.sessions.as_mut()?;
+        let before = self.applied;
+        let mut bytes = 0;
+        while bytes < TURN_BYTES_MAX
+            && let Some(entry) = self.backlog.pop_front()
+        {
+            assert_eq!(entry.index, self.applied.next(), "entries are applied in order");
+            self.applied = entry.index;
+            bytes += entry.payload.len();
+            if entry.kind == EntryKind::Normal
+                && let Some((header, commands)) = Header::split(entry.payload.bytes())
+            {
+                let apply = |command: &[u8]| machine.apply(command);
+                proposals
+                    .on_applied(header.id, sessions.apply(entry.index, header, commands, apply));
+            }
+        }
+        (self.applied > before).then_some(self.applied)
+    }
+
+    /// The state at [`Applier::applied`]; `None` while that state is lost or being replaced.
+    pub(super) fn state(&self) -> Option<(&M, &Sessions)> {
+        self.machine.as_ref().zip(self.sessions.as_ref())
+    }
+
+    pub(super) fn applied(&self) -> Index {
+        self.applied
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        !self.backlog.is_empty() && self.state().is_some()
+    }
+}

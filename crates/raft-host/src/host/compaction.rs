@@ -1,0 +1,78 @@
+//! Decides when the replica takes a snapshot [Thesis §5.1.2].
+
+use flotilla_raft::{Index, Time};
+use flotilla_storage::SnapshotFile;
+
+/// The pause after a snapshot has found the disk full. Each attempt encodes the whole state.
+const RETRY_MICROS: u64 = 2_000_000;
+
+/// The newest snapshot of a state that this replica has had, and the need for another.
+#[derive(Default)]
+pub(super) struct Compaction {
+    newest: Index,
+    newest_bytes: u64,
+    /// The frames since that snapshot. With their padding they are at least as long as the entries.
+    log_bytes: u64,
+    is_damaged: bool,
+    /// Whether the next snapshot is due regardless of the log's size.
+    is_wanted: bool,
+    /// [`Time::NEVER`] while a snapshot is being written.
+    not_before: Time,
+}
+
+impl Compaction {
+    /// Starts from the snapshot at which the recovered log begins, readable or not.
+    pub(super) fn new(newest: Index, newest_bytes: u64, log_bytes: u64) -> Self {
+        Self { newest, newest_bytes, log_bytes, ..Self::default() }
+    }
+
+    pub(super) fn on_frame(&mut self, bytes: usize) {
+        self.log_bytes += bytes as u64;
+    }
+
+    /// Records a durable snapshot that this replica has taken, or is going to restore.
+    pub(super) fn on_snapshot(&mut self, file: &SnapshotFile) {
+        if file.meta.index > self.newest {
+            *self =
+                Self { not_before: self.not_before, ..Self::new(file.meta.index, file.bytes, 0) };
+        }
+    }
+
+    pub(super) fn on_damaged(&mut self, index: Index) {
+        self.is_damaged |= index == self.newest;
+    }
+
+    pub(super) fn want(&mut self) {
+        self.is_wanted = true;
+    }
+
+    /// Returns whether a snapshot of the state at `applied` begins now.
+    pub(super) fn begins(&mut self, applied: Index, after_bytes: u64, now: Time) -> bool {
+        // A log that is shorter than the snapshot is cheaper to keep than to compact.
+        let is_log_long = self.log_bytes > after_bytes.max(self.newest_bytes);
+        let is_due = is_log_long || self.is_wanted || self.is_damaged;
+        if !is_due || applied <= self.newest || now < self.not_before {
+            return false;
+        }
+        self.not_before = Time::NEVER;
+        true
+    }
+
+    pub(super) fn on_finished(&mut self, has_found_room: bool, now: Time) {
+        self.not_before = if has_found_room { now } else { now + RETRY_MICROS };
+    }
+
+    /// Whether a damaged snapshot waits for an entry, since its successor needs a higher index.
+    pub(super) fn needs_entry(&self, applied: Index) -> bool {
+        self.is_damaged && applied == self.newest
+    }
+
+    /// The index of an intact snapshot that covers `at_least`, if there is one.
+    pub(super) fn covering(&self, at_least: Index) -> Option<Index> {
+        (self.newest >= at_least && !self.is_damaged).then_some(self.newest)
+    }
+
+    pub(super) fn newest(&self) -> Index {
+        self.newest
+    }
+}

@@ -1,0 +1,150 @@
+//! The slow work that a driver runs off the replica's task.
+//!
+//! The driver runs all jobs but the chores in the order in which it gets them.
+
+use std::ops::Range;
+
+use flotilla_raft::chunks::{ChunkNumber, Cutter, Outline, SnapshotName};
+use flotilla_raft::{Payload, ReplicaId, SnapshotMeta};
+use flotilla_storage::{Chore, Disk, DiskError, SnapshotFile, SnapshotReader, StoredSnapshot};
+
+use super::sessions::Sessions;
+use super::snapshot_file::{Draft, RestoreError, publish, restore, write_part};
+use crate::{Failure, StateMachine};
+
+/// The size of the pieces in which a snapshot file travels.
+const TRANSFER_CHUNK_BYTES: u32 = 256 << 10;
+
+/// Work that needs the disk.
+pub(crate) enum Job<M> {
+    Chore(Chore),
+    Save(Box<Draft>),
+    Restore {
+        file: Box<SnapshotFile>,
+        machine: M,
+    },
+    /// Verify a snapshot file, and compute the checksums for its transfer.
+    Outline(Box<SnapshotFile>),
+    /// Read a chunk for the replica `to`.
+    Read {
+        to: ReplicaId,
+        file: String,
+        number: ChunkNumber,
+        range: Range<u64>,
+    },
+    /// Write a received chunk.
+    Store {
+        chunk: StoredChunk,
+        offset: u64,
+        bytes: Payload,
+    },
+    /// Make a received file durable, and verify it.
+    Install {
+        temporary: String,
+        meta: Box<SnapshotMeta>,
+    },
+    /// Remove an unfinished file.
+    Discard(String),
+}
+
+/// Names a received chunk.
+pub(crate) struct StoredChunk {
+    pub(super) temporary: String,
+    pub(super) name: SnapshotName,
+    pub(super) number: ChunkNumber,
+}
+
+/// The result of the [`Job`] of the same name.
+pub(crate) enum Done<M> {
+    Chore(Chore, Result<(), DiskError>),
+    Save(Result<Box<StoredSnapshot>, Failure>),
+    Restore {
+        file: Box<SnapshotFile>,
+        machine: M,
+        result: Result<Sessions, RestoreError>,
+    },
+    Outline {
+        file: Box<SnapshotFile>,
+        result: Result<Box<Outline>, String>,
+    },
+    /// The bytes are empty if the read has failed.
+    Read {
+        to: ReplicaId,
+        file: String,
+        number: ChunkNumber,
+        bytes: Payload,
+    },
+    Store(StoredChunk, Result<(), DiskError>),
+    Install(Result<Box<StoredSnapshot>, String>),
+    Discard,
+}
+
+impl<M: StateMachine> Job<M> {
+    pub(crate) fn run(self, disk: &mut dyn Disk) -> Done<M> {
+        match self {
+            Self::Chore(mut chore) => {
+                let result = chore.run(disk);
+                Done::Chore(chore, result)
+            }
+            Self::Save(draft) => Done::Save(draft.save(disk).map(Box::new)),
+            Self::Restore { file, mut machine } => {
+                let result = restore(disk, &file, &mut machine);
+                Done::Restore { file, machine, result }
+            }
+            Self::Outline(file) => {
+                let result = outline(disk, &file).map(Box::new).map_err(|error| error.to_string());
+                Done::Outline { file, result }
+            }
+            Self::Read { to, file, number, range } => {
+                let bytes = disk.read(&file, range.start, (range.end - range.start) as usize);
+                Done::Read { to, file, number, bytes: Payload::new(bytes.unwrap_or_default()) }
+            }
+            Self::Store { chunk, offset, bytes } => {
+                let result = write_part(disk, &chunk.temporary, offset, bytes.bytes());
+                Done::Store(chunk, result)
+            }
+            Self::Install { temporary, meta } => {
+                let name = temporary.strip_suffix(".tmp").expect("the log has named the file");
+                let result = install(disk, &temporary, name, &meta);
+                if result.is_err() {
+                    // The next start removes the file if this fails too.
+                    let _ = disk.remove(name);
+                }
+                Done::Install(result.map(Box::new).map_err(|error| error.to_string()))
+            }
+            Self::Discard(temporary) => {
+                let _ = disk.remove(&temporary);
+                Done::Discard
+            }
+        }
+    }
+}
+
+type AnyError = Box<dyn std::error::Error>;
+
+fn outline(disk: &mut dyn Disk, file: &SnapshotFile) -> Result<Outline, AnyError> {
+    // The transfer's checksums would otherwise vouch for damage.
+    SnapshotReader::open_file(disk, file)?.verify(disk)?;
+    let mut cutter = Cutter::new(TRANSFER_CHUNK_BYTES);
+    for offset in (0..file.bytes).step_by(TRANSFER_CHUNK_BYTES as usize) {
+        let length = (file.bytes - offset).min(TRANSFER_CHUNK_BYTES.into());
+        cutter.take(&disk.read(&file.name, offset, length as usize)?);
+    }
+    Ok(cutter.finish(file.meta.clone()))
+}
+
+fn install(
+    disk: &mut dyn Disk,
+    temporary: &str,
+    name: &str,
+    offered: &SnapshotMeta,
+) -> Result<StoredSnapshot, AnyError> {
+    publish(disk, temporary, name)?;
+    let (meta, reader) = SnapshotReader::open(disk, name)?;
+    if meta != *offered {
+        return Err(format!("{name} is not the snapshot that was offered").into());
+    }
+    // The core is about to discard its log for this file.
+    reader.verify(disk)?;
+    Ok(reader.stored().clone())
+}

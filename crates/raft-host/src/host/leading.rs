@@ -1,0 +1,230 @@
+//! The leader's service to all replicas: it appends their batches and carries out their changes.
+
+use std::collections::VecDeque;
+
+use flotilla_raft::{Index, Input, Payload, Refusal, ReplicaId, RequestId, Time};
+
+use super::identity::{Group, ROSTER_MAX};
+use super::packet::Packet;
+use super::{Change, Host, LinkId, batch};
+use crate::{Cause, StateMachine};
+
+/// The id of the core's requests whose answer the host does not need.
+const UNANSWERED: RequestId = RequestId(0);
+/// A change waits this many election timeouts for links to its addresses.
+const LINK_WAIT_TIMEOUTS: u64 = 2;
+
+/// The state that ends with a leader's term.
+#[derive(Default)]
+pub(super) struct Leading {
+    /// The followers that wait for the commit of their batches, in the order of the log.
+    awaited_commits: VecDeque<(Index, ReplicaId)>,
+    /// Replication is not deferred until then, because callers wait at followers.
+    hurries_until: Time,
+    pub(super) change: Option<RunningChange>,
+}
+
+pub(super) struct RunningChange {
+    id: u64,
+    /// The link to the replica that has asked; `None` for this replica.
+    origin: Option<LinkId>,
+    pub(super) change: Change,
+    /// The end of the wait for links.
+    links_due_at: Time,
+    /// The request to the core, once all addresses have their ids.
+    request: Option<RequestId>,
+}
+
+impl<M: StateMachine> Host<M> {
+    /// Appends a batch to the log. After an error, the batch is in no log.
+    pub(super) fn append(&mut self, payload: Payload) -> Result<(), Cause> {
+        if !self.raft.is_leader() {
+            return Err(Cause::NoLeader);
+        }
+        if self.journal.is_full() {
+            return Err(Cause::DiskFull);
+        }
+        let before = self.raft.last_index();
+        self.step(Input::Propose { id: UNANSWERED, payload });
+        if self.raft.last_index() > before { Ok(()) } else { Err(Cause::Overloaded) }
+    }
+
+    /// Appends a follower's batch, and lets that follower learn of the commit as early as possible.
+    pub(super) fn append_for(&mut self, from: ReplicaId, payload: Payload) -> Result<(), Cause> {
+        // A former member would never apply its batch.
+        if self.raft.is_leader() && !self.raft.configuration().is_member(from) {
+            return Err(Cause::NotMember);
+        }
+        // No follower would accept the packet with such an entry.
+        if payload.len() > batch::BYTES_MAX {
+            return Err(Cause::TooLarge { bytes: payload.len() });
+        }
+        self.hurry();
+        self.append(payload)?;
+        self.raft.commit_early_at(from);
+        self.leading.awaited_commits.push_back((self.raft.last_index(), from));
+        Ok(())
+    }
+
+    /// Tells the waiting followers of their commits, which the next append might carry too late.
+    pub(super) fn signal_commits(&mut self) {
+        let commit = self.raft.commit_index();
+        let awaited = &mut self.leading.awaited_commits;
+        while let Some((_, follower)) = awaited.pop_front_if(|(index, _)| *index <= commit) {
+            self.raft.signal_commit_to(follower);
+        }
+    }
+
+    /// Suspends deferred replication, which would delay the callers of a follower.
+    pub(super) fn hurry(&mut self) {
+        self.leading.hurries_until = self.now + self.settings.election_micros;
+        self.tune_replication();
+    }
+
+    pub(super) fn tune_replication(&mut self) {
+        let hurries = self.now < self.leading.hurries_until;
+        self.raft.set_reserve_period(if hurries { 0 } else { self.settings.deferral_micros });
+    }
+
+    /// Transfers the leadership to the voter with the longest log, if one is fit to lead.
+    pub(super) fn hand_over(&mut self) -> bool {
+        let voters = &self.raft.configuration().voters;
+        let followers = self.raft.status().followers.into_iter();
+        let fit = followers.filter(|it| voters.contains(&it.id) && self.peers.is_fit(it.id));
+        let Some(successor) = fit.max_by_key(|it| it.matched) else { return false };
+        self.step(Input::TransferLeadership { id: UNANSWERED, to: successor.id });
+        true
+    }
+
+    pub(super) fn on_stepped_down(&mut self) {
+        self.finish_change(Err(Cause::NoLeader));
+        self.leading = Leading::default();
+    }
+
+    pub(super) fn begin_change(&mut self, id: u64, origin: Option<LinkId>, change: Change) {
+        let admitted = match &mut self.leading.change {
+            Some(running) if running.id == id => {
+                running.origin = origin;
+                return;
+            }
+            Some(_) => Err(Cause::Overloaded),
+            None if !self.raft.is_leader() => Err(Cause::NoLeader),
+            None => change.check(),
+        };
+        if admitted.is_err() {
+            return self.answer_change(id, origin, admitted);
+        }
+        let links_due_at = self.now + LINK_WAIT_TIMEOUTS * self.settings.election_micros;
+        self.leading.change =
+            Some(RunningChange { id, origin, change, links_due_at, request: None });
+        self.advance_change();
+    }
+
+    /// Passes the running change to the core, once the replicas at its addresses are known.
+    pub(super) fn advance_change(&mut self) {
+        let Some(running) = self.leading.change.as_ref().filter(|it| it.request.is_none()) else {
+            return;
+        };
+        // Only its link shows that a member runs on a new directory, so wait for members too.
+        let is_known = |address: &&String| {
+            **address == self.identity.address || self.peers.hello_at(address).is_some()
+        };
+        if self.now < running.links_due_at && !running.change.addresses().iter().all(is_known) {
+            return;
+        }
+        let change = running.change.clone();
+        let id = RequestId(self.next_id());
+        match self.input_for(id, &change) {
+            Ok(input) => {
+                self.leading.change.as_mut().expect("the change is running").request = Some(id);
+                self.step(input);
+            }
+            Err(reason) => self.finish_change(Err(Cause::Invalid(reason))),
+        }
+    }
+
+    /// Takes the core's answer to a request, which may be that of the running change.
+    pub(super) fn on_core_answer(&mut self, id: RequestId, result: Result<(), Refusal>) {
+        if self.leading.change.as_ref().is_none_or(|running| running.request != Some(id)) {
+            return;
+        }
+        self.finish_change(result.map_err(|refusal| match refusal {
+            Refusal::NotLeader => Cause::NoLeader,
+            Refusal::Busy | Refusal::NotYet => Cause::Overloaded,
+            Refusal::NotCaughtUp | Refusal::Aborted => Cause::Lagging,
+            Refusal::Invalid | Refusal::IdUsed => {
+                Cause::Invalid("the leader can't make this change".to_owned())
+            }
+        }));
+    }
+
+    fn input_for(&mut self, id: RequestId, change: &Change) -> Result<Input, String> {
+        match change {
+            Change::Members { voters, learners } => {
+                let voters = voters.iter().map(|it| self.admit(it)).collect::<Result<_, _>>()?;
+                let learners =
+                    learners.iter().map(|it| self.admit(it)).collect::<Result<_, _>>()?;
+                Ok(Input::ChangeMembership { id, voters, learners })
+            }
+            Change::Leader(address) => {
+                let to = self.member_at(address);
+                let to = to.filter(|to| self.raft.configuration().voters.contains(to));
+                let to = to.ok_or_else(|| format!("{address} is no voter"))?;
+                Ok(Input::TransferLeadership { id, to })
+            }
+        }
+    }
+
+    /// Returns the id for the replica that runs at an address now, and binds one to a new disk.
+    fn admit(&mut self, address: &str) -> Result<ReplicaId, String> {
+        if address == self.identity.address {
+            return Ok(self.raft.id());
+        }
+        let Some(hello) = self.peers.hello_at(address) else {
+            let error = self.peers.dial_error(address);
+            return self.member_at(address).ok_or(format!("{address} is unreachable: {error}"));
+        };
+        let configuration = self.raft.configuration();
+        let is_usable =
+            |id: &ReplicaId| configuration.is_member(*id) || *id > configuration.highest_id();
+        if hello.identity.group.is_some() {
+            return match self.identity.fellow(&hello.identity) {
+                Some(id) if is_usable(&id) => Ok(id),
+                Some(_) => Err(format!("{address} was removed: start it on an empty directory")),
+                None => Err(format!("{address} belongs to another group")),
+            };
+        }
+        let binding = hello.identity.binding();
+        let group: &mut Group = self.identity.group.as_mut().expect("a leader has a group");
+        if let Some(id) = group.id_of(&binding).filter(is_usable) {
+            return Ok(id);
+        }
+        let id = group.bind(self.raft.term(), binding);
+        let id = id.ok_or(format!("the group has had {ROSTER_MAX} members, and takes no more"))?;
+        // Each follower gets the binding before the entry that names the id, and so can reach
+        // every member of its configuration after a restart.
+        self.publish_identity();
+        Ok(id)
+    }
+
+    /// The newest member that has this address.
+    fn member_at(&self, address: &str) -> Option<ReplicaId> {
+        let members = self.raft.configuration().members();
+        members
+            .into_iter()
+            .rfind(|id| self.identity.address_of(*id).is_some_and(|it| it == address))
+    }
+
+    fn finish_change(&mut self, result: Result<(), Cause>) {
+        if let Some(RunningChange { id, origin, .. }) = self.leading.change.take() {
+            self.answer_change(id, origin, result);
+        }
+    }
+
+    fn answer_change(&mut self, id: u64, origin: Option<LinkId>, result: Result<(), Cause>) {
+        match origin {
+            Some(link) => self.peers.send(link, &Packet::Changed { id, result }),
+            None => self.changes.on_answer(id, result),
+        }
+    }
+}

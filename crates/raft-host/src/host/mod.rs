@@ -1,0 +1,478 @@
+//! All decisions of a replica, as a pure state machine around the Raft core.
+//!
+//! A driver runs *turns*: [`Host::begin_turn`], any number of requests and events, and
+//! [`Host::end_turn`], whose [`Output`]s it carries out. The host reads no clock, and uses a disk
+//! only in its recovery and in [`Job`]s. So the tests run it under seeded faults.
+//!
+//! | part | keeps |
+//! |---|---|
+//! | [`proposals`], [`reads`], [`changes`] | the requests of this replica's callers |
+//! | [`leading`] | the requests of all replicas, at the leader |
+//! | [`journal`] | the log, and the writes that wait for it |
+//! | [`applier`], [`sessions`] | the replicated state |
+//! | [`compaction`], [`transfers`] | the snapshots |
+//! | [`identity`], [`peers`] | the ids of the members, and the links to them |
+
+mod applier;
+mod batch;
+mod changes;
+mod compaction;
+mod identity;
+mod jobs;
+mod journal;
+mod leading;
+mod network;
+mod packet;
+mod peers;
+mod proposals;
+mod reads;
+mod recovery;
+mod report;
+mod sessions;
+mod settings;
+mod snapshot_file;
+mod snapshots;
+mod transfers;
+
+use applier::Applier;
+pub(crate) use changes::Change;
+use changes::Changes;
+use compaction::Compaction;
+use flotilla_raft::{Effect, Index, Input, Note, Raft, ReplicaId, RequestId, SplitMix64, Time};
+use flotilla_storage::FrameWrite;
+use identity::Identity;
+pub(crate) use jobs::{Done, Job};
+pub(crate) use journal::FrameOutcome;
+use journal::{GROUP, Journal};
+use leading::Leading;
+use packet::Packet;
+pub(crate) use packet::packet_length;
+pub(crate) use peers::LinkId;
+use peers::Peers;
+use proposals::Proposals;
+use reads::Reads;
+pub(crate) use reads::{Freshness, Query, View};
+pub(crate) use recovery::{force_recovery, inspect};
+use settings::Settings;
+use tokio::sync::oneshot;
+use transfers::Transfers;
+
+use crate::{COMMAND_BYTES_MAX, Cause, Error, Failure, StateMachine, Status, Ticket};
+
+/// A stopping replica waits at most this many election timeouts for other members.
+const STOP_TIMEOUTS: u64 = 4;
+const SECOND_MICROS: u64 = 1_000_000;
+
+/// The way back to a caller, who may have stopped waiting.
+pub(crate) type Reply<T> = oneshot::Sender<Result<T, Error>>;
+
+/// A call of this replica's own program.
+pub(crate) enum Request<M> {
+    Propose { ticket: Option<Ticket>, command: Vec<u8>, reply: Reply<Vec<u8>> },
+    Read { freshness: Freshness, query: Query<M> },
+    Change { change: Change, reply: Reply<()> },
+    Status(oneshot::Sender<Status>),
+    Stop,
+}
+
+/// A result of the driver's sockets and threads.
+pub(crate) enum Event<M> {
+    /// A link has begun; with an address if it answers an [`Output::Dial`].
+    Connected {
+        link: LinkId,
+        dialed: Option<String>,
+    },
+    DialFailed {
+        address: String,
+        reason: String,
+    },
+    Packet {
+        link: LinkId,
+        body: Vec<u8>,
+    },
+    Disconnected {
+        link: LinkId,
+        reason: String,
+    },
+    Written(FrameWrite, FrameOutcome),
+    Done(Done<M>),
+}
+
+/// Work for the driver.
+pub(crate) enum Output<M> {
+    Dial(String),
+    /// Send these whole packets.
+    Send(LinkId, Vec<u8>),
+    Close(LinkId),
+    /// Make this frame durable.
+    Write(FrameWrite),
+    Run(Job<M>),
+}
+
+/// One replica.
+pub(crate) struct Host<M> {
+    settings: Settings,
+    random: SplitMix64,
+    now: Time,
+    phase: Phase,
+    timers: Timers,
+    /// A random number for each start.
+    run: u64,
+    /// The last frame of the log that this start has found.
+    recovered_frame: u64,
+    /// The id of the last request to the core.
+    last_id: u64,
+    /// The highest commit index that a leader has sent, which this replica's log may not reach.
+    heard_commit: Index,
+    identity: Identity,
+    raft: Raft,
+    effects: Vec<Effect>,
+    journal: Journal,
+    peers: Peers,
+    applier: Applier<M>,
+    compaction: Compaction,
+    transfers: Transfers,
+    proposals: Proposals,
+    reads: Reads<M>,
+    changes: Changes,
+    leading: Leading,
+    outputs: Vec<Output<M>>,
+}
+
+/// The stages of a replica's run, in their order.
+enum Phase {
+    Running,
+    /// The replica finishes its requests and gives up its leadership, until this time at most.
+    Draining(Time),
+    /// The replica only finishes its writes.
+    Closing(Result<(), Failure>),
+    Stopped(Result<(), Failure>),
+}
+
+/// The next times of the periodic work.
+#[derive(Default)]
+struct Timers {
+    tick: Time,
+    ping: Time,
+    second: Time,
+}
+
+impl<M: StateMachine> Host<M> {
+    /// Sets the time, which must not go back.
+    pub(crate) fn begin_turn(&mut self, now: Time) {
+        self.now = now;
+    }
+
+    pub(crate) fn on_request(&mut self, request: Request<M>) {
+        let is_running = matches!(self.phase, Phase::Running);
+        match request {
+            Request::Propose { ticket, command, reply } => {
+                match self.check_proposal(ticket, &command) {
+                    Ok(()) => self.proposals.add(ticket, &command, reply, self.now),
+                    Err(cause) => _ = reply.send(Err(Error::NotApplied(cause))),
+                }
+            }
+            Request::Read { freshness, query } if is_running => {
+                self.reads.add(freshness, query, self.now);
+            }
+            Request::Change { change, reply } if is_running => {
+                let deadline = self.now + self.settings.request_micros;
+                self.changes.add(self.random.draw(), change, reply, deadline);
+            }
+            Request::Stop if is_running => {
+                self.enter(Phase::Draining(
+                    self.now + STOP_TIMEOUTS * self.settings.election_micros,
+                ));
+            }
+            Request::Status(reply) => _ = reply.send(self.status()),
+            Request::Read { query, .. } => query(Err(Cause::Stopped)),
+            Request::Change { reply, .. } => _ = reply.send(Err(Error::NotApplied(Cause::Stopped))),
+            Request::Stop => {}
+        }
+    }
+
+    pub(crate) fn on_event(&mut self, event: Event<M>) {
+        match event {
+            Event::Written(frame, outcome) => self.on_written(frame, outcome),
+            _ if !self.is_serving() => {}
+            Event::Connected { link, dialed } => self.on_connected(link, dialed),
+            Event::DialFailed { address, reason } => {
+                self.peers.on_dial_failed(
+                    address,
+                    reason,
+                    self.now,
+                    self.settings.heartbeat_micros,
+                );
+            }
+            Event::Packet { link, body } => self.on_packet(link, body),
+            Event::Disconnected { link, reason } => self.on_disconnected(link, reason),
+            Event::Done(done) => self.on_done(done),
+        }
+    }
+
+    /// Does the work that this turn's events or the time have made due, and returns the outputs.
+    pub(crate) fn end_turn(&mut self) -> impl Iterator<Item = Output<M>> {
+        if self.is_serving() {
+            self.run_timers();
+            self.apply();
+            self.send_requests();
+            self.run_reads();
+            self.take_snapshot_if_due();
+            self.poll_senders();
+            self.drain();
+            self.signal_commits();
+            for signal in self.raft.take_signals() {
+                self.peers.send_to(signal.to, &Packet::Signal(signal));
+            }
+            self.peers.flush(&mut self.outputs);
+        }
+        if !matches!(self.phase, Phase::Stopped(_)) {
+            self.journal.flush(self.now, !self.is_serving(), &mut self.outputs);
+        }
+        if let Phase::Closing(outcome) = &self.phase
+            && self.journal.is_idle()
+        {
+            self.enter(Phase::Stopped(outcome.clone()));
+        }
+        self.outputs.drain(..)
+    }
+
+    /// Stops at once, without another write or message.
+    pub(crate) fn fail(&mut self, failure: Failure) {
+        self.outputs.clear();
+        self.enter(Phase::Stopped(Err(failure)));
+    }
+
+    /// The time of the next turn, if no event comes earlier.
+    pub(crate) fn deadline(&self) -> Time {
+        if !self.is_serving() {
+            return self.now + SECOND_MICROS;
+        }
+        if self.applier.has_work() {
+            return self.now;
+        }
+        self.timers.tick.min(self.raft.deadline()).min(self.journal.deadline())
+    }
+
+    /// The result of the run, once the host has stopped.
+    pub(crate) fn outcome(&self) -> Option<Result<(), Failure>> {
+        match &self.phase {
+            Phase::Stopped(outcome) => Some(outcome.clone()),
+            _ => None,
+        }
+    }
+
+    fn check_proposal(&self, ticket: Option<Ticket>, command: &[u8]) -> Result<(), Cause> {
+        if !matches!(self.phase, Phase::Running) {
+            return Err(Cause::Stopped);
+        }
+        if command.len() > COMMAND_BYTES_MAX {
+            return Err(Cause::TooLarge { bytes: command.len() });
+        }
+        // The index in a ticket means nothing in another group's log.
+        match (ticket, &self.identity.group) {
+            (Some(_), None) => Err(Cause::NotMember),
+            (Some(ticket), Some(group)) if ticket.group != group.id => {
+                Err(Cause::Invalid("the ticket is from another group".to_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn on_written(&mut self, frame: FrameWrite, outcome: FrameOutcome) {
+        self.compaction.on_frame(frame.data.len());
+        match self.journal.on_written(frame, outcome, self.now) {
+            Ok(Some(write)) if self.is_serving() => self.step(Input::Written(write)),
+            Ok(_) => {}
+            Err(error) => self.fail(Failure::of_disk(error)),
+        }
+    }
+
+    fn on_done(&mut self, done: Done<M>) {
+        match done {
+            Done::Chore(chore, result) => {
+                if let Err(error) = self.journal.on_chore(chore, result) {
+                    self.fail(Failure::of_disk(error));
+                }
+            }
+            Done::Save(result) => self.on_saved(result),
+            Done::Restore { file, machine, result } => self.on_restored(&file, machine, result),
+            Done::Outline { file, result } => self.on_outline(&file, result),
+            Done::Read { to, file, number, bytes } => self.on_chunk_read(to, &file, number, bytes),
+            Done::Store(chunk, result) => self.on_chunk_stored(&chunk, result),
+            Done::Install(result) => self.on_installed(result),
+            Done::Discard => {}
+        }
+    }
+
+    fn step(&mut self, input: Input) {
+        self.raft.step(self.now, input, &mut self.effects);
+        self.run_effects();
+    }
+
+    /// Passes each effect of the core to its part. None of these steps the core.
+    fn run_effects(&mut self) {
+        let mut effects = std::mem::take(&mut self.effects);
+        for effect in effects.drain(..) {
+            match effect {
+                Effect::Write(write) => self.journal.write(write),
+                Effect::Repair { entries } => self.journal.log.repair(GROUP, entries),
+                Effect::Send(message) => self.peers.send_to(message.to, &Packet::Message(message)),
+                Effect::Apply { entries } => self.applier.on_committed(entries),
+                Effect::Restore(meta) => self.restore(&meta),
+                Effect::SendSnapshot { to, at_least, term } => {
+                    self.send_snapshot(to, at_least, term);
+                }
+                // No configuration of this host has leases, so every read index is a quorum's.
+                Effect::ReadReady { id, index, .. } => self.reads.on_ready(id.0, index),
+                Effect::Completed { id } => self.on_core_answer(id, Ok(())),
+                Effect::Refuse { id, reason } => {
+                    self.reads.on_refused(id.0);
+                    self.on_core_answer(id, Err(reason));
+                }
+                Effect::Note(note) => self.on_note(note),
+                // A batch is recognized by its id, at whichever index it commits.
+                Effect::Proposed { .. } => {}
+                Effect::Load { .. } => unreachable!("the core keeps its whole log in memory"),
+            }
+        }
+        self.effects = effects;
+    }
+
+    fn on_note(&mut self, note: Note) {
+        let address = &self.identity.address;
+        match note {
+            Note::LeaderChanged { .. } => {
+                self.repeat_requests();
+                self.reads.on_leader_changed();
+            }
+            Note::SteppedDown { .. } => self.on_stepped_down(),
+            Note::BecameLeader { term, .. } => log::info!("{address}: leads term {term}"),
+            Note::Stalled { what } => log::warn!("{address}: stepping down, stalled by {what:?}"),
+        }
+    }
+
+    fn repeat_requests(&mut self) {
+        self.proposals.repeat_all();
+        self.changes.repeat_all();
+    }
+
+    fn run_timers(&mut self) {
+        if self.now >= self.raft.deadline() {
+            self.step(Input::Wake);
+        }
+        if self.now < self.timers.tick {
+            return;
+        }
+        // The core's heartbeats fall on the same instants, so one wake-up serves both.
+        let period = self.settings.heartbeat_micros;
+        self.timers.tick = Time(self.now.0 - self.now.0 % period + period);
+        let obstacle = self.obstacle();
+        self.proposals.on_tick(self.now, &obstacle);
+        self.reads.expire(self.now, &obstacle);
+        self.changes.on_tick(self.now, &obstacle);
+        self.advance_change();
+        self.tune_replication();
+        self.repair_damage();
+        self.dial();
+        if self.now >= self.timers.ping {
+            self.timers.ping = self.now + self.settings.election_micros;
+            self.check_links();
+        }
+        if self.now >= self.timers.second {
+            self.timers.second = self.now + SECOND_MICROS;
+            self.journal.on_second(&mut self.outputs);
+            self.relieve_full_disk();
+        }
+    }
+
+    /// Frees the log's segments by a snapshot, and lets a voter with room lead.
+    fn relieve_full_disk(&mut self) {
+        if self.journal.is_full() {
+            log::warn!("{}: the disk is full", self.identity.address);
+            self.compaction.want();
+            self.hand_over();
+        }
+    }
+
+    fn apply(&mut self) {
+        self.outputs.extend(self.applier.next_job().map(Output::Run));
+        if let Some(index) = self.applier.apply(&mut self.proposals) {
+            self.step(Input::Applied(index));
+        }
+    }
+
+    /// Passes the callers' due requests to the leader, which may be this replica.
+    fn send_requests(&mut self) {
+        self.reads.close_round(self.now);
+        let Some(leader) = self.reachable_leader() else { return };
+        let is_leader = leader == self.raft.id();
+        // Each ask is refused at once only without a leader, so this loop ends.
+        while self.reads.ask(self.last_id + 1) {
+            let id = RequestId(self.next_id());
+            self.step(Input::Read { id });
+        }
+        // A replica that takes no entries would not learn the outcome of its batches.
+        let committed = self.heard_commit.max(self.raft.commit_index());
+        while !self.journal.is_exhausted()
+            && let Some((attempt, batch)) = self.proposals.next_attempt(committed)
+        {
+            if !is_leader {
+                self.peers.send_to(leader, &Packet::Propose { attempt, batch });
+            } else if let Err(cause) = self.append(batch) {
+                self.proposals.on_refused(attempt, cause);
+            }
+        }
+        while let Some((id, change)) = self.changes.next_attempt(self.now) {
+            if is_leader {
+                self.begin_change(id, None, change);
+            } else {
+                self.peers.send_to(leader, &Packet::Change { id, change });
+            }
+        }
+    }
+
+    fn run_reads(&mut self) {
+        if let Some((machine, _)) = self.applier.state() {
+            let group = self.identity.group.as_ref().map_or(0, |group| group.id);
+            self.reads.run(machine, self.applier.applied(), group);
+        }
+    }
+
+    /// Takes the next step of a graceful stop.
+    fn drain(&mut self) {
+        let Phase::Draining(deadline) = self.phase else { return };
+        let has_requests = !self.proposals.is_empty() || !self.reads.is_empty();
+        if self.now >= deadline || !(has_requests || self.hand_over()) {
+            self.enter(Phase::Closing(Ok(())));
+        }
+    }
+
+    fn enter(&mut self, phase: Phase) {
+        // The first failure is the cause of all later ones.
+        if matches!(self.phase, Phase::Stopped(_)) {
+            return;
+        }
+        self.phase = phase;
+        if !self.is_serving() {
+            self.proposals.fail_all(&Cause::Stopped);
+            self.reads.close_round(self.now);
+            self.reads.expire(Time::NEVER, &Cause::Stopped);
+            self.changes.on_tick(Time::NEVER, &Cause::Stopped);
+        }
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    fn is_serving(&self) -> bool {
+        matches!(self.phase, Phase::Running | Phase::Draining(_))
+    }
+
+    /// The leader, if it is this replica or has a link.
+    fn reachable_leader(&self) -> Option<ReplicaId> {
+        self.raft.leader().filter(|&id| id == self.raft.id() || self.peers.route(id).is_some())
+    }
+}

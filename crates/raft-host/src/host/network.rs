@@ -1,0 +1,211 @@
+//! Handles the packets of other replicas, and founds or joins a group by their hellos.
+
+use flotilla_raft::{Body, EntryKind, Input, Message, Recovered, ReplicaId};
+
+use super::identity::{Binding, Group};
+use super::packet::{Hello, Packet, Progress};
+use super::{Host, LinkId, Output, Phase};
+use crate::{Failure, StateMachine};
+
+/// The reason why a rolled back directory must not run.
+pub(super) const OUTDATED: &str = "it is an old copy, and lacks writes that it had acknowledged";
+/// A link is closed after this many election timeouts without a packet. Each timeout has a ping.
+const SILENCE_TIMEOUTS: u64 = 10;
+
+impl<M: StateMachine> Host<M> {
+    pub(super) fn on_connected(&mut self, link: LinkId, dialed: Option<String>) {
+        self.peers.on_connected(link, dialed, self.now);
+        self.peers.send(link, &self.hello());
+    }
+
+    pub(super) fn on_disconnected(&mut self, link: LinkId, reason: String) {
+        self.peers.remove(link, reason, self.now, self.settings.heartbeat_micros);
+        self.reroute();
+    }
+
+    pub(super) fn on_packet(&mut self, link: LinkId, body: Vec<u8>) {
+        if !self.peers.on_heard(link, self.now) {
+            return;
+        }
+        match Packet::decode(body) {
+            Err(error) => self.close(link, format!("a packet is invalid: {error}")),
+            Ok(Packet::Hello(hello)) => self.on_hello(link, hello),
+            Ok(Packet::Ping { frame, is_disk_full }) => {
+                self.peers.on_ping(link, frame, is_disk_full);
+            }
+            Ok(packet) => {
+                // The replicas of other groups have the same ids as ours.
+                if let Some(from) = self.peers.replica_on(link) {
+                    self.on_fellow_packet(link, from, packet);
+                }
+            }
+        }
+    }
+
+    fn on_fellow_packet(&mut self, link: LinkId, from: ReplicaId, packet: Packet) {
+        match packet {
+            Packet::Message(message) if message.from == from => self.on_message(message),
+            Packet::Signal(signal) if signal.from == from => {
+                self.raft.on_signal(self.now, signal, &mut self.effects);
+                self.run_effects();
+            }
+            Packet::Seen(progress) => self.on_seen(progress),
+            Packet::Propose { attempt, batch } => {
+                if let Err(cause) = self.append_for(from, batch) {
+                    self.peers.send(link, &Packet::Refused { attempt, cause });
+                }
+            }
+            Packet::Refused { attempt, cause } => self.proposals.on_refused(attempt, cause),
+            Packet::Change { id, change } => self.begin_change(id, Some(link), change),
+            Packet::Changed { id, result } => self.changes.on_answer(id, result),
+            Packet::Chunk(message) => self.on_chunk_message(from, message),
+            Packet::Message(_) | Packet::Signal(_) | Packet::Hello(_) | Packet::Ping { .. } => {
+                self.close(link, "a message names another sender".to_owned());
+            }
+        }
+    }
+
+    fn on_message(&mut self, message: Message) {
+        match &message.body {
+            Body::AppendEntries { commit, entries, .. } => {
+                self.heard_commit = self.heard_commit.max(*commit);
+                // The leader takes the append for lost. Its heartbeats have no entries, and arrive.
+                if self.journal.is_exhausted()
+                    && entries.iter().any(|entry| entry.kind == EntryKind::Normal)
+                {
+                    return;
+                }
+            }
+            Body::ReadIndex { .. } => self.hurry(),
+            _ => {}
+        }
+        self.step(Input::Message(message));
+    }
+
+    fn on_hello(&mut self, link: LinkId, hello: Box<Hello>) {
+        let peer = hello.identity.clone();
+        if let Err(reason) = self.peers.on_hello(link, hello) {
+            return self.close(link, reason);
+        }
+        let had_group = self.identity.group.is_some();
+        if self.identity.learn(&peer) {
+            self.publish_identity();
+            if !had_group {
+                self.enter_group();
+            }
+        }
+        // The peer must be able to notice its rollback before it gets any message.
+        if let Some(progress) = self.peers.progress_of(peer.disk) {
+            self.peers.send(link, &Packet::Seen(progress));
+        }
+        self.found_if_ready();
+        self.reroute();
+        self.advance_change();
+    }
+
+    /// Stops for good if a peer has seen a frame from an earlier run that the disk no longer has.
+    fn on_seen(&mut self, seen: Progress) {
+        if seen.run != self.run && seen.frame > self.recovered_frame {
+            self.identity.is_outdated = true;
+            self.journal.write_identity(&self.identity);
+            self.enter(Phase::Closing(Err(Failure::Damaged(OUTDATED.to_owned()))));
+        }
+    }
+
+    /// Founds the group, as the first founder, once all others have shown a disk without a group.
+    ///
+    /// A first founder that has lost its disk thus founds no second group: a group that has
+    /// committed anything is known to another founder.
+    pub(super) fn found_if_ready(&mut self) {
+        let founders = &self.settings.founders;
+        if self.identity.group.is_some() || founders.first() != Some(&self.identity.address) {
+            return;
+        }
+        // All founders may have lost their disks, while later members have kept theirs.
+        if self.knows_founded_group() {
+            return;
+        }
+        let blank = |address: &String| {
+            let hello = self.peers.hello_at(address)?;
+            let is_blank = hello.identity.group.is_none() && hello.founders == *founders;
+            is_blank.then(|| hello.identity.binding())
+        };
+        let own = std::iter::once(Some(self.identity.binding()));
+        let bindings: Option<Vec<Binding>> = own.chain(founders[1..].iter().map(blank)).collect();
+        if let Some(bindings) = bindings {
+            self.identity.group = Some(Group::found(bindings));
+            self.publish_identity();
+            self.enter_group();
+        }
+    }
+
+    /// Whether a peer is in a group that has this replica's founders.
+    pub(super) fn knows_founded_group(&self) -> bool {
+        let mut groups = self.peers.hellos().filter_map(|hello| hello.identity.group.as_ref());
+        groups.any(|group| group.founders().eq(&self.settings.founders))
+    }
+
+    /// Replaces the idle core of a replica without a group.
+    fn enter_group(&mut self) {
+        log::info!("{}: has entered a group", self.identity.address);
+        let seed = self.random.draw();
+        self.raft = self.settings.core(&self.identity, Recovered::default(), seed, self.now);
+    }
+
+    /// Writes a changed identity to the disk, and sends it to all peers.
+    pub(super) fn publish_identity(&mut self) {
+        self.journal.write_identity(&self.identity);
+        self.peers.broadcast(&self.hello());
+    }
+
+    /// Tells the core of changed links, and repeats the requests that such a link may have lost.
+    fn reroute(&mut self) {
+        for replica in self.peers.reroute(&self.identity) {
+            if self.raft.leader() == Some(replica) {
+                self.repeat_requests();
+            }
+            if self.peers.route(replica).is_some() {
+                self.transfers.on_link_restored(replica);
+                self.step(Input::PeerAlive(replica));
+            } else {
+                self.step(Input::PeerGone(replica));
+            }
+        }
+    }
+
+    /// Dials all members, and those of a running change; without a group, the founders.
+    pub(super) fn dial(&mut self) {
+        let mut wanted: Vec<String> = if self.identity.group.is_some() {
+            let members = self.raft.configuration().members().into_iter();
+            members.filter_map(|id| self.identity.address_of(id)).cloned().collect()
+        } else {
+            self.settings.founders.clone()
+        };
+        if let Some(running) = &self.leading.change {
+            wanted.extend(running.change.addresses().into_iter().cloned());
+        }
+        wanted.retain(|address| *address != self.identity.address);
+        self.peers.dial(&wanted, self.now, &mut self.outputs);
+    }
+
+    /// Pings all peers, and closes the links of silent ones.
+    pub(super) fn check_links(&mut self) {
+        let frame = self.journal.log.durable_through();
+        self.peers.broadcast(&Packet::Ping { frame, is_disk_full: self.journal.is_full() });
+        for link in self.peers.silent(self.now, SILENCE_TIMEOUTS * self.settings.election_micros) {
+            self.close(link, "the link is silent".to_owned());
+        }
+    }
+
+    fn close(&mut self, link: LinkId, reason: String) {
+        log::debug!("{}: closing a link: {reason}", self.identity.address);
+        self.outputs.push(Output::Close(link));
+        self.on_disconnected(link, reason);
+    }
+
+    fn hello(&self) -> Packet {
+        let identity = self.identity.clone();
+        let founders = self.settings.founders.clone();
+        Packet::Hello(Box::new(Hello { run: self.run, identity, founders }))
+    }
+}

@@ -1,0 +1,269 @@
+//! The proposals of this replica's callers, from their arrival until this replica applies them.
+//!
+//! The commands of a turn form one batch, which goes to the leader and becomes one entry. No leader
+//! answers with replies: this replica applies the entry like any other, and finds its callers by
+//! the batch's id. A batch is sent again whenever its last attempt may have been lost.
+//!
+//! Invariant: a caller gets [`Error::NotApplied`] only if every attempt of its batch was refused.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use flotilla_raft::codec::put_bytes;
+use flotilla_raft::{Index, Payload, Time};
+
+use super::Reply;
+use super::batch::{BatchId, HEADER_BYTES, Header, items};
+use crate::{Cause, Error, Ticket};
+
+/// A batch of several commands is at most this long, and so fits into one append.
+const BATCH_BYTES_MAX: usize = 128 << 10;
+/// While this many batches are under way, further commands wait and share the next one.
+const PIPELINE_DEPTH: usize = 4;
+/// Proposals beyond this much memory are refused.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+/// The memory of a waiting command, apart from its bytes.
+const COMMAND_OVERHEAD_BYTES: usize = 128;
+
+/// A batch's id, and a serial number that separates several calls with one ticket.
+type Key = (BatchId, u64);
+
+/// All waiting proposals.
+pub(super) struct Proposals {
+    session: u64,
+    timeout_micros: u64,
+    /// The batch that takes new commands.
+    forming: Option<Batch>,
+    sealed: BTreeMap<Key, Batch>,
+    /// The sealed batches that are due for an attempt.
+    unsent: VecDeque<Key>,
+    /// Numbers the batches and the attempts.
+    serial: u64,
+    waiting_bytes: usize,
+}
+
+struct Batch {
+    content: Content,
+    callers: Vec<Reply<Vec<u8>>>,
+    deadline: Time,
+    waiting_bytes: usize,
+    attempt: Attempt,
+    /// Whether an attempt before the last one may have reached a log.
+    is_in_doubt: bool,
+}
+
+enum Content {
+    /// The commands, after room for the header. A ticket or the first attempt fixes `since`.
+    Draft { bytes: Vec<u8>, since: Option<Index> },
+    /// All attempts send these bytes.
+    Final(Payload),
+}
+
+/// The state of a batch's last attempt.
+#[derive(PartialEq, Eq)]
+enum Attempt {
+    /// The batch is forming, or is in the queue of unsent batches.
+    Due,
+    Open(u64),
+    Refused(Cause),
+}
+
+impl Proposals {
+    pub(super) fn new(session: u64, timeout_micros: u64) -> Self {
+        Self {
+            session,
+            timeout_micros,
+            forming: None,
+            sealed: BTreeMap::new(),
+            unsent: VecDeque::new(),
+            serial: 0,
+            waiting_bytes: 0,
+        }
+    }
+
+    /// Takes a caller's command.
+    pub(super) fn add(
+        &mut self,
+        ticket: Option<Ticket>,
+        command: &[u8],
+        caller: Reply<Vec<u8>>,
+        now: Time,
+    ) {
+        let bytes = command.len() + COMMAND_OVERHEAD_BYTES;
+        if self.waiting_bytes + bytes > WAITING_BYTES_MAX {
+            let _ = caller.send(Err(Error::NotApplied(Cause::Overloaded)));
+            return;
+        }
+        self.waiting_bytes += bytes;
+        let deadline = now + self.timeout_micros;
+        if let Some(Ticket { session, number, since, .. }) = ticket {
+            let mut batch = Batch::new(deadline, Some(Index(since)));
+            batch.push(command, caller);
+            return self.insert(BatchId { session, number }, batch);
+        }
+        if self.forming.as_ref().is_some_and(|batch| !batch.has_room_for(command)) {
+            self.seal();
+        }
+        self.forming.get_or_insert_with(|| Batch::new(deadline, None)).push(command, caller);
+    }
+
+    /// Makes sure that a batch is under way, even one without commands.
+    pub(super) fn force_entry(&mut self, now: Time) {
+        if self.is_empty() {
+            self.forming = Some(Batch::new(now + self.timeout_micros, None));
+        }
+    }
+
+    /// Returns the number and the payload of the next attempt. `committed` is any committed index.
+    pub(super) fn next_attempt(&mut self, committed: Index) -> Option<(u64, Payload)> {
+        if self.forming.is_some() && self.own_batches().nth(PIPELINE_DEPTH - 1).is_none() {
+            self.seal();
+        }
+        loop {
+            let key @ (id, _) = self.unsent.pop_front()?;
+            let oldest = self.own_batches().next().filter(|_| id.session == self.session);
+            // A ticket's client waits for one proposal at a time.
+            let floor = oldest.unwrap_or(id.number);
+            // An earlier attempt may have finished the batch meanwhile.
+            let Some(batch) = self.sealed.get_mut(&key) else { continue };
+            self.serial += 1;
+            batch.attempt = Attempt::Open(self.serial);
+            return Some((self.serial, batch.payload(Header { id, floor, since: committed })));
+        }
+    }
+
+    /// Records that an attempt has reached no log. The next tick repeats it.
+    pub(super) fn on_refused(&mut self, attempt: u64, cause: Cause) {
+        let open = Attempt::Open(attempt);
+        if let Some(batch) = self.sealed.values_mut().find(|batch| batch.attempt == open) {
+            batch.attempt = Attempt::Refused(cause);
+        }
+    }
+
+    /// Repeats all batches, because their attempts or their entries may have been lost.
+    pub(super) fn repeat_all(&mut self) {
+        for batch in self.sealed.values_mut() {
+            batch.is_in_doubt = batch.may_take_effect();
+            batch.attempt = Attempt::Due;
+        }
+        self.unsent = self.sealed.keys().copied().collect();
+    }
+
+    /// Answers the callers of an applied batch. Without `replies`, the group has forgotten them.
+    pub(super) fn on_applied(&mut self, id: BatchId, replies: Option<&[u8]>) {
+        for (_, batch) in self.sealed.extract_if((id, 0)..=(id, u64::MAX), |_, _| true) {
+            self.waiting_bytes -= batch.waiting_bytes;
+            let mut replies = items(replies.unwrap_or_default());
+            for caller in batch.callers {
+                let reply = replies.next().map(<[u8]>::to_vec);
+                let _ = caller.send(reply.ok_or(Error::Unknown(Cause::TicketExpired)));
+            }
+        }
+    }
+
+    /// Fails the batches whose time is up, with `obstacle` unless a leader has named a cause.
+    /// Repeats the other refused batches.
+    pub(super) fn on_tick(&mut self, now: Time, obstacle: &Cause) {
+        // All commands of a batch have one deadline, so a batch must not stay open for long.
+        self.seal();
+        for (_, batch) in self.sealed.extract_if(.., |_, batch| batch.deadline <= now) {
+            self.waiting_bytes -= batch.waiting_bytes;
+            let cause = match &batch.attempt {
+                Attempt::Refused(cause) => cause.clone(),
+                Attempt::Due | Attempt::Open(_) => obstacle.clone(),
+            };
+            batch.fail(&cause);
+        }
+        self.unsent.retain(|key| self.sealed.contains_key(key));
+        for (key, batch) in &mut self.sealed {
+            if matches!(batch.attempt, Attempt::Refused(_)) {
+                batch.attempt = Attempt::Due;
+                self.unsent.push_back(*key);
+            }
+        }
+    }
+
+    pub(super) fn fail_all(&mut self, cause: &Cause) {
+        self.seal();
+        for batch in std::mem::take(&mut self.sealed).into_values() {
+            batch.fail(cause);
+        }
+        self.unsent.clear();
+        self.waiting_bytes = 0;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.forming.is_none() && self.sealed.is_empty()
+    }
+
+    fn seal(&mut self) {
+        if let Some(batch) = self.forming.take() {
+            self.insert(BatchId { session: self.session, number: self.serial }, batch);
+        }
+    }
+
+    fn insert(&mut self, id: BatchId, batch: Batch) {
+        self.serial += 1;
+        self.sealed.insert((id, self.serial), batch);
+        self.unsent.push_back((id, self.serial));
+    }
+
+    /// The numbers of the sealed batches in this replica's own session, in ascending order.
+    fn own_batches(&self) -> impl Iterator<Item = u64> {
+        let key = |number| (BatchId { session: self.session, number }, 0);
+        self.sealed.range(key(0)..key(u64::MAX)).map(|((id, _), _)| id.number)
+    }
+}
+
+impl Batch {
+    fn new(deadline: Time, since: Option<Index>) -> Self {
+        Self {
+            content: Content::Draft { bytes: vec![0; HEADER_BYTES], since },
+            callers: Vec::new(),
+            deadline,
+            waiting_bytes: 0,
+            attempt: Attempt::Due,
+            is_in_doubt: false,
+        }
+    }
+
+    fn push(&mut self, command: &[u8], caller: Reply<Vec<u8>>) {
+        let Content::Draft { bytes, .. } = &mut self.content else {
+            unreachable!("only a batch that was never sent takes commands")
+        };
+        put_bytes(bytes, command);
+        self.callers.push(caller);
+        self.waiting_bytes += command.len() + COMMAND_OVERHEAD_BYTES;
+    }
+
+    fn has_room_for(&self, command: &[u8]) -> bool {
+        matches!(&self.content, Content::Draft { bytes, .. }
+            if bytes.len() + command.len() <= BATCH_BYTES_MAX)
+    }
+
+    /// Returns the bytes of the entry. Only the first call uses `header`.
+    fn payload(&mut self, header: Header) -> Payload {
+        let payload = match &mut self.content {
+            Content::Final(payload) => return payload.clone(),
+            Content::Draft { bytes, since } => {
+                let header = Header { since: since.unwrap_or(header.since), ..header };
+                bytes[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
+                // The log keeps the payload in memory until the next snapshot.
+                bytes.shrink_to_fit();
+                Payload::new(std::mem::take(bytes))
+            }
+        };
+        self.content = Content::Final(payload.clone());
+        payload
+    }
+
+    fn may_take_effect(&self) -> bool {
+        self.is_in_doubt || matches!(self.attempt, Attempt::Open(_))
+    }
+
+    fn fail(self, cause: &Cause) {
+        let error = Error::new(self.may_take_effect(), cause.clone());
+        for caller in self.callers {
+            let _ = caller.send(Err(error.clone()));
+        }
+    }
+}

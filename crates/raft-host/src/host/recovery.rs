@@ -1,0 +1,241 @@
+//! Starts a host from its disk, or rewrites a survivor's disk after the loss of a majority.
+//!
+//! Invariant: a directory that is refused is left unchanged.
+
+use flotilla_raft::chunks::Session;
+use flotilla_raft::codec::Reader;
+use flotilla_raft::{ForcedRecovery, Index, Input, SplitMix64, Term, Time, Write};
+use flotilla_shard::ShardId;
+use flotilla_storage::{
+    Disk, DiskError, FrameWrite, Log, Options, RecoveredLane, Recovery, SnapshotReader, examine,
+};
+
+use super::identity::{DiskId, Identity};
+use super::journal::{GROUP, Journal};
+use super::network::OUTDATED;
+use super::sessions::Sessions;
+use super::settings::fill_first_configuration;
+use super::snapshot_file::{RestoreError, restore};
+use super::{
+    Applier, Changes, Compaction, Host, Leading, Peers, Phase, Proposals, Reads, Settings, Timers,
+    Transfers,
+};
+use crate::{Config, Failure, StateMachine, Survivor};
+
+impl<M: StateMachine> Host<M> {
+    /// Creates a host from the files on `disk`, at time zero. `seed` must be random.
+    pub(crate) fn recover(
+        config: &Config,
+        options: Options,
+        disk: &mut dyn Disk,
+        mut machine: M,
+        seed: u64,
+    ) -> Result<Self, Failure> {
+        let mut random = SplitMix64::new(seed);
+        let settings = Settings::new(config);
+        let (recovery, mut lane) =
+            Recovery::read(disk, options, random.draw()).map_err(Failure::of_recovery)?;
+        let stored = stored_identity(&lane)?;
+        check_intact(&lane, stored.as_ref())?;
+        if let Some(identity) = &stored {
+            check_own(identity, &config.address, &settings.founders)?;
+        }
+        let is_new = stored.is_none();
+        let identity = stored.unwrap_or_else(|| Identity {
+            address: config.address.clone(),
+            disk: DiskId(random.draw()),
+            is_outdated: false,
+            group: None,
+        });
+
+        let sessions = restore_machine(disk, &lane, &mut machine)?;
+        let recovered = lane.shards.remove(&GROUP).unwrap_or_default();
+        let snapshot = recovered.snapshot.index;
+        let raft = settings.core(&identity, recovered, random.draw(), Time(0));
+        let damage = match &sessions {
+            Err(damage) => Some(damage.clone()),
+            Ok(_) => (raft.damaged() > 0).then(|| describe_damage(&lane)),
+        };
+        if let Some(damage) = damage {
+            if raft.configuration().members() == [raft.id()] {
+                return Err(Failure::Damaged(damage));
+            }
+            log::warn!("{}: repairing from other members: {damage}", identity.address);
+        }
+
+        let mut log = recovery.begin(disk).map_err(Failure::of_recovery)?;
+        if is_new {
+            // No peer may learn of a disk id that a crash could take back.
+            write_now(&mut log, disk, &identity, &[]).map_err(Failure::of_disk)?;
+        }
+        let snapshot_bytes = lane.snapshots.get(&GROUP).map_or(0, |file| file.bytes);
+        let mut host = Self {
+            now: Time(0),
+            phase: Phase::Running,
+            timers: Timers::default(),
+            run: random.draw(),
+            recovered_frame: lane.durable_through,
+            last_id: 0,
+            heard_commit: Index(0),
+            identity,
+            raft,
+            effects: Vec::new(),
+            peers: Peers::default(),
+            applier: Applier::new(machine, sessions.ok(), snapshot),
+            compaction: Compaction::new(snapshot, snapshot_bytes, log.live_bytes()),
+            // Each start raises the log's sequence by more than a run has transfers.
+            transfers: Transfers::new(Session(log.sequence())),
+            journal: Journal::new(log),
+            proposals: Proposals::new(random.draw(), settings.request_micros),
+            reads: Reads::new(settings.request_micros),
+            changes: Changes::default(),
+            leading: Leading::default(),
+            outputs: Vec::new(),
+            settings,
+            random,
+        };
+        if host.applier.state().is_none() {
+            host.step(Input::StateLost);
+        }
+        host.found_if_ready();
+        Ok(host)
+    }
+}
+
+/// Returns the identity on the disk; `None` if no start has got as far as writing one.
+fn stored_identity(lane: &RecoveredLane) -> Result<Option<Identity>, Failure> {
+    let foreign = || Failure::ForeignDirectory("has the log of another program".to_owned());
+    match &lane.node_state {
+        Some(bytes) => Identity::decode(&mut Reader::new(bytes)).map(Some).map_err(|_| foreign()),
+        None if lane.incomplete => Err(Failure::Damaged(describe_damage(lane))),
+        None if lane.shards.is_empty() && lane.lost.is_empty() => Ok(None),
+        None => Err(foreign()),
+    }
+}
+
+/// Fails if the replica may have forgotten a vote or an acknowledged entry.
+fn check_intact(lane: &RecoveredLane, identity: Option<&Identity>) -> Result<(), Failure> {
+    if lane.incomplete || !lane.lost.is_empty() {
+        return Err(Failure::Damaged(describe_damage(lane)));
+    }
+    if identity.is_some_and(|identity| identity.is_outdated) {
+        return Err(Failure::Damaged(OUTDATED.to_owned()));
+    }
+    Ok(())
+}
+
+fn check_own(identity: &Identity, address: &str, founders: &[String]) -> Result<(), Failure> {
+    if identity.address != address {
+        return Err(Failure::ForeignDirectory(format!("belongs to {}", identity.address)));
+    }
+    if let Some(group) = &identity.group
+        && !founders.is_empty()
+        && !group.founders().eq(founders)
+    {
+        let founders: Vec<&str> = group.founders().map(String::as_str).collect();
+        let founders = founders.join(", ");
+        return Err(Failure::ForeignDirectory(format!("has the group founded by {founders}")));
+    }
+    Ok(())
+}
+
+fn describe_damage(lane: &RecoveredLane) -> String {
+    match lane.report.damage.first() {
+        Some(frame) => format!("{} can't be read at offset {}", frame.file, frame.offset),
+        None => "a part of the log was lost before the last start".to_owned(),
+    }
+}
+
+/// Restores the snapshot at which the log begins. The inner error describes a damaged snapshot.
+fn restore_machine(
+    disk: &mut dyn Disk,
+    lane: &RecoveredLane,
+    machine: &mut impl StateMachine,
+) -> Result<Result<Sessions, String>, Failure> {
+    if let Some(error) = lane.lost_snapshots.get(&GROUP) {
+        return Ok(Err(error.to_string()));
+    }
+    let Some(file) = lane.snapshots.get(&GROUP) else { return Ok(Ok(Sessions::default())) };
+    match restore(disk, file, machine) {
+        Ok(sessions) => Ok(Ok(sessions)),
+        Err(RestoreError::Damaged(error)) => Ok(Err(error.to_string())),
+        Err(RestoreError::Fatal(failure)) => Err(failure),
+    }
+}
+
+/// Makes an identity and these writes durable, and attests their frame.
+fn write_now(
+    log: &mut Log,
+    disk: &mut dyn Disk,
+    identity: &Identity,
+    writes: &[(ShardId, Write)],
+) -> Result<(), DiskError> {
+    let mut next = Some(log.append(Some(&identity.to_bytes()), writes));
+    while let Some(FrameWrite { sequence, file, offset, data, create }) = next {
+        if let Some(bytes) = create {
+            disk.create(&file, bytes)?;
+        }
+        disk.write(&file, offset, &data)?;
+        disk.sync(&file)?;
+        log.written(sequence);
+        next = log.seal();
+    }
+    Ok(())
+}
+
+/// Describes the result that [`force_recovery`] would have.
+pub(crate) fn inspect(disk: &mut dyn Disk) -> Result<Survivor, Failure> {
+    let lane = examine(disk).map_err(Failure::of_recovery)?;
+    plan_forced_recovery(disk, &lane).map(|(survivor, ..)| survivor)
+}
+
+/// Makes the replica on `disk` the only voter of a new group. `seed` must be random.
+pub(crate) fn force_recovery(
+    disk: &mut dyn Disk,
+    options: Options,
+    seed: u64,
+) -> Result<Survivor, Failure> {
+    let mut random = SplitMix64::new(seed);
+    let (recovery, lane) =
+        Recovery::read(disk, options, random.draw()).map_err(Failure::of_recovery)?;
+    let (survivor, mut identity, forced) = plan_forced_recovery(disk, &lane)?;
+    // With another id, the group needs no term above those of the other survivors.
+    identity.group.as_mut().expect("the plan has found a group").id = random.draw();
+    identity.is_outdated = false;
+    let mut log = recovery.begin(disk).map_err(Failure::of_recovery)?;
+    if lane.lost.contains_key(&GROUP) {
+        log.renew_shard(GROUP);
+    }
+    write_now(&mut log, disk, &identity, &[(GROUP, forced.write)]).map_err(Failure::of_disk)?;
+    Ok(survivor)
+}
+
+fn plan_forced_recovery(
+    disk: &mut dyn Disk,
+    lane: &RecoveredLane,
+) -> Result<(Survivor, Identity, ForcedRecovery), Failure> {
+    let no_member = || Failure::ForeignDirectory("has no member of a group".to_owned());
+    let identity = stored_identity(lane)?.ok_or_else(no_member)?;
+    let group = identity.group.as_ref().ok_or_else(no_member)?;
+    let damaged = |error: &dyn ToString| Failure::Damaged(error.to_string());
+    if let Some(error) = lane.lost_snapshots.get(&GROUP) {
+        return Err(damaged(error));
+    }
+    if let Some(file) = lane.snapshots.get(&GROUP) {
+        let reader = SnapshotReader::open_file(disk, file).map_err(|error| damaged(&error))?;
+        reader.verify(disk).map_err(|error| damaged(&error))?;
+    }
+    let mut recovered =
+        lane.shards.get(&GROUP).or(lane.lost.get(&GROUP)).cloned().unwrap_or_default();
+    fill_first_configuration(&mut recovered, &identity);
+    // The ids that the new group binds must be above all that the roster has.
+    let seen: Term = group.last_binding_term().max(recovered.last().0);
+    let forced = recovered.force_sole_voter(group.own, seen);
+    let mut kept = forced.recovered.clone();
+    kept.entries.pop();
+    let (term, index) = kept.last();
+    let address = identity.address.clone();
+    let survivor =
+        Survivor { address, last_entry: (term.0, index.0), dropped_entries: forced.dropped };
+    Ok((survivor, identity, forced))
+}

@@ -1,0 +1,107 @@
+//! Describes the replica and its group, for [`Status`] and for the errors of requests.
+
+use flotilla_raft::ReplicaId;
+
+use super::Host;
+use crate::{Cause, Member, Problem, StateMachine, Status};
+
+impl<M: StateMachine> Host<M> {
+    pub(crate) fn status(&self) -> Status {
+        let core = self.raft.status();
+        let configuration = self.raft.configuration();
+        let member = |id: ReplicaId| {
+            let address = self.identity.address_of(id)?;
+            let follower = core.followers.iter().find(|follower| follower.id == id);
+            let own = (id == core.id && self.raft.is_leader()).then_some(core.durable_index);
+            Some(Member {
+                address: address.clone(),
+                is_voter: configuration.is_voter(id),
+                matched_index: own.or(follower.map(|it| it.matched)).map(|index| index.0),
+                problem: self.problem_at(address, Some(id)),
+            })
+        };
+        let founder = |address: &String| Member {
+            address: address.clone(),
+            is_voter: true,
+            matched_index: None,
+            problem: self.problem_at(address, None),
+        };
+        Status {
+            address: self.identity.address.clone(),
+            is_member: self.is_member(),
+            leader: core.leader.and_then(|id| self.identity.address_of(id)).cloned(),
+            term: core.term.0,
+            last_index: core.last_index.0,
+            commit_index: core.commit.0,
+            applied_index: self.applier.applied().0,
+            snapshot_index: self.compaction.newest().0,
+            members: match self.identity.group {
+                Some(_) => configuration.members().into_iter().filter_map(member).collect(),
+                None => self.settings.founders.iter().map(founder).collect(),
+            },
+        }
+    }
+
+    /// The most likely reason why a request has not finished.
+    pub(super) fn obstacle(&self) -> Cause {
+        if !self.is_member() {
+            Cause::NotMember
+        } else if self.is_repairing() {
+            Cause::Repairing
+        } else if self.journal.is_full() {
+            Cause::DiskFull
+        } else if self.reachable_leader().is_none() {
+            Cause::NoLeader
+        } else {
+            Cause::Timeout
+        }
+    }
+
+    /// The problem of the member `id`, or without an id that of a founder.
+    fn problem_at(&self, address: &str, id: Option<ReplicaId>) -> Option<Problem> {
+        if address == self.identity.address {
+            return self.own_problem(id);
+        }
+        let Some(link) = self.peers.link_at(address) else {
+            return Some(Problem::Unreachable(self.peers.dial_error(address).to_owned()));
+        };
+        let hello = link.hello.as_ref()?;
+        let fellow = self.identity.fellow(&hello.identity);
+        if id.is_none() {
+            let founders = &self.settings.founders;
+            let agrees = match &hello.identity.group {
+                Some(group) => group.founders().eq(founders),
+                None => hello.founders == *founders,
+            };
+            (!agrees).then_some(Problem::OtherGroup)
+        } else if fellow == id {
+            link.is_disk_full.then_some(Problem::DiskFull)
+        } else if fellow.is_none() && hello.identity.group.is_some() {
+            Some(Problem::OtherGroup)
+        } else {
+            Some(Problem::NewDirectory)
+        }
+    }
+
+    fn own_problem(&self, id: Option<ReplicaId>) -> Option<Problem> {
+        let is_replacement = match id {
+            Some(id) => id != self.raft.id(),
+            None => self.knows_founded_group(),
+        };
+        if is_replacement {
+            Some(Problem::NewDirectory)
+        } else if self.is_repairing() {
+            Some(Problem::Repairing)
+        } else {
+            self.journal.is_full().then_some(Problem::DiskFull)
+        }
+    }
+
+    fn is_member(&self) -> bool {
+        self.raft.configuration().is_member(self.raft.id())
+    }
+
+    fn is_repairing(&self) -> bool {
+        self.raft.lacks_state() || self.raft.damaged() > 0
+    }
+}

@@ -1,0 +1,202 @@
+//! The replicated table by which the group applies each batch at most once [Thesis §6.3].
+//!
+//! A session keeps the replies of its batches until a later batch raises its floor. `Differs:` a
+//! session needs no entry to register it. Instead each batch names an index `since` that lies
+//! before all of its copies. If the table has evicted no session that was used after that index, a
+//! batch without a record is new. Otherwise the batch may have been applied, and is refused.
+//!
+//! Invariant: the table is a function of the applied entries, so its limits are part of the format.
+//!
+//! In a snapshot, the table is `evicted_through` and a count. Each session follows as its id,
+//! `used_at`, `complete_since`, `floor` and a count, and each of its batches as a number and bytes.
+
+use std::collections::BTreeMap;
+
+use flotilla_raft::Index;
+use flotilla_raft::codec::{DecodeError, Reader, put_bytes, put_number};
+
+use super::batch::{Header, items};
+
+const SESSIONS_MAX: usize = 1 << 16;
+const REPLY_BYTES_MAX: usize = 64 << 20;
+
+/// The most recently used sessions.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sessions {
+    by_id: BTreeMap<u64, Session>,
+    by_last_use: BTreeMap<Index, u64>,
+    /// The last use of the last evicted session.
+    evicted_through: Index,
+    reply_bytes: usize,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Session {
+    used_at: Index,
+    /// The session has a record of every batch that was applied above this index and the floor.
+    complete_since: Index,
+    floor: u64,
+    /// The replies of each batch, by its number.
+    replies: BTreeMap<u64, Vec<u8>>,
+}
+
+impl Sessions {
+    /// Applies the commands of the entry at `index`, unless an earlier entry had the same batch.
+    /// Returns the replies, or `None` if the table can't tell whether the batch was applied.
+    pub(super) fn apply(
+        &mut self,
+        index: Index,
+        header: Header,
+        commands: &[u8],
+        mut apply: impl FnMut(&[u8]) -> Vec<u8>,
+    ) -> Option<&[u8]> {
+        self.evict();
+        let Header { id, floor, since } = header;
+        if !self.by_id.contains_key(&id.session) && since < self.evicted_through {
+            return None;
+        }
+        let new = Session { complete_since: self.evicted_through, ..Session::default() };
+        let session = self.by_id.entry(id.session).or_insert(new);
+        self.by_last_use.remove(&session.used_at);
+        self.by_last_use.insert(index, id.session);
+        session.used_at = index;
+
+        session.floor = session.floor.max(floor);
+        while let Some(oldest) = session.replies.first_entry()
+            && *oldest.key() < session.floor
+        {
+            self.reply_bytes -= oldest.remove().len();
+        }
+        // The record of this batch, if it had one, went with the floor or with an eviction.
+        let may_be_forgotten = id.number < session.floor || since < session.complete_since;
+        if !may_be_forgotten && !session.replies.contains_key(&id.number) {
+            let mut replies = Vec::new();
+            items(commands).for_each(|command| put_bytes(&mut replies, &apply(command)));
+            self.reply_bytes += replies.len();
+            session.replies.insert(id.number, replies);
+        }
+        session.replies.get(&id.number).map(Vec::as_slice)
+    }
+
+    fn evict(&mut self) {
+        while self.by_id.len() > SESSIONS_MAX || self.reply_bytes > REPLY_BYTES_MAX {
+            let (used_at, id) = self.by_last_use.pop_first().expect("a full table has a session");
+            let session = self.by_id.remove(&id).expect("both maps have the same sessions");
+            self.reply_bytes -= session.replies.values().map(Vec::len).sum::<usize>();
+            self.evicted_through = used_at;
+        }
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_number(&mut out, self.evicted_through.0);
+        put_number(&mut out, self.by_id.len() as u64);
+        for (&id, Session { used_at, complete_since, floor, replies }) in &self.by_id {
+            for number in [id, used_at.0, complete_since.0, *floor, replies.len() as u64] {
+                put_number(&mut out, number);
+            }
+            for (&number, bytes) in replies {
+                put_number(&mut out, number);
+                put_bytes(&mut out, bytes);
+            }
+        }
+        out
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut reader: Reader<'_> = Reader::new(bytes);
+        let evicted_through = Index(reader.number("last eviction")?);
+        let mut table = Self { evicted_through, ..Self::default() };
+        for _ in 0..reader.count(5, "sessions")? {
+            let id = reader.number("session")?;
+            let mut session = Session {
+                used_at: Index(reader.number("last use")?),
+                complete_since: Index(reader.number("start of a session")?),
+                floor: reader.number("floor")?,
+                replies: BTreeMap::new(),
+            };
+            for _ in 0..reader.count(2, "batches")? {
+                let number = reader.number("batch")?;
+                let replies = reader.bytes("replies")?;
+                table.reply_bytes += replies.len();
+                session.replies.insert(number, replies.to_vec());
+            }
+            table.by_last_use.insert(session.used_at, id);
+            table.by_id.insert(id, session);
+        }
+        reader.finish()?;
+        Ok(table)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::batch::BatchId;
+    use super::*;
+
+    /// A table whose machine replies with the number of commands that it has applied.
+    #[derive(Default)]
+    struct Counter {
+        sessions: Sessions,
+        index: Index,
+        applied: u8,
+        padding: usize,
+    }
+
+    impl Counter {
+        fn apply(&mut self, session: u64, number: u64, floor: u64, since: u64) -> Option<u8> {
+            self.index = self.index.next();
+            let header = Header { id: BatchId { session, number }, floor, since: Index(since) };
+            let replies = self.sessions.apply(self.index, header, &[0], |_| {
+                self.applied = self.applied.wrapping_add(1);
+                let mut reply = vec![0; 1 + self.padding];
+                reply[0] = self.applied;
+                reply
+            });
+            Some(items(replies?).next().expect("one command has one reply")[0])
+        }
+    }
+
+    #[test]
+    fn repeated_batch_gets_its_first_reply_also_after_a_snapshot() {
+        let mut counter = Counter::default();
+        assert_eq!(counter.apply(7, 1, 0, 0), Some(1));
+        assert_eq!(counter.apply(7, 0, 0, 0), Some(2), "batches may overtake each other");
+        let restored = Sessions::decode(&counter.sessions.encode()).expect("an encoded table");
+        assert_eq!(restored, counter.sessions);
+        counter.sessions = restored;
+        assert_eq!(counter.apply(7, 1, 0, 0), Some(1));
+        assert_eq!(counter.applied, 2);
+    }
+
+    #[test]
+    fn batch_below_the_floor_is_not_applied() {
+        let mut counter = Counter::default();
+        assert_eq!(counter.apply(7, 0, 0, 0), Some(1));
+        assert_eq!(counter.apply(7, 2, 2, 0), Some(2));
+        assert_eq!([counter.apply(7, 0, 0, 0), counter.apply(7, 1, 0, 0)], [None, None]);
+        assert_eq!((counter.applied, counter.sessions.reply_bytes), (2, 2));
+    }
+
+    #[test]
+    fn batch_of_an_evicted_session_is_not_applied_again() {
+        let mut counter = Counter { padding: REPLY_BYTES_MAX, ..Counter::default() };
+        assert_eq!(counter.apply(7, 0, 0, 0), Some(1));
+        counter.padding = 0;
+        assert_eq!(counter.apply(7, 0, 0, 0), None);
+        assert_eq!(counter.apply(7, 1, 0, 1), Some(2), "a later batch opens the session again");
+        assert_eq!(counter.apply(7, 0, 0, 0), None);
+        assert_eq!(counter.applied, 2);
+    }
+
+    #[test]
+    fn full_table_evicts_the_least_recently_used_session() {
+        let mut counter = Counter::default();
+        for session in 0..SESSIONS_MAX as u64 {
+            counter.apply(session, 0, 0, 0);
+        }
+        assert_eq!(counter.apply(0, 0, 0, 0), Some(1));
+        assert!(counter.apply(u64::MAX, 0, 0, 0).is_some());
+        assert_eq!([counter.apply(0, 0, 0, 0), counter.apply(1, 0, 0, 0)], [Some(1), None]);
+    }
+}

@@ -1,0 +1,70 @@
+//! The user's settings in the units of the core.
+
+use flotilla_raft::{Raft, Recovered, ReplicaId, Time};
+
+use super::identity::Identity;
+use crate::Config;
+
+const HEARTBEATS_PER_TIMEOUT: u64 = 10;
+/// A leader whose disk or state machine stalls for this many election timeouts steps down.
+const STALL_TIMEOUTS: u64 = 4;
+/// Reads need not wait for the round before theirs, which matters between distant replicas.
+const OPEN_READ_ROUNDS_MAX: usize = 4;
+
+pub(super) struct Settings {
+    /// In ascending order.
+    pub(super) founders: Vec<String>,
+    pub(super) election_micros: u64,
+    pub(super) heartbeat_micros: u64,
+    pub(super) request_micros: u64,
+    pub(super) deferral_micros: u64,
+    pub(super) snapshot_after_bytes: u64,
+}
+
+impl Settings {
+    pub(super) fn new(config: &Config) -> Self {
+        let mut founders = config.founders.clone();
+        founders.sort();
+        let election_micros = config.election_timeout.as_micros() as u64;
+        Self {
+            founders,
+            election_micros,
+            heartbeat_micros: election_micros / HEARTBEATS_PER_TIMEOUT,
+            request_micros: config.request_timeout.as_micros() as u64,
+            deferral_micros: config.deferred_replication.min(config.election_timeout).as_micros()
+                as u64,
+            snapshot_after_bytes: config.snapshot_after_bytes,
+        }
+    }
+
+    /// Creates the core. Without a group, the core has no id and no voters, and stays idle.
+    pub(super) fn core(
+        &self,
+        identity: &Identity,
+        mut recovered: Recovered,
+        seed: u64,
+        now: Time,
+    ) -> Raft {
+        let id = identity.group.as_ref().map_or(ReplicaId(0), |group| group.own);
+        fill_first_configuration(&mut recovered, identity);
+        let config = flotilla_raft::Config {
+            election_timeout: self.election_micros,
+            heartbeat_interval: self.heartbeat_micros,
+            stall_timeout: STALL_TIMEOUTS * self.election_micros,
+            campaign_at_start: id == ReplicaId(1),
+            ..flotilla_raft::Config::new(id, seed)
+        };
+        let mut raft = Raft::new(config, recovered, now);
+        raft.set_open_rounds_max(OPEN_READ_ROUNDS_MAX);
+        raft
+    }
+}
+
+/// Supplies the configuration of a log that begins at no snapshot.
+pub(super) fn fill_first_configuration(recovered: &mut Recovered, identity: &Identity) {
+    if let Some(group) = &identity.group
+        && recovered.snapshot.index.0 == 0
+    {
+        recovered.snapshot.configuration = group.first_configuration();
+    }
+}

@@ -1,0 +1,176 @@
+//! Writes and reads the content of a snapshot, in the files of [`flotilla_storage`].
+//!
+//! | bytes | field |
+//! |---|---|
+//! | 8 | the length of the next field, little-endian |
+//! | that many | the table of [`Sessions`] |
+//! | the rest | the state machine's own bytes |
+
+use std::io::{self, Cursor, Read, Write};
+
+use flotilla_storage::{
+    Disk, DiskError, SnapshotError, SnapshotFile, SnapshotReader, SnapshotWriter, StoredSnapshot,
+};
+
+use super::sessions::Sessions;
+use crate::{Failure, Snapshot, StateMachine};
+
+const CHUNK_BYTES: usize = 256 << 10;
+/// The file is synced in steps of this size, since the log's writes would wait behind a long sync.
+const SYNC_BYTES: u64 = 4 << 20;
+
+/// A snapshot that was taken, but is not written yet.
+pub(crate) struct Draft {
+    pub(super) writer: SnapshotWriter,
+    pub(super) temporary: String,
+    pub(super) sessions: Vec<u8>,
+    pub(super) state: Snapshot,
+}
+
+impl Draft {
+    /// Makes the snapshot durable under its final name, or leaves no file.
+    pub(super) fn save(self, disk: &mut dyn Disk) -> Result<StoredSnapshot, Failure> {
+        let temporary = self.temporary.clone();
+        self.write(disk).inspect_err(|_| {
+            // The next start removes the file if this fails too.
+            let _ = disk.remove(&temporary);
+        })
+    }
+
+    fn write(self, disk: &mut dyn Disk) -> Result<StoredSnapshot, Failure> {
+        let Self { writer, temporary, sessions, state } = self;
+        let mut out =
+            ChunkWriter { disk, name: &temporary, writer, chunk: Vec::new(), error: None };
+        let written = out
+            .write_all(&(sessions.len() as u64).to_le_bytes())
+            .and_then(|()| out.write_all(&sessions))
+            .and_then(|()| state.write_to(&mut out));
+        // The state machine may have ignored an error of the disk.
+        if let Some(error) = out.error {
+            return Err(Failure::of_disk(error));
+        }
+        written.map_err(|error| Failure::StateMachine(format!("no snapshot: {error}")))?;
+        out.finish().map_err(Failure::of_disk)
+    }
+}
+
+/// Gives a complete file its final name, durably.
+pub(super) fn publish(disk: &mut dyn Disk, temporary: &str, name: &str) -> Result<(), DiskError> {
+    disk.sync(temporary)?;
+    disk.rename(temporary, name)?;
+    disk.sync_directory()
+}
+
+/// Writes a part of a file, and syncs the file whenever it has grown by [`SYNC_BYTES`].
+pub(super) fn write_part(
+    disk: &mut dyn Disk,
+    name: &str,
+    offset: u64,
+    bytes: &[u8],
+) -> Result<(), DiskError> {
+    disk.write(name, offset, bytes)?;
+    let end = offset + bytes.len() as u64;
+    if end / SYNC_BYTES > offset / SYNC_BYTES { disk.sync(name) } else { Ok(()) }
+}
+
+/// The reason why a snapshot was not restored. The machine may then be in any state.
+pub(crate) enum RestoreError {
+    /// Another copy of the snapshot would help.
+    Damaged(SnapshotError),
+    Fatal(Failure),
+}
+
+/// Restores `machine` from a file, and returns the file's table of sessions.
+pub(super) fn restore(
+    disk: &mut dyn Disk,
+    file: &SnapshotFile,
+    machine: &mut impl StateMachine,
+) -> Result<Sessions, RestoreError> {
+    let reader = SnapshotReader::open_file(disk, file).map_err(RestoreError::Damaged)?;
+    let mut content = ChunkReader { disk, reader, next: 0, chunk: Cursor::default(), error: None };
+    let restored = read_sessions(&mut content)
+        .and_then(|sessions| machine.restore(&mut content).map(|()| sessions));
+    // The state machine may have taken the error for the end of the snapshot.
+    if let Some(error) = content.error {
+        return Err(RestoreError::Damaged(error));
+    }
+    restored.map_err(|error| {
+        RestoreError::Fatal(Failure::StateMachine(format!("can't restore {}: {error}", file.name)))
+    })
+}
+
+fn read_sessions(content: &mut impl Read) -> io::Result<Sessions> {
+    let mut length = [0; 8];
+    content.read_exact(&mut length)?;
+    let mut bytes = Vec::new();
+    content.take(u64::from_le_bytes(length)).read_to_end(&mut bytes)?;
+    Sessions::decode(&bytes).map_err(io::Error::other)
+}
+
+/// Cuts a stream into the chunks of a file.
+struct ChunkWriter<'a> {
+    disk: &'a mut dyn Disk,
+    name: &'a str,
+    writer: SnapshotWriter,
+    chunk: Vec<u8>,
+    error: Option<DiskError>,
+}
+
+impl ChunkWriter<'_> {
+    fn write_chunk(&mut self) -> Result<(), DiskError> {
+        let offset = self.writer.bytes();
+        let bytes = self.writer.chunk(&self.chunk, None);
+        self.chunk.clear();
+        write_part(self.disk, self.name, offset, &bytes)
+    }
+
+    fn finish(mut self) -> Result<StoredSnapshot, DiskError> {
+        self.write_chunk()?;
+        let offset = self.writer.bytes();
+        let (footer, stored) = self.writer.finish();
+        self.disk.write(self.name, offset, &footer)?;
+        publish(self.disk, self.name, &stored.file.name)?;
+        Ok(stored)
+    }
+}
+
+impl Write for ChunkWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.chunk.len() == CHUNK_BYTES
+            && let Err(error) = self.write_chunk()
+        {
+            return Err(io::Error::other(self.error.insert(error).clone()));
+        }
+        let count = bytes.len().min(CHUNK_BYTES - self.chunk.len());
+        self.chunk.extend_from_slice(&bytes[..count]);
+        Ok(count)
+    }
+
+    /// Nothing reads the file before its end, so a short chunk would only cost room.
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Joins the chunks of a file into a stream, and verifies each before its first byte is read.
+struct ChunkReader<'a> {
+    disk: &'a mut dyn Disk,
+    reader: SnapshotReader,
+    next: u32,
+    chunk: Cursor<Vec<u8>>,
+    error: Option<SnapshotError>,
+}
+
+impl Read for ChunkReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.position() == self.chunk.get_ref().len() as u64 {
+            match self.reader.read(self.disk, self.next) {
+                Ok(Some(chunk)) => self.chunk = Cursor::new(chunk),
+                Ok(None) => return Ok(0),
+                Err(error) => return Err(io::Error::other(self.error.insert(error).clone())),
+            }
+            self.next += 1;
+        }
+        self.chunk.read(buffer)
+    }
+}

@@ -1,0 +1,92 @@
+//! The host's part in taking and restoring snapshots, and in replacing damaged files.
+
+use flotilla_raft::{Input, SnapshotMeta};
+use flotilla_storage::{Damage, SnapshotFile, StoredSnapshot};
+
+use super::journal::GROUP;
+use super::sessions::Sessions;
+use super::snapshot_file::{Draft, RestoreError};
+use super::{Host, Job, Output};
+use crate::{Failure, StateMachine};
+
+impl<M: StateMachine> Host<M> {
+    pub(super) fn take_snapshot_if_due(&mut self) {
+        let Some((machine, sessions)) = self.applier.state() else { return };
+        let applied = self.applier.applied();
+        if !self.compaction.begins(applied, self.settings.snapshot_after_bytes, self.now) {
+            return;
+        }
+        let meta = self.raft.snapshot_meta(applied);
+        let (writer, temporary) = self.journal.log.snapshot_writer(GROUP, meta);
+        let draft =
+            Draft { writer, temporary, sessions: sessions.encode(), state: machine.snapshot() };
+        self.outputs.push(Output::Run(Job::Save(Box::new(draft))));
+    }
+
+    pub(super) fn on_saved(&mut self, result: Result<Box<StoredSnapshot>, Failure>) {
+        self.compaction.on_finished(result.is_ok(), self.now);
+        match result {
+            Ok(stored) => {
+                let meta = Box::new(stored.file.meta.clone());
+                self.compaction.on_snapshot(&stored.file);
+                self.journal.log.snapshot_durable(*stored);
+                self.step(Input::Compact { meta });
+            }
+            Err(Failure::DiskFull(reason)) => {
+                log::warn!("{}: no room for a snapshot: {reason}", self.identity.address);
+                self.journal.log.give_back();
+            }
+            Err(failure) => self.fail(failure),
+        }
+    }
+
+    /// Schedules the restore of a received snapshot. The file stays until its job has ended.
+    pub(super) fn restore(&mut self, meta: &SnapshotMeta) {
+        let file = self.journal.log.snapshot_at(GROUP, meta.index);
+        let file = file.expect("the core restores only a snapshot that is durable").clone();
+        self.journal.log.hold_snapshot(&file.name);
+        self.compaction.on_snapshot(&file);
+        if let Some(superseded) = self.applier.on_snapshot(file) {
+            self.journal.log.release_snapshot(&superseded.name);
+        }
+    }
+
+    pub(super) fn on_restored(
+        &mut self,
+        file: &SnapshotFile,
+        machine: M,
+        result: Result<Sessions, RestoreError>,
+    ) {
+        self.journal.log.release_snapshot(&file.name);
+        let sessions = match result {
+            Ok(sessions) => Some(sessions),
+            Err(RestoreError::Damaged(error)) => {
+                log::warn!("{}: fetching another snapshot: {error}", self.identity.address);
+                None
+            }
+            Err(RestoreError::Fatal(failure)) => return self.fail(failure),
+        };
+        if self.applier.on_restored(machine, sessions, file.meta.index) {
+            self.step(Input::StateLost);
+        }
+        // The snapshot may cover waiting batches. Their next entries find the recorded replies.
+        self.proposals.repeat_all();
+    }
+
+    /// Replaces the files in which the log has found damage, from memory.
+    pub(super) fn repair_damage(&mut self) {
+        for damage in self.journal.log.take_damage() {
+            log::warn!("{}: repairing: {damage}", self.identity.address);
+            match damage {
+                Damage::Frame { mut entries, .. } => {
+                    let indexes = entries.remove(&GROUP).unwrap_or_default();
+                    self.step(Input::Damaged { indexes });
+                }
+                Damage::Snapshot { file, .. } => self.compaction.on_damaged(file.meta.index),
+            }
+        }
+        if self.applier.state().is_some() && self.compaction.needs_entry(self.applier.applied()) {
+            self.proposals.force_entry(self.now);
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! The handle through which a program uses its replica.
+
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use tokio::sync::oneshot;
+
+use crate::driver::{self, Handle};
+use crate::host::{Change, Freshness, Request, View};
+use crate::{Cause, Config, Error, Failure, StateMachine, Status, Ticket};
+
+/// One running member of a group. Clones are cheap, and refer to the same replica.
+///
+/// Every method works at every member: a follower asks the leader, and waits for an election if
+/// there is none. Dropping a future does not withdraw its request. Dropping the last clone begins
+/// a graceful stop.
+pub struct Replica<M> {
+    handle: Handle<M>,
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// Recovers the directory, restores `machine` from the snapshot there, and runs the replica as
+    /// a task of the current tokio runtime. Returns without waiting for other members.
+    ///
+    /// `machine` must be in its initial state, the same at every member and at every start. The
+    /// runtime needs its IO and time drivers. Three further threads use the disk.
+    pub async fn start(config: Config, machine: M) -> Result<Self, Failure> {
+        config.validate()?;
+        Ok(Self { handle: driver::start(config, machine).await? })
+    }
+
+    /// Replicates a command, and returns the reply of [`StateMachine::apply`].
+    ///
+    /// On success the command is durable on a majority, and this replica has applied it. The
+    /// replica repeats the command across changes of leader for [`Config::request_timeout`], and
+    /// the group applies it at most once. Concurrent proposals take effect in any order.
+    pub async fn propose(&self, command: impl Into<Vec<u8>>) -> Result<Vec<u8>, Error> {
+        let command = command.into();
+        self.submit(|reply| Request::Propose { ticket: None, command, reply }).await
+    }
+
+    /// Returns a new ticket for [`Replica::propose_once`]. This costs as much as a read.
+    pub async fn ticket(&self) -> Result<Ticket, Error> {
+        let session = driver::random();
+        self.query(Freshness::Linearizable, move |view| view.ticket(session)).await
+    }
+
+    /// Like [`Replica::propose`], but the caller may repeat the call, also at another replica or
+    /// after a crash. Of all calls with one ticket, the group applies one command, and each
+    /// successful call returns the reply to that command.
+    pub async fn propose_once(
+        &self,
+        ticket: Ticket,
+        command: impl Into<Vec<u8>>,
+    ) -> Result<Vec<u8>, Error> {
+        let command = command.into();
+        self.submit(|reply| Request::Propose { ticket: Some(ticket), command, reply }).await
+    }
+
+    /// Runs `query` on a state that includes every proposal that succeeded before this call.
+    ///
+    /// The read is linearizable, relies on no clock, and writes nothing. `query` runs in the
+    /// replica's task, so it must not block for long. A panic in `query` reaches only the caller.
+    pub async fn read<R: Send + 'static>(
+        &self,
+        query: impl FnOnce(&M) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        self.query(Freshness::Linearizable, |view| query(view.machine)).await
+    }
+
+    /// Runs `query` on this replica's state without asking any other member. That state may be
+    /// arbitrarily old, and after a restart it may be older than before.
+    pub async fn read_stale<R: Send + 'static>(
+        &self,
+        query: impl FnOnce(&M) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        self.query(Freshness::Stale, |view| query(view.machine)).await
+    }
+
+    /// Makes the replicas at these addresses the group's members, whatever the members are now.
+    ///
+    /// Start each new member first, with [`Config::joining`]. A new voter catches up before it
+    /// counts. A member that runs on a new directory is replaced by that new replica, so the
+    /// unchanged list brings back a member that has lost its disk. Stop a removed member
+    /// afterwards, and delete its directory. The call gives up after a minute, and may be repeated.
+    pub async fn change_members(
+        &self,
+        voters: &[impl AsRef<str>],
+        learners: &[&str],
+    ) -> Result<(), Error> {
+        let voters = voters.iter().map(|address| address.as_ref().to_owned()).collect();
+        let learners = learners.iter().map(|&address| address.to_owned()).collect();
+        let change = Change::Members { voters, learners };
+        self.submit(|reply| Request::Change { change, reply }).await
+    }
+
+    /// Makes the voter at this address the leader.
+    pub async fn transfer_leadership(&self, address: &str) -> Result<(), Error> {
+        let change = Change::Leader(address.to_owned());
+        self.submit(|reply| Request::Change { change, reply }).await
+    }
+
+    /// Returns this replica's view of the group, without asking any other member.
+    pub async fn status(&self) -> Result<Status, Error> {
+        let (reply, answer) = oneshot::channel();
+        self.handle.send(Request::Status(reply)).await?;
+        answer.await.map_err(|_| Error::NotApplied(Cause::Stopped))
+    }
+
+    /// Stops the replica for all clones, and returns like [`Replica::stopped`].
+    ///
+    /// The replica refuses new requests, finishes those it has, and transfers its leadership. It
+    /// waits at most four election timeouts for other members.
+    pub async fn stop(&self) -> Result<(), Failure> {
+        // A replica that has stopped already has its result too.
+        let _ = self.handle.send(Request::Stop).await;
+        self.stopped().await
+    }
+
+    /// Waits until the replica has stopped, and has released its directory and its port. An error
+    /// is the failure that stopped the replica.
+    pub async fn stopped(&self) -> Result<(), Failure> {
+        self.handle.stopped().await
+    }
+
+    /// Sends a request that may change the group, and waits for its result.
+    async fn submit<R>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<Result<R, Error>>) -> Request<M>,
+    ) -> Result<R, Error> {
+        let (reply, answer) = oneshot::channel();
+        self.handle.send(request(reply)).await?;
+        answer.await.unwrap_or(Err(Error::Unknown(Cause::Stopped)))
+    }
+
+    async fn query<R: Send + 'static>(
+        &self,
+        freshness: Freshness,
+        query: impl FnOnce(View<'_, M>) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        let (reply, answer) = oneshot::channel();
+        let query = Box::new(move |view: Result<View<'_, M>, Cause>| {
+            // The query can't change the state, so its panic need not stop the replica.
+            let _ = reply.send(view.map(|view| catch_unwind(AssertUnwindSafe(|| query(view)))));
+        });
+        self.handle.send(Request::Read { freshness, query }).await?;
+        let ran = answer.await.unwrap_or(Err(Cause::Stopped)).map_err(Error::NotApplied)?;
+        Ok(ran.unwrap_or_else(|panic| resume_unwind(panic)))
+    }
+}
+
+impl<M> Clone for Replica<M> {
+    fn clone(&self) -> Self {
+        Self { handle: self.handle.clone() }
+    }
+}
+
+impl<M> fmt::Debug for Replica<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replica").finish_non_exhaustive()
+    }
+}

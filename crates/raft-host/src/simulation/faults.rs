@@ -1,0 +1,168 @@
+//! Random faults, and an operator who follows the guide.
+
+use flotilla_storage::Disk as _;
+use tokio::sync::oneshot;
+
+use super::clients::{Pending, poll};
+use super::world::{FOUNDERS, MILLISECOND, NODES, SECOND, World, address};
+use crate::host::{Change, Request};
+use crate::{Cause, Failure};
+
+pub(super) fn change(change: Change) -> (Request<super::table::Table>, Pending<()>) {
+    let (reply, pending) = oneshot::channel();
+    (Request::Change { change, reply }, pending)
+}
+
+pub(super) struct Operator {
+    /// The only node whose disk loses data, so that a majority always keeps its data.
+    fragile: usize,
+    pub(super) voters: Vec<usize>,
+    learners: Vec<usize>,
+    /// Whether the group may have other members than these.
+    is_unsettled: bool,
+    pending: Option<Pending<()>>,
+    pub(super) changes: u64,
+}
+
+impl Operator {
+    pub(super) fn new(world: &mut World) -> Self {
+        Self {
+            fragile: world.random.below(FOUNDERS as u64) as usize,
+            voters: (0..FOUNDERS).collect(),
+            learners: Vec::new(),
+            is_unsettled: false,
+            pending: None,
+            changes: 0,
+        }
+    }
+
+    /// Causes one random fault, or ends some.
+    pub(super) fn disturb(&mut self, world: &mut World) {
+        let leader = (0..NODES).find(|&node| world.status(node).is_some_and(|it| it.is_leader()));
+        let any = world.random.below(NODES as u64) as usize;
+        let node = leader.filter(|_| world.random.below(2) == 0).unwrap_or(any);
+        let micros = world.random.below(1500 * MILLISECOND);
+        let links = world.links_of(node);
+        let link = links.get(world.random.below(links.len() as u64) as usize).copied();
+        match world.random.below(24) {
+            0 | 1 => world.crash(node, false),
+            2 => world.crash(node, true),
+            3 => (0..NODES).for_each(|node| world.crash(node, true)),
+            4 => world.request(node, [Request::Stop]),
+            5 => _ = world.isolated.insert(node),
+            6 | 7 => link.into_iter().for_each(|link| world.close(link)),
+            8 | 9 => link.into_iter().for_each(|link| world.delay(link, micros)),
+            10 => world.nodes[node].stalled_until = world.now + micros,
+            11 => world.nodes[node].disk.set_capacity(Some(0)),
+            12 => world.request(any, [change(Change::Leader(address(node))).0]),
+            13 => self.wipe(world, self.fragile),
+            14 => self.rot(world),
+            15 if !self.is_unsettled => self.choose_members(world),
+            16 | 17 => heal(world),
+            _ => (0..NODES).for_each(|node| world.start(node)),
+        }
+    }
+
+    /// Replaces damaged directories, and repeats the change of members until it is complete.
+    /// Returns whether no work is left.
+    pub(super) fn attend(&mut self, world: &mut World) -> bool {
+        for node in 0..NODES {
+            match &world.nodes[node].failure {
+                None | Some(Failure::DiskFull(_)) => {}
+                Some(Failure::Damaged(_)) if node == self.fragile => self.wipe(world, node),
+                Some(failure) => panic!("node {node}: {failure}"),
+            }
+        }
+        if let Some(pending) = &mut self.pending {
+            let Some(result) = poll(pending) else { return false };
+            self.pending = None;
+            match result {
+                Ok(()) if self.members().all(|node| is_member(world, node)) => self.settle(world),
+                Err(error) => self.empty_removed(world, error.cause()),
+                Ok(()) => {}
+            }
+        } else if self.is_unsettled {
+            let addresses = |nodes: &[usize]| nodes.iter().copied().map(address).collect();
+            let goal = Change::Members {
+                voters: addresses(&self.voters),
+                learners: addresses(&self.learners),
+            };
+            let (request, pending) = change(goal);
+            self.pending = Some(pending);
+            let node = world.random.below(NODES as u64) as usize;
+            if is_member(world, node) {
+                world.request(node, [request]);
+            }
+        }
+        !self.is_unsettled
+    }
+
+    pub(super) fn members(&self) -> impl Iterator<Item = usize> {
+        self.voters.iter().chain(&self.learners).copied()
+    }
+
+    fn choose_members(&mut self, world: &mut World) {
+        let first = world.random.below(NODES as u64) as usize;
+        let mut nodes = (first..).map(|node| node % NODES).take(NODES);
+        self.voters = nodes.by_ref().take(3 + world.random.below(3) as usize).collect();
+        self.learners = nodes.take(world.random.below(2) as usize).collect();
+        self.is_unsettled = true;
+    }
+
+    /// Empties the directories of the removed members.
+    fn settle(&mut self, world: &mut World) {
+        self.is_unsettled = false;
+        self.changes += 1;
+        for node in (0..NODES).filter(|node| !self.members().any(|member| member == *node)) {
+            world.nodes[node].config.founders.clear();
+            world.wipe(node);
+        }
+    }
+
+    /// Empties the directory of a replica whose id has become unusable before it was added.
+    fn empty_removed(&mut self, world: &mut World, cause: &Cause) {
+        let is_named =
+            |&node: &usize| cause.to_string().contains(&format!("{} was", address(node)));
+        if let Some(node) = (0..NODES).find(is_named) {
+            self.wipe(world, node);
+        }
+    }
+
+    fn wipe(&mut self, world: &mut World, node: usize) {
+        world.wipe(node);
+        self.is_unsettled = true;
+    }
+
+    /// Flips a bit in one of the fragile node's files, while it runs or before it restarts.
+    fn rot(&mut self, world: &mut World) {
+        // Damage in the last frame looks like a torn write, unless a clean stop has sealed the log.
+        let stops = world.random.below(2) == 0 && world.nodes[self.fragile].host.is_some();
+        if stops {
+            world.request(self.fragile, [Request::Stop]);
+            world.run(2 * SECOND);
+        }
+        let node = &mut world.nodes[self.fragile];
+        let is_sealed = stops && node.host.is_none() && !node.disk.is_limited();
+        let mut names = node.disk.list().expect("a disk in memory");
+        names.retain(|name| is_sealed || name.contains(".snap"));
+        for name in names {
+            let size = node.disk.size(&name).expect("a listed file");
+            // Most of a frame is padding, so aim at the beginning of a block.
+            let offset = (world.random.below(size) & !4095) + world.random.below(200);
+            node.disk.flip(&name, offset, 0);
+        }
+    }
+}
+
+/// Ends all faults.
+pub(super) fn heal(world: &mut World) {
+    world.isolated.clear();
+    for node in 0..NODES {
+        world.nodes[node].disk.set_capacity(None);
+        world.start(node);
+    }
+}
+
+fn is_member(world: &World, node: usize) -> bool {
+    world.status(node).is_some_and(|status| status.is_member)
+}

@@ -1,0 +1,76 @@
+//! The simulated state machine: keys with the operations that the checker knows.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+
+use flotilla_linearizability::{Answer, Call, KeyState};
+use flotilla_raft::SplitMix64;
+use flotilla_raft::codec::{Reader, put_bytes};
+
+use crate::{Snapshot, StateMachine};
+
+/// Counters and lists of unique tokens, so that a lost or repeated command shows in later replies.
+pub(super) struct Table {
+    values: BTreeMap<u8, Vec<u8>>,
+    /// Snapshots begin with this many random words, so that some have several chunks.
+    ballast_words: usize,
+}
+
+impl Table {
+    pub(super) fn new(ballast_words: usize) -> Self {
+        Self { values: BTreeMap::new(), ballast_words }
+    }
+
+    pub(super) fn value(&self, key: u8) -> KeyState {
+        self.values.get(&key).cloned()
+    }
+
+    /// Encodes an increment or an append. The padding only fills the log.
+    pub(super) fn command(key: u8, call: &Call, padding: usize) -> Vec<u8> {
+        let mut command = vec![key];
+        put_bytes(&mut command, if let Call::Append(token) = call { token } else { &[] });
+        command.extend(vec![0; padding]);
+        command
+    }
+
+    pub(super) fn answer(reply: &[u8]) -> Answer {
+        Answer::Number(i64::from_le_bytes(reply.try_into().expect("a reply is a number")))
+    }
+}
+
+impl StateMachine for Table {
+    fn apply(&mut self, command: &[u8]) -> Vec<u8> {
+        let key = command[0];
+        let token = <Reader<'_>>::new(&command[1..]).bytes("token").expect("a whole command");
+        let call = if token.is_empty() { Call::Incr } else { Call::Append(token.to_vec()) };
+        let (Some(value), Answer::Number(number)) = call.apply(&self.value(key)) else {
+            unreachable!("both calls leave a value, and answer with a number")
+        };
+        self.values.insert(key, value);
+        number.to_le_bytes().to_vec()
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        let mut random = SplitMix64::new(1);
+        let mut bytes = Vec::new();
+        for _ in 0..self.ballast_words {
+            bytes.extend_from_slice(&random.draw().to_le_bytes());
+        }
+        for (&key, value) in &self.values {
+            bytes.push(key);
+            put_bytes(&mut bytes, value);
+        }
+        bytes.into()
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
+        self.values.clear();
+        let mut bytes = Vec::new();
+        snapshot.read_to_end(&mut bytes)?;
+        let mut reader: Reader<'_> = Reader::new(&bytes[8 * self.ballast_words..]);
+        while let Ok(key) = reader.byte("key") {
+            self.values.insert(key, reader.bytes("value").map_err(io::Error::other)?.to_vec());
+        }
+        Ok(())
+    }
+}

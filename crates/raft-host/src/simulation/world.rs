@@ -1,0 +1,321 @@
+//! The simulated driver: time, links and disks for several hosts, all from one seed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use flotilla_raft::{SplitMix64, Time};
+use flotilla_storage::{Disk as _, DyingDisk, FrameWrite, MemoryDisk, Options};
+
+use super::table::Table;
+use crate::host::{Event, FrameOutcome, Host, Job, LinkId, Output, Request, packet_length};
+use crate::{Config, Failure, Status};
+
+pub(super) const NODES: usize = 5;
+pub(super) const FOUNDERS: usize = 3;
+pub(super) const MILLISECOND: u64 = 1000;
+pub(super) const SECOND: u64 = 1_000_000;
+
+pub(super) fn address(node: usize) -> String {
+    format!("node{node}:1")
+}
+
+pub(super) fn log_options() -> Options {
+    Options { segment_bytes: 256 << 10, first_segment_bytes: None, ..crate::driver::log_options() }
+}
+
+pub(super) struct World {
+    pub(super) random: SplitMix64,
+    pub(super) now: u64,
+    pub(super) nodes: Vec<Node>,
+    /// The nodes whose packets and dials reach nobody.
+    pub(super) isolated: BTreeSet<usize>,
+    /// The number of snapshots that hosts have received and restored.
+    pub(super) restores: u64,
+    links: BTreeMap<LinkId, Link>,
+    /// The future, by time and a serial number.
+    agenda: BTreeMap<(u64, u64), (usize, Due)>,
+    serial: u64,
+    ballast_words: usize,
+}
+
+pub(super) struct Node {
+    pub(super) config: Config,
+    pub(super) disk: MemoryDisk,
+    pub(super) host: Option<Host<Table>>,
+    /// The failure that has ended the last run, or prevented it.
+    pub(super) failure: Option<Failure>,
+    /// The disk finishes nothing before this time.
+    pub(super) stalled_until: u64,
+    started_at: u64,
+    wakes_at: u64,
+    /// The end of the last job, since jobs keep their order.
+    jobs_end_at: u64,
+}
+
+struct Link {
+    ends: [usize; 2],
+    /// The arrival of the last packet at each end, since packets keep their order.
+    arrivals: [u64; 2],
+}
+
+enum Due {
+    Event(Event<Table>),
+    Write(FrameWrite),
+    Run(Job<Table>),
+}
+
+impl World {
+    /// Starts all nodes. The founders' group is still to be founded.
+    pub(super) fn new(seed: u64) -> Self {
+        let mut random = SplitMix64::new(seed);
+        let snapshot_after_bytes = 8192 << random.below(6);
+        let deferred_replication = Duration::from_millis(5 * random.below(2));
+        let node = |node: usize| {
+            let founders = (0..FOUNDERS).filter(|_| node < FOUNDERS).map(address);
+            let config = Config {
+                election_timeout: Duration::from_millis(300),
+                request_timeout: Duration::from_secs(1),
+                snapshot_after_bytes,
+                deferred_replication,
+                ..Config::new("", address(node), founders)
+            };
+            Node {
+                config,
+                disk: MemoryDisk::new(),
+                host: None,
+                failure: None,
+                stalled_until: 0,
+                started_at: 0,
+                wakes_at: u64::MAX,
+                jobs_end_at: 0,
+            }
+        };
+        let mut world = Self {
+            now: 0,
+            nodes: (0..NODES).map(node).collect(),
+            isolated: BTreeSet::new(),
+            restores: 0,
+            links: BTreeMap::new(),
+            agenda: BTreeMap::new(),
+            serial: 0,
+            ballast_words: if random.below(4) == 0 { 40_000 } else { 0 },
+            random,
+        };
+        (0..NODES).for_each(|node| world.start(node));
+        world
+    }
+
+    /// Starts a node that is down, or records why it can't start.
+    pub(super) fn start(&mut self, node: usize) {
+        let Node { config, disk, host, failure, started_at, .. } = &mut self.nodes[node];
+        if host.is_some() {
+            return;
+        }
+        let machine = Table::new(self.ballast_words);
+        let recovered = Host::recover(config, log_options(), disk, machine, self.random.draw());
+        *failure = recovered.as_ref().err().cloned();
+        *host = recovered.ok();
+        *started_at = self.now;
+        self.turn(node, |_| {});
+    }
+
+    /// Kills a node amid its disk operations. A power failure also loses unsynced data, and closes
+    /// no link.
+    pub(super) fn crash(&mut self, node: usize, is_power_failure: bool) {
+        let Node { host, disk, wakes_at, .. } = &mut self.nodes[node];
+        *host = None;
+        *wakes_at = u64::MAX;
+        let mut has_begun_job = false;
+        for (_, (_, due)) in self.agenda.extract_if(.., |_, (at, _)| *at == node) {
+            match due {
+                Due::Write(frame) if frame.create.is_none() => {
+                    disk.write(&frame.file, frame.offset, &frame.data).expect("the file has room");
+                }
+                Due::Run(job) if !has_begun_job => {
+                    has_begun_job = true;
+                    job.run(&mut DyingDisk::new(disk, self.random.below(5)));
+                }
+                _ => {}
+            }
+        }
+        if is_power_failure {
+            disk.crash(self.random.draw());
+        }
+        for link in self.links_of(node) {
+            if is_power_failure {
+                self.links.remove(&link);
+            } else {
+                self.close(link);
+            }
+        }
+    }
+
+    /// Replaces a node's disk with an empty one.
+    pub(super) fn wipe(&mut self, node: usize) {
+        self.crash(node, false);
+        self.nodes[node].disk = MemoryDisk::new();
+        self.nodes[node].failure = None;
+    }
+
+    /// Ends a link. Each end learns so after the packets that are under way.
+    pub(super) fn close(&mut self, link: LinkId) {
+        let Some(Link { ends, arrivals }) = self.links.remove(&link) else { return };
+        for (node, arrival) in ends.into_iter().zip(arrivals) {
+            let event = Event::Disconnected { link, reason: "closed".to_owned() };
+            self.schedule(arrival.max(self.now), node, Due::Event(event));
+        }
+    }
+
+    /// Delays the packets to one end of a link.
+    pub(super) fn delay(&mut self, link: LinkId, micros: u64) {
+        let end = self.random.below(2) as usize;
+        let arrival = &mut self.links.get_mut(&link).expect("the link is open").arrivals[end];
+        *arrival = self.now.max(*arrival) + micros;
+    }
+
+    pub(super) fn links_of(&self, node: usize) -> Vec<LinkId> {
+        let links = self.links.iter().filter(|(_, link)| link.ends.contains(&node));
+        links.map(|(id, _)| *id).collect()
+    }
+
+    /// Passes requests to a node in one turn. A node that is down drops them.
+    pub(super) fn request(
+        &mut self,
+        node: usize,
+        requests: impl IntoIterator<Item = Request<Table>>,
+    ) {
+        self.turn(node, |host| requests.into_iter().for_each(|request| host.on_request(request)));
+    }
+
+    pub(super) fn status(&self, node: usize) -> Option<Status> {
+        self.nodes[node].host.as_ref().map(Host::status)
+    }
+
+    /// Runs all that happens in the next `micros`.
+    pub(super) fn run(&mut self, micros: u64) {
+        let end = self.now + micros;
+        loop {
+            let sleeper = (0..NODES).min_by_key(|&node| self.nodes[node].wakes_at).expect("nodes");
+            let wakes_at = self.nodes[sleeper].wakes_at;
+            let due_at = self.agenda.first_key_value().map_or(u64::MAX, |((at, _), _)| *at);
+            self.now = self.now.max(wakes_at.min(due_at).min(end));
+            if wakes_at.min(due_at) > end {
+                return;
+            }
+            if wakes_at < due_at {
+                self.turn(sleeper, |_| {});
+            } else if let Some((_, (node, due))) = self.agenda.pop_first() {
+                let event = self.finish(node, due);
+                self.turn(node, |host| host.on_event(event));
+            }
+        }
+    }
+
+    fn finish(&mut self, node: usize, due: Due) -> Event<Table> {
+        let disk = &mut self.nodes[node].disk;
+        match due {
+            Due::Event(event) => event,
+            Due::Run(job) => {
+                self.restores += u64::from(matches!(job, Job::Restore { .. }));
+                Event::Done(job.run(disk))
+            }
+            Due::Write(frame) => {
+                if frame.create.is_some_and(|bytes| disk.create(&frame.file, bytes).is_err()) {
+                    return Event::Written(frame, FrameOutcome::NoRoom);
+                }
+                disk.write_durable(&frame.file, frame.offset, &frame.data).expect("it has room");
+                Event::Written(frame, FrameOutcome::Durable)
+            }
+        }
+    }
+
+    fn turn(&mut self, node: usize, act: impl FnOnce(&mut Host<Table>)) {
+        let Node { host: Some(host), started_at, wakes_at, .. } = &mut self.nodes[node] else {
+            return;
+        };
+        host.begin_turn(Time(self.now - *started_at));
+        act(host);
+        let outputs: Vec<_> = host.end_turn().collect();
+        *wakes_at = (*started_at + host.deadline().0).max(self.now + 1);
+        let outcome = host.outcome();
+        for output in outputs {
+            self.carry_out(node, output);
+        }
+        if let Some(outcome) = outcome {
+            self.nodes[node].failure = outcome.err();
+            self.crash(node, false);
+        }
+    }
+
+    fn carry_out(&mut self, node: usize, output: Output<Table>) {
+        let disk_ready_at = self.now.max(self.nodes[node].stalled_until);
+        match output {
+            Output::Dial(address) => self.dial(node, address),
+            Output::Send(link, bytes) => self.send(node, link, &bytes),
+            Output::Close(link) => self.close(link),
+            Output::Write(frame) => {
+                let at = disk_ready_at + self.latency();
+                self.schedule(at, node, Due::Write(frame));
+            }
+            Output::Run(job @ Job::Chore(_)) => {
+                let at = disk_ready_at + self.latency();
+                self.schedule(at, node, Due::Run(job));
+            }
+            Output::Run(job) => {
+                let at = disk_ready_at.max(self.nodes[node].jobs_end_at) + 4 * self.latency();
+                self.nodes[node].jobs_end_at = at;
+                self.schedule(at, node, Due::Run(job));
+            }
+        }
+    }
+
+    fn dial(&mut self, from: usize, dialed: String) {
+        let to = (0..NODES).find(|&node| address(node) == dialed);
+        let at = self.now + self.latency();
+        let Some(to) = to.filter(|&to| self.nodes[to].host.is_some() && self.reaches(from, to))
+        else {
+            let event = Event::DialFailed { address: dialed, reason: "refused".to_owned() };
+            return self.schedule(at, from, Due::Event(event));
+        };
+        let link = LinkId(self.serial);
+        self.links.insert(link, Link { ends: [from, to], arrivals: [at; 2] });
+        self.schedule(at, from, Due::Event(Event::Connected { link, dialed: Some(dialed) }));
+        self.schedule(at, to, Due::Event(Event::Connected { link, dialed: None }));
+    }
+
+    fn send(&mut self, from: usize, link: LinkId, mut bytes: &[u8]) {
+        let Some(Link { ends, arrivals }) = self.links.get(&link) else { return };
+        let end = usize::from(ends[0] == from);
+        let to = ends[end];
+        let earliest = arrivals[end];
+        if !self.reaches(from, to) {
+            // A link loses nothing in its middle, so it ends here, and neither end is told.
+            self.links.remove(&link);
+            return;
+        }
+        let at = earliest.max(self.now + self.latency());
+        self.links.get_mut(&link).expect("the link is open").arrivals[end] = at;
+        while let Some((prefix, rest)) = bytes.split_first_chunk() {
+            let (body, rest) = rest.split_at(packet_length(*prefix).expect("a valid packet"));
+            self.schedule(at, to, Due::Event(Event::Packet { link, body: body.to_vec() }));
+            bytes = rest;
+        }
+    }
+
+    fn reaches(&self, from: usize, to: usize) -> bool {
+        self.isolated.contains(&from) == self.isolated.contains(&to)
+    }
+
+    /// The time of a packet or of a write: mostly short, and now and then long.
+    fn latency(&mut self) -> u64 {
+        let longest = if self.random.below(30) == 0 { 30 * MILLISECOND } else { MILLISECOND };
+        100 + self.random.below(longest)
+    }
+
+    fn schedule(&mut self, at: u64, node: usize, due: Due) {
+        self.serial += 1;
+        if self.nodes[node].host.is_some() {
+            self.agenda.insert((at, self.serial), (node, due));
+        }
+    }
+}
