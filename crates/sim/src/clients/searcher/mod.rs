@@ -138,7 +138,9 @@ impl Searcher {
             }
             0..8 => return self.poller.hang_up(cluster),
             8..12 => vec![shared(*random.pick(&RARE_COMMANDS))],
-            12..24 => transaction(teller::draw_audit(random).iter().copied(), Purpose::Audit),
+            12..24 if has_documents => {
+                transaction(teller::draw_audit(random).iter().copied(), Purpose::Audit)
+            }
             24..80 if has_documents => self.own_commands(random),
             _ => vec![((*random.pick(&SHARED_SEARCHES)).to_owned(), Purpose::SharedSearch)],
         };

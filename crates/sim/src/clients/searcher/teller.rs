@@ -48,7 +48,8 @@ pub(in crate::clients) struct Teller {
 impl Teller {
     pub(in crate::clients) fn start(cluster: &mut Cluster) -> Self {
         let poller = Poller::new(Party::Teller);
-        if cluster.config.features.has(Feature::Search) {
+        // A run with flushes may also evict single accounts.
+        if cluster.config.features.has(Feature::Search) && !cluster.config.has_flushes() {
             poller.wake_after(cluster, PACE);
         }
         Self { poller }
