@@ -227,7 +227,8 @@ impl Gatherer {
         let page_len = self.page_len(search);
         let is_by_key = page_len.is_some() && pipeline.is_row_wise();
         let has_page = page_len.is_some() || pipeline.rows_per_shard().is_some();
-        if !is_by_key && !(has_page && pipeline.has_late_loads()) {
+        let loads_late = has_page && pipeline.has_late_loads();
+        if !is_by_key && !loads_late {
             return Fetch::All;
         }
         // With several shards, the rows before the page may all lie on the others.

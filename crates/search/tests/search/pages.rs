@@ -52,12 +52,13 @@ fn page_shows_the_state_of_its_last_round() {
                 cluster.put(format!("a:!{number}").as_bytes(), document);
             }
             rounds += 1;
+            assert!(rounds <= 5, "writers starve {text}");
             match round(&gatherer, &cluster.parts(&gatherer).expect(text)) {
                 Gathered::Reply(reply) => break reply.bytes,
                 Gathered::Again(next) => gatherer = *next,
             }
         };
-        assert!((3..=5).contains(&rounds), "{text} takes {rounds} rounds");
+        assert!(rounds >= 3, "the writes have not moved the page of {text}");
         assert_eq!(shown(&reply), shown(&cluster.expected(&request, false).expect(text)));
     }
 }
