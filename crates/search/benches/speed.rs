@@ -1,6 +1,6 @@
 //! `cargo bench -p flotilla-search`: the CPU time of one index, without a node.
 //!
-//! Arguments after `--` choose among `selective`, `indexing` and `work`.
+//! Arguments after `--` choose among `selective`, `indexing`, `groups` and `work`.
 #![expect(clippy::print_stdout, reason = "the figures are the output")]
 
 use std::hint::black_box;
@@ -20,6 +20,13 @@ fn main() {
     }
     if is_chosen("indexing") {
         indexing(&mut random());
+    }
+    if is_chosen("groups") {
+        groups(50_000, &mut random());
+    }
+    // This one needs 4 GB, and so runs only by its name.
+    if chosen.iter().any(|it| it == "ten-million") {
+        groups(10_000_000, &mut random());
     }
     if is_chosen("work") {
         work_of_writes(&mut random());
@@ -109,6 +116,42 @@ fn work_of_searches(random: &mut Rng) {
         // Enough rounds for a clock that ticks every 10 ms.
         let rounds = 100_000_000_u64.div_ceil(work) as u32;
         compare(arguments, rounds, || part().expect("the search succeeded before").work);
+    }
+}
+
+/// Compares counted work with time, for aggregations of all documents.
+fn groups(documents: usize, random: &mut Rng) {
+    const STAGES: [&str; 10] = [
+        "GROUPBY 1 @g REDUCE COUNT 0",
+        "GROUPBY 1 @g REDUCE COUNT 0 REDUCE AVG 1 @n",
+        "GROUPBY 1 @n REDUCE STDDEV 1 @n",
+        "GROUPBY 0 REDUCE COUNT_DISTINCT 1 @n",
+        "FILTER @n*2>9 SORTBY 2 @n DESC MAX 10",
+        "APPLY month(@n*1000) AS x GROUPBY 1 @x",
+        "APPLY timefmt(@n*1000,'%F') AS x GROUPBY 1 @x",
+        "FILTER parsetime('2024-02-29T13:05:09Z','%FT%TZ')<@n",
+        "FILTER format('%s:%s',@g,@n/7)=='x'",
+        "APPLY split(@g,'1') AS x GROUPBY 1 @x",
+    ];
+    let mut index = index("g TAG SORTABLE n NUMERIC");
+    for key in 0..documents {
+        let tag = format!("c{}", random.u8(..20));
+        let number = random.u32(..100_000).to_string();
+        let pairs = [(&b"g"[..], tag.as_bytes()), (b"n", number.as_bytes())];
+        index.put(&key.to_be_bytes(), Document::Hash(&pairs));
+    }
+    println!("aggregations of {documents} documents:");
+    for stages in STAGES {
+        let line = format!("i * TIMEOUT 0 {stages}");
+        let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+        let mut request =
+            Request::parse(Verb::Aggregate, index.definition(), &words).expect("valid");
+        request.set_released(false);
+        request.allow_work(u64::MAX);
+        let rounds = 2_000_000_usize.div_ceil(documents) as u32;
+        compare(stages, rounds, || {
+            index.search(&request, &NoContent, Inputs::default()).expect("within the limits").work
+        });
     }
 }
 
