@@ -129,11 +129,10 @@ impl<'a> Candidate<'a> {
         let fields = &self.content.fields;
         match filter {
             Filter::Nothing => false,
-            Filter::All => true,
+            Filter::All | Filter::Optional(_) => true,
             Filter::And(children) => children.iter().all(|child| self.passes(child, query)),
             Filter::Or(children) => children.iter().any(|child| self.passes(child, query)),
             Filter::Not(child) => !self.passes(child, query),
-            Filter::Optional(_) => true,
             Filter::Boost { operand, .. } => self.passes(operand, query),
             Filter::Term(term) => self.has(&query.terms[*term]),
             Filter::Near { groups, proximity } => self.has_near(groups, *proximity, query),

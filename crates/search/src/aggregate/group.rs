@@ -49,9 +49,9 @@ impl Grouping {
 pub(super) struct Groups<'a> {
     grouping: &'a Grouping,
     hasher: FixedState,
-    /// The position of each group in `groups`.
+    /// The position of each group in `all`.
     table: HashTable<usize>,
-    groups: Vec<Group>,
+    all: Vec<Group>,
 }
 
 #[derive(Debug)]
@@ -68,7 +68,7 @@ impl<'a> Groups<'a> {
     /// No result depends on `seed`.
     pub(super) fn new(grouping: &'a Grouping, seed: u64) -> Self {
         let hasher = FixedState::with_seed(seed);
-        Self { grouping, hasher, table: HashTable::new(), groups: Vec::new() }
+        Self { grouping, hasher, table: HashTable::new(), all: Vec::new() }
     }
 
     /// Adds a row to its groups. `position` orders the rows, and no two rows have the same.
@@ -105,8 +105,8 @@ impl<'a> Groups<'a> {
 
     /// Appends the number of groups, and then each partial group.
     pub(super) fn write(self, writer: &mut Writer, budget: &mut Budget<'_>) -> Result<()> {
-        writer.size(self.groups.len());
-        for group in self.groups {
+        writer.size(self.all.len());
+        for group in self.all {
             budget.work.spend(1 + group.accumulators.len(), LOOKUP)?;
             for value in &group.values {
                 writer.value(value);
@@ -120,13 +120,13 @@ impl<'a> Groups<'a> {
 
     /// A row for each group, in the order of the groups' values.
     pub(super) fn finish(mut self, budget: &mut Budget<'_>) -> Result<Output> {
-        let values = self.groups.iter().flat_map(|group| &group.values);
+        let values = self.all.iter().flat_map(|group| &group.values);
         let bytes = values.map(Value::heap_bytes).sum();
-        spend_on_sort(self.groups.len(), self.grouping.keys.len(), bytes, budget)?;
-        self.groups.sort_unstable_by(|a, b| a.values.cmp(&b.values));
+        spend_on_sort(self.all.len(), self.grouping.keys.len(), bytes, budget)?;
+        self.all.sort_unstable_by(|a, b| a.values.cmp(&b.values));
 
-        let mut rows = Vec::with_capacity(self.groups.len());
-        for group in self.groups {
+        let mut rows = Vec::with_capacity(self.all.len());
+        for group in self.all {
             budget.work.spend(1 + group.accumulators.len(), LOOKUP)?;
             let reducers = group.accumulators.into_iter().zip(&self.grouping.reducers);
             let results = reducers.map(|(accumulator, reducer)| accumulator.finish(reducer));
@@ -187,14 +187,14 @@ impl<'a> Groups<'a> {
         let mut probes = 1;
         let found = self.table.find(hash, |&index| {
             probes += 1;
-            self.groups[index].values.iter().eq(values.iter().copied())
+            self.all[index].values.iter().eq(values.iter().copied())
         });
         let found = found.copied();
-        let miss_work = if self.groups.len() > CACHED_GROUPS_MAX { LOOKUP } else { 0 };
+        let miss_work = if self.all.len() > CACHED_GROUPS_MAX { LOOKUP } else { 0 };
         budget.work.spend(probes, miss_work + values.len() as u64 * KEY_WORK + bytes as u64 / 4)?;
 
         let Some(index) = found else { return self.insert(hash, values, bytes, budget) };
-        let group = &mut self.groups[index];
+        let group = &mut self.all[index];
         for (known, value) in group.values.iter_mut().zip(values) {
             if value.is_spelled_before(known) {
                 budget.allocate(value.heap_bytes())?;
@@ -212,7 +212,7 @@ impl<'a> Groups<'a> {
         heap_bytes: usize,
         budget: &mut Budget<'_>,
     ) -> Result<&mut Group> {
-        let index = self.groups.len();
+        let index = self.all.len();
         if index == ROWS_MAX {
             return Err(too_many_rows());
         }
@@ -220,13 +220,13 @@ impl<'a> Groups<'a> {
         let value_bytes = values.len() * size_of::<Value>() + heap_bytes;
         let accumulator_bytes = reducers.len() * size_of::<Accumulator>();
         budget.allocate(size_of::<Group>() + value_bytes + accumulator_bytes)?;
-        self.groups.push(Group {
+        self.all.push(Group {
             hash,
             values: values.iter().map(|value| value.without_negative_zero()).collect(),
             accumulators: reducers.iter().map(Accumulator::new).collect(),
         });
-        self.table.insert_unique(hash, index, |&index| self.groups[index].hash);
-        Ok(&mut self.groups[index])
+        self.table.insert_unique(hash, index, |&index| self.all[index].hash);
+        Ok(&mut self.all[index])
     }
 }
 

@@ -236,12 +236,12 @@ impl Entry {
     ) -> Option<usize> {
         let field = input.field_in_index(schema)?;
         let number;
-        let value = match self.ranks.binary_search_by_key(&field, |(field, _)| *field) {
-            Ok(position) => Some(&self.ranks[position].1),
-            Err(_) => {
-                number = self.cell(field).numbers().next().map(Value::Number);
-                number.as_ref()
-            }
+        let rank = self.ranks.binary_search_by_key(&field, |(field, _)| *field);
+        let value = if let Ok(position) = rank {
+            Some(&self.ranks[position].1)
+        } else {
+            number = self.cell(field).numbers().next().map(Value::Number);
+            number.as_ref()
         };
         match value {
             Some(Value::Number(number)) if input.is_shown && !is_printed_in_full(*number) => None,

@@ -45,7 +45,7 @@ pub(super) struct Cells(Box<[u8]>);
 impl Cells {
     /// The cell of a field. The cell of a missing field is empty.
     pub(super) fn get(&self, field: usize) -> Cell<'_> {
-        match self.headers().binary_search_by_key(&field, field_in) {
+        match self.headers().binary_search_by_key(&field, |header| field_in(*header)) {
             Ok(position) => self.at(position),
             Err(_) => Cell { format: Format::Empty, bytes: &[] },
         }
@@ -53,7 +53,7 @@ impl Cells {
 
     /// Each field with its cell.
     pub(super) fn iter(&self) -> impl Iterator<Item = (usize, Cell<'_>)> {
-        let fields = self.headers().iter().map(field_in);
+        let fields = self.headers().iter().copied().map(field_in);
         fields.enumerate().map(|(position, field)| (field, self.at(position)))
     }
 
@@ -70,19 +70,19 @@ impl Cells {
     fn at(&self, position: usize) -> Cell<'_> {
         let headers = self.headers();
         let values = &self.0[COUNT_BYTES + size_of_val(headers)..];
-        let start = headers[..position].last().map_or(0, end_in);
+        let start = headers[..position].last().copied().map_or(0, end_in);
         let [_, _, format, ..] = headers[position];
-        let bytes = &values[start..end_in(&headers[position])];
+        let bytes = &values[start..end_in(headers[position])];
         Cell { format: Format::ALL[usize::from(format)], bytes }
     }
 }
 
-fn field_in(header: &[u8; HEADER_BYTES]) -> usize {
+fn field_in(header: [u8; HEADER_BYTES]) -> usize {
     usize::from(u16::from_le_bytes([header[0], header[1]]))
 }
 
-fn end_in(header: &[u8; HEADER_BYTES]) -> usize {
-    let [_, _, _, end @ ..] = *header;
+fn end_in(header: [u8; HEADER_BYTES]) -> usize {
+    let [_, _, _, end @ ..] = header;
     u32::from_le_bytes(end) as usize
 }
 

@@ -59,7 +59,7 @@ impl Index {
                 let question = Question { search, fetch, documents, inputs };
                 match request.streamed_pipeline() {
                     Some(pipeline) => {
-                        selection.write_aggregated(question, pipeline, &mut writer)?
+                        selection.write_aggregated(question, pipeline, &mut writer)?;
                     }
                     None => selection.write_found(question, &mut writer)?,
                 }

@@ -23,8 +23,6 @@ const GC_STATS: [&str; 7] = [
     "gc_blocks_denied",
 ];
 
-/// Cursors belong to the nodes of their clients, and not to an index.
-
 /// A search is a read, so it changes no counter of the index.
 const DIALECT_STATS: [&str; 4] = ["dialect_1", "dialect_2", "dialect_3", "dialect_4"];
 

@@ -122,10 +122,11 @@ fn to_number(arguments: &[&Value], _: &mut Budget<'_>) -> Result<Value> {
 }
 
 /// The first terms of the list that the parser passes as the first argument.
-fn matched_terms(arguments: &[&Value], _: &mut Budget<'_>) -> Result<Value> {
+fn matched_terms(arguments: &[&Value], budget: &mut Budget<'_>) -> Result<Value> {
     let Value::List(terms) = arguments[0] else { return Ok(Value::Null) };
     let wanted = arguments.get(1).and_then(|wanted| wanted.number());
     let wanted = wanted.filter(|wanted| *wanted >= 1.0).map_or(usize::MAX, |n| n as usize);
+    budget.work.spend(terms.len().min(wanted), LOOKUP)?;
     Ok(Value::List(terms.iter().take(wanted).cloned().collect()))
 }
 
