@@ -59,6 +59,7 @@ impl<'a> Document<'a> {
         }
     }
 
+    /// The type of the key.
     pub(crate) fn key_type(self) -> KeyType {
         match self {
             Self::Hash(_) => KeyType::Hash,
@@ -66,6 +67,7 @@ impl<'a> Document<'a> {
         }
     }
 
+    /// The size of all names and values, or of the JSON text.
     pub(crate) fn bytes(self) -> usize {
         match self {
             Self::Hash(pairs) => pairs.iter().map(|(name, value)| name.len() + value.len()).sum(),
@@ -100,6 +102,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
+    /// Parses the identifier of a field, which in JSON documents is a path.
     pub(crate) fn parse(identifier: &[u8], key_type: KeyType) -> Result<Self> {
         let invalid = |cause| Error::InvalidPath { path: shown(identifier), cause };
         let path = match key_type {
@@ -109,6 +112,7 @@ impl Source {
         Ok(Self { identifier: identifier.to_vec(), path })
     }
 
+    /// The matches, in the order of the document. A hash has at most one.
     pub(crate) fn select<'a>(
         &self,
         document: Document<'a>,
@@ -180,10 +184,12 @@ impl<'a> Item<'a> {
         single.into_iter().chain(elements).filter(|item| !item.is(Kind::Null))
     }
 
+    /// Whether the item is JSON of this kind.
     pub(crate) fn is(self, kind: Kind) -> bool {
         matches!(self, Self::Json(json) if json.kind() == kind)
     }
 
+    /// The bytes of a hash's value, or a JSON string without its escapes.
     pub(crate) fn text(self) -> Option<Cow<'a, [u8]>> {
         match self {
             Self::Bytes(bytes) => Some(bytes.into()),
@@ -206,6 +212,7 @@ impl<'a> Item<'a> {
         }
     }
 
+    /// The value for a reply. A JSON array or object gives its text.
     pub(crate) fn value(self) -> Value {
         if let Some(text) = self.text() {
             return Value::Text(text.into_owned());

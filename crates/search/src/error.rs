@@ -229,6 +229,7 @@ impl Error {
         Self::Unsupported(feature.to_owned())
     }
 
+    /// Refuses more `things` than a limit allows.
     pub(crate) fn too_many(things: &'static str, max: usize) -> Self {
         Self::TooMany { things, max }
     }

@@ -10,6 +10,17 @@
 //! | [`Index::search`] | each shard | in each round |
 //! | [`Gatherer::gather`] | the origin | in each round, until the result is a [`Reply`] |
 //!
+//! # Reading order
+//!
+//! | module | job |
+//! |---|---|
+//! | `definition`, `content` | the schema, and the values that it takes from a document |
+//! | `text`, `analyzer` | the tokenizer; stems and phonetic codes |
+//! | `query`, `request` | the parsers of queries and of commands; the origin's rounds and replies |
+//! | `matcher`, `score` | the meaning of a query, document by document: begin here |
+//! | `index` | the same results from postings, with a top-k search that skips low scores |
+//! | `aggregate`, `highlight`, `shape`, `vector` | the features with a theory of their own |
+//!
 //! # Invariants
 //!
 //! - A result depends only on the live documents: not on their shards, the order of earlier

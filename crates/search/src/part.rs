@@ -54,6 +54,7 @@ pub(crate) struct Row {
     pub(crate) properties: Properties,
 }
 
+/// Appends the items of the table above. Each method is named after its item.
 #[derive(Debug, Default)]
 pub(crate) struct Writer(pub(crate) Vec<u8>);
 
@@ -124,6 +125,7 @@ impl Writer {
         }
     }
 
+    /// Fails once the part is longer than `bytes_max`.
     pub(crate) fn check_size(&self, bytes_max: Option<usize>) -> Result<()> {
         match bytes_max {
             Some(max) if self.0.len() > max => Err(Error::ResultTooLarge(max)),
@@ -132,6 +134,8 @@ impl Writer {
     }
 }
 
+/// Reads what a [`Writer`] wrote. Bytes from another node never panic: they fail with
+/// [`Error::MalformedPart`].
 #[derive(Debug)]
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 

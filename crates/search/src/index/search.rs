@@ -206,6 +206,7 @@ impl<'a> Selection<'a> {
         Ok(statistics)
     }
 
+    /// Makes the row of a hit, and reads its document only if the search returns content.
     pub(super) fn row(
         &mut self,
         search: &Search,

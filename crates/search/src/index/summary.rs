@@ -17,6 +17,7 @@ pub(super) struct EntrySums {
 }
 
 impl EntrySums {
+    /// Counts a new entry.
     pub(super) fn add(&mut self, entry: &Entry) {
         self.bytes += entry.bytes();
         self.position_bytes += position_bytes(entry);
@@ -24,6 +25,7 @@ impl EntrySums {
         self.sortable_bytes += entry.sortable_bytes();
     }
 
+    /// Undoes [`Self::add`].
     pub(super) fn subtract(&mut self, entry: &Entry) {
         self.bytes -= entry.bytes();
         self.position_bytes -= position_bytes(entry);
@@ -46,6 +48,7 @@ impl Index {
         writer.0
     }
 
+    /// The figures of the whole index.
     pub(super) fn summary(&self) -> Summary<'_> {
         let vectors = self.columns.iter().filter(|column| matches!(column, Column::Vectors(_)));
         Summary {

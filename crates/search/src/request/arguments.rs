@@ -13,6 +13,7 @@ use crate::words::{Words, bad_arguments, keyword, unknown_argument};
 /// The rows of a search without `LIMIT`.
 pub(super) const DEFAULT_COUNT: usize = 10;
 
+/// Parses the words after `FT.SEARCH index`.
 pub(super) fn search(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
     let text = words.value("FT.SEARCH")?;
     let mut search = Search { count: DEFAULT_COUNT, ..Search::default() };
@@ -59,6 +60,7 @@ pub(super) fn search(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
     Ok(search)
 }
 
+/// Parses the words after `FT.AGGREGATE index`.
 pub(super) fn aggregate(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
     let text = words.value("FT.AGGREGATE")?;
     let mut search = Search { count: ROWS_MAX, ..Search::default() };

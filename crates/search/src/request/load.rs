@@ -11,6 +11,7 @@ use crate::value::{Properties, Value};
 use crate::words::Words;
 use crate::work::{BYTE, LOOKUP, STEP, Work};
 
+/// The properties of each row, in the order of the reply.
 #[derive(Debug, Default)]
 pub(crate) struct Loads {
     pub(crate) named: Vec<(Vec<u8>, Load)>,
@@ -20,6 +21,7 @@ pub(crate) struct Loads {
     as_arrays: bool,
 }
 
+/// The source of one property.
 #[derive(Debug)]
 pub(crate) enum Load {
     Key,
@@ -42,10 +44,12 @@ pub(crate) struct Found<'a> {
 }
 
 impl Loads {
+    /// No named properties yet, and with `all` the whole document.
     pub(crate) fn new(schema: &Schema, dialect: usize, all: bool) -> Self {
         Self { named: Vec::new(), all, as_arrays: dialect >= 3 && schema.key_type == KeyType::Json }
     }
 
+    /// Adds each distance that the query names.
     pub(crate) fn add_distances(&mut self, query: &Query) {
         for (position, probe) in query.probes.iter().enumerate() {
             if let Some(name) = &probe.name {
@@ -82,6 +86,7 @@ impl Loads {
         Err(Error::too_many("fields to return", FIELDS_MAX))
     }
 
+    /// Whether a row needs more than the index holds.
     pub(crate) fn reads_documents(&self) -> bool {
         self.all || self.named.iter().any(|(_, it)| matches!(it, Load::Field(_) | Load::Source(_)))
     }
@@ -141,6 +146,7 @@ impl Loads {
 }
 
 impl Search {
+    /// Loads the properties of a match, with their highlights.
     pub(crate) fn row(
         &self,
         schema: &Schema,

@@ -62,6 +62,7 @@ pub struct Request {
     is_released: bool,
 }
 
+/// The work that a request asks of each shard.
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
     Search(Arc<Search>),
@@ -253,6 +254,7 @@ pub(crate) enum Order {
 }
 
 impl Search {
+    /// Whether the reply depends on scores.
     pub(crate) fn is_scored(&self) -> bool {
         let uses_scores = self.with_scores || self.order == Order::Score;
         uses_scores && self.count > 0 && self.scorer.can_score(&self.query)

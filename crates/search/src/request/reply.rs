@@ -103,6 +103,7 @@ impl Search {
     }
 }
 
+/// Appends the reply to `FT.TAGVALS`.
 pub(crate) fn reply_tags(tags: &BTreeSet<&[u8]>, resp3: bool, out: &mut Vec<u8>) {
     let header = if resp3 { encode::set_header } else { encode::array_header };
     header(out, tags.len());
@@ -140,6 +141,7 @@ fn attributes(properties: &Properties, resp3: bool, out: &mut Vec<u8>) {
     named_values(properties, resp3, out);
 }
 
+/// Appends properties as a map, or in RESP2 as a flat array.
 pub(super) fn named_values(properties: &Properties, resp3: bool, out: &mut Vec<u8>) {
     if resp3 {
         encode::map_header(out, properties.0.len());
