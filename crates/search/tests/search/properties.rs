@@ -97,6 +97,18 @@ fn skipping_low_scores_changes_no_page() {
     }
 }
 
+/// The short documents fill the page first, and share their tier with the best one.
+#[test]
+fn longer_document_with_a_higher_frequency_is_not_skipped() {
+    let mut cluster = Cluster::new(&definition("SCHEMA t TEXT"), 1);
+    for n in 0..10 {
+        cluster.put(format!("k{n}").as_bytes(), Stored::Hash(words("t go,go,go,w,x,y,z")));
+    }
+    cluster.put(b"longer", Stored::Hash(words("t go,go,go,go,w,x,y,z")));
+    let request = cluster.request(Verb::Search, &words("i go NOCONTENT LIMIT 0 1")).expect("valid");
+    assert_eq!(shown(&cluster.reply(&request, false).expect("a reply")), "[:11 longer]");
+}
+
 #[test]
 fn writes_during_a_scan_are_seen() {
     for seed in seeds(4) {
