@@ -20,7 +20,10 @@ const embeddings = {
   embedQuery: async (text) => embed(text),
   embedDocuments: async (texts) => texts.map(embed),
 };
-const note = (n) => ({ pageContent: `note ${n}`, metadata: { kind: n % 2 ? "odd" : "even" } });
+const note = (n) => ({
+  pageContent: `note ${n}`,
+  metadata: { kind: n % 2 ? "an odd one" : "an even one" },
+});
 
 const redisClient = createClient({ url: process.env.NODES.split(" ")[0] });
 await redisClient.connect();
