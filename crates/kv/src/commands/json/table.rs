@@ -61,6 +61,7 @@ const DEBUG_COMMANDS: &[Spec] = &[
         name: "json.debug|help",
         arity: 2,
         summary: "Lists the subcommands.",
+        difference: "Has the form of the other `HELP` replies.",
         route: Route::Local(Local::Help),
         ..DEBUG
     },

@@ -115,6 +115,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "ft._list",
         summary: "Returns the names of all indexes.",
+        difference: "Sorts the names.",
         since: "2.0.0",
         complexity: "O(N) in the number of indexes",
         flag_list: &[Flag::NoScript],
@@ -300,6 +301,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "ft.tagvals",
         arity: 3,
         summary: "Returns the distinct values of a tag field.",
+        difference: "Sorts the tags, and has only those of live documents.",
         syntax: "index field",
         complexity: "O(N) in the number of values",
         categories: &[Category::Read, Category::Search, Category::Slow, Category::Dangerous],
