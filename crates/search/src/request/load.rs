@@ -176,6 +176,10 @@ impl Search {
                 work,
             )?;
         }
+        // Redis never shows the field of the score under its own name.
+        if let Some(field) = &schema.score_field {
+            properties.0.retain(|(name, _)| *name != field.identifier);
+        }
         let distance = self.query.nearest.and_then(|nearest| found.distances[nearest.probe]);
         Ok(Row {
             key: found.key.to_vec(),
