@@ -31,6 +31,8 @@ impl Protocol {
 pub struct Case {
     /// The protocol of the connection.
     pub protocol: Protocol,
+    /// Whether each search runs in a transaction. As text, a line `MULTI` says so.
+    pub uses_transactions: bool,
     /// The commands.
     pub commands: Vec<Command>,
 }
@@ -40,15 +42,29 @@ pub struct Case {
 pub struct Answer {
     /// The reply. For a command that opens a cursor, an array of all pages, without the cursor ids.
     pub reply: Value,
-    /// For a search, the reply to its *ranking*: the same search without `LIMIT` and content, but
-    /// with scores and sort keys. The ranking shows which rows are tied. Otherwise null.
+    /// For a search or an aggregation, the reply to its *ranking*: a search for all matches, with
+    /// scores and sort keys. The ranking shows which rows are tied. Otherwise null.
     pub ranking: Value,
+    /// The reply to the ranking with `VERBATIM`, which shows the matches that need no stem.
+    pub verbatim_ranking: Value,
+}
+
+impl Answer {
+    /// Takes the replies to a command and to its rankings, in this order. The others are null.
+    pub(crate) fn of(replies: impl IntoIterator<Item = Value>) -> Self {
+        let mut replies = replies.into_iter();
+        let mut next = || replies.next().unwrap_or(Value::Null);
+        Self { reply: next(), ranking: next(), verbatim_ranking: next() }
+    }
 }
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.protocol == Protocol::Resp3 {
             writeln!(f, "{}", self.protocol.hello())?;
+        }
+        if self.uses_transactions {
+            writeln!(f, "MULTI")?;
         }
         self.commands.iter().try_for_each(|command| writeln!(f, "{command}"))
     }
@@ -58,7 +74,8 @@ impl FromStr for Case {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let mut case = Self { protocol: Protocol::Resp2, commands: Vec::new() };
+        let mut case =
+            Self { protocol: Protocol::Resp2, uses_transactions: false, commands: Vec::new() };
         for line in text.lines().map(str::trim) {
             if line.is_empty() || line.starts_with('#') {
                 continue;
@@ -66,6 +83,8 @@ impl FromStr for Case {
             let command = Command::parse(line)?;
             if command == Protocol::Resp3.hello() {
                 case.protocol = Protocol::Resp3;
+            } else if command.is("MULTI") {
+                case.uses_transactions = true;
             } else {
                 case.commands.push(command);
             }

@@ -4,7 +4,7 @@ use std::mem::discriminant;
 
 use flotilla_resp::Value;
 
-use crate::listed::{Effect, Exchange, Rule, rules};
+use crate::listed::{Exchange, Rule, rules};
 use crate::reply::{show, text, with_names};
 use crate::{Answer, Case};
 
@@ -55,11 +55,13 @@ pub fn judge(case: &Case, ours: &[Answer], theirs: &[Answer]) -> Vec<Verdict> {
             theirs: their_answer.reply,
             our_ranking: &our_answer.ranking,
             their_ranking: &their_answer.ranking,
+            verbatim_rankings: [&our_answer.verbatim_ranking, &their_answer.verbatim_ranking],
         });
+        let both_refuse = [ours, theirs].iter().all(|it| it[position].reply.as_error().is_some());
         let may_have_diverged = match &verdict {
             Verdict::Identical => false,
             Verdict::Adjusted(rules) => rules.iter().any(|rule| rule.ends_case),
-            Verdict::Excused(rule) => rule.ends_case || command.is_write(),
+            Verdict::Excused(rule) => rule.ends_case || (command.is_write() && !both_refuse),
             // A JSON command may show an earlier write's difference, as would all that follow.
             Verdict::Unlisted(_) => command.is_write() || command.name().starts_with("JSON."),
         };
@@ -89,7 +91,7 @@ fn verdict(exchange: &Exchange<'_>) -> Verdict {
         return Verdict::Adjusted(used);
     }
     for rule in rules(exchange.command) {
-        if matches!(rule.effect, Effect::Excuses(applies) if applies(exchange)) {
+        if rule.excuses.is_some_and(|applies| applies(exchange)) {
             return Verdict::Excused(rule);
         }
     }
@@ -108,7 +110,7 @@ fn adjust<'a>(
     let mut exchange = exchange.clone();
     let mut used = Vec::new();
     for rule in rules {
-        let Effect::Adjusts(change) = rule.effect else { continue };
+        let Some(change) = rule.adjusts else { continue };
         if exchange.ours == exchange.theirs {
             break;
         }

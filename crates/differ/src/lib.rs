@@ -8,6 +8,8 @@
 //! `docs/COMPAT.md` shows. The [`Report`] counts each use of a rule. The differ groups all other
 //! differences by kind, and shrinks examples of each kind.
 //!
+//! A [`Recording`] keeps the reference's answers to a case, and later stands in for that server.
+//!
 //! The crate shares no parser with the product, so it can't share a wrong assumption either.
 
 mod case;
@@ -15,6 +17,7 @@ mod command;
 mod generate;
 mod judge;
 mod listed;
+mod recording;
 mod reply;
 mod report;
 mod server;
@@ -25,6 +28,7 @@ pub use command::Command;
 pub use generate::Area;
 pub use judge::{Difference, Verdict, judge};
 pub use listed::{Rule, compat_section};
+pub use recording::Recording;
 pub use report::Report;
 pub use server::{Pair, Server};
 pub use shrink::shrink;

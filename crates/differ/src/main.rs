@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Parser};
-use flotilla_differ::{Area, Case, Pair, Report, Server};
+use flotilla_differ::{Area, Case, Pair, Recording, Report, Server};
 
 /// Compares the replies of two servers to generated JSON and search commands. Empties both servers.
 #[derive(Parser)]
@@ -25,6 +25,18 @@ enum Task {
         comparison: Comparison,
         /// The file; a line `HELLO 3` selects RESP3
         file: PathBuf,
+    },
+    /// Store the reference's replies to generated cases in a file
+    Record {
+        /// The reference: HOST:PORT, or the path of a Unix socket
+        theirs: String,
+        /// The file to replace
+        file: PathBuf,
+        /// Start even if the server has data, and delete that data
+        #[arg(long)]
+        flush: bool,
+        #[command(flatten)]
+        sample: Sample,
     },
     /// Print the commands of a case
     Show {
@@ -57,7 +69,7 @@ struct Comparison {
 
 #[derive(Args)]
 struct Sample {
-    /// The areas, separated by commas [default: all]
+    /// The areas, separated by commas [default: all but hybrid]
     #[arg(long, value_delimiter = ',')]
     areas: Vec<Area>,
     /// The seed of the first case
@@ -70,8 +82,26 @@ struct Sample {
 
 fn main() -> anyhow::Result<ExitCode> {
     match Task::parse() {
-        Task::Run { comparison, sample } => {
-            comparison.run(|pair, report| sample.compare(pair, report))
+        Task::Run { comparison, sample } => comparison.run(|pair, report| {
+            sample.for_each_case(|origin, case| {
+                let verdicts = pair.compare(&case)?;
+                let judged = verdicts.len();
+                report.add(origin, &case, verdicts);
+                Ok(judged)
+            })
+        }),
+        Task::Record { theirs, file, flush, sample } => {
+            let mut server = connect(&theirs, flush)?;
+            let mut recordings = Vec::new();
+            sample.for_each_case(|origin, case| {
+                let answers = server.run(&case)?;
+                let answered = answers.len();
+                recordings.push(Recording { origin: origin.to_owned(), case, answers });
+                Ok(answered)
+            })?;
+            server.flush()?;
+            Recording::write_all(&recordings, &file)?;
+            Ok(ExitCode::SUCCESS)
         }
         Task::File { comparison, file } => {
             let name = file.display().to_string();
@@ -112,18 +142,22 @@ impl Comparison {
 
 impl Sample {
     fn areas(&self) -> &[Area] {
-        if self.areas.is_empty() { &Area::ALL } else { &self.areas }
+        if self.areas.is_empty() { &Area::OF_REDIS_7 } else { &self.areas }
     }
 
-    fn compare(&self, pair: &mut Pair, report: &mut Report) -> anyhow::Result<()> {
+    /// Calls `run` with each case and its origin. `run` returns the number of commands that count.
+    fn for_each_case(
+        &self,
+        mut run: impl FnMut(&str, Case) -> anyhow::Result<usize>,
+    ) -> anyhow::Result<()> {
         for area in self.areas() {
-            let goal = report.commands() + self.commands.div_ceil(self.areas().len());
+            let mut commands = 0;
+            let goal = self.commands.div_ceil(self.areas().len());
             let mut seed = self.seed;
-            while report.commands() < goal {
+            while commands < goal {
                 let origin = format!("{area} {seed}");
-                let case = area.case(seed);
-                let verdicts = pair.compare(&case).with_context(|| format!("in case {origin}"))?;
-                report.add(&origin, &case, verdicts);
+                commands +=
+                    run(&origin, area.case(seed)).with_context(|| format!("in case {origin}"))?;
                 seed += 1;
             }
             println!("{area}: seeds {}..{seed}", self.seed);

@@ -7,7 +7,7 @@ use crate::command::quoted;
 use crate::server::opens_cursor;
 use crate::{Answer, Command, Protocol};
 
-/// Gives names to the parts of an answer.
+/// Gives names to the parts of an answer, and drops the time that a hybrid search took.
 pub(crate) fn with_names(answer: &Answer, command: &Command, protocol: Protocol) -> Answer {
     let mut answer = answer.clone();
     if protocol == Protocol::Resp2 && command.is("FT.SEARCH") {
@@ -19,12 +19,19 @@ pub(crate) fn with_names(answer: &Answer, command: &Command, protocol: Protocol)
             columns.push("sortkey");
         }
         name_rows(&mut answer.reply, &columns);
-        name_rows(&mut answer.ranking, &["id", "score", "sortkey"]);
+    }
+    if protocol == Protocol::Resp2 {
+        for ranking in [&mut answer.ranking, &mut answer.verbatim_ranking] {
+            name_rows(ranking, &["id", "score", "sortkey"]);
+        }
     }
     if protocol == Protocol::Resp2 && command.is("FT.AGGREGATE") {
         for page in pages_mut(&mut answer.reply, command) {
             name_rows(page, &[]);
         }
+    }
+    if let Some(time) = entry_mut(&mut answer.reply, "execution_time") {
+        *time = Value::Null;
     }
     // NaN would differ from itself.
     visit(&mut answer.reply, &mut |value| {

@@ -73,7 +73,7 @@ impl Report {
                     let is_new = kind.examples.iter().all(|example| example.origin != origin);
                     if is_new && kind.examples.len() < self.examples_max {
                         let commands = case.commands[..=position].to_vec();
-                        let case = Case { protocol: case.protocol, commands };
+                        let case = Case { commands, ..*case };
                         kind.examples.push(Example { origin: origin.to_owned(), case, difference });
                     }
                 }

@@ -16,7 +16,7 @@ use crate::{Answer, Case, Command, Verdict, judge};
 /// The longest wait for a reply or for the build of an index.
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// A pipeline of this many commands fits into the buffers of a socket.
-const PIPELINE_MAX: usize = 32;
+const PIPELINE_MAX: usize = 24;
 /// More rows than any case has documents.
 const ROWS_MAX: usize = 1000;
 
@@ -56,6 +56,12 @@ impl Server {
         self.flush()?;
         let mut answers = Vec::new();
         for commands in case.commands.chunk_by(can_share_pipeline) {
+            if case.uses_transactions {
+                for command in commands {
+                    answers.push(self.run_alone(command)?);
+                }
+                continue;
+            }
             for pipeline in commands.chunks(PIPELINE_MAX) {
                 answers.extend(self.run_pipeline(pipeline)?);
             }
@@ -63,30 +69,49 @@ impl Server {
         Ok(answers)
     }
 
+    /// Runs a search and its rankings in one transaction, and any other command as it is.
+    fn run_alone(&mut self, command: &Command) -> anyhow::Result<Answer> {
+        let is_search = ["FT.SEARCH", "FT.AGGREGATE", "FT.HYBRID"].iter().any(|it| command.is(it));
+        if !is_search || opens_cursor(command) {
+            return Ok(self.run_pipeline(std::slice::from_ref(command))?.remove(0));
+        }
+        self.expect_success(&Command::new("MULTI"))?;
+        let queued = self.ask(command)?;
+        for ranking in rankings(command) {
+            self.ask(&ranking)?;
+        }
+        Ok(match self.ask(&Command::new("EXEC"))? {
+            Value::Array(replies) => Answer::of(replies),
+            _ => Answer::of([queued]),
+        })
+    }
+
     fn run_pipeline(&mut self, commands: &[Command]) -> anyhow::Result<Vec<Answer>> {
-        let rankings: Vec<Option<Command>> = commands.iter().map(ranking).collect();
         let mut bytes = Vec::new();
-        for (command, ranking) in commands.iter().zip(&rankings) {
+        let mut sent = Vec::new();
+        for command in commands {
+            let rankings = rankings(command);
             command.encode(&mut bytes);
-            if let Some(ranking) = ranking {
+            for ranking in &rankings {
                 ranking.encode(&mut bytes);
             }
+            sent.push((command, rankings));
         }
         self.client.send_encoded(&bytes)?;
         let mut answers = Vec::new();
-        for (command, ranking) in commands.iter().zip(&rankings) {
-            let mut reply = self.reply_to(command)?;
-            let ranking = match ranking {
-                Some(ranking) => self.reply_to(ranking)?,
-                None => Value::Null,
-            };
+        for (command, rankings) in sent {
+            let mut replies = vec![self.reply_to(command)?];
+            for ranking in &rankings {
+                replies.push(self.reply_to(ranking)?);
+            }
+            let mut answer = Answer::of(replies);
             // Such commands end their pipeline, so no reply is outstanding.
             if opens_cursor(command) {
-                reply = self.read_cursor(command, reply)?;
-            } else if starts_build(command) && reply.as_error().is_none() {
+                answer.reply = self.read_cursor(command, answer.reply)?;
+            } else if starts_build(command) && answer.reply.as_error().is_none() {
                 self.await_build(command)?;
             }
-            answers.push(Answer { reply, ranking });
+            answers.push(answer);
         }
         Ok(answers)
     }
@@ -184,15 +209,39 @@ fn starts_build(command: &Command) -> bool {
     ["FT.CREATE", "FT.ALTER", "FT.SYNUPDATE"].iter().any(|name| command.is(name))
 }
 
-/// The command for [`Answer::ranking`].
-fn ranking(command: &Command) -> Option<Command> {
-    if !command.is("FT.SEARCH") {
-        return None;
+/// The commands for [`Answer::ranking`] and [`Answer::verbatim_ranking`].
+fn rankings(command: &Command) -> Vec<Command> {
+    let mut ranking = if command.is("FT.SEARCH") {
+        without_limit(command)
+    } else if command.is("FT.AGGREGATE") && !["*", ""].contains(&command.text(2)) {
+        query_as_search(command)
+    } else {
+        return Vec::new();
+    };
+    ranking.words(&format!("NOCONTENT WITHSCORES WITHSORTKEYS WITHCOUNT LIMIT 0 {ROWS_MAX}"));
+    let mut verbatim = ranking.clone();
+    verbatim.arg("VERBATIM");
+    vec![ranking, verbatim]
+}
+
+fn without_limit(search: &Command) -> Command {
+    let mut search = search.clone();
+    while let Some(start) = search.position("LIMIT") {
+        search.args.drain(start..search.args.len().min(start + 3));
     }
-    let mut ranking = command.clone();
-    while let Some(start) = ranking.position("LIMIT") {
-        ranking.args.drain(start..ranking.args.len().min(start + 3));
+    search
+}
+
+/// The search for the documents that enter an aggregation.
+fn query_as_search(aggregation: &Command) -> Command {
+    let mut search = Command::new("FT.SEARCH");
+    search.args.extend_from_slice(&aggregation.args[1..3]);
+    let parameters: usize =
+        aggregation.option("PARAMS").and_then(|count| count.parse().ok()).unwrap_or(0);
+    for (option, values) in [("VERBATIM", 0), ("DIALECT", 1), ("PARAMS", 1 + parameters)] {
+        if let Some(start) = aggregation.position(option) {
+            search.args.extend(aggregation.args[start..].iter().take(1 + values).cloned());
+        }
     }
-    ranking.words(&format!("NOCONTENT WITHSCORES WITHSORTKEYS LIMIT 0 {ROWS_MAX}"));
-    Some(ranking)
+    search
 }

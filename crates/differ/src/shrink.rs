@@ -33,6 +33,7 @@ pub fn shrink(
             shrinker.shorten_arguments(position)?;
         }
         shrinker.attempt(Case { protocol: Protocol::Resp2, ..shrinker.case.clone() })?;
+        shrinker.attempt(Case { uses_transactions: false, ..shrinker.case.clone() })?;
         if *shrinker.case == before {
             return Ok(());
         }

@@ -10,7 +10,12 @@ const AGGREGATIONS: u32 = 60;
 
 /// An index, its documents, and many aggregations.
 pub(super) fn commands(random: &mut Random) -> Vec<Command> {
-    let index = Index::new(random);
+    let mut index = Index::new(random);
+    // Redis gives up at a missing property or an array, so few of its replies could be compared.
+    if random.chance(80) {
+        index.present_percent = 100;
+        index.fields.retain(|field| !field.is_array);
+    }
     let mut commands = vec![index.create(random)];
     commands.extend(index.documents(random, DOCUMENTS));
     for _ in 0..AGGREGATIONS {
@@ -51,6 +56,7 @@ struct Pipeline<'a> {
     /// Properties that together tell all rows apart.
     unique: Vec<String>,
     names_used: u32,
+    is_sorted: bool,
 }
 
 impl<'a> Pipeline<'a> {
@@ -66,7 +72,7 @@ impl<'a> Pipeline<'a> {
             } else if random.chance(55) {
                 loaded.push(name.clone());
                 properties.push((name, field.kind));
-            } else if field.definition.has("SORTABLE") || random.chance(5) {
+            } else if field.definition.has("SORTABLE") || random.chance(2) {
                 properties.push((name, field.kind));
             }
         }
@@ -76,10 +82,17 @@ impl<'a> Pipeline<'a> {
         }
         if random.chance(8) {
             command.words("LOAD *");
-        } else if random.chance(95) {
+        } else if random.chance(98) {
             command.list("LOAD", &loaded);
         }
-        Self { random, command, properties, unique: vec!["@id".to_owned()], names_used: 0 }
+        Self {
+            random,
+            command,
+            properties,
+            unique: vec!["@id".to_owned()],
+            names_used: 0,
+            is_sorted: false,
+        }
     }
 
     fn stage(&mut self) {
@@ -96,6 +109,8 @@ impl<'a> Pipeline<'a> {
                 self.command.arg("FILTER").arg(condition);
             }
             4..=6 => self.group(),
+            // Redis refuses a second `SORTBY` of the same rows.
+            7 | 8 if self.is_sorted && self.random.chance(90) => {}
             7 | 8 => self.sort(),
             _ => {
                 let limit = self.random.phrase(&["0 2", "0 5", "2 2", "1 50", "0 0", "40 2"]);
@@ -122,6 +137,7 @@ impl<'a> Pipeline<'a> {
             keys.push(("@count".to_owned(), Kind::Numeric));
         }
         self.properties = keys;
+        self.is_sorted = false;
     }
 
     /// Appends a reducer, and returns the type of its result. A list has none.
@@ -130,12 +146,14 @@ impl<'a> Pipeline<'a> {
         let number = self.property(&[Kind::Numeric]).unwrap_or(any.clone());
         let name = self.random.word(
             "COUNT COUNT COUNT_DISTINCT COUNT_DISTINCTISH SUM MIN MAX AVG STDDEV QUANTILE TOLIST \
-             FIRST_VALUE",
+             FIRST_VALUE RANDOM_SAMPLE",
         );
         let mut args = Vec::new();
         match name {
             "COUNT" => {}
             "COUNT_DISTINCT" | "COUNT_DISTINCTISH" | "TOLIST" => args.push(any),
+            // A sample of all values is no longer random.
+            "RANDOM_SAMPLE" => args.extend([any, DOCUMENTS.to_string()]),
             "QUANTILE" => args.extend([number, self.random.word("0 0.25 0.5 0.9 1").to_owned()]),
             "FIRST_VALUE" => {
                 let direction = self.random.word("ASC DESC").to_owned();
@@ -145,7 +163,7 @@ impl<'a> Pipeline<'a> {
         }
         self.command.list(&format!("REDUCE {name}"), &args);
         match name {
-            "TOLIST" => None,
+            "TOLIST" | "RANDOM_SAMPLE" => None,
             "FIRST_VALUE" => Some(kind),
             _ => Some(Kind::Numeric),
         }
@@ -165,7 +183,8 @@ impl<'a> Pipeline<'a> {
             }
         }
         self.command.list("SORTBY", &args);
-        self.random.maybe(35, &mut self.command, &["MAX 2", "MAX 5", "MAX 100"]);
+        self.random.maybe(80, &mut self.command, &["MAX 2", "MAX 5", "MAX 100", "MAX 100"]);
+        self.is_sorted = true;
     }
 
     fn number(&mut self, depth: u32) -> String {
@@ -174,6 +193,10 @@ impl<'a> Pipeline<'a> {
             1 | 2 => self.property(&[Kind::Numeric]).unwrap_or_else(|| "3".to_owned()),
             3..=5 => {
                 let operator = self.random.word("+ - * / % ^");
+                // A remainder of a division by zero crashes Redis.
+                if operator == "%" {
+                    return format!("({} % {})", self.number(0), self.random.word("2 3 7 -7"));
+                }
                 format!("{} {operator} {}", self.number(depth - 1), self.number(depth - 1))
             }
             6 => format!("({})", self.number(depth - 1)),
@@ -191,7 +214,10 @@ impl<'a> Pipeline<'a> {
             _ => match self.random.between(0, 4) {
                 0 => format!("strlen({})", self.string(depth - 1)),
                 1 => format!("to_number({})", self.random.word("'12' '1.5' '-3e2' @id")),
-                2 => "parsetime('2024-02-29 13:05', '%Y-%m-%d %H:%M')".to_owned(),
+                2 => {
+                    let format = self.time_format();
+                    format!("parsetime(timefmt({}{format}){format})", self.timestamp())
+                }
                 3 => format!("contains({}, {})", self.string(depth - 1), self.literal()),
                 _ => {
                     let place = self.property(&[Kind::Geo]).unwrap_or("'13.1,52.2'".to_owned());
@@ -203,7 +229,17 @@ impl<'a> Pipeline<'a> {
     }
 
     fn timestamp(&mut self) -> String {
-        format!("{} * 9876543 + {}", self.number(0), self.random.word("0 951782400 1700000000"))
+        let starts = if self.random.chance(3) { "4200000000" } else { "0 951782400 1700000000" };
+        let has_id = self.properties.iter().any(|(name, _)| name == "@id");
+        let steps = self.random.word(if has_id { "@id @id 0.5 7" } else { "0 1 0.5 7" });
+        format!("{steps} * 9876543 + {}", self.random.word(starts))
+    }
+
+    /// A comma, and a format of `strftime`.
+    fn time_format(&mut self) -> String {
+        const DIRECTIVES: &str = "%F %F %Y-%m-%d %T %H:%M %D %c %r %a %A %b %B %e %j %y %I%p %Z %%";
+        let directives = self.random.several(1, 3, |random| random.word(DIRECTIVES));
+        format!(", '{}'", directives.join(" "))
     }
 
     fn string(&mut self, depth: u32) -> String {
@@ -217,7 +253,8 @@ impl<'a> Pipeline<'a> {
             }
             6 => format!("format('%s: %s%%', {}, {})", self.string(depth - 1), self.number(0)),
             7 => {
-                let format = self.random.phrase(&["", ", '%Y-%m-%d'", ", '%a %b %e %H:%M:%S %j'"]);
+                let format =
+                    if self.random.chance(70) { self.time_format() } else { String::new() };
                 format!("timefmt({}{format})", self.timestamp())
             }
             8 if depth == 2 => {

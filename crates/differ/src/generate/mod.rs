@@ -2,6 +2,7 @@
 
 mod aggregate;
 mod avoided;
+mod hybrid;
 mod info;
 mod json;
 mod query;
@@ -35,11 +36,13 @@ pub enum Area {
     Pieces,
     /// Vectors of all types and metrics, `KNN` and `VECTOR_RANGE`.
     Vector,
+    /// `FT.HYBRID`, which needs Redis 8.4 or another Flotilla as the reference.
+    Hybrid,
 }
 
 impl Area {
-    /// All areas.
-    pub const ALL: [Self; 7] = [
+    /// The areas that Redis 7.4 has.
+    pub const OF_REDIS_7: [Self; 7] = [
         Self::Json,
         Self::Schema,
         Self::Search,
@@ -61,10 +64,11 @@ impl Area {
             Self::Aggregate => aggregate::commands(random),
             Self::Info => info::commands(random),
             Self::Vector => vectors::commands(random),
+            Self::Hybrid => hybrid::commands(random),
         };
         let first = commands[0].clone();
         commands.retain(|command| !avoided::is_avoided(command, &first));
-        Case { protocol, commands }
+        Case { protocol, uses_transactions: random.chance(10), commands }
     }
 }
 

@@ -21,6 +21,15 @@ impl<'a> Query<'a> {
         Self { random, index, dialect, parameters: Vec::new(), has_distance: false }
     }
 
+    /// A query of dialect 1 or 2, with operators nested up to `depth`.
+    pub(super) fn without_parameters(
+        random: &'a mut Random,
+        index: &'a Index,
+        depth: u32,
+    ) -> String {
+        Self { dialect: 1, ..Self::new(random, index) }.expression(depth)
+    }
+
     /// A whole query, with operators nested up to `depth`.
     pub(super) fn text(&mut self, depth: u32) -> String {
         let filter = if self.random.chance(12) { "*".to_owned() } else { self.expression(depth) };

@@ -51,6 +51,8 @@ pub(super) struct Index {
     pub(super) fields: Vec<Field>,
     /// The share of values, in percent, that are empty, malformed or of another type.
     pub(super) odd_percent: u32,
+    /// The share of fields, in percent, that a document has.
+    pub(super) present_percent: u32,
 }
 
 /// An index with odd documents. Documents and definition change between simple searches.
@@ -92,7 +94,7 @@ impl Index {
                 fields.push(Field::new(random, name, kind, is_json));
             }
         }
-        Self { is_json, language, fields, odd_percent: 0 }
+        Self { is_json, language, fields, odd_percent: 0, present_percent: 88 }
     }
 
     /// The index's `FT.CREATE`.
@@ -134,7 +136,7 @@ impl Index {
     fn document(&self, random: &mut Random, id: u32) -> Command {
         let mut members = vec![("id", id.to_string().into_bytes())];
         for field in &self.fields {
-            if random.chance(88) {
+            if random.chance(self.present_percent) {
                 members.push((field.name, self.value(random, field)));
             }
         }
@@ -190,7 +192,7 @@ impl Index {
             _ => serde_json::Value::from(self.scalar(random, field)).to_string(),
         };
         if field.is_array {
-            return format!("[{}]", random.several(0, 3, json).join(",")).into_bytes();
+            return format!("[{}]", random.several(1, 3, json).join(",")).into_bytes();
         }
         json(random).into_bytes()
     }
@@ -210,7 +212,7 @@ impl Index {
 }
 
 impl Field {
-    fn new(random: &mut Random, name: &'static str, kind: Kind, is_json: bool) -> Self {
+    pub(super) fn new(random: &mut Random, name: &'static str, kind: Kind, is_json: bool) -> Self {
         let is_array = is_json && !matches!(kind, Kind::Shape | Kind::Vector) && random.chance(25);
         let mut definition = if is_array && random.chance(70) {
             Command::new(&format!("$.{name}[*] AS {name}"))

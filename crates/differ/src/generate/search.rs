@@ -44,7 +44,8 @@ fn search(random: &mut Random, index: &Index) -> Command {
     let has_distance = query.has_distance;
     let mut options = vec![query.options()];
     // Without stems, fewer listed differences can excuse a search.
-    if random.chance(25) {
+    let loses_stems = search.text(2).contains('-') || search.text(2).contains("KNN");
+    if random.chance(if loses_stems { 70 } else { 15 }) {
         options.push(Command::new("VERBATIM").args);
     }
     for _ in 0..random.between(0, 5) {
@@ -81,7 +82,8 @@ fn option(random: &mut Random, index: &Index, has_distance: bool) -> Command {
             let keys = random.several(1, 5, |random| schema::key(random.between(0, DOCUMENTS)));
             format!("INKEYS {} {}", keys.len(), keys.join(" "))
         }
-        20 => random.phrase(&["INFIELDS 1 t", "INFIELDS 2 t u", "INORDER"]).to_owned(),
+        20 if field.name == "u" => "INFIELDS 2 t u".to_owned(),
+        20 => random.phrase(&["INFIELDS 1 t", "INORDER"]).to_owned(),
         21 => format!("FILTER n {} {}", random.word("-inf 0 (2 3"), random.word("5 (7 +inf")),
         22 if index.field(random, Kind::Geo).is_some() => {
             format!("GEOFILTER p {} 40 km", schema::place(random).join(" "))

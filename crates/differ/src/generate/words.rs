@@ -87,9 +87,9 @@ impl Language {
         let mut text = self.word(random).to_owned();
         for _ in 0..random.between(0, words_max) {
             let odd = [", ", ". ", "-", "! ", "  ", "\t", "'", "/", " (", ": ", "\\-"];
-            text += match random.between(0, 199) {
+            text += match random.between(0, 599) {
                 0 => random.phrase(&["\n", "\u{a0}", "’"]),
-                1..=30 => random.phrase(&odd),
+                1..=90 => random.phrase(&odd),
                 _ => " ",
             };
             text += self.word(random);

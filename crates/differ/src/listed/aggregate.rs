@@ -2,14 +2,41 @@
 
 use flotilla_resp::Value;
 
+use super::stages::{Stage, stages};
 use super::{Exchange, Rule};
 use crate::Command;
-use crate::reply::{entry_mut, number, pages_mut, rows_mut, show, visit, visit_both};
+use crate::reply::{entry_mut, number, pages_mut, rows, rows_mut, show, text, visit, visit_both};
+use crate::server::opens_cursor;
 
 /// Redis prints twelve digits of a number.
 const PRINTED_ERROR_MAX: f64 = 1e-11;
 
+/// The rows that a `SORTBY` without a limit keeps in Redis.
+const DEFAULT_ROWS: usize = 10;
+/// Parts of Redis's errors for stages that work here.
+const REFUSALS: [&str; 4] = [
+    "Multiple SORTBY steps",
+    "not loaded nor in",
+    "No such property",
+    "not present in document or pipeline",
+];
+
 pub(super) const RULES: &[Rule] = &[
+    Rule::adjusting("`SORTBY` without `MAX`", "All rows stay. Redis keeps ten.", rows_after_ten)
+        .or_excusing(may_sort_other_rows),
+    Rule::adjusting(
+        "end of a cursor",
+        "The last rows may come with the cursor 0, where Redis sends an empty page after them.",
+        empty_last_page,
+    ),
+    Rule::excusing(
+        "more stages work",
+        "A stage loads the fields that it reads, and a second `SORTBY` sorts again. Redis refuses.",
+        |exchange| {
+            let error = text(&exchange.theirs);
+            exchange.ours.as_error().is_none() && REFUSALS.iter().any(|it| error.contains(it))
+        },
+    ),
     Rule::adjusting(
         "number of rows",
         "The number before the rows is exact. In Redis, it counts the rows that some stage had \
@@ -18,7 +45,8 @@ pub(super) const RULES: &[Rule] = &[
     ),
     Rule::adjusting(
         "order of lists",
-        "`TOLIST` has a fixed order. Redis has the order of a hash table.",
+        "`TOLIST` and `RANDOM_SAMPLE` have a fixed order. Redis has the order of a hash table, or \
+         of the writes.",
         order_of_lists,
     ),
     Rule::adjusting(
@@ -52,22 +80,63 @@ fn order(command: &Command) -> Order {
     // The generator writes the documents in the order of their keys, each with a unique `id`.
     let mut order = Order { is_total: true, is_cut_in_ties: false };
     let mut unique = vec!["@id"];
-    for position in 3..command.args.len() {
-        let count = command.text(position + 1).parse().unwrap_or(0).min(command.args.len());
-        let list: Vec<&str> = (0..count).map(|item| command.text(position + 2 + item)).collect();
-        match command.text(position) {
+    let mut is_cut = false;
+    for Stage { kind, arguments, .. } in stages(command) {
+        match kind.as_str() {
             "GROUPBY" => {
-                order.is_total = list.is_empty();
-                unique = list;
+                order.is_cut_in_ties |= is_cut && !order.is_total;
+                is_cut = false;
+                order.is_total = arguments.is_empty();
+                unique = arguments;
             }
-            "SORTBY" => order.is_total = unique.iter().all(|name| list.contains(name)),
-            "LIMIT" | "MAX" if command.text(position - 1) != "REDUCE" => {
-                order.is_cut_in_ties |= !order.is_total;
-            }
+            "SORTBY" => order.is_total = unique.iter().all(|name| arguments.contains(name)),
+            "LIMIT" => is_cut = true,
             _ => {}
         }
     }
+    order.is_cut_in_ties |= is_cut && !order.is_total;
     order
+}
+
+/// Whether a `SORTBY` has no `MAX` and no `LIMIT` among the stages around it, up to a `GROUPBY`.
+fn has_endless_sort(command: &Command) -> bool {
+    let stages = stages(command);
+    let has = |stages: &[Stage<'_>], kind: &str| stages.iter().any(|stage| stage.kind == kind);
+    let mut sections = stages.split(|stage| stage.kind == "GROUPBY");
+    sections.any(|section| has(section, "SORTBY") && !has(section, "LIMIT"))
+}
+
+fn rows_after_ten(exchange: &mut Exchange<'_>) {
+    if has_endless_sort(exchange.command)
+        && rows(&exchange.theirs).len() == DEFAULT_ROWS
+        && let Some(rows) = rows_mut(&mut exchange.ours)
+    {
+        rows.truncate(DEFAULT_ROWS);
+    }
+}
+
+/// Whether the ten rows of Redis's `SORTBY` are not simply the first ten of our reply.
+fn may_sort_other_rows(exchange: &Exchange<'_>) -> bool {
+    let command = exchange.command;
+    let stages = stages(command);
+    let mut later = stages.iter().skip_while(|stage| stage.kind != "SORTBY");
+    let is_hidden = later.any(|stage| stage.kind == "GROUPBY" || stage.kind == "FILTER");
+    exchange.ours.as_error().is_none()
+        && has_endless_sort(command)
+        && (is_hidden || !order(command).is_total || opens_cursor(command))
+}
+
+fn empty_last_page(exchange: &mut Exchange<'_>) {
+    if !opens_cursor(exchange.command) {
+        return;
+    }
+    for reply in exchange.both() {
+        if let Value::Array(pages) = reply
+            && pages.len() > 1
+        {
+            pages.pop_if(|page| rows(page).is_empty());
+        }
+    }
 }
 
 fn number_of_rows(exchange: &mut Exchange<'_>) {
@@ -81,7 +150,7 @@ fn number_of_rows(exchange: &mut Exchange<'_>) {
 
 fn order_of_lists(exchange: &mut Exchange<'_>) {
     let command = exchange.command;
-    if !command.has("TOLIST") {
+    if !command.has("TOLIST") && !command.has("RANDOM_SAMPLE") {
         return;
     }
     let pages = exchange.both().into_iter().flat_map(|reply| pages_mut(reply, command));
@@ -114,7 +183,7 @@ fn order_of_rows(exchange: &mut Exchange<'_>) {
 fn digits_of_numbers(exchange: &mut Exchange<'_>) {
     visit_both("", &mut exchange.ours, &mut exchange.theirs, &mut |_, ours, theirs| {
         if let (Some(our), Some(their)) = (number(ours), number(theirs))
-            && our.to_bits() != their.to_bits()
+            && ours != theirs
             && (our - their).abs() <= PRINTED_ERROR_MAX * their.abs()
         {
             *ours = theirs.clone();

@@ -32,9 +32,9 @@ pub(super) const RULES: &[Rule] = &[
     ),
     Rule::adjusting(
         "counters of an index",
-        "An index has no garbage collector, clock, cursors or counters of use. So \
-         `total_indexing_time`, `number_of_uses`, `cleaning`, `gc_stats`, `cursor_stats` and \
-         `dialect_stats` are zero.",
+        "An index has no garbage collector, clock or counters of use. So `total_indexing_time`, \
+         `number_of_uses`, `cleaning`, `gc_stats` and `dialect_stats` are zero. `cursor_stats` \
+         counts the cursors of the answering node, and has Flotilla's limit.",
         |exchange| blank_entries(exchange, COUNTERS),
     ),
     Rule::adjusting(
@@ -42,6 +42,20 @@ pub(super) const RULES: &[Rule] = &[
         "`FT.INFO` counts the keys that fail now, and explains the least of them. Redis counts all \
          failures since its start, and explains the latest.",
         indexing_failures,
+    ),
+    Rule::adjusting(
+        "failures of fields",
+        "A JSON value of the wrong type counts as a failure of its field too. Redis counts it only \
+         for the index.",
+        failures_of_fields,
+    ),
+    Rule::excusing(
+        "two faults of an alias",
+        "If the alias exists and the index does not, `FT.ALIASADD` names the first fault, and Redis \
+         the second.",
+        |exchange| {
+            text(&exchange.ours) == "Alias already exists" && exchange.theirs.as_error().is_some()
+        },
     ),
     Rule::adjusting(
         "settings",
@@ -86,37 +100,41 @@ fn blank_number(value: &mut Value) {
 
 fn indexing_failures(exchange: &mut Exchange<'_>) {
     let failures = |info| entry(info, "hash_indexing_failures").and_then(number);
-    let (Some(ours), Some(theirs)) = (failures(&exchange.ours), failures(&exchange.theirs)) else {
-        return;
-    };
+    let Some(ours) = failures(&exchange.ours) else { return };
+    let Some(theirs) = failures(&exchange.theirs) else { return };
+    let mut blanked = vec!["last indexing error"];
+    if theirs > 1.0 || ours < theirs {
+        blanked.push("last indexing error key");
+    }
     // Only a later write can end a failure.
-    let may_have_ended = ours < theirs && has_second_write(exchange.earlier);
-    let has_same_count = ours.total_cmp(&theirs).is_eq();
-    if !has_same_count && !may_have_ended {
+    if ours < theirs && has_second_write(exchange.earlier) {
+        blanked.extend(["indexing failures", "hash_indexing_failures"]);
+    }
+    for info in exchange.both() {
+        remove_details(info, &blanked);
+    }
+}
+
+fn failures_of_fields(exchange: &mut Exchange<'_>) {
+    if !exchange.earlier.iter().any(|command| command.is("JSON.SET")) {
         return;
     }
-    let keeps_details = has_same_count && ours <= 1.0;
     for info in exchange.both() {
-        visit(info, &mut |value| {
-            let blanked: &[&str] = if keeps_details {
-                &["last indexing error"]
-            } else if has_same_count {
-                &["last indexing error", "last indexing error key"]
-            } else {
-                &[
-                    "last indexing error",
-                    "last indexing error key",
-                    "indexing failures",
-                    "hash_indexing_failures",
-                ]
-            };
-            for name in blanked {
-                if let Some(detail) = entry_mut(value, name) {
-                    *detail = Value::Null;
-                }
-            }
-        });
+        if let Some(fields) = entry_mut(info, "field statistics") {
+            remove_details(fields, &["indexing failures", "last indexing error key"]);
+        }
     }
+}
+
+/// Sets the entries with these names to null, at any depth.
+fn remove_details(info: &mut Value, names: &[&str]) {
+    visit(info, &mut |value| {
+        for name in names {
+            if let Some(detail) = entry_mut(value, name) {
+                *detail = Value::Null;
+            }
+        }
+    });
 }
 
 /// Whether two writes name the same key.

@@ -62,6 +62,8 @@ struct Dispute<'a> {
     may_be_missed: bool,
     /// Whether a clause that finds too much in Redis would.
     may_be_added: bool,
+    /// Whether the servers agree on the document under `VERBATIM`.
+    needs_expansion: bool,
 }
 
 impl Dispute<'_> {
@@ -78,12 +80,14 @@ fn is_excused(exchange: &Exchange<'_>, cause: Cause) -> bool {
     let query = Query::of(exchange);
     let ours = sorted_ids(exchange.our_ranking);
     let theirs = sorted_ids(exchange.their_ranking);
+    let [our_verbatim, their_verbatim] = exchange.verbatim_rankings.map(sorted_ids);
     let mut disputes = Vec::new();
     for key in ours.iter().chain(&theirs).filter(|key| ours.contains(key) != theirs.contains(key)) {
         disputes.push(Dispute {
             written: query.written(key),
             may_be_missed: ours.contains(key) || query.has_negation(),
             may_be_added: theirs.contains(key) || query.has_negation(),
+            needs_expansion: our_verbatim.contains(key) == their_verbatim.contains(key),
         });
     }
     let has_cause = |dispute: &Dispute<'_>| CAUSES.iter().any(|cause| cause(&query, dispute));
@@ -117,11 +121,11 @@ fn hidden_stems(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
 }
 
 fn unstemmed_fields(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
-    dispute.may_be_added && query.expands() && query.index_has("NOSTEM")
+    dispute.may_be_added && dispute.needs_expansion && query.index_has("NOSTEM")
 }
 
 fn unexpanded_words(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
-    dispute.may_be_missed && query.expands() && (query.has_negation() || query.has_knn())
+    dispute.may_be_missed && dispute.needs_expansion && (query.has_negation() || query.has_knn())
 }
 
 fn quoted_stop_words(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {

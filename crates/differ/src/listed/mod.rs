@@ -5,12 +5,14 @@
 //! remove just that difference, so that the rest of the replies is still compared.
 
 mod aggregate;
+mod expressions;
 mod general;
 mod info;
 mod json;
 mod matches;
 mod query;
 mod search;
+mod stages;
 mod vectors;
 
 use std::fmt::Write as _;
@@ -26,18 +28,12 @@ pub struct Rule {
     pub name: &'static str,
     /// The difference, as `docs/COMPAT.md` tells it to users.
     pub(crate) text: &'static str,
-    pub(crate) effect: Effect,
+    /// Removes the listed difference from the replies. The rules of a table apply in order.
+    pub(crate) adjusts: Option<fn(&mut Exchange<'_>)>,
+    /// Returns whether the replies may differ in any way. Applies only after all adjustments failed.
+    pub(crate) excuses: Option<fn(&Exchange<'_>) -> bool>,
     /// Whether the servers' data differs afterwards, so that later replies can't be compared.
     pub(crate) ends_case: bool,
-}
-
-/// How a rule treats two different replies.
-#[derive(Debug)]
-pub(crate) enum Effect {
-    /// Removes the listed difference from the replies. The rules of a table apply in order.
-    Adjusts(fn(&mut Exchange<'_>)),
-    /// Returns whether the replies may differ in any way. Applies only after all adjustments failed.
-    Excuses(fn(&Exchange<'_>) -> bool),
 }
 
 /// A command and its two replies, whose rows have RESP3's names in both protocols.
@@ -51,6 +47,8 @@ pub(crate) struct Exchange<'a> {
     /// See [`crate::Answer::ranking`].
     pub(crate) our_ranking: &'a Value,
     pub(crate) their_ranking: &'a Value,
+    /// Ours and theirs. See [`crate::Answer::verbatim_ranking`].
+    pub(crate) verbatim_rankings: [&'a Value; 2],
 }
 
 impl Rule {
@@ -59,7 +57,7 @@ impl Rule {
         text: &'static str,
         change: fn(&mut Exchange<'_>),
     ) -> Self {
-        Self { name, text, effect: Effect::Adjusts(change), ends_case: false }
+        Self { name, text, adjusts: Some(change), excuses: None, ends_case: false }
     }
 
     const fn excusing(
@@ -67,7 +65,11 @@ impl Rule {
         text: &'static str,
         applies: fn(&Exchange<'_>) -> bool,
     ) -> Self {
-        Self { name, text, effect: Effect::Excuses(applies), ends_case: false }
+        Self { name, text, adjusts: None, excuses: Some(applies), ends_case: false }
+    }
+
+    const fn or_excusing(self, applies: fn(&Exchange<'_>) -> bool) -> Self {
+        Self { excuses: Some(applies), ..self }
     }
 
     const fn ending_case(self) -> Self {
@@ -89,7 +91,7 @@ struct Table {
     rules: &'static [Rule],
 }
 
-static TABLES: [Table; 7] = [
+static TABLES: &[Table] = &[
     Table { title: "All replies", covers: |_| true, rules: general::RULES },
     Table {
         title: "JSON replies",
@@ -110,6 +112,11 @@ static TABLES: [Table; 7] = [
         title: "Replies of vector queries",
         covers: |command| command.name().starts_with("FT."),
         rules: vectors::RULES,
+    },
+    Table {
+        title: "Values of expressions and reducers",
+        covers: |command| command.is("FT.AGGREGATE"),
+        rules: expressions::RULES,
     },
     Table {
         title: "Replies of aggregations",
@@ -136,7 +143,7 @@ pub fn compat_section() -> String {
          RediSearch 2.10 and RedisJSON 2.8,\nand allows only these differences. \
          `UPDATE_COMPAT=1 cargo test -p flotilla-differ` generates this section.\n",
     );
-    for Table { title, rules, .. } in &TABLES {
+    for Table { title, rules, .. } in TABLES {
         let mut write = |line: &str| writeln!(section, "{line}").expect("a string takes any text");
         write(&format!("\n### {title}\n\n| subject | difference |\n|---|---|"));
         for Rule { name, text, .. } in *rules {

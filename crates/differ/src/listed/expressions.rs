@@ -1,0 +1,306 @@
+//! The listed differences of the values that expressions and reducers compute.
+//!
+//! Each rule names the stages whose results may differ. The properties that depend on those stages
+//! are blanked, and all others are still compared. Only if such a property chooses, groups or
+//! orders the rows, the reply is excused.
+
+use flotilla_resp::Value;
+
+use super::stages::{Reach, Stage, reach, stages};
+use super::{Exchange, Rule};
+use crate::Command;
+use crate::reply::{entry_mut, pages_mut, rows_mut, text, visit};
+
+/// The generator's fields. `LOAD` may give each an alias that begins with `x`.
+const FIELDS: [&str; 8] = ["t", "g", "n", "u", "h", "m", "p", "s"];
+
+/// Declares a rule by a function that gives the reach of its difference.
+macro_rules! rule {
+    ($name:literal, $text:literal, $reach:expr) => {
+        Rule::adjusting($name, $text, |exchange| {
+            let reach = $reach(&*exchange);
+            blank(exchange, &reach);
+        })
+        .or_excusing(|exchange| have_rows(exchange) && $reach(exchange).changes_rows)
+    };
+}
+
+pub(super) const RULES: &[Rule] = &[
+    Rule::excusing(
+        "missing properties",
+        "An expression with a missing property gives null. Redis fails, or ends its rows there.",
+        |exchange| gives_up_at(exchange, &lacking(exchange)),
+    ),
+    Rule::excusing(
+        "arrays in expressions",
+        "A field with several JSON values counts as its first value, also from dialect 3 on. \
+         Redis fails, or ends its rows there.",
+        |exchange| gives_up_at(exchange, &arrays(exchange)),
+    ),
+    rule!(
+        "arrays in stages",
+        "So does such a field in a reducer, a sort or a comparison. Redis may take its JSON text.",
+        arrays_in_stages
+    ),
+    rule!(
+        "`AVG`",
+        "The mean is that of the numbers. Redis also counts the rows without a number.",
+        averages
+    ),
+    rule!("`COUNT_DISTINCTISH`", "The count is exact. Redis estimates.", estimates),
+    rule!(
+        "`lower` and `upper`",
+        "Letters beyond ASCII change too. Redis changes only ASCII.",
+        letters_beyond_ascii
+    ),
+    rule!(
+        "division by zero",
+        "The quotient is infinite, and NaN equals no number. RediSearch 2.10 gives NaN, which \
+         there equals every number.",
+        undefined_numbers
+    ),
+    rule!(
+        "remainders",
+        "`%` keeps fractions. RediSearch 2.10 cuts both operands to integers, and crashes at 0.",
+        remainders
+    ),
+    rule!(
+        "precedence",
+        "`&&` binds more tightly than `||`, and `^` than `*` and the `^` before. RediSearch 2.10 \
+         goes from left to right there.",
+        precedence
+    ),
+    rule!(
+        "`FIRST_VALUE`",
+        "With `BY`, rows without that property come last. In Redis, the order of the rows decides.",
+        first_values
+    ),
+    rule!(
+        "dates after 2100",
+        "`hour`, `day` and `month` know that 2100 has no leap day. Redis is off by days.",
+        late_dates
+    ),
+    rule!(
+        "copied properties",
+        "After `APPLY @a AS b`, `b` compares as `a` does. In Redis, all its values are then equal.",
+        copies
+    ),
+    rule!(
+        "numbers after `LOAD *`",
+        "A numeric field of a hash sorts as a number. Redis then sorts its text.",
+        digits_as_text
+    ),
+    rule!(
+        "`parsetime` without a date",
+        "A format without a whole date may give another day than Redis's C library does.",
+        partial_dates
+    ),
+    Rule::adjusting(
+        "sign of NaN",
+        "NaN has no sign. In Redis, the processor decides.",
+        sign_of_nan,
+    ),
+    rule!(
+        "order of `split`'s lists",
+        "Lists compare by all their elements. Redis compares only the first ones, or nothing.",
+        lists
+    ),
+];
+
+fn have_rows(exchange: &Exchange<'_>) -> bool {
+    exchange.ours.as_error().is_none() && exchange.theirs.as_error().is_none()
+}
+
+/// Removes the properties that may differ from all rows.
+fn blank(exchange: &mut Exchange<'_>, reach: &Reach) {
+    let command = exchange.command;
+    let pages = exchange.both().into_iter().flat_map(|reply| pages_mut(reply, command));
+    for row in pages.filter_map(rows_mut).flatten() {
+        if let Some(Value::Map(properties)) = entry_mut(row, "extra_attributes") {
+            properties.retain(|(name, _)| reach.properties.iter().all(|it| it != text(name)));
+        }
+    }
+}
+
+fn reach_of(exchange: &Exchange<'_>, differs: impl Fn(&Stage<'_>) -> bool) -> Reach {
+    reach(&stages(exchange.command), Vec::new(), differs)
+}
+
+/// Whether an expression reads one of these properties, and we have answered.
+fn gives_up_at(exchange: &Exchange<'_>, names: &[String]) -> bool {
+    let reads = |stage: &Stage<'_>| stage.is_expression() && stage.reads(names);
+    exchange.ours.as_error().is_none() && stages(exchange.command).iter().any(reads)
+}
+
+fn arrays_in_stages(exchange: &Exchange<'_>) -> Reach {
+    let arrays = fields_where(exchange, has_array);
+    let is_exact = |stage: &Stage<'_>| ["GROUPBY", "COUNT_DISTINCT"].contains(&stage.kind.as_str());
+    reach_of(exchange, |stage| stage.reads(&arrays) && !is_exact(stage))
+}
+
+fn averages(exchange: &Exchange<'_>) -> Reach {
+    let mut no_numbers = lacking(exchange);
+    let texts = ["t", "g", "u", "h", "p", "s"];
+    no_numbers.extend(texts.into_iter().flat_map(with_alias).chain(["__key".to_owned()]));
+    let no_numbers = derived(exchange, no_numbers);
+    reach_of(exchange, |stage| stage.kind == "AVG" && stage.reads(&no_numbers))
+}
+
+fn letters_beyond_ascii(exchange: &Exchange<'_>) -> Reach {
+    let has_letters = |write: &Command, name: &str| !value(write, name).unwrap_or("").is_ascii();
+    let is_literal = |stage: &Stage<'_>| stage.is_expression() && !stage.arguments[0].is_ascii();
+    let fields = fields_where(exchange, has_letters);
+    let names = reach(&stages(exchange.command), fields, is_literal).properties;
+    reach_of(exchange, |stage| {
+        (stage.has("lower(") || stage.has("upper(")) && (stage.reads(&names) || is_literal(stage))
+    })
+}
+
+/// The stages that may divide by zero, or meet the NaN of a function.
+fn undefined_numbers(exchange: &Exchange<'_>) -> Reach {
+    let may_be_zero = |rest: &str| !rest.starts_with(['1', '2', '3', '4', '5', '6', '7', '8', '9']);
+    reach_of(exchange, |stage| {
+        let may_be_nan = ["sqrt(", "log(", "log2(", " ^ "].iter().any(|text| stage.has(text));
+        let compares = ["==", "!=", "<", ">"].iter().any(|text| stage.has(text));
+        (stage.has(" / ") && stage.arguments[0].split(" / ").skip(1).any(may_be_zero))
+            || (may_be_nan && compares)
+    })
+}
+
+/// The generator puts each remainder in parentheses.
+fn remainders(exchange: &Exchange<'_>) -> Reach {
+    let ends_with_integer = |left: &str| {
+        left.rsplit_once('(').is_some_and(|(_, last)| last == "@id" || last.parse::<i64>().is_ok())
+    };
+    reach_of(exchange, |stage| {
+        stage.has(" % ") && !stage.arguments[0].rsplit(" % ").skip(1).all(ends_with_integer)
+    })
+}
+
+fn estimates(exchange: &Exchange<'_>) -> Reach {
+    reach_of(exchange, |stage| stage.kind == "COUNT_DISTINCTISH")
+}
+
+/// The generator's only time after 2100 is this one.
+fn late_dates(exchange: &Exchange<'_>) -> Reach {
+    reach_of(exchange, |stage| stage.has("4200000000"))
+}
+
+fn precedence(exchange: &Exchange<'_>) -> Reach {
+    reach_of(exchange, depends_on_precedence)
+}
+
+fn depends_on_precedence(stage: &Stage<'_>) -> bool {
+    const OPERATORS: &str = "|| && == != < <= > >= + - * / % ^";
+    if !stage.is_expression() {
+        return false;
+    }
+    // The operators so far within each open parenthesis.
+    let mut levels = vec![Vec::new()];
+    for word in stage.arguments[0].split(' ') {
+        levels.extend(word.matches('(').map(|_| Vec::new()));
+        levels.truncate(levels.len().saturating_sub(word.matches(')').count()).max(1));
+        let earlier = levels.last_mut().expect("the outermost level stays");
+        match word {
+            "&&" if earlier.contains(&"||") => return true,
+            "^" if matches!(earlier.last(), Some(&("*" | "/" | "%" | "^"))) => return true,
+            _ if OPERATORS.split(' ').any(|operator| operator == word) => earlier.push(word),
+            _ => {}
+        }
+    }
+    false
+}
+
+fn first_values(exchange: &Exchange<'_>) -> Reach {
+    let lacking = lacking(exchange);
+    reach_of(exchange, |stage| stage.kind == "FIRST_VALUE" && stage.reads(&lacking))
+}
+
+fn lists(exchange: &Exchange<'_>) -> Reach {
+    let lists = reach_of(exchange, |stage| stage.has("split(")).properties;
+    comparisons_of(exchange, &lists)
+}
+
+fn copies(exchange: &Exchange<'_>) -> Reach {
+    let is_copy = |stage: &Stage<'_>| {
+        let inner = stage.arguments.first().map_or("", |text| text.trim_matches(['(', ')']));
+        stage.kind == "APPLY" && inner.starts_with('@') && !inner.contains(' ')
+    };
+    comparisons_of(exchange, &reach_of(exchange, is_copy).properties)
+}
+
+fn digits_as_text(exchange: &Exchange<'_>) -> Reach {
+    let is_hash = exchange.earlier.iter().any(|write| write.is("HSET"));
+    let loads_all = is_hash && exchange.command.option("LOAD") == Some("*");
+    let numbers = if loads_all { ["id", "n", "m"].map(String::from).to_vec() } else { Vec::new() };
+    comparisons_of(exchange, &derived(exchange, numbers))
+}
+
+/// The stages that compare the values of these properties with each other.
+fn comparisons_of(exchange: &Exchange<'_>, names: &[String]) -> Reach {
+    let kinds = ["SORTBY", "FIRST_VALUE", "TOLIST"];
+    reach_of(exchange, |stage| kinds.contains(&stage.kind.as_str()) && stage.reads(names))
+}
+
+fn partial_dates(exchange: &Exchange<'_>) -> Reach {
+    reach_of(exchange, |stage| {
+        stage.has("parsetime(") && stage.arguments[0].split(", '").skip(1).any(lacks_date)
+    })
+}
+
+/// Whether a text begins with a format that has no whole date.
+fn lacks_date(rest: &str) -> bool {
+    let format = rest.split('\'').next().unwrap_or_default();
+    format.starts_with('%') && !["%F", "%Y-%m-%d", "%D", "%c"].iter().any(|it| format.contains(it))
+}
+
+fn sign_of_nan(exchange: &mut Exchange<'_>) {
+    visit(&mut exchange.theirs, &mut |value| {
+        if text(value).contains("-nan") {
+            *value = Value::Bulk(text(value).replace("-nan", "nan").into_bytes());
+        }
+    });
+}
+
+/// The properties that a row may lack.
+fn lacking(exchange: &Exchange<'_>) -> Vec<String> {
+    derived(exchange, fields_where(exchange, |write, name| value(write, name).is_none()))
+}
+
+/// The properties that may hold a JSON array.
+fn arrays(exchange: &Exchange<'_>) -> Vec<String> {
+    let lists_matches = matches!(exchange.command.option("DIALECT"), Some("3" | "4"));
+    let is_array = |write: &Command, name: &str| {
+        has_array(write, name) || (lists_matches && write.is("JSON.SET"))
+    };
+    derived(exchange, fields_where(exchange, is_array))
+}
+
+/// These properties, and those that stages compute from them.
+fn derived(exchange: &Exchange<'_>, properties: Vec<String>) -> Vec<String> {
+    reach(&stages(exchange.command), properties, |_| false).properties
+}
+
+/// The names and aliases of the fields for which a document's write passes a test.
+fn fields_where(exchange: &Exchange<'_>, test: impl Fn(&Command, &str) -> bool) -> Vec<String> {
+    let writes = || exchange.earlier.iter().filter(|it| it.is("HSET") || it.is("JSON.SET"));
+    let fields = FIELDS.into_iter().filter(|name| writes().any(|write| test(write, name)));
+    fields.flat_map(with_alias).collect()
+}
+
+fn with_alias(name: &str) -> [String; 2] {
+    [name.to_owned(), format!("x{name}")]
+}
+
+fn has_array(write: &Command, name: &str) -> bool {
+    write.is("JSON.SET") && value(write, name).is_some_and(|json| json.starts_with('['))
+}
+
+/// The value of a hash's field, or the JSON text from a member's value on.
+fn value<'a>(write: &'a Command, name: &str) -> Option<&'a str> {
+    if write.is("JSON.SET") {
+        return write.text(3).split_once(&format!("\"{name}\":")).map(|(_, rest)| rest);
+    }
+    let position = (2..write.args.len()).step_by(2).find(|at| write.text(*at) == name)?;
+    Some(write.text(position + 1))
+}
