@@ -48,12 +48,11 @@ impl Neighbours {
         }
     }
 
-    /// Adds the neighbours among other documents.
+    /// Adds the neighbours among other documents, for the same goal.
     pub(super) fn merge(&mut self, other: Self) {
-        // Beyond the lesser radius, one side has dropped documents.
-        self.radius = self.radius.min(other.radius);
         self.found.extend(other.found);
         self.prune();
+        assert!(self.radius <= other.radius, "a radius shrinks only around enough documents");
     }
 
     /// Shrinks the radius as far as the goal allows, and drops all that lies beyond.
