@@ -28,6 +28,7 @@ pub const SYNONYM_BYTES_MAX: usize = 256 << 10;
 /// Dimensions of a vector.
 ///
 /// `FT.CREATE` fails. Embeddings have a few thousand.
+/// The default limit on work lets a shard scan about 12 million vectors of 768 floats.
 pub const DIMENSIONS_MAX: usize = 32_768;
 
 /// The arguments of a search, and its query with the parameters filled in.
