@@ -123,7 +123,7 @@ impl Field {
         options.iter().flat_map(|it| it.split(' ')).map(str::to_owned).collect()
     }
 
-    /// Whether Redis's distances have only a few digits, so that no query may depend on their order.
+    /// Whether Redis's distances have so few digits that no query may depend on their order.
     fn is_coarse(&self) -> bool {
         self.metric == "COSINE" && self.element.ends_with("16")
     }
