@@ -25,8 +25,9 @@ const SECTIONS: [(&str, &str); 9] = [
     ("search", "Indexes and searches"),
 ];
 
-/// These constants only choose where a command runs, and refuse nothing.
-const THRESHOLDS: [&str; 4] = [
+/// These constants only choose where a command runs, or convert units. They refuse nothing.
+const THRESHOLDS: [&str; 5] = [
+    "WORK_PER_MS",
     "UNTRIED_INSTRUCTIONS_MAX",
     "SHORT_INSTRUCTIONS_MAX",
     "SHORT_ELEMENTS_MAX",

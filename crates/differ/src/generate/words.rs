@@ -43,7 +43,8 @@ pub(super) const OTHER_LANGUAGES: [Language; 10] = [
     Language { name: "swedish", words: "bil bilar bilarna flicka flickor springa springer Å år" },
     Language {
         name: "russian",
-        words: "книга книги книгами Книга бежать бежит город города Москва москве красный красная и",
+        words: "книга книги книгами Книга бежать бежит город города Москва москве \
+            красный красная и",
     },
     Language {
         name: "greek",

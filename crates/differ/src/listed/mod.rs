@@ -30,7 +30,7 @@ pub struct Rule {
     pub(crate) text: &'static str,
     /// Removes the listed difference from the replies. The rules of a table apply in order.
     pub(crate) adjusts: Option<fn(&mut Exchange<'_>)>,
-    /// Returns whether the replies may differ in any way. Applies only after all adjustments failed.
+    /// Returns whether the replies may differ in any way. Applies only if all adjustments fail.
     pub(crate) excuses: Option<fn(&Exchange<'_>) -> bool>,
     /// Whether the servers' data differs afterwards, so that later replies can't be compared.
     pub(crate) ends_case: bool,

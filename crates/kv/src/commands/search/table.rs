@@ -252,8 +252,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: 2,
         summary: "Returns the definition and the size of an index.",
         syntax: "index",
-        difference: "Has Redis's entries in Redis's order. Sizes are those of Flotilla's structures, \
-                     and the counters of structures that Flotilla lacks are zero.",
+        difference: "Has Redis's entries in Redis's order. Sizes are those of Flotilla's \
+                     structures, and the counters of structures that Flotilla lacks are zero.",
         tips: &["nondeterministic_output"],
         route: Route::Search(Verb::Info),
         ..READ
