@@ -25,7 +25,10 @@ causes! {
         "`É` equals `é` in words and tags. RediSearch 2.10 folds only ASCII there.";
     odd_values: "odd values",
         "A number may have spaces around it, a geo point needs two numbers, and a `SORTABLE` field \
-         may have an empty array. In Redis, the reverse holds for each.";
+         may have an empty array. In Redis, the reverse holds for each. An invalid shape fails its \
+         document; Redis counts that failure, but keeps the document.";
+    short_affixes: "affixes of one letter",
+        "`a*` finds all words that begin with `a`. In Redis it finds none.";
     hidden_stems: "patterns and stems",
         "A suffix, an infix, a wildcard or a fuzzy word finds only words of documents. In Redis it \
          also finds their stems and phonetic codes: `*di` finds `studies`.";
@@ -108,11 +111,26 @@ fn capitals(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
 }
 
 fn odd_values(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    has_odd_value(query, &dispute.written)
+}
+
+/// Whether only one server may index a document with these [writes](Query::written).
+pub(super) fn has_odd_value(query: &Query<'_>, written: &[&str]) -> bool {
     let is_odd = |value: &&str| {
         let has_empty_array = value.contains(":[]") || value.contains(":[null]");
         [" ", " 5", "5 "].contains(value) || (has_empty_array && query.index_has("SORTABLE"))
     };
-    dispute.written.iter().any(is_odd)
+    // The field `s` holds the shapes, and each valid one is a `POINT` or a `POLYGON`.
+    let is_invalid_shape = |pair: &[&str]| {
+        let is_in_json = pair[1].contains("\"s\":") && !pair[1].contains("\"s\":\"PO");
+        is_in_json || (pair[0] == "s" && !pair[1].starts_with("PO"))
+    };
+    written.iter().any(is_odd) || written.windows(2).any(is_invalid_shape)
+}
+
+fn short_affixes(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let is_short = |word: &str| word.contains('*') && word.trim_matches('*').chars().count() == 1;
+    dispute.may_be_missed && query.words().into_iter().any(is_short)
 }
 
 fn hidden_stems(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {

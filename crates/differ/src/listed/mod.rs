@@ -7,6 +7,7 @@
 mod aggregate;
 mod expressions;
 mod general;
+mod highlights;
 mod info;
 mod json;
 mod matches;
@@ -100,13 +101,18 @@ static TABLES: &[Table] = &[
     },
     Table {
         title: "Replies of indexes and searches",
-        covers: |command| command.name().starts_with("FT."),
+        covers: |command| command.name().starts_with("FT.") || command.is("DBSIZE"),
         rules: search::RULES,
     },
     Table {
         title: "Matches of queries",
         covers: |command| command.name().starts_with("FT."),
         rules: matches::RULES,
+    },
+    Table {
+        title: "Highlights and summaries",
+        covers: |command| command.has("HIGHLIGHT") || command.has("SUMMARIZE"),
+        rules: highlights::RULES,
     },
     Table {
         title: "Replies of vector queries",

@@ -2,7 +2,8 @@
 
 use flotilla_resp::Value;
 
-use super::query::Query;
+use super::matches::has_odd_value;
+use super::query::{Query, is_pattern};
 use super::{Exchange, Rule};
 use crate::reply::{entry, entry_mut, rows, rows_mut, show, text, visit_both};
 
@@ -22,7 +23,8 @@ pub(super) const RULES: &[Rule] = &[
         "scores",
         "The default scorer is `BM25STD`, as in Redis 8, and scores depend only on the live data. \
          So scores, and the order by score, differ from those of RediSearch 2.10. Without \
-         `SORTBY`, the rows of `KNN` come nearest first.",
+         `SORTBY`, the rows of `KNN` come nearest first. `DISMAX` differs only in adding up all \
+         forms of a word or a pattern, and in keeping weights below 1.",
         scores,
     ),
     Rule::adjusting(
@@ -48,6 +50,11 @@ pub(super) const RULES: &[Rule] = &[
         "`FT.TAGVALS` has the tags of the live documents, with all capitals folded. Redis keeps \
          the tags of changed documents until it collects its garbage.",
         tags_of_the_past,
+    ),
+    Rule::excusing(
+        "documents with odd values",
+        "`FT.TAGVALS` and `FT.DROPINDEX … DD` cover the documents that each server has indexed.",
+        counts_odd_document,
     ),
     Rule::excusing(
         "order of arrays",
@@ -111,7 +118,11 @@ fn ties(exchange: &mut Exchange<'_>) {
 }
 
 fn scores(exchange: &mut Exchange<'_>) {
-    if !exchange.command.is("FT.SEARCH") || exchange.command.option("SCORER") == Some("DISMAX") {
+    let query = Query::of(exchange);
+    let has_forms = query.expands() || query.words().into_iter().any(is_pattern);
+    let has_fraction = query.index_has("0.5") && !query.words().is_empty();
+    let is_dis_max = exchange.command.option("SCORER") == Some("DISMAX");
+    if !exchange.command.is("FT.SEARCH") || (is_dis_max && !has_forms && !has_fraction) {
         return;
     }
     for row in exchange.both().into_iter().filter_map(rows_mut).flatten() {
@@ -213,6 +224,14 @@ fn tags_of_the_past(exchange: &mut Exchange<'_>) {
     theirs.retain(|tag| !has_past || ours.contains(tag));
     theirs.sort_by(|left, right| text(left).cmp(text(right)));
     theirs.dedup();
+}
+
+fn counts_odd_document(exchange: &Exchange<'_>) -> bool {
+    let query = Query::of(exchange);
+    let has_deleted = exchange.earlier.last().is_some_and(|it| it.has("DD"));
+    let mut keys = exchange.earlier.iter().map(|it| it.text(1));
+    (exchange.command.is("FT.TAGVALS") || (exchange.command.is("DBSIZE") && has_deleted))
+        && keys.any(|key| has_odd_value(&query, &query.written(key)))
 }
 
 fn sorts_by_arrays(exchange: &Exchange<'_>) -> bool {

@@ -1,0 +1,74 @@
+//! The listed differences of `HIGHLIGHT` and `SUMMARIZE`.
+
+use flotilla_resp::Value;
+
+use super::query::{Query, is_pattern};
+use super::{Exchange, Rule};
+use crate::reply::{text, visit_both};
+
+/// The default tags, and those that the generator asks for.
+const TAGS: [&str; 4] = ["<b>", "</b>", "[", "]"];
+/// The names under which the generator returns texts.
+const TEXTS: [&str; 4] = ["t", "u", "xt", "xu"];
+
+pub(super) const RULES: &[Rule] = &[
+    Rule::adjusting(
+        "marked words",
+        "All words that a clause finds are marked. Redis marks only one word of a pattern, and \
+         the differences of matches apply to marks too.",
+        marked_words,
+    ),
+    Rule::adjusting(
+        "choice of fragments",
+        "The fragments with the most distinct words of the query win, and no cut splits a \
+         character. Redis prefers the words that are rare in its shard.",
+        choice_of_fragments,
+    ),
+    Rule::excusing(
+        "unknown names beside highlights",
+        "`RETURN` may name a property that the index lacks. Redis then refuses to highlight.",
+        |exchange| {
+            exchange.ours.as_error().is_none()
+                && text(&exchange.theirs).ends_with("is not in schema")
+        },
+    ),
+];
+
+fn marked_words(exchange: &mut Exchange<'_>) {
+    let has_other_words = finds_other_words(&Query::of(exchange));
+    visit_both("", &mut exchange.ours, &mut exchange.theirs, &mut |name, ours, theirs| {
+        let may_differ = has_other_words || is_split_otherwise(ours);
+        if TEXTS.contains(&name) && may_differ && unmarked(ours) == unmarked(theirs) {
+            *ours = theirs.clone();
+        }
+    });
+}
+
+fn choice_of_fragments(exchange: &mut Exchange<'_>) {
+    if !exchange.command.has("SUMMARIZE") {
+        return;
+    }
+    let query = Query::of(exchange);
+    let has_choice = query.words().len() > 1 || finds_other_words(&query);
+    visit_both("", &mut exchange.ours, &mut exchange.theirs, &mut |name, ours, theirs| {
+        let is_vector = name == "v" || name == "xv";
+        if is_vector || (TEXTS.contains(&name) && (has_choice || is_split_otherwise(ours))) {
+            *ours = theirs.clone();
+        }
+    });
+}
+
+/// Whether a listed difference lets Redis find other words of a text.
+fn finds_other_words(query: &Query<'_>) -> bool {
+    let expands_otherwise = query.index_has("NOSTEM") || query.outline.contains('~');
+    query.words().into_iter().any(is_pattern) || (query.expands() && expands_otherwise)
+}
+
+/// Whether Redis may split or fold a text in another way.
+fn is_split_otherwise(value: &Value) -> bool {
+    text(value).contains(|c: char| c == '\n' || !c.is_ascii())
+}
+
+fn unmarked(value: &Value) -> String {
+    TAGS.iter().fold(text(value).to_owned(), |plain, tag| plain.replace(*tag, ""))
+}
