@@ -167,6 +167,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "hashbrown",
     "hex",
     "hmac",
+    "itoa",
     "libm",
     "lz4_flex",
     "memchr",
@@ -183,6 +184,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "smallvec",
     "thiserror",
     "triomphe",
+    "typed-arena",
     "xxhash-rust",
 ];
 
