@@ -163,6 +163,8 @@ pub struct Spec {
     pub cost: Cost,
     /// Estimates the work that certain arguments add to the command's `cost`.
     pub(crate) work_by_options: Option<WorkFn>,
+    /// The bytes that a JSON write reads in a match of its path, if one walk is not enough.
+    pub(crate) bytes_in_match: Option<fn(Args<'_>, flotilla_json::Node<'_>) -> usize>,
     /// Computes the bytes that the command may generate beyond its payload.
     pub(crate) padding: Option<fn(Args<'_>) -> usize>,
     /// Whether the write can travel to a large value in another shard.

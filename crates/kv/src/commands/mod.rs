@@ -83,6 +83,7 @@ pub(crate) const NODE: Spec = Spec {
     events: Events::None,
     effect: Effect::Command,
     work_by_options: None,
+    bytes_in_match: None,
     key_flags_by_options: None,
     first_key: 0,
     last_key: 0,

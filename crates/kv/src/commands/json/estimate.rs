@@ -65,6 +65,16 @@ pub(crate) fn of_whole_documents(spec: &Spec, args: Args<'_>, elements: usize) -
     elements + (bytes / ELEMENT_BYTES).min(WORK_MAX)
 }
 
+/// The bytes that `JSON.MERGE` reads in a match: a walk for each name of the patch, or one pass.
+pub(super) fn bytes_of_merge(args: Args<'_>, value: Node<'_>) -> usize {
+    value.text_len().min(args.bytes().len() / MEMBER_BYTES_MIN * value.walk_bytes())
+}
+
+/// The same for `JSON.ARRPOP`. Nearly the whole array may be one element, which is only copied.
+pub(super) fn bytes_of_pop(_: Args<'_>, array: Node<'_>) -> usize {
+    array.walk_bytes() + array.text_len() / ELEMENT_BYTES
+}
+
 /// The bytes that a command reads and copies for one path; `None` if the trial of the path fails.
 fn bytes_along(
     path: &[u8],
@@ -77,14 +87,10 @@ fn bytes_along(
     trial.spend(path.len()).ok()?;
     let matches = Path::parse(path).ok()?.nodes_within(document.root(), trial).ok()?;
     let argument_bytes = args.bytes().len();
-    let read_bytes = |value: &Node<'_>| match spec.name {
-        "json.merge" => {
-            value.text_len().min(argument_bytes / MEMBER_BYTES_MIN * value.walk_bytes())
-        }
-        // Nearly the whole array may be one element, which is only copied.
-        "json.arrpop" => value.walk_bytes() + value.text_len() / ELEMENT_BYTES,
-        _ if spec.is_write() => value.walk_bytes(),
-        _ => value.text_len(),
+    let read_bytes = |&value: &Node<'_>| match spec.bytes_in_match {
+        Some(bytes_in) => bytes_in(args, value),
+        None if spec.is_write() => value.walk_bytes(),
+        None => value.text_len(),
     };
     // Without a match, a write follows its path again, and adds a member.
     let path_bytes = 2 * (trial.spent() - spent_before);

@@ -2,7 +2,7 @@
 
 use flotilla_shard::Gate;
 
-use super::{arrays, get, inspect, may_match_many, scalars, set, work};
+use super::{arrays, estimate, get, inspect, may_match_many, scalars, set, work};
 use crate::command::{
     Category, Cost, Effect, Event, Events, Family, Flag, KeyFlag, Local, Route, Run, Spec,
 };
@@ -117,6 +117,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key [path [index]]",
         key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
         has_long_reply: Some(|_| true),
+        bytes_in_match: Some(estimate::bytes_of_pop),
         run: Run::Write(arrays::pop),
         events: Events::Each(Event::Change("json.arrpop")),
         ..WRITE_JSON
@@ -165,6 +166,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key path value",
         since: "2.6.0",
         has_long_reply: None,
+        bytes_in_match: Some(estimate::bytes_of_merge),
         run: Run::Write(set::merge),
         events: Events::Each(Event::Change("json.merge")),
         ..GROW_JSON
