@@ -66,11 +66,14 @@ fn cursor_belongs_to_its_user_and_its_index() {
     let (_, id) = page(host, BY_KEY);
     host.ask_as(OTHER, &format!("FT.CURSOR READ i {id}"));
     assert!(host.take_answer_of(OTHER).contains("d2"));
-    host.ask_as(OTHER, "AUTH u any");
-    host.ask_as(OTHER, &format!("FT.CURSOR READ i {id}"));
-    host.ask_as(OTHER, &format!("FT.CURSOR DEL i {id}"));
-    let refusals = "+OK\r\n-Cursor not found\r\n-Cursor does not exist\r\n";
-    assert_eq!(host.take_answer_of(OTHER), refusals);
+    for (command, reply) in [
+        ("AUTH u any".to_owned(), "+OK\r\n"),
+        (format!("FT.CURSOR READ i {id}"), "-Cursor not found\r\n"),
+        (format!("FT.CURSOR DEL i {id}"), "-Cursor does not exist\r\n"),
+    ] {
+        host.ask_as(OTHER, &command);
+        assert_eq!(host.take_answer_of(OTHER), reply, "{command}");
+    }
     assert_eq!(ask(host, &format!("FT.CURSOR READ j {id}")), "-Cursor not found");
     assert_eq!(rest(host, id, |_| ()), ["d4"]);
 }
@@ -108,7 +111,7 @@ fn info_counts_the_cursors_of_this_node() {
     let host = &mut host(1, 5);
     ask(host, "FT.CREATE j SCHEMA t TAG");
     page(host, BY_KEY);
-    let counts = "global_total :1 index_capacity :10000 index_total";
+    let counts = "+global_total :1 +index_capacity :10000 +index_total";
     assert!(ask(host, "FT.INFO i").contains(&format!("{counts} :1")));
     assert!(ask(host, "FT.INFO j").contains(&format!("{counts} :0")));
 }
