@@ -42,6 +42,11 @@ impl<'a> Query<'a> {
         self.outline.split(is_separator).filter(|word| !["", "*"].contains(word)).collect()
     }
 
+    /// Whether a word also finds its other forms.
+    pub(super) fn expands(&self) -> bool {
+        !self.command.has("VERBATIM") && self.words().into_iter().any(|word| !is_pattern(word))
+    }
+
     pub(super) fn has_negation(&self) -> bool {
         self.outline.contains('-')
     }
