@@ -176,8 +176,11 @@ impl Search {
                 work,
             )?;
         }
-        // Redis never shows the field of the score under its own name.
-        if let Some(field) = &schema.score_field {
+        // Redis never shows the field of the score under its own name. The stages of an
+        // aggregation may still read that field, and their pipeline hides it.
+        if self.pipeline.is_none()
+            && let Some(field) = &schema.score_field
+        {
             properties.0.retain(|(name, _)| *name != field.identifier);
         }
         let distance = self.query.nearest.and_then(|nearest| found.distances[nearest.probe]);
