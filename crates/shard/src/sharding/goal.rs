@@ -52,8 +52,8 @@ impl Sharding {
         surpluses.values().all(|&surplus| surplus == 0).then(|| self.with_owners(&free, &owners))
     }
 
-    /// Whether each wanted shard is near its share, and no other shard has a slot to give. Nodes ask
-    /// often, so this question visits ranges and groups, and not each slot.
+    /// Whether each wanted shard is near its share, and no other shard has a slot to give. Nodes
+    /// ask often, so this question visits ranges and groups, and not each slot.
     fn is_balanced(&self) -> bool {
         let counts = self.map.slot_counts().into_iter();
         let mut held: BTreeMap<_, _> = counts.map(|(it, slots)| (Some(it), slots.into())).collect();
@@ -113,8 +113,8 @@ mod tests {
         plan(&(1..=shards).map(|shard| (ShardId(shard), 1)).collect::<Vec<_>>(), previous)
     }
 
-    /// Carries out all moves as a cluster does. Each choice shortens one move, and makes some shards
-    /// unready. Returns the number of moved slots.
+    /// Carries out all moves as a cluster does. Each choice shortens one move, and makes some
+    /// shards unready. Returns the number of moved slots.
     fn carry_out(sharding: &mut Sharding, choices: &[(u16, u32)]) -> u32 {
         let mut choices = choices.iter().copied();
         let mut moved = 0;

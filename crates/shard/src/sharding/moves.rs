@@ -1,4 +1,5 @@
-//! Chooses the next move of keys: first the groups, then the slots towards their [goal](super::goal).
+//! Chooses the next move of keys: first the groups, then the slots towards their
+//! [goal](super::goal).
 
 use std::collections::BTreeMap;
 
