@@ -10,6 +10,20 @@ use std::{env, fs};
 use fastrand::Rng;
 use flotilla_search::{Definition, Document, Documents, Index, Inputs, Request, Verb};
 
+/// Aggregations that need no documents.
+const STAGES: [&str; 10] = [
+    "GROUPBY 1 @g REDUCE COUNT 0",
+    "GROUPBY 1 @g REDUCE COUNT 0 REDUCE AVG 1 @n",
+    "GROUPBY 1 @n REDUCE STDDEV 1 @n",
+    "GROUPBY 0 REDUCE COUNT_DISTINCT 1 @n",
+    "FILTER @n*2>9 SORTBY 2 @n DESC MAX 10",
+    "APPLY month(@n*1000) AS x GROUPBY 1 @x",
+    "APPLY timefmt(@n*1000,'%F') AS x GROUPBY 1 @x",
+    "FILTER parsetime('2024-02-29T13:05:09Z','%FT%TZ')<@n",
+    "FILTER format('%s:%s',@g,@n/7)=='x'",
+    "APPLY split(@g,'1') AS x GROUPBY 1 @x",
+];
+
 fn main() {
     let chosen: Vec<_> = env::args().skip(1).filter(|it| it != "--bench").collect();
     let is_chosen = |name: &str| chosen.is_empty() || chosen.iter().any(|it| it == name);
@@ -22,11 +36,11 @@ fn main() {
         indexing(&mut random());
     }
     if is_chosen("groups") {
-        groups(50_000, &mut random());
+        groups(50_000, &STAGES, &mut random());
     }
     // This one needs 4 GB, and so runs only by its name.
     if chosen.iter().any(|it| it == "ten-million") {
-        groups(10_000_000, &mut random());
+        groups(10_000_000, &STAGES[..2], &mut random());
     }
     if is_chosen("work") {
         work_of_writes(&mut random());
@@ -120,19 +134,7 @@ fn work_of_searches(random: &mut Rng) {
 }
 
 /// Compares counted work with time, for aggregations of all documents.
-fn groups(documents: usize, random: &mut Rng) {
-    const STAGES: [&str; 10] = [
-        "GROUPBY 1 @g REDUCE COUNT 0",
-        "GROUPBY 1 @g REDUCE COUNT 0 REDUCE AVG 1 @n",
-        "GROUPBY 1 @n REDUCE STDDEV 1 @n",
-        "GROUPBY 0 REDUCE COUNT_DISTINCT 1 @n",
-        "FILTER @n*2>9 SORTBY 2 @n DESC MAX 10",
-        "APPLY month(@n*1000) AS x GROUPBY 1 @x",
-        "APPLY timefmt(@n*1000,'%F') AS x GROUPBY 1 @x",
-        "FILTER parsetime('2024-02-29T13:05:09Z','%FT%TZ')<@n",
-        "FILTER format('%s:%s',@g,@n/7)=='x'",
-        "APPLY split(@g,'1') AS x GROUPBY 1 @x",
-    ];
+fn groups(documents: usize, pipelines: &[&str], random: &mut Rng) {
     let mut index = index("g TAG SORTABLE n NUMERIC");
     for key in 0..documents {
         let tag = format!("c{}", random.u8(..20));
@@ -141,14 +143,14 @@ fn groups(documents: usize, random: &mut Rng) {
         index.put(&key.to_be_bytes(), Document::Hash(&pairs));
     }
     println!("aggregations of {documents} documents:");
-    for stages in STAGES {
+    for stages in pipelines {
         let line = format!("i * TIMEOUT 0 {stages}");
         let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
         let mut request =
             Request::parse(Verb::Aggregate, index.definition(), &words).expect("valid");
         request.set_released(false);
         request.allow_work(u64::MAX);
-        let rounds = 2_000_000_usize.div_ceil(documents) as u32;
+        let rounds = 1_000_000_usize.div_ceil(documents) as u32;
         compare(stages, rounds, || {
             index.search(&request, &NoContent, Inputs::default()).expect("within the limits").work
         });
