@@ -220,17 +220,28 @@ impl Fields {
         };
         let days = |date: NaiveDate| i64::from(date.to_epoch_days());
         let new_year = first_of(1);
-        if self.day.is_none() {
-            if let (Some((week, first_day)), Some(weekday)) = (self.week, self.days_since_sunday) {
-                let first_week = (7 + first_day - new_year.weekday().num_days_from_sunday()) % 7;
-                let in_week = (7 + weekday - first_day) % 7;
-                return days(new_year) + i64::from(first_week + 7 * week + in_week) - 7;
-            }
-            if let Some(day_of_year) = self.day_of_year {
-                return days(new_year) + i64::from(day_of_year) - 1;
-            }
+        if self.day.is_none()
+            && let (Some((week, first_day)), Some(weekday)) = (self.week, self.days_since_sunday)
+        {
+            let first_week = (7 + first_day - new_year.weekday().num_days_from_sunday()) % 7;
+            let in_week = (7 + weekday - first_day) % 7;
+            return days(new_year) + i64::from(first_week + 7 * week + in_week) - 7;
         }
-        days(first_of(self.month.unwrap_or(1))) + i64::from(self.day.unwrap_or(0)) - 1
+        let ordinal = self.day_of_year.filter(|_| self.uses_day_of_year());
+        if let (Some(ordinal), None, None) = (ordinal, self.month, self.day) {
+            return days(new_year) + i64::from(ordinal) - 1;
+        }
+        // The day of the year supplies the month or the day, if the text lacks one of them.
+        let implied = ordinal.and_then(|ordinal| new_year.with_ordinal(ordinal));
+        let month = self.month.or(implied.map(|date| date.month())).unwrap_or(1);
+        let day = self.day.or(implied.map(|date| date.day())).unwrap_or(0);
+        days(first_of(month)) + i64::from(day) - 1
+    }
+
+    /// The C library ignores `%j` without another part of the date, and beside a weekday.
+    fn uses_day_of_year(&self) -> bool {
+        let parts = [self.year, self.century, self.year_of_century, self.month, self.day];
+        parts.iter().any(Option::is_some) && self.days_since_sunday.is_none()
     }
 
     fn year(&self) -> u32 {
