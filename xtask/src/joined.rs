@@ -184,8 +184,9 @@ pub(crate) fn place(
     let at = functions.iter().position(around);
     let at = at.ok_or(format!("line {line} is not within the body of one function"))?;
     let head = &source[functions[at].head.clone()];
-    for kind in ["const fn", "impl Iterator"] {
-        if head.contains(kind) {
+    let result = head.split_once("->").map_or("", |(_, result)| result);
+    for (part, kind) in [(head, "const fn"), (result, "impl Iterator")] {
+        if part.contains(kind) {
             return Err(format!("line {line} is in a function that can't have arms: {kind}"));
         }
     }

@@ -28,6 +28,12 @@ pub(crate) fn string_len(text: &[u8]) -> usize {
     text.len()
 }
 
+/// The offset after the string that begins at `start`.
+#[inline]
+fn string_end(text: &[u8], start: usize) -> usize {
+    start + string_len(&text[start..])
+}
+
 /// The offset of the string with which `text` ends.
 pub(crate) fn last_string_start(text: &[u8]) -> usize {
     // A backslash precedes each quote inside a string, and never the opening one.
@@ -105,7 +111,7 @@ pub(crate) fn tokens(text: &[u8]) -> impl Iterator<Item = (Token, Range<usize>)>
                 b',' => Token::Comma,
                 b':' => Token::Colon,
                 b'"' => {
-                    at = start + string_len(&text[start..]);
+                    at = string_end(text, start);
                     Token::String
                 }
                 _ => continue,
