@@ -40,6 +40,10 @@ impl Hit<'_> {
     }
 }
 
+fn order_of_keys(entries: &Slab<Entry>, a: &Hit<'_>, b: &Hit<'_>) -> Ordering {
+    entries[a.id].key.cmp(&entries[b.id].key)
+}
+
 /// Keeps the best of the hits that it is offered, in constant time for each.
 pub(super) struct Best<'a> {
     /// The number of hits to keep: at least one.
@@ -86,7 +90,7 @@ impl<'a> Best<'a> {
         let descending = self.descending;
         move |a, b| {
             let by_rank = a.rank.order(&b.rank, descending);
-            by_rank.then_with(|| entries[a.id].key.cmp(&entries[b.id].key))
+            by_rank.then_with(|| order_of_keys(entries, a, b))
         }
     }
 }
