@@ -96,6 +96,9 @@ fn soak(plan: Plan, shards: u64) {
         session.insist("the ballast is written", workloads::fill);
     }
     session.insist("the first keys are written", workloads::prepare);
+    if !matches!(plan, Plan::Upgrade { .. }) {
+        session.insist("the library is written", workloads::prepare_library);
+    }
     cluster.change_password(&mut session);
     for prefix in UNGROUPED {
         cluster.operate(cluster.nodes.verb(&["groups", "forbid", prefix]));

@@ -248,7 +248,8 @@ impl Session {
         }
     }
 
-    fn call(&mut self, words: &[&str]) -> Outcome<Value> {
+    /// Runs a command whose arguments may all have spaces.
+    pub(super) fn call(&mut self, words: &[&str]) -> Outcome<Value> {
         let reply = self.exchange(&[words.to_vec()])?.remove(0);
         self.judge(reply)
     }

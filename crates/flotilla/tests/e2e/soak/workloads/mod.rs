@@ -6,6 +6,7 @@ mod cluster_clients;
 mod cross_shard;
 mod documents;
 mod keys;
+mod library;
 mod queues;
 mod search;
 
@@ -19,6 +20,7 @@ pub(super) use self::caches::{fits_budget, reads_by_lease, sentinels_agree};
 pub(super) use self::cluster_clients::primaries_list_all_keys;
 pub(super) use self::cross_shard::PLAYERS;
 pub(super) use self::keys::{TOKENS, deliver_all};
+pub(super) use self::library::prepare_library;
 pub(super) use self::queues::drain;
 
 const BALLAST_KEYS: u64 = 400;
@@ -49,6 +51,7 @@ pub(super) fn all() -> Vec<Workload> {
     all.extend(documents::workloads());
     all.extend(cross_shard::workloads());
     all.push(cluster_clients::workload());
+    all.push(library::forwarded_cursors());
     all.extend(caches::workloads());
     all.push(bank::long_scripts());
     all.push(Workload::new("ballast", 2, |session, _| write_ballast(session, session.step)));
@@ -63,6 +66,7 @@ pub(super) fn never_refused() -> Vec<Workload> {
         queues::workloads(),
         keys::workloads(),
         search::workloads(),
+        library::workloads(),
         vec![auditor(3)],
     ];
     lists.into_iter().flatten().collect()

@@ -6,7 +6,7 @@ use super::Workload;
 use crate::soak::session::{Outcome, Session, Setback, claim, elements, number, text};
 
 /// So many notes exist at all times, in all shards.
-const NOTES: u64 = 12;
+pub(super) const NOTES: u64 = 12;
 
 pub(super) fn workloads() -> Vec<Workload> {
     vec![Workload::new("searches", 3, |session, _| {
@@ -29,12 +29,17 @@ pub(super) fn prepare(session: &mut Session) -> Outcome {
          place VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2",
         "bank PREFIX 3 account: counts leases SCHEMA balance NUMERIC transaction NUMERIC",
     ] {
-        match session.run(&format!("FT.CREATE {definition}")) {
-            Err(Setback::Wrong(text)) if text.contains("Index already exists") => {}
-            other => _ = other?,
-        }
+        create(session, definition)?;
     }
     Ok(())
+}
+
+/// Creates an index, unless an earlier attempt has done so.
+pub(super) fn create(session: &mut Session, definition: &str) -> Outcome {
+    match session.run(&format!("FT.CREATE {definition}")) {
+        Err(Setback::Wrong(text)) if text.contains("Index already exists") => Ok(()),
+        other => other.map(drop),
+    }
 }
 
 /// An acknowledged write is found at once, and no move of keys loses or doubles a note.
