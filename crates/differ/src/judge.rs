@@ -29,9 +29,9 @@ pub enum Verdict {
 pub struct Difference {
     /// The command's name, and where in the replies the difference begins.
     pub kind: String,
-    /// Our reply.
+    /// Our reply, without its listed differences.
     pub ours: String,
-    /// The reference's reply.
+    /// The reference's reply, likewise.
     pub theirs: String,
 }
 
@@ -97,8 +97,8 @@ fn verdict(exchange: &Exchange<'_>) -> Verdict {
     }
     Verdict::Unlisted(Difference {
         kind: format!("{}: {}", exchange.command.name(), place(&adjusted.ours, &adjusted.theirs)),
-        ours: show(&exchange.ours),
-        theirs: show(&exchange.theirs),
+        ours: show(&adjusted.ours),
+        theirs: show(&adjusted.theirs),
     })
 }
 

@@ -6,7 +6,7 @@ use std::fmt;
 use crate::{Case, Difference, Pair, Verdict, shrink};
 
 /// A reply is shown up to this many characters.
-const SHOWN_MAX: usize = 1500;
+const SHOWN_MAX: usize = 4000;
 
 /// The results of many cases.
 #[derive(Debug, Default)]

@@ -14,6 +14,8 @@ mod words;
 use std::fmt;
 
 pub(crate) use self::json::FILTERED_ARRAY;
+pub(crate) use schema::{ODD_BYTES, ODD_JSON};
+
 use crate::{Case, Command, Protocol};
 
 /// The share of commands, in percent, that [`Random::sometimes_spoil`] changes.

@@ -169,7 +169,10 @@ impl<'a> Query<'a> {
             8..=10 => format!("\"{word} {}\"", self.index.language.word(self.random)),
             11 => format!("\"{word}\""),
             12 => word.to_ascii_uppercase(),
-            13 => format!("{word}{}{}", self.random.word("\\- , ."), self.term()),
+            13 if self.random.chance(30) => {
+                format!("{word}\\-{}", self.index.language.word(self.random))
+            }
+            13 => format!("{word}{}{}", self.random.word(", ."), self.term()),
             _ => self.literal_or_parameter(word),
         }
     }

@@ -7,6 +7,12 @@ use crate::Command;
 /// The dimensions of all vectors.
 const DIMENSIONS: u32 = 3;
 
+/// Values that are empty, malformed or of another type: in a JSON document, and in a hash.
+pub(crate) const ODD_JSON: [&str; 9] =
+    ["null", "true", "\"\"", "5", "\"5\"", "[]", "{}", "[null]", "[1,\"a\"]"];
+pub(crate) const ODD_BYTES: [&str; 11] =
+    ["", " ", "x", " 5", "5 ", "inf", "nan", "0x10", "1,2", "200,100", ",a,,"];
+
 /// The type of a field.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -177,9 +183,7 @@ impl Index {
     /// The value of a hash's field, or the text of a JSON value.
     fn value(&self, random: &mut Random, field: &Field) -> Vec<u8> {
         if random.chance(self.odd_percent) {
-            let json = ["null", "true", "\"\"", "5", "\"5\"", "[]", "{}", "[null]", "[1,\"a\"]"];
-            let plain = ["", " ", "x", " 5", "5 ", "inf", "nan", "0x10", "1,2", "200,100", ",a,,"];
-            return random.phrase(if self.is_json { &json } else { &plain }).into();
+            return random.phrase(if self.is_json { &ODD_JSON } else { &ODD_BYTES }).into();
         }
         if field.kind == Kind::Vector && !self.is_json {
             return field.vector(random);

@@ -54,9 +54,9 @@ pub(super) const RULES: &[Rule] = &[
         letters_beyond_ascii
     ),
     rule!(
-        "division by zero",
-        "The quotient is infinite, and NaN equals no number. RediSearch 2.10 gives NaN, which \
-         there equals every number.",
+        "division by zero and NaN",
+        "A quotient by zero is infinite, and NaN equals no number. RediSearch 2.10 gives NaN, \
+         which there equals every number.",
         undefined_numbers
     ),
     rule!(
@@ -156,14 +156,18 @@ fn letters_beyond_ascii(exchange: &Exchange<'_>) -> Reach {
     })
 }
 
-/// The stages that may divide by zero, or meet the NaN of a function.
+/// The stages that may divide by zero, or compare the NaN of a function.
 fn undefined_numbers(exchange: &Exchange<'_>) -> Reach {
-    let may_be_zero = |rest: &str| !rest.starts_with(['1', '2', '3', '4', '5', '6', '7', '8', '9']);
+    let may_be_zero = |rest: &str| !rest.starts_with(|first: char| ('1'..='9').contains(&first));
+    let may_give_nan =
+        |stage: &Stage<'_>| ["sqrt(", "log(", "log2(", " ^ "].iter().any(|text| stage.has(text));
+    let undefined = reach_of(exchange, may_give_nan).properties;
     reach_of(exchange, |stage| {
-        let may_be_nan = ["sqrt(", "log(", "log2(", " ^ "].iter().any(|text| stage.has(text));
-        let compares = ["==", "!=", "<", ">"].iter().any(|text| stage.has(text));
+        let orders = ["SORTBY", "MIN", "MAX", "QUANTILE", "FIRST_VALUE"];
+        let compares = ["==", "!=", "<", ">"].iter().any(|text| stage.has(text))
+            || orders.contains(&stage.kind.as_str());
         (stage.has(" / ") && stage.arguments[0].split(" / ").skip(1).any(may_be_zero))
-            || (may_be_nan && compares)
+            || (compares && (may_give_nan(stage) || stage.reads(&undefined)))
     })
 }
 

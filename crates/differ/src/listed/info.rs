@@ -20,8 +20,14 @@ const COUNTERS: &str =
 pub(super) const RULES: &[Rule] = &[
     Rule::adjusting(
         "order of names",
-        "`FT._LIST` and `FT.TAGVALS` sort their replies. Redis has the order of its own structures.",
+        "`FT._LIST`, `FT.TAGVALS` and `FT.SYNDUMP` sort their replies. Redis has the order of its \
+         own structures.",
         order_of_names,
+    ),
+    Rule::adjusting(
+        "`PHONETIC`",
+        "`FT.INFO` shows this option of a field, so that a copy of the index has it too.",
+        phonetic_flags,
     ),
     Rule::adjusting(
         "sizes of an index",
@@ -51,8 +57,8 @@ pub(super) const RULES: &[Rule] = &[
     ),
     Rule::excusing(
         "two faults of an alias",
-        "If the alias exists and the index does not, `FT.ALIASADD` names the first fault, and Redis \
-         the second.",
+        "If the alias exists and the index does not, `FT.ALIASADD` names the first fault, and \
+         Redis the second.",
         |exchange| {
             text(&exchange.ours) == "Alias already exists" && exchange.theirs.as_error().is_some()
         },
@@ -66,12 +72,30 @@ pub(super) const RULES: &[Rule] = &[
 ];
 
 fn order_of_names(exchange: &mut Exchange<'_>) {
+    if exchange.command.is("FT.SYNDUMP") {
+        match &mut exchange.theirs {
+            Value::Map(groups) => groups.sort_by_key(|(word, _)| text(word).to_owned()),
+            Value::Array(items) => {
+                items.as_chunks_mut().0.sort_by_key(|[word, _]| text(word).to_owned());
+            }
+            _ => {}
+        }
+    }
     if !exchange.command.is("FT._LIST") && !exchange.command.is("FT.TAGVALS") {
         return;
     }
     if let Value::Array(names) | Value::Set(names) = &mut exchange.theirs {
         names.sort_by(|left, right| left.as_bytes().cmp(&right.as_bytes()));
     }
+}
+
+fn phonetic_flags(exchange: &mut Exchange<'_>) {
+    let Some(fields) = entry_mut(&mut exchange.ours, "attributes") else { return };
+    visit(fields, &mut |value| {
+        if let Value::Array(flags) = value {
+            flags.retain(|flag| text(flag) != "PHONETIC");
+        }
+    });
 }
 
 /// Replaces each number in these entries of `FT.INFO` by a zero of the same type.

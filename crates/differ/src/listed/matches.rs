@@ -7,6 +7,7 @@
 use super::query::{Query, is_pattern};
 use super::search::sorted_ids;
 use super::{Exchange, Rule};
+use crate::generate::{ODD_BYTES, ODD_JSON};
 
 /// Declares the rules, each with its cause.
 macro_rules! causes {
@@ -26,7 +27,11 @@ causes! {
     odd_values: "odd values",
         "A number may have spaces around it, a geo point needs two numbers, and a `SORTABLE` field \
          may have an empty array. In Redis, the reverse holds for each. An invalid shape fails its \
-         document; Redis counts that failure, but keeps the document.";
+         document; Redis counts that failure, but keeps the document. A `NOINDEX` field may hold \
+         any value; Redis checks its type.";
+    suffix_tries: "`WITHSUFFIXTRIE`",
+        "The option changes no result. With it, Redis misses the words of other fields, and the \
+         matches of some wildcards.";
     short_affixes: "affixes of one letter",
         "`a*` finds all words that begin with `a`. In Redis it finds none.";
     hidden_stems: "patterns and stems",
@@ -125,7 +130,22 @@ pub(super) fn has_odd_value(query: &Query<'_>, written: &[&str]) -> bool {
         let is_in_json = pair[1].contains("\"s\":") && !pair[1].contains("\"s\":\"PO");
         is_in_json || (pair[0] == "s" && !pair[1].starts_with("PO"))
     };
-    written.iter().any(is_odd) || written.windows(2).any(is_invalid_shape)
+    let has_unchecked_value = |name: &str| {
+        let is_in_json =
+            |text: &&str| ODD_JSON.iter().any(|odd| text.contains(&format!("\"{name}\":{odd}")));
+        let is_in_hash = |pair: &[&str]| pair[0] == name && ODD_BYTES.contains(&pair[1]);
+        query.field_has(name, "NOINDEX")
+            && (written.iter().any(is_in_json) || written.windows(2).any(is_in_hash))
+    };
+    written.iter().any(is_odd)
+        || written.windows(2).any(is_invalid_shape)
+        || ["t", "g", "n", "u", "h", "m", "p"].into_iter().any(has_unchecked_value)
+}
+
+fn suffix_tries(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let has_suffix = query.words().into_iter().any(|word| word.starts_with('*'));
+    let needs_trie = has_suffix || query.text.contains("w'");
+    dispute.may_be_missed && needs_trie && query.index_has("WITHSUFFIXTRIE")
 }
 
 fn short_affixes(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {

@@ -53,13 +53,14 @@ pub(super) const RULES: &[Rule] = &[
     ),
     Rule::excusing(
         "documents with odd values",
-        "`FT.TAGVALS` and `FT.DROPINDEX … DD` cover the documents that each server has indexed.",
+        "`FT.INFO`, `FT.TAGVALS` and `FT.DROPINDEX … DD` cover the documents that each server has \
+         indexed.",
         counts_odd_document,
     ),
     Rule::excusing(
         "order of arrays",
-        "An array sorts by its first value. Below dialect 3, Redis sorts it by its JSON text \
-         unless the field is `SORTABLE`.",
+        "An array sorts by its first value. Redis may sort it by its JSON text, or as if the \
+         field were missing.",
         sorts_by_arrays,
     ),
     Rule::excusing(
@@ -79,9 +80,10 @@ pub(super) const RULES: &[Rule] = &[
     Rule::excusing(
         "more queries work",
         "RediSearch 2.10 refuses these: a field after some `|`, a tag with unescaped punctuation, \
-         a stop word in a phrase, a parameter before `)` in a comparison, an empty string in some \
-         unions and in dialect 1, `SLOP` beside a path with several matches, and a suffix in a \
-         field without `WITHSUFFIXTRIE` if another field has that option.",
+         a stop word in a phrase, a scorer in small letters, a parameter before `)` or `|` in a \
+         comparison, an empty string beside some clauses and in dialect 1, `SLOP` beside a path \
+         with several matches, and a suffix in a field without `WITHSUFFIXTRIE` if another field \
+         has that option.",
         is_refused_only_by_redis,
     ),
     Rule::excusing(
@@ -230,7 +232,8 @@ fn counts_odd_document(exchange: &Exchange<'_>) -> bool {
     let query = Query::of(exchange);
     let has_deleted = exchange.earlier.last().is_some_and(|it| it.has("DD"));
     let mut keys = exchange.earlier.iter().map(|it| it.text(1));
-    (exchange.command.is("FT.TAGVALS") || (exchange.command.is("DBSIZE") && has_deleted))
+    let describes_index = exchange.command.is("FT.TAGVALS") || exchange.command.is("FT.INFO");
+    (describes_index || (exchange.command.is("DBSIZE") && has_deleted))
         && keys.any(|key| has_odd_value(&query, &query.written(key)))
 }
 
@@ -239,9 +242,7 @@ fn sorts_by_arrays(exchange: &Exchange<'_>) -> bool {
     let Some(name) = exchange.command.option("SORTBY") else { return false };
     let keys = sorted_ids(exchange.our_ranking);
     let array = format!("\"{name}\":[");
-    !query.field_has(name, "SORTABLE")
-        && !query.index_has(&format!("$.{name}[*]"))
-        && keys == sorted_ids(exchange.their_ranking)
+    keys == sorted_ids(exchange.their_ranking)
         && keys.iter().flat_map(|key| query.written(key)).any(|json| json.contains(&array))
 }
 
@@ -261,8 +262,9 @@ fn is_refused_only_by_redis(exchange: &Exchange<'_>) -> bool {
     }
     error.contains("undefined ordering")
         || error.contains("without WITHSUFFIXTRIE")
-        || (error.starts_with("No such parameter") && error.contains(')'))
-        || (error.contains("INDEXEMPTY") && source.contains('|'))
+        || (error.starts_with("No such parameter") && error.contains([')', '|']))
+        || (error.starts_with("No such scorer") && error.ends_with(char::is_lowercase))
+        || (error.contains("INDEXEMPTY") && source.contains(['|', '$']))
 }
 
 fn id(row: &Value) -> &str {
