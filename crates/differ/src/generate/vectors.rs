@@ -176,7 +176,12 @@ impl Field {
     }
 
     /// The options of `KNN` that trade accuracy for time. A few are not meant for this query.
-    fn hints(&self, random: &mut Random, has_filter: bool) -> Vec<(&'static str, &'static str)> {
+    fn hints(&self, random: &mut Random, filter: &str) -> Vec<(&'static str, &'static str)> {
+        // Only this policy lets Redis find all matches of a range.
+        if filter.contains("VECTOR_RANGE") && random.chance(80) {
+            return vec![("HYBRID_POLICY", "ADHOC_BF")];
+        }
+        let has_filter = filter != "*";
         let mut hints = Vec::new();
         if random.chance(if self.is_graph { 30 } else { 1 }) {
             hints.push(("EF_RUNTIME", "40"));
@@ -278,7 +283,7 @@ impl<'a> Query<'a> {
         let count = self.literal_or_parameter(count);
         let mut clause = vec![format!("KNN {count} @{} {}", field.name, self.vector(field))];
         let mut attributes = Vec::new();
-        for (name, value) in field.hints(self.random, filter != "*") {
+        for (name, value) in field.hints(self.random, filter) {
             let value = self.literal_or_parameter(value);
             if self.random.chance(50) {
                 clause.push(format!("{name} {value}"));

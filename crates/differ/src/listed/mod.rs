@@ -115,11 +115,6 @@ static TABLES: &[Table] = &[
         rules: highlights::RULES,
     },
     Table {
-        title: "Replies of vector queries",
-        covers: |command| command.name().starts_with("FT."),
-        rules: vectors::RULES,
-    },
-    Table {
         title: "Values of expressions and reducers",
         covers: |command| command.is("FT.AGGREGATE"),
         rules: expressions::RULES,
@@ -128,6 +123,12 @@ static TABLES: &[Table] = &[
         title: "Replies of aggregations",
         covers: |command| command.is("FT.AGGREGATE"),
         rules: aggregate::RULES,
+    },
+    // Distances are compared row by row, so the rules for the order of rows come first.
+    Table {
+        title: "Replies of vector queries",
+        covers: |command| command.name().starts_with("FT."),
+        rules: vectors::RULES,
     },
     Table {
         title: "Replies about indexes and settings",

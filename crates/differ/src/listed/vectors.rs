@@ -46,6 +46,12 @@ pub(super) const RULES: &[Rule] = &[
         keeps_negated_match,
     ),
     Rule::excusing(
+        "ranges before `KNN`",
+        "`KNN` chooses among all matches of a `VECTOR_RANGE`. Redis may lose one, unless the \
+         query has `HYBRID_POLICY ADHOC_BF`.",
+        filters_batches_by_range,
+    ),
+    Rule::excusing(
         "vectors without a distance",
         "A vector with NaN or infinity fails its query or its document, and a zero vector has the \
          cosine 0. Redis ranks by distances that are NaN or infinite.",
@@ -78,6 +84,13 @@ fn keeps_negated_match(exchange: &Exchange<'_>) -> bool {
     negated.any(|clause| clause.get(1..).is_some_and(|it| it.starts_with(":[VECTOR_RANGE")))
         && exchange.ours.as_error().is_none()
         && count(&exchange.theirs) > count(&exchange.ours)
+}
+
+fn filters_batches_by_range(exchange: &Exchange<'_>) -> bool {
+    let query = exchange.command.text(2);
+    let may_use_batches = !query.contains("ADHOC_BF") && !exchange.command.has("ADHOC_BF");
+    let both_answer = exchange.ours.as_error().is_none() && exchange.theirs.as_error().is_none();
+    query.contains("VECTOR_RANGE") && query.contains("[KNN") && may_use_batches && both_answer
 }
 
 /// Gives our reply the reference's distances, where both differ by at most `error_max`.
