@@ -38,6 +38,16 @@ enum Task {
         #[command(flatten)]
         sample: Sample,
     },
+    /// Compare a server's replies with those that `record` has stored
+    Replay {
+        /// The server under test: HOST:PORT, or the path of a Unix socket
+        ours: String,
+        /// The file of `record`
+        file: PathBuf,
+        /// Start even if the server has data, and delete that data
+        #[arg(long)]
+        flush: bool,
+    },
     /// Print the commands of a case
     Show {
         /// The case's area
@@ -102,6 +112,16 @@ fn main() -> anyhow::Result<ExitCode> {
             server.flush()?;
             Recording::write_all(&recordings, &file)?;
             Ok(ExitCode::SUCCESS)
+        }
+        Task::Replay { ours, file, flush } => {
+            let mut server = connect(&ours, flush)?;
+            let mut report = Report::new(1);
+            for recording in Recording::read_all(&file)? {
+                recording.replay(&mut server, &mut report)?;
+            }
+            server.flush()?;
+            print!("{report}");
+            Ok(if report.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
         Task::File { comparison, file } => {
             let name = file.display().to_string();

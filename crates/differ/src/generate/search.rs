@@ -79,7 +79,10 @@ fn option(random: &mut Random, index: &Index, has_distance: bool) -> Command {
         17 => "WITHSORTKEYS".to_owned(),
         18 => format!("SLOP {} {}", random.between(0, 3), random.phrase(&["", "INORDER"])),
         19 => {
-            let keys = random.several(1, 5, |random| schema::key(random.between(0, DOCUMENTS)));
+            let mut keys = random.several(1, 5, |it| schema::key(it.between(0, DOCUMENTS)));
+            // With `KNN`, Redis returns a document as often as the list names it.
+            keys.sort();
+            keys.dedup();
             format!("INKEYS {} {}", keys.len(), keys.join(" "))
         }
         20 if field.name == "u" => "INFIELDS 2 t u".to_owned(),

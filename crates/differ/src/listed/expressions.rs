@@ -6,6 +6,7 @@
 
 use flotilla_resp::Value;
 
+use super::query::Query;
 use super::stages::{Reach, Stage, reach, stages};
 use super::{Exchange, Rule};
 use crate::Command;
@@ -13,6 +14,9 @@ use crate::reply::{entry_mut, pages_mut, rows_mut, text, visit};
 
 /// The generator's fields. `LOAD` may give each an alias that begins with `x`.
 const FIELDS: [&str; 8] = ["t", "g", "n", "u", "h", "m", "p", "s"];
+
+/// The stages that compare the values of one property with each other.
+const COMPARING: [&str; 3] = ["SORTBY", "FIRST_VALUE", "TOLIST"];
 
 /// Declares a rule by a function that gives the reach of its difference.
 macro_rules! rule {
@@ -87,8 +91,13 @@ pub(super) const RULES: &[Rule] = &[
     ),
     rule!(
         "numbers after `LOAD *`",
-        "A numeric field of a hash sorts as a number. Redis then sorts its text.",
+        "A numeric field of a hash compares as a number. Redis then compares its text.",
         digits_as_text
+    ),
+    rule!(
+        "emoji in `SORTABLE` texts",
+        "They stay. RediSearch 2.10 keeps only 16 bits of each character.",
+        wide_characters
     ),
     rule!(
         "`parsetime` without a date",
@@ -237,13 +246,27 @@ fn digits_as_text(exchange: &Exchange<'_>) -> Reach {
     let is_hash = exchange.earlier.iter().any(|write| write.is("HSET"));
     let loads_all = is_hash && exchange.command.option("LOAD") == Some("*");
     let numbers = if loads_all { ["id", "n", "m"].map(String::from).to_vec() } else { Vec::new() };
-    comparisons_of(exchange, &derived(exchange, numbers))
+    let numbers = derived(exchange, numbers);
+    reach_of(exchange, |stage| {
+        let has_two_properties =
+            stage.is_expression() && stage.arguments[0].matches('@').count() > 1;
+        let compares = has_two_properties && ["<", ">", "="].iter().any(|text| stage.has(text));
+        (compares || COMPARING.contains(&stage.kind.as_str())) && stage.reads(&numbers)
+    })
 }
 
-/// The stages that compare the values of these properties with each other.
+fn wide_characters(exchange: &Exchange<'_>) -> Reach {
+    let query = Query::of(exchange);
+    let fields = fields_where(exchange, |write, name| {
+        let is_wide = |letter: char| letter.len_utf16() > 1;
+        value(write, name).is_some_and(|it| it.contains(is_wide))
+            && query.field_has(name, "SORTABLE")
+    });
+    reach(&stages(exchange.command), fields, |_| false)
+}
+
 fn comparisons_of(exchange: &Exchange<'_>, names: &[String]) -> Reach {
-    let kinds = ["SORTBY", "FIRST_VALUE", "TOLIST"];
-    reach_of(exchange, |stage| kinds.contains(&stage.kind.as_str()) && stage.reads(names))
+    reach_of(exchange, |stage| COMPARING.contains(&stage.kind.as_str()) && stage.reads(names))
 }
 
 fn partial_dates(exchange: &Exchange<'_>) -> Reach {

@@ -21,7 +21,7 @@ pub(super) const RULES: &[Rule] = &[
     Rule::adjusting(
         "choice of fragments",
         "The fragments with the most distinct words of the query win, and no cut splits a \
-         character. Redis prefers the words that are rare in its shard.",
+         character or a sorted number. Redis prefers the words that are rare in its shard.",
         choice_of_fragments,
     ),
     Rule::excusing(
@@ -48,11 +48,17 @@ fn choice_of_fragments(exchange: &mut Exchange<'_>) {
     if !exchange.command.has("SUMMARIZE") {
         return;
     }
+    let command = exchange.command;
     let query = Query::of(exchange);
     let has_choice = query.words().len() > 1 || finds_other_words(&query);
     visit_both("", &mut exchange.ours, &mut exchange.theirs, &mut |name, ours, theirs| {
         let is_vector = name == "v" || name == "xv";
-        if is_vector || (TEXTS.contains(&name) && (has_choice || is_split_otherwise(ours))) {
+        let is_sort_value = command.option("SORTBY") == Some(name.trim_start_matches('x'));
+        if is_vector
+            || is_split_otherwise(ours)
+            || (has_choice && TEXTS.contains(&name))
+            || (is_sort_value && text(ours).starts_with(text(theirs)))
+        {
             *ours = theirs.clone();
         }
     });

@@ -23,7 +23,7 @@ causes! {
         "A line break separates words, as do spaces and punctuation beyond ASCII. Redis joins the \
          words around them.";
     capitals: "capitals beyond ASCII",
-        "`É` equals `é` in words and tags. RediSearch 2.10 folds only ASCII there.";
+        "`É` equals `é`, and `ς` equals `σ`, in words and tags. RediSearch 2.10 folds only ASCII there.";
     odd_values: "odd values",
         "A number may have spaces around it, a geo point needs two numbers, and a `SORTABLE` field \
          may have an empty array. In Redis, the reverse holds for each. An invalid shape fails its \
@@ -34,6 +34,10 @@ causes! {
          matches of some wildcards.";
     short_affixes: "affixes of one letter",
         "`a*` finds all words that begin with `a`. In Redis it finds none.";
+    signs: "signs of numbers",
+        "`-5` finds the word `5`, as a document's `-5` is split. In Redis it finds nothing.";
+    wide_characters: "emoji in patterns",
+        "An emoji is one character. RediSearch 2.10 keeps only 16 bits of it.";
     hidden_stems: "patterns and stems",
         "A suffix, an infix, a wildcard or a fuzzy word finds only words of documents. In Redis it \
          also finds their stems and phonetic codes: `*di` finds `studies`.";
@@ -46,7 +50,7 @@ causes! {
         "They are dropped, as in documents. In Redis, such a clause finds nothing.";
     proximity_of_filters: "`SLOP` and `INORDER` beside other clauses",
         "Only words have positions. In Redis, a word beside a tag, a range, a `-` or a `~` may \
-         then find nothing.";
+         then find nothing, and so may a phrase beside `FILTER`, `GEOFILTER` or `INKEYS`.";
     proximity_across_texts: "phrases across texts",
         "The words of a phrase or a `SLOP` stand in one text. In Redis, the end of a field is next \
          to the start of the next.";
@@ -54,8 +58,8 @@ causes! {
         "In order, each word of a query needs a word of its own, and without order it does not. \
          In Redis, `\"go go\"` finds a single `go`, and `go go` with `SLOP` does not.";
     precedence_of_patterns: "patterns after `-`, `~` and `@field:`",
-        "From dialect 2 on, these take one clause. In RediSearch 2.10 they also take a pattern or \
-         a number that follows: `-red big*` means `-(red big*)`, but `-red big` does not.";
+        "From dialect 2 on, these take one clause. In RediSearch 2.10 they also take a pattern, a \
+         parameter or a number that follows: `-red big*` means `-(red big*)`, but `-red big` does not.";
     alternatives_after_fields: "alternatives after a field in dialect 1",
         "`@a:x | @b:y` and `@tag:{x} | y` find both alternatives. Redis loses the second.";
 }
@@ -112,7 +116,9 @@ fn separators(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
 
 fn capitals(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     let is_capital = |c: char| !c.is_ascii() && c.is_uppercase();
-    query.text.contains(is_capital) || (!query.text.is_ascii() && dispute.has(is_capital))
+    query.text.contains(is_capital)
+        || (query.text.contains(['ς', 'σ']) && query.text.contains(['*', '%']))
+        || (!query.text.is_ascii() && dispute.has(is_capital))
 }
 
 fn odd_values(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
@@ -153,6 +159,16 @@ fn short_affixes(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     dispute.may_be_missed && query.words().into_iter().any(is_short)
 }
 
+fn signs(query: &Query<'_>, _: &Dispute<'_>) -> bool {
+    query.outline.split('-').skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
+}
+
+fn wide_characters(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let is_wide = |c: char| c.len_utf16() > 1;
+    query.words().into_iter().any(is_pattern)
+        && (query.text.contains(is_wide) || dispute.has(is_wide))
+}
+
 fn hidden_stems(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     let is_prefix = |word: &str| !is_pattern(word.strip_suffix('*').unwrap_or(word));
     dispute.may_be_added && !query.words().into_iter().all(is_prefix)
@@ -171,9 +187,11 @@ fn quoted_stop_words(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
 }
 
 fn proximity_of_filters(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
-    let has_filter = query.outline.contains(['{', '[', '-', '~'])
-        || ["FILTER", "GEOFILTER", "INKEYS"].iter().any(|option| query.command.has(option));
-    dispute.may_be_missed && query.has_proximity_option() && has_filter
+    let has_filter = query.outline.contains(['{', '[', '-', '~']);
+    let has_option = ["FILTER", "GEOFILTER", "INKEYS"].iter().any(|it| query.command.has(it));
+    let has_phrase = query.text.contains('"') || query.text.contains("$slop");
+    let is_mixed = query.has_proximity_option() && (has_filter || has_option);
+    dispute.may_be_missed && (is_mixed || (has_phrase && has_option))
 }
 
 fn proximity_across_texts(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
@@ -181,9 +199,10 @@ fn proximity_across_texts(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     dispute.may_be_added && query.has_proximity() && dispute.written.iter().any(is_second_text)
 }
 
-fn proximity_of_equal_words(query: &Query<'_>, _: &Dispute<'_>) -> bool {
+fn proximity_of_equal_words(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     // Words that begin alike may have one stem, and a pattern may find any word.
-    let start = |word: &str| word.chars().take(3).collect::<String>();
+    let letters = if dispute.needs_expansion { 1 } else { 3 };
+    let start = |word: &str| word.chars().take(letters).collect::<String>();
     let may_meet = |a: &str, b: &str| start(a) == start(b) || is_pattern(a) || is_pattern(b);
     let words = query.words();
     let has_twin = |at: usize| words[..at].iter().any(|earlier| may_meet(earlier, words[at]));
@@ -193,7 +212,9 @@ fn proximity_of_equal_words(query: &Query<'_>, _: &Dispute<'_>) -> bool {
 fn precedence_of_patterns(query: &Query<'_>, _: &Dispute<'_>) -> bool {
     let Some(start) = query.outline.find(['-', '~', '@']) else { return false };
     let is_taken = |clause: &str| is_pattern(clause) || clause.starts_with(char::is_numeric);
-    !query.is_dialect_1() && query.outline[start..].split([' ', ',', '.']).skip(1).any(is_taken)
+    let has_parameter = [" $p", ",$p", ".$p"].iter().any(|it| query.command.text(2).contains(it));
+    let mut later = query.outline[start..].split([' ', ',', '.']).skip(1);
+    !query.is_dialect_1() && (has_parameter || later.any(is_taken))
 }
 
 fn alternatives_after_fields(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {

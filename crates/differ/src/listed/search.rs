@@ -24,7 +24,8 @@ pub(super) const RULES: &[Rule] = &[
         "The default scorer is `BM25STD`, as in Redis 8, and scores depend only on the live data. \
          So scores, and the order by score, differ from those of RediSearch 2.10. Without \
          `SORTBY`, the rows of `KNN` come nearest first. `DISMAX` differs only in adding up all \
-         forms of a word or a pattern, and in keeping weights below 1.",
+         forms of a word or a pattern, in keeping weights below 1, and in counting filters under \
+         `~`, vector clauses and `ismissing`.",
         scores,
     ),
     Rule::adjusting(
@@ -78,10 +79,25 @@ pub(super) const RULES: &[Rule] = &[
         |exchange| text(&exchange.ours).contains("`` is not a"),
     ),
     Rule::excusing(
+        "overlooked slips",
+        "A brace or a quote that stays open, and `SORTBY` of an unknown field, are always errors. \
+         Redis overlooks the first at the end of a query, and the second with `LIMIT 0 0`.",
+        is_overlooked_slip,
+    ),
+    Rule::excusing(
+        "capitals of synonyms",
+        "`FT.SYNDUMP` shows words in small letters, also beyond ASCII.",
+        |exchange| {
+            let is_capital = |letter: char| !letter.is_ascii() && letter.is_uppercase();
+            exchange.command.is("FT.SYNDUMP") && show(&exchange.theirs).contains(is_capital)
+        },
+    ),
+    Rule::excusing(
         "more queries work",
         "RediSearch 2.10 refuses these: a field after some `|`, a tag with unescaped punctuation, \
          a stop word in a phrase, a scorer in small letters, a parameter before `)` or `|` in a \
-         comparison, an empty string beside some clauses and in dialect 1, `SLOP` beside a path \
+         comparison, an empty string beside some clauses, in dialect 1 also a comparison, an \
+         empty string and `|` after tags, `SLOP` beside a path \
          with several matches, and a suffix in a field without `WITHSUFFIXTRIE` if another field \
          has that option.",
         is_refused_only_by_redis,
@@ -124,7 +140,10 @@ fn scores(exchange: &mut Exchange<'_>) {
     let has_forms = query.expands() || query.words().into_iter().any(is_pattern);
     let has_fraction = query.index_has("0.5") && !query.words().is_empty();
     let is_dis_max = exchange.command.option("SCORER") == Some("DISMAX");
-    if !exchange.command.is("FT.SEARCH") || (is_dis_max && !has_forms && !has_fraction) {
+    let has_constant =
+        ["~", "VECTOR_RANGE", "KNN", "ismissing"].iter().any(|it| query.text.contains(it));
+    let is_exact = is_dis_max && !has_forms && !has_fraction && !has_constant;
+    if !exchange.command.is("FT.SEARCH") || is_exact {
         return;
     }
     for row in exchange.both().into_iter().filter_map(rows_mut).flatten() {
@@ -246,6 +265,16 @@ fn sorts_by_arrays(exchange: &Exchange<'_>) -> bool {
         && keys.iter().flat_map(|key| query.written(key)).any(|json| json.contains(&array))
 }
 
+fn is_overlooked_slip(exchange: &Exchange<'_>) -> bool {
+    let error = text(&exchange.ours);
+    let command = exchange.command;
+    let query = command.text(2);
+    let is_open = query.matches('{').count() > query.matches('}').count()
+        || query.matches('"').count() % 2 == 1;
+    let is_count = command.to_string().contains("LIMIT 0 0");
+    (is_open && error.contains("Syntax error")) || (is_count && error.contains("not loaded"))
+}
+
 fn is_refused_only_by_redis(exchange: &Exchange<'_>) -> bool {
     let (None, Some(error)) = (exchange.ours.as_error(), exchange.theirs.as_error()) else {
         return false;
@@ -255,7 +284,10 @@ fn is_refused_only_by_redis(exchange: &Exchange<'_>) -> bool {
     if error.starts_with("Syntax error") {
         let has_later_field = query.outline.split_once('|').is_some_and(|it| it.1.contains('@'));
         let mut tags = source.split('{').skip(1).filter_map(|it| it.split('}').next());
+        let has_later_alternative = source.replace("} |", "}|").contains("}|");
+        let has_comparison = source.replace("=>", "").contains(['<', '>', '=']);
         return has_later_field
+            || (query.is_dialect_1() && (has_later_alternative || has_comparison))
             || tags.any(|tag| tag.replace("\\.", "").contains('.'))
             || query.quotes_stop_word()
             || (query.is_dialect_1() && source.contains("\"\""));
@@ -264,7 +296,7 @@ fn is_refused_only_by_redis(exchange: &Exchange<'_>) -> bool {
         || error.contains("without WITHSUFFIXTRIE")
         || (error.starts_with("No such parameter") && error.contains([')', '|']))
         || (error.starts_with("No such scorer") && error.ends_with(char::is_lowercase))
-        || (error.contains("INDEXEMPTY") && source.contains(['|', '$']))
+        || (error.contains("INDEXEMPTY") && source.contains(['|', '$', '{']))
 }
 
 fn id(row: &Value) -> &str {
