@@ -40,6 +40,7 @@ mod redis_server;
 mod released;
 mod resending;
 mod search_manual;
+mod search_replies;
 mod sentinel;
 mod serving;
 mod sharding;
