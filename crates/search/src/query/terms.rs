@@ -25,14 +25,23 @@ impl Parser<'_> {
                 Ok(Some(Filter::All))
             }
             _ => {
+                // Dialect 1 binds adjacent words first, but not an affix with its neighbours.
+                let is_list = self.is_dialect_1() && !self.is_at_affix();
                 let mut words = Vec::from_iter(self.word()?);
-                while self.is_dialect_1() && begins_word(self.peek()) {
+                while is_list && begins_word(self.peek()) && !self.is_at_affix() {
                     self.count_clause()?;
                     words.extend(self.word()?);
                 }
                 Ok(joined(words, Filter::And))
             }
         }
+    }
+
+    /// Whether the word at the cursor begins or ends with `*`.
+    fn is_at_affix(&self) -> bool {
+        let mut ahead = self.cursor;
+        ahead.run(&is_word_byte);
+        ahead.take_adjacent("*")
     }
 
     /// Reads a word with an optional `*` on either side.
