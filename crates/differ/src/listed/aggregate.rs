@@ -30,6 +30,14 @@ pub(super) const RULES: &[Rule] = &[
         empty_last_page,
     ),
     Rule::excusing(
+        "errors in dropped rows",
+        "An `APPLY` fails only in a row that the `LIMIT` after it keeps. Redis computes all rows.",
+        |Exchange { command, ours, theirs, .. }| {
+            let is_cut = command.has("LIMIT") && command.has("APPLY");
+            is_cut && ours.as_error().is_none() && text(theirs).starts_with("Could not convert")
+        },
+    ),
+    Rule::excusing(
         "more stages work",
         "A stage loads the fields that it reads, and a second `SORTBY` sorts again. Redis refuses.",
         |exchange| {

@@ -43,8 +43,14 @@ pub(super) const RULES: &[Rule] = &[
     ),
     rule!(
         "arrays in stages",
-        "So does such a field in a reducer, a sort or a comparison. Redis may take its JSON text.",
+        "So does such a field in a group, a reducer or a sort. Redis may take its JSON text.",
         arrays_in_stages
+    ),
+    rule!(
+        "empty texts",
+        "An empty text is no number, and differs from a missing value. Redis reads it as 0, and \
+         may group it with missing values.",
+        empty_texts
     ),
     rule!(
         "`AVG`",
@@ -143,8 +149,20 @@ fn gives_up_at(exchange: &Exchange<'_>, names: &[String]) -> bool {
 
 fn arrays_in_stages(exchange: &Exchange<'_>) -> Reach {
     let arrays = fields_where(exchange, has_array);
-    let is_exact = |stage: &Stage<'_>| ["GROUPBY", "COUNT_DISTINCT"].contains(&stage.kind.as_str());
-    reach_of(exchange, |stage| stage.reads(&arrays) && !is_exact(stage))
+    reach_of(exchange, |stage| stage.reads(&arrays))
+}
+
+fn empty_texts(exchange: &Exchange<'_>) -> Reach {
+    let is_empty = |text: &str| text.is_empty() || text.starts_with("\"\"");
+    let empty = fields_where(exchange, |write, name| value(write, name).is_some_and(is_empty));
+    let empty = derived(exchange, empty);
+    let mut also_lacking = lacking(exchange);
+    also_lacking.retain(|name| empty.contains(name));
+    reach_of(exchange, |stage| match stage.kind.as_str() {
+        "MIN" | "MAX" | "STDDEV" | "QUANTILE" => stage.reads(&empty),
+        "GROUPBY" | "COUNT_DISTINCT" => stage.reads(&also_lacking),
+        _ => false,
+    })
 }
 
 fn averages(exchange: &Exchange<'_>) -> Reach {

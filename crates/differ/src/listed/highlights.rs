@@ -15,7 +15,7 @@ pub(super) const RULES: &[Rule] = &[
     Rule::adjusting(
         "marked words",
         "All words that a clause finds are marked. Redis marks only one word of a pattern, and \
-         the differences of matches apply to marks too.",
+         also words outside a clause's field. The differences of matches apply to marks too.",
         marked_words,
     ),
     Rule::adjusting(
@@ -67,7 +67,10 @@ fn choice_of_fragments(exchange: &mut Exchange<'_>) {
 /// Whether a listed difference lets Redis find other words of a text.
 fn finds_other_words(query: &Query<'_>) -> bool {
     let expands_otherwise = query.index_has("NOSTEM") || query.outline.contains('~');
-    query.words().into_iter().any(is_pattern) || (query.expands() && expands_otherwise)
+    let has_other_field = query.outline.contains('@') && query.index_has("u");
+    query.words().into_iter().any(is_pattern)
+        || has_other_field
+        || (query.expands() && expands_otherwise)
 }
 
 /// Whether Redis may split or fold a text in another way.

@@ -23,7 +23,8 @@ causes! {
         "A line break separates words, as do spaces and punctuation beyond ASCII. Redis joins the \
          words around them.";
     capitals: "capitals beyond ASCII",
-        "`É` equals `é`, and `ς` equals `σ`, in words and tags. RediSearch 2.10 folds only ASCII there.";
+        "`É` equals `é`, and `ς` equals `σ`, in words and tags. RediSearch 2.10 folds only ASCII \
+         there, and finds no `ß` by a suffix.";
     odd_values: "odd values",
         "A number may have spaces around it, a geo point needs two numbers, and a `SORTABLE` field \
          may have an empty array. In Redis, the reverse holds for each. An invalid shape fails its \
@@ -38,6 +39,10 @@ causes! {
         "`-5` finds the word `5`, as a document's `-5` is split. In Redis it finds nothing.";
     wide_characters: "emoji in patterns",
         "An emoji is one character. RediSearch 2.10 keeps only 16 bits of it.";
+    spaces_in_tags: "spaces in `CASESENSITIVE` tags",
+        "`{New York}` keeps its capitals. Redis folds a tag with an unescaped space.";
+    proximity_of_forms: "`SLOP` and other forms",
+        "Each form of a word has its own positions. Redis may overlook those of a stem.";
     hidden_stems: "patterns and stems",
         "A suffix, an infix, a wildcard or a fuzzy word finds only words of documents. In Redis it \
          also finds their stems and phonetic codes: `*di` finds `studies`.";
@@ -61,7 +66,8 @@ causes! {
         "From dialect 2 on, these take one clause. In RediSearch 2.10 they also take a pattern, a \
          parameter or a number that follows: `-red big*` means `-(red big*)`, but `-red big` does not.";
     alternatives_after_fields: "alternatives after a field in dialect 1",
-        "`@a:x | @b:y` and `@tag:{x} | y` find both alternatives. Redis loses the second.";
+        "`@a:x | @b:y` and `@tag:{x} | y` find both alternatives. Redis loses the second, or \
+         takes it for a tag.";
 }
 
 type Cause = fn(&Query<'_>, &Dispute<'_>) -> bool;
@@ -117,7 +123,7 @@ fn separators(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
 fn capitals(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     let is_capital = |c: char| !c.is_ascii() && c.is_uppercase();
     query.text.contains(is_capital)
-        || (query.text.contains(['ς', 'σ']) && query.text.contains(['*', '%']))
+        || (query.text.contains(['ς', 'σ', 'ß']) && query.text.contains(['*', '%']))
         || (!query.text.is_ascii() && dispute.has(is_capital))
 }
 
@@ -167,6 +173,14 @@ fn wide_characters(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     let is_wide = |c: char| c.len_utf16() > 1;
     query.words().into_iter().any(is_pattern)
         && (query.text.contains(is_wide) || dispute.has(is_wide))
+}
+
+fn spaces_in_tags(query: &Query<'_>, _: &Dispute<'_>) -> bool {
+    query.text.contains("New York") && query.index_has("CASESENSITIVE")
+}
+
+fn proximity_of_forms(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    dispute.may_be_missed && dispute.needs_expansion && query.has_proximity()
 }
 
 fn hidden_stems(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
@@ -219,5 +233,5 @@ fn precedence_of_patterns(query: &Query<'_>, _: &Dispute<'_>) -> bool {
 
 fn alternatives_after_fields(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     let has_bar = query.outline.split_once('@').is_some_and(|(_, after)| after.contains('|'));
-    dispute.may_be_missed && query.is_dialect_1() && has_bar
+    (dispute.may_be_missed || query.text.contains('}')) && query.is_dialect_1() && has_bar
 }

@@ -86,20 +86,21 @@ pub(super) const RULES: &[Rule] = &[
     ),
     Rule::excusing(
         "capitals of synonyms",
-        "`FT.SYNDUMP` shows words in small letters, also beyond ASCII.",
+        "`FT.SYNDUMP` shows words in small letters, also beyond ASCII, and `ς` as `σ`.",
         |exchange| {
-            let is_capital = |letter: char| !letter.is_ascii() && letter.is_uppercase();
+            let is_capital =
+                |letter: char| letter == 'ς' || (!letter.is_ascii() && letter.is_uppercase());
             exchange.command.is("FT.SYNDUMP") && show(&exchange.theirs).contains(is_capital)
         },
     ),
     Rule::excusing(
         "more queries work",
         "RediSearch 2.10 refuses these: a field after some `|`, a tag with unescaped punctuation, \
-         a stop word in a phrase, a scorer in small letters, a parameter before `)` or `|` in a \
-         comparison, an empty string beside some clauses, in dialect 1 also a comparison, an \
-         empty string and `|` after tags, `SLOP` beside a path \
-         with several matches, and a suffix in a field without `WITHSUFFIXTRIE` if another field \
-         has that option.",
+         a stop word in a phrase, a scorer or a shape in small letters, a parameter before `)` or \
+         `|` in a comparison, an empty string beside some clauses, `SLOP` beside a path with \
+         several matches, `$phonetic` on a `NOINDEX` field, and a suffix in a field without \
+         `WITHSUFFIXTRIE` if another field has that option. In dialect 1 it also refuses a \
+         comparison, `ismissing`, an empty string, and `|` after tags.",
         is_refused_only_by_redis,
     ),
     Rule::excusing(
@@ -179,6 +180,12 @@ fn order_of_fields(exchange: &mut Exchange<'_>) {
     for row in pages.filter_map(rows_mut).flatten() {
         if let Some(Value::Map(fields)) = entry_mut(row, "extra_attributes") {
             fields.sort_by_cached_key(|(name, _)| show(name));
+        } else if command.is("FT.HYBRID") {
+            match row {
+                Value::Map(fields) => fields.sort_by_cached_key(|(name, _)| show(name)),
+                Value::Array(items) => items.as_chunks_mut().0.sort_by_key(|[name, _]| show(name)),
+                _ => {}
+            }
         }
     }
 }
@@ -270,7 +277,7 @@ fn is_overlooked_slip(exchange: &Exchange<'_>) -> bool {
     let command = exchange.command;
     let query = command.text(2);
     let is_open = query.matches('{').count() > query.matches('}').count()
-        || query.matches('"').count() % 2 == 1;
+        || ['"', '\''].iter().any(|quote| query.matches(*quote).count() % 2 == 1);
     let is_count = command.to_string().contains("LIMIT 0 0");
     (is_open && error.contains("Syntax error")) || (is_count && error.contains("not loaded"))
 }
@@ -281,18 +288,22 @@ fn is_refused_only_by_redis(exchange: &Exchange<'_>) -> bool {
     };
     let query = Query::of(exchange);
     let source = exchange.command.text(2);
+    let has_small_shape = query.text.contains("polygon") || query.text.contains("point");
     if error.starts_with("Syntax error") {
         let has_later_field = query.outline.split_once('|').is_some_and(|it| it.1.contains('@'));
         let mut tags = source.split('{').skip(1).filter_map(|it| it.split('}').next());
         let has_later_alternative = source.replace("} |", "}|").contains("}|");
         let has_comparison = source.replace("=>", "").contains(['<', '>', '=']);
         return has_later_field
-            || (query.is_dialect_1() && (has_later_alternative || has_comparison))
+            || (query.is_dialect_1()
+                && (has_later_alternative || has_comparison || source.contains("ismissing")))
             || tags.any(|tag| tag.replace("\\.", "").contains('.'))
             || query.quotes_stop_word()
             || (query.is_dialect_1() && source.contains("\"\""));
     }
     error.contains("undefined ordering")
+        || (error.contains("unknown geometry type") && has_small_shape)
+        || (error.contains("does not support phonetics") && query.index_has("NOINDEX"))
         || error.contains("without WITHSUFFIXTRIE")
         || (error.starts_with("No such parameter") && error.contains([')', '|']))
         || (error.starts_with("No such scorer") && error.ends_with(char::is_lowercase))
