@@ -11,7 +11,7 @@ use super::Output;
 use super::identity::{DiskId, Identity};
 use super::packet::{Hello, Packet, Progress};
 
-/// The pause after a failed dial doubles up to this many heartbeats. A peer that starts dials too.
+/// The pause after a failed dial doubles up to this many heartbeats.
 const BACKOFF_HEARTBEATS_MAX: u64 = 16;
 
 /// Numbers the links of one replica, in the order in which they began.
