@@ -118,10 +118,16 @@ impl Bound {
         }
     }
 
-    /// The share of one code in `u'·r'`.
+    /// The sum of a code's levels, each multiplied by its weight.
     #[inline]
-    pub(crate) fn product(&self, code: &[u8], factors: &Factors, precision: Precision) -> f64 {
-        let product = f64::from(code_product(code, &self.weights)) - self.product_of_zero;
+    pub(crate) fn weighted_sum(&self, code: &[u8]) -> i32 {
+        code_product(code, &self.weights)
+    }
+
+    /// The share in `u'·r'` of the code with this [weighted sum](Self::weighted_sum).
+    #[inline]
+    pub(crate) fn product(&self, sum: i32, factors: &Factors, precision: Precision) -> f64 {
+        let product = f64::from(sum) - self.product_of_zero;
         product * self.step * f64::from(factors.steps[precision as usize])
     }
 

@@ -85,6 +85,8 @@ mod x86 {
     use super::GROUP_BYTES;
 
     const CACHE_LINE_BYTES: usize = 64;
+    /// A group adds four products of at most 15 × 128 to a lane of 16 bits, so four groups fit.
+    const GROUPS_PER_WIDENING: usize = 4;
 
     kernel!(
         #[inline]
@@ -96,20 +98,30 @@ mod x86 {
         ) -> i32 {
             let four_bits = _mm256_set1_epi8(0xf);
             let ones = _mm256_set1_epi16(1);
-            let mut sums = _mm256_setzero_si256();
-            let weights = low_weights.iter().zip(high_weights);
-            for (bytes, (low_weights, high_weights)) in code.iter().zip(weights) {
-                let bytes: __m256i = u8x32::load_array_ref(avx2, bytes).into();
+            let products = |group: usize| {
+                let bytes: __m256i = u8x32::load_array_ref(avx2, &code[group]).into();
                 let low = _mm256_and_si256(bytes, four_bits);
                 let high = _mm256_and_si256(_mm256_srli_epi16::<4>(bytes), four_bits);
-                let low_weights = i8x32::load_array_ref(avx2, low_weights).into();
-                let high_weights = i8x32::load_array_ref(avx2, high_weights).into();
-                // A lane of 16 bits sums four products of at most 15 × 128, so none saturates.
-                let products = _mm256_add_epi16(
+                let low_weights = i8x32::load_array_ref(avx2, &low_weights[group]).into();
+                let high_weights = i8x32::load_array_ref(avx2, &high_weights[group]).into();
+                _mm256_add_epi16(
                     _mm256_maddubs_epi16(low, low_weights),
                     _mm256_maddubs_epi16(high, high_weights),
-                );
-                sums = _mm256_add_epi32(sums, _mm256_madd_epi16(products, ones));
+                )
+            };
+            assert!(low_weights.len() == code.len() && high_weights.len() == code.len());
+            let mut sums = _mm256_setzero_si256();
+            let mut group = 0;
+            while group + GROUPS_PER_WIDENING <= code.len() {
+                let mut narrow = products(group);
+                for further in 1..GROUPS_PER_WIDENING {
+                    narrow = _mm256_add_epi16(narrow, products(group + further));
+                }
+                sums = _mm256_add_epi32(sums, _mm256_madd_epi16(narrow, ones));
+                group += GROUPS_PER_WIDENING;
+            }
+            for group in group..code.len() {
+                sums = _mm256_add_epi32(sums, _mm256_madd_epi16(products(group), ones));
             }
             i32x8::simd_from(avx2, sums).to_array().into_iter().fold(0, i32::wrapping_add)
         }
@@ -118,8 +130,8 @@ mod x86 {
     kernel!(
         #[inline]
         pub(super) fn prefetch(_sse2: Sse2, bytes: &[u8]) {
-            for line in bytes.chunks(CACHE_LINE_BYTES) {
-                _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().cast());
+            for offset in (0..bytes.len()).step_by(CACHE_LINE_BYTES) {
+                _mm_prefetch::<_MM_HINT_T0>(bytes.as_ptr().wrapping_add(offset).cast());
             }
         }
     );
@@ -133,8 +145,8 @@ mod tests {
     #[test]
     fn all_kernels_give_the_exact_product() {
         let mut random = fastrand::Rng::with_seed(1);
-        let code = (0..96).map(|_| random.u8(..)).collect();
-        let weights = (0..192).map(|_| random.i8(..)).collect();
+        let code = (0..224).map(|_| random.u8(..)).collect();
+        let weights = (0..448).map(|_| random.i8(..)).collect();
         let largest = (vec![u8::MAX; DIMENSIONS_MAX / 2], vec![i8::MIN; DIMENSIONS_MAX]);
         for (code, weights) in [(code, weights), largest] {
             let levels = code.iter().map(|byte| byte & 0xf).chain(code.iter().map(|it| it >> 4));

@@ -207,13 +207,17 @@ impl Codes {
         for contender in contenders.iter().take(PREFETCH_DISTANCE) {
             prefetch(codes.row(contender.row));
         }
-        for position in 0..contenders.len() {
+        let mut sums = Vec::with_capacity(contenders.len());
+        for (position, contender) in contenders.iter().enumerate() {
             if let Some(ahead) = contenders.get(position + PREFETCH_DISTANCE) {
                 prefetch(codes.row(ahead.row));
             }
-            let contender = &mut contenders[position];
+            sums.push(bound.weighted_sum(codes.row(contender.row)));
+        }
+        // In a loop of their own, the floats of several contenders are computed at the same time.
+        for (contender, sum) in contenders.iter_mut().zip(sums) {
             let factors = &self.factors[contender.row as usize];
-            contender.product += bound.product(codes.row(contender.row), factors, precision);
+            contender.product += bound.product(sum, factors, precision);
             contender.least_distance = bound.least_distance(contender.product, factors, precision);
         }
     }

@@ -69,8 +69,13 @@ impl Store {
     /// The slots of all these documents, in ascending order.
     pub(super) fn slots_of_all(&self, ids: &RoaringBitmap) -> Vec<u32> {
         let mut slots = Vec::with_capacity(ids.len() as usize);
-        for id in ids {
-            slots.extend(self.slots_of(id));
+        let mut ids = ids.iter();
+        while let Some(adjacent) = ids.next_range() {
+            for id in adjacent {
+                for slot in self.slots_of(id) {
+                    slots.push(slot);
+                }
+            }
         }
         // Ids and slots are both reused from the least on, so this is mostly sorted already.
         slots.sort_unstable();
@@ -114,6 +119,10 @@ impl Links {
     }
 
     fn set(&mut self, from: u32, slot: Option<u32>) {
+        // Where each document has one vector, `next` then has no pages to read.
+        if self.get(from) == slot {
+            return;
+        }
         self.0.row_mut(from)[0] = slot.and_then(|slot| NonZero::new(slot + 1));
     }
 
