@@ -94,17 +94,18 @@ fn order_of_paths(exchange: &mut Exchange<'_>) {
     if !command.is("JSON.GET") || command.args.len() < 4 {
         return;
     }
+    let end = format!("{}}}", command.option("NEWLINE").unwrap_or_default());
     for reply in exchange.both() {
         let Value::Bulk(object) = reply else { continue };
-        let mut members = outer_members(object);
+        let mut members = outer_members(object, end.as_bytes());
         members.sort_unstable();
         *object = members.join(&b',');
     }
 }
 
-/// The members of an object in any layout. The line break before the closing brace is left out.
-fn outer_members(object: &[u8]) -> Vec<&[u8]> {
-    let Some(inside) = object.strip_prefix(b"{").and_then(|it| it.strip_suffix(b"}")) else {
+/// The members of an object in any layout, which puts `end` after the last member.
+fn outer_members<'a>(object: &'a [u8], end: &[u8]) -> Vec<&'a [u8]> {
+    let Some(inside) = object.strip_prefix(b"{").and_then(|it| it.strip_suffix(end)) else {
         return vec![object];
     };
     let mut quotes = Quotes::default();
@@ -116,8 +117,7 @@ fn outer_members(object: &[u8]) -> Vec<&[u8]> {
         depth += i32::from(b"[{".contains(&byte)) - i32::from(b"]}".contains(&byte));
         byte == b',' && depth == 0
     });
-    let value_end = |member: &[u8]| member.iter().rposition(|byte| !b" \t\n-".contains(byte));
-    members.map(|member| &member[..value_end(member).map_or(0, |last| last + 1)]).collect()
+    members.collect()
 }
 
 fn escapes_in_new_names(exchange: &mut Exchange<'_>) {
