@@ -1,7 +1,7 @@
 //! Single faults, and the exact results that callers and operators see.
 
 use flotilla_linearizability::{Answer, Call, number_of};
-use flotilla_storage::Disk as _;
+use flotilla_storage::{Disk as _, Log};
 
 use super::clients::{proposal, read};
 use super::faults::change;
@@ -9,7 +9,7 @@ use super::table::Table;
 use super::wait;
 use super::world::{FOUNDERS, MILLISECOND, SECOND, World, address, log_options};
 use crate::host::{self, Change, Request};
-use crate::{Cause, Error, Failure, Problem, Ticket};
+use crate::{COMMAND_BYTES_MAX, Cause, Error, Failure, Problem, Ticket};
 
 /// Returns a group of three whose counter is 1, and whose leader is node 0.
 fn founded() -> World {
@@ -256,4 +256,48 @@ fn stopping_leader_finishes_its_proposals_and_hands_over() {
     // The leader has stopped only after a successor had begun its term.
     assert!([1, 2].iter().any(|&node| world.status(node).is_some_and(|it| it.term > 1)));
     assert_eq!(increment(&mut world, 1), Ok(3));
+}
+
+#[test]
+fn failed_write_stops_the_replica_and_acknowledges_nothing() {
+    let mut world = founded();
+    world.crash(2, false);
+    world.nodes[1].fails_write = true;
+    assert!(matches!(increment(&mut world, 0), Err(Error::Unknown(_))));
+    assert_eq!(world.nodes[1].failure, Some(Failure::Disk("EIO".to_owned())));
+    world.start(1);
+    world.run(2 * SECOND);
+    // Node 0 has the longer log, so it leads again, and commits the entry after all.
+    assert_eq!(increment(&mut world, 1), Ok(3));
+}
+
+#[test]
+fn proposals_beyond_the_memory_limit_are_not_applied() {
+    let mut world = World::new(5);
+    let command = || proposal(None, vec![0; COMMAND_BYTES_MAX]);
+    let (requests, results): (Vec<_>, Vec<_>) = (0..16).map(|_| command()).unzip();
+    world.request(4, requests);
+    let causes: Vec<_> = results.into_iter().map(|pending| wait(&mut world, pending)).collect();
+    let expected =
+        [Cause::NotMember, Cause::Overloaded].map(|it| Err::<Vec<u8>, _>(Error::NotApplied(it)));
+    assert_eq!(causes[14..], expected);
+    // The failed proposals have given their memory back.
+    let (request, pending) = command();
+    world.request(4, [request]);
+    assert_eq!(wait(&mut world, pending), Err(Error::NotApplied(Cause::NotMember)));
+}
+
+#[test]
+fn log_of_another_program_is_refused_unchanged() {
+    let mut world = World::new(5);
+    world.wipe(4);
+    let disk = &mut world.nodes[4].disk;
+    let (mut log, _) = Log::recover(disk, log_options(), 1).expect("a blank disk");
+    let frame = log.append(Some(b"the state of a node"), &[]);
+    disk.write_durable(&frame.file, frame.offset, &frame.data).expect("the disk has room");
+    let writes = disk.counters().writes;
+    world.start(4);
+    let foreign = Failure::ForeignDirectory("has the log of another program".to_owned());
+    assert_eq!(world.nodes[4].failure, Some(foreign));
+    assert_eq!(world.nodes[4].disk.counters().writes, writes);
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_raft::{SplitMix64, Time};
-use flotilla_storage::{Disk as _, DyingDisk, FrameWrite, MemoryDisk, Options};
+use flotilla_storage::{Disk as _, DiskError, DyingDisk, FrameWrite, MemoryDisk, Options};
 
 use super::table::Table;
 use crate::host::{Event, FrameOutcome, Host, Job, LinkId, Output, Request, packet_length};
@@ -46,6 +46,8 @@ pub(super) struct Node {
     pub(super) failure: Option<Failure>,
     /// The disk finishes nothing before this time.
     pub(super) stalled_until: u64,
+    /// Whether the next write of a frame fails.
+    pub(super) fails_write: bool,
     started_at: u64,
     wakes_at: u64,
     /// The end of the last job, since jobs keep their order.
@@ -85,6 +87,7 @@ impl World {
                 host: None,
                 failure: None,
                 stalled_until: 0,
+                fails_write: false,
                 started_at: 0,
                 wakes_at: u64::MAX,
                 jobs_end_at: 0,
@@ -212,12 +215,15 @@ impl World {
     }
 
     fn finish(&mut self, node: usize, due: Due) -> Event<Table> {
-        let disk = &mut self.nodes[node].disk;
+        let Node { disk, fails_write, .. } = &mut self.nodes[node];
         match due {
             Due::Event(event) => event,
             Due::Run(job) => {
                 self.restores += u64::from(matches!(job, Job::Restore { .. }));
                 Event::Done(job.run(disk))
+            }
+            Due::Write(frame) if std::mem::take(fails_write) => {
+                Event::Written(frame, FrameOutcome::Failed(DiskError::Failed("EIO".to_owned())))
             }
             Due::Write(frame) => {
                 if frame.create.is_some_and(|bytes| disk.create(&frame.file, bytes).is_err()) {
