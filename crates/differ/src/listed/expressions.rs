@@ -52,6 +52,7 @@ pub(super) const RULES: &[Rule] = &[
          may group it with missing values.",
         empty_texts
     ),
+    rule!("infinite extremes", "`MIN` and `MAX` may be infinite. Redis then gives 0.", infinities),
     rule!(
         "`AVG`",
         "The mean is that of the numbers. Redis also counts the rows without a number.",
@@ -249,7 +250,15 @@ fn first_values(exchange: &Exchange<'_>) -> Reach {
 
 fn lists(exchange: &Exchange<'_>) -> Reach {
     let lists = reach_of(exchange, |stage| stage.has("split(")).properties;
-    comparisons_of(exchange, &lists)
+    reach_of(exchange, |stage| {
+        let compares = COMPARING.contains(&stage.kind.as_str()) || stage.has("<") || stage.has(">");
+        compares && stage.reads(&lists)
+    })
+}
+
+fn infinities(exchange: &Exchange<'_>) -> Reach {
+    let large = reach_of(exchange, |stage| stage.has("exp(") || stage.has(" ^ ")).properties;
+    reach_of(exchange, |stage| ["MIN", "MAX"].contains(&stage.kind.as_str()) && stage.reads(&large))
 }
 
 fn copies(exchange: &Exchange<'_>) -> Reach {

@@ -43,6 +43,11 @@ causes! {
         "`{New York}` keeps its capitals. Redis folds a tag with an unescaped space.";
     proximity_of_forms: "`SLOP` and other forms",
         "Each form of a word has its own positions. Redis may overlook those of a stem.";
+    synonyms_of_numbers: "synonyms of numbers",
+        "A number in a query finds its synonyms. In Redis it does not.";
+    three_alternatives: "three alternatives before a filter",
+        "From dialect 2 on, `a | b | c @tag:{x}` filters only `c`. Redis then filters all three, \
+         but not so with two alternatives.";
     hidden_stems: "patterns and stems",
         "A suffix, an infix, a wildcard or a fuzzy word finds only words of documents. In Redis it \
          also finds their stems and phonetic codes: `*di` finds `studies`.";
@@ -123,6 +128,7 @@ fn separators(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
 fn capitals(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     let is_capital = |c: char| !c.is_ascii() && c.is_uppercase();
     query.text.contains(is_capital)
+        || (dispute.needs_expansion && query.has_synonym(|word| word.contains(is_capital)))
         || (query.text.contains(['ς', 'σ', 'ß']) && query.text.contains(['*', '%']))
         || (!query.text.is_ascii() && dispute.has(is_capital))
 }
@@ -181,6 +187,17 @@ fn spaces_in_tags(query: &Query<'_>, _: &Dispute<'_>) -> bool {
 
 fn proximity_of_forms(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     dispute.may_be_missed && dispute.needs_expansion && query.has_proximity()
+}
+
+fn synonyms_of_numbers(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let words = query.words();
+    let is_queried_number = |word: &str| word.parse::<u32>().is_ok() && words.contains(&word);
+    dispute.needs_expansion && query.has_synonym(is_queried_number)
+}
+
+fn three_alternatives(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let after_second_bar = query.outline.splitn(3, '|').nth(2).unwrap_or_default();
+    dispute.may_be_missed && !query.is_dialect_1() && after_second_bar.contains(['{', '['])
 }
 
 fn hidden_stems(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {

@@ -81,6 +81,11 @@ impl<'a> Query<'a> {
         self.definition().contains(&word)
     }
 
+    /// Whether the index has a synonym that passes a test.
+    pub(super) fn has_synonym(&self, test: impl Fn(&str) -> bool) -> bool {
+        self.earlier.iter().filter(|it| it.is("FT.SYNUPDATE")).flat_map(texts).any(test)
+    }
+
     /// Whether a field has this option.
     pub(super) fn field_has(&self, name: &str, option: &str) -> bool {
         let definition = self.definition();
@@ -132,6 +137,11 @@ fn texts(command: &Command) -> impl Iterator<Item = &str> {
     (0..command.args.len()).map(|position| command.text(position))
 }
 
+/// Whether an operator follows the name with which `clause` begins.
+fn is_comparison(clause: &str) -> bool {
+    clause[1..].trim_start_matches(char::is_alphabetic).starts_with(['<', '=', '>', '!'])
+}
+
 /// See [`Query::outline`]. A comparison becomes an empty range, and `ismissing` an empty tag.
 fn outline(query: &str) -> String {
     let query = query.to_lowercase().replace("ismissing", "{}").replace("\\-", "_");
@@ -143,6 +153,7 @@ fn outline(query: &str) -> String {
         let end = match &from[..1] {
             "{" => from.find('}'),
             "[" => from.find(']'),
+            _ if is_comparison(from) => from.find([')', ' ', '|']),
             _ => from.find([':', ')', ' ']),
         };
         let (inside, after) = from.split_at(end.unwrap_or(from.len()));

@@ -25,7 +25,7 @@ pub(super) const RULES: &[Rule] = &[
          So scores, and the order by score, differ from those of RediSearch 2.10. Without \
          `SORTBY`, the rows of `KNN` come nearest first. `DISMAX` differs only in adding up all \
          forms of a word or a pattern, in keeping weights below 1, and in counting filters under \
-         `~`, vector clauses and `ismissing`.",
+         `~` or `$weight`, vector clauses and `ismissing`.",
         scores,
     ),
     Rule::adjusting(
@@ -74,9 +74,13 @@ pub(super) const RULES: &[Rule] = &[
         },
     ),
     Rule::excusing(
-        "empty counts",
-        "An empty argument is no count. Redis reads it as 0.",
-        |exchange| text(&exchange.ours).contains("`` is not a"),
+        "empty arguments",
+        "An empty argument is no count and no field. Redis reads it as 0, or skips it.",
+        |exchange| {
+            ["`` is not a", "property ``", "quantile must be"]
+                .iter()
+                .any(|it| text(&exchange.ours).contains(it))
+        },
     ),
     Rule::excusing(
         "overlooked slips",
@@ -141,8 +145,9 @@ fn scores(exchange: &mut Exchange<'_>) {
     let has_forms = query.expands() || query.words().into_iter().any(is_pattern);
     let has_fraction = query.index_has("0.5") && !query.words().is_empty();
     let is_dis_max = exchange.command.option("SCORER") == Some("DISMAX");
-    let has_constant =
-        ["~", "VECTOR_RANGE", "KNN", "ismissing"].iter().any(|it| query.text.contains(it));
+    let has_constant = ["~", "VECTOR_RANGE", "KNN", "ismissing", "$weight"]
+        .iter()
+        .any(|it| query.text.contains(it));
     let is_exact = is_dis_max && !has_forms && !has_fraction && !has_constant;
     if !exchange.command.is("FT.SEARCH") || is_exact {
         return;
