@@ -61,6 +61,13 @@ pub(super) const RULES: &[Rule] = &[
     )
     .ending_case(),
     Rule::excusing(
+        "failed insertions",
+        "If a position is out of range in one match, no match changes. RedisJSON keeps its \
+         insertions into the earlier matches.",
+        has_partial_insertion,
+    )
+    .ending_case(),
+    Rule::excusing(
         "nested matches",
         "A write selects its matches in the old document. RedisJSON looks up each match again in \
          the values that the write has set or moved.",
@@ -74,6 +81,13 @@ fn shown_write<'a>(exchange: &Exchange<'a>) -> Option<&'a Command> {
     let reads_document = exchange.command.is("JSON.GET") && exchange.command.args.len() == 2;
     let command = if reads_document { exchange.earlier.last()? } else { exchange.command };
     command.is_write().then_some(command)
+}
+
+fn has_partial_insertion(exchange: &Exchange<'_>) -> bool {
+    let has_matches = |write: &Command| write.text(2).contains(['*', ',', ':', '?']);
+    exchange.command.is("JSON.GET")
+        && shown_write(exchange).is_some_and(|it| it.is("JSON.ARRINSERT") && has_matches(it))
+        && text(&exchange.ours).len() < text(&exchange.theirs).len()
 }
 
 fn order_of_members(exchange: &mut Exchange<'_>) {
