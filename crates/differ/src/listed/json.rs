@@ -33,6 +33,13 @@ pub(super) const RULES: &[Rule] = &[
         |exchange| exchange.ours.as_error().is_some_and(|error| error.contains("would overflow")),
     ),
     Rule::excusing(
+        "malformed position",
+        "`JSON.ARRPOP` refuses a position that is no integer. RedisJSON pops the last element.",
+        |Exchange { command, ours, .. }| {
+            command.is("JSON.ARRPOP") && text(ours).contains("not an integer")
+        },
+    ),
+    Rule::excusing(
         "negative powers",
         "A negative power of an integer is a double. In RedisJSON the exponent wraps around.",
         |exchange| {
