@@ -66,10 +66,11 @@ impl Teller {
         }
         let random = &mut cluster.random;
         let bank = random.below(BANKS);
-        let amount = random.below(100);
+        let amount = 1 + random.below(100);
         let [debit, credit] = ["-", ""].map(|sign| {
             let account = random.below(ACCOUNTS_PER_BANK);
-            format!("HINCRBY {PREFIX}account:{{{bank}}}{account} balance {sign}{}", amount + 1)
+            // The sessions count the events of `HINCRBY`, and know only their own commands.
+            format!("HINCRBYFLOAT {PREFIX}account:{{{bank}}}{account} balance {sign}{amount}")
         });
         let transfer = ["MULTI".to_owned(), debit, credit, "EXEC".to_owned()];
         self.poller.send(cluster, transfer.map(|line| (line, ())));
