@@ -191,7 +191,7 @@ pub(super) static SCENES: [Scene; 24] = [
             r#"JSON.GET k $.a[?(@.t≈"(?i)\\w{9}x")]"#,
             r#"JSON.DEL k $.a[?(@.t≈"\\bx")]"#,
         ],
-        growing: "json.arrindex",
+        growing: "json.arrindex json.resp",
         ..VALUE
     },
     Scene {
@@ -285,8 +285,9 @@ pub(super) static SCENES: [Scene; 24] = [
             concat!("FT.SEARCH i *=>[KNN~10~@v~$v] DIALECT 2 PARAMS 2 v ", query_vector!()),
             concat!("FT.SEARCH i @g:{g77}=>[KNN~1~@v~$v] DIALECT 2 PARAMS 2 v ", query_vector!()),
             concat!("FT.SEARCH i @v:[VECTOR_RANGE~0~$v] DIALECT 2 PARAMS 2 v ", query_vector!()),
+            concat!("FT.HYBRID i SEARCH @g:{g77} VSIM @v $v PARAMS 2 v ", query_vector!()),
         ],
-        growing: "ft.search",
+        growing: "ft.search ft.hybrid",
         ..KEYS
     },
     Scene {
