@@ -486,7 +486,8 @@ mod tests {
         }
         assert_eq!(since(&documents, 0), Some(b"aba".to_vec()));
         assert_eq!(since(&documents, 1), Some(b"a".to_vec()));
-        documents.change(KIND, &[Set(b"c", b""); JOURNAL_NAMES_MAX]).expect("they are short");
+        let changes = vec![Set(b"c", b""); JOURNAL_NAMES_MAX];
+        documents.change(KIND, &changes).expect("they are short");
         assert_eq!(since(&documents, 1), None);
         assert_eq!(since(&documents, 2), Some(vec![b'c'; JOURNAL_NAMES_MAX]));
         documents.change(KIND, &[Clear, Set(b"d", b"")]).expect("the document is short");

@@ -69,7 +69,8 @@ causes! {
          In Redis, `\"go go\"` finds a single `go`, and `go go` with `SLOP` does not.";
     precedence_of_patterns: "patterns after `-`, `~` and `@field:`",
         "From dialect 2 on, these take one clause. In RediSearch 2.10 they also take a pattern, a \
-         parameter or a number that follows: `-red big*` means `-(red big*)`, but `-red big` does not.";
+         parameter or a number that follows: `-red big*` means `-(red big*)`, but `-red big` does \
+         not.";
     alternatives_after_fields: "alternatives after a field in dialect 1",
         "`@a:x | @b:y` and `@tag:{x} | y` find both alternatives. Redis loses the second, or \
          takes it for a tag.";

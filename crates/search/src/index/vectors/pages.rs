@@ -9,7 +9,7 @@ const PAGE_BYTES_MAX: usize = 32 << 10;
 /// A table whose clone shares all rows. A page without rows has no memory.
 #[derive(Clone, Debug)]
 pub(super) struct Pages<T> {
-    pages: Vec<Option<Arc<Vec<T>>>>,
+    shared: Vec<Option<Arc<Vec<T>>>>,
     /// The values of a row.
     width: usize,
     /// The rows of a page are a power of two, which saves a division for each row that is read.
@@ -19,16 +19,16 @@ pub(super) struct Pages<T> {
 impl<T: Clone + Default> Pages<T> {
     pub(super) fn new(width: usize) -> Self {
         let rows = PAGE_BYTES_MAX / (width * size_of::<T>());
-        Self { pages: Vec::new(), width, rows_log2: rows.max(1).ilog2() }
+        Self { shared: Vec::new(), width, rows_log2: rows.max(1).ilog2() }
     }
 
     /// Returns a row to write to. A new row has default values.
     pub(super) fn row_mut(&mut self, row: u32) -> &mut [T] {
         let (page, range) = self.place(row);
-        if page >= self.pages.len() {
-            self.pages.resize(page + 1, None);
+        if page >= self.shared.len() {
+            self.shared.resize(page + 1, None);
         }
-        let values = Arc::make_mut(self.pages[page].get_or_insert_default());
+        let values = Arc::make_mut(self.shared[page].get_or_insert_default());
         if range.end > values.capacity() {
             // Only the first page grows by doubling, which keeps a small index small.
             let full = self.width << self.rows_log2;
@@ -45,7 +45,7 @@ impl<T: Clone + Default> Pages<T> {
     pub(super) fn release(&mut self, row: u32, are_unused: impl Fn(Range<usize>) -> bool) {
         let (page, _) = self.place(row);
         if are_unused(page << self.rows_log2..(page + 1) << self.rows_log2) {
-            self.pages[page] = None;
+            self.shared[page] = None;
         }
     }
 
@@ -53,7 +53,7 @@ impl<T: Clone + Default> Pages<T> {
     #[inline]
     pub(super) fn get(&self, row: u32) -> Option<&[T]> {
         let (page, range) = self.place(row);
-        self.pages.get(page)?.as_ref()?.get(range)
+        self.shared.get(page)?.as_ref()?.get(range)
     }
 
     /// Returns a row that was written.
