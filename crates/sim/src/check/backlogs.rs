@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use flotilla_kv::changes::{NUMBERS_ITEM_BYTES, numbers_in};
 use flotilla_kv::feed::{Cursor, Tag, take_item};
-use flotilla_kv::{EntryView, Machine, Replay};
+use flotilla_kv::{EntryView, Machine, Replay, TransactionId};
 use flotilla_rdb::Piece;
 use flotilla_shard::Slot;
 
@@ -43,6 +43,8 @@ struct Replayed {
     keys: Replay,
     generation: u32,
     ahead_ms: u64,
+    /// The open transactions that were prepared under an earlier offset.
+    prepared_earlier: Vec<TransactionId>,
     /// The table's digest at the last comparison, and the number of changes since then.
     digest: u64,
     changes: u64,
@@ -110,6 +112,7 @@ impl Replayed {
             keys: load(&file_of(|file| table.write_to(file))).map_err(|error| error.to_string())?,
             generation: table.generation(Slot(0)),
             ahead_ms: table.ahead_ms(),
+            prepared_earlier: Vec::new(),
             digest: table.keys_digest(),
             changes: 0,
         })
@@ -118,8 +121,14 @@ impl Replayed {
     /// Replays the effects of the table's last entry. Returns whether the two were compared.
     fn follow(&mut self, table: &Machine, mut effects: &[u8]) -> Result<bool, String> {
         // Keys move between shards without effects, and a new offset shifts all expiries.
-        if self.generation != table.generation(Slot(0)) || self.ahead_ms != table.ahead_ms() {
-            *self = Self::of(table)?;
+        let has_moved = self.generation != table.generation(Slot(0));
+        let is_shifted = self.ahead_ms != table.ahead_ms();
+        // A commit runs at the time of its preparation, so a shift since then covers its keys too.
+        let open = || table.open_transactions().map(|transaction| transaction.id);
+        let ends_earlier = self.prepared_earlier.iter().any(|id| open().all(|open| open != *id));
+        if has_moved || is_shifted || ends_earlier {
+            let earlier = open().filter(|id| is_shifted || self.prepared_earlier.contains(id));
+            *self = Self { prepared_earlier: earlier.collect(), ..Self::of(table)? };
             return Ok(false);
         }
         let mut has_changed = self.digest != table.keys_digest();
