@@ -4,6 +4,9 @@
 //! one. So the caller passes *candidates*: all texts that a snapshot stores with the indexes, and
 //! the names in the stream of commands.
 
+use std::thread;
+use std::time::{Duration, Instant};
+
 use anyhow::ensure;
 use flotilla_cli::client::Client;
 use flotilla_rdb::shown;
@@ -11,6 +14,10 @@ use flotilla_resp::Value;
 use flotilla_search::{Definition, Synonyms};
 
 use super::{Indexes, Names, index_name_in, names_in};
+
+/// A question is repeated for this long while a script keeps the server busy.
+const BUSY_PATIENCE: Duration = Duration::from_mins(1);
+const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
 
 /// A server's answers.
 #[derive(Debug, Default)]
@@ -28,7 +35,7 @@ pub(crate) struct Found {
 
 /// Asks a server. Fails only if another attempt may succeed.
 pub(crate) fn read(server: &mut Client, candidates: &Names) -> anyhow::Result<Found> {
-    let list = server.command(&[b"FT._LIST"])?;
+    let list = ask(server, &[b"FT._LIST"])?;
     let mut found = Found { refusal: refusal_in(&list).map(str::to_owned), ..Found::default() };
     let names = names_in(&list);
     for name in &names {
@@ -36,7 +43,7 @@ pub(crate) fn read(server: &mut Client, candidates: &Names) -> anyhow::Result<Fo
     }
     if found.has_guessed_aliases {
         for alias in candidates.difference(&names) {
-            let info = server.command(&[b"FT.INFO", alias])?;
+            let info = ask(server, &[b"FT.INFO", alias])?;
             if let Some(name) = index_name_in(&info)
                 && found.indexes.definitions.contains_key(name)
             {
@@ -50,12 +57,12 @@ pub(crate) fn read(server: &mut Client, candidates: &Names) -> anyhow::Result<Fo
 impl Found {
     fn read_index(&mut self, server: &mut Client, name: &[u8]) -> anyhow::Result<()> {
         let index = format!("the index {}", shown(name));
-        let info = server.command(&[b"FT.INFO", name])?;
-        let synonyms = server.command(&[b"FT.SYNDUMP", name])?;
-        let aliases = server.command(&[b"FT.ALIASLIST", name])?;
+        let info = ask(server, &[b"FT.INFO", name])?;
+        let synonyms = ask(server, &[b"FT.SYNDUMP", name])?;
+        let aliases = ask(server, &[b"FT.ALIASLIST", name])?;
         let mut errors = [&info, &synonyms, &aliases].into_iter().filter_map(Value::as_error);
         if let Some(error) = errors.find(|error| !is_lasting(error)) {
-            let is_dropped = !names_in(&server.command(&[b"FT._LIST"])?).contains(name);
+            let is_dropped = !names_in(&ask(server, &[b"FT._LIST"])?).contains(name);
             ensure!(is_dropped, "{index} can't be read: {error}");
             return Ok(());
         }
@@ -84,6 +91,19 @@ impl Found {
             self.indexes.aliases.insert(alias, name.to_vec());
         }
         Ok(())
+    }
+}
+
+/// Sends a command, and again while the reply is `BUSY`. An error would cost the caller its copy.
+fn ask(server: &mut Client, words: &[&[u8]]) -> anyhow::Result<Value> {
+    let deadline = Instant::now() + BUSY_PATIENCE;
+    loop {
+        let reply = server.command(words)?;
+        let is_busy = reply.as_error().is_some_and(|error| error.starts_with("BUSY "));
+        if !is_busy || Instant::now() >= deadline {
+            return Ok(reply);
+        }
+        thread::sleep(ATTEMPT_EVERY);
     }
 }
 
