@@ -18,7 +18,7 @@ const UNKNOWN_SYNC_MICROS: u64 = 1_000;
 /// The number of durable writes that are timed.
 const PROBE_WRITES: usize = 9;
 
-/// How frames of the log become durable.
+/// The system calls that make a frame of the log durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteMode {
     /// One write that bypasses the page cache and is durable on return: `O_DIRECT|O_DSYNC`.

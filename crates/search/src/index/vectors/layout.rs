@@ -7,7 +7,7 @@ const BLOCK_SLOTS_MAX: usize = 1024;
 /// One write may encode a whole block, which takes a few milliseconds for this many elements.
 const BLOCK_ELEMENTS_MAX: usize = 2 << 20;
 
-/// How a column stores and scans its vectors.
+/// The parameters by which a column stores and scans its vectors.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Layout {
     pub(super) space: Space,

@@ -86,7 +86,7 @@ pub(super) enum Purpose {
     Page,
     /// The login of another user, who then tries the export's cursor.
     Login,
-    /// That user's attempt.
+    /// Another user's read of the export's cursor.
     ForeignRead,
     /// A transaction that adds up the accounts.
     Audit,
