@@ -45,7 +45,7 @@ const SHARED_SEARCHES: [&str; 6] = [
 const RARE_COMMANDS: [&str; 13] = [
     "FT.SYNUPDATE hashes colors red green",
     "FT.SYNDUMP hashes",
-    "FT.ALTER hashes SCHEMA ADD m4 TEXT PHONETIC dm:en m5 GEOSHAPE",
+    "FT.ALTER hashes SCHEMA ADD m4 TEXT PHONETIC dm:en shape GEOSHAPE",
     "FT.ALTER hashes SCHEMA ADD m3 TAG",
     "FT.ALIASADD other hashes",
     "FT.ALIASUPDATE other texts",
