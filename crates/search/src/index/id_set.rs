@@ -10,6 +10,8 @@ use crate::work::{LOOKUP, STEP, Work};
 pub(super) const ID_WORK: u64 = 8 * STEP;
 /// Up to this length, a set is a sorted list, which a build extends with one cache miss.
 const FEW_MAX: usize = 2048;
+/// The ids in one line of a processor's cache.
+const LINE_IDS: usize = 16;
 /// A set gives back memory when it has shrunk by this factor.
 const SHRINK_FACTOR: usize = 3;
 /// A full list grows by one in so many parts. Doubling would waste a third of an index's lists.
@@ -38,10 +40,7 @@ impl IdSet {
             Self::Many(ids) => return ids.try_push(id).is_ok() || ids.insert(id),
             Self::Few(ids) => ids,
         };
-        // A build hands out ascending ids, and then needs no search.
-        let is_last = ids.last().is_none_or(|&last| last < id);
-        let found = if is_last { Err(ids.len()) } else { ids.binary_search(&id) };
-        let Err(position) = found else { return false };
+        let Err(position) = search_from_end(ids, id) else { return false };
         if ids.len() == FEW_MAX {
             *self = Self::Many(ids.iter().copied().chain([id]).collect());
             return true;
@@ -64,7 +63,7 @@ impl IdSet {
                 was_present
             }
             Self::Few(ids) => {
-                let Ok(position) = ids.binary_search(&id) else { return false };
+                let Ok(position) = search_from_end(ids, id) else { return false };
                 ids.remove(position);
                 if ids.len() * SHRINK_FACTOR <= ids.capacity() {
                     ids.shrink_to_fit();
@@ -100,6 +99,19 @@ impl IdSet {
             Self::Many(ids) => (candidates * ID_WORK, ids.len().min(set_work(ids))),
         };
         if probing < reading { Some(probing) } else { None }
+    }
+}
+
+/// Like a binary search, for a change that then moves all later ids. The search reads the same
+/// memory as that move, and its cache misses overlap. A build hands out ascending ids, and so reads
+/// only the end.
+fn search_from_end(ids: &[u32], id: u32) -> std::result::Result<usize, usize> {
+    let later_lines = ids.rchunks(LINE_IDS).take_while(|line| line[0] > id).count();
+    let end = ids.len().saturating_sub(later_lines * LINE_IDS);
+    let start = end.saturating_sub(LINE_IDS);
+    match ids[start..end].binary_search(&id) {
+        Ok(position) => Ok(start + position),
+        Err(position) => Err(start + position),
     }
 }
 
@@ -157,7 +169,15 @@ pub(super) fn set_work(ids: &RoaringBitmap) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{FEW_MAX, IdSet};
+    use super::{FEW_MAX, IdSet, search_from_end};
+
+    #[test]
+    fn search_from_the_end_agrees_with_a_binary_search() {
+        for count in 0..50 {
+            let ids: Vec<u32> = (0..count).map(|n| 2 * n + 1).collect();
+            assert!((0..102).all(|id| search_from_end(&ids, id) == ids.binary_search(&id)));
+        }
+    }
 
     #[test]
     fn removals_free_the_memory_of_a_once_common_word() {
