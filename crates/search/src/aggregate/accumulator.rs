@@ -27,7 +27,7 @@ use crate::value::Value;
 use crate::work::{LOOKUP, STEP};
 
 /// The work of adding a number to an accumulator.
-const NUMBER_WORK: u64 = 3 * STEP;
+pub(super) const NUMBER_WORK: u64 = 3 * STEP;
 
 /// All that a reducer must remember of its rows.
 #[derive(Debug)]
@@ -227,8 +227,9 @@ impl Accumulator {
         }
     }
 
+    /// Adds a row that has this number, for a reducer that counts or reads only numbers.
     #[inline]
-    fn add_number(
+    pub(super) fn add_number(
         &mut self,
         reducer: &Reducer,
         number: f64,
@@ -236,6 +237,7 @@ impl Accumulator {
     ) -> Result<()> {
         let mut new_bytes = 0;
         match self {
+            Self::Count(count) => *count += 1,
             Self::Sum { count, sum } => {
                 *count += 1;
                 new_bytes = sum.add(number);

@@ -79,6 +79,14 @@ impl<'a> Collector<'a> {
         }
     }
 
+    /// The groups, if no step comes before them, so that they read the inputs as those are.
+    pub(crate) fn groups_of_inputs(&mut self) -> Option<&mut Groups<'a>> {
+        match &mut self.kept {
+            Kept::Groups(groups) if self.row_wise_steps.is_empty() => Some(groups),
+            _ => None,
+        }
+    }
+
     /// Appends the partial groups, or else the total. Returns the rows, which the caller completes
     /// and then appends with [`Candidate::write`].
     pub(crate) fn finish(

@@ -9,9 +9,9 @@ use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 
-use super::accumulator::Accumulator;
+use super::accumulator::{Accumulator, NUMBER_WORK};
 use super::arrange::{spend_on_sort, too_many_rows};
-use super::reducer::Reducer;
+use super::reducer::{Kind, Reducer};
 use super::{Budget, Output, Row, Slots};
 use crate::error::Result;
 use crate::limits::ROWS_MAX;
@@ -46,7 +46,7 @@ impl Grouping {
 
 /// The groups of the rows so far.
 #[derive(Debug)]
-pub(super) struct Groups<'a> {
+pub(crate) struct Groups<'a> {
     grouping: &'a Grouping,
     hasher: FixedState,
     /// The position of each group in `all`.
@@ -79,13 +79,56 @@ impl<'a> Groups<'a> {
         slots: &Slots,
         budget: &mut Budget<'_>,
     ) -> Result<()> {
-        let keys = self.grouping.keys.iter();
+        let grouping = self.grouping;
         let values: Combination<'_> =
-            keys.map(|&slot| slots.get(slot).unwrap_or(&Value::Null)).collect();
+            grouping.keys.iter().map(|&slot| slots.get(slot).unwrap_or(&Value::Null)).collect();
+        let mut add_to_group = |values: &[&Value]| {
+            let group = self.position(values, budget)?;
+            let mut reducers = self.all[group].accumulators.iter_mut().zip(&grouping.reducers);
+            reducers.try_for_each(|(it, reducer)| it.add(reducer, position, slots, budget))
+        };
         if values.iter().any(|value| matches!(value, Value::List(_))) {
-            return self.add_to_all_combinations(&values, position, slots, budget);
+            return visit_combinations(&values, add_to_group);
         }
-        self.add_to_group(&values, position, slots, budget)
+        add_to_group(&values)
+    }
+
+    /// Finds or creates the group with these values, of which none is a list.
+    pub(crate) fn position_of<'v>(
+        &mut self,
+        values: impl Iterator<Item = &'v Value>,
+        budget: &mut Budget<'_>,
+    ) -> Result<usize> {
+        self.position(&values.collect::<Combination<'_>>(), budget)
+    }
+
+    /// Adds a row to the group at a position. The row has a number for each of
+    /// [`Self::number_slots`], and `COUNT` ignores its number.
+    #[inline]
+    pub(crate) fn add_numbers(
+        &mut self,
+        group: usize,
+        numbers: &[f64],
+        budget: &mut Budget<'_>,
+    ) -> Result<()> {
+        budget.work.spend(numbers.len(), NUMBER_WORK)?;
+        let reducers = self.all[group].accumulators.iter_mut().zip(&self.grouping.reducers);
+        for ((accumulator, reducer), &number) in reducers.zip(numbers) {
+            accumulator.add_number(reducer, number, budget)?;
+        }
+        Ok(())
+    }
+
+    /// The slots to group by.
+    pub(crate) fn key_slots(&self) -> &[usize] {
+        &self.grouping.keys
+    }
+
+    /// The input of each reducer, if all reducers count or read only numbers.
+    pub(crate) fn number_slots(&self) -> Option<Vec<Option<usize>>> {
+        let slot =
+            |it: &Reducer| (it.kind == Kind::Count || it.kind.is_numeric()).then_some(it.input);
+        self.grouping.reducers.iter().map(slot).collect()
     }
 
     /// Adds the partial groups that [`Self::write`] wrote.
@@ -95,7 +138,8 @@ impl<'a> Groups<'a> {
             let values = grouping.keys.iter().map(|_| reader.value());
             let values = values.collect::<Result<Vec<_>>>()?;
             budget.work.spend(1 + values.len() + grouping.reducers.len(), LOOKUP)?;
-            let group = self.group(&values.iter().collect::<Combination<'_>>(), budget)?;
+            let position = self.position_of(values.iter(), budget)?;
+            let group = &mut self.all[position];
             for (accumulator, reducer) in group.accumulators.iter_mut().zip(&grouping.reducers) {
                 accumulator.merge(reducer, reader, budget)?;
             }
@@ -136,46 +180,9 @@ impl<'a> Groups<'a> {
         Ok(Output { total: rows.len(), rows })
     }
 
-    /// A row with lists joins a group for each combination of their elements.
-    fn add_to_all_combinations(
-        &mut self,
-        values: &[&Value],
-        position: &[u8],
-        slots: &Slots,
-        budget: &mut Budget<'_>,
-    ) -> Result<()> {
-        let choices: Vec<&[Value]> = values.iter().map(|value| elements(value)).collect();
-        let mut chosen = vec![0; choices.len()];
-        loop {
-            let combination = choices.iter().zip(&chosen).map(|(list, &index)| &list[index]);
-            self.add_to_group(&combination.collect::<Combination<'_>>(), position, slots, budget)?;
-            // Counts like an odometer.
-            let has_next = |&key: &usize| chosen[key] + 1 < choices[key].len();
-            let Some(key) = (0..chosen.len()).find(has_next) else { return Ok(()) };
-            chosen[key] += 1;
-            chosen[..key].fill(0);
-        }
-    }
-
+    /// Finds or creates the group with these values, and returns its position in `all`.
     #[inline]
-    fn add_to_group(
-        &mut self,
-        values: &[&Value],
-        position: &[u8],
-        slots: &Slots,
-        budget: &mut Budget<'_>,
-    ) -> Result<()> {
-        let grouping = self.grouping;
-        let group = self.group(values, budget)?;
-        for (accumulator, reducer) in group.accumulators.iter_mut().zip(&grouping.reducers) {
-            accumulator.add(reducer, position, slots, budget)?;
-        }
-        Ok(())
-    }
-
-    /// Finds or creates the group with these values.
-    #[inline]
-    fn group(&mut self, values: &[&Value], budget: &mut Budget<'_>) -> Result<&mut Group> {
+    fn position(&mut self, values: &[&Value], budget: &mut Budget<'_>) -> Result<usize> {
         let mut hasher = self.hasher.build_hasher();
         let mut bytes = 0;
         for value in values {
@@ -194,14 +201,13 @@ impl<'a> Groups<'a> {
         budget.work.spend(probes, miss_work + values.len() as u64 * KEY_WORK + bytes as u64 / 4)?;
 
         let Some(index) = found else { return self.insert(hash, values, bytes, budget) };
-        let group = &mut self.all[index];
-        for (known, value) in group.values.iter_mut().zip(values) {
+        for (known, value) in self.all[index].values.iter_mut().zip(values) {
             if value.is_spelled_before(known) {
                 budget.allocate(value.heap_bytes())?;
                 *known = value.without_negative_zero();
             }
         }
-        Ok(group)
+        Ok(index)
     }
 
     #[cold]
@@ -211,7 +217,7 @@ impl<'a> Groups<'a> {
         values: &[&Value],
         heap_bytes: usize,
         budget: &mut Budget<'_>,
-    ) -> Result<&mut Group> {
+    ) -> Result<usize> {
         let index = self.all.len();
         if index == ROWS_MAX {
             return Err(too_many_rows());
@@ -226,7 +232,25 @@ impl<'a> Groups<'a> {
             accumulators: reducers.iter().map(Accumulator::new).collect(),
         });
         self.table.insert_unique(hash, index, |&index| self.all[index].hash);
-        Ok(&mut self.all[index])
+        Ok(index)
+    }
+}
+
+/// A row with lists joins a group for each combination of their elements.
+fn visit_combinations(
+    values: &[&Value],
+    mut visit: impl FnMut(&[&Value]) -> Result<()>,
+) -> Result<()> {
+    let choices: Vec<&[Value]> = values.iter().map(|value| elements(value)).collect();
+    let mut chosen = vec![0; choices.len()];
+    loop {
+        let combination = choices.iter().zip(&chosen).map(|(list, &index)| &list[index]);
+        visit(&combination.collect::<Combination<'_>>())?;
+        // Counts like an odometer.
+        let has_next = |&key: &usize| chosen[key] + 1 < choices[key].len();
+        let Some(key) = (0..chosen.len()).find(has_next) else { return Ok(()) };
+        chosen[key] += 1;
+        chosen[..key].fill(0);
     }
 }
 

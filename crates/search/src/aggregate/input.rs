@@ -10,7 +10,7 @@ use crate::definition::{Field, KeyType, Kind, Schema};
 use crate::document::{self, Document, Item};
 use crate::error::Result;
 use crate::query::Query;
-use crate::value::Value;
+use crate::value::{Value, is_printed_in_full};
 use crate::work::{BYTE, LOOKUP, Work};
 
 /// A value that each row takes from its match.
@@ -107,6 +107,12 @@ impl Input {
     /// Whether the value can wait until the origin has chosen the rows of the reply.
     pub(crate) fn is_late(&self) -> bool {
         self.need == Need::Reply && matches!(self.source, Source::Stored(_))
+    }
+
+    /// Whether the reply may show this sort value, and only the document has all its digits.
+    #[inline]
+    pub(crate) fn needs_spelling_of(&self, value: &Value) -> bool {
+        self.is_shown && matches!(value, Value::Number(number) if !is_printed_in_full(*number))
     }
 
     /// The field whose sort value can stand in for the input, unless that is a long number.

@@ -44,6 +44,7 @@ pub(crate) use budget::{Budget, Memory};
 pub(crate) use collector::{Collector, Window};
 use expression::Expression;
 use group::Grouping;
+pub(crate) use group::Groups;
 pub(crate) use input::{Input, Match, Need, Source, Stored};
 pub(crate) use resolve::{KEY, SCORE};
 pub(crate) use row::{Row, Slots};

@@ -1,13 +1,15 @@
 //! Streams a shard's matches into the collector of an aggregation.
 //!
-//! A match takes its numbers and its `SORTABLE` values from its entry. The shard reads the document
+//! A match takes its numbers and its `SORTABLE` values from the index. The shard reads the document
 //! only for other values, and for a value that the index knows without its spelling.
 
+use std::borrow::Cow;
 use std::ops::Bound;
 
 use roaring::RoaringBitmap;
 
-use super::Entry;
+use super::Index;
+use super::column_groups::GroupColumns;
 use super::search::read;
 use super::select::Selection;
 use crate::aggregate::{
@@ -19,12 +21,12 @@ use crate::error::Result;
 use crate::part::Writer;
 use crate::request::Search;
 use crate::score::Statistics;
-use crate::value::{Value, is_printed_in_full};
+use crate::value::Value;
 use crate::work::{BYTE, LOOKUP, STEP};
 
 /// The work of finding the entry of a match. Matches come in the order of the entries.
 const MATCH_WORK: u64 = 2 * STEP;
-/// The work of taking one value from an entry.
+/// The work of copying one sort value into a row.
 const INPUT_WORK: u64 = 5 * STEP;
 /// The work of finding a document in the keyspace.
 const DOCUMENT_WORK: u64 = 4 * LOOKUP;
@@ -86,7 +88,8 @@ impl<'a> Selection<'a> {
         if let Some(statistics) = statistics {
             self.stream_with_scores(&mut stream, matches, search, statistics)?;
         } else if !self.stream_by_key(&mut stream, matches)? {
-            matches.iter().try_for_each(|id| self.offer(&mut stream, id, 0.0))?;
+            let rest = self.group_by_columns(&mut stream, matches)?;
+            rest.iter().try_for_each(|id| self.offer(&mut stream, id, 0.0))?;
         }
 
         let Stream { collector, mut memory, .. } = stream;
@@ -139,6 +142,21 @@ impl<'a> Selection<'a> {
         }
         stream.passed = last;
         Ok(false)
+    }
+
+    /// Groups the matches that need no row, and returns the others.
+    fn group_by_columns<'m>(
+        &mut self,
+        stream: &mut Stream<'_>,
+        matches: &'m RoaringBitmap,
+    ) -> Result<Cow<'m, RoaringBitmap>> {
+        if let Some(groups) = stream.collector.groups_of_inputs()
+            && let Some(columns) = GroupColumns::new(self.index, &stream.inputs, groups, matches)
+        {
+            let budget = &mut Budget { work: self.work, memory: &mut stream.memory };
+            return columns.add(matches, groups, budget).map(Cow::Owned);
+        }
+        Ok(Cow::Borrowed(matches))
     }
 
     fn stream_with_scores<'s>(
@@ -194,7 +212,7 @@ impl<'a> Selection<'a> {
         let mut in_document = Vec::new();
         for input in inputs {
             match &input.source {
-                Source::Stored(stored) => match entry.copy_input(schema, input, stored, slots) {
+                Source::Stored(stored) => match self.index.copy_input(id, input, stored, slots) {
                     Some(bytes) => self.work.spend(bytes, 1)?,
                     None => in_document.push((input.slot, stored)),
                 },
@@ -223,30 +241,22 @@ impl<'a> Selection<'a> {
     }
 }
 
-impl Entry {
+impl Index {
     /// Sets the slot of an input, and returns the bytes copied; or `None` if only the document has
     /// the value.
     #[inline]
     fn copy_input(
         &self,
-        schema: &Schema,
+        id: u32,
         input: &Input,
         stored: &Stored,
         slots: &mut Slots,
     ) -> Option<usize> {
-        let field = input.field_in_index(schema)?;
-        let number;
-        let rank = self.ranks.binary_search_by_key(&field, |(field, _)| *field);
-        let value = if let Ok(position) = rank {
-            Some(&self.ranks[position].1)
-        } else {
-            number = self.cell(field).numbers().next().map(Value::Number);
-            number.as_ref()
-        };
-        match value {
-            Some(Value::Number(number)) if input.is_shown && !is_printed_in_full(*number) => None,
+        let field = input.field_in_index(&self.definition.schema)?;
+        match self.sort_values[field].get(id) {
+            Some(value) if input.needs_spelling_of(&value) => None,
             Some(value) => {
-                slots.copy(input.slot, value);
+                slots.copy(input.slot, &value);
                 Some(value.heap_bytes())
             }
             None if matches!(stored, Stored::SortValue { .. }) => {

@@ -8,12 +8,18 @@
 //!
 //! Integers are little-endian. The bytes never leave the process.
 
+use std::hint::black_box;
+
 use crate::geo::GeoPoint;
 
 /// Ends each text in a cell, so that no phrase spans two elements of an array.
 const END_OF_TEXT: u8 = 0;
 /// Marks each byte of a varint but the last.
 const CONTINUES: u8 = 0x80;
+/// The size of a line of a processor's cache.
+const LINE_BYTES: usize = 64;
+/// After so many lines, the processor reads ahead by itself.
+const PREFETCHED_LINES_MAX: usize = 4;
 const COUNT_BYTES: usize = 2;
 const HEADER_BYTES: usize = 7;
 
@@ -55,6 +61,15 @@ impl Cells {
     pub(super) fn iter(&self) -> impl Iterator<Item = (usize, Cell<'_>)> {
         let fields = self.headers().iter().copied().map(field_in);
         fields.enumerate().map(|(position, field)| (field, self.at(position)))
+    }
+
+    /// Brings the first cells into the cache. In a short loop, the misses of documents overlap.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        let Some(last) = self.0.len().checked_sub(1) else { return };
+        for line in 0..PREFETCHED_LINES_MAX {
+            black_box(self.0[last.min(line * LINE_BYTES)]);
+        }
     }
 
     /// The size of the allocation.

@@ -178,7 +178,7 @@ impl Column {
 }
 
 /// An integer with the order of `number`. Both zeros give 0.
-fn sort_key(number: f64) -> i64 {
+pub(super) fn sort_key(number: f64) -> i64 {
     let magnitude = number.abs().to_bits() as i64;
     if number < 0.0 { -magnitude } else { magnitude }
 }

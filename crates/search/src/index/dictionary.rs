@@ -5,16 +5,14 @@
 
 use std::array;
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::BuildHasher;
 use std::hint::black_box;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-use foldhash::fast::FixedState;
-use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 use super::TREE_KEY_BYTES;
+use super::by_hash::{ByHash, HASHED_BYTES};
 use super::id_set::IdSet;
 use super::postings::Postings;
 use super::slab::Slab;
@@ -25,12 +23,12 @@ use crate::query::Term;
 use crate::text::{self, StopWords};
 use crate::work::{INSERTION, LOOKUP, Work};
 
-/// The table gives back memory when it has room for this many times its words.
-const SHRINK_FACTOR: usize = 4;
 /// Most words are no longer than this.
 const HEAD_BYTES: usize = 16;
 /// The words that are looked up together. Their memory fits the first cache of a processor.
 const BATCH_WORDS: usize = 64;
+/// The words whose memory fits the second cache of a processor.
+const PREFETCHED_WORDS_MAX: usize = 1024;
 /// The average bytes of an id in postings, with spare capacity.
 const POSTING_BYTES: usize = 4;
 /// The bytes of a stem in its B-tree, beyond its text.
@@ -42,8 +40,7 @@ const PHONETIC_CODE_BYTES: usize = 16;
 #[derive(Clone, Debug)]
 pub(super) struct Dictionary {
     words: Slab<Word>,
-    by_hash: HashTable<Hashed>,
-    hasher: FixedState,
+    by_hash: ByHash,
     by_text: BTreeMap<Arc<[u8]>, u32>,
     /// The stems that differ from their words.
     by_stem: BTreeSet<(Box<[u8]>, u32)>,
@@ -73,13 +70,6 @@ impl Word {
     }
 }
 
-/// A word with its hash, so that the table grows without reading any text.
-#[derive(Clone, Copy, Debug)]
-struct Hashed {
-    word: u32,
-    hash: u32,
-}
-
 /// Words that wait for their lookup.
 #[derive(Default)]
 struct Batch {
@@ -93,8 +83,7 @@ impl Dictionary {
     pub(super) fn new(analyzer: Analyzer, seed: u64) -> Self {
         Self {
             words: Slab::default(),
-            by_hash: HashTable::new(),
-            hasher: FixedState::with_seed(seed),
+            by_hash: ByHash::new(seed),
             by_text: BTreeMap::new(),
             by_stem: BTreeSet::new(),
             by_phonetic_code: BTreeSet::new(),
@@ -120,7 +109,7 @@ impl Dictionary {
         text::tokenize(text, stop_words, |word, _| {
             let start = batch.bytes.len();
             batch.bytes.extend_from_slice(word);
-            batch.words.push((start..batch.bytes.len(), self.hash(word)));
+            batch.words.push((start..batch.bytes.len(), self.by_hash.hash(word)));
             if batch.words.len() == BATCH_WORDS {
                 self.intern_batch(&mut batch, numbers);
             }
@@ -129,7 +118,10 @@ impl Dictionary {
     }
 
     fn intern_batch(&mut self, batch: &mut Batch, numbers: &mut Vec<u32>) {
-        self.prefetch(batch);
+        let hashes = batch.words.iter().map(|(_, hash)| *hash);
+        let known: SmallVec<[u32; BATCH_WORDS]> =
+            hashes.filter_map(|hash| self.by_hash.find(hash, |_| true)).collect();
+        self.prefetch(&known);
         for (place, hash) in batch.words.drain(..) {
             let text = &batch.bytes[place];
             numbers.push(self.find_hashed(text, hash).unwrap_or_else(|| self.add_word(text)));
@@ -137,18 +129,12 @@ impl Dictionary {
         batch.bytes.clear();
     }
 
-    /// Reads the memory that insertions will need. In these short loops the cache misses overlap.
-    fn prefetch(&self, batch: &Batch) {
-        let mut known = SmallVec::<[u32; BATCH_WORDS]>::new();
-        for &(_, hash) in &batch.words {
-            if let Some(found) = self.by_hash.find(widened(hash), |it| it.hash == hash) {
-                known.push(found.word);
-            }
-        }
-        for &word in &known {
+    /// Reads the memory that changes of postings need. In short loops the cache misses overlap.
+    fn prefetch(&self, words: &[u32]) {
+        for &word in words {
             black_box(self.words[word].head);
         }
-        for &word in &known {
+        for &word in words {
             if let IdSet::Few(ids) = self.postings(word).ids() {
                 black_box(ids.last().copied());
             }
@@ -167,6 +153,8 @@ impl Dictionary {
     /// Undoes [`Self::insert`], and drops the words that no other document has.
     pub(super) fn remove(&mut self, id: u32, mut words: Vec<u32>) {
         words.sort_unstable();
+        // The words of a longer text would leave the cache before their turn.
+        self.prefetch(&words[..words.len().min(PREFETCHED_WORDS_MAX)]);
         for run in words.chunk_by(u32::eq) {
             let postings = &mut self.words[run[0]].postings;
             self.bytes -= POSTING_BYTES * postings.remove(id, run.len());
@@ -181,8 +169,7 @@ impl Dictionary {
     fn add_word(&mut self, text: &[u8]) -> u32 {
         let shared: Arc<[u8]> = text.into();
         let word = self.words.insert(Word::new(shared.clone()));
-        let hash = self.hash(text);
-        self.by_hash.insert_unique(widened(hash), Hashed { word, hash }, |it| widened(it.hash));
+        self.by_hash.insert(self.by_hash.hash(text), word);
         self.by_text.insert(shared, word);
         let forms = self.analyzer.analyze(text);
         if let Some(stem) = forms.stem {
@@ -199,11 +186,7 @@ impl Dictionary {
 
     fn remove_word(&mut self, word: u32) {
         let text = self.words.remove(word).text;
-        let hashed = self.by_hash.find_entry(widened(self.hash(&text)), |it| it.word == word);
-        hashed.expect("every word is in the table").remove();
-        if self.by_hash.len() * SHRINK_FACTOR < self.by_hash.capacity() {
-            self.by_hash.shrink_to_fit(|it| widened(it.hash));
-        }
+        self.by_hash.remove(self.by_hash.hash(&text), word);
         self.by_text.remove(&text);
         let forms = self.analyzer.analyze(&text);
         if let Some(stem) = forms.stem {
@@ -288,25 +271,15 @@ impl Dictionary {
     }
 
     fn find(&self, text: &[u8]) -> Option<u32> {
-        self.find_hashed(text, self.hash(text))
+        self.find_hashed(text, self.by_hash.hash(text))
     }
 
     fn find_hashed(&self, text: &[u8], hash: u32) -> Option<u32> {
-        let is_it = |it: &Hashed| it.hash == hash && self.words[it.word].is(text);
-        self.by_hash.find(widened(hash), is_it).map(|it| it.word)
+        self.by_hash.find(hash, |word| self.words[word].is(text))
     }
-
-    fn hash(&self, text: &[u8]) -> u32 {
-        self.hasher.hash_one(text) as u32
-    }
-}
-
-/// The table uses both the highest and the lowest bits of a hash.
-fn widened(hash: u32) -> u64 {
-    u64::from(hash) << 32 | u64::from(hash)
 }
 
 /// The memory of a word without its postings and its other forms.
 fn word_bytes(text: &[u8]) -> usize {
-    size_of::<Word>() + 2 * size_of::<Hashed>() + TREE_KEY_BYTES + text.len()
+    size_of::<Word>() + HASHED_BYTES + TREE_KEY_BYTES + text.len()
 }

@@ -70,7 +70,7 @@ impl Selection<'_> {
         self.work.spend(hits.len(), LOOKUP)?;
         select_range(hits, &range, |a, b| {
             let by_rank = a.rank.order(&b.rank, search.descending);
-            by_rank.then_with(|| entries[a.id].key.cmp(&entries[b.id].key))
+            by_rank.then_with(|| entries[a.id].cmp_keys(&entries[b.id]))
         });
         Ok(range)
     }

@@ -3,12 +3,16 @@
 //! Each covered key has an *entry* under a small local id. Each field has a *column*, which leads
 //! from values to ids. An entry has a *cell* for each of its fields, which leads back. So a removal
 //! needs no old document and leaves no garbage, and a search can test few candidates directly.
+//! A field's *sort values* hold the first value of each document, in the order of the ids.
 //!
 //! Ids are reused, and so depend on history. No reply may depend on an id.
 
 mod aggregate;
+mod by_hash;
+mod by_id;
 mod cell;
 mod column;
+mod column_groups;
 mod dictionary;
 mod failures;
 mod id_set;
@@ -24,10 +28,13 @@ mod search;
 mod select;
 mod shapes;
 mod slab;
+mod sort_values;
 mod summary;
 mod top_scores;
 mod vectors;
 
+use std::array;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -39,6 +46,7 @@ use roaring::RoaringBitmap;
 pub use scan::{Distances, Estimate, Scan};
 pub use search::Inputs;
 use slab::Slab;
+use sort_values::SortValues;
 use summary::EntrySums;
 
 use crate::content::Content;
@@ -46,7 +54,6 @@ use crate::definition::Definition;
 use crate::document::Document;
 use crate::error::Error;
 use crate::limits::WORK_MAX;
-use crate::value::Value;
 use crate::work::{LOOKUP, NEW_WORD, STEP, Work};
 
 /// The bytes of a shared key in a B-tree, beyond its text: its counts and its slot in a node.
@@ -61,6 +68,8 @@ const KEY_WORK: u64 = 5 * LOOKUP;
 pub struct Index {
     definition: Definition,
     seed: u64,
+    /// The length of the start that all covered keys share.
+    shared_key_bytes: usize,
     ids: BTreeMap<Arc<[u8]>, u32>,
     entries: Slab<Entry>,
     /// The ids of the entries that did not fail.
@@ -68,6 +77,7 @@ pub struct Index {
     failures: Failures,
     entry_sums: EntrySums,
     columns: Vec<Column>,
+    sort_values: Vec<SortValues>,
     /// For each field with `INDEXMISSING`, the documents without that field.
     missing: BTreeMap<usize, RoaringBitmap>,
     /// The number of words in all documents.
@@ -92,9 +102,10 @@ pub enum Excess {
 #[derive(Clone, Debug, Default)]
 struct Entry {
     key: Arc<[u8]>,
+    /// The first bytes in which keys can differ, big-endian and padded with zeros. A lower head
+    /// means an earlier key, so most comparisons need no cache miss for the key itself.
+    key_head: u128,
     cells: Cells,
-    /// The values to sort by, except those that are the first number of a cell.
-    ranks: Box<[(usize, Value)]>,
     /// The number of words in all text fields.
     words: u32,
     /// The size of the document, for estimates.
@@ -109,8 +120,12 @@ impl Index {
         let schema = &definition.schema;
         let columns: Vec<_> =
             (0..schema.fields.len()).map(|field| Column::new(schema, field, seed)).collect();
+        let sort_values: Vec<_> =
+            schema.fields.iter().map(|field| SortValues::new(field.kind, seed)).collect();
+        let fields_bytes = size_of_val(columns.as_slice()) + size_of_val(sort_values.as_slice());
         let tracked = (0..columns.len()).filter(|&field| schema.fields[field].flags.index_missing);
         Self {
+            shared_key_bytes: shared_bytes(definition.prefixes()),
             ids: BTreeMap::new(),
             entries: Slab::default(),
             live: RoaringBitmap::new(),
@@ -120,8 +135,9 @@ impl Index {
             words: 0,
             lengths: Lengths::default(),
             score_max: 0.0,
-            bytes: size_of::<Self>() + size_of_val(columns.as_slice()),
+            bytes: size_of::<Self>() + fields_bytes,
             columns,
+            sort_values,
             definition,
             seed,
         }
@@ -161,7 +177,8 @@ impl Index {
         let removal = self.remove(key);
         let key: Arc<[u8]> = key.into();
         let document_bytes = document.bytes().try_into().unwrap_or(u32::MAX);
-        let entry = Entry { key: key.clone(), document_bytes, ..Entry::default() };
+        let key_head = head(&key[self.shared_key_bytes..]);
+        let entry = Entry { key: key.clone(), key_head, document_bytes, ..Entry::default() };
         let id = self.entries.insert(entry);
         self.ids.insert(key.clone(), id);
         let filling = match content {
@@ -180,7 +197,6 @@ impl Index {
     fn fill(&mut self, id: u32, content: Content<'_>) -> u64 {
         let mut work = 0;
         let mut cells = CellWriter::default();
-        let mut ranks = Vec::new();
         for (field, values) in content.fields.into_iter().enumerate() {
             if values.is_missing {
                 if let Some(missing) = self.missing.get_mut(&field) {
@@ -190,21 +206,19 @@ impl Index {
                 continue;
             }
             let column = &mut self.columns[field];
+            let sort_values = &mut self.sort_values[field];
             let work_before = column.values_work();
-            self.bytes -= column.bytes();
+            self.bytes -= column.bytes() + sort_values.bytes();
             let format = column.insert(id, &values, &self.definition.schema.stop_words, &mut cells);
             cells.end_cell(field, format);
-            self.bytes += column.bytes();
+            sort_values.insert(id, values);
+            self.bytes += column.bytes() + sort_values.bytes();
             work += column.values_work() - work_before;
-            if values.numbers.is_empty() {
-                ranks.extend(values.rank.map(|rank| (field, rank)));
-            }
         }
         let entry = &mut self.entries[id];
         entry.cells = cells.finish();
         let texts = entry.cells.iter().filter(|(_, cell)| !cell.text_bytes().is_empty());
         entry.words = texts.map(|(_, cell)| cell.len() as u32).sum();
-        entry.ranks = ranks.into();
         entry.score = content.score;
         self.words += u64::from(entry.words);
         self.lengths.insert(id, entry.words);
@@ -227,10 +241,12 @@ impl Index {
         let mut work = KEY_WORK + self.missing.len() as u64 * LOOKUP;
         for (field, cell) in entry.cells.iter() {
             let column = &mut self.columns[field];
+            let sort_values = &mut self.sort_values[field];
             let work_before = column.values_work();
-            self.bytes -= column.bytes();
+            self.bytes -= column.bytes() + sort_values.bytes();
             column.remove(id, cell);
-            self.bytes += column.bytes();
+            sort_values.remove(id);
+            self.bytes += column.bytes() + sort_values.bytes();
             work += work_before - column.values_work();
             work += removal_work(cell);
         }
@@ -311,22 +327,26 @@ impl Index {
 }
 
 impl Entry {
-    fn cell(&self, field: usize) -> Cell<'_> {
-        self.cells.get(field)
+    /// The order of the keys.
+    fn cmp_keys(&self, other: &Self) -> Ordering {
+        self.key_head.cmp(&other.key_head).then_with(|| self.key.cmp(&other.key))
     }
 
     fn bytes(&self) -> usize {
-        size_of::<Self>()
-            + TREE_KEY_BYTES
-            + self.key.len()
-            + self.cells.bytes()
-            + self.sortable_bytes()
+        size_of::<Self>() + TREE_KEY_BYTES + self.key.len() + self.cells.bytes()
     }
+}
 
-    fn sortable_bytes(&self) -> usize {
-        let texts = self.ranks.iter().filter_map(|(_, rank)| rank.text());
-        size_of_val(&*self.ranks) + texts.map(|text| text.len()).sum::<usize>()
-    }
+/// The length of the start that all `prefixes` share. There is at least one prefix.
+fn shared_bytes(prefixes: &[Vec<u8>]) -> usize {
+    let first = &prefixes[0];
+    let shared = |other: &Vec<u8>| first.iter().zip(other).take_while(|(a, b)| a == b).count();
+    prefixes.iter().map(shared).fold(first.len(), usize::min)
+}
+
+/// The first bytes of a text, big-endian and padded with zeros.
+fn head(text: &[u8]) -> u128 {
+    u128::from_be_bytes(array::from_fn(|position| text.get(position).copied().unwrap_or(0)))
 }
 
 /// The work of removing a cell's values from their column, if other documents have them too.

@@ -7,7 +7,8 @@ use memchr::memmem::Finder;
 use roaring::RoaringBitmap;
 
 use super::cell::{Cell, ends_word, push_word};
-use super::select::{CELL_WORK, Expansion, Selection};
+use super::id_set::{set_work, union};
+use super::select::{Expansion, Selection};
 use crate::error::Result;
 use crate::text::Proximity;
 use crate::work::{LOOKUP, STEP, Work};
@@ -37,56 +38,60 @@ impl Selection<'_> {
         fields.dedup();
         let mut passed = RoaringBitmap::new();
         let mut positions = vec![Vec::new(); groups.len()];
-        for field in fields {
+        for &field in &fields {
             self.work.spend(groups.iter().map(Vec::len).sum(), LOOKUP)?;
-            let Some(test) = Test::new(&self.terms, groups, field, proximity) else { continue };
-            let mut ids = Vec::new();
-            for id in within {
-                self.work.spend(1, CELL_WORK / 2)?;
-                let cell = self.index.entries[id].cell(field);
-                let passes = match &test {
-                    Test::Phrase(phrase) => has_phrase(cell, phrase, self.work)?,
-                    Test::Groups(groups) => {
-                        has_groups(cell, groups, proximity, &mut positions, self.work)?
-                    }
-                };
-                if passes {
-                    ids.push(id);
+            let Some(in_field) = expansions_in(&self.terms, groups, field) else { continue };
+            self.work.spend(1, set_work(within))?;
+            let mut candidates = within - &passed;
+            // The words of a candidate may lie in other fields.
+            if fields.len() > 1 {
+                let dictionary = self.index.columns[field].dictionary();
+                for group in &in_field {
+                    let words = group.iter().flat_map(|expansion| &expansion.words);
+                    let sets: Vec<_> = words.map(|&word| dictionary.postings(word).ids()).collect();
+                    candidates = union(&sets, &candidates, self.work)?;
                 }
             }
-            passed |= RoaringBitmap::from_sorted_iter(ids).expect("candidates ascend");
+            let test = Test::new(in_field, proximity);
+            passed |=
+                self.index.with_cell(field, &candidates, self.work, |cell, work| match &test {
+                    Test::Phrase(phrase) => has_phrase(cell, phrase, work),
+                    Test::Groups(groups) => {
+                        has_groups(cell, groups, proximity, &mut positions, work)
+                    }
+                })?;
         }
         Ok(passed)
     }
 }
 
 impl<'a> Test<'a> {
-    /// The test for a field, or `None` if a group has no word in that field.
-    fn new(
-        terms: &'a [Vec<Expansion>],
-        groups: &[Vec<usize>],
-        field: usize,
-        proximity: Proximity,
-    ) -> Option<Self> {
-        let in_field = |&term: &usize| {
-            let found = terms[term].binary_search_by_key(&field, |expansion| expansion.field);
-            Some(&terms[term][found.ok()?])
-        };
-        let groups: Vec<Vec<_>> =
-            groups.iter().map(|group| group.iter().filter_map(in_field).collect()).collect();
-        if groups.iter().any(Vec::is_empty) {
-            return None;
-        }
+    fn new(groups: Vec<Vec<&'a Expansion>>, proximity: Proximity) -> Self {
         let is_one_word = |group: &Vec<&Expansion>| group.len() == 1 && group[0].words.len() == 1;
         if proximity != Proximity::PHRASE || !groups.iter().all(is_one_word) {
-            return Some(Self::Groups(groups));
+            return Self::Groups(groups);
         }
         let mut phrase = Vec::new();
         for group in groups {
             push_word(group[0].words[0], &mut phrase);
         }
-        Some(Self::Phrase(Box::new(Finder::new(&phrase).into_owned())))
+        Self::Phrase(Box::new(Finder::new(&phrase).into_owned()))
     }
+}
+
+/// The expansions of each group in a field, or `None` if a group has no word in that field.
+fn expansions_in<'a>(
+    terms: &'a [Vec<Expansion>],
+    groups: &[Vec<usize>],
+    field: usize,
+) -> Option<Vec<Vec<&'a Expansion>>> {
+    let in_field = |&term: &usize| {
+        let found = terms[term].binary_search_by_key(&field, |expansion| expansion.field);
+        Some(&terms[term][found.ok()?])
+    };
+    let groups: Vec<Vec<_>> =
+        groups.iter().map(|group| group.iter().filter_map(in_field).collect()).collect();
+    if groups.iter().any(Vec::is_empty) { None } else { Some(groups) }
 }
 
 fn has_phrase(cell: Cell<'_>, phrase: &Finder<'_>, work: &mut Work) -> Result<bool> {

@@ -6,6 +6,7 @@ use std::cmp::Ordering;
 use roaring::RoaringBitmap;
 
 use super::Entry;
+use super::column::sort_key;
 use super::search::read;
 use super::select::{CELL_WORK, Selection, set_of};
 use super::slab::Slab;
@@ -14,7 +15,7 @@ use crate::error::Result;
 use crate::request::{Order, Search};
 use crate::score::{Scorer, Statistics};
 use crate::value::Value;
-use crate::work::STEP;
+use crate::work::{LOOKUP, STEP};
 
 /// The work of ranking a match, without its score.
 pub(super) const HIT_WORK: u64 = CELL_WORK;
@@ -25,6 +26,8 @@ const KEY_STEP_WORK: u64 = 4 * STEP;
 /// Ranking a match by its key usually takes the time of this many steps, since the cache misses of
 /// several matches overlap.
 const KEY_STEPS_PER_HIT: u64 = 3;
+/// A shortlist pays with this many matches for each row.
+const SHORTLIST_FACTOR_MIN: u64 = 2;
 
 /// A match with the value by which it is ordered.
 pub(super) struct Hit<'a> {
@@ -41,7 +44,7 @@ impl Hit<'_> {
 }
 
 fn order_of_keys(entries: &Slab<Entry>, a: &Hit<'_>, b: &Hit<'_>) -> Ordering {
-    entries[a.id].key.cmp(&entries[b.id].key)
+    entries[a.id].cmp_keys(&entries[b.id])
 }
 
 /// Keeps the best of the hits that it is offered, in constant time for each.
@@ -141,6 +144,7 @@ impl<'a> Selection<'a> {
         if ids.is_empty() {
             return Ok(Vec::new());
         }
+        let ids = self.shortlist(search, ids)?;
         let mut best = Best {
             wanted: search.rows_per_shard().min(ids.len() as usize),
             descending: search.descending,
@@ -159,7 +163,7 @@ impl<'a> Selection<'a> {
             let rank = match search.order {
                 Order::Key => Cow::Owned(Value::Null),
                 Order::Score => Cow::Owned(Value::Number(0.0)),
-                Order::Field(field) => self.rank(&self.index.entries[id], field, documents)?,
+                Order::Field(field) => self.rank(id, field, documents)?,
                 Order::Distance(probe) => {
                     Cow::Owned(self.distance(probe, id)?.map_or(Value::Null, Value::Number))
                 }
@@ -175,6 +179,30 @@ impl<'a> Selection<'a> {
             self.score(&mut hits, &ids, search.scorer, statistics)?;
         }
         Ok(hits)
+    }
+
+    /// Drops the matches that the heads of their keys, or their numbers, put behind the page.
+    fn shortlist(&mut self, search: &Search, ids: RoaringBitmap) -> Result<RoaringBitmap> {
+        let index = self.index;
+        let wanted = search.rows_per_shard();
+        if ids.len() / SHORTLIST_FACTOR_MIN < wanted as u64 {
+            return Ok(ids);
+        }
+        match search.order {
+            Order::Key => {
+                self.work.spend(ids.len() as usize, LOOKUP / 2)?;
+                Ok(least(&ids, wanted, |id| index.entries[id].key_head))
+            }
+            Order::Field(field) => {
+                let Some(numbers) = index.sort_values[field].numbers() else { return Ok(ids) };
+                self.work.spend(ids.len() as usize, STEP + index.sort_value_work(&ids))?;
+                let sign = if search.descending { -1 } else { 1 };
+                // A document without a number is last in both directions.
+                let order = |id| numbers.firsts.get(id).map_or(i64::MAX, |it| sign * sort_key(it));
+                Ok(least(&ids, wanted, order))
+            }
+            Order::Score | Order::Distance(_) => Ok(ids),
+        }
     }
 
     /// Sets the scores of `hits`, which are those of `ids` in ascending order.
@@ -196,29 +224,51 @@ impl<'a> Selection<'a> {
     /// The value by which a document sorts in the field at `position`.
     fn rank(
         &mut self,
-        entry: &'a Entry,
+        id: u32,
         position: usize,
         documents: &dyn Documents,
     ) -> Result<Cow<'a, Value>> {
-        if let Some(number) = entry.cell(position).numbers().next() {
-            return Ok(Cow::Owned(Value::Number(number)));
-        }
-        let field = &self.index.definition.schema.fields[position];
+        let index = self.index;
+        let field = &index.definition.schema.fields[position];
         if field.keeps_rank() {
-            let Ok(found) = entry.ranks.binary_search_by_key(&position, |(field, _)| *field) else {
-                return Ok(Cow::Owned(Value::Null));
-            };
-            let (_, rank) = &entry.ranks[found];
+            let rank = index.sort_values[position].get(id).unwrap_or(Cow::Owned(Value::Null));
             // Comparisons may read the whole text.
-            if let Value::Text(text) = rank {
-                self.work.spend(text.len() / COMPARED_BYTES_PER_UNIT, 1)?;
-            }
-            return Ok(Cow::Borrowed(rank));
+            self.work.spend(rank.heap_bytes() / COMPARED_BYTES_PER_UNIT, 1)?;
+            return Ok(rank);
         }
-        let rank = read(documents, &entry.key, &mut |document| {
+        let rank = read(documents, &index.entries[id].key, &mut |document| {
             Ok(field.rank(&field.source.select(document, self.work)?))
         })?;
         self.work.spend(1, rank.work())?;
         Ok(Cow::Owned(rank))
     }
+}
+
+/// The `wanted` ids that are least in `order`, and all that tie with those. There are enough ids.
+fn least<T: Copy + Ord>(
+    ids: &RoaringBitmap,
+    wanted: usize,
+    order: impl Fn(u32) -> T,
+) -> RoaringBitmap {
+    let cut = |kept: &mut Vec<(T, u32)>| {
+        let (last, _) = *kept.select_nth_unstable(wanted - 1).1;
+        kept.retain(|(value, _)| *value <= last);
+        last
+    };
+    let mut kept = Vec::new();
+    let mut kept_max = 2 * wanted;
+    let mut last = None;
+    for id in ids {
+        let value = order(id);
+        if last.is_some_and(|last| value > last) {
+            continue;
+        }
+        kept.push((value, id));
+        if kept.len() == kept_max {
+            last = Some(cut(&mut kept));
+            kept_max = 2 * kept.len();
+        }
+    }
+    cut(&mut kept);
+    set_of(kept.into_iter().map(|(_, id)| id).collect(), ids)
 }

@@ -6,8 +6,9 @@
 use std::ops::RangeInclusive;
 
 use roaring::RoaringBitmap;
+use smallvec::SmallVec;
 
-use super::cell::Cell;
+use super::cell::{Cell, Cells};
 pub(super) use super::id_set::set_of;
 use super::id_set::{ID_WORK, IdSet, set_work, union};
 use super::nearest::Probing;
@@ -22,6 +23,8 @@ use crate::work::{LOOKUP, STEP, Work};
 const COUNTED_MAX: usize = 256;
 /// The work of finding a document's cell.
 pub(super) const CELL_WORK: u64 = 3 * LOOKUP;
+/// The candidates whose cells are fetched together.
+const BATCH_CELLS: usize = 32;
 
 /// The words of one field that a term matches: at least one, in ascending order.
 pub(super) struct Expansion {
@@ -118,19 +121,18 @@ impl<'a> Selection<'a> {
                 let postings = self.tag_postings(*field, patterns)?;
                 union(&postings, within, self.work)?
             }
-            Filter::Numbers { field, range } => {
-                match self.between(*field, range.clone(), within)? {
-                    Some(ids) => ids,
-                    None => self.with_cell(*field, within, &|cell| {
-                        cell.numbers().any(|number| range.contains(&number))
-                    })?,
-                }
-            }
+            Filter::Numbers { field, range } => self.in_range(*field, range, within)?,
             Filter::Circle { field, circle } => {
-                let band = self.between(*field, circle.latitudes(), within)?;
-                self.with_cell(*field, band.as_ref().unwrap_or(within), &|cell| {
-                    cell.points().any(|point| circle.contains(point))
-                })?
+                let band = self.between(*field, circle.latitudes(), within, CELL_WORK)?;
+                index.with_cell(
+                    *field,
+                    band.as_ref().unwrap_or(within),
+                    self.work,
+                    |cell, work| {
+                        work.spend(cell.points().len(), LOOKUP)?;
+                        Ok(cell.points().any(|point| circle.contains(point)))
+                    },
+                )?
             }
             Filter::Shapes { field, filter } => {
                 index.columns[*field].shapes().select(filter, within, self.work)?
@@ -250,14 +252,41 @@ impl<'a> Selection<'a> {
         Ok(postings)
     }
 
-    /// The candidates with a value in `range`, or `None` if testing each candidate is cheaper.
+    /// The candidates with a number in `range`.
+    fn in_range(
+        &mut self,
+        field: usize,
+        range: &RangeInclusive<f64>,
+        within: &RoaringBitmap,
+    ) -> Result<RoaringBitmap> {
+        let index = self.index;
+        let numbers = index.sort_values[field].numbers().expect("the field is numeric");
+        let first_work = index.sort_value_work(within);
+        let test_work = if numbers.with_more.is_empty() { first_work } else { CELL_WORK };
+        if let Some(ids) = self.between(field, range.clone(), within, test_work)? {
+            return Ok(ids);
+        }
+        self.work.spend(within.len() as usize, first_work)?;
+        let passes = |&id: &u32| numbers.firsts.get(id).is_some_and(|first| range.contains(&first));
+        let by_first = RoaringBitmap::from_sorted_iter(within.iter().filter(passes));
+        let by_first = by_first.expect("candidates ascend");
+        let undecided = (within & &numbers.with_more) - &by_first;
+        let by_others = index.with_cell(field, &undecided, self.work, |cell, work| {
+            work.spend(cell.numbers().len(), 1)?;
+            Ok(cell.numbers().any(|number| range.contains(&number)))
+        })?;
+        Ok(by_first | by_others)
+    }
+
+    /// The candidates with a value in `range`, or `None` if `test_work` for each is cheaper.
     fn between(
         &mut self,
         field: usize,
         range: RangeInclusive<f64>,
         within: &RoaringBitmap,
+        test_work: u64,
     ) -> Result<Option<RoaringBitmap>> {
-        let ids_max = (within.len() * CELL_WORK / ID_WORK) as usize;
+        let ids_max = (within.len() * test_work / ID_WORK) as usize;
         let mut ids = Vec::new();
         for id in self.index.columns[field].between(range) {
             if ids.len() == ids_max {
@@ -268,34 +297,32 @@ impl<'a> Selection<'a> {
         }
         Ok(Some(set_of(ids, within)))
     }
+}
 
+impl Index {
     /// The candidates whose cell in `field` passes a test.
-    fn with_cell(
-        &mut self,
+    pub(super) fn with_cell(
+        &self,
         field: usize,
         within: &RoaringBitmap,
-        passes: &dyn Fn(Cell<'_>) -> bool,
+        work: &mut Work,
+        mut passes: impl FnMut(Cell<'_>, &mut Work) -> Result<bool>,
     ) -> Result<RoaringBitmap> {
-        self.those(within, &|this, id| {
-            let cell = this.index.entries[id].cell(field);
-            this.work.spend(1, CELL_WORK + cell.numbers().len() as u64)?;
-            this.work.spend(cell.points().len(), LOOKUP)?;
-            Ok(passes(cell))
-        })
-    }
-
-    /// The candidates that pass a test.
-    pub(super) fn those(
-        &mut self,
-        within: &RoaringBitmap,
-        passes: &dyn Fn(&mut Self, u32) -> Result<bool>,
-    ) -> Result<RoaringBitmap> {
-        let mut ids = RoaringBitmap::new();
-        for id in within {
-            if passes(self, id)? {
-                ids.insert(id);
+        let mut rest = within.iter().map(|id| (id, &self.entries[id].cells));
+        let mut passed = Vec::new();
+        while rest.len() > 0 {
+            let batch: SmallVec<[(u32, &Cells); BATCH_CELLS]> =
+                rest.by_ref().take(BATCH_CELLS).collect();
+            work.spend(batch.len(), CELL_WORK / 2)?;
+            for (_, cells) in &batch {
+                cells.prefetch();
+            }
+            for (id, cells) in batch {
+                if passes(cells.get(field), work)? {
+                    passed.push(id);
+                }
             }
         }
-        Ok(ids)
+        Ok(RoaringBitmap::from_sorted_iter(passed).expect("candidates ascend"))
     }
 }

@@ -13,7 +13,6 @@ pub(super) struct EntrySums {
     /// The words in cells, which give their positions.
     position_bytes: usize,
     key_bytes: usize,
-    sortable_bytes: usize,
 }
 
 impl EntrySums {
@@ -22,7 +21,6 @@ impl EntrySums {
         self.bytes += entry.bytes();
         self.position_bytes += position_bytes(entry);
         self.key_bytes += TREE_KEY_BYTES + entry.key.len();
-        self.sortable_bytes += entry.sortable_bytes();
     }
 
     /// Undoes [`Self::add`].
@@ -30,7 +28,6 @@ impl EntrySums {
         self.bytes -= entry.bytes();
         self.position_bytes -= position_bytes(entry);
         self.key_bytes -= TREE_KEY_BYTES + entry.key.len();
-        self.sortable_bytes -= entry.sortable_bytes();
     }
 }
 
@@ -61,12 +58,12 @@ impl Index {
     }
 
     fn sizes(&self) -> Sizes {
-        let EntrySums { bytes, position_bytes, key_bytes, sortable_bytes } = self.entry_sums;
+        let EntrySums { bytes, position_bytes, key_bytes } = self.entry_sums;
         let mut sizes = Sizes {
             positions: self.words,
             position_bytes: position_bytes as u64,
-            entry_bytes: (bytes - position_bytes - key_bytes - sortable_bytes) as u64,
-            sortable_bytes: sortable_bytes as u64,
+            entry_bytes: (bytes - position_bytes - key_bytes) as u64,
+            sortable_bytes: self.sort_values.iter().map(|values| values.bytes() as u64).sum(),
             key_bytes: key_bytes as u64,
             ..Sizes::default()
         };

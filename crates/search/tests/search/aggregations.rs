@@ -35,6 +35,36 @@ fn shards_aggregate_as_the_matcher_does() {
     }
 }
 
+/// The groups outnumber the cache of their codes. Some matches lack a value, or have a number that
+/// only their document spells, and so join their groups as rows.
+#[test]
+fn groups_from_columns_are_those_of_the_matcher() {
+    let mut random = Rng::with_seed(1);
+    let mut cluster = Cluster::new(&definition(HASHES), 1);
+    for _ in 0..1500 {
+        let long = random.choice(["", "", "", ".50", ".00000000000001"]).expect("a choice");
+        let fields = [
+            format!("c tag{}", random.u8(..4)),
+            format!("n {}{long}", random.u16(..300)),
+            format!("m {}", random.i8(-5..5)),
+        ];
+        let fields: Vec<_> = fields.into_iter().filter(|_| random.u8(..8) > 0).collect();
+        let key = format!("a:{}", random.u16(..2000));
+        cluster.put(key.as_bytes(), Stored::Hash(words(&format!("t x {}", fields.join(" ")))));
+    }
+    for stages in [
+        "* GROUPBY 0 REDUCE COUNT 0 REDUCE STDDEV 1 @n",
+        "* GROUPBY 1 @c REDUCE AVG 1 @n REDUCE COUNT 0 REDUCE MIN 1 @m",
+        "* GROUPBY 3 @n @c @m REDUCE QUANTILE 2 @n 0.5",
+        "@n:[0,3] GROUPBY 1 @n REDUCE SUM 1 @m",
+    ] {
+        let arguments = words(&format!("i {stages} DIALECT 2"));
+        let request = cluster.request(Verb::Aggregate, &arguments).expect("valid");
+        let reply = shown(&cluster.reply(&request, false).expect("a reply"));
+        assert_eq!(reply, shown(&cluster.expected(&request, false).expect("a reply")), "{stages}");
+    }
+}
+
 #[test]
 fn hashes_aggregate_alike_at_level_4() {
     for seed in seeds(4) {

@@ -68,6 +68,35 @@ fn large_index_replies_as_small_shards_do() {
     }
 }
 
+/// Some keys share more than their heads, numbers tie or are missing, and some documents pass the
+/// range only by a later number. The tag is too rare for a walk through the keys.
+#[test]
+fn shortlist_changes_no_page() {
+    let schema = "ON JSON PREFIX 2 key:a key:b SCHEMA $.g AS g TAG $.n AS n NUMERIC";
+    for seed in seeds(3) {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut cluster = Cluster::new(&definition(schema), 1);
+        for _ in 0..800 {
+            let start = random.choice(["a", "a0123456789abcdef", "b", "b\0"]).expect("a choice");
+            let key = format!("key:{start}{}", random.u16(..500));
+            let tag = if random.u8(..25) == 0 { "rare" } else { "common" };
+            let numbers: Vec<_> = (0..random.u8(..3)).map(|_| random.i8(-9..9)).collect();
+            let text = format!(r#"{{"g":"{tag}","n":{numbers:?}}}"#).replace(' ', "");
+            cluster.put(key.as_bytes(), Stored::Json(text.into()));
+        }
+        for query in ["@g:{rare}", "@g:{rare}@n:[-3,9]", "*"] {
+            for order in ["", "SORTBY n", "SORTBY n DESC"] {
+                let page = format!("LIMIT {} {}", random.u8(..4), random.u8(1..9));
+                let line = format!("i {query} NOCONTENT {order} {page} DIALECT 2");
+                let request = cluster.request(Verb::Search, &words(&line)).expect("valid");
+                let reply = shown(&cluster.reply(&request, false).expect("a reply"));
+                let expected = shown(&cluster.expected(&request, false).expect("a reply"));
+                assert_eq!(reply, expected, "seed {seed}: {line}");
+            }
+        }
+    }
+}
+
 /// Frequencies and lengths vary, and the matches are many times the page, so tiers are skipped.
 #[test]
 fn skipping_low_scores_changes_no_page() {

@@ -1,0 +1,145 @@
+//! `GROUPBY` straight from the [sort values](super::sort_values), without a row for each match.
+//!
+//! This path serves a first step whose keys are sort values, and whose reducers count or read
+//! numeric fields. A match that lacks one of these values takes the path of rows. Both paths fill
+//! the same groups, and the order of matches changes no result.
+
+use roaring::RoaringBitmap;
+use smallvec::SmallVec;
+
+use super::Index;
+use super::by_id::ById;
+use super::sort_values::SortValues;
+use crate::aggregate::{Budget, Groups, Input};
+use crate::error::Result;
+use crate::work::LOOKUP;
+
+/// The most groups that are found by their codes alone. Their memory fits a processor's cache.
+const RECENT_GROUPS_MAX: u64 = 1024;
+/// 2⁶⁴ divided by the golden ratio, for Fibonacci hashing.
+const HASH_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// The sort values that a `GROUPBY` reads.
+pub(super) struct GroupColumns<'a> {
+    keys: Vec<(&'a Input, &'a SortValues)>,
+    /// The numbers of each reducer. `COUNT` has none.
+    reduced: Vec<Option<&'a ById<f64>>>,
+    value_work: u64,
+}
+
+impl<'a> GroupColumns<'a> {
+    /// The columns of the `inputs` that `groups` read, or `None` if the groups need rows.
+    pub(super) fn new(
+        index: &'a Index,
+        inputs: &[&'a Input],
+        groups: &Groups<'_>,
+        matches: &RoaringBitmap,
+    ) -> Option<Self> {
+        let column = |slot: usize| {
+            let input = *inputs.iter().find(|input| input.slot == slot)?;
+            Some((input, &index.sort_values[input.field_in_index(&index.definition.schema)?]))
+        };
+        let keys = groups.key_slots().iter().map(|&slot| column(slot)).collect::<Option<_>>()?;
+        let mut reduced = Vec::new();
+        for slot in groups.number_slots()? {
+            reduced.push(match slot {
+                Some(slot) => Some(&column(slot)?.1.numbers()?.firsts),
+                None => None,
+            });
+        }
+        Some(Self { keys, reduced, value_work: index.sort_value_work(matches) })
+    }
+
+    /// Adds matches to their groups, and returns those that need a row.
+    pub(super) fn add(
+        &self,
+        matches: &RoaringBitmap,
+        groups: &mut Groups<'_>,
+        budget: &mut Budget<'_>,
+    ) -> Result<RoaringBitmap> {
+        let columns = self.keys.len() + self.reduced.iter().flatten().count();
+        let mut recent = RecentGroups::new(self.keys.len(), matches.len());
+        let mut codes = vec![0; self.keys.len()];
+        let mut numbers = vec![0.0; self.reduced.len()];
+        let mut rest = RoaringBitmap::new();
+        for id in matches {
+            budget.work.spend(1 + columns, self.value_work)?;
+            let group = match self.read(id, &mut codes, &mut numbers) {
+                Some(()) => recent.get_or_find(&codes, || self.group(id, groups, budget))?,
+                None => None,
+            };
+            match group {
+                Some(group) => groups.add_numbers(group, &numbers, budget)?,
+                None => rest.try_push(id).expect("matches ascend"),
+            }
+        }
+        Ok(rest)
+    }
+
+    /// Reads the codes of a match's keys and the numbers of its reducers, unless one is missing.
+    #[inline]
+    fn read(&self, id: u32, codes: &mut [u64], numbers: &mut [f64]) -> Option<()> {
+        for (code, (_, column)) in codes.iter_mut().zip(&self.keys) {
+            *code = column.code(id)?;
+        }
+        for (number, column) in numbers.iter_mut().zip(&self.reduced) {
+            if let Some(column) = column {
+                *number = column.get(id)?;
+            }
+        }
+        Some(())
+    }
+
+    /// The position of a match's group, unless only the document can spell one of the keys.
+    fn group(
+        &self,
+        id: u32,
+        groups: &mut Groups<'_>,
+        budget: &mut Budget<'_>,
+    ) -> Result<Option<usize>> {
+        budget.work.spend(1 + self.keys.len(), LOOKUP / 2)?;
+        let mut values = SmallVec::<[_; 4]>::new();
+        for (input, column) in &self.keys {
+            let value = column.get(id).expect("the match has a code for each key");
+            if input.needs_spelling_of(&value) {
+                return Ok(None);
+            }
+            values.push(value);
+        }
+        groups.position_of(values.iter().map(AsRef::as_ref), budget).map(Some)
+    }
+}
+
+/// A direct-mapped cache from the codes of keys to the positions of groups. A collision only costs
+/// a lookup by the values.
+struct RecentGroups {
+    /// The codes of each line, one line after the other.
+    codes: Vec<u64>,
+    /// The group of each line. The number of lines is a power of 2.
+    groups: Vec<Option<usize>>,
+}
+
+impl RecentGroups {
+    fn new(keys: usize, matches: u64) -> Self {
+        let lines = matches.min(RECENT_GROUPS_MAX).next_power_of_two() as usize;
+        Self { codes: vec![0; lines * keys], groups: vec![None; lines] }
+    }
+
+    #[inline]
+    fn get_or_find(
+        &mut self,
+        codes: &[u64],
+        find: impl FnOnce() -> Result<Option<usize>>,
+    ) -> Result<Option<usize>> {
+        let hash = codes.iter().fold(0, |hash: u64, code| (hash ^ code).wrapping_mul(HASH_FACTOR));
+        // Only the highest bits of a product depend on all bits of its factors.
+        let line = (hash >> (u64::BITS - RECENT_GROUPS_MAX.ilog2())) as usize;
+        let line = line & (self.groups.len() - 1);
+        let known = &mut self.codes[line * codes.len()..][..codes.len()];
+        if self.groups[line].is_none() || !known.iter().eq(codes) {
+            known.copy_from_slice(codes);
+            self.groups[line] = find()?;
+        }
+        Ok(self.groups[line])
+    }
+}

@@ -1,0 +1,166 @@
+//! The values by which the documents sort in one field, stored column-wise: Lucene's *doc values*.
+//!
+//! Sorting, grouping and tests of a range read these values, and so touch no entry. A numeric field
+//! always has them, and any other field with `SORTABLE`.
+
+use std::borrow::Cow;
+
+use roaring::RoaringBitmap;
+
+use super::by_hash::{ByHash, HASHED_BYTES};
+use super::by_id::ById;
+use super::slab::Slab;
+use super::{BITMAP_ID_BYTES, Index};
+use crate::content::Values;
+use crate::definition::Kind;
+use crate::value::Value;
+use crate::work::{LOOKUP, STEP};
+
+/// With one id in so many, or more, a pass finds several values in each line of the cache.
+const SPARSENESS_MAX: u64 = 8;
+
+/// The first value of each document that has one.
+#[derive(Clone, Debug)]
+pub(super) enum SortValues {
+    Numbers(Numbers),
+    Texts(Texts),
+}
+
+/// The sort values of a numeric field.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Numbers {
+    pub(super) firsts: ById<f64>,
+    /// The documents whose cells have further numbers.
+    pub(super) with_more: RoaringBitmap,
+}
+
+/// Each distinct text is stored once, under an *ordinal*. Ordinals say nothing about the order.
+#[derive(Clone, Debug)]
+pub(super) struct Texts {
+    ordinals: ById<u32>,
+    distinct: Slab<Text>,
+    by_hash: ByHash,
+    distinct_bytes: usize,
+}
+
+/// Invariant: at least one document has the text.
+#[derive(Clone, Debug)]
+struct Text {
+    value: Value,
+    hash: u32,
+    documents: u32,
+}
+
+impl SortValues {
+    /// No values for a field of this type. `seed` seeds the hash table.
+    pub(super) fn new(kind: Kind, seed: u64) -> Self {
+        if kind == Kind::Numeric {
+            return Self::Numbers(Numbers::default());
+        }
+        Self::Texts(Texts {
+            ordinals: ById::default(),
+            distinct: Slab::default(),
+            by_hash: ByHash::new(seed),
+            distinct_bytes: 0,
+        })
+    }
+
+    /// Adds the sort value of a new document, if its `values` have one.
+    pub(super) fn insert(&mut self, id: u32, values: Values<'_>) {
+        match (self, values.rank) {
+            (_, None) => {}
+            (Self::Numbers(numbers), Some(Value::Number(first))) => {
+                numbers.firsts.insert(id, first);
+                if values.numbers.len() > 1 {
+                    numbers.with_more.insert(id);
+                }
+            }
+            (Self::Texts(texts), Some(Value::Text(text))) => texts.insert(id, text),
+            _ => unreachable!("only a numeric field sorts by a number"),
+        }
+    }
+
+    /// Undoes [`Self::insert`].
+    pub(super) fn remove(&mut self, id: u32) {
+        match self {
+            Self::Numbers(numbers) => {
+                numbers.firsts.remove(id);
+                numbers.with_more.remove(id);
+            }
+            Self::Texts(texts) => texts.remove(id),
+        }
+    }
+
+    /// The value of a document, if there is one.
+    #[inline]
+    pub(super) fn get(&self, id: u32) -> Option<Cow<'_, Value>> {
+        Some(match self {
+            Self::Numbers(numbers) => Cow::Owned(Value::Number(numbers.firsts.get(id)?)),
+            Self::Texts(texts) => Cow::Borrowed(&texts.distinct[texts.ordinals.get(id)?].value),
+        })
+    }
+
+    /// An integer for the value of a document. Documents with equal codes have equal values.
+    #[inline]
+    pub(super) fn code(&self, id: u32) -> Option<u64> {
+        match self {
+            Self::Numbers(numbers) => numbers.firsts.get(id).map(f64::to_bits),
+            Self::Texts(texts) => texts.ordinals.get(id).map(u64::from),
+        }
+    }
+
+    /// The values, if the field is numeric.
+    pub(super) fn numbers(&self) -> Option<&Numbers> {
+        if let Self::Numbers(numbers) = self { Some(numbers) } else { None }
+    }
+
+    /// An estimate of the memory in use.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Numbers(Numbers { firsts, with_more }) => {
+                firsts.bytes() + with_more.len() as usize * BITMAP_ID_BYTES
+            }
+            Self::Texts(texts) => texts.ordinals.bytes() + texts.distinct_bytes,
+        }
+    }
+}
+
+impl Texts {
+    fn insert(&mut self, id: u32, text: Vec<u8>) {
+        let hash = self.by_hash.hash(&text);
+        let new = Text { value: Value::Text(text), hash, documents: 0 };
+        let known = self.by_hash.find(hash, |ordinal| self.distinct[ordinal].value == new.value);
+        let ordinal = known.unwrap_or_else(|| {
+            self.distinct_bytes += new.bytes();
+            let ordinal = self.distinct.insert(new);
+            self.by_hash.insert(hash, ordinal);
+            ordinal
+        });
+        self.distinct[ordinal].documents += 1;
+        self.ordinals.insert(id, ordinal);
+    }
+
+    fn remove(&mut self, id: u32) {
+        let Some(ordinal) = self.ordinals.remove(id) else { return };
+        self.distinct[ordinal].documents -= 1;
+        if self.distinct[ordinal].documents == 0 {
+            let text = self.distinct.remove(ordinal);
+            self.by_hash.remove(text.hash, ordinal);
+            self.distinct_bytes -= text.bytes();
+        }
+    }
+}
+
+impl Text {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + HASHED_BYTES + self.value.heap_bytes()
+    }
+}
+
+impl Index {
+    /// The work of reading one sort value, in a pass over these ids.
+    pub(super) fn sort_value_work(&self, ids: &RoaringBitmap) -> u64 {
+        let is_dense = ids.len() * SPARSENESS_MAX >= u64::from(self.entries.end());
+        if is_dense { 3 * STEP } else { LOOKUP / 2 }
+    }
+}
