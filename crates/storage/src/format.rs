@@ -36,6 +36,11 @@ pub(crate) fn checksum(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }
 
+/// The same for bytes that come in parts.
+pub(crate) fn checksum_in_steps() -> crc_fast::Digest {
+    crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi)
+}
+
 /// `length` rounded up to a whole number of blocks.
 pub(crate) fn whole_blocks(length: usize) -> usize {
     length.div_ceil(BLOCK) * BLOCK

@@ -92,8 +92,18 @@ impl RelocationLoad {
 /// Reads the frame at `offset`, using the length in its header. Unreadable blocks become zeros,
 /// which fail the checksums.
 pub(crate) fn read_bytes(disk: &mut dyn Disk, file: &str, offset: u64) -> Vec<u8> {
+    read_bytes_up_to(disk, file, offset, u64::MAX)
+}
+
+/// As [`read_bytes`], but reads only the first block of a frame that is longer than `length_max`.
+pub(crate) fn read_bytes_up_to(
+    disk: &mut dyn Disk,
+    file: &str,
+    offset: u64,
+    length_max: u64,
+) -> Vec<u8> {
     let Ok(block) = Image::read(disk, file, offset, BLOCK) else { return vec![0; BLOCK] };
-    let room = disk.size(file).unwrap_or(0).saturating_sub(offset);
+    let room = disk.size(file).unwrap_or(0).saturating_sub(offset).min(length_max);
     let length = FrameHeader::decode(&block.bytes).and_then(|header| frame_length(&header));
     match length {
         Some(length) if length > BLOCK as u64 && length <= room => {

@@ -27,6 +27,9 @@ use scrub::Scrubber;
 
 /// The default size of a segment in bytes.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
+/// A frame's buffer is reused if it has at most this size, or so many times that of its last frame.
+const SPARE_BYTES_KEPT: usize = 4 << 20;
+const SPARE_TIMES_MAX: usize = 4;
 
 /// The log's settings for disk use.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -338,9 +341,12 @@ impl Log {
         self.spare_buffer.capacity()
     }
 
-    /// Takes back a frame's buffer for reuse by the next frame.
+    /// Takes back a frame's buffer for reuse by the next frame. A large buffer is freed once frames
+    /// are much shorter, so at the latest behind the next seal.
     pub fn reuse(&mut self, data: AlignedBuffer) {
-        self.spare_buffer = data;
+        if data.capacity() <= SPARE_BYTES_KEPT.max(data.len() * SPARE_TIMES_MAX) {
+            self.spare_buffer = data;
+        }
     }
 
     /// Returns the chores that a helper thread should run now. Each chore is returned once.

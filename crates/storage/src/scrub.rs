@@ -1,9 +1,13 @@
 //! Scrubbing reads cold data to detect corruption.
 
 use crate::disk::Disk;
-use crate::frame::{SegmentId, read_frame};
-use crate::load::{BadFrame, bad_frame, next_frame, read_bytes};
+use crate::format::{FRAME_HEADER, FrameHeader, checksum_in_steps, whole_blocks};
+use crate::frame::{SegmentId, frame_length, read_frame, read_header, read_tables};
+use crate::load::{BadFrame, bad_frame, next_frame, read_bytes, read_bytes_up_to};
 use crate::snapshot::{SnapshotError, SnapshotFile, SnapshotReader};
+
+/// A longer frame is verified in steps of this size: no memory is reserved for scrubbing.
+const STEP_BYTES: u64 = 1 << 20;
 
 /// A part of the log or of a snapshot to verify. Holds the damage found after
 /// [`crate::Chore::run`].
@@ -63,13 +67,43 @@ fn look_at_frame(
     end: u64,
     bad: &mut Vec<BadFrame>,
 ) -> u64 {
-    let bytes = read_bytes(disk, file, offset);
+    let mut bytes = read_bytes_up_to(disk, file, offset, STEP_BYTES);
     let next = next_frame(disk, file, id, (offset, end), &bytes);
+    if let Some(header) = read_header(&bytes, offset, id)
+        && frame_length(&header).is_some_and(|length| length > STEP_BYTES)
+    {
+        if is_whole(disk, file, &header, next) {
+            return next;
+        }
+        bytes = read_bytes(disk, file, offset);
+    }
     if let Err(flaw) = read_frame(&bytes, offset, id) {
         let behind = (next < end).then(|| (read_bytes(disk, file, next), next));
         bad.push(bad_frame(&bytes, behind, offset, id, flaw.describe()));
     }
     next
+}
+
+/// Whether the frame with this header has valid checksums, and ends at `end`.
+fn is_whole(disk: &mut dyn Disk, file: &str, header: &FrameHeader, end: u64) -> bool {
+    if frame_length(header) != Some(end - header.offset) {
+        return false;
+    }
+    let head_length = FRAME_HEADER + header.table_length as usize + header.previous_length as usize;
+    let Ok(head) = disk.read(file, header.offset, whole_blocks(head_length)) else { return false };
+    let mut body_left = header.body_length as usize;
+    let mut checksum = checksum_in_steps();
+    let mut add = |bytes: &[u8]| {
+        let part = &bytes[..bytes.len().min(body_left)];
+        body_left -= part.len();
+        checksum.update(part);
+    };
+    add(&head[head_length..]);
+    for at in (header.offset + head.len() as u64..end).step_by(STEP_BYTES as usize) {
+        let Ok(step) = disk.read(file, at, STEP_BYTES.min(end - at) as usize) else { return false };
+        add(&step);
+    }
+    read_tables(&head, header).is_some() && checksum.finalize() == u64::from(header.body_crc)
 }
 
 /// Verifies chunks and returns the next chunk's number, or `None` at the end.

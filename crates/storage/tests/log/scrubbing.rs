@@ -1,6 +1,6 @@
 //! Cold data is read periodically, so damage is found while everything else is still intact.
 
-use flotilla_raft::Index;
+use flotilla_raft::{Index, Payload};
 use flotilla_shard::ShardId;
 use flotilla_storage::{BLOCK, Chore, Damage, Disk, Log, MemoryDisk, Options};
 
@@ -76,6 +76,40 @@ fn a_bad_frame_is_found_told_once_and_healed_from_memory() {
     assert_eq!(lane.log.holes(ShardId(1)), 0);
     let lane = lane.reopen();
     assert_eq!(lane.log.holes(ShardId(1)), 0);
+}
+
+/// A lane with one frame of 5 MiB, and where that is.
+fn with_long_frame() -> (Lane, String, u64) {
+    let mut lane = Lane::new(tiny());
+    let mut turn = [write(1, 1, 1, 1)];
+    turn[0].1.entries[0].payload = Payload::new(vec![7; 5 << 20]);
+    let frame = lane.log.append(None, &turn);
+    let (file, end) = (frame.file.to_string(), frame.offset + frame.data.len() as u64);
+    lane.store(frame);
+    assert!(lane.log.spare_bytes() > 5 << 20, "the next frame may be as long");
+    lane.seal();
+    (lane, file, end)
+}
+
+#[test]
+fn long_frame_leaves_no_buffer_behind() {
+    let (lane, ..) = with_long_frame();
+    assert!(lane.log.spare_bytes() < 1 << 20);
+}
+
+#[test]
+fn long_frame_is_verified_in_all_its_steps() {
+    let (mut lane, file, end) = with_long_frame();
+    round(&mut lane);
+    assert_eq!(lane.log.take_damage(), []);
+    for before_end in [5 << 20, 3 << 20, BLOCK as u64] {
+        let mut lane = on(&lane, lane.disk.clone());
+        lane.disk.flip(&file, end - before_end, 1);
+        round(&mut lane);
+        let told = lane.log.take_damage();
+        let [Damage::Frame { entries, .. }] = &told[..] else { panic!("{told:?}") };
+        assert_eq!(entries[&ShardId(1)], [Index(1)]);
+    }
 }
 
 /// An idle lane writes to the same segment for months.
