@@ -3,6 +3,7 @@
 
 mod figures;
 mod full;
+mod indexes;
 mod large_values;
 mod readers;
 mod sizing;
