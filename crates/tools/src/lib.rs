@@ -21,6 +21,7 @@ pub mod upgrade;
 mod cache;
 mod confirm;
 mod indexes;
+mod patience;
 mod room;
 mod selection;
 mod sharding;

@@ -40,6 +40,7 @@ use self::fetch::{Refused, SnapshotRequest, fetch};
 use self::folder::{Folder, settle};
 use crate::archive::{self, store::Store, store::is_url};
 use crate::arguments::Backup;
+use crate::patience::{Attempts, PATIENCE};
 use crate::restore::Pipe;
 use crate::sharding;
 use crate::status::{IF_MAJORITY_IS_LOST, look_at_founded, table};
@@ -50,12 +51,8 @@ pub(crate) use self::effects::last_effects;
 pub(crate) use self::manifest::{FILE as MANIFEST, Manifest, ShardCopy};
 pub(crate) use self::users::{Documents, User, read_documents};
 
-/// The backup fails if no replica of a shard supplies a snapshot within this time.
-const PATIENCE: Duration = Duration::from_mins(1);
 /// The maximum number of cuts per backup. A cut is lost if any of its nodes fails.
 const CUTS_MAX: usize = 4;
-/// The time between two attempts.
-const ATTEMPT_EVERY: Duration = Duration::from_millis(300);
 /// The timeout for checking the user's permissions.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time by which a node's HTTP port may lag behind an ACL change. A later denial is final.
@@ -335,7 +332,7 @@ impl<'a> Task<'a> {
         cut: &Cut,
         progress: &mut Progress,
     ) -> anyhow::Result<(ShardCopy, Verified)> {
-        let until = Instant::now() + PATIENCE;
+        let attempts = Attempts::within(PATIENCE);
         let mut from = cut.indexes.get(&shard).copied().unwrap_or(u64::MAX);
         let first = cut.nodes.get(&shard).copied();
         loop {
@@ -343,11 +340,10 @@ impl<'a> Task<'a> {
                 Attempt::Copied(copied) => return Ok(*copied),
                 Attempt::NotNow { busy, reasons } => (busy, reasons.join("; ")),
             };
-            if busy || Instant::now() >= until {
+            if busy || !attempts.await_next() {
                 bail!("shard {shard} can't be copied: {reasons}");
             }
             progress.show(|| format!("shard {shard}: waiting, since {reasons}"));
-            std::thread::sleep(ATTEMPT_EVERY);
         }
     }
 

@@ -2,6 +2,8 @@
 //!
 //! [`source`] asks a running server for them, and [`target`] gives them to a cluster.
 
+#[cfg(test)]
+mod mock;
 pub(crate) mod source;
 pub(crate) mod target;
 

@@ -4,9 +4,6 @@
 //! one. So the caller passes *candidates*: all texts that a snapshot stores with the indexes, and
 //! the names in the stream of commands.
 
-use std::thread;
-use std::time::{Duration, Instant};
-
 use anyhow::ensure;
 use flotilla_cli::client::Client;
 use flotilla_rdb::shown;
@@ -14,10 +11,7 @@ use flotilla_resp::Value;
 use flotilla_search::{Definition, Synonyms};
 
 use super::{Indexes, Names, index_name_in, names_in};
-
-/// A question is repeated for this long while a script keeps the server busy.
-const BUSY_PATIENCE: Duration = Duration::from_mins(1);
-const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
+use crate::patience::{Attempts, PATIENCE};
 
 /// A server's answers.
 #[derive(Debug, Default)]
@@ -96,14 +90,13 @@ impl Found {
 
 /// Sends a command, and again while the reply is `BUSY`. An error would cost the caller its copy.
 fn ask(server: &mut Client, words: &[&[u8]]) -> anyhow::Result<Value> {
-    let deadline = Instant::now() + BUSY_PATIENCE;
+    let attempts = Attempts::within(PATIENCE);
     loop {
         let reply = server.command(words)?;
         let is_busy = reply.as_error().is_some_and(|error| error.starts_with("BUSY "));
-        if !is_busy || Instant::now() >= deadline {
+        if !is_busy || !attempts.await_next() {
             return Ok(reply);
         }
-        thread::sleep(ATTEMPT_EVERY);
     }
 }
 
@@ -131,7 +124,23 @@ fn definition_in(info: &Value) -> Result<Definition, String> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_cli::login::Login;
+
     use super::*;
+    use crate::indexes::mock;
+
+    #[test]
+    fn busy_source_is_asked_again() {
+        let mut busy = 0..2;
+        let address = mock::start(move |name| match name {
+            b"FT._LIST" if busy.next().is_some() => "-BUSY a script is running",
+            b"FT._LIST" => "*0",
+            _ => "+OK",
+        });
+        let mut server = Login::default().connect(&address, PATIENCE).expect("it listens");
+        let found = read(&mut server, &Names::new()).expect("the server answers");
+        assert_eq!(found.refusal, None);
+    }
 
     #[test]
     fn refusal_of_a_source_differs_from_a_source_without_search() {

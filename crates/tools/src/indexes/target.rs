@@ -299,46 +299,21 @@ fn order(words: &[&[u8]], if_repeated: Option<&str>, pipe: &mut Pipe) -> anyhow:
 
 #[cfg(test)]
 mod tests {
-    use std::io::{Read as _, Write as _};
-    use std::net::{TcpListener, TcpStream};
-
     use flotilla_cli::login::Login;
-    use flotilla_resp::parse_value;
 
     use super::*;
+    use crate::indexes::mock;
 
     /// A pipe to a server whose first three `FT.INFO` time out, and which answers `DBSIZE` so.
     fn pipe_to_a_slow_build(size: &'static str) -> Pipe {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = listener.local_addr().expect("it is bound").to_string();
-        std::thread::spawn(move || {
-            let mut timeouts = 0..3;
-            for stream in listener.incoming().flatten() {
-                let _ = serve(stream, &mut |name| match name {
-                    b"FT.INFO" if timeouts.next().is_some() => "-CLUSTERDOWN",
-                    b"FT.INFO" => "*2\r\n+indexing\r\n:0",
-                    b"DBSIZE" => size,
-                    _ => "+OK",
-                });
-            }
+        let mut timeouts = 0..3;
+        let address = mock::start(move |name| match name {
+            b"FT.INFO" if timeouts.next().is_some() => "-CLUSTERDOWN",
+            b"FT.INFO" => "*2\r\n+indexing\r\n:0",
+            b"DBSIZE" => size,
+            _ => "+OK",
         });
         Pipe::new(vec![address], Login::default(), 0).without_patience()
-    }
-
-    fn serve(
-        mut stream: TcpStream,
-        reply_to: &mut dyn FnMut(&[u8]) -> &'static str,
-    ) -> std::io::Result<()> {
-        let mut input = Vec::new();
-        let mut buffer = [0; 1024];
-        while let count @ 1.. = stream.read(&mut buffer)? {
-            input.extend_from_slice(&buffer[..count]);
-            while let Ok(Some((Value::Array(words), length))) = parse_value(&input) {
-                input.drain(..length);
-                write!(stream, "{}\r\n", reply_to(words[0].as_bytes().unwrap_or_default()))?;
-            }
-        }
-        Ok(())
     }
 
     #[test]

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
@@ -36,13 +36,11 @@ use super::{scan, temporary_file, temporary_trouble};
 use crate::address::{Url, host_and_port};
 use crate::indexes::source::Found;
 use crate::indexes::{self, Names};
+use crate::patience::{Attempts, PATIENCE};
 use crate::print::for_people;
 
-/// The time limit for each answer, and for a server that is still loading.
-pub(super) const PATIENCE: Duration = Duration::from_mins(1);
 /// The time limit for a question that another node or a later attempt can answer too.
 const QUICK_ANSWER: Duration = Duration::from_secs(5);
-const ATTEMPT_EVERY: Duration = Duration::from_millis(500);
 /// The longest line of a server before its snapshot.
 const LINE_BYTES_MAX: u64 = 4 << 10;
 /// The places of the system's CA certificates on Debian and on Red Hat.
@@ -379,7 +377,7 @@ impl Server<'_> {
     /// Greets the server with further options, and sends `PSYNC` until the server is ready.
     fn psync(&self, options: &[[&str; 2]], from: Option<(&str, u64)>) -> anyhow::Result<Answer> {
         let (id, next) = from.map_or(("?", -1), |(id, offset)| (id, i128::from(offset) + 1));
-        let until = Instant::now() + PATIENCE;
+        let attempts = Attempts::within(PATIENCE);
         loop {
             let mut client = self.connect(PATIENCE)?;
             // Valkey 9 sends its own types only to its own version.
@@ -402,14 +400,13 @@ impl Server<'_> {
                     return Ok(Answer::Continue { id: id.first().map(|&id| id.to_owned()), link });
                 }
                 ["-LOADING" | "-NOMASTERLINK" | "-BUSY" | "-CLUSTERDOWN", ..] => {
-                    ensure!(Instant::now() < until, "{}", &answer[1..]);
+                    ensure!(attempts.await_next(), "{}", &answer[1..]);
                 }
                 _ if answer.starts_with('-') => {
                     return Ok(Answer::Rejected(answer[1..].to_owned()));
                 }
                 _ => bail!("PSYNC was answered with {answer}"),
             }
-            std::thread::sleep(ATTEMPT_EVERY);
         }
     }
 }

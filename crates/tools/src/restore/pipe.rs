@@ -1,18 +1,16 @@
 //! A pipelined connection that fails over to another node.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use flotilla_cli::client::Client;
 use flotilla_cli::login::Login;
 use flotilla_resp::{Value, encode_command};
 
+use crate::patience::{Attempts, PATIENCE};
+
 /// The reply timeout, which includes the time that a node holds a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-/// Retries end after this time without a successful request.
-const PATIENCE: Duration = Duration::from_mins(1);
-/// The time between two attempts.
-const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
 
 /// Transient errors, after which a request is retried. Every request must be safe to send twice.
 const RETRIED: [&str; 6] =
@@ -27,6 +25,7 @@ pub(crate) struct Pipe {
     next: usize,
     open: Option<Client>,
     token: u64,
+    /// Retries end after this time without a successful request.
     patience: Duration,
 }
 
@@ -113,17 +112,17 @@ impl Pipe {
         take: &mut dyn FnMut(usize, &[Value]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut open: Vec<usize> = (0..count).collect();
-        let mut until = Instant::now() + self.patience;
+        let mut attempts = Attempts::within(self.patience);
         while !open.is_empty() {
             let before = open.len();
             let Some(trouble) = self.attempt(&mut open, build, take)? else { continue };
             if open.len() < before {
-                until = Instant::now() + self.patience;
-            } else if Instant::now() >= until {
+                attempts = Attempts::within(self.patience);
+            }
+            if !attempts.await_next() {
                 let seconds = self.patience.as_secs();
                 bail!("no request has succeeded for {seconds} seconds: {trouble}");
             }
-            std::thread::sleep(ATTEMPT_EVERY);
         }
         Ok(())
     }

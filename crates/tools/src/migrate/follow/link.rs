@@ -14,8 +14,9 @@ use anyhow::{Context as _, bail, ensure};
 use flotilla_resp::encode_command;
 
 use super::Interrupted;
-use crate::migrate::live::{Connection, PATIENCE};
+use crate::migrate::live::Connection;
 use crate::migrate::{temporary_file, temporary_trouble};
+use crate::patience::PATIENCE;
 
 const ACK_EVERY: Duration = Duration::from_millis(100);
 /// The most bytes of one read from a file, and the size at which the next file begins.

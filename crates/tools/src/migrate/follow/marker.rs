@@ -4,7 +4,6 @@
 //! unknown outcome either shows in the marker, or can no longer commit after its repetition.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_kv::ArgsBuf;
@@ -12,13 +11,11 @@ use flotilla_resp::Value;
 use serde::{Deserialize, Serialize};
 
 use crate::migrate::import::{Import, Target};
+use crate::patience::{Attempts, PATIENCE};
 use crate::restore::{Pipe, Requests, key_count};
 
 /// The marker's name, in database 0.
 pub(in crate::migrate) const MARKER: &[u8] = b"{flotilla.import}";
-/// The time limit for a transaction, and for a cut-over that has taken the writes away.
-const PATIENCE: Duration = Duration::from_mins(1);
-const ATTEMPT_EVERY: Duration = Duration::from_millis(50);
 /// The errors that only an operator can end.
 const LASTING: [&str; 3] = ["OOM ", "MISCONF ", "NOPERM "];
 
@@ -115,7 +112,7 @@ impl Standby {
         let mut next = Marker { version: self.marker.version + 1, ..self.marker.clone() };
         change(&mut next);
         let (requests, places) = transaction(commands, &serde_json::to_vec(&next)?);
-        let until = Instant::now() + PATIENCE;
+        let attempts = Attempts::within(PATIENCE);
         let replies = loop {
             match self.watch()?.unwrap_or_default() {
                 found if found == next => break Vec::new(),
@@ -138,8 +135,7 @@ impl Standby {
                     },
                 },
             };
-            ensure!(Instant::now() < until, "no write has succeeded for a minute: {trouble}");
-            std::thread::sleep(ATTEMPT_EVERY);
+            ensure!(attempts.await_next(), "no write has succeeded for a minute: {trouble}");
         };
         self.marker = next;
         let failure = |(command, at): (&&'a ArgsBuf, usize)| {
