@@ -142,6 +142,8 @@ gates! {
     CheckedIndexChanges = 5,
     /// Nodes name the reads that need no order or no answer, and store the size of their indexes.
     SlowWork = 5,
+    /// An entry names the memory that each of its batches may take.
+    BatchRooms = 5,
     /// `GEOSHAPE` and `PHONETIC` in the definition of an index.
     ShapesAndPhonetics = 5,
     /// Shard 0 stores the goal of a split or a merge.

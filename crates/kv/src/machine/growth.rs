@@ -114,6 +114,7 @@ mod tests {
 
     use super::*;
     use crate::entry::{ChunkHead, ChunkWriter, EntryWriter, Origin};
+    use crate::scripts::{ScriptCall, ScriptSetting};
     use crate::{Answers, ArgsBuf, Machine, TABLE_VERSION};
 
     const ROOM_BYTES: u64 = 1 << 12;
@@ -121,6 +122,11 @@ mod tests {
     /// Applies one batch to an empty machine. A `+` joins a command to the next one. Returns the
     /// first word of each reply, and whether the epoch is closed.
     fn apply(room: Option<Room>, lines: &[&str]) -> (Vec<String>, bool) {
+        apply_with(room, lines, &[])
+    }
+
+    /// The same, with calls of scripts behind the lines.
+    fn apply_with(room: Option<Room>, lines: &[&str], calls: &[ArgsBuf]) -> (Vec<String>, bool) {
         let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
         let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled: Some(Vec::new()) };
         let mut batch = ChunkWriter::begin(&head);
@@ -128,6 +134,9 @@ mod tests {
             let words: Vec<_> = line.trim_end_matches('+').split(' ').map(str::as_bytes).collect();
             let args = ArgsBuf::from_slices(&words);
             batch.push(seq, slot_of(words[1]).0, 0, line.ends_with('+'), args.as_args());
+        }
+        for (seq, call) in (lines.len() as u64 + 1..).zip(calls) {
+            batch.push(seq, 0, 0, false, call.as_args());
         }
         let mut entry = EntryWriter::new(TABLE_VERSION, 1, None);
         if let Some(room) = room {
@@ -163,6 +172,17 @@ mod tests {
         let (replies, is_closed) = apply(Some(Room { bytes: ROOM_BYTES, is_full: true }), &lines);
         assert_eq!(replies, [":10000", "-OOM", "-OOM", "-OOM", ":10000", ":1", "+OK"]);
         assert!(!is_closed);
+    }
+
+    #[test]
+    fn full_shard_lets_only_scripts_with_allow_oom_grow() {
+        let calls = [false, true].map(|allows_oom| {
+            let setting = ScriptSetting { allows_oom, ..ScriptSetting::default() };
+            ScriptCall::new(b"return redis.call('SETRANGE', 'b', 4, 'x')").to_args_with(&setting)
+        });
+        let room = Room { bytes: ROOM_BYTES, is_full: true };
+        let (replies, _) = apply_with(Some(room), &["SETRANGE a 9999 x"], &calls);
+        assert!(replies[1].contains("-OOM") && replies[2].contains(":5"), "{replies:?}");
     }
 
     #[test]

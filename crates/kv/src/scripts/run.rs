@@ -457,8 +457,9 @@ impl<'a, 'b> Runner<'a, 'b> {
         if is_read_only && spec.is_write() {
             return Some("ERR Write commands are not allowed from read-only scripts.".to_owned());
         }
+        let lacks_memory = self.host.state.context.is_out_of_memory && !self.setting.allows_oom;
+        let of_shard = lacks_memory.then_some(OUT_OF_MEMORY);
         // As in Redis, a script that has written goes on, since stopping would leave half of it.
-        let of_shard = self.host.state.context.is_out_of_memory.then_some(OUT_OF_MEMORY);
         let growth_error = self.setting.growth_error.or(of_shard).filter(|_| !self.has_written);
         let refuses = |text: &&str| {
             spec.has(Flag::DenyOom) || (spec.is_write() && text.starts_with("READONLY "))

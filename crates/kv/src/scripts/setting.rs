@@ -12,6 +12,7 @@
 //! | 4 | the records name all subscriptions |
 //! | 8, 16 | the notes count the script's commands; the notes also show them |
 //! | 32, 64 | from level 3 on: the script may be suspended for a trial; the script is suspended |
+//! | 128 | from level 5 on: the script has the flag `allow-oom` |
 //!
 //! | tag | second word | third word |
 //! |---|---|---|
@@ -37,6 +38,7 @@ const COUNTS_CALLS: u8 = 8;
 const SHOWS_CALLS: u8 = 16;
 const MAY_SUSPEND: u8 = 32;
 const IS_SUSPENDED: u8 = 64;
+const ALLOWS_OOM: u8 = 128;
 
 /// The setting of one call of a script.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,6 +54,8 @@ pub struct ScriptSetting<'a> {
     /// Whether the script may begin anew to learn the receivers of a message. Otherwise an unknown
     /// number of receivers counts as 0.
     pub may_ask_for_receivers: bool,
+    /// Whether the script may add data also if its batch has used its room in a full shard.
+    pub allows_oom: bool,
     /// The notes that the node wants about the script's commands.
     pub report: CallReport,
     /// A lower instruction limit than [`LONG_INSTRUCTIONS_MAX`](super::LONG_INSTRUCTIONS_MAX).
@@ -110,6 +114,7 @@ impl<'a> ScriptSetting<'a> {
             may_suspend: flags & MAY_SUSPEND != 0,
             is_suspended: flags & IS_SUSPENDED != 0,
             may_ask_for_receivers: flags & MAY_ASK != 0,
+            allows_oom: flags & ALLOWS_OOM != 0,
             report: match flags & (COUNTS_CALLS | SHOWS_CALLS) {
                 0 => CallReport::Nothing,
                 COUNTS_CALLS => CallReport::Counts,
@@ -167,6 +172,7 @@ impl<'a> ScriptSetting<'a> {
             | flag(self.may_suspend, MAY_SUSPEND)
             | flag(self.is_suspended, IS_SUSPENDED)
             | flag(self.may_ask_for_receivers, MAY_ASK)
+            | flag(self.allows_oom, ALLOWS_OOM)
             | flag(self.report != CallReport::Nothing, COUNTS_CALLS)
             | flag(self.report == CallReport::Commands, SHOWS_CALLS)
             | flag(self.subscriptions.is_some(), HAS_SUBSCRIPTIONS)
@@ -246,6 +252,7 @@ mod tests {
             may_suspend: true,
             is_suspended: true,
             may_ask_for_receivers: true,
+            allows_oom: true,
             report: CallReport::Commands,
             instructions_max: Some(9),
             permissions: Some(Named::new(b"rules")),

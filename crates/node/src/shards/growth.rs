@@ -177,7 +177,7 @@ impl Growth {
     /// The memory that each batch of a shard's next entry may take; `None` for no limit.
     #[inline]
     pub(super) fn room_of_batches(&self, cx: &Context, shard: ShardId) -> Option<Room> {
-        if !cx.has(Gate::SlowWork) || shard == META {
+        if !cx.has(Gate::BatchRooms) || shard == META {
             return None;
         }
         let bytes = Limit::Budget.of(self.room_bytes, Some(1))?;

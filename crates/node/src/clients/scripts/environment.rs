@@ -49,6 +49,7 @@ pub(super) struct CallEnvironment<'a> {
     view: &'a NodeView<'a>,
     report: CallReport,
     growth_error: Option<String>,
+    allows_oom: bool,
     subscriptions: Option<Vec<Subscription<'a>>>,
     /// The receivers of the channels that the script is likely to use.
     receivers: FetchedReplies,
@@ -130,8 +131,10 @@ impl<'a> CallEnvironment<'a> {
         let is_guessing = habits.publishes && subscriptions.is_none();
         let receivers =
             if is_guessing { view.guessed_receivers(call) } else { FetchedReplies::new() };
-        let growth_error = view.growth_error(concerned, flags.unwrap_or_default());
-        Self { view, report: view.report, growth_error, subscriptions, receivers }
+        let flags = flags.unwrap_or_default();
+        let growth_error = view.growth_error(concerned, flags);
+        let allows_oom = flags.allow_oom && view.cx.has(Gate::BatchRooms);
+        Self { view, report: view.report, growth_error, allows_oom, subscriptions, receivers }
     }
 
     /// Makes the script report its commands, and so its keys, if a sample is due.
@@ -153,6 +156,7 @@ impl<'a> CallEnvironment<'a> {
         setting.instructions_max = self.view.instructions_max;
         setting.permissions = user.permissions_of_scripts();
         setting.growth_error = self.growth_error.as_deref();
+        setting.allows_oom = self.allows_oom;
         setting.subscriptions.clone_from(&self.subscriptions);
         for (command, reply) in replies.iter().chain(&self.receivers) {
             setting.answers.push((command.as_args(), reply));
