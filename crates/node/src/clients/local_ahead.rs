@@ -34,6 +34,8 @@ impl Clients {
         // Returns early for nearly every transaction.
         client.queued()?.iter().filter(|queued| is_local(queued)).nth(AT_ONCE_MAX)?;
         client.check_queued();
+        let replies = client.queued()?.iter().filter_map(|queued| queued.reply.as_ref());
+        let mut reply_bytes: usize = replies.map(Vec::len).sum();
         let mut follows_effect = false;
         for at in 0..count {
             let client = &self.connections.get(conn)?.client;
@@ -42,16 +44,15 @@ impl Clients {
             if !lacks_reply(queued) || (follows_effect && !is_constant) {
                 continue;
             }
-            let reply = if client.transaction_bytes() > cx.reply_max() {
-                Some(reply_too_long(cx.reply_max()))
-            } else {
-                self.report_of(cx, shards, cluster, conn, queued.clone())
-            };
-            let Some(reply) = reply else {
+            let Some(mut reply) = self.report_of(cx, shards, cluster, conn, queued.clone()) else {
                 follows_effect = true;
                 continue;
             };
             self.connections.charge_local_reply(reply.len());
+            if reply_bytes > cx.reply_max() {
+                reply = reply_too_long(cx.reply_max());
+            }
+            reply_bytes += reply.len();
             self.connections.get_mut(conn)?.client.set_queued_reply(at, reply);
             if !self.connections.has_local_budget() {
                 return Some(Wait::NextTurn);

@@ -235,11 +235,6 @@ impl Client {
         self.transaction.commands()
     }
 
-    /// The memory of the queued commands and of their replies so far, bytes.
-    pub(crate) fn transaction_bytes(&self) -> usize {
-        self.transaction.bytes()
-    }
-
     /// Stores the reply of a queued node-local command that has run ahead of `EXEC`.
     pub(crate) fn set_queued_reply(&mut self, at: usize, reply: Vec<u8>) {
         if let Transaction::Open(queue) = &mut self.transaction
