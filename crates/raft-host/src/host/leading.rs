@@ -161,6 +161,10 @@ impl<M: StateMachine> Host<M> {
     fn input_for(&mut self, id: RequestId, change: &Change) -> Result<Input, String> {
         match change {
             Change::Members { voters, learners } => {
+                // An id that a later one overtakes is unusable, so a refused change must bind none.
+                for address in change.addresses() {
+                    self.known_id(address)?;
+                }
                 let voters = voters.iter().map(|it| self.admit(it)).collect::<Result<_, _>>()?;
                 let learners =
                     learners.iter().map(|it| self.admit(it)).collect::<Result<_, _>>()?;
@@ -175,30 +179,39 @@ impl<M: StateMachine> Host<M> {
         }
     }
 
-    /// Returns the id for the replica that runs at an address now, and binds one to a new disk.
-    fn admit(&mut self, address: &str) -> Result<ReplicaId, String> {
+    /// The id of the replica that runs at an address now; `None` for a disk that needs a new id.
+    fn known_id(&self, address: &str) -> Result<Option<ReplicaId>, String> {
         if address == self.identity.address {
-            return Ok(self.raft.id());
+            return Ok(Some(self.raft.id()));
         }
         let Some(hello) = self.peers.hello_at(address) else {
             let error = self.peers.dial_error(address);
-            return self.member_at(address).ok_or(format!("{address} is unreachable: {error}"));
+            let member = self.member_at(address);
+            return member.map(Some).ok_or(format!("{address} is unreachable: {error}"));
         };
         let configuration = self.raft.configuration();
         let is_usable =
             |id: &ReplicaId| configuration.is_member(*id) || *id > configuration.highest_id();
         if hello.identity.group.is_some() {
             return match self.identity.fellow(&hello.identity) {
-                Some(id) if is_usable(&id) => Ok(id),
-                Some(_) => Err(format!("{address} was removed: start it on an empty directory")),
+                Some(id) if is_usable(&id) => Ok(Some(id)),
+                Some(_) => Err(format!(
+                    "{address} was removed, or left out of a change: start it on an empty directory"
+                )),
                 None => Err(format!("{address} belongs to another group")),
             };
         }
-        let binding = hello.identity.binding();
-        let group: &mut Group = self.identity.group.as_mut().expect("a leader has a group");
-        if let Some(id) = group.id_of(&binding).filter(is_usable) {
+        let group = self.identity.group.as_ref().expect("a leader has a group");
+        Ok(group.id_of(&hello.identity.binding()).filter(is_usable))
+    }
+
+    /// Returns the id for the replica that runs at an address now, and binds one to a new disk.
+    fn admit(&mut self, address: &str) -> Result<ReplicaId, String> {
+        if let Some(id) = self.known_id(address)? {
             return Ok(id);
         }
+        let binding = self.peers.hello_at(address).expect("it has a link").identity.binding();
+        let group: &mut Group = self.identity.group.as_mut().expect("a leader has a group");
         let id = group.bind(self.raft.term(), binding);
         let id = id.ok_or(format!("the group has had {ROSTER_MAX} members, and takes no more"))?;
         // Each follower gets the binding before the entry that names the id, and so can reach

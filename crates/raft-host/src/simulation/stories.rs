@@ -102,6 +102,17 @@ fn follower_of_five_waits_for_no_heartbeat() {
 }
 
 #[test]
+fn refused_change_leaves_its_new_replica_usable() {
+    let mut world = founded();
+    let mut addresses: Vec<String> = (0..4).map(address).collect();
+    addresses.push("typo:1".to_owned());
+    let refused = make(&mut world, 0, Change::Members { voters: addresses, learners: Vec::new() });
+    assert!(matches!(refused, Err(Error::NotApplied(Cause::Invalid(_)))), "{refused:?}");
+    assert_eq!(make(&mut world, 0, voters(&[0, 1, 2, 4])), Ok(()));
+    assert_eq!(make(&mut world, 0, voters(&[0, 1, 2, 3, 4])), Ok(()));
+}
+
+#[test]
 fn wiped_founder_has_no_vote_until_it_is_added_again() {
     let mut world = founded();
     world.crash(2, false);
