@@ -48,6 +48,9 @@ impl<M: StateMachine> Replica<M> {
     /// Like [`Replica::propose`], but the caller may repeat the call, also at another replica or
     /// after a crash. Of all calls with one ticket, the group applies one command, and each
     /// successful call returns the reply to that command.
+    ///
+    /// [`Error::NotApplied`] speaks only of this call. After an [`Error::Unknown`], keep the ticket
+    /// until a call succeeds.
     pub async fn propose_once(
         &self,
         ticket: Ticket,
@@ -94,7 +97,8 @@ impl<M: StateMachine> Replica<M> {
         self.submit(|reply| Request::Change { change, reply }).await
     }
 
-    /// Makes the voter at this address the leader.
+    /// Ends the leader's term, and lets the voter at this address campaign first. That voter nearly
+    /// always wins; [`Replica::status`] tells.
     pub async fn transfer_leadership(&self, address: &str) -> Result<(), Error> {
         let change = Change::Leader(address.to_owned());
         self.submit(|reply| Request::Change { change, reply }).await
