@@ -113,6 +113,22 @@ async fn longest_command_replicates_and_a_longer_one_is_not_applied() {
 }
 
 #[tokio::test]
+async fn stale_read_needs_no_majority_and_the_last_clone_stops_its_replica() {
+    let root = tempfile::tempdir().expect("a directory for the test");
+    let [first, second] = founders(root.path());
+    let (staying, leaving) = (start(&first).await, start(&second).await);
+    staying.propose("kept").await.expect("both replicas run");
+    drop(leaving);
+    let released = async {
+        while inspect(&second.directory) == Err(Failure::Locked) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_mins(1), released).await.expect("the replica stops");
+    assert_eq!(staying.read_stale(|journal| journal.0.len()).await, Ok(4));
+}
+
+#[tokio::test]
 async fn foreign_directories_are_refused_and_keep_their_data() {
     let root = tempfile::tempdir().expect("a directory for the test");
     let [config] = founders(root.path());

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use flotilla_linearizability::{Answer, Call, Operation, Outcome, Verdict, check};
+use flotilla_shard::Ring;
 
 use crate::free_port;
 
@@ -56,6 +57,24 @@ fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
     while !is_done() {
         assert!(Instant::now() < deadline, "waited in vain until {what}");
         std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+/// Writes and reads a key of each partition at a node.
+fn assert_serves_all_partitions(port: u16) {
+    let mut ring = Ring::new();
+    let names = ["partition 0", "partition 1"];
+    for name in names {
+        ring.add_node(name, 1).expect("a new name");
+    }
+    for name in names {
+        let mut keys = (0..).map(|number| format!("probe{number}"));
+        let key = keys.find(|key| ring.node_for_key(key.as_bytes()) == Some(name));
+        let key = key.expect("each partition has keys");
+        let replies =
+            |request: String, reply: &str| ask(port, &request).is_ok_and(|it| it == reply);
+        wait_until("a survivor writes", || replies(format!("SET {key} {port}"), "OK"));
+        wait_until("a survivor reads", || replies(format!("GET {key}"), &format!("VALUE {port}")));
     }
 }
 
@@ -148,6 +167,9 @@ fn hash_table_stays_linearizable_while_each_node_is_killed() {
         for (node, port) in nodes.iter_mut().zip(ports) {
             load.await_progress();
             *node = None;
+            for survivor in ports.into_iter().filter(|other| *other != port) {
+                assert_serves_all_partitions(survivor);
+            }
             load.await_progress();
             *node = start(port);
             wait_until("the node serves again", || serves(port));
