@@ -104,6 +104,7 @@ mod tests {
 
     use super::*;
     use crate::plan;
+    use crate::sharding::{Group, GroupReason, Members};
 
     fn founded(shards: u32) -> Sharding {
         Sharding::founded(planned(shards, None))
@@ -184,6 +185,27 @@ mod tests {
                 prop_assert_eq!(sharding.map.ranges(), expected.ranges());
                 prop_assert_eq!(&sharding.goal, &None);
             }
+        }
+
+        #[test]
+        fn cluster_with_groups_ends_with_the_predicted_map(
+            (first, shards) in (2..5_u32, 2..9_u32).prop_filter("a change", |it| it.0 != it.1),
+            keys in proptest::collection::btree_set("[a-z]{3}", 1..20),
+            displaced in 0..1_000_u32,
+            choices in proptest::collection::vec((0..2_000_u16, any::<u32>()), 12),
+        ) {
+            let keys = keys.into_iter().map(String::into_bytes).collect();
+            let group = Group::new(Members { keys, ..Members::default() }, GroupReason::Operator, 0);
+            let slots: Vec<Slot> = group.members.slots().collect();
+            let mut sharding = founded(first);
+            sharding.groups.push(Group { shard: Some(ShardId(2)), ..group });
+            sharding.displaced.insert(ShardId(2), displaced);
+            carry_out(&mut sharding, &[]);
+            sharding.shards = shards;
+            let predicted = sharding.planned_for(sharding.wanted_shards());
+            carry_out(&mut sharding, &choices);
+            prop_assert_eq!(sharding.map.ranges(), predicted.ranges());
+            prop_assert!(slots.iter().all(|slot| sharding.map.owner(*slot) == Some(ShardId(2))));
         }
     }
 
