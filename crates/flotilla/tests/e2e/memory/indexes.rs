@@ -3,7 +3,7 @@
 use flotilla_resp::encode_command;
 
 use super::{assert_limit_held, cluster, leader_and_follower};
-use crate::support::{ClusterExt as _, wait_for};
+use crate::support::wait_for;
 
 const DOCUMENTS: usize = 2_000;
 
