@@ -187,6 +187,20 @@ impl Filter {
             }
             _ => {}
         }
+        self.add_near(proximity);
+    }
+
+    /// Like [`Self::require`], but only for this intersection. As in Redis, an intersection at the
+    /// start of another one belongs to that one, and other nested groups keep their own limits.
+    fn require_of_group(&mut self, proximity: Proximity) {
+        if let Self::And(children) = self {
+            children[0].require_of_group(proximity);
+        }
+        self.add_near(proximity);
+    }
+
+    /// Adds the test of positions to an intersection.
+    fn add_near(&mut self, proximity: Proximity) {
         let Self::And(children) = self else { return };
         // A phrase or an inner attribute has precedence.
         if matches!(children.last(), Some(Self::Near { .. })) {

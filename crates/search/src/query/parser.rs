@@ -155,8 +155,10 @@ impl<'a> Parser<'a> {
 
     /// Reads a `-` or a `~`, and returns its operand.
     fn operand(&mut self) -> Clause {
+        // In dialect 1, the operand takes the following clauses that bind more tightly.
+        let ends: &[u8] = if self.cursor.rest().starts_with(b"~") { b"~" } else { b"-~\"" };
         self.cursor.advance(1);
-        if self.is_dialect_1() { self.intersection(b"-~\"") } else { self.unary() }
+        if self.is_dialect_1() { self.intersection(ends) } else { self.unary() }
     }
 
     /// Reads the clause after `@name:`, whose words are searched in `fields`.
@@ -193,14 +195,15 @@ impl<'a> Parser<'a> {
         filter: &mut Filter,
         first_term: usize,
     ) -> Result<()> {
-        let mut proximity = Proximity::ANY;
+        let mut proximity = self.options.proximity;
         let mut weight = None;
         for (name, value) in attributes {
             match (name.as_str(), &*filter) {
                 ("WEIGHT", _) => weight = Some(magnitude(value, "$weight")?),
-                ("SLOP", _) if *value == b"-1" => proximity.slop = usize::MAX,
+                ("SLOP", _) if *value == b"-1" => proximity.slop = self.options.proximity.slop,
                 ("SLOP", _) => proximity.slop = count(value, "$slop")?,
-                ("INORDER", _) => proximity.in_order = boolean(value, "$inorder")?,
+                // As in Redis, `$inorder: false` does not lift the command's `INORDER`.
+                ("INORDER", _) => proximity.in_order |= boolean(value, "$inorder")?,
                 ("PHONETIC", _) => {
                     let is_phonetic = boolean(value, "$phonetic")?;
                     // As in Redis, the words of a group don't inherit this attribute.
@@ -212,7 +215,9 @@ impl<'a> Parser<'a> {
                 _ => return Err(Error::unsupported(&format!("the attribute ${name}"))),
             }
         }
-        filter.require(proximity);
+        if proximity != self.options.proximity {
+            filter.require_of_group(proximity);
+        }
         if let Some(weight) = weight {
             self.weigh(first_term, weight);
             *filter = Filter::Boost { weight, operand: Box::new(mem::take(filter)) };

@@ -158,7 +158,9 @@ impl Parser<'_> {
         if self.query.terms[term].stem.is_none() {
             return Ok(());
         }
-        if !self.any_is_phonetic(&self.query.terms[term].fields) {
+        // `INFIELDS` may have left no field, and such a term finds nothing.
+        let fields = &self.query.terms[term].fields;
+        if !fields.is_empty() && !self.any_is_phonetic(fields) {
             return Err(Error::NotPhonetic);
         }
         if !is_phonetic {
