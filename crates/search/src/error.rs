@@ -31,7 +31,7 @@ pub enum Error {
     #[error("Duplicate field in schema - {0}")]
     DuplicateField(String),
     /// This field of a definition has no known type.
-    #[error("Invalid field type for field `{0}`: use TEXT, TAG, NUMERIC, GEO or VECTOR")]
+    #[error("Invalid field type for field `{0}`: use TEXT, TAG, NUMERIC, GEO, GEOSHAPE or VECTOR")]
     FieldType(String),
     /// A field's identifier is no JSON path.
     #[error("Invalid JSONPath `{path}`: {cause}")]
