@@ -13,11 +13,13 @@ use crate::definition::{Field, Kind, Schema};
 use crate::document::{Document, Item};
 use crate::error::{Error, Result, shown};
 use crate::geo::GeoPoint;
+use crate::pattern::Pattern;
+use crate::query::{Filter, Probe, Query};
 use crate::shape::{SHAPE_BYTES, Shape};
 use crate::text::{self, StopWords, fully_folded};
 use crate::value::Value;
 use crate::vector::{Space, Vector};
-use crate::work::{BYTE, INDEXED_BYTE, INSERTION, NEW_WORD, STEP, Work};
+use crate::work::{BYTE, INDEXED_BYTE, INSERTION, LOOKUP, NEW_WORD, STEP, Work};
 
 /// The most memory of a word or a tag that is new to its index, beyond its text.
 const NEW_WORD_BYTES: usize = 220;
@@ -133,7 +135,7 @@ impl<'a> Content<'a> {
 }
 
 impl<'a> Values<'a> {
-    fn of(field: &Field, document: Document<'a>, work: &mut Work) -> Result<Self> {
+    pub(crate) fn of(field: &Field, document: Document<'a>, work: &mut Work) -> Result<Self> {
         let items = field.source.select(document, work)?;
         let mut values = Self { is_missing: items.is_empty(), ..Self::default() };
         if field.keeps_rank() {
@@ -154,6 +156,46 @@ impl<'a> Values<'a> {
             }
         }
         Ok(values)
+    }
+
+    /// Whether these values pass a clause whose [field](Filter::value_field) is theirs.
+    pub(crate) fn pass(&self, clause: &Filter, query: &Query, work: &mut Work) -> Result<bool> {
+        work.spend(self.numbers.len() + self.points.len(), LOOKUP)?;
+        Ok(match clause {
+            Filter::Tags { patterns, .. } => self.has_tag(patterns, work)?,
+            Filter::Numbers { range, .. } => self.numbers.iter().any(|it| range.contains(it)),
+            Filter::Circle { circle, .. } => self.points.iter().any(|it| circle.contains(*it)),
+            Filter::Shapes { filter, .. } => match &self.shape {
+                Some(shape) => filter.passes(shape, work)?,
+                None => false,
+            },
+            Filter::VectorRange(probe) => {
+                let probe = &query.probes[*probe];
+                work.spend(self.vectors.len(), probe.vector.space.distance_work())?;
+                self.distance(probe).is_some()
+            }
+            Filter::Missing { .. } => self.is_missing,
+            _ => unreachable!("only clauses on values have a field"),
+        })
+    }
+
+    /// The distance of the nearest vector, unless that lies beyond the probe's radius.
+    pub(crate) fn distance(&self, probe: &Probe) -> Option<f64> {
+        let vectors = self.vectors.iter();
+        let distances = vectors.map(|it| probe.vector.distance(&it.bytes, it.squared_norm));
+        distances.filter(|distance| *distance <= probe.radius).min_by(f64::total_cmp)
+    }
+
+    fn has_tag(&self, patterns: &[Pattern], work: &mut Work) -> Result<bool> {
+        for tag in &self.tags {
+            work.spend(patterns.len(), 4 * STEP)?;
+            for pattern in patterns {
+                if pattern.matches(tag, work)? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// The most memory of the indexed values that are no texts.

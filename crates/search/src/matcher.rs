@@ -14,7 +14,6 @@ use crate::error::Result;
 use crate::info::{FailedField, Failure, Summary};
 use crate::limits::WORK_MAX;
 use crate::part::Row;
-use crate::pattern::Pattern;
 use crate::query::{Filter, Probe, Query, Term};
 use crate::request::{Action, Format, Found, Hybrid, Listed, Order, Request, Search, reply_tags};
 use crate::score::{Scorer, Statistics};
@@ -126,7 +125,6 @@ impl<'a> Candidate<'a> {
     }
 
     fn passes(&self, filter: &Filter, query: &Query) -> bool {
-        let fields = &self.content.fields;
         match filter {
             Filter::Nothing => false,
             Filter::All | Filter::Optional(_) => true,
@@ -136,23 +134,12 @@ impl<'a> Candidate<'a> {
             Filter::Boost { operand, .. } => self.passes(operand, query),
             Filter::Term(term) => self.has(&query.terms[*term]),
             Filter::Near { groups, proximity } => self.has_near(groups, *proximity, query),
-            Filter::Tags { field, patterns } => {
-                fields[*field].tags.iter().any(|tag| patterns.iter().any(|it| fits(it, tag)))
-            }
-            Filter::Numbers { field, range } => {
-                fields[*field].numbers.iter().any(|it| range.contains(it))
-            }
-            Filter::Circle { field, circle } => {
-                fields[*field].points.iter().any(|it| circle.contains(*it))
-            }
-            Filter::Shapes { field, filter } => {
-                fields[*field].shape.as_ref().is_some_and(|shape| {
-                    filter.passes(shape, &mut Work::up_to(u64::MAX)).expect("the work has no limit")
-                })
-            }
-            Filter::VectorRange(probe) => self.distance(&query.probes[*probe]).is_some(),
-            Filter::Missing { field } => fields[*field].is_missing,
             Filter::Keys(keys) => keys.iter().any(|key| key == self.key),
+            clause => {
+                let field = clause.value_field(query).expect("all other clauses test values");
+                let work = &mut Work::up_to(u64::MAX);
+                self.content.fields[field].pass(clause, query, work).expect("the work has no limit")
+            }
         }
     }
 
@@ -187,9 +174,7 @@ impl<'a> Candidate<'a> {
     }
 
     fn distance(&self, probe: &Probe) -> Option<f64> {
-        let vectors = self.content.fields[probe.field].vectors.iter();
-        let distances = vectors.map(|it| probe.vector.distance(&it.bytes, it.squared_norm));
-        distances.filter(|distance| *distance <= probe.radius).min_by(f64::total_cmp)
+        self.content.fields[probe.field].distance(probe)
     }
 
     fn words(&self) -> usize {
@@ -279,8 +264,4 @@ fn statistics(query: &Query, candidates: &[Candidate<'_>]) -> Statistics {
         words: candidates.iter().map(|it| it.words() as u64).sum(),
         doc_freqs: query.terms.iter().map(doc_freq).collect(),
     }
-}
-
-fn fits(pattern: &Pattern, text: &[u8]) -> bool {
-    pattern.matches(text, &mut Work::up_to(u64::MAX)).expect("the work has no limit")
 }

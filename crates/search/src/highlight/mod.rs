@@ -3,15 +3,17 @@
 //! A shard splits the texts of each returned document again, so the index stores no offsets, and
 //! the result depends only on the document and the query.
 
+mod clauses;
 mod fragments;
 
+use clauses::Clauses;
 use fragments::{Match, Summary, Tags};
 
-use crate::definition::{Kind, Schema};
-use crate::document::{Document, Item};
+use crate::definition::Schema;
+use crate::document::Document;
 use crate::error::{Error, Result, shown};
 use crate::limits::FIELDS_MAX;
-use crate::query::{Filter, Query};
+use crate::query::Query;
 use crate::text;
 use crate::value::{Properties, Value};
 use crate::words::Words;
@@ -101,7 +103,7 @@ impl Highlights {
             return Ok(());
         }
         let mut finder = Finder { schema, query, terms: (0..query.terms.len()).collect() };
-        finder.keep_matching_terms(document, work)?;
+        finder.terms = Clauses::of(&finder, document, work)?.matching_terms(work)?;
         for (name, value) in &mut properties.0 {
             work.spend(schema.fields.len(), STEP)?;
             let field = schema.position(name);
@@ -163,27 +165,6 @@ struct Finder<'a> {
 }
 
 impl Finder<'_> {
-    /// Keeps the terms by which the document matches: not those under a negation, nor those of an
-    /// alternative whose other words are missing.
-    fn keep_matching_terms(&mut self, document: Document<'_>, work: &mut Work) -> Result<()> {
-        let mut is_present = vec![false; self.query.terms.len()];
-        for (position, field) in self.schema.fields.iter().enumerate() {
-            if !matches!(field.kind, Kind::Text { .. }) {
-                continue;
-            }
-            let items = field.source.select(document, work)?;
-            for text in items.into_iter().flat_map(Item::scalars).filter_map(Item::text) {
-                for found in self.matches(position, &text, work)? {
-                    is_present[found.term] = true;
-                }
-            }
-        }
-        work.spend(self.query.filter.leaves(), LOOKUP)?;
-        self.terms.clear();
-        collect_terms(&self.query.filter, &is_present, &mut self.terms);
-        Ok(())
-    }
-
     /// The words of a field's text that the terms find, in their order. A word comes once for each
     /// of its terms.
     fn matches(&self, field: usize, text: &[u8], work: &mut Work) -> Result<Vec<Match>> {
@@ -212,31 +193,6 @@ impl Finder<'_> {
         }
         Ok(matches)
     }
-}
-
-/// Appends the present terms of a filter, unless a missing term fails that filter. Returns whether
-/// the filter may pass; a clause without words always may.
-fn collect_terms(filter: &Filter, is_present: &[bool], terms: &mut Vec<usize>) -> bool {
-    let before = terms.len();
-    let mut collect = |operand| collect_terms(operand, is_present, terms);
-    let may_pass = match filter {
-        Filter::Term(term) => {
-            terms.push(*term);
-            is_present[*term]
-        }
-        Filter::And(children) => children.iter().all(collect),
-        Filter::Or(children) => children.iter().filter(|child| collect(child)).count() > 0,
-        Filter::Boost { operand, .. } => collect(operand),
-        Filter::Optional(operand) => {
-            collect(operand);
-            true
-        }
-        _ => true,
-    };
-    if !may_pass {
-        terms.truncate(before);
-    }
-    may_pass
 }
 
 /// Reads the optional list `FIELDS count name…`.

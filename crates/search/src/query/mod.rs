@@ -221,6 +221,19 @@ impl Filter {
         }
     }
 
+    /// The field of a clause that tests values, and not words or keys.
+    pub(crate) fn value_field(&self, query: &Query) -> Option<usize> {
+        match self {
+            Self::Tags { field, .. }
+            | Self::Numbers { field, .. }
+            | Self::Circle { field, .. }
+            | Self::Shapes { field, .. }
+            | Self::Missing { field } => Some(*field),
+            Self::VectorRange(probe) => Some(query.probes[*probe].field),
+            _ => None,
+        }
+    }
+
     /// The number of clauses that read a column.
     pub(crate) fn leaves(&self) -> usize {
         match self {
