@@ -155,7 +155,8 @@ pub(super) fn drop_all(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
 
 /// `FT.ALIASADD alias index`
 fn add_alias(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    if names_alias(call) {
+    // As in Redis, an unknown index is the first fault.
+    if names_alias(call) && is_index(call, call.arg(2)) {
         return Err(Failure::Text(b"Alias already exists"));
     }
     update_alias(call, out)
@@ -165,14 +166,17 @@ fn add_alias(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
 fn update_alias(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let alias = new_name(call.args())?;
     let name = call.arg(2);
-    let is_index = |name| call.state.documents.as_ref().is_some_and(|it| it.index(name).is_some());
-    if !is_index(name) {
+    if !is_index(call, name) {
         return Err(Failure::Text(UNKNOWN_ALIASED_INDEX.as_bytes()));
     }
-    if is_index(alias) {
+    if is_index(call, alias) {
         return Err(Failure::Text(b"Alias conflicts with an existing index name"));
     }
     change(call, &[DocumentChange::Set(&document_of_alias(alias), name)], out)
+}
+
+fn is_index(call: &WriteCall<'_>, name: &[u8]) -> bool {
+    call.state.documents.as_ref().is_some_and(|documents| documents.index(name).is_some())
 }
 
 /// `FT.ALIASDEL alias`

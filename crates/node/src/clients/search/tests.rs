@@ -427,6 +427,7 @@ fn wrong_uses_get_errors_that_name_the_cause() {
         ("FT.INFO none", "-Unknown index name"),
         ("FT.DROPINDEX i NOW", "the only option is DD"),
         ("FT.ALIASADD a i;FT.ALIASADD a i", "-Alias already exists"),
+        ("FT.ALIASADD a none", "-Unknown index name"),
         ("FT.ALIASADD b a", "is an alias itself"),
         ("FT.CREATE a SCHEMA t TAG", "an alias has this name"),
         ("ft.sugadd a b 1", "'FT.SUGADD': Flotilla's search has no suggestions"),
