@@ -14,7 +14,8 @@ const PRINTED_ERROR_MAX: f64 = 1e-11;
 /// The rows that a `SORTBY` without a limit keeps in Redis.
 const DEFAULT_ROWS: usize = 10;
 /// Parts of Redis's errors for stages that work here.
-const REFUSALS: [&str; 4] = [
+const REFUSALS: [&str; 5] = [
+    "Did you mean `@",
     "Multiple SORTBY steps",
     "not loaded nor in",
     "No such property",
@@ -39,7 +40,8 @@ pub(super) const RULES: &[Rule] = &[
     ),
     Rule::excusing(
         "more stages work",
-        "A stage loads the fields that it reads, and a second `SORTBY` sorts again. Redis refuses.",
+        "A stage loads the fields that it reads, a name needs no `@`, and a second `SORTBY` sorts \
+         again. Redis refuses.",
         |exchange| {
             let error = text(&exchange.theirs);
             exchange.ours.as_error().is_none() && REFUSALS.iter().any(|it| error.contains(it))
@@ -72,7 +74,7 @@ pub(super) const RULES: &[Rule] = &[
     Rule::excusing(
         "limit among ties",
         "Therefore `LIMIT` and `MAX` may keep other rows, unless `SORTBY` orders all rows.",
-        |exchange| exchange.ours.as_error().is_none() && order(exchange.command).is_cut_in_ties,
+        keeps_other_ties,
     ),
 ];
 
@@ -132,6 +134,16 @@ fn may_sort_other_rows(exchange: &Exchange<'_>) -> bool {
     exchange.ours.as_error().is_none()
         && has_endless_sort(command)
         && (is_hidden || !order(command).is_total || opens_cursor(command))
+}
+
+fn keeps_other_ties(exchange: &Exchange<'_>) -> bool {
+    let stages = stages(exchange.command);
+    let mut later =
+        stages.iter().skip_while(|stage| stage.kind != "LIMIT" && stage.kind != "SORTBY");
+    let may_change_count = later.any(|stage| stage.kind == "GROUPBY" || stage.kind == "FILTER");
+    exchange.ours.as_error().is_none()
+        && order(exchange.command).is_cut_in_ties
+        && (may_change_count || rows(&exchange.ours).len() == rows(&exchange.theirs).len())
 }
 
 fn empty_last_page(exchange: &mut Exchange<'_>) {

@@ -10,7 +10,8 @@ use super::query::Query;
 use super::stages::{Reach, Stage, reach, stages};
 use super::{Exchange, Rule};
 use crate::Command;
-use crate::reply::{entry_mut, pages_mut, rows_mut, text, visit};
+use crate::reply::{entry_mut, pages_mut, rows, rows_mut, text, visit};
+use crate::server::opens_cursor;
 
 /// The generator's fields. `LOAD` may give each an alias that begins with `x`.
 const FIELDS: [&str; 8] = ["t", "g", "n", "u", "h", "m", "p", "s"];
@@ -98,7 +99,7 @@ pub(super) const RULES: &[Rule] = &[
     ),
     rule!(
         "numbers after `LOAD *`",
-        "A numeric field of a hash compares as a number. Redis then compares its text.",
+        "A numeric field of a hash compares and prints as a number. Redis then takes its text.",
         digits_as_text
     ),
     rule!(
@@ -142,10 +143,17 @@ fn reach_of(exchange: &Exchange<'_>, differs: impl Fn(&Stage<'_>) -> bool) -> Re
     reach(&stages(exchange.command), Vec::new(), differs)
 }
 
-/// Whether an expression reads one of these properties, and we have answered.
+/// Whether an expression reads one of these properties, and only Redis may have given up.
 fn gives_up_at(exchange: &Exchange<'_>, names: &[String]) -> bool {
+    let stages = stages(exchange.command);
     let reads = |stage: &Stage<'_>| stage.is_expression() && stage.reads(names);
-    exchange.ours.as_error().is_none() && stages(exchange.command).iter().any(reads)
+    // Without these stages, rows that end early are fewer rows.
+    let may_hide_end =
+        stages.iter().any(|stage| !stage.is_expression()) || opens_cursor(exchange.command);
+    let has_fewer_rows = rows(&exchange.theirs).len() < rows(&exchange.ours).len();
+    exchange.ours.as_error().is_none()
+        && stages.iter().any(reads)
+        && (exchange.theirs.as_error().is_some() || has_fewer_rows || may_hide_end)
 }
 
 fn arrays_in_stages(exchange: &Exchange<'_>) -> Reach {
@@ -278,7 +286,8 @@ fn digits_as_text(exchange: &Exchange<'_>) -> Reach {
         let has_two_properties =
             stage.is_expression() && stage.arguments[0].matches('@').count() > 1;
         let compares = has_two_properties && ["<", ">", "="].iter().any(|text| stage.has(text));
-        (compares || COMPARING.contains(&stage.kind.as_str())) && stage.reads(&numbers)
+        let prints = stage.has("format(") || stage.has("to_str(");
+        (compares || prints || COMPARING.contains(&stage.kind.as_str())) && stage.reads(&numbers)
     })
 }
 

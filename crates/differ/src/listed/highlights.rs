@@ -3,8 +3,9 @@
 use flotilla_resp::Value;
 
 use super::query::{Query, is_pattern};
+use super::search::id;
 use super::{Exchange, Rule};
-use crate::reply::{text, visit_both};
+use crate::reply::{entry_mut, rows_mut, text, visit_both};
 
 /// The default tags, and those that the generator asks for.
 const TAGS: [&str; 4] = ["<b>", "</b>", "[", "]"];
@@ -23,6 +24,11 @@ pub(super) const RULES: &[Rule] = &[
         "The fragments with the most distinct words of the query win, and no cut splits a \
          character or a sorted number. Redis prefers the words that are rare in its shard.",
         choice_of_fragments,
+    ),
+    Rule::adjusting(
+        "marks after an empty text",
+        "An empty text changes no marks in another field. Redis then marks the wrong words.",
+        marks_after_empty_text,
     ),
     Rule::excusing(
         "unknown names beside highlights",
@@ -64,10 +70,21 @@ fn choice_of_fragments(exchange: &mut Exchange<'_>) {
     });
 }
 
+fn marks_after_empty_text(exchange: &mut Exchange<'_>) {
+    let query = Query::of(exchange);
+    for row in exchange.both().into_iter().filter_map(rows_mut).flatten() {
+        if query.written(id(row)).windows(2).any(|pair| pair == ["t", ""])
+            && let Some(Value::Map(fields)) = entry_mut(row, "extra_attributes")
+        {
+            fields.retain(|(name, _)| !["u", "xu"].contains(&text(name)));
+        }
+    }
+}
+
 /// Whether a listed difference lets Redis find other words of a text.
 fn finds_other_words(query: &Query<'_>) -> bool {
     let expands_otherwise = query.index_has("NOSTEM") || query.outline.contains('~');
-    let has_other_field = query.outline.contains('@') && query.index_has("u");
+    let has_other_field = query.names_text_field() && query.index_has("u");
     query.words().into_iter().any(is_pattern)
         || has_other_field
         || (query.expands() && expands_otherwise)

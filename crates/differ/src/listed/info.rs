@@ -55,14 +55,6 @@ pub(super) const RULES: &[Rule] = &[
          for the index.",
         failures_of_fields,
     ),
-    Rule::excusing(
-        "two faults of an alias",
-        "If the alias exists and the index does not, `FT.ALIASADD` names the first fault, and \
-         Redis the second.",
-        |exchange| {
-            text(&exchange.ours) == "Alias already exists" && exchange.theirs.as_error().is_some()
-        },
-    ),
     Rule::adjusting(
         "settings",
         "`FT.CONFIG` has only the settings that have a meaning here, with their own values and \

@@ -1,22 +1,33 @@
 //! The listed differences in which documents a query finds.
 //!
 //! A document that only one server finds is a *dispute*. Each rule has a *cause*, which looks at
-//! the query, at the document, and at which server has found it. A search is excused only if each
-//! of its disputes has a cause.
+//! the query, at the document, and at which server has found it. If each dispute has a cause, the
+//! disputed rows are dropped and the other rows are compared. A reply is excused only if the
+//! disputes may change other rows too, as on a page or in a group.
+
+use flotilla_resp::Value;
 
 use super::query::{Query, is_pattern};
-use super::search::sorted_ids;
+use super::search::{id, sorted_ids};
 use super::{Exchange, Rule};
 use crate::generate::{ODD_BYTES, ODD_JSON};
+use crate::reply::{entry_mut, rows, rows_mut};
 
 /// Declares the rules, each with its cause.
 macro_rules! causes {
     ($($cause:ident: $name:literal, $text:literal;)*) => {
         pub(super) const RULES: &[Rule] =
-            &[$(Rule::excusing($name, $text, |exchange| is_excused(exchange, $cause))),*];
+            &[TOTALS, $(Rule::adjusting($name, $text, |exchange| drop_disputes(exchange, $cause))
+                .or_excusing(|it| !has_all_rows(it) && explains(it, $cause))),*];
         const CAUSES: &[Cause] = &[$($cause),*];
     };
 }
+
+const TOTALS: Rule = Rule::adjusting(
+    "totals in dialect 4",
+    "The total is exact also without `WITHCOUNT`.",
+    totals_in_dialect_4,
+);
 
 causes! {
     separators: "separators",
@@ -47,7 +58,8 @@ causes! {
         "A number in a query finds its synonyms. In Redis it does not.";
     three_alternatives: "three alternatives before a filter",
         "From dialect 2 on, `a | b | c @tag:{x}` filters only `c`. Redis then filters all three, \
-         but not so with two alternatives.";
+         but not so with two alternatives. A stop word among three alternatives makes Redis lose \
+         others, or crash.";
     hidden_stems: "patterns and stems",
         "A suffix, an infix, a wildcard or a fuzzy word finds only words of documents. In Redis it \
          also finds their stems and phonetic codes: `*di` finds `studies`.";
@@ -58,6 +70,12 @@ causes! {
          `shoes` and `-shoes` find `shoe`.";
     quoted_stop_words: "stop words in phrases and parameters",
         "They are dropped, as in documents. In Redis, such a clause finds nothing.";
+    sounds_in_fields: "`PHONETIC` in a named field",
+        "`@name:jon` finds `John`, as `jon` does. RediSearch 2.10 reads the option of another \
+         field if a field that is no text comes first in the schema.";
+    negations_in_fields: "negations in a named field",
+        "`-@a:red` keeps a document with `red` in another field. Beside a second clause, Redis may \
+         lose that document.";
     proximity_of_filters: "`SLOP` and `INORDER` beside other clauses",
         "Only words have positions. In Redis, a word beside a tag, a range, a `-` or a `~` may \
          then find nothing, and so may a phrase beside `FILTER`, `GEOFILTER` or `INKEYS`.";
@@ -82,6 +100,8 @@ type Cause = fn(&Query<'_>, &Dispute<'_>) -> bool;
 struct Dispute<'a> {
     /// The arguments of the document's writes.
     written: Vec<&'a str>,
+    /// Whether only Flotilla finds the document.
+    is_ours: bool,
     /// Whether a clause that finds too little in Redis would explain the dispute.
     may_be_missed: bool,
     /// Whether a clause that finds too much in Redis would.
@@ -96,19 +116,70 @@ impl Dispute<'_> {
     }
 }
 
+fn totals_in_dialect_4(exchange: &mut Exchange<'_>) {
+    let command = exchange.command;
+    if !command.is("FT.SEARCH")
+        || command.option("DIALECT") != Some("4")
+        || command.has("WITHCOUNT")
+    {
+        return;
+    }
+    // The ranking has all rows, and so shows the true total.
+    if let Some(total) = entry_mut(&mut exchange.theirs, "total_results") {
+        *total = Value::Integer(rows(exchange.their_ranking).len() as i64);
+    }
+}
+
+/// Drops the disputed rows from both replies, and from their totals.
+fn drop_disputes(exchange: &mut Exchange<'_>, cause: Cause) {
+    let ours = sorted_ids(&exchange.ours);
+    let theirs = sorted_ids(&exchange.theirs);
+    if ours == theirs || !has_all_rows(exchange) || !explains(exchange, cause) {
+        return;
+    }
+    let is_common = |key: &str| [&ours, &theirs].iter().all(|keys| keys.iter().any(|it| it == key));
+    for reply in exchange.both() {
+        let Some(rows) = rows_mut(reply) else { continue };
+        let dropped = rows.extract_if(.., |row| !is_common(id(row))).count();
+        if let Some(Value::Integer(total)) = entry_mut(reply, "total_results") {
+            *total -= dropped as i64;
+        }
+    }
+}
+
+/// Whether both replies show all their matches, in rows that the causes of disputes don't change.
+fn has_all_rows(exchange: &Exchange<'_>) -> bool {
+    let command = exchange.command;
+    let shows_words = ["HIGHLIGHT", "SUMMARIZE", "DISMAX"].iter().any(|it| command.has(it));
+    command.is("FT.SEARCH")
+        && !shows_words
+        && rows(&exchange.ours).len() == rows(exchange.our_ranking).len()
+        && rows(&exchange.theirs).len() == rows(exchange.their_ranking).len()
+}
+
+/// Whether both servers find the same documents, but for disputes that have causes.
+pub(super) fn are_explained(exchange: &Exchange<'_>) -> bool {
+    sorted_ids(exchange.our_ranking) == sorted_ids(exchange.their_ranking)
+        || CAUSES.iter().any(|cause| explains(exchange, *cause))
+}
+
 /// Whether `cause` explains a dispute, and the other disputes have causes too.
-fn is_excused(exchange: &Exchange<'_>, cause: Cause) -> bool {
+fn explains(exchange: &Exchange<'_>, cause: Cause) -> bool {
     if exchange.ours.as_error().is_some() || exchange.theirs.as_error().is_some() {
         return false;
     }
-    let query = Query::of(exchange);
     let ours = sorted_ids(exchange.our_ranking);
     let theirs = sorted_ids(exchange.their_ranking);
+    if ours == theirs {
+        return false;
+    }
+    let query = Query::of(exchange);
     let [our_verbatim, their_verbatim] = exchange.verbatim_rankings.map(sorted_ids);
     let mut disputes = Vec::new();
     for key in ours.iter().chain(&theirs).filter(|key| ours.contains(key) != theirs.contains(key)) {
         disputes.push(Dispute {
             written: query.written(key),
+            is_ours: ours.contains(key),
             may_be_missed: ours.contains(key) || query.has_negation(),
             may_be_added: theirs.contains(key) || query.has_negation(),
             needs_expansion: our_verbatim.contains(key) == their_verbatim.contains(key),
@@ -128,10 +199,18 @@ fn separators(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
 
 fn capitals(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     let is_capital = |c: char| !c.is_ascii() && c.is_uppercase();
-    query.text.contains(is_capital)
+    let in_query = |c: char| query.text.contains(c) || query.text.contains(small(c));
+    let in_document = |c: char| dispute.has(|other| small(other) == small(c));
+    // A stem or a fuzzy word may lack the letter.
+    let may_change = dispute.needs_expansion || query.text.contains('%');
+    query.text.contains(|c| is_capital(c) && (may_change || in_document(c)))
+        || dispute.has(|c| is_capital(c) && (in_query(c) || (may_change && !query.text.is_ascii())))
         || (dispute.needs_expansion && query.has_synonym(|word| word.contains(is_capital)))
         || (query.text.contains(['ς', 'σ', 'ß']) && query.text.contains(['*', '%']))
-        || (!query.text.is_ascii() && dispute.has(is_capital))
+}
+
+fn small(letter: char) -> char {
+    letter.to_lowercase().next().unwrap_or(letter)
 }
 
 fn odd_values(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
@@ -218,9 +297,20 @@ fn quoted_stop_words(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     dispute.may_be_missed && query.quotes_stop_word()
 }
 
+fn sounds_in_fields(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let is_phonetic = query.names_text_field() && query.index_has("PHONETIC");
+    dispute.may_be_missed && dispute.needs_expansion && is_phonetic
+}
+
+fn negations_in_fields(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let has_clauses = query.outline.contains([' ', ',', '.']) || query.has_filter_option();
+    let has_two_texts = query.index_has("u") && query.names_text_field();
+    dispute.is_ours && query.has_negation() && has_two_texts && (has_clauses || query.has_knn())
+}
+
 fn proximity_of_filters(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     let has_filter = query.outline.contains(['{', '[', '-', '~']);
-    let has_option = ["FILTER", "GEOFILTER", "INKEYS"].iter().any(|it| query.command.has(it));
+    let has_option = query.has_filter_option();
     let has_phrase = query.text.contains('"') || query.text.contains("$slop");
     let is_mixed = query.has_proximity_option() && (has_filter || has_option);
     dispute.may_be_missed && (is_mixed || (has_phrase && has_option))
@@ -232,10 +322,16 @@ fn proximity_across_texts(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
 }
 
 fn proximity_of_equal_words(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
-    // Words that begin alike may have one stem, and a pattern may find any word.
+    // Words that begin alike, but for accents, may have one stem. A pattern may find any word.
     let letters = if dispute.needs_expansion { 1 } else { 3 };
-    let start = |word: &str| word.chars().take(letters).collect::<String>();
-    let may_meet = |a: &str, b: &str| start(a) == start(b) || is_pattern(a) || is_pattern(b);
+    let start = |word: &str| word.replace('ά', "α").chars().take(letters).collect::<String>();
+    let has_other_words = query.index_has("PHONETIC") || query.has_synonym(|_| true);
+    let may_meet = |a: &str, b: &str| {
+        start(a) == start(b)
+            || is_pattern(a)
+            || is_pattern(b)
+            || (dispute.needs_expansion && has_other_words)
+    };
     let words = query.words();
     let has_twin = |at: usize| words[..at].iter().any(|earlier| may_meet(earlier, words[at]));
     query.has_proximity() && (0..words.len()).any(has_twin)

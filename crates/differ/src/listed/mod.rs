@@ -99,15 +99,16 @@ static TABLES: &[Table] = &[
         covers: |command| command.name().starts_with("JSON."),
         rules: json::RULES,
     },
-    Table {
-        title: "Replies of indexes and searches",
-        covers: |command| command.name().starts_with("FT.") || command.is("DBSIZE"),
-        rules: search::RULES,
-    },
+    // Disputed rows leave before the other rows are compared.
     Table {
         title: "Matches of queries",
         covers: |command| command.name().starts_with("FT."),
         rules: matches::RULES,
+    },
+    Table {
+        title: "Replies of indexes and searches",
+        covers: |command| command.name().starts_with("FT.") || command.is("DBSIZE"),
+        rules: search::RULES,
     },
     Table {
         title: "Highlights and summaries",

@@ -55,6 +55,21 @@ impl<'a> Query<'a> {
         self.text.contains("[KNN")
     }
 
+    /// Whether the query or `INFIELDS` may keep words to some text fields.
+    pub(super) fn names_text_field(&self) -> bool {
+        self.text.contains("@t") || self.text.contains("@u") || self.command.has("INFIELDS")
+    }
+
+    /// Whether an option of the command adds a clause to the query.
+    pub(super) fn has_filter_option(&self) -> bool {
+        ["FILTER", "GEOFILTER", "INKEYS"].iter().any(|it| self.command.has(it))
+    }
+
+    /// Whether the index has a field of this name.
+    pub(super) fn has_field(&self, name: &str) -> bool {
+        self.definition().windows(2).any(|pair| pair[0] == name && TYPES.contains(&pair[1]))
+    }
+
     /// Whether an option of the command limits the positions of all words.
     pub(super) fn has_proximity_option(&self) -> bool {
         self.command.has("SLOP") || self.command.has("INORDER")

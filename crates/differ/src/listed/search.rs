@@ -2,17 +2,12 @@
 
 use flotilla_resp::Value;
 
-use super::matches::has_odd_value;
+use super::matches::{are_explained, has_odd_value};
 use super::query::{Query, is_pattern};
 use super::{Exchange, Rule};
 use crate::reply::{entry, entry_mut, rows, rows_mut, show, text, visit_both};
 
 pub(super) const RULES: &[Rule] = &[
-    Rule::adjusting(
-        "totals in dialect 4",
-        "The total is exact also without `WITHCOUNT`.",
-        totals_in_dialect_4,
-    ),
     Rule::adjusting(
         "ties",
         "Rows with equal sort values or scores come in the order of their keys. In Redis, their \
@@ -24,7 +19,8 @@ pub(super) const RULES: &[Rule] = &[
         "The default scorer is `BM25STD`, as in Redis 8, and scores depend only on the live data. \
          So scores, and the order by score, differ from those of RediSearch 2.10. Without \
          `SORTBY`, the rows of `KNN` come nearest first. `DISMAX` differs only in adding up all \
-         forms of a word or a pattern, in keeping weights below 1, and in counting filters under \
+         forms of a word or a pattern, in keeping weights below 1, in counting a word only in the \
+         fields of its clause, in ranking filters in dialect 4 too, and in counting filters under \
          `~` or `$weight`, vector clauses and `ismissing`.",
         scores,
     ),
@@ -39,6 +35,12 @@ pub(super) const RULES: &[Rule] = &[
         "A stored number comes back as it was written, and as a sort key always with `#`. In \
          Redis, both depend on `RETURN` and `SORTABLE`.",
         stored_numbers,
+    ),
+    Rule::adjusting(
+        "sort keys",
+        "A sort key is the field's value. Redis applies `HIGHLIGHT` and `SUMMARIZE` to the key of \
+         a field that is not `SORTABLE`, and keeps 16 bits of an emoji in the key of one that is.",
+        sort_keys,
     ),
     Rule::adjusting(
         "sortable paths",
@@ -68,10 +70,7 @@ pub(super) const RULES: &[Rule] = &[
         "unknown fields",
         "From dialect 2 on, a clause on a field that the index lacks is an error. In RediSearch \
          2.10 it finds nothing.",
-        |exchange| {
-            let error = text(&exchange.ours);
-            error.contains("Unknown field `") || error.contains("requires field 'unknown'")
-        },
+        names_unknown_field,
     ),
     Rule::excusing(
         "empty arguments",
@@ -84,8 +83,9 @@ pub(super) const RULES: &[Rule] = &[
     ),
     Rule::excusing(
         "overlooked slips",
-        "A brace or a quote that stays open, and `SORTBY` of an unknown field, are always errors. \
-         Redis overlooks the first at the end of a query, and the second with `LIMIT 0 0`.",
+        "A brace or a quote that stays open, `SORTBY` of an unknown field, and a vector of the \
+         wrong size are always errors. Redis overlooks the first at the end of a query, the second \
+         with `LIMIT 0 0`, and the third if nothing matches.",
         is_overlooked_slip,
     ),
     Rule::excusing(
@@ -104,7 +104,8 @@ pub(super) const RULES: &[Rule] = &[
          `|` in a comparison, an empty string beside some clauses, `SLOP` beside a path with \
          several matches, `$phonetic` on a `NOINDEX` field, and a suffix in a field without \
          `WITHSUFFIXTRIE` if another field has that option. In dialect 1 it also refuses a \
-         comparison, `ismissing`, an empty string, and `|` after tags.",
+         comparison, one number in brackets, `ismissing`, an empty or a quoted tag, and `|` \
+         after tags.",
         is_refused_only_by_redis,
     ),
     Rule::excusing(
@@ -113,20 +114,6 @@ pub(super) const RULES: &[Rule] = &[
         |exchange| text(&exchange.ours).contains("is not supported"),
     ),
 ];
-
-fn totals_in_dialect_4(exchange: &mut Exchange<'_>) {
-    let command = exchange.command;
-    if !command.is("FT.SEARCH")
-        || command.option("DIALECT") != Some("4")
-        || command.has("WITHCOUNT")
-    {
-        return;
-    }
-    // The ranking has all rows, and so shows the true total.
-    if let Some(total) = entry_mut(&mut exchange.theirs, "total_results") {
-        *total = Value::Integer(rows(exchange.their_ranking).len() as i64);
-    }
-}
 
 fn ties(exchange: &mut Exchange<'_>) {
     let column = if exchange.command.has("SORTBY") { "sortkey" } else { "score" };
@@ -148,7 +135,10 @@ fn scores(exchange: &mut Exchange<'_>) {
     let has_constant = ["~", "VECTOR_RANGE", "KNN", "ismissing", "$weight"]
         .iter()
         .any(|it| query.text.contains(it));
-    let is_exact = is_dis_max && !has_forms && !has_fraction && !has_constant;
+    let counts_other_field = query.names_text_field() && query.index_has("u");
+    let is_unranked = exchange.command.option("DIALECT") == Some("4") && query.words().is_empty();
+    let differs = has_forms || has_fraction || has_constant || counts_other_field || is_unranked;
+    let is_exact = is_dis_max && !differs;
     if !exchange.command.is("FT.SEARCH") || is_exact {
         return;
     }
@@ -163,10 +153,11 @@ fn scores(exchange: &mut Exchange<'_>) {
 }
 
 /// Reduces two pages of equal length to the rows that both have, in the order of their keys,
-/// provided that both servers find the same documents.
+/// provided that both servers find the same documents or show the same ones.
 fn keep_common_rows(exchange: &mut Exchange<'_>) {
+    let has_same_matches = sorted_ids(exchange.our_ranking) == sorted_ids(exchange.their_ranking);
     if !exchange.command.is("FT.SEARCH")
-        || sorted_ids(exchange.our_ranking) != sorted_ids(exchange.their_ranking)
+        || !(has_same_matches || sorted_ids(&exchange.ours) == sorted_ids(&exchange.theirs))
         || rows(&exchange.ours).len() != rows(&exchange.theirs).len()
     {
         return;
@@ -203,6 +194,19 @@ fn stored_numbers(exchange: &mut Exchange<'_>) {
     visit_both("", &mut exchange.ours, &mut exchange.theirs, &mut |name, ours, theirs| {
         let is_numeric = ["sortkey", "n", "m", "xn", "xm"].contains(&name);
         if is_numeric && read(ours).is_some() && read(ours) == read(theirs) {
+            *ours = theirs.clone();
+        }
+    });
+}
+
+fn sort_keys(exchange: &mut Exchange<'_>) {
+    let command = exchange.command;
+    let Some(field) = command.option("SORTBY") else { return };
+    let is_sortable = Query::of(exchange).field_has(field, "SORTABLE");
+    let is_rewritten = command.has("HIGHLIGHT") || command.has("SUMMARIZE");
+    visit_both("", &mut exchange.ours, &mut exchange.theirs, &mut |name, ours, theirs| {
+        let has_emoji = text(ours).contains(|letter: char| letter.len_utf16() > 1);
+        if name == "sortkey" && if is_sortable { has_emoji } else { is_rewritten } {
             *ours = theirs.clone();
         }
     });
@@ -273,8 +277,16 @@ fn sorts_by_arrays(exchange: &Exchange<'_>) -> bool {
     let Some(name) = exchange.command.option("SORTBY") else { return false };
     let keys = sorted_ids(exchange.our_ranking);
     let array = format!("\"{name}\":[");
-    keys == sorted_ids(exchange.their_ranking)
+    exchange.ours.as_error().is_none()
+        && are_explained(exchange)
         && keys.iter().flat_map(|key| query.written(key)).any(|json| json.contains(&array))
+}
+
+fn names_unknown_field(exchange: &Exchange<'_>) -> bool {
+    let error = text(&exchange.ours);
+    let name = error.split_once("Unknown field `").or(error.split_once("requires field '"));
+    let name = name.and_then(|(_, rest)| rest.split(['`', '\'']).next());
+    name.is_some_and(|name| !Query::of(exchange).has_field(name))
 }
 
 fn is_overlooked_slip(exchange: &Exchange<'_>) -> bool {
@@ -284,7 +296,9 @@ fn is_overlooked_slip(exchange: &Exchange<'_>) -> bool {
     let is_open = query.matches('{').count() > query.matches('}').count()
         || ['"', '\''].iter().any(|quote| query.matches(*quote).count() % 2 == 1);
     let is_count = command.to_string().contains("LIMIT 0 0");
-    (is_open && error.contains("Syntax error")) || (is_count && error.contains("not loaded"))
+    (is_open && error.contains("Syntax error"))
+        || (is_count && error.contains("not loaded"))
+        || (error.contains("blob size") && rows(exchange.their_ranking).is_empty())
 }
 
 fn is_refused_only_by_redis(exchange: &Exchange<'_>) -> bool {
@@ -295,27 +309,33 @@ fn is_refused_only_by_redis(exchange: &Exchange<'_>) -> bool {
     let source = exchange.command.text(2);
     let has_small_shape = query.text.contains("polygon") || query.text.contains("point");
     if error.starts_with("Syntax error") {
-        let has_later_field = query.outline.split_once('|').is_some_and(|it| it.1.contains('@'));
+        let has_later_field = source.split_once('|').is_some_and(|it| it.1.contains('@'));
         let mut tags = source.split('{').skip(1).filter_map(|it| it.split('}').next());
         let has_later_alternative = source.replace("} |", "}|").contains("}|");
         let has_comparison = source.replace("=>", "").contains(['<', '>', '=']);
+        let mut ranges = source.split('[').skip(1).filter_map(|it| it.split(']').next());
+        let needs_dialect_2 = has_later_alternative
+            || has_comparison
+            || ranges.any(|range| !range.contains(' '))
+            || tags.clone().any(|tag| tag.contains(['"', '\'']))
+            || source.contains("ismissing")
+            || source.contains("\"\"");
         return has_later_field
-            || (query.is_dialect_1()
-                && (has_later_alternative || has_comparison || source.contains("ismissing")))
+            || (query.is_dialect_1() && needs_dialect_2)
             || tags.any(|tag| tag.replace("\\.", "").contains('.'))
-            || query.quotes_stop_word()
-            || (query.is_dialect_1() && source.contains("\"\""));
+            || query.quotes_stop_word();
     }
+    let small_scorer = &exchange.command.option("SCORER").unwrap_or_default().to_lowercase();
     error.contains("undefined ordering")
         || (error.contains("unknown geometry type") && has_small_shape)
         || (error.contains("does not support phonetics") && query.index_has("NOINDEX"))
         || error.contains("without WITHSUFFIXTRIE")
         || (error.starts_with("No such parameter") && error.contains([')', '|']))
-        || (error.starts_with("No such scorer") && error.ends_with(char::is_lowercase))
+        || (error.starts_with("No such scorer") && error.ends_with(small_scorer))
         || (error.contains("INDEXEMPTY") && source.contains(['|', '$', '{']))
 }
 
-fn id(row: &Value) -> &str {
+pub(super) fn id(row: &Value) -> &str {
     entry(row, "id").map(text).unwrap_or_default()
 }
 

@@ -3,7 +3,7 @@
 use flotilla_resp::Value;
 
 use super::{Exchange, Rule};
-use crate::reply::{entry, number, rows, text, visit_both};
+use crate::reply::{entry, number, rows, show, text, visit_both};
 
 /// The error of a distance that was summed in 32-bit floats, in another order.
 const DISTANCE_ERROR_MAX: f64 = 1e-5;
@@ -46,6 +46,11 @@ pub(super) const RULES: &[Rule] = &[
         keeps_negated_match,
     ),
     Rule::excusing(
+        "distances beside a negation",
+        "Each match of a `VECTOR_RANGE` has its distance. Beside a negation, Redis may lose one.",
+        loses_distance,
+    ),
+    Rule::excusing(
         "ranges before `KNN`",
         "`KNN` chooses among all matches of a `VECTOR_RANGE`. Redis may lose one, unless the \
          query has `HYBRID_POLICY ADHOC_BF`.",
@@ -84,6 +89,16 @@ fn keeps_negated_match(exchange: &Exchange<'_>) -> bool {
     negated.any(|clause| clause.get(1..).is_some_and(|it| it.starts_with(":[VECTOR_RANGE")))
         && exchange.ours.as_error().is_none()
         && count(&exchange.theirs) > count(&exchange.ours)
+}
+
+fn loses_distance(exchange: &Exchange<'_>) -> bool {
+    let query = exchange.command.text(2);
+    let distances = |reply: &Value| show(reply).matches("dist_range").count();
+    query.contains("(-")
+        && query.contains("dist_range")
+        && exchange.ours.as_error().is_none()
+        && (text(&exchange.theirs).starts_with("dist_range: has no value")
+            || distances(&exchange.theirs) < distances(&exchange.ours))
 }
 
 fn filters_batches_by_range(exchange: &Exchange<'_>) -> bool {

@@ -149,13 +149,14 @@ const MISSING_OF_LATER_SERVERS: &str = "\
 const REFUSED_OPTIONS_OF_SEARCH: &str = "\
 | scripts | every `FT.*` command inside them |
 | transactions | searches beside other commands or after `WATCH`, and all other `FT.*` commands |
-| options of `FT.HYBRID` | `WITHCURSOR`, `EXPLAINSCORE` |
+| options of `FT.HYBRID` | `WITHCURSOR`, `EXPLAINSCORE`, parameters of a `SCORER` |
 | options of an index | `FILTER`, `TEMPORARY`, `SKIPINITIALSCAN` (also of `FT.ALTER`), \
 `LANGUAGE_FIELD`, `PAYLOAD_FIELD`, `NOOFFSETS`, `NOFIELDS`, `NOFREQS`, `INDEXALL` |
 | fields | vector algorithms other than `FLAT` and `HNSW`, such as \
 `SVS-VAMANA` |
-| languages | all but Arabic, Danish, Dutch, English, Finnish, French, German, Greek, Hungarian, \
-Italian, Norwegian, Portuguese, Romanian, Russian, Spanish, Swedish, Tamil and Turkish |
+| languages | Chinese, and all others but Arabic, Danish, Dutch, English, Finnish, French, German, \
+Greek, Hungarian, Italian, Norwegian, Portuguese, Romanian, Russian, Spanish, Swedish, Tamil \
+and Turkish |
 | options of a search or an aggregation | `EXPANDER`, `EXPLAINSCORE`, \
 `PAYLOAD`, `WITHPAYLOADS`, `WITHSCHEMA`; every `FORMAT` but `STRING`; every \
 `SCORER` but `BM25STD`, `BM25`, `DISMAX`, `TFIDF` and `TFIDF.DOCNORM` |

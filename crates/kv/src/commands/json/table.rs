@@ -34,6 +34,7 @@ const GROW_JSON: Spec =
     Spec { flag_list: &[Flag::Write, Flag::DenyOom], padding: Some(work::padding), ..WRITE_JSON };
 
 const DELETE: Spec = Spec {
+    difference: "Keeps the order of an object's other members.",
     has_long_reply: None,
     run: Run::Write(set::del),
     events: Events::Each(Event::Removal("json.del")),
@@ -101,6 +102,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: -5,
         summary: "Inserts values into the arrays at a path.",
         syntax: "key path index value [value ...]",
+        difference: "Inserts nothing if the position is out of range in one match.",
         run: Run::Write(arrays::insert),
         events: Events::Each(Event::Change("json.arrinsert")),
         ..GROW_JSON
@@ -115,6 +117,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "json.arrpop",
         summary: "Removes and returns an element of each array at a path.",
         syntax: "key [path [index]]",
+        difference: "Refuses a position that is no integer.",
         key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
         has_long_reply: Some(|_| true),
         bytes_in_match: Some(estimate::bytes_of_pop),
@@ -163,6 +166,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "json.merge",
         arity: 4,
         summary: "Applies a merge patch to the values at a path.",
+        difference: "A null keeps the order of an object's other members.",
         syntax: "key path value",
         since: "2.6.0",
         has_long_reply: None,
