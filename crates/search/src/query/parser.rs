@@ -17,7 +17,7 @@ use super::{Cursor, Filter, Options, Query};
 use crate::definition::{Kind, Schema};
 use crate::error::{Error, Result, shown};
 use crate::limits::{CLAUSES_MAX, QUERY_BYTES_MAX, QUERY_SHAPES_WORK_MAX};
-use crate::text::{Proximity, is_word_byte};
+use crate::text::is_word_byte;
 use crate::words::{bad_arguments, count, keyword, magnitude};
 use crate::work::Work;
 

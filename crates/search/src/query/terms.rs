@@ -25,10 +25,10 @@ impl Parser<'_> {
                 Ok(Some(Filter::All))
             }
             _ => {
-                // Dialect 1 binds adjacent words first, but not an affix with its neighbours.
-                let is_list = self.is_dialect_1() && !self.is_at_affix();
+                // Dialect 1 binds adjacent words first, but no affix or stop word among them.
+                let is_list = self.is_dialect_1() && !self.is_at_lone_word();
                 let mut words = Vec::from_iter(self.word()?);
-                while is_list && begins_word(self.peek()) && !self.is_at_affix() {
+                while is_list && begins_word(self.peek()) && !self.is_at_lone_word() {
                     self.count_clause()?;
                     words.extend(self.word()?);
                 }
@@ -37,11 +37,15 @@ impl Parser<'_> {
         }
     }
 
-    /// Whether the word at the cursor begins or ends with `*`.
-    fn is_at_affix(&self) -> bool {
+    /// Whether the word at the cursor is a stop word, or begins or ends with `*`.
+    fn is_at_lone_word(&self) -> bool {
         let mut ahead = self.cursor;
-        ahead.run(&is_word_byte);
-        ahead.take_adjacent("*")
+        let word = ahead.run(&is_word_byte);
+        ahead.take_adjacent("*") || self.is_stop_word(&folded(word))
+    }
+
+    fn is_stop_word(&self, word: &[u8]) -> bool {
+        !self.options.no_stop_words && self.schema.stop_words.contains(word)
     }
 
     /// Reads a word with an optional `*` on either side.
@@ -56,7 +60,7 @@ impl Parser<'_> {
             let open_end = open_end && position + 1 == count;
             if open_start || open_end {
                 terms.push(self.term(Pattern::affix(piece, open_start, open_end))?);
-            } else if self.options.no_stop_words || !self.schema.stop_words.contains(&piece) {
+            } else if !self.is_stop_word(&piece) {
                 terms.push(self.expanded_term(piece)?);
             }
         }
