@@ -10,7 +10,7 @@ use super::query::Query;
 use super::stages::{Reach, Stage, reach, stages};
 use super::{Exchange, Rule};
 use crate::Command;
-use crate::reply::{entry_mut, pages_mut, rows, rows_mut, text, visit};
+use crate::reply::{entry_mut, pages_mut, rows, rows_mut, show, text, visit};
 use crate::server::opens_cursor;
 
 /// The generator's fields. `LOAD` may give each an alias that begins with `x`.
@@ -151,9 +151,11 @@ fn gives_up_at(exchange: &Exchange<'_>, names: &[String]) -> bool {
     let may_hide_end =
         stages.iter().any(|stage| !stage.is_expression()) || opens_cursor(exchange.command);
     let has_fewer_rows = rows(&exchange.theirs).len() < rows(&exchange.ours).len();
+    let complains =
+        exchange.theirs.as_error().is_some() || show(&exchange.theirs).contains("has no value");
     exchange.ours.as_error().is_none()
         && stages.iter().any(reads)
-        && (exchange.theirs.as_error().is_some() || has_fewer_rows || may_hide_end)
+        && (complains || has_fewer_rows || may_hide_end)
 }
 
 fn arrays_in_stages(exchange: &Exchange<'_>) -> Reach {

@@ -16,7 +16,8 @@ pub(super) const RULES: &[Rule] = &[
     Rule::adjusting(
         "marked words",
         "All words that a clause finds are marked. Redis marks only one word of a pattern, and \
-         also words outside a clause's field. The differences of matches apply to marks too.",
+         also words outside a clause's field, or the next word in a `PHONETIC` field. The \
+         differences of matches apply to marks too.",
         marked_words,
     ),
     Rule::adjusting(
@@ -54,6 +55,8 @@ fn choice_of_fragments(exchange: &mut Exchange<'_>) {
     if !exchange.command.has("SUMMARIZE") {
         return;
     }
+    // A summary hides a line break, which joins words in Redis.
+    drop_texts(exchange, &TEXTS, |written| written.iter().any(|text| text.contains('\n')));
     let command = exchange.command;
     let query = Query::of(exchange);
     let has_choice = query.words().len() > 1 || finds_other_words(&query);
@@ -71,19 +74,25 @@ fn choice_of_fragments(exchange: &mut Exchange<'_>) {
 }
 
 fn marks_after_empty_text(exchange: &mut Exchange<'_>) {
+    drop_texts(exchange, &["u", "xu"], |written| written.windows(2).any(|it| it == ["t", ""]));
+}
+
+/// Removes these fields from the rows of the documents whose writes pass a test.
+fn drop_texts(exchange: &mut Exchange<'_>, names: &[&str], test: fn(&[&str]) -> bool) {
     let query = Query::of(exchange);
     for row in exchange.both().into_iter().filter_map(rows_mut).flatten() {
-        if query.written(id(row)).windows(2).any(|pair| pair == ["t", ""])
+        if test(&query.written(id(row)))
             && let Some(Value::Map(fields)) = entry_mut(row, "extra_attributes")
         {
-            fields.retain(|(name, _)| !["u", "xu"].contains(&text(name)));
+            fields.retain(|(name, _)| !names.contains(&text(name)));
         }
     }
 }
 
 /// Whether a listed difference lets Redis find other words of a text.
 fn finds_other_words(query: &Query<'_>) -> bool {
-    let expands_otherwise = query.index_has("NOSTEM") || query.outline.contains('~');
+    let expands_otherwise =
+        query.index_has("NOSTEM") || query.index_has("PHONETIC") || query.outline.contains('~');
     let has_other_field = query.names_text_field() && query.index_has("u");
     query.words().into_iter().any(is_pattern)
         || has_other_field

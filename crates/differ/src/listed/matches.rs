@@ -78,7 +78,11 @@ causes! {
          lose that document.";
     proximity_of_filters: "`SLOP` and `INORDER` beside other clauses",
         "Only words have positions. In Redis, a word beside a tag, a range, a `-` or a `~` may \
-         then find nothing, and so may a phrase beside `FILTER`, `GEOFILTER` or `INKEYS`.";
+         then find nothing, and a phrase beside `FILTER`, `GEOFILTER` or `INKEYS` may find \
+         too little or too much.";
+    third_words: "a third word",
+        "A number or a parameter is a word like any other. After two words, Redis pairs it with \
+         the second, out of reach of `$slop`. In dialect 1, such a number ends the words of a field.";
     proximity_across_texts: "phrases across texts",
         "The words of a phrase or a `SLOP` stand in one text. In Redis, the end of a field is next \
          to the start of the next.";
@@ -165,7 +169,9 @@ pub(super) fn are_explained(exchange: &Exchange<'_>) -> bool {
 
 /// Whether `cause` explains a dispute, and the other disputes have causes too.
 fn explains(exchange: &Exchange<'_>, cause: Cause) -> bool {
-    if exchange.ours.as_error().is_some() || exchange.theirs.as_error().is_some() {
+    // An error is no dispute, unless a disputed row fails an expression.
+    let is_refusal = |error: &str| !error.contains("Could not convert");
+    if [&exchange.ours, &exchange.theirs].iter().any(|it| it.as_error().is_some_and(is_refusal)) {
         return false;
     }
     let ours = sorted_ids(exchange.our_ranking);
@@ -313,7 +319,16 @@ fn proximity_of_filters(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     let has_option = query.has_filter_option();
     let has_phrase = query.text.contains('"') || query.text.contains("$slop");
     let is_mixed = query.has_proximity_option() && (has_filter || has_option);
-    dispute.may_be_missed && (is_mixed || (has_phrase && has_option))
+    (dispute.may_be_missed && is_mixed) || (has_phrase && has_option)
+}
+
+fn third_words(query: &Query<'_>, _: &Dispute<'_>) -> bool {
+    let has_number = query.words().iter().skip(2).any(|word| word.starts_with(char::is_numeric));
+    if query.is_dialect_1() {
+        return has_number && query.outline.contains(['@', '|']);
+    }
+    let has_parameter = query.words().len() > 2 && query.has_later_parameter();
+    query.has_proximity() && (has_number || has_parameter)
 }
 
 fn proximity_across_texts(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
@@ -340,9 +355,8 @@ fn proximity_of_equal_words(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
 fn precedence_of_patterns(query: &Query<'_>, _: &Dispute<'_>) -> bool {
     let Some(start) = query.outline.find(['-', '~', '@']) else { return false };
     let is_taken = |clause: &str| is_pattern(clause) || clause.starts_with(char::is_numeric);
-    let has_parameter = [" $p", ",$p", ".$p"].iter().any(|it| query.command.text(2).contains(it));
     let mut later = query.outline[start..].split([' ', ',', '.']).skip(1);
-    !query.is_dialect_1() && (has_parameter || later.any(is_taken))
+    !query.is_dialect_1() && (query.has_later_parameter() || later.any(is_taken))
 }
 
 fn alternatives_after_fields(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {

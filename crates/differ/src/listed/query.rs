@@ -65,9 +65,16 @@ impl<'a> Query<'a> {
         ["FILTER", "GEOFILTER", "INKEYS"].iter().any(|it| self.command.has(it))
     }
 
-    /// Whether the index has a field of this name.
+    /// Whether a parameter follows another clause.
+    pub(super) fn has_later_parameter(&self) -> bool {
+        [" $p", ",$p", ".$p"].iter().any(|it| self.command.text(2).contains(it))
+    }
+
+    /// Whether `FT.CREATE` names this field. A later `FT.ALTER` may have failed.
     pub(super) fn has_field(&self, name: &str) -> bool {
-        self.definition().windows(2).any(|pair| pair[0] == name && TYPES.contains(&pair[1]))
+        let create = self.earlier.iter().filter(|command| command.is("FT.CREATE"));
+        let words: Vec<&str> = create.flat_map(texts).collect();
+        words.windows(2).any(|pair| pair[0] == name && TYPES.contains(&pair[1]))
     }
 
     /// Whether an option of the command limits the positions of all words.

@@ -51,7 +51,8 @@ pub(super) const RULES: &[Rule] = &[
     Rule::adjusting(
         "tags of the past",
         "`FT.TAGVALS` has the tags of the live documents, with all capitals folded. Redis keeps \
-         the tags of changed documents until it collects its garbage.",
+         the tags of changed documents until it collects its garbage, and lists a JSON document's \
+         empty tag also without `INDEXEMPTY`.",
         tags_of_the_past,
     ),
     Rule::excusing(
@@ -73,13 +74,10 @@ pub(super) const RULES: &[Rule] = &[
         names_unknown_field,
     ),
     Rule::excusing(
-        "empty arguments",
-        "An empty argument is no count and no field. Redis reads it as 0, or skips it.",
-        |exchange| {
-            ["`` is not a", "property ``", "quantile must be"]
-                .iter()
-                .any(|it| text(&exchange.ours).contains(it))
-        },
+        "malformed arguments",
+        "An empty argument is no number and no field, `1.5` is no count, and `RETURN` needs whole \
+         paths. Redis reads 0 or 1, or skips the argument.",
+        has_malformed_argument,
     ),
     Rule::excusing(
         "overlooked slips",
@@ -249,7 +247,9 @@ fn tags_of_the_past(exchange: &mut Exchange<'_>) {
     if !exchange.command.is("FT.TAGVALS") {
         return;
     }
-    let keeps_case = Query::of(exchange).field_has(exchange.command.text(2), "CASESENSITIVE");
+    let query = Query::of(exchange);
+    let keeps_case = query.field_has(exchange.command.text(2), "CASESENSITIVE");
+    let lists_empty = query.field_has(exchange.command.text(2), "INDEXEMPTY");
     let writes = || exchange.earlier.iter().filter(|it| it.is_write() && !it.is("FT.CREATE"));
     let is_changed = |key: &str| writes().filter(|it| it.text(1) == key).count() > 1;
     let has_past = writes().any(|it| is_changed(it.text(1)));
@@ -258,6 +258,7 @@ fn tags_of_the_past(exchange: &mut Exchange<'_>) {
     for tag in theirs.iter_mut().filter(|_| !keeps_case) {
         *tag = Value::Bulk(text(tag).to_lowercase().into_bytes());
     }
+    theirs.retain(|tag| lists_empty || !text(tag).is_empty());
     theirs.retain(|tag| !has_past || ours.contains(tag));
     theirs.sort_by(|left, right| text(left).cmp(text(right)));
     theirs.dedup();
@@ -287,6 +288,19 @@ fn names_unknown_field(exchange: &Exchange<'_>) -> bool {
     let name = error.split_once("Unknown field `").or(error.split_once("requires field '"));
     let name = name.and_then(|(_, rest)| rest.split(['`', '\'']).next());
     name.is_some_and(|name| !Query::of(exchange).has_field(name))
+}
+
+fn has_malformed_argument(exchange: &Exchange<'_>) -> bool {
+    const FAULTS: [(&str, &str); 6] = [
+        ("", "`` is not a"),
+        ("", "`(` is not a"),
+        ("", "property ``"),
+        ("", "quantile must be"),
+        ("1.5", "`1.5` is not a count"),
+        ("$..", "Invalid JSONPath `$..`"),
+    ];
+    let error = text(&exchange.ours);
+    FAULTS.iter().any(|(argument, fault)| exchange.command.has(argument) && error.contains(fault))
 }
 
 fn is_overlooked_slip(exchange: &Exchange<'_>) -> bool {
