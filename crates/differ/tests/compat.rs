@@ -1,16 +1,12 @@
 //! Holds the table of listed differences and `docs/COMPAT.md` together.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use flotilla_differ::Area;
 
-fn page_path() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/COMPAT.md")
-}
-
 #[test]
 fn generators_send_each_command_of_the_modules_that_the_page_calls_the_same() {
-    let page = std::fs::read_to_string(page_path()).expect("the page exists");
+    let page = include_str!("../../../docs/COMPAT.md");
     let lists = page.lines().filter(|line| line.starts_with("Same as in Redis"));
     let names = lists.flat_map(|line| line.split('`'));
     let names: Vec<_> =
@@ -25,7 +21,7 @@ fn generators_send_each_command_of_the_modules_that_the_page_calls_the_same() {
 
 #[test]
 fn compat_page_ends_with_the_listed_differences() {
-    let path = page_path();
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/COMPAT.md");
     let page = std::fs::read_to_string(&path).expect("the page exists");
     let section = flotilla_differ::compat_section();
     let heading = section.lines().next().expect("the section has a heading");

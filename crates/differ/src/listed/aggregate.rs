@@ -14,7 +14,8 @@ const PRINTED_ERROR_MAX: f64 = 1e-11;
 /// The rows that a `SORTBY` without a limit keeps in Redis.
 const DEFAULT_ROWS: usize = 10;
 /// Parts of Redis's errors for stages that work here.
-const REFUSALS: [&str; 5] = [
+const REFUSALS: [&str; 6] = [
+    "MISSING ASC or DESC",
     "Did you mean `@",
     "Multiple SORTBY steps",
     "not loaded nor in",

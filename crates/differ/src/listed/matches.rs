@@ -69,7 +69,8 @@ causes! {
         "Stems, sounds and synonyms count there too. In RediSearch 2.10 they don't, so both \
          `shoes` and `-shoes` find `shoe`.";
     quoted_stop_words: "stop words in phrases and parameters",
-        "They are dropped, as in documents. In Redis, such a clause finds nothing.";
+        "They are dropped, as in documents. In Redis, such a clause finds nothing, or only other \
+         forms of the word.";
     sounds_in_fields: "`PHONETIC` in a named field",
         "`@name:jon` finds `John`, as `jon` does. RediSearch 2.10 reads the option of another \
          field if a field that is no text comes first in the schema.";
@@ -80,6 +81,8 @@ causes! {
         "Only words have positions. In Redis, a word beside a tag, a range, a `-` or a `~` may \
          then find nothing, and a phrase beside `FILTER`, `GEOFILTER` or `INKEYS` may find \
          too little or too much.";
+    clauses_after_attributes: "clauses after `$slop`",
+        "The attribute applies to its own group. Redis adds the next clause to that group.";
     third_words: "a third word",
         "A number or a parameter is a word like any other. After two words, Redis pairs it with \
          the second, out of reach of `$slop`. In dialect 1, such a number ends the words of a field.";
@@ -300,7 +303,8 @@ fn unexpanded_words(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
 }
 
 fn quoted_stop_words(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
-    dispute.may_be_missed && query.quotes_stop_word()
+    let may_find = dispute.needs_expansion || query.outline.contains('~');
+    (dispute.may_be_missed || may_find) && query.quotes_stop_word()
 }
 
 fn sounds_in_fields(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
@@ -320,6 +324,11 @@ fn proximity_of_filters(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     let has_phrase = query.text.contains('"') || query.text.contains("$slop");
     let is_mixed = query.has_proximity_option() && (has_filter || has_option);
     (dispute.may_be_missed && is_mixed) || (has_phrase && has_option)
+}
+
+fn clauses_after_attributes(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let mut rests = query.text.split("$slop").skip(1).filter_map(|it| it.split_once('}'));
+    dispute.may_be_missed && rests.any(|(_, after)| after.trim_start_matches(')').starts_with(' '))
 }
 
 fn third_words(query: &Query<'_>, _: &Dispute<'_>) -> bool {

@@ -75,8 +75,8 @@ pub(super) const RULES: &[Rule] = &[
     ),
     Rule::excusing(
         "malformed arguments",
-        "An empty argument is no number and no field, `1.5` is no count, and `RETURN` needs whole \
-         paths. Redis reads 0 or 1, or skips the argument.",
+        "An empty argument or bound is no number and no field, `1.5` is no count, and `RETURN` \
+         needs whole paths. Redis reads 0 or 1, or skips the argument.",
         has_malformed_argument,
     ),
     Rule::excusing(
@@ -291,10 +291,12 @@ fn names_unknown_field(exchange: &Exchange<'_>) -> bool {
 }
 
 fn has_malformed_argument(exchange: &Exchange<'_>) -> bool {
-    const FAULTS: [(&str, &str); 6] = [
+    const FAULTS: [(&str, &str); 8] = [
+        ("(", "`(` is not a"),
         ("", "`` is not a"),
         ("", "`(` is not a"),
         ("", "property ``"),
+        ("", "Invalid geo string"),
         ("", "quantile must be"),
         ("1.5", "`1.5` is not a count"),
         ("$..", "Invalid JSONPath `$..`"),
