@@ -184,6 +184,19 @@ impl Pieces {
         self.cursor(group, index)
     }
 
+    /// The piece that has this offset, which is in the cursor's piece or later. A step to the next
+    /// piece, or to the next group, needs no search.
+    fn locate_after(&self, cursor: Cursor<'_>, offset: usize) -> Cursor<'_> {
+        let group = &self.groups[cursor.group];
+        if offset == group.start + group.summary.bytes {
+            self.cursor(cursor.group + 1, 0)
+        } else if offset == cursor.end() {
+            self.cursor(cursor.group, cursor.index + 1)
+        } else {
+            self.locate(offset)
+        }
+    }
+
     fn cursor(&self, group: usize, index: usize) -> Cursor<'_> {
         let Group { start, pieces, .. } = &self.groups[group];
         let (within, piece) = &pieces[index];

@@ -2,6 +2,9 @@
 
 use std::ops::Range;
 
+/// Most names are shorter than this. A plain loop finds their ends before a vector search starts.
+const SHORT_STRING_BYTES: usize = 12;
+
 /// The length of the value at the start of `text`.
 pub(crate) fn value_len(text: &[u8]) -> usize {
     match text.first() {
@@ -17,7 +20,17 @@ pub(crate) fn scalar_len(text: &[u8]) -> usize {
 }
 
 /// The length of the string at the start of `text`, with both quotes.
+#[inline]
 pub(crate) fn string_len(text: &[u8]) -> usize {
+    let start = text.get(1..).unwrap_or_default().iter().take(SHORT_STRING_BYTES);
+    match start.enumerate().find(|(_, byte)| matches!(byte, b'"' | b'\\')) {
+        Some((inner_len, b'"')) => inner_len + 2,
+        _ => long_string_len(text),
+    }
+}
+
+/// [`string_len`] for a string that is long, or has escapes.
+fn long_string_len(text: &[u8]) -> usize {
     let mut at = 1;
     while let Some(offset) = text.get(at..).and_then(|rest| memchr::memchr2(b'"', b'\\', rest)) {
         if text[at + offset] == b'"' {

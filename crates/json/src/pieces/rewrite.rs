@@ -91,8 +91,9 @@ impl Builder {
         let untouched_end = range.end.saturating_sub(usize::from(range.end < old.text_len()));
         let is_untouched = |start, end| untouched_start <= start && end <= untouched_end;
         let mut at = range.start;
+        let mut cursor = old.cursor(0, 0);
         while at < range.end {
-            let cursor = old.locate(at);
+            cursor = old.locate_after(cursor, at);
             let group = &old.groups[cursor.group];
             let group_end = group.start + group.summary.bytes;
             if at == group.start && is_untouched(at, group_end) && self.uncut.is_empty() {

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use memchr::memmem::Finder;
+
 use super::names::{NameFilter, NameHash};
 use super::piece::Summary;
 use super::{Cursor, Pieces};
@@ -167,22 +169,20 @@ impl<'a> Span<'a> {
         budget: &mut Budget,
     ) -> Result<Option<Node<'a>>, Error> {
         let hash = NameHash::of(name);
+        let finder = Finder::new(name);
         let mut cursor = self.pieces.locate(self.start);
         let mut from = self.start + 1;
         let mut depth = self.depth;
         loop {
-            let text = cursor.text(from..cursor.end());
-            for (token, range) in tokens(text) {
-                depth = token.depth_after(depth);
-                if depth < self.depth {
-                    return Ok(None);
-                }
-                let end = from + range.end;
-                let is_candidate = token == Token::String && depth == self.depth;
-                if is_candidate && &text[range] == name && self.pieces.is_colon_at(end) {
-                    let value = self.pieces.locate(end + 1);
-                    return Ok(Some(self.pieces.node_at(value, end + 1, self.depth)));
-                }
+            let text = cursor.text(from..cursor.end().min(self.end));
+            // A search for the bytes is much faster than a walk through the tokens.
+            if finder.find(text).is_some()
+                && let Some(value) = self.value_in(text, from, depth, name)
+            {
+                return Ok(Some(value));
+            }
+            if cursor.end() >= self.end {
+                return Ok(None);
             }
             cursor = self.pieces.next_needed(cursor, |summary, names| {
                 summary.least_depth < self.depth
@@ -193,6 +193,21 @@ impl<'a> Span<'a> {
             from = cursor.start;
             depth = cursor.piece.start_depth;
         }
+    }
+
+    /// The value of the member, if `text` has its name. That text lies within one piece of the
+    /// span, and begins at the offset `from` and at `depth`.
+    fn value_in(self, text: &[u8], from: usize, mut depth: u16, name: &[u8]) -> Option<Node<'a>> {
+        for (token, range) in tokens(text) {
+            depth = token.depth_after(depth);
+            let end = from + range.end;
+            let is_candidate = token == Token::String && depth == self.depth;
+            if is_candidate && &text[range] == name && self.pieces.is_colon_at(end) {
+                let value = self.pieces.locate(end + 1);
+                return Some(self.pieces.node_at(value, end + 1, self.depth));
+            }
+        }
+        None
     }
 
     fn pass_commas(self, count: usize) -> Stop {
