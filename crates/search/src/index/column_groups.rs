@@ -70,7 +70,7 @@ impl<'a> GroupColumns<'a> {
             };
             match group {
                 Some(group) => groups.add_numbers(group, &numbers, budget)?,
-                None => rest.try_push(id).expect("matches ascend"),
+                None => _ = rest.insert(id),
             }
         }
         Ok(rest)

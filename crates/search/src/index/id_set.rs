@@ -10,6 +10,8 @@ use crate::work::{LOOKUP, STEP, Work};
 pub(super) const ID_WORK: u64 = 8 * STEP;
 /// Up to this length, a set is a sorted list, which a build extends with one cache miss.
 const FEW_MAX: usize = 2048;
+/// With one id in so many, or fewer, a roaring bitmap stores sorted arrays.
+const ARRAY_SPARSENESS_MIN: u64 = 16;
 /// The ids in one line of a processor's cache.
 const LINE_IDS: usize = 16;
 /// A set gives back memory when it has shrunk by this factor.
@@ -37,7 +39,11 @@ impl IdSet {
     /// Returns whether `id` is new.
     pub(super) fn insert(&mut self, id: u32) -> bool {
         let ids = match self {
-            Self::Many(ids) => return ids.try_push(id).is_ok() || ids.insert(id),
+            Self::Many(ids) => {
+                // A push spares an array its search, but scans a bitmap for its highest id.
+                let has_arrays = ids.len() * ARRAY_SPARSENESS_MIN < u64::from(id);
+                return (has_arrays && ids.try_push(id).is_ok()) || ids.insert(id);
+            }
             Self::Few(ids) => ids,
         };
         let Err(position) = search_from_end(ids, id) else { return false };

@@ -6,9 +6,8 @@
 use std::ops::RangeInclusive;
 
 use roaring::RoaringBitmap;
-use smallvec::SmallVec;
 
-use super::cell::{Cell, Cells};
+use super::cell::Cell;
 pub(super) use super::id_set::set_of;
 use super::id_set::{ID_WORK, IdSet, set_work, union};
 use super::nearest::Probing;
@@ -308,16 +307,19 @@ impl Index {
         work: &mut Work,
         mut passes: impl FnMut(Cell<'_>, &mut Work) -> Result<bool>,
     ) -> Result<RoaringBitmap> {
-        let mut rest = within.iter().map(|id| (id, &self.entries[id].cells));
+        let mut rest = within.iter().peekable();
+        let mut batch = Vec::new();
         let mut passed = Vec::new();
-        while rest.len() > 0 {
-            let batch: SmallVec<[(u32, &Cells); BATCH_CELLS]> =
-                rest.by_ref().take(BATCH_CELLS).collect();
+        while rest.peek().is_some() {
+            // Not `extend`: that asks for the iterator's size, which counts all bits that are left.
+            for id in rest.by_ref().take(BATCH_CELLS) {
+                batch.push((id, &self.entries[id].cells));
+            }
             work.spend(batch.len(), CELL_WORK / 2)?;
             for (_, cells) in &batch {
                 cells.prefetch();
             }
-            for (id, cells) in batch {
+            for (id, cells) in batch.drain(..) {
                 if passes(cells.get(field), work)? {
                     passed.push(id);
                 }
