@@ -1,7 +1,7 @@
 //! Finds the highest scores without scoring every match: MaxScore, over tiers of frequencies.
 //!
-//! The [postings](super::postings) of a term have tiers: its documents, and those with ever more
-//! repetitions. The smallest tiers hold the rare terms and the high frequencies, so their matches
+//! The [postings](super::postings) of a word have tiers: its documents, and those with ever more
+//! repetitions. The smallest tiers hold the rare words and the high frequencies, so their matches
 //! are scored first. A match that is left lacks all these tiers, which bounds its frequencies, and
 //! so its score. Once that bound is below the page's last score, the rest is skipped.
 //!
@@ -15,7 +15,7 @@ use std::mem;
 
 use roaring::RoaringBitmap;
 
-use super::id_set::{set_work, union};
+use super::id_set::{IdSet, set_work, union};
 use super::postings::Postings;
 use super::rank::{Best, Hit};
 use super::scoring::Formula;
@@ -34,18 +34,26 @@ const ROUNDING_FACTOR: f64 = 1.0 + 1e-9;
 /// A term that scores.
 struct Tiers<'a> {
     scorer: TermScorer,
-    /// The postings of each word, with the weight of its field.
-    words: Vec<(&'a Postings, f64)>,
+    words: Vec<Word<'a>>,
+}
+
+/// A word that a term matches in one field.
+struct Word<'a> {
+    postings: &'a Postings,
+    /// The weight of the field.
+    weight: f64,
     /// The matches in this tier and in all higher ones are scored.
     scored_from: usize,
 }
 
-/// One tier of all words of a term.
+/// One tier of one word.
 struct Step {
     /// The ids in this tier and in the higher ones.
     ids: u64,
     /// The position among the terms that score.
     term: usize,
+    /// The position among the words of that term.
+    word: usize,
     tier: usize,
 }
 
@@ -87,9 +95,10 @@ impl<'a> Selection<'a> {
             let mut sets = Vec::new();
             let mut ids = first.ids;
             let mut next = Some(first);
-            while let Some(Step { term, tier, .. }) = next {
-                sets.extend(terms[term].words.iter().filter_map(|(word, _)| word.tier(tier)));
-                terms[term].scored_from = tier;
+            while let Some(Step { term, word, tier, .. }) = next {
+                let word = &mut terms[term].words[word];
+                sets.extend(word.postings.tier(tier));
+                word.scored_from = tier;
                 next = steps.next_if(|step| ids + step.ids <= round_ids);
                 ids += next.as_ref().map_or(0, |step| step.ids);
             }
@@ -160,22 +169,23 @@ impl<'a> Selection<'a> {
             let mut words = Vec::new();
             for expansion in &self.terms[term] {
                 let weight = self.index.definition.schema.fields[expansion.field].weight();
-                words.extend(self.postings(expansion).into_iter().map(|word| (word, weight)));
+                for postings in self.postings(expansion) {
+                    words.push(Word { postings, weight, scored_from: postings.tiers() });
+                }
             }
-            self.work.spend(words.len(), 2 * LOOKUP)?;
-            let scored_from = words.iter().map(|(word, _)| word.tiers()).max().unwrap_or(0);
-            all.push(Tiers { scorer, words, scored_from });
+            self.work.spend(words.len(), 3 * LOOKUP)?;
+            all.push(Tiers { scorer, words });
         }
         Ok(all)
     }
 
     fn bound(&mut self, tiers: &[Tiers<'_>]) -> Result<Bound> {
         let mut terms = Vec::new();
-        for Tiers { scorer, words, scored_from } in tiers {
+        for Tiers { scorer, words } in tiers {
             self.work.spend(words.len(), 4 * STEP)?;
             let mut term_freq_max = 0.0;
-            for (word, weight) in words {
-                term_freq_max += word.frequency_max_below(*scored_from) * weight;
+            for Word { postings, weight, scored_from } in words {
+                term_freq_max += postings.frequency_max_below(*scored_from) * weight;
             }
             terms.push((*scorer, term_freq_max));
         }
@@ -183,19 +193,19 @@ impl<'a> Selection<'a> {
     }
 }
 
-/// All tiers, the smallest first. The tiers of one term come from the highest to the lowest.
+/// All tiers, the smallest first. The tiers of one word come from the highest to the lowest.
 fn steps_of(terms: &[Tiers<'_>]) -> Vec<Step> {
     let mut steps = Vec::new();
-    for (term, Tiers { words, scored_from, .. }) in terms.iter().enumerate() {
-        let mut ids = 0;
-        for tier in (0..*scored_from).rev() {
-            for set in words.iter().filter_map(|(word, _)| word.tier(tier)) {
-                ids += set.len();
+    for (term, Tiers { words, .. }) in terms.iter().enumerate() {
+        for (word, Word { postings, .. }) in words.iter().enumerate() {
+            let mut ids = 0;
+            for tier in (0..postings.tiers()).rev() {
+                ids += postings.tier(tier).map_or(0, IdSet::len);
+                steps.push(Step { ids, term, word, tier });
             }
-            steps.push(Step { ids, term, tier });
         }
     }
-    // The sort is stable, and `ids` never falls within a term.
+    // The sort is stable, and `ids` never falls within a word.
     steps.sort_by_key(|step| step.ids);
     steps
 }

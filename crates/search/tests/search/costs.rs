@@ -144,6 +144,24 @@ fn short_page_skips_the_scores_of_most_matches() {
 }
 
 #[test]
+fn rare_words_of_a_pattern_do_not_stop_the_skipping() {
+    let mut cluster = Cluster::new(&definition("SCHEMA t TEXT"), 1);
+    for n in 0..3000 {
+        let text = match n % 300 {
+            0 => "cat,cat,cat".to_owned(),
+            1 => format!("cat{n},eats,fish"),
+            _ => "cat,eats,fish".to_owned(),
+        };
+        cluster.put(format!("a:{n}").as_bytes(), Stored::Hash(words(&format!("t {text}"))));
+    }
+    let [short, long] = ["ca* NOCONTENT LIMIT 0 10", "ca* NOCONTENT LIMIT 0 11"].map(|query| {
+        let request = search(&cluster, query);
+        cluster.shards[0].search(&request, &cluster, Inputs::default()).expect("a part").work
+    });
+    assert!(5 * short < long, "{short} and {long}");
+}
+
+#[test]
 fn short_page_skips_the_scores_of_long_documents() {
     let mut cluster = Cluster::new(&definition("SCHEMA t TEXT"), 1);
     for n in 0..3000 {
