@@ -85,7 +85,8 @@ causes! {
         "The attribute applies to its own group. Redis adds the next clause to that group.";
     third_words: "a third word",
         "A number or a parameter is a word like any other. After two words, Redis pairs it with \
-         the second, out of reach of `$slop`. In dialect 1, such a number ends the words of a field.";
+         the second, out of reach of `$slop`. In dialect 1, such a number ends the words of a \
+         field.";
     proximity_across_texts: "phrases across texts",
         "The words of a phrase or a `SLOP` stand in one text. In Redis, the end of a field is next \
          to the start of the next.";

@@ -204,7 +204,8 @@ fn sort_keys(exchange: &mut Exchange<'_>) {
     let is_rewritten = command.has("HIGHLIGHT") || command.has("SUMMARIZE");
     visit_both("", &mut exchange.ours, &mut exchange.theirs, &mut |name, ours, theirs| {
         let has_emoji = text(ours).contains(|letter: char| letter.len_utf16() > 1);
-        if name == "sortkey" && if is_sortable { has_emoji } else { is_rewritten } {
+        let may_differ = if is_sortable { has_emoji } else { is_rewritten };
+        if name == "sortkey" && may_differ {
             *ours = theirs.clone();
         }
     });
