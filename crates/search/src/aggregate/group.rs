@@ -57,7 +57,8 @@ pub(crate) struct Groups<'a> {
 #[derive(Debug)]
 struct Group {
     hash: u64,
-    values: Vec<Value>,
+    /// A single key lies inline, which spares each lookup and each comparison a cache miss.
+    values: SmallVec<[Value; 1]>,
     accumulators: Vec<Accumulator>,
 }
 
