@@ -2,7 +2,7 @@
 
 With --costs, compares the CPU time and memory of single servers instead:
 
-    search.py redis://127.0.0.1:7379,unix:///run/redis.sock --costs --documents 1000000
+    search.py redis://127.0.0.1:7379,unix:///run/redis.sock --costs --documents 1000000 --peaks
 
 Empties all servers. Each needs 1 GB, and 3 GB for a million documents.
 Needs `redis-benchmark`, redis-py and NumPy.
@@ -20,8 +20,9 @@ from statistics import median
 
 import numpy
 from compare import cpu_seconds
+from cost_table import Table
 from redis import Redis
-from search_costs import measure_costs
+from search_costs import PARTS, measure_costs
 
 DOCUMENTS = 100_000
 DIMENSIONS = 768
@@ -125,10 +126,12 @@ def main() -> None:
     parser.add_argument("--costs", action="store_true", help="each URL is a server of its own")
     parser.add_argument("--documents", type=int, default=50_000, help="the documents of --costs")
     parser.add_argument("--rows", default="", help="only the rows of --costs that contain this text")
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS, help="the data of --costs")
+    parser.add_argument("--peaks", action="store_true", help="the servers are local: read their peaks in /proc")
     flags = parser.parse_args()
     urls = flags.urls.split(",")
     if flags.costs:
-        measure_costs(urls, flags.documents, flags.rounds, flags.rows)
+        measure_costs(Table(urls, flags.rounds, flags.rows, flags.peaks), flags.parts, flags.documents)
         return
     server = Redis.from_url(urls[0], protocol=2, socket_timeout=None)
     measure_text(server, urls)

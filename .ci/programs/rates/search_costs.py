@@ -1,22 +1,18 @@
 """The CPU time of searches and JSON commands on single servers, and the memory of their data.
 
-All servers get the same documents and the same kinds of commands, in interleaved runs. CPU time and memory
-come from `INFO`, so a server may be anywhere, and the load of this program does not count.
+All servers get the same documents and the same kinds of commands.
 """
 
-import json
 import time
-from collections.abc import Callable, Iterable, Iterator
-from statistics import median
-from typing import Any
+from collections.abc import Iterator
+from functools import partial
 
 import numpy
-from compare import cpu_seconds
+from cost_table import LOAD_DEPTH, VARIANTS, Command, Row, Table
+from edit_costs import measure_edits
 from redis import Redis
 
-Command = tuple[Any, ...]
-# Gives the command for a number.
-Row = Callable[[int], Command]
+PARTS = ["products", "hashes", "edits"]
 
 VOCABULARY = 20_000
 NAME_WORDS = 5
@@ -24,19 +20,9 @@ TEXT_WORDS = 40
 BRANDS = 200
 CATEGORIES = 20
 PRICES = 100_000
-# The commands in one pipeline of a load, and of a measurement.
-LOAD_DEPTH = 500
-DEPTH = 16
-# A server spends about this CPU time on one run of a row.
-RUN_SECONDS = 0.2
-COMMANDS_MAX = 4000
-# A row of dear commands has this many different ones.
-VARIANTS = 4
-# Flotilla's `INFO` shows the CPU time with a short delay.
-INFO_DELAY_SECONDS = 0.25
+CURSOR_ROWS = 1000
 LONG_HASHES_MAX = 20_000
 LONG_HASH_BYTES = 10_000
-POINT_BYTES = 25
 
 CREATE = (
     "FT.CREATE products ON JSON PREFIX 1 product: SCHEMA "
@@ -70,19 +56,42 @@ def products(seed: int) -> Iterator[str]:
             yield f'{{"name":"{name}","text":"{text}",{tags},"price":{price}}}'
 
 
-def send(server: Redis, commands: Iterable[Command], depth: int) -> None:
-    """Sends commands in pipelines. Fails at the first error."""
-    with server.pipeline(transaction=False) as pipeline:
-        for command in commands:
-            pipeline.execute_command(*command)
-            if len(pipeline) == depth:
-                pipeline.execute()
-        pipeline.execute()
-
-
 def search(query: str, *options: object) -> Command:
     """Returns a search that no timeout cuts short."""
     return ("FT.SEARCH", "products", query, *options, "TIMEOUT", 0, "DIALECT", 2)
+
+
+def aggregate(*stages: object) -> Command:
+    """Returns an aggregation of all products that no timeout cuts short."""
+    return ("FT.AGGREGATE", "products", "*", "TIMEOUT", 0, *stages)
+
+
+def execute(command: Command, client: Redis) -> None:
+    """Sends one command."""
+    client.execute_command(*command)
+
+
+def export(documents: int, client: Redis) -> None:
+    """Reads all documents through a cursor, and checks that each comes once."""
+    first = aggregate("LOAD", 2, "@__key", "$", "WITHCURSOR", "COUNT", CURSOR_ROWS)
+    (_, *rows), cursor = client.execute_command(*first)
+    keys = [row[1] for row in rows]
+    while cursor:
+        (_, *rows), cursor = client.execute_command("FT.CURSOR", "READ", "products", cursor)
+        keys += [row[1] for row in rows]
+    assert len(keys) == len(set(keys)) == documents
+
+
+def long_commands(documents: int) -> dict[str, Command]:
+    """Returns the commands that hold something for each document, or for many groups."""
+    last_page = ["LIMIT", documents - 10, 10]
+    sums = ["REDUCE", "COUNT", 0, "REDUCE", "AVG", 1, "@price"]
+    return {
+        "the last page by price": search("*", "SORTBY", "price", *last_page),
+        "the last page by key": search("*", *last_page),
+        "one `GROUPBY` of 20 groups": aggregate("GROUPBY", 1, "@category", *sums),
+        "one `GROUPBY` of all prices": aggregate("GROUPBY", 1, "@price", *sums, "LIMIT", 0, 10),
+    }
 
 
 def product_rows(documents: int) -> dict[str, Row]:
@@ -108,137 +117,56 @@ def product_rows(documents: int) -> dict[str, Row]:
         "a prefix": lambda n: search(f"{WORDS[10 * (n % VARIANTS)][:2]}*"),
         "a phrase": lambda n: search(f'"{common(n)} {common(n + 1)}"'),
         "any of three words": lambda n: search(f"{common(n)}|{WORDS[10 + n % VARIANTS]}|{WORDS[100]}"),
-        "`GROUPBY`": lambda n: ("FT.AGGREGATE", "products", "*", "TIMEOUT", 0, *groups),
-        "the last page": lambda n: search("*", "SORTBY", "price", "LIMIT", documents - 10, 10),
+        "`GROUPBY`": lambda n: aggregate(*groups),
         "indexed write": lambda n: ("JSON.SET", key(n), "$", next(new)),
     }
 
 
-class Bench:
-    """Prints the rows of a Markdown table, with a column for each server."""
-
-    def __init__(self, urls: list[str], rounds: int, wanted: str) -> None:
-        self.urls = urls
-        self.servers = [Redis.from_url(url, protocol=2, socket_timeout=None) for url in urls]
-        self.rounds = rounds
-        self.wanted = wanted
-        columns = urls + ["first / last"] * (len(urls) > 1)
-        print(f"| | {' | '.join(columns)} |\n|---|{'--:|' * len(columns)}")
-
-    def wants(self, names: Iterable[str]) -> bool:
-        """Returns whether one of these rows is to be measured."""
-        return any(self.wanted in name for name in names)
-
-    def show(self, name: str, figures: list[float], unit: str) -> None:
-        """Prints one row."""
-        cells = [f"{figure:,.0f} {unit}" for figure in figures]
-        if len(figures) > 1:
-            cells.append(f"{figures[0] / figures[-1]:.2f}" if figures[-1] > 0 else "")
-        print(f"| {name} | {' | '.join(cells)} |", flush=True)
-
-    def load(self, commands: Callable[[], Iterable[Command]]) -> None:
-        """Replaces the data of all servers."""
-        for server in self.servers:
-            server.flushall()
-            send(server, commands(), LOAD_DEPTH)
-
-    def memory(self, entry: str) -> list[float]:
-        """Returns an entry of each server's `INFO memory`, in MiB."""
-        return [server.info("memory")[entry] / 2**20 for server in self.servers]
-
-    def run(self, row: Row, lengths: list[int]) -> list[float]:
-        """Sends each server its number of commands. Returns the CPU seconds of one command."""
-        before = [cpu_seconds(url) for url in self.urls]
-        for server, length in zip(self.servers, lengths):
-            send(server, map(row, range(length)), DEPTH)
-        time.sleep(INFO_DELAY_SECONDS)
-        after = [cpu_seconds(url) for url in self.urls]
-        return [(end - start) / length for start, end, length in zip(before, after, lengths)]
-
-    def measure(self, rows: dict[str, Row]) -> None:
-        """Prints the median CPU time of each row's command."""
-        for name, row in rows.items():
-            if not self.wants([name]):
-                continue
-            # Two runs warm the caches, and find the length of the others.
-            lengths = [VARIANTS] * len(self.servers)
-            for _ in range(2):
-                lengths = [run_length(seconds) for seconds in self.run(row, lengths)]
-            runs = [self.run(row, lengths) for _ in range(self.rounds)]
-            self.show(name, [median(seconds) * 1e6 for seconds in zip(*runs)], "µs")
-
-
-def run_length(command_seconds: float) -> int:
-    """Returns the number of commands in a run, with each variant equally often."""
-    commands = RUN_SECONDS / max(command_seconds, RUN_SECONDS / COMMANDS_MAX)
-    return VARIANTS * max(1, int(commands / VARIANTS))
-
-
-def measure_products(bench: Bench, documents: int) -> None:
+def measure_products(table: Table, documents: int) -> None:
     """Measures the memory of indexed JSON documents, and then their searches."""
-    rows = product_rows(documents)
-    if not bench.wants([*rows, "memory"]):
-        return
 
     def commands() -> Iterator[Command]:
         yield tuple(CREATE.split())
         for number, product in zip(range(documents), products(seed=1)):
             yield ("JSON.SET", f"product:{number}", "$", product)
 
-    bench.load(commands)
-    for server in bench.servers:
-        assert server.execute_command(*search("*", "LIMIT", 0, 0)) == [documents]
+    load_seconds = table.load(commands())
+    table.show("indexed write of a new key", [it / documents * 1e6 for it in load_seconds], "µs")
+    for server in table.servers:
+        assert server.client.execute_command(*search("*", "LIMIT", 0, 0)) == [documents]
     # A server may free the buffers of the load only when it is idle.
     time.sleep(2)
-    bench.show("memory, as the server counts it", bench.memory("used_memory"), "MiB")
-    bench.show("memory, resident", bench.memory("used_memory_rss"), "MiB")
-    bench.measure(rows)
-    bench.show("memory, resident after these commands", bench.memory("used_memory_rss"), "MiB")
+    table.show_memory("memory, as the server counts it", "used_memory")
+    table.show_memory("memory, resident")
+    table.measure(product_rows(documents))
+    table.show_memory("memory, resident after these commands")
+    for name, command in long_commands(documents).items():
+        table.measure_once(name, partial(execute, command))
+    table.measure_once("export by a cursor", partial(export, documents))
 
 
-def measure_late_page(bench: Bench, documents: int) -> None:
+def measure_late_page(table: Table, documents: int) -> None:
     """Measures a page from the middle of long hashes."""
     hashes = min(documents, LONG_HASHES_MAX)
     page = ("FT.SEARCH", "long", "*", "LIMIT", hashes // 2, 10, "TIMEOUT", 0)
-    rows: dict[str, Row] = {f"a late page of {hashes:,} hashes of 10 kB": lambda n: page}
-    if not bench.wants(rows):
-        return
 
     def commands() -> Iterator[Command]:
         yield ("FT.CREATE", "long", "SCHEMA", "number", "NUMERIC")
         for number in range(hashes):
             yield ("HSET", f"long:{number}", "number", number, "body", b"x" * LONG_HASH_BYTES)
 
-    bench.load(commands)
-    bench.show("memory, resident with long hashes", bench.memory("used_memory_rss"), "MiB")
-    bench.measure(rows)
-    bench.show("memory, resident after their late pages", bench.memory("used_memory_rss"), "MiB")
+    table.load(commands())
+    table.show_memory("memory, resident with long hashes")
+    table.measure({f"a late page of {hashes:,} hashes of 10 kB": lambda n: page})
+    table.measure_once("one such late page", partial(execute, page))
 
 
-def measure_edits(bench: Bench, size: str, size_bytes: int) -> None:
-    """Measures edits at the end of one document."""
-    point = '{"x":1000000,"y":100000}'
-    # Each pop keeps the document at its size.
-    in_turn = [("JSON.ARRAPPEND", "track", "$.points", point), ("JSON.ARRPOP", "track", "$.points")]
-    rows: dict[str, Row] = {
-        f"`JSON.GET` of a path in {size}": lambda n: ("JSON.GET", "track", "$.owner"),
-        f"`JSON.SET` of a path in {size}": lambda n: ("JSON.SET", "track", "$.owner", f'"{n}"'),
-        f"`JSON.NUMINCRBY` in {size}": lambda n: ("JSON.NUMINCRBY", "track", "$.count", 1),
-        f"`JSON.ARRAPPEND` or `ARRPOP` in {size}": lambda n: in_turn[n % 2],
-    }
-    if not bench.wants(rows):
-        return
-    points = [json.loads(point)] * (size_bytes // POINT_BYTES)
-    track = json.dumps({"points": points, "owner": "Ann", "count": 0}, separators=(",", ":"))
-    bench.load(lambda: [("JSON.SET", "track", "$", track)])
-    bench.measure(rows)
-
-
-def measure_costs(urls: list[str], documents: int, rounds: int, wanted: str) -> None:
-    """Prints the rows whose names contain `wanted`, and leaves the servers empty."""
-    bench = Bench(urls, rounds, wanted)
-    measure_products(bench, documents)
-    measure_late_page(bench, documents)
-    measure_edits(bench, "1 kB", 1000)
-    measure_edits(bench, "10 MB", 10_000_000)
-    bench.load(list)
+def measure_costs(table: Table, parts: list[str], documents: int) -> None:
+    """Prints the rows of some `PARTS`, and leaves the servers empty."""
+    if "products" in parts:
+        measure_products(table, documents)
+    if "hashes" in parts:
+        measure_late_page(table, documents)
+    if "edits" in parts:
+        measure_edits(table)
+    table.load([])

@@ -10,7 +10,8 @@ from itertools import islice
 from typing import Any
 
 import tantivy
-from search_costs import RUN_SECONDS, VARIANTS, WORDS, products
+from cost_table import RUN_SECONDS, VARIANTS
+from search_costs import WORDS, products
 
 # So much memory gives one segment, as after a merge.
 HEAP_BYTES = 2_000_000_000
