@@ -31,8 +31,6 @@ use crate::{cargo, cores, cpu, none_failed, shown, target};
 pub(crate) const OPTIMIZED: &str = "quick";
 /// The default profile, with all checks.
 const DEBUG: &str = "dev";
-/// The maximum number of failures to shrink.
-const SHRUNK_MAX: usize = 3;
 /// The maximum number of runs to shrink one failure.
 const SHRINK_RUNS: usize = 300;
 /// The upper bound of a first seed that comes from the clock.
@@ -65,6 +63,9 @@ pub(crate) struct Options {
     /// Run only this many of the short seeds behind each long one
     #[arg(long, default_value_t = LONG_EVERY)]
     shorts: u64,
+    /// Shrink at most this many failed runs; each may take half an hour
+    #[arg(long, default_value_t = 3)]
+    shrink: usize,
     /// List all pairs of features and faults, not only the rarest
     #[arg(long)]
     pairs: bool,
@@ -178,7 +179,7 @@ pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
     let mut wrong: Vec<String> = Vec::new();
     for (number, (seed, reason)) in sum.failures.iter().enumerate() {
         println!("\nseed {seed} has failed: {reason}");
-        if number < SHRUNK_MAX && *seed < SEEDS * 2 {
+        if number < options.shrink && *seed < SEEDS * 2 {
             write_shrunk(&program, options, *seed)?;
         }
         wrong.push(format!("seed {seed}"));
