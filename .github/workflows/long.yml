@@ -15,6 +15,8 @@ jobs:
       matrix:
         # `.ci/run` fails if one of its long sections is missing here.
         section:
+          - optimized
+          - turn_time
           - upgrades
           - costs
           - release_build
