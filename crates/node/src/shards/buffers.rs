@@ -113,10 +113,13 @@ impl Shards {
         let mut changed = Vec::new();
         for replica in replicas() {
             let steps = (weight(replica) * STEPS).div_ceil(total_weight);
+            // The tail serves followers that lag.
+            let has_followers = replica.raft.configuration().members().len() > 1;
+            let tail_steps = if has_followers { steps } else { 1 };
             let share = LogShare {
                 appended: replica.raft.appended_bytes(),
                 recent: recent_bytes(replica),
-                tail: cx.budget.log_tail() * steps / STEPS,
+                tail: cx.budget.log_tail() * tail_steps / STEPS,
                 in_flight: cx.budget.in_flight() * steps.max(IN_FLIGHT_STEPS_MIN) / STEPS,
             };
             if share != replica.log_share {
