@@ -16,7 +16,7 @@ use crate::args::Args;
 use crate::command::{Flag, Role, entry_of};
 use crate::entry::{Chunk, ChunkCommand, Room};
 use crate::execute::{OUT_OF_MEMORY, compound};
-use crate::rare::Branch;
+use crate::rare::{Branch, Limit};
 use crate::state::ShardState;
 
 /// A table takes about this many bytes for each byte of a batch that stores its own arguments.
@@ -42,8 +42,13 @@ impl GrowthLimit {
     #[inline]
     pub(super) fn new(state: &ShardState, batch: &Chunk<'_>, room: Option<Room>) -> Self {
         let Some(room) = room else { return Self { table_bytes_max: u64::MAX, is_full: false } };
-        let with_payload =
-            state.keyspace.bytes() + batch.bytes().len() as u64 * TABLE_BYTES_PER_BYTE;
+        // Few batches reach a full shard, so the simulator must make their refusals likely.
+        let per_byte = if room.is_full {
+            Limit::Budget.of(TABLE_BYTES_PER_BYTE, 0)
+        } else {
+            TABLE_BYTES_PER_BYTE
+        };
+        let with_payload = state.keyspace.bytes() + batch.bytes().len() as u64 * per_byte;
         Self { table_bytes_max: with_payload + room.bytes, is_full: room.is_full }
     }
 
