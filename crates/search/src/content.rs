@@ -148,8 +148,10 @@ impl<'a> Values<'a> {
         if field.flags.no_index {
             return Ok(values);
         }
+        // As in Redis, a path's only match may be an array of vectors.
+        let is_nested = matches!(items[..], [only] if only.is_array_of_arrays());
         for item in items.into_iter().filter(|item| !item.is(JsonKind::Null)) {
-            if let Kind::Vector { .. } = field.kind {
+            if matches!(field.kind, Kind::Vector { .. }) && !is_nested {
                 values.add(field, item, work)?;
             } else {
                 item.scalars().try_for_each(|scalar| values.add(field, scalar, work))?;

@@ -184,6 +184,11 @@ impl<'a> Item<'a> {
         single.into_iter().chain(elements).filter(|item| !item.is(Kind::Null))
     }
 
+    /// Whether the item is a JSON array that begins with an array.
+    pub(crate) fn is_array_of_arrays(self) -> bool {
+        self.is(Kind::Array) && self.scalars().next().is_some_and(|first| first.is(Kind::Array))
+    }
+
     /// Whether the item is JSON of this kind.
     pub(crate) fn is(self, kind: Kind) -> bool {
         matches!(self, Self::Json(json) if json.kind() == kind)
