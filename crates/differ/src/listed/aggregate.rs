@@ -3,6 +3,7 @@
 use flotilla_resp::Value;
 
 use super::stages::{Stage, stages};
+use super::vectors::is_distance;
 use super::{Exchange, Rule};
 use crate::Command;
 use crate::reply::{entry_mut, number, pages_mut, rows, rows_mut, show, text, visit, visit_both};
@@ -194,11 +195,20 @@ fn order_of_rows(exchange: &mut Exchange<'_>) {
         let pages = pages_mut(reply, command).iter_mut();
         let places: Vec<&mut Value> = pages.filter_map(rows_mut).flatten().collect();
         let mut sorted: Vec<Value> = places.iter().map(|row| (**row).clone()).collect();
-        sorted.sort_by_cached_key(show);
+        sorted.sort_by_cached_key(|row| (show(&without_distances(row)), show(row)));
         for (place, row) in places.into_iter().zip(sorted) {
             *place = row;
         }
     }
+}
+
+/// Distances differ in their last digits, and so can't pair the rows of both replies.
+fn without_distances(row: &Value) -> Value {
+    let mut row = row.clone();
+    if let Some(Value::Map(properties)) = entry_mut(&mut row, "extra_attributes") {
+        properties.retain(|(name, _)| !is_distance(text(name)));
+    }
+    row
 }
 
 fn digits_of_numbers(exchange: &mut Exchange<'_>) {

@@ -19,6 +19,9 @@ const FIELDS: [&str; 8] = ["t", "g", "n", "u", "h", "m", "p", "s"];
 /// The stages that compare the values of one property with each other.
 const COMPARING: [&str; 3] = ["SORTBY", "FIRST_VALUE", "TOLIST"];
 
+/// The starts of Redis's errors for a number or a null where a function needs a text.
+const TYPE_ERRORS: [&str; 3] = ["Invalid type (1)", "Invalid type (4)", "Invalid type for substr"];
+
 /// Declares a rule by a function that gives the reach of its difference.
 macro_rules! rule {
     ($name:literal, $text:literal, $reach:expr) => {
@@ -35,6 +38,14 @@ pub(super) const RULES: &[Rule] = &[
         "missing properties",
         "An expression with a missing property gives null. Redis fails, or ends its rows there.",
         |exchange| gives_up_at(exchange, &lacking(exchange)),
+    ),
+    Rule::excusing(
+        "text functions of other values",
+        "A number counts as its digits, and null gives null. Redis refuses both.",
+        |exchange| {
+            let error = text(&exchange.theirs);
+            exchange.ours.as_error().is_none() && TYPE_ERRORS.iter().any(|it| error.starts_with(it))
+        },
     ),
     Rule::excusing(
         "arrays in expressions",

@@ -287,7 +287,10 @@ fn synonyms_of_numbers(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
 
 fn three_alternatives(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     let after_second_bar = query.outline.splitn(3, '|').nth(2).unwrap_or_default();
-    dispute.may_be_missed && !query.is_dialect_1() && after_second_bar.contains(['{', '['])
+    let has_stop_word = !after_second_bar.is_empty() && query.has_stop_word();
+    dispute.may_be_missed
+        && !query.is_dialect_1()
+        && (after_second_bar.contains(['{', '[']) || has_stop_word)
 }
 
 fn hidden_stems(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {

@@ -90,6 +90,10 @@ impl<'a> Query<'a> {
         is_limited && self.words().len() > 1
     }
 
+    pub(super) fn has_stop_word(&self) -> bool {
+        self.words().into_iter().any(|word| self.is_stop_word(word))
+    }
+
     /// Whether a phrase or a parameter has a stop word.
     pub(super) fn quotes_stop_word(&self) -> bool {
         let is_parameter = self.command.position("PARAMS").is_some_and(|start| {

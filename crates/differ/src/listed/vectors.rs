@@ -123,6 +123,6 @@ fn equate_distances(exchange: &mut Exchange<'_>, error_max: f64) {
 }
 
 /// Whether the generators use this name for a distance, or for a number derived from one.
-fn is_distance(name: &str) -> bool {
+pub(super) fn is_distance(name: &str) -> bool {
     name.starts_with("dist") || (name.starts_with("__") && name.ends_with("_score"))
 }
