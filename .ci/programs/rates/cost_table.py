@@ -28,6 +28,9 @@ TRIAL_COMMANDS_MAX = 200
 VARIANTS = 4
 # Flotilla's `INFO` shows the CPU time with a short delay.
 INFO_DELAY_SECONDS = 0.25
+# A server is at rest if it takes at most this CPU time in this period.
+RESTING_CPU_SECONDS = 0.1
+REST_SECONDS = 3
 
 
 class Server:
@@ -52,6 +55,11 @@ class Server:
         action()
         time.sleep(INFO_DELAY_SECONDS)
         return cpu_seconds(self.url) - before
+
+    def await_rest(self) -> None:
+        """Waits until the server has done its work in the background, such as a snapshot."""
+        while self.cost(lambda: time.sleep(REST_SECONDS)) > RESTING_CPU_SECONDS:
+            pass
 
     def run(self, row: Row, length: int) -> float:
         """Sends this many commands. Returns the CPU seconds of one."""

@@ -3,7 +3,6 @@
 All servers get the same documents and the same kinds of commands.
 """
 
-import time
 from collections.abc import Iterator
 from functools import partial
 
@@ -134,8 +133,8 @@ def measure_products(table: Table, documents: int) -> None:
     table.show("indexed write of a new key", [it / documents * 1e6 for it in load_seconds], "µs")
     for server in table.servers:
         assert server.client.execute_command(*search("*", "LIMIT", 0, 0)) == [documents]
-    # A server may free the buffers of the load only when it is idle.
-    time.sleep(2)
+        # An idle server frees the buffers of the load, and may write a snapshot.
+        server.await_rest()
     table.show_memory("memory, as the server counts it", "used_memory")
     table.show_memory("memory, resident")
     table.measure(product_rows(documents))
