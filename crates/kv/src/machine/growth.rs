@@ -130,7 +130,7 @@ mod tests {
         apply_with(room, lines, &[])
     }
 
-    /// The same, with calls of scripts behind the lines.
+    /// The same, with calls of scripts on the key `b` behind the lines.
     fn apply_with(room: Option<Room>, lines: &[&str], calls: &[ArgsBuf]) -> (Vec<String>, bool) {
         let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
         let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled: Some(Vec::new()) };
@@ -141,7 +141,7 @@ mod tests {
             batch.push(seq, slot_of(words[1]).0, 0, line.ends_with('+'), args.as_args());
         }
         for (seq, call) in (lines.len() as u64 + 1..).zip(calls) {
-            batch.push(seq, 0, 0, false, call.as_args());
+            batch.push(seq, slot_of(b"b").0, 0, false, call.as_args());
         }
         let mut entry = EntryWriter::new(TABLE_VERSION, 1, None);
         if let Some(room) = room {
@@ -183,7 +183,8 @@ mod tests {
     fn full_shard_lets_only_scripts_with_allow_oom_grow() {
         let calls = [false, true].map(|allows_oom| {
             let setting = ScriptSetting { allows_oom, ..ScriptSetting::default() };
-            ScriptCall::new(b"return redis.call('SETRANGE', 'b', 4, 'x')").to_args_with(&setting)
+            let call = ScriptCall::new(b"return redis.call('SETRANGE', KEYS[1], 4, 'x')");
+            ScriptCall { keys: vec![b"b"], ..call }.to_args_with(&setting)
         });
         let room = Room { bytes: ROOM_BYTES, is_full: true };
         let (replies, _) = apply_with(Some(room), &["SETRANGE a 9999 x"], &calls);

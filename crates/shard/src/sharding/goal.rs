@@ -195,7 +195,8 @@ mod tests {
             choices in proptest::collection::vec((0..2_000_u16, any::<u32>()), 12),
         ) {
             let keys = keys.into_iter().map(String::into_bytes).collect();
-            let group = Group::new(Members { keys, ..Members::default() }, GroupReason::Operator, 0);
+            let members = Members { keys, ..Members::default() };
+            let group = Group::new(members, GroupReason::Operator, 0);
             let slots: Vec<Slot> = group.members.slots().collect();
             let mut sharding = founded(first);
             sharding.groups.push(Group { shard: Some(ShardId(2)), ..group });
