@@ -118,7 +118,7 @@ mod tests {
     use flotilla_shard::{SLOTS, Slot, slot_of};
 
     use super::*;
-    use crate::entry::{ChunkHead, ChunkWriter, EntryWriter, Origin};
+    use crate::entry::{ChunkHead, ChunkWriter, EntryWriter, Origin, WHOLE_SHARD};
     use crate::scripts::{ScriptCall, ScriptSetting};
     use crate::{Answers, ArgsBuf, Machine, TABLE_VERSION};
 
@@ -130,7 +130,7 @@ mod tests {
         apply_with(room, lines, &[])
     }
 
-    /// The same, with calls of scripts on the key `b` behind the lines.
+    /// The same, with calls of scripts behind the lines.
     fn apply_with(room: Option<Room>, lines: &[&str], calls: &[ArgsBuf]) -> (Vec<String>, bool) {
         let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
         let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled: Some(Vec::new()) };
@@ -141,7 +141,7 @@ mod tests {
             batch.push(seq, slot_of(words[1]).0, 0, line.ends_with('+'), args.as_args());
         }
         for (seq, call) in (lines.len() as u64 + 1..).zip(calls) {
-            batch.push(seq, slot_of(b"b").0, 0, false, call.as_args());
+            batch.push(seq, WHOLE_SHARD, 0, false, call.as_args());
         }
         let mut entry = EntryWriter::new(TABLE_VERSION, 1, None);
         if let Some(room) = room {

@@ -23,9 +23,10 @@ fn writes_of_unique_words() -> Vec<u8> {
 fn index_of_unique_words_stays_within_the_limit_at_full_size() {
     let writes = writes_of_unique_words();
     let transaction = [&b"MULTI\r\n"[..], &writes, b"EXEC\r\n"].concat();
-    for (form, bytes, replies) in
-        [("a pipeline", writes, DOCUMENTS), ("a transaction", transaction, DOCUMENTS + 2)]
-    {
+    for (form, bytes, replies, outcome) in [
+        ("a pipeline", writes, DOCUMENTS, "are refused (OOM)"),
+        ("a transaction", transaction, DOCUMENTS + 2, "waits for memory"),
+    ] {
         let mut nodes = cluster(128);
         let mut wire = nodes.wire(leader_and_follower(&nodes).0);
         assert_eq!(wire.say("FT.CREATE texts SCHEMA text TEXT"), "OK");
@@ -34,10 +35,8 @@ fn index_of_unique_words_stays_within_the_limit_at_full_size() {
             let reply = wire.reply().expect("the node lives");
             assert!(reply.as_error().is_none_or(|it| it.starts_with("OOM")), "{form}: {reply:?}");
         }
-        wait_for("a full node", || wire.say("SET a 1").contains("OOM").then_some(()));
-        // A search waits for the documents that the index has yet to read.
-        wait_for("an index at rest", || {
-            (!wire.say("FT.SEARCH texts w0x0 NOCONTENT").contains("BUSY")).then_some(())
+        wait_for("three nodes at their limit", || {
+            (nodes.run(&["status"]).1.matches(outcome).count() == 3).then_some(())
         });
         assert_limit_held(&mut nodes, form);
     }
