@@ -1,4 +1,4 @@
-//! How long, and how often, the tools repeat a request after a transient error.
+//! The time limit and the pause for a request that the tools repeat after a transient error.
 
 use std::time::{Duration, Instant};
 
