@@ -7,7 +7,8 @@
 //!
 //! # Invariants
 //! - Only a complete and synced file replaces the old one.
-//! - A file that this node has not written is renamed to `….old`, and not overwritten.
+//! - A file that this node has not written is renamed to `….old`, and not overwritten. If that
+//!   name is taken, the file becomes `….old.2`, and replaces an earlier file of that name.
 //! - The node hears one outcome for each save.
 
 use std::fs::{self, File};
@@ -162,16 +163,27 @@ fn save(mut node: UnixStream, partial: &Path, path: &Path, data: &Path) -> io::R
         node.write_all(b"REPLCONF capa eof rdb-only 1\r\nSYNC\r\n")?;
         receive(BufReader::with_capacity(1 << 16, &node), |bytes| append(&mut file, bytes))?;
         file.sync_all()?;
-        // The file may be that of a Redis, with keys that the node has never imported.
-        if path.is_file() && !is_own_dump(path, data) {
-            fs::rename(path, path.with_added_extension("old"))?;
-        }
+        keep_foreign_dump(path, data)?;
         fs::rename(partial, path)?;
         File::create(data.join(LAST_SAVE))?.set_modified(file.metadata()?.modified()?)?;
         // Syncing the directory makes the rename durable.
         File::open(path.with_file_name("."))?.sync_all()
     };
     write().inspect_err(|_| _ = fs::remove_file(partial))
+}
+
+/// Renames the file at `path`, unless this node has written it. The file may be that of a Redis,
+/// with keys that the node has never imported.
+fn keep_foreign_dump(path: &Path, data: &Path) -> io::Result<()> {
+    if !path.is_file() || is_own_dump(path, data) {
+        return Ok(());
+    }
+    // The node's own dump looks foreign after a crash during a save, or after a copy of the
+    // directory, and must not replace Redis's file. Servers that share a path take each other's
+    // dumps for foreign at every save, so further names would fill the disk.
+    let first = path.with_added_extension("old");
+    let kept = if first.try_exists()? { path.with_added_extension("old.2") } else { first };
+    fs::rename(path, kept)
 }
 
 /// Appends to the partial file, unless the disk is nearly full.
@@ -241,6 +253,21 @@ fn is_cut_off(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn first_foreign_dump_is_never_replaced() {
+        let directory = tempfile::tempdir().expect("a directory for the test");
+        let data = directory.path();
+        let path = data.join("dump.rdb");
+        for content in ["of Redis", "second", "third"] {
+            fs::write(&path, content).expect("the directory is writable");
+            keep_foreign_dump(&path, data).expect("the directory is writable");
+        }
+        let read = |name: &str| fs::read_to_string(data.join(name)).expect("the file is kept");
+        assert_eq!(read("dump.rdb.old"), "of Redis");
+        assert_eq!(read("dump.rdb.old.2"), "third");
+        assert!(!path.exists());
+    }
 
     #[test]
     fn only_a_copy_with_its_marker_is_complete() {
