@@ -71,10 +71,10 @@ pub(crate) fn run_node(
     let optional = [config.cluster_port, config.sentinel_port, config.http_port];
     let tls_port = config.tls.as_ref().and_then(|tls| tls.port);
     // Test harnesses wait for the TCP port, and then connect to the Unix socket.
-    if let Some((path, mode)) = &config.listening.unix_socket {
-        let listening = network.listen_at_path(UnixSocket::open(path, *mode)?);
-        listening.map_err(ServerError::system("can't accept connections"))?;
-    }
+    let unix_socket = match &config.listening.unix_socket {
+        Some((path, mode)) => Some(UnixSocket::open(path, *mode)?),
+        None => None,
+    };
     let is_only_v6 = config.listening.is_only_v6;
     let nodes = &config.layout.nodes;
     let ports = match Ports::open(address, is_only_v6, optional, tls_port, nodes, &keep_waiting)
@@ -149,7 +149,7 @@ pub(crate) fn run_node(
     let frames = Frames::new(log, disk.another(), probe.sync_micros, network.waker())?;
 
     let is_stale = opened.elapsed() > BACKLOG_AGE_MAX;
-    accept_clients(config, ports, is_stale, &mut network)
+    accept_clients(config, ports, unix_socket, is_stale, &mut network)
         .map_err(ServerError::system("can't accept connections"))?;
     let write_files = |files: Arc<dyn ConfigFiles>| {
         let write = move |task: Box<FileTask>| Some(files.run(&task));
@@ -190,13 +190,23 @@ pub(crate) fn run_node(
     Lane::new(parts).run(config.stop_wait)
 }
 
-/// Hands the client ports to the network. With `is_stale`, first closes the waiting connections.
+/// Hands the client ports and the Unix socket to the network. With `is_stale`, first closes the
+/// waiting connections.
 fn accept_clients(
     config: &Config,
     ports: Ports,
+    unix_socket: Option<UnixSocket>,
     is_stale: bool,
     network: &mut Network,
 ) -> std::io::Result<()> {
+    // A node without peers has no clients that could have retried elsewhere.
+    let closes_backlogs = is_stale && !config.listening.holds_first_clients;
+    if let Some(socket) = unix_socket {
+        if closes_backlogs {
+            close_unix_backlog(&socket);
+        }
+        network.listen_at_path(socket)?;
+    }
     let Ports { plain, cluster, sentinel, tls, more_plain, more_tls, .. } = ports;
     let plain = [plain].into_iter().chain(more_plain).map(|port| (Some(port), PortKind::Plain));
     // The listener that stood in for a closed plain port is dropped here.
@@ -204,8 +214,7 @@ fn accept_clients(
     let optional = [(cluster, PortKind::Cluster), (sentinel, PortKind::Sentinel)];
     for (port, port_kind) in plain.chain(optional) {
         let Some(port) = port else { continue };
-        // A node without peers has no clients that could have retried elsewhere.
-        if is_stale && !config.listening.holds_first_clients {
+        if closes_backlogs {
             close_backlog(&port);
         }
         network.listen(port, port_kind)?;
@@ -224,6 +233,11 @@ fn fit_to_disk(storage: StorageOptions, disk_bytes: u64) -> StorageOptions {
 /// elsewhere long ago, so their stale requests must not be executed now.
 fn close_backlog(port: &TcpListener) {
     while port.accept().is_ok() {}
+}
+
+/// Like [`close_backlog`], for the Unix socket.
+fn close_unix_backlog(socket: &UnixSocket) {
+    while socket.accept().is_ok() {}
 }
 
 /// Returns the IP address and the number of the plain port.
@@ -478,6 +492,7 @@ fn lock_directory(path: &Path) -> Result<std::fs::File, ServerError> {
 mod tests {
     use std::io::{Read as _, Write as _};
     use std::net::{IpAddr, Ipv4Addr, TcpStream};
+    use std::os::unix::net::UnixStream;
 
     use super::*;
     use crate::ports::listen;
@@ -519,5 +534,18 @@ mod tests {
         assert!(!matches!(reply, Ok(1..)), "the connection is closed without a reply");
         let _late = TcpStream::connect(address).expect("the port is still open");
         port.accept().expect("the late connection is waiting");
+    }
+
+    #[test]
+    fn unix_socket_closes_its_backlog_and_accepts_later_clients() {
+        let directory = tempfile::tempdir().expect("a directory for the test");
+        let path = directory.path().join("socket");
+        let socket = UnixSocket::open(&path, 0o700).expect("the path is free");
+        let mut early = UnixStream::connect(&path).expect("the socket is open");
+        early.set_read_timeout(Some(Duration::from_secs(20))).expect("it is connected");
+        close_unix_backlog(&socket);
+        assert_eq!(early.read(&mut [0; 8]).ok(), Some(0), "the connection is closed");
+        let _late = UnixStream::connect(&path).expect("the socket is still open");
+        socket.accept().expect("the late connection is waiting");
     }
 }
