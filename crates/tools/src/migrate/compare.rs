@@ -26,6 +26,7 @@ use super::dataset::Dataset;
 use super::export::{Cluster, Format};
 use super::filter::hash_of;
 use super::findings::Findings;
+use super::follow::marker::MARKER;
 use super::source::{SourceFile, Sources};
 use super::temporary_file;
 use crate::status::look_at_founded;
@@ -117,6 +118,10 @@ impl Comparison {
     fn add(&mut self, side: usize, record: Record, reader: &mut Reader<'_>) -> anyhow::Result<()> {
         match record {
             Record::Key(key) => {
+                // A source that is a standby has this key. Imports and exports leave it out.
+                if key.name == MARKER {
+                    return Ok(());
+                }
                 let Some(it) = Fingerprint::of(&key, reader, self.now_ms)? else { return Ok(()) };
                 let Fingerprint { kind, contents, field_expiry, expires_at_ms } = it;
                 let numbers =
@@ -242,4 +247,34 @@ fn hash_of_json(value: Json<'_>) -> u64 {
     let elements = value.elements().map(hash_of_json).enumerate().map(hash_of);
     let members = value.members().map(|(name, value)| hash_of((name.text(), hash_of_json(value))));
     elements.chain(members).fold(hash_of(value.kind().name()), u64::wrapping_add)
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_rdb::Writer;
+
+    use super::*;
+
+    /// Adds a snapshot in which each of these keys is the string `v`.
+    fn add_strings(comparison: &mut Comparison, side: usize, keys: &[&[u8]]) {
+        let mut writer = Writer::new(Vec::new(), 10);
+        for key in keys {
+            writer.key(0, key, None, b"\x00\x01v").expect("the value has a type");
+        }
+        let file = writer.finish().expect("the file is in memory");
+        let mut reader = Reader::open(Box::new(file.as_slice())).expect("the file has a header");
+        while let Some(record) = reader.next_record().expect("the file is whole") {
+            comparison.add(side, record, &mut reader).expect("the disk has space");
+        }
+    }
+
+    #[test]
+    fn marker_of_a_standby_is_no_difference() {
+        let buckets = Buckets::for_bytes(0);
+        let mut comparison = Comparison { buckets, libraries: Default::default(), now_ms: 0 };
+        add_strings(&mut comparison, SOURCE, &[MARKER, b"key"]);
+        add_strings(&mut comparison, CLUSTER, &[b"key"]);
+        let (equal, differences) = comparison.finish(0).expect("the buckets can be read");
+        assert_eq!((equal, differences.count), (1, 0));
+    }
 }
