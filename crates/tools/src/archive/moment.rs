@@ -63,7 +63,7 @@ use crate::migrate::serialized::Serialized;
 use crate::migrate::{temporary_file, temporary_trouble};
 
 /// The most keys that are named for a *loss*, a detail of a value that the commands in the stream
-/// can't express. Further losses are not reported.
+/// can't express. Further losses are only counted.
 const WARNINGS_MAX: usize = 300;
 
 /// A point in time, and the base from which it is rebuilt.
@@ -108,7 +108,7 @@ pub(crate) struct PointInTime {
     pub(crate) late_indexes: Vec<ArgsBuf>,
     /// Whether the archive has not recorded the changes of users and settings.
     pub(crate) lacks_settings: bool,
-    /// A line for each key with a loss. `choice.rs` adds the damaged files that it has avoided.
+    /// The lines on keys with a loss. `choice.rs` adds the damaged files that it has avoided.
     pub(crate) warnings: BTreeSet<String>,
     /// The base's keys that `replayed` supersedes.
     pub(crate) touched: KeyFilter,
@@ -220,7 +220,7 @@ struct CollectedChanges {
     /// buckets follows.
     summary: Log,
     functions: Option<Vec<Vec<u8>>>,
-    warnings: BTreeSet<String>,
+    losses: Losses,
 }
 
 impl CollectedChanges {
@@ -239,7 +239,7 @@ impl CollectedChanges {
             commands: Bucket::new(0),
             summary,
             functions: None,
-            warnings: BTreeSet::new(),
+            losses: Losses::default(),
         }
     }
 
@@ -261,11 +261,7 @@ impl CollectedChanges {
                     }
                 }
             } else if tag == Tag::Loss {
-                if self.warnings.len() < WARNINGS_MAX {
-                    let key = shown(word(0));
-                    let loss = String::from_utf8_lossy(word(1));
-                    self.warnings.insert(format!("key {key}: {loss}"));
-                }
+                self.losses.add(word(0), word(1));
             } else if is_among(words, &[b"function"]) {
                 // After each change of functions, the stream has `FUNCTION FLUSH`, and then
                 // `FUNCTION LOAD code` for each library. A node records no other form, so the third
@@ -320,7 +316,7 @@ impl CollectedChanges {
             is_before_flush: self.is_before_flush,
             late_indexes: self.late_indexes,
             lacks_settings: self.is_below_level_4 || was_withheld,
-            warnings: self.warnings,
+            warnings: self.losses.into_warnings(),
             touched: self.summary.touched,
             replayed: file.into_inner().with_context(temporary_trouble)?,
         })
@@ -348,6 +344,36 @@ impl CollectedChanges {
             })?;
         }
         Ok(())
+    }
+}
+
+/// The losses in the collected changes.
+#[derive(Default)]
+struct Losses {
+    /// A line for each key and kind of loss, up to [`WARNINGS_MAX`].
+    named: BTreeSet<String>,
+    /// The number of losses without a line. A key counts at each change that has a loss.
+    unnamed: u64,
+}
+
+impl Losses {
+    fn add(&mut self, key: &[u8], description: &[u8]) {
+        let line = format!("key {}: {}", shown(key), String::from_utf8_lossy(description));
+        if self.named.len() < WARNINGS_MAX {
+            self.named.insert(line);
+        } else if !self.named.contains(&line) {
+            self.unnamed += 1;
+        }
+    }
+
+    fn into_warnings(self) -> BTreeSet<String> {
+        let Self { mut named, unnamed } = self;
+        if unnamed > 0 {
+            named.insert(format!(
+                "only the first {WARNINGS_MAX} losses are named; the changes have {unnamed} more"
+            ));
+        }
+        named
     }
 }
 
@@ -402,5 +428,26 @@ impl PointInTime {
             }
         }
         outcome
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn losses_beyond_the_limit_are_counted() {
+        let warnings = |keys: usize| {
+            let mut losses = Losses::default();
+            // The first key comes again at the end, and has its line by then.
+            for key in (0..keys).chain([0]) {
+                losses.add(key.to_string().as_bytes(), b"a detail is lost");
+            }
+            losses.into_warnings()
+        };
+        assert_eq!(warnings(WARNINGS_MAX).len(), WARNINGS_MAX);
+        let lines = warnings(WARNINGS_MAX + 2);
+        assert_eq!(lines.len(), WARNINGS_MAX + 1);
+        assert!(lines.last().is_some_and(|line| line.ends_with("have 2 more")), "{lines:?}");
     }
 }
