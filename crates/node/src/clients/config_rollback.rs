@@ -10,7 +10,7 @@
 
 use crate::clients::Clients;
 use crate::clients::local::Reconfigured;
-use crate::clients::settings::Changed;
+use crate::clients::settings::table::MAX_MEMORY;
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::requests::shard_reply::{is_error, is_uncertain};
@@ -19,15 +19,17 @@ use crate::shards::Shards;
 /// The settings that a waiting `CONFIG SET` has changed on this node.
 #[derive(Debug)]
 pub(super) struct ConfigRollback {
-    max_memory: Option<Replaced<u64>>,
-    settings: Vec<(&'static str, Replaced<String>)>,
+    replaced: Vec<Replaced>,
 }
 
 /// A setting's values before and after the command.
 #[derive(Debug)]
-struct Replaced<T> {
-    old: T,
-    new: T,
+struct Replaced {
+    name: &'static str,
+    old: String,
+    /// Whether the start or a client had set `old`. Otherwise `old` is the default.
+    was_set: bool,
+    new: String,
 }
 
 impl Clients {
@@ -39,14 +41,14 @@ impl Clients {
         conn: ConnId,
         changes: Reconfigured,
     ) {
-        let replace = |(name, new): &Changed| {
-            (*name, Replaced { old: self.settings.text(name).to_owned(), new: new.clone() })
-        };
-        let rollback = ConfigRollback {
-            max_memory: changes.max_memory.map(|new| Replaced { old: self.max_memory_bytes, new }),
-            settings: changes.settings.iter().map(replace).collect(),
-        };
-        self.config_rollbacks.insert(conn, rollback);
+        let max_memory = changes.max_memory.map(|bytes| (MAX_MEMORY, bytes.to_string()));
+        let mut replaced = Vec::new();
+        for (name, new) in changes.settings.iter().cloned().chain(max_memory) {
+            let old = self.settings.text(name).to_owned();
+            let was_set = self.settings.is_set(name);
+            replaced.push(Replaced { name, old, was_set, new });
+        }
+        self.config_rollbacks.insert(conn, ConfigRollback { replaced });
         let now = cx.last_now;
         self.reconfigure(cx, shards, changes, now);
     }
@@ -84,18 +86,25 @@ impl Clients {
     fn roll_back_config(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
         let Some(rollback) = self.config_rollbacks.remove(&conn) else { return };
         let mut former = Reconfigured::default();
-        if let Some(Replaced { old, new }) = rollback.max_memory
-            && new == self.max_memory_bytes
-        {
-            former.max_memory = Some(old);
-        }
-        for (name, Replaced { old, new }) in rollback.settings {
-            if self.settings.text(name) == new {
+        let mut defaults = Vec::new();
+        for Replaced { name, old, was_set, new } in rollback.replaced {
+            if self.settings.text(name) != new {
+                continue;
+            }
+            if name == MAX_MEMORY {
+                former.max_memory = old.parse().ok();
+            } else {
                 former.settings.push((name, old));
+            }
+            if !was_set {
+                defaults.push(name);
             }
         }
         let now = cx.last_now;
         self.reconfigure(cx, shards, former, now);
+        for name in defaults {
+            self.settings.unset(name);
+        }
     }
 }
 
@@ -122,9 +131,26 @@ mod tests {
             clients.settings.change(vec![("slowlog-max-len", "8".to_owned())]);
             clients.on_config_reply(cx, shards, CLIENT, reply.as_bytes());
             assert_eq!(clients.settings.text("timeout"), timeout, "{reply}");
-            assert_eq!(clients.max_memory_bytes, max_memory_bytes, "{reply}");
             assert_eq!(clients.settings.text("slowlog-max-len"), "8", "{reply}");
             assert!(clients.config_rollbacks.is_empty());
+            assert_eq!(host.node.take_max_memory(), Some(max_memory_bytes), "{reply}");
+        }
+    }
+
+    #[test]
+    fn failed_config_set_adds_nothing_to_a_rewrite() {
+        for earlier in [Vec::new(), vec![("timeout", "0"), (MAX_MEMORY, "500000000")]] {
+            let mut host = Host::start(None, BTreeMap::new());
+            let crate::Node { cx, shards, clients, .. } = &mut host.node;
+            for (name, value) in earlier {
+                clients.settings.change(vec![(name, value.to_owned())]);
+            }
+            let before = clients.settings.to_keep(&cx.options);
+            let settings = vec![("timeout", "50".to_owned())];
+            let changes = Reconfigured { max_memory: Some(1 << 30), settings };
+            clients.reconfigure_until_reply(cx, shards, CLIENT, changes);
+            clients.on_config_reply(cx, shards, CLIENT, b"-CLUSTERDOWN shard 0\r\n");
+            assert_eq!(clients.settings.to_keep(&cx.options), before);
         }
     }
 }

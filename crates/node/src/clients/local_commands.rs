@@ -260,7 +260,6 @@ impl Clients {
             cx.options.log_level = self.settings.log_level();
         }
         if let Some(max_bytes) = max_memory {
-            self.max_memory_bytes = max_bytes;
             self.settings.change(vec![(MAX_MEMORY, max_bytes.to_string())]);
             shards.change_max_memory(cx, max_bytes, now);
         }

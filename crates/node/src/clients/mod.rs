@@ -132,8 +132,6 @@ pub(crate) struct Clients {
     metadata: MetadataState,
     /// The settings that clients have changed and that only the client side uses.
     settings: Settings,
-    /// The memory limit that a client has set; 0 for the limit at startup.
-    max_memory_bytes: u64,
     /// The former settings of each `CONFIG SET` that waits for the meta shard.
     config_rollbacks: BTreeMap<ConnId, ConfigRollback>,
     first_settings: FirstSettings,
@@ -172,7 +170,6 @@ impl Clients {
             acl,
             metadata: MetadataState::new(cx),
             settings: Settings::new(cx.options.log_level),
-            max_memory_bytes: 0,
             config_rollbacks: BTreeMap::new(),
             first_settings: FirstSettings::DueAt(Time(0)),
             file_writers: VecDeque::new(),

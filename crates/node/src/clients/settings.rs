@@ -78,6 +78,11 @@ impl Settings {
         self.changed.get(name).map(String::as_str).or_else(first).expect("a known setting")
     }
 
+    /// Whether the start or a client has set a value, even one that equals the default.
+    pub(crate) fn is_set(&self, name: &str) -> bool {
+        self.changed.contains_key(name)
+    }
+
     /// The value of an integer setting. Panics for any other setting.
     pub(crate) fn number(&self, name: &str) -> i64 {
         self.text(name).parse().expect("an integer setting")
@@ -133,5 +138,11 @@ impl Settings {
         if let Some(text) = self.changed.get(OUTPUT_LIMITS) {
             self.output_limits = self.output_limits.with(text).expect("the text was checked");
         }
+    }
+
+    /// Marks a setting as never set, so that `CONFIG REWRITE` omits it. The setting must have its
+    /// default, since the parts that keep a copy do not learn of this call.
+    pub(crate) fn unset(&mut self, name: &str) {
+        self.changed.remove(name);
     }
 }
