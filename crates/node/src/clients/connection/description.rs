@@ -80,7 +80,7 @@ impl Client {
             self.unread() + running_bytes,
             self.buffer.capacity() - self.buffer.len(),
             self.args().bytes().len(),
-            self.transaction.bytes(),
+            self.transaction.queued_bytes(),
             self.reply_bytes(),
             self.pending(),
             self.reply_bytes() + self.unsent,

@@ -51,6 +51,8 @@ pub(super) struct Queue {
     /// The size of all commands so far, with their overhead and their stored replies. The sum goes
     /// on after the commands were dropped for exceeding the limit.
     bytes: usize,
+    /// The part of `bytes` that was dropped, and so takes no memory.
+    dropped_bytes: usize,
     /// The database chosen by a queued `SELECT`.
     database: Option<u8>,
     /// Whether a command was rejected, which aborts the transaction.
@@ -71,10 +73,10 @@ pub(crate) struct Queued {
 }
 
 impl Transaction {
-    /// The bytes of the queued commands.
+    /// The memory of the queued commands, bytes.
     pub(super) fn queued_bytes(&self) -> usize {
         match self {
-            Self::Open(queue) => queue.bytes,
+            Self::Open(queue) => queue.bytes - queue.dropped_bytes,
             Self::Closed => 0,
         }
     }
@@ -106,11 +108,6 @@ impl Transaction {
             Self::Closed => None,
             Self::Open(queue) => Some(&queue.commands),
         }
-    }
-
-    /// The memory of the queued commands, bytes.
-    pub(super) fn bytes(&self) -> usize {
-        if let Self::Open(queue) = self { queue.bytes } else { 0 }
     }
 
     /// The queued commands, mutably.
@@ -203,6 +200,7 @@ impl Transaction {
             queue.refused = true;
             // The commands will never run, so their memory goes at once.
             queue.commands = Vec::new();
+            queue.dropped_bytes = queue.bytes;
             let text = format!("ERR the transaction exceeds the limit of {bytes_max} bytes");
             return encode::error(out, text);
         }
@@ -277,4 +275,26 @@ impl Client {
 /// Whether a command reads an index in every shard.
 fn is_search(spec: &Spec) -> bool {
     matches!(spec.route, Route::Search(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_kv::command::resolve;
+
+    use super::*;
+
+    #[test]
+    fn oversized_transaction_holds_no_memory_and_refuses_later_commands() {
+        let args = ArgsBuf::from_slices(&[b"PING".as_slice()]);
+        let spec = resolve(args.as_args()).expect("PING is a command");
+        let mut transaction = Transaction::begin();
+        // The limit has room for one command.
+        for (reply, holds_memory) in [("+QUEUED", true), ("-ERR", false), ("-ERR", false)] {
+            let mut out = Vec::new();
+            transaction.queue(spec, args.as_args(), 2 * COMMAND_BYTES, 1, &mut out);
+            assert!(out.starts_with(reply.as_bytes()), "{reply}");
+            assert_eq!(transaction.queued_bytes() > 0, holds_memory);
+        }
+        assert!(transaction.is_refused());
+    }
 }
