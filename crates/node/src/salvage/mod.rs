@@ -153,6 +153,7 @@ impl Salvage {
             found.commits = resolution.commits.remove(shard).unwrap_or_default();
             // A snapshot does not show the transactions that ended before it. If this log may lack
             // committed entries, a newer snapshot of another data shard may have the rest of one.
+            // Only the leaders' clocks order two logs, so skew can make a snapshot look older.
             let hides = |(other, it): (&ShardId, &ShardHistory)| {
                 let may_hide = !found.is_complete && ![*shard, *other].contains(&META);
                 (may_hide && it.snapshot_clock_ms > history.last_clock_ms).then_some(*other)
