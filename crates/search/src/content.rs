@@ -86,6 +86,20 @@ impl<'a> Content<'a> {
         }
     }
 
+    /// Reads the content of an indexed document for a search. The search indexes no word, and so
+    /// needs no spare work for that.
+    pub(crate) fn for_search(
+        schema: &Schema,
+        document: Document<'a>,
+        work: &mut Work,
+    ) -> Result<Self> {
+        Self::read(schema, document, work).map_err(|error| match error {
+            // The limit is that of the whole search, so no field is at fault.
+            Error::InField { cause, .. } if cause.is_out_of_work() => *cause,
+            other => other,
+        })
+    }
+
     fn read(schema: &Schema, document: Document<'a>, work: &mut Work) -> Result<Self> {
         let mut fields = Vec::with_capacity(schema.fields.len());
         for (position, field) in schema.fields.iter().enumerate() {

@@ -28,8 +28,7 @@ pub(super) fn matched_terms(
     document: Document<'_>,
     work: &mut Work,
 ) -> Result<Value> {
-    // No result depends on the seed, so 0 serves.
-    let content = Content::of(schema, document, 0, work)?;
+    let content = Content::for_search(schema, document, work)?;
     let mut words = vec![BTreeSet::new(); schema.fields.len()];
     for (values, words) in content.fields.iter().zip(&mut words) {
         for text in &values.texts {
@@ -116,5 +115,27 @@ impl Finder<'_> {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::definition::Definition;
+    use crate::error::Error;
+    use crate::work::NEW_WORD;
+
+    #[test]
+    fn terms_fail_only_at_the_limit_of_the_search() {
+        let schema = ["SCHEMA", "t", "TEXT"].map(str::as_bytes);
+        let definition = Definition::parse(&schema).expect("the definition is valid");
+        let fields = [("t".as_bytes(), "1 2 3 4 5 6".as_bytes())];
+        let terms_within = |work_max: u64| {
+            let work = &mut Work::up_to(work_max);
+            matched_terms(&definition.schema, &Query::default(), Document::Hash(&fields), work)
+        };
+        // This work is too little to index the six words.
+        assert_eq!(terms_within(4 * NEW_WORD), Ok(Value::Null));
+        assert_eq!(terms_within(LOOKUP), Err(Error::OutOfWork(LOOKUP)));
     }
 }
