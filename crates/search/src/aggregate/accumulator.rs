@@ -314,8 +314,11 @@ fn insert_distinct(
     // least spelling, so that the order of rows can't decide.
     if distinct.get(value).is_none_or(|known| value.is_spelled_before(known)) {
         // A node of the tree is about two thirds full.
-        budget.allocate(size_of::<Value>() * 3 / 2 + value.heap_bytes())?;
-        distinct.replace(value.without_negative_zero());
+        let node_bytes = size_of::<Value>() * 3 / 2;
+        if let Some(replaced) = distinct.replace(value.without_negative_zero()) {
+            budget.release(node_bytes + replaced.heap_bytes());
+        }
+        budget.allocate(node_bytes + value.heap_bytes())?;
     }
     Ok(())
 }

@@ -226,6 +226,7 @@ impl<'a> Groups<'a> {
         // The least spelling stands for the group, whichever row came first.
         for (known, value) in self.all[index].values.iter_mut().zip(values) {
             if value.is_spelled_before(known) {
+                budget.release(known.heap_bytes());
                 budget.allocate(value.heap_bytes())?;
                 *known = value.without_negative_zero();
             }
@@ -285,5 +286,33 @@ fn elements(value: &Value) -> &[Value] {
         Value::List(list) if list.is_empty() => &[Value::Null],
         Value::List(list) => list,
         _ => slice::from_ref(value),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::aggregate::Memory;
+    use crate::work::Work;
+
+    /// The counted memory after rows with these spellings of one number. The number is both the
+    /// key of the group and the input of `TOLIST`.
+    fn bytes_after(spellings: &[&str]) -> usize {
+        let list = Reducer { kind: Kind::ToList, input: Some(0), by: None, opens_lists: false };
+        let grouping = Grouping { keys: vec![0], reducers: vec![list] };
+        let mut groups = Groups::new(&grouping, 0);
+        let mut work = Work::up_to(u64::MAX);
+        let budget = &mut Budget { work: &mut work, memory: &mut Memory::up_to(None) };
+        for spelling in spellings {
+            let mut slots = Slots::default();
+            slots.set(0, Some(Value::Number(1.0).shown_as(spelling.as_bytes().to_vec())));
+            groups.add(spelling.as_bytes(), &slots, budget).expect("the rows are small");
+        }
+        budget.bytes()
+    }
+
+    #[test]
+    fn replaced_spelling_counts_no_memory() {
+        assert_eq!(bytes_after(&["[1,30]", "[1,2]"]), bytes_after(&["[1,2]"]));
     }
 }
