@@ -17,6 +17,7 @@ use flotilla_resp::Value;
 
 use crate::clock::Micros;
 use crate::mixed::model::{CellSet, Data, Evictable, Model, cells_everywhere, cells_in, cells_of};
+use crate::mixed::searches::repeated_key;
 use crate::mixed::vocabulary::is_among;
 use crate::mixed::{KeySet, Step, members};
 use crate::trace::mixed;
@@ -412,9 +413,18 @@ fn run_step(model: &mut Model, operation: &Operation, at: usize, mut data: Data)
     if step.spec.is_write() {
         model.store(&mut data, cells);
     }
-    let describe =
-        |expected| format!("the model replies to `{}` with {}", step.text(), brief(&expected));
-    (checked.map_err(describe), data)
+    (checked.map_err(|expected| describe_mismatch(step, reply.as_ref(), &expected)), data)
+}
+
+/// Says why a step's reply does not fit the model's reply `expected`.
+fn describe_mismatch(step: &Step, reply: Option<&Value>, expected: &Value) -> String {
+    // The model's reply has only the rows of one shard, and those may all be right.
+    if step.is_search()
+        && let Some(key) = reply.and_then(repeated_key)
+    {
+        return format!("the reply to `{}` repeats the key `{}`", step.text(), key.escape_ascii());
+    }
+    format!("the model replies to `{}` with {}", step.text(), brief(expected))
 }
 
 /// Whether `HSETEX` has stored its fields. With an expiry in the past, the command creates an

@@ -4,7 +4,7 @@
 //! its own. At that moment, the rows of the shard's keys must be those of a search without an index
 //! in the model. So a search must wait for locks, expiry and moves like any other read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_resp::Value;
 use flotilla_search::{Definition, Document, Request, Verb, reply_without_index};
@@ -37,6 +37,8 @@ const OPTIONS: &str = "LIMIT 0 5000 DIALECT 2";
 
 /// The rows of a reply: the fields by key.
 type Rows<'a> = BTreeMap<&'a [u8], &'a Value>;
+/// The key and the fields of one row.
+type Row<'a> = (&'a [u8], &'a Value);
 
 /// Whether a theme with this type of values has searches.
 pub(super) fn is_indexed(group: &str) -> bool {
@@ -117,8 +119,23 @@ fn pairs_of(reply: &Value) -> Vec<(&[u8], &[u8])> {
     words.chunks(2).filter_map(|pair| pair[0].as_bytes().zip(pair[1].as_bytes())).collect()
 }
 
-/// The rows of a reply in either protocol. `None` unless the total counts each row once.
+/// The first key that the reply of a search has in two rows.
+pub(crate) fn repeated_key(reply: &Value) -> Option<&[u8]> {
+    let (_, rows) = total_and_rows(reply)?;
+    let mut seen = BTreeSet::new();
+    rows.into_iter().map(|(key, _)| key).find(|key| !seen.insert(*key))
+}
+
+/// The rows of a reply by key. `None` unless the total counts each row once.
 fn rows_of(reply: &Value) -> Option<Rows<'_>> {
+    let (total, rows) = total_and_rows(reply)?;
+    let count = rows.len();
+    let rows: Rows<'_> = rows.into_iter().collect();
+    (rows.len() == count && *total == Value::Integer(count as i64)).then_some(rows)
+}
+
+/// The total and the rows of a reply in either protocol. `None` if the reply is malformed.
+fn total_and_rows(reply: &Value) -> Option<(&Value, Vec<Row<'_>>)> {
     let (total, rows): (&Value, Vec<_>) = match reply {
         Value::Array(parts) if matches!(parts.first(), Some(Value::Integer(_))) => {
             (&parts[0], parts[1..].chunks(2).map(|row| (row.first(), row.get(1))).collect())
@@ -129,10 +146,9 @@ fn rows_of(reply: &Value) -> Option<Rows<'_>> {
             (field_of(reply, "total_results")?, results.iter().map(row).collect())
         }
     };
-    let count = rows.len();
     let rows = rows.into_iter().map(|(key, fields)| key?.as_bytes().zip(fields));
-    let rows: Rows<'_> = rows.collect::<Option<_>>()?;
-    (rows.len() == count && *total == Value::Integer(count as i64)).then_some(rows)
+    let rows: Vec<Row<'_>> = rows.collect::<Option<_>>()?;
+    Some((total, rows))
 }
 
 /// A field of a map that was downgraded to an array.
@@ -164,5 +180,18 @@ mod tests {
         assert!(!accepts(&[("mix:0:a", "old")]));
         assert!(!accepts(&[("mix:0:a", "new"), ("mix:0:a", "new")]));
         assert!(!accepts(&[("mix:0:a", "new"), ("mix:0:b", "gone")]));
+    }
+
+    #[test]
+    fn repeated_key_is_named() {
+        let reply_with = |keys: &[&str]| {
+            let mut reply = vec![Value::Integer(keys.len() as i64)];
+            for key in keys {
+                reply.extend([Value::Bulk((*key).into()), Value::Array(Vec::new())]);
+            }
+            Value::Array(reply)
+        };
+        assert_eq!(repeated_key(&reply_with(&["a", "b"])), None);
+        assert_eq!(repeated_key(&reply_with(&["a", "b", "c", "b"])), Some("b".as_bytes()));
     }
 }
