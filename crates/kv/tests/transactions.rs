@@ -499,6 +499,20 @@ fn a_prepared_write_commits_on_the_value_that_it_has_seen_although_that_has_expi
 }
 
 #[test]
+fn prepared_delete_counts_an_expired_key_while_expiry_is_paused() {
+    let level = Gate::PausedDeletes.level();
+    for (level, count) in [(level - 1, ":0 "), (level, ":1 ")] {
+        let mut shard = Shard { version: table_version(level), ..Shard::new() };
+        shard.apply(1, &["SET a 1 PX 5"]);
+        assert_eq!(shard.replies(1, &["FLOTILLA EXPIRY PAUSE"]), ["+OK "]);
+        shard.now_ms += 9;
+        assert_eq!(shard.replies(1, &[HOLD, "DEL a"]), ["+OK ", count], "level {level}");
+        shard.apply(1, &[COMMIT]);
+        assert_eq!(shard.machine.key_count(), 0, "level {level}");
+    }
+}
+
+#[test]
 fn a_prepared_transaction_locks_all_its_watched_keys() {
     for key in ["a", "b"] {
         let mut shard = Shard::new();

@@ -213,6 +213,8 @@ gates! {
     /// A write of a hash field's present value, and an `LTRIM` that removes nothing, count as
     /// changes of their key, and so break its watches.
     EqualWrites = 5,
+    /// While expiry is paused, a `DEL` over several shards counts the expired keys that it removes.
+    PausedDeletes = 5,
 }
 
 impl Gate {
