@@ -70,6 +70,8 @@ pub(crate) fn setid(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
             group.entries_read = entries_read;
         });
     })?;
+    // Redis emits the event even if the group stays the same.
+    call.report("xgroup-setid");
     encode::ok(out);
     Ok(())
 }

@@ -240,6 +240,8 @@ pub(crate) fn xsetid(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
         entries_added: entries_added.unwrap_or(head.entries_added),
     };
     call.edit(key, |stream: &mut StreamEdit| stream.set_head(head))?;
+    // Redis emits the event even if the metadata stays the same.
+    call.report("xsetid");
     encode::ok(out);
     Ok(())
 }

@@ -164,7 +164,7 @@ const GROUP_COMMANDS: &[Spec] = &[
         summary: "Sets the ID after which a consumer group continues reading.",
         syntax: "key group id|$ [ENTRIESREAD entries-read]",
         run: Run::Write(group::setid),
-        events: Events::Stream("xgroup-setid"),
+        events: Events::Reported,
         ..GROUP
     },
 ];
@@ -416,7 +416,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Sets a stream's last ID; new entries must have a greater ID.",
         syntax: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
         run: Run::Write(stream::xsetid),
-        events: Events::Stream("xsetid"),
+        events: Events::Reported,
         ..CHANGE
     },
     Spec {
