@@ -31,7 +31,7 @@ use super::slots::TableId;
 use super::snapshot_view::SnapshotView;
 use super::sub_table::{Bucket, Removed};
 use crate::hashing::KeyHasher;
-use crate::values::{Collection, Form, Hash};
+use crate::values::{Collection, Form};
 
 /// The parts of a keyspace that a change to one table needs.
 pub(super) struct Change<'a> {
@@ -252,16 +252,10 @@ impl Change<'_> {
         let item = due.min_by_key(ItemView::key);
         let item = item.expect("the order of expiry names only present keys");
         let key = item.key().to_vec();
-        let fields = Hash::of(self.hasher, item.content(), now_ms);
-        let has_live_fields = fields.is_some_and(|fields| fields.len() > 0);
-        let expired = if item.is_expired(now_ms) {
-            Expired::Key
-        } else if has_live_fields {
-            return (key, Expired::SomeFields);
-        } else {
-            Expired::AllFields
-        };
-        self.remove_item(hash, &key);
+        let expired = Expired::of(self.hasher, &item, now_ms);
+        if expired != Expired::SomeFields {
+            self.remove_item(hash, &key);
+        }
         (key, expired)
     }
 

@@ -18,8 +18,10 @@
 //! - Each removal becomes a `DEL` or `HDEL` for the *feeds*, the readers of the shard's changes
 //!   (`feeds.rs`). A Redis replica removes no expired key by itself.
 
+use super::item::ItemView;
 use super::{BEFORE_ANY_EXPIRY_MS, Keyspace, LockedKey, TableId};
-use crate::values::HashEdit;
+use crate::hashing::KeyHasher;
+use crate::values::{Hash, HashEdit};
 
 /// Maximum number of expired fields that one purge step removes from a hash. The limit bounds the
 /// work of an entry. Replicas must agree on the number, since it decides which fields remain.
@@ -46,6 +48,16 @@ pub(super) enum Expired {
 }
 
 impl Expired {
+    /// The expired part of an item that is due at `now_ms`.
+    pub(super) fn of(hasher: &KeyHasher, item: &ItemView<'_>, now_ms: u64) -> Self {
+        if item.is_expired(now_ms) {
+            return Self::Key;
+        }
+        let fields = Hash::of(hasher, item.content(), now_ms);
+        let has_live_fields = fields.is_some_and(|fields| fields.len() > 0);
+        if has_live_fields { Self::SomeFields } else { Self::AllFields }
+    }
+
     /// The keyspace events of the removal, as in Redis.
     fn events(self) -> &'static [&'static str] {
         match self {
@@ -143,12 +155,9 @@ impl Keyspace {
         key: &[u8],
         now_ms: u64,
     ) -> &'static [&'static str] {
-        let Some(stored) = self.find(at, key, BEFORE_ANY_EXPIRY_MS) else { return &[] };
-        if stored.expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms) {
-            Expired::Key.events()
-        } else {
-            Expired::AllFields.events()
-        }
+        let stored = self.slots.get(at).and_then(|table| table.find(self.hasher.hash(key), key));
+        let Some(item) = stored else { return &[] };
+        Expired::of(&self.hasher, &item, now_ms).events()
     }
 
     /// The latest time up to `now_ms` at which this key has not expired. That is `now_ms` for a key
