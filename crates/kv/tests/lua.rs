@@ -421,6 +421,9 @@ fn meta_keeps_functions_and_scripts() {
     let name = flotilla_lua::sha1_hex(b"return 1");
     assert_eq!(ask(&["SCRIPT", "LOAD", "return 1"]), format!("$40 {name} "));
     assert!(ask(&["SCRIPT", "LOAD", "return }"]).starts_with("-ERR Error compiling script "));
+    // A script above the limit of all scripts fails before it can evict the first one.
+    let long = format!("return 1{}", " ".repeat(8 << 20));
+    assert!(ask(&["SCRIPT", "LOAD", &long]).ends_with("script too long "));
     let metadata = meta.machines[0].metadata().expect("there are some");
     let found = flotilla_kv::functions::loaded_script(metadata, &name);
     assert_eq!(found, Some(&b"return 1"[..]));

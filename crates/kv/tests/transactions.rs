@@ -444,6 +444,20 @@ fn breaks_watch(level: u8, first: &str, second: &str) -> bool {
 }
 
 #[test]
+fn watch_of_an_unpurged_key_emits_its_expiry_once() {
+    let mut shard = Shard::new();
+    shard.apply(1, &["SET c 1 PX 5", "SET b 1 PX 9"]);
+    // The purge stops at a locked key.
+    shard.apply(1, &[HOLD, "INCR c"]);
+    shard.now_ms += 9;
+    shard.machine.set_listeners(true);
+    shard.apply(2, &["FLOTILLA WATCH 2 1 5 b"]);
+    let events = shard.machine.take_key_events();
+    let events: Vec<_> = events.iter().map(|it| (it.event, it.key.as_slice())).collect();
+    assert_eq!(events, [("expired", b"b".as_slice())]);
+}
+
+#[test]
 fn a_resend_of_an_aborted_transaction_runs_no_command() {
     let mut shard = Shard::new();
     shard.apply(2, &["FLOTILLA WATCH 2 1 5 a"]);

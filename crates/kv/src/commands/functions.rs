@@ -9,8 +9,9 @@
 //!
 //! # Invariants
 //! - No function is in two libraries. Names of functions are compared without regard to case.
-//! - A `FUNCTION` command that is refused changes no record. `SCRIPT LOAD` differs: a script that
-//!   does not fit even alone has evicted all others before it fails.
+//! - A command that is refused changes no record, with one exception. The compiler's limit of work
+//!   refuses code long before the limit of all scripts, but does not count the `#!` line. A script
+//!   with megabytes in that line may not fit even alone, and evicts all others before it fails.
 
 use flotilla_lua::Function;
 use flotilla_resp::encode;

@@ -134,8 +134,8 @@ impl Keyspace {
     /// Removes a key at once if it has expired. `WATCH` calls this first: otherwise the later purge
     /// would break the watch of a key that was already absent.
     ///
-    /// Unlike a purge in the order of the index, this emits no `expired` event, and does not count
-    /// in `Keyspace::expired`.
+    /// The removal does not count in `Keyspace::expired`. `execute/events.rs` emits the keyspace
+    /// events, as for every command that meets an expired key.
     pub(crate) fn purge_key(&mut self, at: TableId, key: &[u8], now_ms: u64) {
         let is_live = self.find(at, key, now_ms).is_some();
         if is_live {
