@@ -1,7 +1,7 @@
 //! One node with its log, its disk and its pending events.
 
 use flotilla_node::{
-    Boot, ConnId, Durability, Event, Node, Now, Options, Output, PortKind, Secrets,
+    Boot, ConnId, Durability, Event, Job, Node, Now, Options, Output, PortKind, Secrets,
 };
 use flotilla_shard::{Layout, NodeId};
 use flotilla_storage::{AlignedBuffer, Disk as _, FrameWrite, Log, MemoryDisk};
@@ -16,6 +16,7 @@ pub(super) enum Incoming {
     Closed { conn: ConnId },
     Received { conn: ConnId, bytes: Vec<u8> },
     Written { batch: u64, frame: u64, data: AlignedBuffer },
+    JobsDone { jobs: Vec<Job> },
 }
 
 /// A node with its log and disk.
@@ -105,6 +106,12 @@ impl Machine {
                 Incoming::Accepted { conn, port_kind, remote, local } => {
                     let (remote, local) = (std::mem::take(remote), std::mem::take(local));
                     Event::Accepted { conn: *conn, port_kind: *port_kind, remote, local }
+                }
+                Incoming::JobsDone { jobs } => {
+                    for job in jobs.drain(..) {
+                        self.node.finish_job(now, job);
+                    }
+                    continue;
                 }
             };
             self.node.handle(now, event);

@@ -3,7 +3,7 @@
 //! Each node is a whole [`Node`] with its [`Log`], as in a server. Sockets are queues and disks are
 //! memory; sockets, disks and clients are not measured. A bench measures the turns of a node
 //! ([`Machine::turn`]): bytes are decoded, routed, proposed, framed for the log, replicated,
-//! acknowledged, applied and answered. The bench passes a [`Meter`] that runs every turn.
+//! acknowledged, applied and answered. The bench passes a [`Meter`] that runs every turn and job.
 //!
 //! Invariants: a run is a function of the load, so two runs execute the same instructions; any
 //! error reply ends the run.
@@ -17,7 +17,7 @@ mod scripts;
 
 use std::collections::BTreeMap;
 
-use flotilla_node::{ConnId, Node, Now, Output, PortKind};
+use flotilla_node::{ConnId, Job, Node, Now, Output, PortKind};
 use flotilla_raft::Time;
 use flotilla_shard::{Layout, NodeId, ShardId};
 
@@ -221,6 +221,19 @@ impl ThreeNodes {
         machine.inbox.clear();
         machine.write_frame();
         self.carry_out(at);
+        self.run_jobs(at, meter);
+    }
+
+    /// Does the work of the server's job threads, which counts as the node's. The node gets the
+    /// jobs back in its next turn.
+    fn run_jobs(&mut self, at: usize, meter: &mut Meter<'_>) {
+        let machine = &mut self.machines[at];
+        let mut jobs: Vec<Job> = std::iter::from_fn(|| machine.node.take_job()).collect();
+        if jobs.is_empty() {
+            return;
+        }
+        meter(at, &mut || jobs.iter_mut().for_each(Job::run));
+        machine.inbox.push(Incoming::JobsDone { jobs });
     }
 
     fn carry_out(&mut self, at: usize) {
