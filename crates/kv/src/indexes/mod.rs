@@ -502,6 +502,16 @@ mod tests {
     use super::*;
     use crate::internal::Internal;
 
+    /// A former leader may have answered from any index up to the version `led_since`.
+    #[test]
+    fn progress_is_shown_only_for_an_index_that_is_newer_than_the_leadership() {
+        let is_shown = |led_since| {
+            let indexes = Indexes { led_since, ..Indexes::default() };
+            indexes.may_show_progress(IndexId(5), &Build::new(true, None))
+        };
+        assert_eq!([Some(4), Some(5), Some(6), None].map(is_shown), [true, false, false, false]);
+    }
+
     #[test]
     fn panic_of_an_index_fails_only_searches() {
         let mut machine = Machine::new(1, &[]);

@@ -152,19 +152,47 @@ mod tests {
         Ok(())
     }
 
-    /// Regression: the client blocked for ever, since the leader had not applied the write yet.
-    #[test]
-    fn pop_fails_on_a_string_that_only_a_follower_has_committed() -> Result<(), String> {
-        let (mut world, [leader, one, other]) = zones("quorum")?;
-        let (writer, popper) =
-            (Conversation::open(&mut world, one)?, Conversation::open(&mut world, leader)?);
+    /// Sends a write, and cuts off all messages to the leader as soon as its log has the entry. So
+    /// the writer gets a reply only by an early commit.
+    fn write_without_acks(
+        world: &mut World,
+        [leader, one, other]: [usize; 3],
+        writer: Conversation,
+        command: &[&str],
+    ) -> Result<(), String> {
         let last = |world: &World| Some(world.cluster.node_at(leader)?.core(SHARD)?.last_index());
-        let before = last(&world);
-        writer.send(&mut world, &[SET]);
-        while last(&world) == before {
+        let before = last(world);
+        writer.send(world, &[command]);
+        while last(world) == before {
             world.run_for(50)?;
         }
         world.cluster.set_cut([(one, leader), (other, leader)]);
+        Ok(())
+    }
+
+    /// A client that knew of its push early could take the element before the blocked client.
+    #[test]
+    fn follower_commits_a_push_early_only_if_it_wakes_no_client() -> Result<(), String> {
+        for (key, replies) in [("other", 1), ("jobs", 0)] {
+            let (mut world, machines @ [leader, follower, _]) = zones("quorum")?;
+            let popper = Conversation::open(&mut world, leader)?;
+            let pusher = Conversation::open(&mut world, follower)?;
+            popper.send(&mut world, &[&["BLPOP", "jobs", "0"]]);
+            world.run_for(20 * ONE_WAY)?;
+            write_without_acks(&mut world, machines, pusher, &["RPUSH", key, "mail"])?;
+            world.run_for(10 * ONE_WAY)?;
+            assert_eq!(pusher.received(&mut world).len(), replies, "{key}");
+        }
+        Ok(())
+    }
+
+    /// Regression: the client blocked for ever, since the leader had not applied the write yet.
+    #[test]
+    fn pop_fails_on_a_string_that_only_a_follower_has_committed() -> Result<(), String> {
+        let (mut world, machines @ [leader, follower, _]) = zones("quorum")?;
+        let writer = Conversation::open(&mut world, follower)?;
+        let popper = Conversation::open(&mut world, leader)?;
+        write_without_acks(&mut world, machines, writer, SET)?;
         writer.replies(&mut world)?;
         popper.send(&mut world, &[&["BLPOP", "k", "0"]]);
         world.run_for(5 * ONE_WAY)?;
