@@ -9,6 +9,7 @@ use flotilla_kv::command::{Spec, resolve, table_version};
 use flotilla_kv::eviction::{Choice, Evictor};
 use flotilla_kv::execute::home_call::HomeCall;
 use flotilla_kv::execute::read_batch;
+use flotilla_kv::rare::{Limit, simulate};
 use flotilla_kv::scripts::ScriptCall;
 use flotilla_kv::{
     Answers, ArgsBuf, Audit, ChunkHead, ChunkWriter, EntryWriter, KeySums, Machine, Origin,
@@ -142,6 +143,22 @@ fn who_wants_a_locked_key_waits_in_order() {
         assert!(shard.machine.lock_queue_end().is_none() && !shard.machine.has_open_transactions());
     }
     assert_eq!(shard.machine.state_hash(), other.machine.state_hash());
+}
+
+/// The reply to the first `GETEX` fills the session, so the shard postpones the second.
+#[test]
+fn no_write_overtakes_a_waiting_write_that_is_postponed() {
+    simulate(None, &[Limit::LongReplyBytes]);
+    let mut shard = Shard::new();
+    shard.apply(1, &["SETRANGE a 300 x"]);
+    shard.apply(1, &[HOLD, "APPEND a y"]);
+    for line in ["GETEX a", "GETEX a", "SET b 1"] {
+        assert!(shard.apply(2, &[line]).is_empty(), "{line} waits");
+        shard.keeps_epoch = true;
+    }
+    shard.keeps_epoch = false;
+    shard.apply(1, &[COMMIT]);
+    assert_eq!(shard.replies(1, &["EXISTS b"]), [":0 "]);
 }
 
 #[test]

@@ -412,6 +412,20 @@ fn leader_gets_its_own_lease_by_a_round_and_reads_no_uncommitted_entry() {
 }
 
 #[test]
+fn leased_read_of_a_leader_covers_an_announced_entry() {
+    let mut leader = replica(LEASE);
+    leader.raft.enable_read_leases();
+    let (mut leader, term) = lead(leader);
+    beat(&mut leader);
+    leader.hear(2, term, answer(1));
+    leader.step(propose(2));
+    leader.raft.commit_early_at(id(2));
+    leader.written();
+    assert_eq!(leader.raft.commit_index(), Index(1));
+    assert_eq!(leader.raft.leased_index(leader.now), Some(Index(2)));
+}
+
+#[test]
 fn new_leader_waits_for_nobody_while_leases_are_off() {
     let mut leader = replica(0);
     leader.raft.enable_read_leases();

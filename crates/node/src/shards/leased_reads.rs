@@ -240,7 +240,8 @@ mod tests {
     use flotilla_kv::{ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Origin, TABLE_VERSION};
 
     use super::*;
-    use crate::testing::Host;
+    use crate::event::Event;
+    use crate::testing::{CLIENT, Host};
 
     const SHARD: ShardId = ShardId(1);
 
@@ -282,6 +283,16 @@ mod tests {
         shards.start_replica(cx, SHARD, (earlier.id, &[]), now);
         let replica = shards.replicas.get(SHARD).expect("it has started");
         assert!(replica.unapplied.warnings.covers(b"c", now.time));
+    }
+
+    #[test]
+    fn a_read_after_readonly_overtakes_no_write_of_its_connection() {
+        let mut host = holder();
+        host.take_answer();
+        let bytes = b"READONLY\r\nRPUSH c x\r\nLLEN c\r\n";
+        host.tell(Event::Received { conn: CLIENT, bytes });
+        host.wait(10_000);
+        assert_eq!(host.take_answer(), "+OK\r\n:1\r\n:1\r\n");
     }
 
     #[test]

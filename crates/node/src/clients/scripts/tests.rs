@@ -120,6 +120,27 @@ fn an_undone_swap_breaks_no_watch() {
     assert!(host.take_answer_of(OTHER).ends_with("*1\r\n$1\r\n1\r\n"));
 }
 
+/// `DBSIZE` makes a call exclusive if the node has several shards.
+#[test]
+fn a_write_before_a_swap_ends_in_the_other_database() {
+    let script = "redis.call('DBSIZE') redis.call('SET', 'k', 1) return redis.call('SWAPDB', 0, 1)";
+    for mut host in hosts() {
+        assert_eq!(eval(&mut host, script, &[]), "+OK ");
+        assert_eq!(ask(&mut host, "EXISTS k\nSELECT 1\nEXISTS k"), ":0 +OK :1 ");
+    }
+}
+
+/// An exclusive call ships the push to the large list's shard, and fetches the list for the pop.
+#[test]
+fn a_fetched_value_has_the_earlier_writes_of_its_script() {
+    let script = "redis.call('DBSIZE') redis.call('RPUSH', 'list', 2) \
+                  return redis.call('RPOP', 'list', 1)";
+    for mut host in hosts() {
+        assert_eq!(ask(&mut host, &format!("RPUSH list {} 1", "x".repeat(30_000))), ":2 ");
+        assert_eq!(eval(&mut host, script, &[]), "*1 $1 2 ");
+    }
+}
+
 #[test]
 fn a_write_before_a_swap_breaks_a_watch() {
     let mut host = Host::with_shards(1, None, BTreeMap::new());

@@ -6,8 +6,10 @@ use flotilla_raft::ReplicaId;
 use flotilla_shard::{Slot, slot_of};
 
 use super::reads::SERVED_BYTES;
+use super::reservations::{Claim, ReadWait, Reservations};
 use super::*;
-use crate::transport::codec::ConfirmingTerm;
+use crate::shards::read_index::{self, ReadIndex};
+use crate::transport::codec::{BlockedId, ConfirmingTerm};
 
 const SHARD: ShardId = ShardId(1);
 
@@ -200,6 +202,34 @@ fn reads_wait_for_no_writes_but_their_own() {
     let round = lead.begin_round(Index(8));
     lead.on_read_ready(round, Index(0));
     assert!(!lead.has_servable(Index(7)) && lead.has_servable(Index(8)));
+}
+
+/// The table's clock stands still in an idle shard, so a follower would show expired keys.
+#[test]
+fn read_index_carries_the_present_clock() {
+    let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
+    let mut lead = LeaderState::new(Term(1), usize::MAX);
+    let mut replies = Replies::default();
+    let request = LeaderRead { slot: WHOLE_SHARD, args: read_index::request(Index(0)), ..read(1) };
+    lead.queue_read(SHARD, request, &mut replies);
+    let round = lead.begin_round(Index(0));
+    lead.on_read_ready(round, Index(0));
+    lead.serve(SHARD, Index(0), &machine, (Some(5_000), usize::MAX), &mut replies);
+    let granted = ReadIndex::decode(&replies.bytes).expect("the leader grants the request");
+    assert_eq!(granted.clock_ms, 5_000);
+}
+
+#[test]
+fn reservation_delays_only_the_reads_of_its_keys() {
+    let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
+    for (reserved, is_delayed) in [("k", true), ("other", false)] {
+        let key = machine.awaited_key(0, reserved.as_bytes()).expect("the shard has all slots");
+        let client = (BlockedId { at_ms: 1, number: 1 }, NodeId(1));
+        let mut reservations = Reservations::default();
+        reservations.add(client, Claim { keys: vec![key], is_cross_shard: false }, false);
+        let wait = &mut ReadWait::default();
+        assert_eq!(reservations.delays(&machine, &[read(1)], wait), is_delayed, "{reserved}");
+    }
 }
 
 /// One turn must not serve thousands of `KEYS` just because their replies are empty.

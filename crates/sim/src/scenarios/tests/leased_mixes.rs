@@ -97,6 +97,16 @@ fn follower_shows_no_state_between_a_push_and_the_woken_move() -> Result<(), Str
     Ok(())
 }
 
+/// By the follower's own clock, the key `page` has expired.
+#[test]
+fn reads_stay_local_at_a_follower_whose_clock_is_an_hour_ahead() -> Result<(), String> {
+    let mut mix = Mix::new()?;
+    mix.world.cluster.machines[mix.follower].clocks.set_wall(3_600_000);
+    let percent = mix.local_percent(|_, _| {})?;
+    assert!(percent >= 90, "{percent} %");
+    Ok(())
+}
+
 #[test]
 fn reads_stay_local_beside_scripts_that_only_read() -> Result<(), String> {
     let mut mix = Mix::new()?;
