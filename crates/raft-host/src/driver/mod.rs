@@ -33,6 +33,9 @@ use crate::{Cause, Config, Error, Failure, StateMachine};
 const REQUESTS_MAX: usize = 4096;
 /// Links stop reading while this many notices wait.
 const NOTICES_MAX: usize = 64;
+/// A sparse log with more segments relocates its oldest entries. Each start begins a segment, but
+/// writes too little to make a snapshot due. By default a snapshot comes at about half this number.
+const SEGMENTS_MAX: usize = 32;
 
 /// A report to the driver from one of its tasks or threads.
 enum Notice<M> {
@@ -212,12 +215,7 @@ impl<M: StateMachine> Driver<M> {
 
 /// The settings of the log. Segments begin small, so that a new replica starts at once.
 pub(crate) fn log_options() -> Options {
-    Options {
-        first_segment_bytes: Some(2 << 20),
-        // One snapshot frees all old segments, so the log need not relocate entries.
-        max_segments: usize::MAX,
-        ..Options::default()
-    }
+    Options { first_segment_bytes: Some(2 << 20), max_segments: SEGMENTS_MAX, ..Options::default() }
 }
 
 /// Returns a number from the kernel's generator.

@@ -179,6 +179,20 @@ fn full_disks_refuse_proposals_until_there_is_room() {
 }
 
 #[test]
+fn restarts_without_a_snapshot_do_not_pile_up_segments() {
+    let mut world = founded();
+    world.nodes[1].config.snapshot_after_bytes = u64::MAX;
+    for count in 2..52 {
+        world.crash(1, false);
+        world.start(1);
+        assert_eq!(increment(&mut world, 1), Ok(count));
+        world.run(100 * MILLISECOND);
+    }
+    let files = world.nodes[1].disk.list().expect("a disk in memory");
+    assert!(files.len() < 45, "50 restarts have left {files:?}");
+}
+
+#[test]
 fn leader_with_a_full_disk_hands_over() {
     let mut world = founded();
     world.nodes[0].disk.set_capacity(Some(0));
