@@ -365,6 +365,11 @@ impl KeyEffects<'_> {
 
     /// Replaces the key with its whole new value.
     fn value(&mut self, new: Entry<'_>) {
+        // The feeds would drop these effects. No budget counts the copies, and a script can change
+        // a long JSON document millions of times.
+        if !self.feeds.is_within_limits() {
+            return;
+        }
         if let Value::String(text) = new.value {
             return match new.expires_at_ms.map(|at_ms| self.time(at_ms)) {
                 Some(at) => self.push(b"SET", &[text, b"PXAT", &at]),
@@ -499,5 +504,33 @@ fn shortcut_of(spec: &Spec, args: Args<'_>) -> Option<Shortcut> {
         Some(Shortcut::Append)
     } else {
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::FeedTerms;
+    use crate::scope::SlotSet;
+    use crate::values::{Kind, Large};
+
+    #[test]
+    fn value_is_not_read_once_the_entry_is_above_the_limit_of_all_feeds() {
+        let mut keyspace = Keyspace::new(1);
+        let terms = FeedTerms { id: b"a", bytes_max: 100, now_ms: 1, owned: SlotSet::all() };
+        keyspace.open_feed(terms, 1);
+        let at = keyspace.table(slot_of(b"k"), 0);
+        let key = NamedKey { arg_index: 1, database: 0, at, name: b"k", old: None, old_len: 0 };
+        // Any read of a document without pieces panics.
+        let unreadable = Large::new(Kind::Json);
+        let new = Entry { value: Value::Large(&unreadable), expires_at_ms: None };
+
+        let mut full_len = 0;
+        keyspace.with_feeds(|keyspace, feeds| {
+            feeds.push(Tag::Command, 0, &[&[7; 1_000]]);
+            full_len = feeds.len();
+            KeyEffects { keyspace, feeds, key: &key, now_ms: 1 }.value(new);
+        });
+        assert_eq!(keyspace.feeds().map(Feeds::len), Some(full_len));
     }
 }

@@ -225,7 +225,7 @@ impl Feeds {
 
     /// Whether some consumer can still take the running entry. An entry above all limits will end
     /// the feeds and empty the backlog, so its further items would only waste memory.
-    fn is_within_limits(&self) -> bool {
+    pub(crate) fn is_within_limits(&self) -> bool {
         let len = self.items.len();
         self.backlog.as_ref().is_some_and(|backlog| len <= BACKLOG_BYTES_MAX + backlog.skipped)
             || self.outgoing.is_some()
