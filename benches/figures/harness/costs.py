@@ -57,11 +57,11 @@ def commands_in_run(command_micros: float) -> int:
 
 
 def wait_until_idle(server: Servers) -> None:
-    """Waits until a server has done its work in the background, such as a snapshot."""
+    """Waits until each server has done its work in the background, such as a snapshot."""
 
     def is_idle() -> bool:
         meter = CpuMeter(server.pids)
         time.sleep(server.session.size(IDLE_SECONDS, 0))
-        return meter.per_operation()["cpu"] <= IDLE_CPU_MICROS
+        return meter.per_operation()["busiest"] <= IDLE_CPU_MICROS
 
     wait_until("an idle server", is_idle)

@@ -57,6 +57,9 @@ def measure(session: Session, documents: int, rounds: int) -> Iterator[Cells]:
         for name, commands in session.selected(short_commands(documents)):
             runs = [calibrated(server, commands) for server in servers]
             yield cells(name, interleave(session, name, runs, rounds))
+        for server in servers:
+            # The row of writes may have made a snapshot due.
+            wait_until_idle(server)
         yield cells("memory, resident after these commands", memory(servers), "resident", "MiB")
         for name, action in session.selected(long_actions(documents)):
             yield from long_rows(servers, name, action)

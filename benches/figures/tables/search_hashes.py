@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from harness import loads
-from harness.costs import LOAD_DEPTH, calibrated, search_servers
+from harness.costs import LOAD_DEPTH, calibrated, search_servers, wait_until_idle
 from harness.markdown import header, row
 from harness.rounds import interleave
 from harness.session import Session
@@ -22,6 +22,7 @@ def table(session: Session) -> Iterator[str]:
             server.client().execute_command("FT.CREATE long SCHEMA number NUMERIC")
             writes = (("HSET", f"long:{it}", "number", it, "body", BODY) for it in range(hashes))
             loads.send(server.addresses[0], writes, LOAD_DEPTH)
+            wait_until_idle(server)
         yield header("", f"{hashes:,} hashes of 10 kB", "× Redis")
         yield row(*cells("memory, resident", memory(servers), "resident", "MiB"))
         runs = [calibrated(server, lambda _: page) for server in servers]

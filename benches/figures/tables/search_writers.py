@@ -11,7 +11,7 @@ from statistics import median
 import numpy
 
 from harness import loads
-from harness.costs import LOAD_DEPTH
+from harness.costs import LOAD_DEPTH, wait_until_idle
 from harness.markdown import header, row, times, whole
 from harness.rounds import Figures, Run, interleave, once
 from harness.servers import Servers, cluster
@@ -38,6 +38,8 @@ def table(session: Session) -> Iterator[str]:
         build(
             nodes, documents, f"VECTOR FLAT 6 TYPE FLOAT32 DIM {DIMENSIONS} DISTANCE_METRIC COSINE"
         )
+        # A search waits only for the leader's index.
+        wait_until_idle(nodes)
         yield header("writer", "writes per second, alone", "beside the searches ×", "a search")
         for name, (requests, connections, is_indexed) in session.selected(WRITERS):
             command = ("SET", "key:__rand_int__", "value")
@@ -73,10 +75,11 @@ def index_texts(nodes: Servers, documents: int) -> str:
 
 
 def store(nodes: Servers, documents: int, draw: Callable[[], bytes]) -> None:
-    """Replaces all keys and indexes by hashes with one field."""
+    """Replaces all keys and indexes by hashes with one field, and waits for their snapshots."""
     nodes.client().flushall()
     writes = (("HSET", f"doc:{number}", "value", draw()) for number in range(documents))
     loads.send(nodes.addresses[0], writes, LOAD_DEPTH)
+    wait_until_idle(nodes)
 
 
 def build(nodes: Servers, documents: int, field_type: str) -> Figures:
