@@ -3,7 +3,6 @@
 The data lies in memory, and a sync takes a millisecond.
 """
 
-import json
 import re
 import time
 from collections.abc import Iterator, Mapping
@@ -66,17 +65,21 @@ def across(
     with ExitStack() as stack:
         zones = Zones(session, stack, round_trip_ms)
         stack.enter_context(zones.inside(ZONES[0]))
-        places = start_servers(session, stack, zones)
-        nodes = places[0].servers
+        nodes, at_valkey = start_servers(session, stack, zones)
         yield header("", *PLACES, "bytes", "syncs")
         for name, (flags, reads) in session.selected(rows):
             nodes.verb("set", "reads", reads)
             time.sleep(session.size(1, 0))
+            leader = leader_zone(nodes)
+            at_nodes = [Place(zone, nodes, zone - 1) for zone in (leader, next_zone(leader))]
+            places = at_nodes + at_valkey
             # The row of BullMQ empties the servers.
             for place in places[1:3]:
                 loads.fill(place.servers, KEYS)
             runs = [partial(measure, zones, nodes, place, flags) for place in places]
             series = interleave(session, name, runs)
+            if leader_zone(nodes) != leader:
+                session.caveats.append(f"{name}: the leader has changed during the row")
             costs = [whole(series[1].median(it)) if flags else MISSING for it in ("bytes", "syncs")]
             yield row(name, *map(cell, series), *costs)
             if name.endswith(", 1 client"):
@@ -85,17 +88,28 @@ def across(
         plot(p50s, session.work / plot_name)
 
 
-def start_servers(session: Session, stack: ExitStack, zones: Zones) -> list[Place]:
-    """Starts a node in each zone, and Valkey in the leader's zone. Returns the `PLACES`."""
+def start_servers(session: Session, stack: ExitStack, zones: Zones) -> tuple[Servers, list[Place]]:
+    """Starts a node in each zone, and one Valkey. Returns the nodes, and Valkey's `PLACES`."""
     machines = [zones.machine(zone) for zone in ZONES]
     nodes = stack.enter_context(cluster(session, "--shards", 1, machines=machines, in_memory=True))
-    # Nodes are numbered from 1 in the order of the seeds, as the zones are. Shard 0 holds no keys.
-    home = json.loads(nodes.verb("status", "--json"))["shards"][1]["leader"]
-    away = home % len(ZONES) + 1
+    home = leader_zone(nodes)
     at_home = zones.machine(home)
     valkey = stack.enter_context(single(session, session.valkey, machine=at_home, in_memory=True))
-    of_nodes = [Place(zone, nodes, zone - 1) for zone in (home, away)]
-    return of_nodes + [Place(zone, valkey, 0) for zone in (home, away)]
+    return nodes, [Place(zone, valkey, 0) for zone in (home, next_zone(home))]
+
+
+def leader_zone(nodes: Servers) -> int:
+    """Returns the zone of the node that leads the shard with the keys."""
+    client = nodes.client()
+    # A read waits for the end of an election.
+    nodes.wait_until("a leader", client.dbsize)
+    # Nodes are numbered from 1 in the order of the seeds, as the zones are. Shard 0 holds no keys.
+    return client.info("raft")["shard1"]["leader"]
+
+
+def next_zone(zone: int) -> int:
+    """Returns another zone."""
+    return zone % len(ZONES) + 1
 
 
 def measure(zones: Zones, nodes: Servers, place: Place, flags: str) -> Figures:
