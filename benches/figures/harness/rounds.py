@@ -1,5 +1,6 @@
 """Runs systems in interleaved rounds, repeats disturbed rounds, and takes medians."""
 
+import json
 import math
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -50,6 +51,7 @@ def interleave(session: Session, row: str, runs: Sequence[Run], rounds: int = 3)
     reasons = []
     for turn in range(2 * wanted if is_gated else wanted):
         figures, reason = measure_round(runs, probes, is_reversed=turn % 2 == 1)
+        record(session, row, figures, reason)
         if reason is None or options.smallest:
             quiet.append(figures)
         else:
@@ -68,9 +70,17 @@ def once(session: Session, row: str, runs: Sequence[Run]) -> list[Series]:
     options = session.options
     probes = None if options.no_gate or options.smallest else noise.Probes(session.disk)
     figures, reason = measure_round(runs, probes, is_reversed=False)
+    record(session, row, figures, reason)
     if reason is not None and not options.smallest:
         session.caveats.append(f"{row}: {reason}")
     return [Series([of_system]) for of_system in figures]
+
+
+def record(session: Session, row: str, figures: list[Figures], reason: str | None) -> None:
+    """Appends a round to `rounds.jsonl`, which keeps the figures if the table fails later."""
+    line = json.dumps({"row": row, "systems": figures, "disturbance": reason})
+    with (session.work / "rounds.jsonl").open("a") as file:
+        print(line, file=file)
 
 
 def measure_round(

@@ -76,8 +76,9 @@ def run(*words: object, **options: Any) -> str:
     options = {"stdin": subprocess.DEVNULL, "stderr": subprocess.PIPE, **options}
     ended = subprocess.run(command_line(words), stdout=subprocess.PIPE, check=False, **options)
     if ended.returncode != 0:
-        said = (ended.stderr or ended.stdout).decode(errors="replace").strip()
-        raise Failure(f"{words[0]} has ended with status {ended.returncode}: {said[-1000:]}")
+        # A check prints its figures before it fails at a bound.
+        said = (ended.stdout + (ended.stderr or b"")).decode(errors="replace").strip()
+        raise Failure(f"{words[0]} has ended with status {ended.returncode}: {said[-2000:]}")
     return ended.stdout.decode(errors="replace")
 
 
