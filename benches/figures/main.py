@@ -47,6 +47,7 @@ def parse_options() -> argparse.Namespace:
     add("--rounds", type=count, help="the number of runs of each system [default: mostly 3]")
     add("--seconds", type=positive, help="the length of a timed run [default: mostly 3]")
     add("--no-gate", action="store_true", help="don't probe for noise, and repeat no round")
+    add("--timeout", type=count, default=3600, help="the seconds of a table [default: %(default)s]")
     add("--data", type=Path, metavar="DIR", help="the servers' disk [default: target/figures]")
     add("--embeddings", type=Path, metavar="FILE", help="real vectors for the table `vectors`")
     for flag, default, meaning in (
@@ -72,10 +73,17 @@ def binary(target: Path) -> Path:
     return target / "release/flotilla"
 
 
+def on_timeout(*_: object) -> None:
+    """Fails the running table."""
+    raise Failure("its time is up: raise --timeout")
+
+
 def lines_of(name: str, session: Session) -> Generator[str, None, None]:
     """Measures a table. Yields its lines, and then the machine and the caveats."""
     yield f"## {name}\n"
     load_before = os.getloadavg()[0]
+    signal.signal(signal.SIGALRM, on_timeout)
+    signal.alarm(session.options.timeout)
     try:
         module = importlib.import_module(f"tables.{name.replace('-', '_')}")
         yield from module.table(session)
@@ -84,6 +92,7 @@ def lines_of(name: str, session: Session) -> Generator[str, None, None]:
     except Exception as error:  # noqa: BLE001 - a long session continues with its other tables
         traceback.print_exc()
         session.caveats.append(f"the table has failed: {error!r}")
+    signal.alarm(0)
     yield markdown.footer(load_before, session.caveats)
 
 
