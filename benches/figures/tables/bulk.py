@@ -28,7 +28,7 @@ UNITS = {"the load": "s", "the other writer's p99": "ms", "a start": "s", "its C
 def table(session: Session) -> Iterator[str]:
     """Measures one node and one Valkey, which both compact their logs."""
     runs = [partial(measure, session, program) for program in (session.one_node, session.valkey)]
-    ours, theirs = interleave(session, "bulk", runs)
+    ours, theirs = interleave(session, "bulk", runs, rounds=1)
     yield header("", "Flotilla", "Valkey", "ratio")
     for name, unit in UNITS.items():
         cells = [tenths(system.median(name), unit) for system in (ours, theirs)]
