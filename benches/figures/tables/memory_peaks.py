@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from harness.markdown import header, row, whole
 from harness.session import ROOT, Failure, Session, run
 
-TESTS = ("cargo", "test", "--quiet", "--package", "flotilla", "--test", "e2e", "--")
+# A single package would get other features, and so a build of its own.
+TESTS = ("cargo", "test", "--quiet", "--workspace", "--test", "e2e", "--")
 # The limit of each case, and its test in crates/flotilla/tests/e2e/memory/sizing.rs.
 CASES = {
     "477 MiB in values of 2,000 bytes, overwritten twice; then a restart and a new replica": (
