@@ -7,6 +7,8 @@ use crate::clock::Micros;
 pub(crate) enum Cause {
     /// The node has a suspended script, or runs one that a client could kill: `BUSY`.
     LongScript,
+    /// The node leads a shard whose suspended script has no applied verdict yet: `UNKILLABLE`.
+    PendingVerdict,
     /// `OOM`.
     FullMemory,
     /// `MISCONF`.
@@ -14,7 +16,8 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
-    pub(crate) const ALL: [Self; 3] = [Self::LongScript, Self::FullMemory, Self::FullDisk];
+    pub(crate) const ALL: [Self; 4] =
+        [Self::LongScript, Self::PendingVerdict, Self::FullMemory, Self::FullDisk];
 }
 
 /// The records of one machine. They outlive its processes.

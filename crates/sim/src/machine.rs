@@ -253,6 +253,8 @@ pub(crate) struct Process {
     pub(crate) behind: BTreeMap<ShardId, u64>,
     /// Snapshots being loaded, by shard.
     pub(crate) loading: BTreeSet<ShardId>,
+    /// The led shards whose tables had a suspended script when they were last readable.
+    pub(crate) pending_verdicts: BTreeSet<ShardId>,
     pub(crate) turns: u64,
     /// The node's count of reads by a lease, after the last turn.
     pub(crate) leased_reads: u64,
@@ -315,6 +317,7 @@ impl Process {
             idle_turns: 0,
             behind: BTreeMap::new(),
             loading: BTreeSet::new(),
+            pending_verdicts: BTreeSet::new(),
             turns: 0,
             leased_reads: 0,
             roles_hash: 0,

@@ -89,6 +89,8 @@ impl Sent {
         let is_calm = cluster.is_calm_at(self.at);
         match reply.as_error().map(code) {
             None if !self.is_kill() => true,
+            // A kill is too late for as long as the leader repeats the script.
+            Some("UNKILLABLE") if cluster.has_had_condition(Cause::PendingVerdict, self.at) => true,
             // These replies say that a script has run.
             None | Some("BUSY" | "UNKILLABLE") => {
                 cluster.has_cause_anywhere(Cause::LongScript, self.at)

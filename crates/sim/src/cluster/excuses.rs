@@ -4,6 +4,7 @@
 //! only until that node has read bytes which the machine has sent after the condition's end.
 
 use flotilla_node::{Freshness, Node};
+use flotilla_shard::ShardId;
 
 use super::Cluster;
 use crate::causes::Cause;
@@ -48,12 +49,30 @@ impl Cluster {
 
     /// Records a node's own conditions after its turn, and those in which it may still believe.
     pub(super) fn note_causes(&mut self, at: usize, has_tried_script: bool) {
+        self.note_pending_verdicts(at);
         for cause in Cause::ALL {
             let is_present =
                 self.is_cause_true(at, cause) || (cause == Cause::LongScript && has_tried_script);
             self.machines[at].causes.observe(cause, is_present, self.now);
             if self.may_believe(at, cause) {
                 self.machines[at].causes.believe(cause, self.now);
+            }
+        }
+    }
+
+    /// Records the shards in which a leader has yet to apply the verdict on a script.
+    fn note_pending_verdicts(&mut self, at: usize) {
+        let Some(process) = &mut self.machines[at].process else { return };
+        let before = std::mem::take(&mut process.pending_verdicts);
+        for replica in process.node.inspect().filter(|replica| replica.leads) {
+            // The job that repeats a script has the table, and may take seconds.
+            let is_pending = if replica.is_offloaded {
+                before.contains(&replica.shard)
+            } else {
+                has_suspended_script_in(&process.node, replica.shard)
+            };
+            if is_pending {
+                process.pending_verdicts.insert(replica.shard);
             }
         }
     }
@@ -66,6 +85,7 @@ impl Cluster {
                 self.config.has_scripts()
                     && (has_suspended_script(&process.node) || process.node.has_parked_script())
             }
+            Cause::PendingVerdict => !process.pending_verdicts.is_empty(),
             Cause::FullMemory => process.memory_full_since.is_some(),
             Cause::FullDisk => {
                 let is_full = process.lacks_room || process.is_told_full;
@@ -112,6 +132,12 @@ impl Cluster {
         (0..self.machines.len()).any(|at| self.has_cause(at, cause, sent))
     }
 
+    /// Whether some machine has itself had this condition at `since` or later.
+    pub(crate) fn has_had_condition(&self, cause: Cause, since: Micros) -> bool {
+        let mut ends = self.machines.iter().filter_map(|machine| machine.causes.end_of(cause));
+        ends.any(|end| end >= since)
+    }
+
     /// Whether the founded cluster has had no failure by this moment, and no node has come or gone.
     pub(crate) fn is_undisturbed_at(&self, moment: Micros) -> bool {
         let changes = [Fault::Stop, Fault::Join, Fault::Leave, Fault::ChangeSetting];
@@ -120,9 +146,11 @@ impl Cluster {
 }
 
 fn has_suspended_script(node: &Node) -> bool {
-    let led = node.inspect().filter(|replica| replica.leads);
-    let mut tables = led.filter_map(|replica| node.table(replica.shard));
-    tables.any(|table| {
+    node.inspect().any(|replica| replica.leads && has_suspended_script_in(node, replica.shard))
+}
+
+fn has_suspended_script_in(node: &Node, shard: ShardId) -> bool {
+    node.table(shard).is_some_and(|table| {
         table.has_deferred() && table.long_script().is_some_and(|script| script.is_suspended)
     })
 }

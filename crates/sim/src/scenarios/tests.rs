@@ -6,6 +6,7 @@ mod cluster_scans;
 mod dead_links;
 mod fan_out;
 mod late_frames;
+mod late_kills;
 mod leased_mixes;
 mod leaving_nodes;
 mod recovering_indexes;
