@@ -215,6 +215,9 @@ gates! {
     EqualWrites = 5,
     /// While expiry is paused, a `DEL` over several shards counts the expired keys that it removes.
     PausedDeletes = 5,
+    /// The effects of `JSON.MSET`, and of a `JSON.NUMPOWBY` with one match, set only their paths,
+    /// and not the whole document.
+    JsonPathEffects = 5,
 }
 
 impl Gate {

@@ -33,4 +33,7 @@ pub(crate) enum Effect {
     Append,
     /// Like `Stream`. A backlog gets the command, which changes only the stream's producers.
     Producers,
+    /// One `JSON.SET` for each path that the command has written, which the command records itself.
+    /// Like `Value` below feature level 5, and if the command records nothing.
+    JsonSets,
 }

@@ -24,7 +24,7 @@
 
 use flotilla_rdb::append_footer;
 use flotilla_resp::{Value as Reply, parse_value};
-use flotilla_shard::slot_of;
+use flotilla_shard::{Gate, slot_of};
 use smallvec::SmallVec;
 
 use crate::args::Args;
@@ -61,7 +61,7 @@ pub(super) struct Recording<'a> {
     start: usize,
 }
 
-/// A cheaper way to a command's effects, for a backlog.
+/// A cheaper way to a command's effects. `Set` and `Append` are only for a backlog.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shortcut {
     /// A plain `SET` is its own and only effect. A replica without a feed, a move or a listener
@@ -69,6 +69,8 @@ enum Shortcut {
     Set,
     /// An `XADD` whose trimming ignores the groups records its effects itself.
     Append,
+    /// A JSON write records a `JSON.SET` for each path that it has written.
+    JsonSets,
 }
 
 /// A key of the command, and its state before the command.
@@ -106,7 +108,13 @@ impl<'a> Recording<'a> {
         }
         let start = feeds.len();
         let keys = SmallVec::new();
-        let shortcut = if feeds.has_backlog() { shortcut_of(spec, args) } else { None };
+        let mut shortcut = if feeds.has_backlog() { shortcut_of(spec, args) } else { None };
+        if spec.effect == Effect::JsonSets
+            && feeds.has_readers()
+            && Gate::JsonPathEffects.is_open(level)
+        {
+            shortcut = Some(Shortcut::JsonSets);
+        }
         let mut recording =
             Self { spec, args, now_ms, level, keys, has_lent_key: false, shortcut, start };
         // `MOVE` and `COPY … DB` have their destination in another database.
@@ -126,6 +134,7 @@ impl<'a> Recording<'a> {
         let feeds = keyspace.feeds_mut()?;
         feeds.touched.clear();
         feeds.awaits_entry = shortcut == Some(Shortcut::Append) && !recording.has_lent_key;
+        feeds.awaits_json_sets = shortcut == Some(Shortcut::JsonSets);
         Some(recording)
     }
 
@@ -179,6 +188,10 @@ impl<'a> Recording<'a> {
     ) {
         feeds.touched.sort_unstable();
         feeds.awaits_entry = false;
+        // The command has recorded nothing itself, so each changed key needs its whole value.
+        if std::mem::take(&mut feeds.awaits_json_sets) {
+            self.shortcut = None;
+        }
         if matches!(self.spec.events, Events::Transfer(_)) {
             // The push to the destination is recorded before the pop from the source. If both are
             // one list, a pop could otherwise empty that list in the receiver, and its expiry would
@@ -246,7 +259,7 @@ impl<'a> Recording<'a> {
             Some(Shortcut::Set) if !self.has_lent_key => {
                 return feeds.push_args(Tag::Command, self.args);
             }
-            // `XADD` has recorded itself, or the key is another shard's.
+            // The command has recorded itself, or the key is another shard's.
             Some(_) => return,
             None => {}
         }

@@ -75,6 +75,8 @@ pub(crate) struct Feeds {
     /// Whether the running `XADD` must record its own effects, which is cheaper than a comparison
     /// of the old and the new stream.
     pub(crate) awaits_entry: bool,
+    /// Whether the running JSON write may record its own effects, and has not done so yet.
+    pub(crate) awaits_json_sets: bool,
     /// The keys that the running command has changed.
     pub(crate) touched: Vec<Watched>,
 }

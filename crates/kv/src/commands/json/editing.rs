@@ -10,6 +10,7 @@ use flotilla_resp::encode;
 use super::work::Work;
 use super::{NO_KEY, PathArgument, check_reply_len};
 use crate::execute::{Failure, Lookup, WriteCall};
+use crate::feed::Tag;
 
 /// Lets `change` edit the matches of a path, and returns its result. Stores the new document,
 /// unless `change` has failed or has made no edit.
@@ -65,4 +66,23 @@ pub(super) fn edit_each(
         }
         Ok(())
     })
+}
+
+/// Records one `JSON.SET` for each triple of key, path and value as the command's only effects, if
+/// the readers of changes await them. The command must have stored its documents.
+pub(super) fn record_sets(call: &mut WriteCall<'_>, triples: &[[&[u8]; 3]]) {
+    let database = call.args.database();
+    let Some(feeds) = call.state.keyspace.feeds_mut() else { return };
+    if !std::mem::take(&mut feeds.awaits_json_sets) {
+        return;
+    }
+    for &[key, path, value] in triples {
+        let at = call.table_of(key);
+        // A key that another shard has lent gets its effects in that shard.
+        if let Some(feeds) = call.state.keyspace.feeds_mut()
+            && feeds.owns(at, key)
+        {
+            feeds.push(Tag::Command, database, &[b"JSON.SET", key, path, value]);
+        }
+    }
 }

@@ -29,9 +29,9 @@ const PIECES_PER_MATCH: usize = 4;
 
 /// The elements that a command processes in the documents that its keys have now.
 pub(crate) fn of_command(spec: &Spec, args: Args<'_>, keyspace: &Keyspace, now_ms: u64) -> usize {
-    // With `Effect::Value`, Redis replicas and archivers get the whole new document. While the
-    // shard records for one of them, a write therefore reads all of it, whatever the path.
-    let feeds_get_value = spec.effect == Effect::Value && keyspace.feeds().is_some();
+    // With `Effect::JsonSets`, Redis replicas and archivers may get the whole new document. While
+    // the shard records for one of them, a write may therefore read all of it, whatever the path.
+    let feeds_get_value = spec.effect == Effect::JsonSets && keyspace.feeds().is_some();
     let mut dry_run = Budget::for_bytes(DRY_RUN_BYTES_MAX).at_most(DRY_RUN_BYTES_MAX);
     let mut whole_bytes = 0;
     let mut path_bytes = 0;

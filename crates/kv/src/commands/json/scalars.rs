@@ -10,7 +10,7 @@
 use flotilla_json::{Json, Kind, Node, Number, Operation, write_array};
 use flotilla_resp::encode;
 
-use super::editing::{edit_each, edit_matches};
+use super::editing::{edit_each, edit_matches, record_sets};
 use super::inspect::write_number;
 use super::work::Work;
 use super::{
@@ -92,6 +92,12 @@ fn calculate(
         });
         results.collect()
     })?;
+    // A `JSON.SET` writes one value to all matches, so it can repeat only a single result.
+    if let (Operation::Power, [Some(new)]) = (operation, results.as_slice()) {
+        let text = new.to_string();
+        let triple = [call.arg(1), call.arg(2), text.as_bytes()];
+        record_sets(call, &[triple]);
+    }
     if !call.args.is_resp2() {
         encode::array_header(out, results.len());
         for result in results {

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use flotilla_json::{Edit, Edited, Json, Kind, Stored, outermost};
 use flotilla_resp::encode;
 
-use super::editing::edit_matches;
+use super::editing::{edit_matches, record_sets};
 use super::work::Work;
 use super::{PathArgument, check_argument_count};
 use crate::execute::options::Keyword;
@@ -68,13 +68,16 @@ pub(super) fn mset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     let mut work = Work::default();
     let mut staged = BTreeMap::<&[u8], Edited>::new();
     let mut staged_bytes = 0;
-    for &[key, path, value] in words.as_chunks().0 {
+    let mut applied = Vec::new();
+    for &triple in words.as_chunks::<3>().0 {
+        let [key, path, value] = triple;
         // No key may be refused once the first document is stored.
         call.check_writable(key)?;
         // A later triple sees the result of an earlier one for the same key.
         let old = staged.get(key).map(Edited::as_stored).or(call.json(key)?);
         let path = PathArgument::parse(path, call.level())?;
         let Some(new) = written(old, path, value, Mode::Always, &mut work)? else { continue };
+        applied.push(triple);
         staged_bytes += new.as_stored().new_bytes();
         // A replaced flat text is freed. A long document is stored in pieces, and its next version
         // keeps the new pieces of the earlier one, so those still count.
@@ -88,6 +91,7 @@ pub(super) fn mset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     for (key, document) in staged {
         call.set_json(key, document.as_stored());
     }
+    record_sets(call, &applied);
     encode::ok(out);
     Ok(())
 }

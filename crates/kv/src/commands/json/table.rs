@@ -7,7 +7,7 @@
 //! A write mostly replies with a result for each match of its path. So `has_long_reply` and
 //! `padding`, the bytes that a node reserves beyond the arguments, depend on whether the path may
 //! match many values. `effect` says how a Redis replica repeats a write. By default the replica
-//! gets the command itself. With `Effect::Value` it gets the new document.
+//! gets the command itself. With `Effect::JsonSets` it gets `JSON.SET` commands.
 
 use flotilla_shard::Gate;
 
@@ -205,7 +205,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.6.0",
         has_long_reply: None,
         difference: "A path sees the values that the same command has set before.",
-        effect: Effect::Value,
+        // In RedisJSON a path does not see the earlier triples, and a key may be another shard's.
+        effect: Effect::JsonSets,
         padding: Some(work::padding_of_triples),
         run: Run::Write(set::mset),
         events: Events::Each(Event::Change("json.mset")),
@@ -229,7 +230,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "json.numpowby",
         summary: "Raises the numbers at a path to a power.",
         // Another server may round a power differently.
-        effect: Effect::Value,
+        effect: Effect::JsonSets,
         run: Run::Write(scalars::numpowby),
         events: Events::Each(Event::Change("json.numpowby")),
         ..CALCULATE

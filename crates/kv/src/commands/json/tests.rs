@@ -8,6 +8,8 @@ use flotilla_shard::{Gate, SLOTS, Slot, slot_of};
 use crate::command::table_version;
 use crate::execute::lending::LentValue;
 use crate::execute::{compound, padding, take_work};
+use crate::feed::{Cursor, Page, Tag, take_item};
+use crate::keyspace::FeedTerms;
 use crate::values::json::ELEMENT_BYTES;
 use crate::{
     ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Restorer, Scope, SlotSet,
@@ -53,6 +55,58 @@ fn is_heavy(machine: &Machine, key: &str, args: &ArgsBuf, elements: usize) -> bo
     let mut entry = EntryWriter::new(table_version(LEVEL), 1, None);
     entry.push_chunk(&chunk.finish());
     machine.is_heavy(&entry.finish(), elements)
+}
+
+/// The effects of a command on the document `k`. Asserts that they repeat the command.
+fn effects_of(line: &str, level: u8) -> Vec<String> {
+    let machine = &mut machine_at(level);
+    let receiver = &mut machine_at(level);
+    let create = r#"JSON.SET k $ {"a":[2,3],"n":4}"#;
+    run(machine, create);
+    run(receiver, create);
+    let terms = FeedTerms { id: b"a", bytes_max: 1 << 20, now_ms: 1, owned: SlotSet::all() };
+    machine.state.keyspace.open_feed(terms, 1);
+    run(machine, line);
+    machine.state.keyspace.end_entry(1);
+
+    let page = machine.state.keyspace.effects_page(b"a", Cursor::default(), 1 << 20);
+    let page = page.expect("the feed is open");
+    let mut items = Page::parse(&page).expect("the page is whole").bytes;
+    let mut effects = Vec::new();
+    while let Some((tag, args)) = take_item(&mut items) {
+        if tag == Tag::Command {
+            let words: Vec<_> = args.iter().map(String::from_utf8_lossy).collect();
+            effects.push(words.join(" "));
+        }
+    }
+    for effect in &effects {
+        run(receiver, effect);
+    }
+    for read in ["JSON.GET k", "JSON.GET new"] {
+        assert_eq!(run(receiver, read), run(machine, read), "{line}");
+    }
+    effects
+}
+
+#[test]
+fn json_mset_records_the_triples_that_took_effect() {
+    let level = Gate::JsonPathEffects.level();
+    let line = "JSON.MSET new $ {} k $.no.parent 1 new $.a 2 k $.a[*] 5";
+    assert_eq!(
+        effects_of(line, level),
+        ["JSON.SET new $ {}", "JSON.SET new $.a 2", "JSON.SET k $.a[*] 5"]
+    );
+    assert!(effects_of("JSON.MSET k $.n 1 new $.a 1", level).is_empty());
+    assert_eq!(effects_of("JSON.MSET k $.n 1", level - 1)[0], "DEL k");
+}
+
+#[test]
+fn json_numpowby_records_a_single_result_or_the_whole_document() {
+    let level = Gate::JsonPathEffects.level();
+    assert_eq!(effects_of("JSON.NUMPOWBY k $.n 2", level), ["JSON.SET k $.n 16"]);
+    assert_eq!(effects_of("JSON.NUMPOWBY k a[0] 0.5", level).len(), 1);
+    assert_eq!(effects_of("JSON.NUMPOWBY k $.a[*] 2", level)[0], "DEL k");
+    assert_eq!(effects_of("JSON.NUMPOWBY k $.n 2", level - 1)[0], "DEL k");
 }
 
 #[test]
