@@ -26,6 +26,9 @@
 //! log, named by its sequence number. An *attempt* numbers one sending of a *batch*, the commands
 //! for one entry (`proposals.rs`).
 //!
+//! A receiver ignores the bytes after a hello's last field. A later release can announce its new
+//! packets there, and send them only to the peers that have announced them too.
+//!
 //! The bytes come from the network: a packet that is too long, damaged or malformed is an error,
 //! and never a panic. The checksum finds accidents, and only TLS keeps out attackers. `network.rs`
 //! handles the packets; tags 10 to 14 carry the protocol of [`flotilla_raft::chunks`].
@@ -200,7 +203,10 @@ impl Packet {
             return Err(DecodeError::Value { field: "checksum" });
         }
         let packet = Self::decode_fields(&mut reader, &body)?;
-        reader.finish()?;
+        // A later release may have added fields to its hello.
+        if !matches!(packet, Self::Hello(_)) {
+            reader.finish()?;
+        }
         Ok(packet)
     }
 
@@ -432,6 +438,17 @@ mod tests {
                 flipped[position] ^= 1;
                 assert_eq!(Packet::decode(flipped), Err(DecodeError::Value { field: "checksum" }));
             }
+        }
+    }
+
+    #[test]
+    fn only_a_hello_may_have_unknown_fields() {
+        for packet in samples() {
+            let mut fields = body_of(&packet).split_off(CRC_BYTES);
+            fields.push(7);
+            let body = [&crc32_iscsi(&fields).to_le_bytes(), fields.as_slice()].concat();
+            let is_hello = matches!(packet, Packet::Hello(_));
+            assert_eq!(Packet::decode(body).ok(), is_hello.then_some(packet));
         }
     }
 
