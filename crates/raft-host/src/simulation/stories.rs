@@ -3,7 +3,7 @@
 use flotilla_linearizability::{Call, KeyReply, number_of};
 use flotilla_storage::{Disk as _, Log};
 
-use super::clients::{proposal, read};
+use super::clients::{Pending, proposal, read};
 use super::faults::change;
 use super::table::Table;
 use super::wait;
@@ -65,6 +65,19 @@ fn fill_past_a_snapshot(world: &mut World) -> i64 {
     count.expect("eight increments")
 }
 
+/// Begins to promote node 3, which answers heartbeats but writes no entry.
+fn promote_stalled_learner(world: &mut World) -> Pending<()> {
+    let founders = (0..FOUNDERS).map(address).collect();
+    let goal = Change::Members { voters: founders, learners: vec![address(3)] };
+    make(world, 0, goal).expect("all nodes run");
+    world.run(2 * SECOND);
+    world.nodes[3].stalled_until = world.now + 100 * SECOND;
+    assert_eq!(increment(world, 0), Ok(2));
+    let (request, pending) = change(voters(&[0, 1, 2, 3]));
+    world.request(0, [request]);
+    pending
+}
+
 #[test]
 fn proposal_without_a_leader_is_not_applied_and_one_in_a_log_is_unknown() {
     let mut world = founded();
@@ -110,6 +123,18 @@ fn refused_change_leaves_its_new_replica_usable() {
     assert!(matches!(refused, Err(Error::NotApplied(Cause::Invalid(_)))), "{refused:?}");
     assert_eq!(make(&mut world, 0, voters(&[0, 1, 2, 4])), Ok(()));
     assert_eq!(make(&mut world, 0, voters(&[0, 1, 2, 3, 4])), Ok(()));
+}
+
+#[test]
+fn stalled_new_voter_blocks_other_changes_until_it_is_stopped() {
+    let mut world = founded();
+    let promotion = promote_stalled_learner(&mut world);
+    world.run(5 * SECOND);
+    let refused = make(&mut world, 0, Change::Leader(address(1)));
+    assert_eq!(refused, Err(Error::Unknown(Cause::Overloaded)));
+    world.crash(3, false);
+    assert_eq!(wait(&mut world, promotion), Err(Error::Unknown(Cause::Lagging)));
+    assert_eq!(make(&mut world, 0, voters(&[0, 1, 2])), Ok(()));
 }
 
 #[test]
