@@ -121,7 +121,8 @@ impl<M: StateMachine> Replica<M> {
     /// Stops the replica for all clones, and returns like [`Replica::stopped`].
     ///
     /// The replica refuses new requests, finishes those it has, and transfers its leadership. The
-    /// wait for other members lasts at most four election timeouts.
+    /// wait for other members lasts at most four election timeouts, and a change of members gets
+    /// three of them. An unfinished request fails with [`Cause::Stopped`].
     pub async fn stop(&self) -> Result<(), Failure> {
         // A replica that has stopped already has its result too.
         let _ = self.handle.send(Request::Stop).await;

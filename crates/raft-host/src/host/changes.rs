@@ -142,4 +142,8 @@ impl Changes {
             waiting.stage = Stage::Due;
         }
     }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }

@@ -498,6 +498,10 @@ impl<M: StateMachine> Host<M> {
             if has_requests {
                 return;
             }
+            // A change may take a minute, and must leave the last election timeout to the transfer.
+            if !self.changes.is_empty() && self.now + self.settings.election_micros < deadline {
+                return;
+            }
             // A leader with a possible successor asks again in each turn, until it has stepped
             // down.
             if self.try_transfer_leadership() {

@@ -309,6 +309,24 @@ fn stopping_leader_finishes_its_proposals_and_hands_over() {
 }
 
 #[test]
+fn stopping_replica_finishes_its_change() {
+    let mut world = founded();
+    let (request, pending) = change(voters(&[0, 1]));
+    world.request(1, [request, Request::Stop]);
+    assert_eq!(wait(&mut world, pending), Ok(()));
+}
+
+#[test]
+fn stopping_leader_gives_up_a_stuck_change_in_time_to_hand_over() {
+    let mut world = founded();
+    let term = world.status(0).expect("the node runs").term;
+    let promotion = promote_stalled_learner(&mut world);
+    world.request(0, [Request::Stop]);
+    assert_eq!(wait(&mut world, promotion), Err(Error::Unknown(Cause::Stopped)));
+    assert!([1, 2].iter().any(|&node| world.status(node).is_some_and(|it| it.term > term)));
+}
+
+#[test]
 fn failed_write_stops_the_replica_and_acknowledges_nothing() {
     let mut world = founded();
     world.crash(2, false);
