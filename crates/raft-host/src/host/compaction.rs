@@ -19,9 +19,12 @@ pub(super) struct Compaction {
     newest: Index,
     /// The size of its file.
     newest_bytes: u64,
-    /// The bytes written to the log since that snapshot. With their padding they are at least as
-    /// many as those of the entries.
+    /// The bytes written to the log since that snapshot began, with their padding. Entries that
+    /// were written but not applied by then don't count. Otherwise a replica with a long backlog
+    /// would take one snapshot after the other.
     log_bytes: u64,
+    /// The part of `log_bytes` that was written before the running snapshot began.
+    covered_bytes: u64,
     /// Whether the newest snapshot's file is damaged.
     is_damaged: bool,
     /// Whether the next snapshot is due regardless of the log's size.
@@ -41,13 +44,22 @@ impl Compaction {
         self.log_bytes += bytes as u64;
     }
 
-    /// Records a durable snapshot that this replica has taken, or is going to restore.
-    pub(super) fn on_snapshot(&mut self, file: &SnapshotFile) {
+    /// Records a durable snapshot that this replica has taken.
+    pub(super) fn on_saved(&mut self, file: &SnapshotFile) {
+        self.replace_newest(file, self.log_bytes - self.covered_bytes);
+    }
+
+    /// Records a received snapshot that this replica is going to restore.
+    pub(super) fn on_received(&mut self, file: &SnapshotFile) {
+        self.replace_newest(file, 0);
+    }
+
+    fn replace_newest(&mut self, file: &SnapshotFile, log_bytes: u64) {
         // A received snapshot may have overtaken this replica's own. A newer snapshot ends all
         // reasons for another, but a running job must still block the next.
         if file.meta.index > self.newest {
-            *self =
-                Self { not_before: self.not_before, ..Self::new(file.meta.index, file.bytes, 0) };
+            let fresh = Self::new(file.meta.index, file.bytes, log_bytes);
+            *self = Self { not_before: self.not_before, ..fresh };
         }
     }
 
@@ -72,6 +84,7 @@ impl Compaction {
             return false;
         }
         self.not_before = Time::NEVER;
+        self.covered_bytes = self.log_bytes;
         true
     }
 
@@ -93,5 +106,32 @@ impl Compaction {
 
     pub(super) fn newest(&self) -> Index {
         self.newest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_raft::SnapshotMeta;
+
+    use super::super::journal::GROUP;
+    use super::*;
+
+    #[test]
+    fn writes_during_a_snapshot_count_towards_the_next() {
+        let mut compaction = Compaction::new(Index(0), 0, 101);
+        assert!(compaction.begins(Index(1), 100, Time(0)));
+        compaction.on_frame(100);
+        compaction.on_finished(true, Time(0));
+        compaction.on_saved(&SnapshotFile {
+            shard: GROUP,
+            meta: SnapshotMeta { index: Index(1), ..SnapshotMeta::default() },
+            name: String::new(),
+            bytes: 1,
+            digest: 0,
+            bases: Vec::new(),
+        });
+        assert!(!compaction.begins(Index(2), 100, Time(0)));
+        compaction.on_frame(1);
+        assert!(compaction.begins(Index(2), 100, Time(0)));
     }
 }

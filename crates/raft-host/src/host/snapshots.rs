@@ -43,7 +43,7 @@ impl<M: StateMachine> Host<M> {
         match result {
             Ok(stored) => {
                 let meta = Box::new(stored.file.meta.clone());
-                self.compaction.on_snapshot(&stored.file);
+                self.compaction.on_saved(&stored.file);
                 self.journal.log.snapshot_durable(*stored);
                 self.step(Input::Compact { meta });
             }
@@ -61,7 +61,7 @@ impl<M: StateMachine> Host<M> {
         let file = self.journal.log.snapshot_at(GROUP, meta.index);
         let file = file.expect("the core restores only a snapshot that is durable").clone();
         self.journal.log.hold_snapshot(&file.name);
-        self.compaction.on_snapshot(&file);
+        self.compaction.on_received(&file);
         if let Some(superseded) = self.applier.on_snapshot(file) {
             self.journal.log.release_snapshot(&superseded.name);
         }
