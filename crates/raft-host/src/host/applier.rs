@@ -20,6 +20,9 @@ use crate::StateMachine;
 
 /// A turn applies about this many bytes at most, so that a long backlog delays no heartbeat.
 const TURN_BYTES_MAX: usize = 256 << 10;
+/// A replica with a longer backlog takes no more commands into its log, which bounds its memory and
+/// its disk if the group commits faster than this replica applies.
+const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// The replicated state, and the entries that wait for it.
 pub(super) struct Applier<M> {
@@ -34,25 +37,34 @@ pub(super) struct Applier<M> {
     next_snapshot: Option<Box<SnapshotFile>>,
     /// The committed entries that are not applied yet, without gaps.
     backlog: VecDeque<Entry>,
+    /// The total length of the backlog's payloads.
+    backlog_bytes: usize,
 }
 
 impl<M: StateMachine> Applier<M> {
     /// Takes a machine with the state at `applied`, or without `sessions` one whose state is lost.
     pub(super) fn new(machine: M, sessions: Option<Sessions>, applied: Index) -> Self {
-        let machine = Some(machine);
-        Self { machine, sessions, applied, next_snapshot: None, backlog: VecDeque::new() }
+        Self {
+            machine: Some(machine),
+            sessions,
+            applied,
+            next_snapshot: None,
+            backlog: VecDeque::new(),
+            backlog_bytes: 0,
+        }
     }
 
     /// Queues committed entries. They must follow the backlog, or else the last applied entry or
     /// scheduled snapshot, without a gap.
     pub(super) fn on_committed(&mut self, entries: Vec<Entry>) {
+        self.backlog_bytes += entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
         self.backlog.extend(entries);
     }
 
     /// Schedules a snapshot that covers all waiting entries. Returns a snapshot that was scheduled
     /// earlier and is not needed any more, whose file the caller must release.
     pub(super) fn on_snapshot(&mut self, file: SnapshotFile) -> Option<Box<SnapshotFile>> {
-        self.backlog.clear();
+        self.clear_backlog();
         self.sessions = None;
         self.next_snapshot.replace(Box::new(file))
     }
@@ -79,7 +91,7 @@ impl<M: StateMachine> Applier<M> {
         }
         if sessions.is_none() {
             // The core emits these entries again, after the next snapshot.
-            self.backlog.clear();
+            self.clear_backlog();
         }
         self.applied = index;
         self.sessions = sessions;
@@ -109,7 +121,13 @@ impl<M: StateMachine> Applier<M> {
                     .on_applied(header.id, sessions.apply(entry.index, header, commands, apply));
             }
         }
+        self.backlog_bytes -= bytes;
         (self.applied > before).then_some(self.applied)
+    }
+
+    fn clear_backlog(&mut self) {
+        self.backlog.clear();
+        self.backlog_bytes = 0;
     }
 
     /// The state at [`Applier::applied`]; `None` while that state is lost or being replaced.
@@ -124,5 +142,12 @@ impl<M: StateMachine> Applier<M> {
     /// Whether the next turn can apply entries without waiting for an event.
     pub(super) fn has_work(&self) -> bool {
         !self.backlog.is_empty() && self.state().is_some()
+    }
+
+    /// Whether the replica must take no more commands until it has applied some. Never true during
+    /// a restore: the leader might compact the refused entries, and send one snapshot after the
+    /// other.
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.backlog_bytes > BACKLOG_BYTES_MAX && self.state().is_some()
     }
 }

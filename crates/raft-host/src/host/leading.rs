@@ -56,6 +56,9 @@ impl<M: StateMachine> Host<M> {
         if self.journal.is_full() {
             return Err(Cause::DiskFull);
         }
+        if self.applier.is_overloaded() {
+            return Err(Cause::Overloaded);
+        }
         let before = self.raft.last_index();
         self.step(Input::Propose { id: UNANSWERED, payload });
         // The core appends or refuses within the step, and a leader refuses only while it is busy.

@@ -82,11 +82,11 @@ impl<M: StateMachine> Host<M> {
         match &message.body {
             Body::AppendEntries { commit, entries, .. } => {
                 self.heard_commit = self.heard_commit.max(*commit);
-                // The last room on the disk is for votes and compactions. The leader takes the
-                // dropped append for lost. Its heartbeats have no entries, and arrive.
-                if self.journal.is_exhausted()
-                    && entries.iter().any(|entry| entry.kind == EntryKind::Normal)
-                {
+                // The last room on the disk is for votes and compactions, and a slow state machine
+                // needs back pressure. The leader takes the dropped append for lost. Its heartbeats
+                // have no entries, and arrive.
+                let is_full = self.journal.is_exhausted() || self.applier.is_overloaded();
+                if is_full && entries.iter().any(|entry| entry.kind == EntryKind::Normal) {
                     return;
                 }
             }
@@ -229,5 +229,92 @@ impl<M: StateMachine> Host<M> {
         let identity = self.identity.clone();
         let founders = self.settings.founders.clone();
         Packet::Hello(Box::new(Hello { run: self.run, identity, founders }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{self, Read};
+    use std::ops::RangeInclusive;
+
+    use flotilla_raft::{Entry, Index, Payload, Term};
+    use flotilla_storage::{MemoryDisk, Options};
+
+    use super::super::{Event, FrameOutcome};
+    use super::*;
+    use crate::{COMMAND_BYTES_MAX, Cause, Config, Snapshot};
+
+    struct Stateless;
+
+    impl StateMachine for Stateless {
+        fn apply(&mut self, _: &[u8]) -> Vec<u8> {
+            Vec::new()
+        }
+
+        fn snapshot(&self) -> Snapshot {
+            Vec::<u8>::new().into()
+        }
+
+        fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    fn sole_founder() -> Host<Stateless> {
+        let config = Config::new("", "a:1", ["a:1"]);
+        let options = Options { segment_bytes: 256 << 10, ..Options::default() };
+        Host::recover(&config, options, &mut MemoryDisk::new(), Stateless, 1).expect("a blank disk")
+    }
+
+    /// Returns entries of 4 MiB, which share their memory and have no readable command.
+    fn long_entries(indexes: RangeInclusive<u64>) -> Vec<Entry> {
+        let payload = Payload::new(vec![0xFF; COMMAND_BYTES_MAX]);
+        let entry = |index| Entry {
+            index: Index(index),
+            term: Term(1),
+            kind: EntryKind::Normal,
+            payload: payload.clone(),
+        };
+        indexes.map(entry).collect()
+    }
+
+    /// Returns an append that also commits its entries.
+    fn append(prev_index: u64, prev_term: u64, last_index: u64) -> Message {
+        let body = Body::AppendEntries {
+            prev_index: Index(prev_index),
+            prev_term: Term(prev_term),
+            commit: Index(last_index),
+            round: 0,
+            entries: long_entries(prev_index + 1..=last_index),
+        };
+        Message { from: ReplicaId(2), to: ReplicaId(1), term: Term(1), body }
+    }
+
+    #[test]
+    fn follower_with_a_long_backlog_drops_appends_until_it_has_applied_some() {
+        let mut host = sole_founder();
+        host.on_message(append(0, 0, 17));
+        host.on_message(append(17, 1, 18));
+        assert_eq!(host.raft.last_index(), Index(17));
+        host.apply();
+        host.on_message(append(17, 1, 18));
+        assert_eq!(host.raft.last_index(), Index(18));
+    }
+
+    #[test]
+    fn leader_with_a_long_backlog_refuses_batches() {
+        let mut host = sole_founder();
+        // These turns suffice for the election and for the commit of the leader's no-op.
+        for _ in 0..5 {
+            let outputs: Vec<_> = host.end_turn().collect();
+            for output in outputs {
+                if let Output::Write(frame) = output {
+                    host.on_event(Event::Written(frame, FrameOutcome::Durable));
+                }
+            }
+        }
+        assert_eq!(host.append(Payload::default()), Ok(()));
+        host.applier.on_committed(long_entries(2..=18));
+        assert_eq!(host.append(Payload::default()), Err(Cause::Overloaded));
     }
 }
