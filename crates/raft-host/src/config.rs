@@ -9,6 +9,7 @@ use crate::Failure;
 pub(crate) const MEMBERS_MAX: usize = 64;
 /// The longest name in the DNS, and a port.
 const ADDRESS_BYTES_MAX: usize = 253 + ":65535".len();
+const HEARTBEATS_PER_TIMEOUT: u32 = 10;
 /// The heartbeat interval is a tenth of the election timeout, and timers have a resolution of a
 /// millisecond.
 const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(10);
@@ -73,6 +74,10 @@ impl Config {
             #[cfg(feature = "tls")]
             tls: None,
         }
+    }
+
+    pub(crate) fn heartbeat_interval(&self) -> Duration {
+        self.election_timeout / HEARTBEATS_PER_TIMEOUT
     }
 
     /// Checks the settings before a start touches the directory. The Raft core would panic at

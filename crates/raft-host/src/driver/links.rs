@@ -1,7 +1,7 @@
 //! The TCP connections between members. Each has a task, which reports to the driver's inbox.
 //!
 //! The host decides which links to open and to use (`host/peers.rs`). This file only moves whole
-//! packets, in order.
+//! packets, in order, and reports the progress of a long one.
 //!
 //! Invariants:
 //! - Each dial ends in a `DialFailed` or a `Connected`, and each `Connected` is followed by a
@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Bu
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Inbox, Notice};
 use crate::host::{Event, LinkId, packet_length};
@@ -128,7 +128,8 @@ impl<M: StateMachine> Links<M> {
             let stream = timeout(CONNECT_TIMEOUT, connect).await;
             let event = match (stream.unwrap_or_else(|late| Err(late.into())), dialed) {
                 (Ok(stream), dialed) => {
-                    let reason = serve(stream, link, dialed, &inbox).await.to_string();
+                    let period = config.heartbeat_interval();
+                    let reason = serve(stream, link, dialed, period, &inbox).await.to_string();
                     Event::Disconnected { link, reason }
                 }
                 (Err(error), Some(address)) => {
@@ -174,6 +175,7 @@ async fn serve<M>(
     stream: Box<dyn Stream>,
     link: LinkId,
     dialed: Option<String>,
+    report_period: Duration,
     inbox: &Inbox<M>,
 ) -> io::Error {
     let (queue, unsent) = mpsc::unbounded_channel();
@@ -185,7 +187,7 @@ async fn serve<M>(
     let ended = tokio::select! {
         biased;
         ended = write_packets(writer, unsent) => ended,
-        ended = read_packets(reader, link, inbox) => ended,
+        ended = read_packets(reader, link, report_period, inbox) => ended,
         _ = closed => Ok(()),
     };
     match ended {
@@ -210,14 +212,16 @@ async fn write_packets(
     Ok(())
 }
 
-/// Passes each packet's body to the driver. A full inbox stops the reading, which slows the peer
-/// down.
+/// Passes each packet's body to the driver, and reports an incomplete body at most once in each
+/// `report_period`. A full inbox stops the reading, which slows the peer down.
 async fn read_packets<M>(
     reader: impl AsyncRead + Unpin,
     link: LinkId,
+    report_period: Duration,
     inbox: &Inbox<M>,
 ) -> io::Result<()> {
     let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
+    let mut report_at = Instant::now();
     loop {
         let mut prefix = [0; 4];
         reader.read_exact(&mut prefix).await?;
@@ -225,9 +229,41 @@ async fn read_packets<M>(
             io::Error::other("the peer speaks another protocol, or only one side uses TLS")
         })?;
         let mut body = vec![0; length];
-        reader.read_exact(&mut body).await?;
+        let mut filled = 0;
+        while filled < length {
+            let count = reader.read(&mut body[filled..]).await?;
+            if count == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            filled += count;
+            if filled < length && Instant::now() >= report_at {
+                report_at = Instant::now() + report_period;
+                let _ = inbox.send(Notice::Event(Event::Arriving(link))).await;
+            }
+        }
         if inbox.send(Notice::Event(Event::Packet { link, body })).await.is_err() {
             return Ok(());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn packet_in_three_parts_is_reported_once_and_arrives_whole() {
+        let parts: [&[u8]; 3] = [&[3, 0, 0, 0, 7], &[8], &[9, 2, 0, 0, 0, 1]];
+        let reader = parts[0].chain(parts[1]).chain(parts[2]);
+        let (inbox, mut notices) = mpsc::channel::<Notice<()>>(8);
+        let ended = read_packets(reader, LinkId(1), Duration::from_hours(1), &inbox).await;
+        assert!(matches!(notices.try_recv(), Ok(Notice::Event(Event::Arriving(LinkId(1))))));
+        let Ok(Notice::Event(Event::Packet { body, .. })) = notices.try_recv() else {
+            panic!("the packet follows its only report")
+        };
+        assert_eq!(body, [7, 8, 9]);
+        // The stream ends within the second packet.
+        assert!(notices.try_recv().is_err());
+        assert_eq!(ended.map_err(|error| error.kind()), Err(io::ErrorKind::UnexpectedEof));
     }
 }

@@ -110,6 +110,8 @@ pub(crate) enum Event<M> {
         link: LinkId,
         body: Vec<u8>,
     },
+    /// A part of a packet has arrived. A link reports this at most once in a heartbeat interval.
+    Arriving(LinkId),
     Disconnected {
         link: LinkId,
         reason: String,
@@ -238,6 +240,7 @@ impl<M: StateMachine> Host<M> {
                 );
             }
             Event::Packet { link, body } => self.on_packet(link, body),
+            Event::Arriving(link) => self.on_arriving(link),
             Event::Disconnected { link, reason } => self.on_disconnected(link, reason),
             Event::Done(done) => self.on_done(done),
         }

@@ -19,7 +19,7 @@ use crate::{Failure, StateMachine};
 
 /// The reason why a rolled back directory must not run.
 pub(super) const OUTDATED: &str = "it is an old copy, and lacks writes that it had acknowledged";
-/// A link is closed after this many election timeouts without a packet. Each timeout has a ping.
+/// A link is closed after this many election timeouts without a byte. Each timeout has a ping.
 const SILENCE_TIMEOUTS: u64 = 10;
 
 impl<M: StateMachine> Host<M> {
@@ -31,6 +31,16 @@ impl<M: StateMachine> Host<M> {
     pub(super) fn on_disconnected(&mut self, link: LinkId, reason: String) {
         self.peers.remove(link, reason, self.now, self.settings.heartbeat_micros);
         self.reroute();
+    }
+
+    /// Takes a part of a packet as a sign of life, since pings and heartbeats wait behind that
+    /// packet.
+    pub(super) fn on_arriving(&mut self, link: LinkId) {
+        if self.peers.on_heard(link, self.now)
+            && let Some(from) = self.peers.replica_on(link)
+        {
+            self.step(Input::Arriving(from));
+        }
     }
 
     /// Handles one packet. An invalid packet closes its link.

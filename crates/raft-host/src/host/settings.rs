@@ -7,7 +7,6 @@ use flotilla_raft::{Raft, Recovered, ReplicaId, Time};
 use super::identity::Identity;
 use crate::Config;
 
-const HEARTBEATS_PER_TIMEOUT: u64 = 10;
 /// A leader whose disk or state machine stalls for this many election timeouts steps down.
 const STALL_TIMEOUTS: u64 = 4;
 /// Reads need not wait for the round before theirs, which matters between distant replicas.
@@ -34,7 +33,7 @@ impl Settings {
         Self {
             founders,
             election_micros,
-            heartbeat_micros: election_micros / HEARTBEATS_PER_TIMEOUT,
+            heartbeat_micros: config.heartbeat_interval().as_micros() as u64,
             request_micros: config.request_timeout.as_micros() as u64,
             deferral_micros: config.deferred_replication.min(config.election_timeout).as_micros()
                 as u64,

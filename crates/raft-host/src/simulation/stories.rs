@@ -115,6 +115,18 @@ fn follower_of_five_waits_for_no_heartbeat() {
 }
 
 #[test]
+fn long_command_on_slow_links_causes_no_election() {
+    let mut world = founded();
+    let term = world.status(0).expect("the node runs").term;
+    // The entry takes four election timeouts, and so outlasts its caller's wait.
+    world.byte_micros = 20;
+    assert_eq!(propose(&mut world, 0, None, 60_000), Err(Error::Unknown(Cause::Timeout)));
+    world.run(2 * SECOND);
+    assert_eq!(increment(&mut world, 0), Ok(3));
+    assert_eq!(world.status(0).expect("the node runs").term, term);
+}
+
+#[test]
 fn refused_change_leaves_its_new_replica_usable() {
     let mut world = founded();
     let mut addresses: Vec<String> = (0..4).map(address).collect();

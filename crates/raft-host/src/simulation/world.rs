@@ -14,6 +14,8 @@ pub(super) const NODES: usize = 5;
 pub(super) const FOUNDERS: usize = 3;
 pub(super) const MILLISECOND: u64 = 1000;
 pub(super) const SECOND: u64 = 1_000_000;
+/// A link reports an incomplete packet once in each heartbeat interval, µs.
+const REPORT_MICROS: usize = 30_000;
 
 pub(super) fn address(node: usize) -> String {
     format!("node{node}:1")
@@ -29,6 +31,8 @@ pub(super) struct World {
     pub(super) nodes: Vec<Node>,
     /// The nodes whose packets and dials reach nobody.
     pub(super) isolated: BTreeSet<usize>,
+    /// The time that a link takes for each byte.
+    pub(super) byte_micros: u64,
     /// The number of snapshots that hosts have received and restored.
     pub(super) restores: u64,
     links: BTreeMap<LinkId, Link>,
@@ -97,6 +101,7 @@ impl World {
             now: 0,
             nodes: (0..NODES).map(node).collect(),
             isolated: BTreeSet::new(),
+            byte_micros: 0,
             restores: 0,
             links: BTreeMap::new(),
             agenda: BTreeMap::new(),
@@ -299,13 +304,18 @@ impl World {
             self.links.remove(&link);
             return;
         }
-        let at = earliest.max(self.now + self.latency());
-        self.links.get_mut(&link).expect("the link is open").arrivals[end] = at;
+        let mut at = earliest.max(self.now + self.latency());
         while let Some((prefix, rest)) = bytes.split_first_chunk() {
             let (body, rest) = rest.split_at(packet_length(*prefix).expect("a valid packet"));
+            let began = at;
+            at += body.len() as u64 * self.byte_micros;
+            for report_at in (began..at).step_by(REPORT_MICROS).skip(1) {
+                self.schedule(report_at, to, Due::Event(Event::Arriving(link)));
+            }
             self.schedule(at, to, Due::Event(Event::Packet { link, body: body.to_vec() }));
             bytes = rest;
         }
+        self.links.get_mut(&link).expect("the link is open").arrivals[end] = at;
     }
 
     fn reaches(&self, from: usize, to: usize) -> bool {
