@@ -46,7 +46,7 @@ def parse_options() -> argparse.Namespace:
     add("--rows", default="", metavar="REGEX", help="measure only the rows with a matching name")
     add("--rounds", type=count, help="the number of runs of each system [default: mostly 3]")
     add("--seconds", type=positive, help="the length of a timed run [default: mostly 3]")
-    add("--no-gate", action="store_true", help="don't probe for noise, and repeat no round")
+    add("--no-gate", action="store_true", help="count only the hypervisor's load as noise")
     add("--timeout", type=count, default=3600, help="the seconds of a table [default: %(default)s]")
     add("--data", type=Path, metavar="DIR", help="the servers' disk [default: target/figures]")
     add("--embeddings", type=Path, metavar="FILE", help="real vectors for the table `vectors`")

@@ -49,9 +49,11 @@ class Rounds(unittest.TestCase):
         _, caveats = self.measure(["a build"] * 8, no_gate=False)
         self.assertEqual(caveats, ["SET: 4 of 4 rounds were disturbed; the first: a build"])
 
-    def test_steal_without_gate_gives_caveat_and_no_repeat(self) -> None:
-        _, caveats = self.measure([None, None, "steal", None], no_gate=True)
-        self.assertEqual(caveats, ["SET: 1 of 2 rounds were disturbed; the first: steal"])
+    def test_steal_disturbs_a_round_also_without_gate(self) -> None:
+        disturbances = [None, "steal", None, None, None, None]
+        self.assertEqual(self.measure(disturbances, no_gate=True), ([[3, 4], [2, 5]], []))
+        _, caveats = self.measure(["steal"] * 8, no_gate=True)
+        self.assertEqual(caveats, ["SET: 4 of 4 rounds were disturbed; the first: steal"])
 
     def test_ratio_is_median_of_pairs(self) -> None:
         ours = Series([{"rate": rate} for rate in (1, 10, 100)])

@@ -49,7 +49,7 @@ def interleave(session: Session, row: str, runs: Sequence[Run], rounds: int = 3)
     quiet: list[list[Figures]] = []
     disturbed: list[list[Figures]] = []
     reasons = []
-    for turn in range(2 * wanted if is_gated else wanted):
+    for turn in range(2 * wanted):
         figures, reason = measure_round(runs, probes, is_reversed=turn % 2 == 1)
         record(session, row, figures, reason)
         if reason is None or options.smallest:
