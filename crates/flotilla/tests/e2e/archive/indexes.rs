@@ -6,14 +6,15 @@ use crate::support::{Process, wait_for};
 const CREATE: &str = "FT.CREATE boats PREFIX 1 boat: SCHEMA color TAG";
 const UNKNOWN: &str = "Unknown index name";
 
-/// A node whose keys, index and alias were flushed.
-fn flushed() -> Scene {
+/// A node whose keys, index and alias were flushed, and its archiver. Without the archiver, the
+/// archive would soon be too old for `--before-flush`.
+fn flushed() -> (Scene, Process) {
     let scene = Scene::new(&[]);
-    let _archiver = scene.archiver();
+    let archiver = scene.archiver();
     scene.write(&["HSET boat:1 color red", "SET other 1"]);
     scene.write(&[CREATE, "FT.ALIASADD fleet boats"]);
     scene.write(&["FLUSHALL"]);
-    scene
+    (scene, archiver)
 }
 
 fn colors(scene: &Scene, index: &str) -> String {
@@ -22,7 +23,7 @@ fn colors(scene: &Scene, index: &str) -> String {
 
 #[test]
 fn restore_before_a_flush_has_the_indexes_that_the_flush_has_dropped() {
-    let archive = flushed();
+    let (archive, _archiver) = flushed();
     for (flags, reply) in [(&["--before-flush"][..], "red"), (&[], UNKNOWN)] {
         let new = Scene { archive: archive.archive.clone(), ..Scene::new(&[]) };
         new.restore(flags, 0, &[]);
@@ -54,7 +55,7 @@ fn undo_of_a_flush_brings_back_an_index_of_its_last_moment() {
 
 #[test]
 fn undo_of_a_flush_brings_back_the_indexes_of_the_selected_keys() {
-    let scene = flushed();
+    let (scene, _archiver) = flushed();
     let undo = |flags: &[&str], printed| {
         scene.restore(&[&["--before-flush", "--match"], flags].concat(), 0, printed);
     };
@@ -70,7 +71,7 @@ fn undo_of_a_flush_brings_back_the_indexes_of_the_selected_keys() {
 
 #[test]
 fn undo_keeps_a_newer_index_and_fails_for_a_name_that_is_taken() {
-    let scene = flushed();
+    let (scene, _archiver) = flushed();
     let undo = ["--before-flush", "--match", "*"];
     let mut wire = scene.nodes.wire(1);
     assert_eq!(wire.say("FT.CREATE boats SCHEMA size TAG"), "OK");
@@ -84,7 +85,7 @@ fn undo_keeps_a_newer_index_and_fails_for_a_name_that_is_taken() {
 
 #[test]
 fn replacing_some_keys_leaves_a_newer_index_alone() {
-    let scene = flushed();
+    let (scene, _archiver) = flushed();
     let mut wire = scene.nodes.wire(1);
     assert_eq!(wire.say("FT.CREATE boats PREFIX 1 boat: SCHEMA size TAG"), "OK");
     let undo = ["--before-flush", "--match", "boat:*", "--replace"];
