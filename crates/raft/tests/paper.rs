@@ -2,7 +2,7 @@
 
 mod cluster;
 
-use cluster::alone::{Alone, append, change, entries, matched, request_vote, sent};
+use cluster::alone::{Alone, append, change, entries, matched, pre_vote, request_vote, sent};
 use cluster::{Cluster, id, voters};
 use flotilla_raft::{
     AppendOutcome, Body, Config, Configuration, Effect, Entry, EntryKind, Index, Input, Message,
@@ -345,6 +345,19 @@ fn nothing_is_promised_before_it_is_durable() {
     assert_eq!(sent(&follower.written()), [(2, matched(1))]);
 }
 
+/// A write from before a truncation does not have the entries that replace the truncated ones.
+#[test]
+fn a_late_write_acknowledges_no_entry_that_has_replaced_its_own() {
+    let mut follower = Alone::new(&[1], 2);
+    follower.hear(2, 2, append((1, 1), 0, entries(2, &[2, 2])));
+    // The late write makes term 3 durable, so that the follower may answer that term's leader.
+    follower.hear(3, 3, append((1, 1), 0, Vec::new()));
+    let late = follower.seq;
+    follower.hear(3, 3, append((1, 1), 0, entries(2, &[3, 3])));
+    assert_eq!(sent(&follower.step(Input::Written(late))), [(3, matched(1))]);
+    assert_eq!(sent(&follower.written()), [(3, matched(3))]);
+}
+
 /// A learner neither campaigns nor counts, for commits, elections or reads [Thesis §4.2.1].
 #[test]
 fn a_learner_counts_for_nothing() {
@@ -627,6 +640,20 @@ fn a_majority_elects() {
     assert!(!candidate.raft.is_leader(), "9 is no member");
     candidate.hear(5, 1, Body::VoteReply { granted: true });
     assert!(candidate.raft.is_leader());
+}
+
+/// An election in a joint configuration needs a majority of each half [Raft §6].
+#[test]
+fn a_joint_candidate_asks_the_voters_of_both_halves() {
+    let configuration = Configuration { outgoing: vec![id(1), id(4), id(5)], ..voters(3) };
+    let snapshot = SnapshotMeta { configuration, ..SnapshotMeta::default() };
+    let recovered = Recovered { snapshot, ..Recovered::default() };
+    let mut candidate = Alone::recovered(Config::new(id(1), 1), recovered);
+    let others = [2, 3, 4, 5];
+    assert_eq!(sent(&candidate.wake()), others.map(|to| (to, pre_vote((0, 0)))));
+    candidate.hear(2, 1, Body::PreVoteReply { granted: true });
+    candidate.hear(4, 1, Body::PreVoteReply { granted: true });
+    assert_eq!(sent(&candidate.written()), others.map(|to| (to, request_vote((0, 0)))));
 }
 
 /// "Raft handles this by having each leader commit a blank no-op entry into the log at the start of
