@@ -26,6 +26,8 @@ struct Shard {
     index: u64,
     now_ms: u64,
     seq: u64,
+    /// The incarnation of the nodes that send the next batches.
+    incarnation: u64,
     /// Whether batches go on with their epoch, so that earlier commands keep waiting.
     keeps_epoch: bool,
     /// The command table version of the next entries.
@@ -40,6 +42,7 @@ impl Shard {
             index: 0,
             now_ms: 1_000_000,
             seq: 0,
+            incarnation: 1,
             keeps_epoch: false,
             version: TABLE_VERSION,
         }
@@ -53,7 +56,7 @@ impl Shard {
     }
 
     fn apply_args(&mut self, node: u32, requests: &[ArgsBuf]) -> Vec<(u64, String)> {
-        let origin = Origin { node, incarnation: 1, nonce: 1, lane: 0 };
+        let origin = Origin { node, incarnation: self.incarnation, nonce: 1, lane: 0 };
         let unsettled = (!self.keeps_epoch).then(Vec::new);
         let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled };
         let mut chunk = ChunkWriter::begin(&head);
@@ -143,6 +146,18 @@ fn who_wants_a_locked_key_waits_in_order() {
         assert!(shard.machine.lock_queue_end().is_none() && !shard.machine.has_open_transactions());
     }
     assert_eq!(shard.machine.state_hash(), other.machine.state_hash());
+}
+
+/// The primary shard may have committed the transaction, so only a decision ends the locks.
+#[test]
+fn prepared_transaction_keeps_its_locks_when_its_node_restarts() {
+    let mut shard = Shard::new();
+    shard.apply(1, &[HOLD, "SET a 1"]);
+    shard.incarnation = 2;
+    assert_eq!(shard.replies(1, &["SET b 1"]), ["+OK "]);
+    assert!(shard.apply(2, &["APPEND a x"]).is_empty(), "the key is still locked");
+    assert_eq!(shard.replies(1, &[COMMIT]), ["+OK ", ":2 "]);
+    assert_eq!(shard.replies(1, &["GET a"]), ["$2 1x "]);
 }
 
 /// The reply to the first `GETEX` fills the session, so the shard postpones the second.
