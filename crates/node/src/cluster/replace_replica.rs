@@ -524,6 +524,22 @@ mod tests {
         assert_eq!(here(shards), [living]);
     }
 
+    /// The next leader may discard an uncommitted configuration, so the node must keep asking.
+    #[test]
+    fn new_replica_is_a_member_only_once_its_configuration_is_committed() {
+        let mut host = Host::with_shards(1, None, BTreeMap::new());
+        let crate::Node { cx, shards, .. } = &mut host.node;
+        let shard = ShardId(1);
+        let learner = later_id(Term(1), 1, PEER).expect("these numbers are small");
+        let votes = false;
+        shards.add_learner(cx, shard, learner, host.now);
+        assert!(!is_member(shards, shard, learner, votes));
+        // The only voter commits the configuration by its own write.
+        let (_, write) = cx.log_writes.waiting.pop().expect("the configuration is appended");
+        shards.step(cx, shard, Input::Written(write.seq), host.now);
+        assert!(is_member(shards, shard, learner, votes));
+    }
+
     /// The request waited on a busy link, and the previous leader answered it meanwhile.
     #[test]
     fn a_request_of_long_ago_replaces_nobody() {

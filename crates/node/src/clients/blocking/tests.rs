@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::ShardId;
+use flotilla_shard::{ShardId, SlotMap};
 
 use super::*;
 use crate::event::Event;
@@ -235,6 +235,25 @@ fn keys_may_be_in_several_shards_and_change_their_names() {
     host.ask("SWAPDB 0 1");
     assert_eq!(host.take_answer_of(OTHERS[0]), "*2\r\n$5\r\nqueue\r\n$1\r\nb\r\n");
     assert_eq!(CLIENT, ConnId(1));
+}
+
+#[test]
+fn registration_follows_its_key_to_another_shard() {
+    let mut host = host(2);
+    host.ask("BLPOP queue 0");
+    host.wait(10_000);
+    let crate::Node { cx, shards, clients, .. } = &mut host.node;
+    let has_clients = |shards: &Shards, shard: ShardId| {
+        let replica = shards.replicas.get(shard).expect("the node has all shards");
+        replica.lead.as_ref().expect("the node leads all shards").wakeups.has_clients()
+    };
+    let old = cx.map.as_ref().and_then(|map| map.owner_of(b"queue")).expect("a shard has the key");
+    let new = if old == ShardId(1) { ShardId(2) } else { ShardId(1) };
+    assert!(has_clients(shards, old) && !has_clients(shards, new));
+    cx.map = Some(SlotMap::from_owners(cx.map_epoch() + 1, |_| Some(new)));
+    let has_skipped = false;
+    clients.blocked.on_new_map(cx, shards, has_skipped);
+    assert!(!has_clients(shards, old) && has_clients(shards, new));
 }
 
 /// Hides the leader of the only data shard from the clients, and returns the leader's term.

@@ -229,6 +229,21 @@ fn a_wiped_node_is_another_disk_and_is_told_by_whom() {
     assert!(!node.admits(&older));
 }
 
+/// A blank disk accepts any binary, so only the hellos keep newer formats from an old binary.
+#[test]
+fn wiped_node_with_an_old_binary_is_refused_at_both_ends_of_a_link() {
+    for (known_level, is_refused) in [(FEATURE_LEVEL - 1, true), (FEATURE_LEVEL, false)] {
+        let mut world = World::founded(2);
+        world.wipe(1);
+        world.machines[1].known_level = known_level;
+        world.run(&[Step::Start(1), Step::Connect(0, 1)]);
+        for (from, to) in [(0, 1), (1, 0)] {
+            let verdict = world.node(to).check_levels(&world.hello(from, to));
+            assert_eq!(verdict.is_err(), is_refused, "machine {to}: {verdict:?}");
+        }
+    }
+}
+
 /// Both disks were unmounted, and only one returns. The other node would otherwise wait for ever.
 #[test]
 fn disk_with_unfounded_proposal_replaces_a_wiped_disk() {

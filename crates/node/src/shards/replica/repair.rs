@@ -111,8 +111,26 @@ impl Replica {
 mod tests {
     use std::collections::BTreeMap;
 
+    use flotilla_shard::ShardId;
+
     use super::FIRST_PAUSE_MICROS;
+    use crate::event::{Event, Output};
     use crate::testing::Host;
+
+    /// Payloads from peers reach the disk by the same effect of the Raft core.
+    #[test]
+    fn damaged_entry_is_written_to_the_log_again() {
+        let mut host = Host::with_shards(1, None, BTreeMap::new());
+        host.ask("SET key value");
+        let shard = ShardId(1);
+        let entry = host.disk[&shard].entries.last().expect("the write is logged").clone();
+        host.node.handle(host.now, Event::Damaged { shard, indexes: vec![entry.index] });
+        let repair = host.node.cx.outputs.iter().find_map(|output| match output {
+            Output::Repair { shard, entries } => Some((*shard, entries.clone())),
+            _ => None,
+        });
+        assert_eq!(repair, Some((shard, vec![entry])));
+    }
 
     /// The peers that might have the state have the same fault, or, as here, do not exist.
     #[test]
