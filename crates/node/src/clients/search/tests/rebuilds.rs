@@ -23,6 +23,26 @@ fn slow_down(host: &mut Host) {
     host.node.cx.options.max_inline_elements = 100;
 }
 
+/// A node with the index `i`, whose builds advance only by [`run_job`].
+fn stepping_host() -> Host {
+    let mut host = host(1, DOCUMENTS);
+    simulate(None, &[Limit::IndexWork]);
+    host.node.cx.options.max_inline_elements = 0;
+    host.holds_jobs = true;
+    host
+}
+
+/// Sends `FT.INFO` to such a node, and lets the build go on. Returns the progress in the reply.
+#[track_caller]
+fn progress_between_jobs(host: &mut Host) -> String {
+    assert_eq!(ask(host, "FT.INFO i"), "");
+    for _ in 0..10 {
+        run_job(host);
+    }
+    host.holds_jobs = false;
+    progress_in(&after_ms(host, 100))
+}
+
 /// The entries of a reply to `FT.INFO` that tell how far the index is built.
 #[track_caller]
 fn progress_in(reply: &str) -> String {
@@ -73,20 +93,12 @@ fn info_shows_the_progress_of_the_first_build() {
 /// The leader in between may have answered from the whole index.
 #[test]
 fn info_waits_for_a_first_build_that_began_in_an_earlier_term() {
-    let host = &mut host(1, DOCUMENTS);
-    simulate(None, &[Limit::IndexWork]);
-    host.node.cx.options.max_inline_elements = 0;
-    host.holds_jobs = true;
+    let host = &mut stepping_host();
     ask(host, &format!("FT.DROPINDEX i;{CREATE}"));
     let replica = host.node.shards.replicas.get_mut(ShardId(1)).expect("the shard exists");
     // Each term begins without that version.
     replica.lead.as_mut().expect("the node leads").catalog_version = None;
-    assert_eq!(ask(host, "FT.INFO i"), "");
-    for _ in 0..10 {
-        run_job(host);
-    }
-    host.holds_jobs = false;
-    assert_eq!(progress_in(&after_ms(host, 100)), COMPLETE);
+    assert_eq!(progress_between_jobs(host), COMPLETE);
 }
 
 #[test]
@@ -123,8 +135,10 @@ fn info_fails_while_the_build_after_a_restart_lacks_memory() {
 
 #[test]
 fn info_waits_for_the_build_after_an_alteration_of_an_incomplete_index() {
-    let commands = format!("SWAPDB 0 1;SWAPDB 0 1;{ALTER}");
-    assert_eq!(progress_after(&mut slow_host(2), &commands), COMPLETE);
+    let host = &mut stepping_host();
+    ask(host, "SWAPDB 0 1;SWAPDB 0 1");
+    ask(host, ALTER);
+    assert_eq!(progress_between_jobs(host), COMPLETE);
 }
 
 #[test]
