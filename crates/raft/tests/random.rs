@@ -92,6 +92,11 @@ fn read_that_waits_for_a_commit_ends_without_another_reply() {
 }
 
 #[test]
+fn replica_catches_up_after_the_last_replies_to_a_snapshot_are_lost() {
+    run(10_794_864_859_961_558_074);
+}
+
+#[test]
 fn the_same_seed_gives_the_same_run() {
     for seed in 0..5 {
         let (one, other) = (run(seed), run(seed));

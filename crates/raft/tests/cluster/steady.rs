@@ -27,6 +27,9 @@ const HANDED_OVER_WITHIN: u64 = 100 * MS;
 const CHANGED_WITHIN: u64 = 600 * MS;
 /// A replica that returns must get all previously committed entries within this time.
 const CAUGHT_UP_WITHIN: u64 = 300 * MS;
+/// The sender of a snapshot repeats a lost message after this time. If the receiver's last replies
+/// are lost, the sender first repeats a chunk, and then the offer: both must fit into the limit.
+const RESENT_AFTER: u64 = CAUGHT_UP_WITHIN / 3;
 /// Without a leader another one is elected within this time: two timeouts and a split vote.
 const ELECTED_WITHIN: u64 = 1_700 * MS;
 
@@ -307,6 +310,7 @@ pub(super) fn run_steady(seed: u64) -> World {
         let clock = Clock { per_mille: 980 + dice.below(41), offset: dice.below(1_000 * MS) };
         host.set_clock(clock, Time(0));
         host.transfers.chunking.chunk_bytes = 4_000;
+        host.transfers.chunking.sender.retry = RESENT_AFTER;
     }
     let (delay_max, write_max) = (MS + dice.below(DELAY_MAX - MS), 1 + dice.below(WRITE_MAX));
     let calm = World::without_faults(cluster, dice);
