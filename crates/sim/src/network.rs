@@ -180,6 +180,8 @@ pub(crate) struct Network {
     pub(crate) late: BTreeMap<(usize, usize), Micros>,
     /// The share of a link's packets that are lost and retransmitted, percent.
     pub(crate) lossy: BTreeMap<(usize, usize), u64>,
+    /// The longest time for which retransmissions delay a piece, if a scenario limits that time.
+    pub(crate) stall_max: Option<Micros>,
     /// The fault of a link's next message.
     pub(crate) wire_faults: BTreeMap<(usize, usize), WireFault>,
 }

@@ -86,12 +86,14 @@ impl Cluster {
         let mut delay = self.delay(usual);
         self.counters.late_pieces += u64::from(delay > 10 * usual);
         delay += self.network.added_delay(id, side);
+        let mut stall: Micros = 0;
         let mut timeout = RETRANSMITTED_AFTER;
         while loss > 0 && timeout < 8 * RETRANSMITTED_AFTER && self.random.chance(loss) {
             self.fired_on_connection(Fault::PacketLoss, id);
-            delay += timeout;
+            stall += timeout;
             timeout *= 2;
         }
+        delay += stall.min(self.network.stall_max.unwrap_or(Micros::MAX));
         let heard = self.network.machines(id, side).and_then(|(from, to)| {
             Some(self.machines[from].process.as_ref()?.contacts.with(to).sent)
         });

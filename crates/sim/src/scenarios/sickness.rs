@@ -20,6 +20,9 @@ const NAMED_WITHIN: Micros = 10 * SECOND;
 const STEADY_FOR: Micros = 3 * SECOND;
 /// The period of a CPU quota, and the interval between checks.
 const STEP: Micros = 100 * MILLI;
+/// A lossy link stalls for at most two retransmissions. A third would silence the link for more
+/// than a second, and the nodes would rightly take it for dead instead of slow.
+const STALL_MAX: Micros = 600 * MILLI;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ailment {
@@ -122,7 +125,10 @@ fn begin(cluster: &mut Cluster, ailment: Ailment, at: usize) {
             cluster.machines[at].is_only_log_slow = true;
         }
         Ailment::Delay(delay) => cluster.network.delayed.extend(links.map(|link| (link, delay))),
-        Ailment::Loss => cluster.network.lossy.extend(links.map(|link| (link, 2))),
+        Ailment::Loss => {
+            cluster.network.lossy.extend(links.map(|link| (link, 2)));
+            cluster.network.stall_max = Some(STALL_MAX);
+        }
         Ailment::Starved(_) => {}
     }
 }
