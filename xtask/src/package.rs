@@ -16,8 +16,9 @@ use anyhow::{Context as _, bail, ensure};
 use crate::{root, succeed, target};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// A larger binary has debug information, or lacks optimization.
-const PROGRAM_BYTES_MAX: u64 = 40_000_000;
+/// A larger binary has debug information, or lacks optimization. A build of `--release` has about
+/// 40 MB, and one without optimization over 100 MB.
+const PROGRAM_BYTES_MAX: u64 = 60_000_000;
 /// The files of the Debian package from the repository: mode, source, and place.
 const DEBIAN_FILES: [(&str, &str, &str); 9] = [
     ("644", "LICENSE", "usr/share/doc/flotilla/copyright"),
