@@ -23,18 +23,22 @@ fn writes_of_unique_words() -> Vec<u8> {
 fn index_of_unique_words_stays_within_the_limit_at_full_size() {
     let writes = writes_of_unique_words();
     let transaction = [&b"MULTI\r\n"[..], &writes, b"EXEC\r\n"].concat();
-    for (form, bytes, replies, outcome) in [
-        ("a pipeline", writes, DOCUMENTS, "are refused (OOM)"),
-        ("a transaction", transaction, DOCUMENTS + 2, "waits for memory"),
+    // The first full node ends a pipeline's growth, so the others may stay just below their limits.
+    for (form, bytes, replies, must_refuse, outcome) in [
+        ("a pipeline", writes, DOCUMENTS, true, "MiB of memory are used"),
+        ("a transaction", transaction, DOCUMENTS + 2, false, "waits for memory"),
     ] {
         let mut nodes = cluster(128);
         let mut wire = nodes.wire(leader_and_follower(&nodes).0);
         assert_eq!(wire.say("FT.CREATE texts SCHEMA text TEXT"), "OK");
         wire.send(&bytes).expect("the node lives");
+        let mut has_refused = false;
         for _ in 0..replies {
             let reply = wire.reply().expect("the node lives");
             assert!(reply.as_error().is_none_or(|it| it.starts_with("OOM")), "{form}: {reply:?}");
+            has_refused |= reply.as_error().is_some();
         }
+        assert!(has_refused || !must_refuse, "{form} fits into the memory");
         wait_for("three nodes at their limit", || {
             (nodes.run(&["status"]).1.matches(outcome).count() == 3).then_some(())
         });
