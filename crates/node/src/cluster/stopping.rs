@@ -9,7 +9,8 @@
 //!
 //! Three cases don't wait for that rule, since no wait could help: a node that is not in a cluster
 //! yet, a shard with fewer than three voters, and a shard that has no majority even with this node.
-//! A peer without a link is not asked, and counts for no majority.
+//! A peer without a link is not asked, and counts for no majority. Peers that have reported a dead
+//! link between them form no majority either.
 //!
 //! The driver asks [`Cluster::stop_blocker`] until the node may exit. The check protects
 //! availability only: a node that is killed loses no acknowledged write.
@@ -147,6 +148,13 @@ impl Cluster {
             let counts = |peer: &Peer| peer.stop_ticket.map_or(peer.is_fit, is_later);
             cx.peers.map.get(node).is_some_and(|peer| peer.link.is_some() && counts(peer))
         };
+        // Whether a voter that stays could lead these voters, since it hears a majority that stays.
+        let keeps_majority = |voters: &[NodeId]| {
+            let staying = || voters.iter().filter(stays);
+            staying().any(|leader| {
+                staying().filter(|node| may_hear(cx, *leader, **node)).count() > voters.len() / 2
+            })
+        };
         // Whether these voters have a majority with this node, and none without it.
         let needs_this = |voters: &[NodeId]| {
             let linked = voters.iter().filter(|node| cx.peers.is_linked(**node)).count();
@@ -156,7 +164,7 @@ impl Cluster {
             voters.len() >= 3
                 && voters.contains(&cx.me)
                 && linked >= voters.len() / 2
-                && voters.iter().filter(stays).count() <= voters.len() / 2
+                && !keeps_majority(voters)
         };
         // The map may not show yet that a move has made this node a voter. The peers are only known
         // to have the map with which this node drew its ticket.
@@ -181,4 +189,10 @@ impl Cluster {
         let (shard, _) = cx.members.placements().find(is_needed)?;
         Some(format!("shard {shard} would have no majority without this node"))
     }
+}
+
+/// Whether `peer` hears `node` by its last report. Without a report, the answer is yes.
+fn may_hear(cx: &Context, peer: NodeId, node: NodeId) -> bool {
+    let report = cx.peers.map.get(&peer).and_then(|it| it.vitals.as_ref());
+    peer == node || report.is_none_or(|(_, vitals)| vitals.hears(node))
 }
