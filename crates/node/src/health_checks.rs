@@ -30,6 +30,9 @@ use crate::log_line::{LogLine, LogTopic};
 use crate::node::Node;
 use crate::transport::codec::Control;
 
+/// After its start, a node is unready for at most this long while it lacks a link to a running
+/// peer. That peer may get the node's former address from a DNS cache, for 30 s on Kubernetes.
+const FIRST_LINKS_WAIT_MICROS: u64 = 60_000_000;
 /// A node that has heard no majority for this many election timeouts sends its clients away.
 const CUT_OFF_TIMEOUTS: u64 = 10;
 
@@ -84,6 +87,7 @@ impl Node {
         self.send_report(&audience, tick.ends_period, now);
         self.shards.watch_lease_holders(&mut self.cx, tick, now.time);
         self.count_outages(tick, now);
+        self.watch_first_links(now);
         self.close_clients_if_cut_off();
         if tick.ends_period {
             self.update_findings(now);
@@ -92,6 +96,17 @@ impl Node {
             self.cluster.founding.note_index_bytes(self.shards.note_index_bytes());
             self.log_health_change(now);
         }
+    }
+
+    /// Ends the wait for the first links for good. A peer that joins later must not make all nodes
+    /// unready at once.
+    fn watch_first_links(&mut self, now: Now) {
+        if self.cx.health.has_first_links {
+            return;
+        }
+        let is_late = now.time.since(self.cx.started.time) >= FIRST_LINKS_WAIT_MICROS;
+        self.cx.health.has_first_links = is_late
+            || (self.cx.missing_first_links().is_empty() && self.overview(now).is_serving());
     }
 
     fn end_measuring_period(&mut self, now: Now) {

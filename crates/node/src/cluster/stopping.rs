@@ -152,7 +152,8 @@ impl Cluster {
         let keeps_majority = |voters: &[NodeId]| {
             let staying = || voters.iter().filter(stays);
             staying().any(|leader| {
-                staying().filter(|node| may_hear(cx, *leader, **node)).count() > voters.len() / 2
+                let hears = |node| cx.peers.map.get(leader).is_some_and(|it| it.may_hear(node));
+                staying().filter(|node| *node == leader || hears(**node)).count() > voters.len() / 2
             })
         };
         // Whether these voters have a majority with this node, and none without it.
@@ -189,10 +190,4 @@ impl Cluster {
         let (shard, _) = cx.members.placements().find(is_needed)?;
         Some(format!("shard {shard} would have no majority without this node"))
     }
-}
-
-/// Whether `peer` hears `node` by its last report. Without a report, the answer is yes.
-fn may_hear(cx: &Context, peer: NodeId, node: NodeId) -> bool {
-    let report = cx.peers.map.get(&peer).and_then(|it| it.vitals.as_ref());
-    peer == node || report.is_none_or(|(_, vitals)| vitals.hears(node))
 }

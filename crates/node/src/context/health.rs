@@ -54,6 +54,18 @@ impl Context {
         }
     }
 
+    /// The peers that other nodes hear, but that have had no link to this node since its start.
+    /// There are none once this node has stopped waiting for such links.
+    pub(crate) fn missing_first_links(&self) -> Vec<NodeId> {
+        if self.health.has_first_links || !self.has(Gate::HealthReports) {
+            return Vec::new();
+        }
+        let peers = &self.peers.map;
+        let is_heard = |node| peers.values().any(|it| it.link.is_some() && it.may_hear(node));
+        let missing = peers.iter().filter(|(node, peer)| peer.hello.is_none() && is_heard(**node));
+        missing.map(|(node, _)| *node).collect()
+    }
+
     /// Whether a node is this one, or has a link on which it has spoken lately.
     pub(crate) fn hears(&self, node: NodeId, now: Time) -> bool {
         let Some(peer) = self.peers.map.get(&node) else { return node == self.me };

@@ -53,6 +53,8 @@ pub(crate) struct Monitor {
     pub(crate) without_service: Outage,
     /// The time for which the node has heard no majority.
     pub(crate) without_majority: Outage,
+    /// Whether the node has served with links to all running peers, or has waited long enough.
+    pub(crate) has_first_links: bool,
     /// The limit of clients, while the node has reached it.
     pub(crate) reached_clients_max: Option<usize>,
 }
@@ -74,6 +76,7 @@ impl Monitor {
             changes: Changes::default(),
             without_service: Outage::default(),
             without_majority: Outage::default(),
+            has_first_links: false,
             reached_clients_max: None,
         }
     }

@@ -1,17 +1,18 @@
 //! Builds the node's status: its view of itself and the cluster, for `FLOTILLA STATUS`, `INFO` and
 //! the readiness probes.
 //!
-//! The status reads all parts of the node, asks no other node, and changes nothing. Four lists say
+//! The status reads all parts of the node, asks no other node, and changes nothing. Five lists say
 //! what the node waits for:
 //!
 //! | list | means | then the node is not |
 //! |---|---|---|
 //! | `unready` | this node can't serve clients | serving, or ready |
 //! | `missing_indexes` | a voter on this node is still recovering its search indexes | ready |
+//! | `missing_links` | this node has just started, and lacks a link to a running peer | ready |
 //! | `departure` | this node still serves, but is leaving the cluster | ready |
 //! | `alerts` | a shard has no leader in reach, and another node would not help | ready |
 //!
-//! `Status::unready` has all but `alerts`, and `Status::waiting_for` has all four.
+//! `Status::unready` has all but `alerts`, and `Status::waiting_for` has all five.
 
 use flotilla_kv::cache_settings::Policy;
 use flotilla_kv::index_catalog::NamedIndex;
@@ -54,7 +55,13 @@ impl Overview<'_> {
     /// Returns the reply of `FLOTILLA STATUS`.
     pub(crate) fn report(&self) -> Status {
         let now = self.now;
-        let unready = [self.unready(now.time), self.missing_indexes(), self.departure()].concat();
+        let unready = [
+            self.unready(now.time),
+            self.missing_indexes(),
+            self.missing_links(),
+            self.departure(),
+        ];
+        let unready = unready.concat();
         let waiting_for = [unready.clone(), self.alerts()].concat();
         Status {
             cluster: self.cluster.founding.cluster().map(|id| id.to_string()).unwrap_or_default(),
@@ -153,6 +160,7 @@ impl Overview<'_> {
     pub(crate) fn is_ready(&self) -> bool {
         self.is_serving()
             && self.missing_indexes().is_empty()
+            && self.missing_links().is_empty()
             && self.departure().is_empty()
             && self.alerts().is_empty()
     }
@@ -160,6 +168,13 @@ impl Overview<'_> {
     /// Whether the node serves clients, perhaps with alerts or without its search indexes.
     pub(crate) fn is_serving(&self) -> bool {
         self.unready(self.now.time).is_empty()
+    }
+
+    /// Returns the peers whose first link this node waits for, a line each. Any of them may lead a
+    /// shard soon, and this node's clients would then get errors.
+    fn missing_links(&self) -> Vec<String> {
+        let line = |node| format!("node {node} has no link to this node yet");
+        self.cx.missing_first_links().into_iter().map(line).collect()
     }
 
     /// The reason why a node that still serves wants no new clients, if it leaves the cluster. So a

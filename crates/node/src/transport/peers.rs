@@ -271,6 +271,11 @@ impl Peer {
         (self.outbox, self.unsent) = (Outbox::default(), 0);
     }
 
+    /// Whether this peer hears another node, by its last report; true without a report.
+    pub(crate) fn may_hear(&self, node: NodeId) -> bool {
+        self.vitals.as_ref().is_none_or(|(_, vitals)| vitals.hears(node))
+    }
+
     /// Changes the peer's address, and abandons a dial of the former address.
     pub(crate) fn move_to(&mut self, address: String, now: Time) {
         self.address = address;

@@ -167,6 +167,34 @@ mod tests {
         Ok(())
     }
 
+    #[test]
+    fn restarted_node_is_ready_only_with_its_links_to_the_running_peers() -> Result<(), String> {
+        let (mut world, [_, at, other]) = zones("quorum")?;
+        let unready = |world: &World| world.cluster.status_of(at).expect("it runs").unready;
+        let restart = |world: &mut World| {
+            world.cluster.power_off(at);
+            world.cluster.power_on(at);
+            world.run_for(3_000_000)
+        };
+        let waiting = [format!("node {} has no link to this node yet", world.cluster.id_of(other))];
+        let cut = [(at, other), (other, at)];
+        world.cluster.set_cut(cut);
+        restart(&mut world)?;
+        assert_eq!(unready(&world), waiting);
+        world.cluster.set_cut([]);
+        world.run_for(4_000_000)?;
+        assert!(unready(&world).is_empty(), "the link is up");
+        world.cluster.set_cut(cut);
+        restart(&mut world)?;
+        assert_eq!(unready(&world), waiting);
+        world.run_for(58_000_000)?;
+        assert!(unready(&world).is_empty(), "the wait has an end");
+        world.cluster.power_off(other);
+        restart(&mut world)?;
+        assert!(unready(&world).is_empty(), "a node that is down causes no wait");
+        Ok(())
+    }
+
     /// Regression: the leader left before its successor had heard it, and writes waited a lease.
     #[test]
     fn writes_wait_for_no_lease_of_a_leader_that_stops_in_good_order() -> Result<(), String> {
