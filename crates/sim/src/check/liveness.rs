@@ -16,7 +16,7 @@ use super::View;
 pub(crate) fn are_ready(view: View<'_>, but: &[usize]) -> Result<(), String> {
     for (at, machine) in view.machines.iter().enumerate().filter(|(at, _)| !but.contains(at)) {
         let Some(process) = &machine.process else { continue };
-        is_ready(at, &process.node.status(machine.clocks.read(view.now)))?;
+        is_ready(view, at, &process.node.status(machine.clocks.read(view.now)), but)?;
     }
     Ok(())
 }
@@ -54,8 +54,21 @@ pub(crate) fn check_progress(
     Ok(())
 }
 
-pub(crate) fn is_ready(at: usize, status: &Status) -> Result<(), String> {
-    if status.ready {
+/// Checks that a node is ready. After its start, it may still wait for its first link to a node in
+/// `but`, whose faults go on.
+pub(crate) fn is_ready(
+    view: View<'_>,
+    at: usize,
+    status: &Status,
+    but: &[usize],
+) -> Result<(), String> {
+    let repaired = view.machines.iter().enumerate().filter(|(at, _)| !but.contains(at));
+    let repaired = repaired.filter_map(|(_, machine)| Some(machine.process.as_ref()?.node.id()));
+    let is_excused = |line: &String| {
+        let Some(peer) = line.strip_suffix(" has no link to this node yet") else { return false };
+        !but.is_empty() && repaired.clone().all(|node| peer != format!("node {node}"))
+    };
+    if status.waiting_for.iter().all(is_excused) {
         return Ok(());
     }
     Err(format!("node {} is not ready again: {}", at + 1, status.waiting_for.join("; ")))

@@ -36,7 +36,7 @@ pub(crate) fn ask_every_shard(
             return Err(format!("node {} is not up again", at + 1));
         };
         let status = process.node.status(now);
-        is_ready(at, &status)?;
+        is_ready(world.view(), at, &status, but)?;
         let mut commands = Vec::new();
         let map = process.node.sharding().ok_or("a ready node has no map")?.sharding.map;
         for shard in status.shards.iter().filter(|shard| !shard.ranges.is_empty()) {
