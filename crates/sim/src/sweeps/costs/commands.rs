@@ -82,13 +82,22 @@ pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<u
         for (manner, copies) in plays {
             let name = format!("{} ({manner:?} of {copies})", shown(&case.request));
             findings.check(case.spec.name, &name, || {
-                let outcome = first.take().map_or_else(|| large.play(&case, manner, copies), Ok)?;
+                let mut outcome =
+                    first.take().map_or_else(|| large.play(&case, manner, copies), Ok)?;
                 let mut breaches = judge.steps(&outcome.cost);
                 breaches.extend(large.check_peak(&outcome));
                 let nanos = outcome.cost.cpu_nanos;
                 let noise = GROWN_PIPELINE_NANOS.max(copies * GROWN_REQUEST_NANOS);
                 if !scene.may_grow(case.spec.name, &case.request) && judge.exceeds(nanos, noise) {
-                    breaches.extend(growth(&usual.play(&case, manner, copies)?, &outcome));
+                    let mut before = usual.play(&case, manner, copies)?;
+                    // The script drops the replies of its commands, so a pipeline shows their size.
+                    if matches!(manner, Manner::Script) {
+                        for (stage, it) in [(&mut usual, &mut before), (&mut large, &mut outcome)] {
+                            it.reply_bytes =
+                                stage.play(&case, Manner::Pipeline, copies)?.reply_bytes;
+                        }
+                    }
+                    breaches.extend(growth(&before, &outcome));
                 }
                 Ok(breaches)
             })?;
