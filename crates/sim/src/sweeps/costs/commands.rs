@@ -59,6 +59,13 @@ struct Stage {
     is_spoiled: bool,
 }
 
+/// The time of a play, and the size of the replies that its commands have made.
+#[derive(Clone, Copy)]
+struct Effort {
+    cpu_nanos: u64,
+    reply_bytes: usize,
+}
+
 pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<usize, String> {
     let mut findings = Findings::new(scene.name);
     let build = |size| Stage::build(scene, size, judge.meter);
@@ -82,22 +89,15 @@ pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<u
         for (manner, copies) in plays {
             let name = format!("{} ({manner:?} of {copies})", shown(&case.request));
             findings.check(case.spec.name, &name, || {
-                let mut outcome =
-                    first.take().map_or_else(|| large.play(&case, manner, copies), Ok)?;
+                let outcome = first.take().map_or_else(|| large.play(&case, manner, copies), Ok)?;
                 let mut breaches = judge.steps(&outcome.cost);
                 breaches.extend(large.check_peak(&outcome));
                 let nanos = outcome.cost.cpu_nanos;
                 let noise = GROWN_PIPELINE_NANOS.max(copies * GROWN_REQUEST_NANOS);
                 if !scene.may_grow(case.spec.name, &case.request) && judge.exceeds(nanos, noise) {
-                    let mut before = usual.play(&case, manner, copies)?;
-                    // The script drops the replies of its commands, so a pipeline shows their size.
-                    if matches!(manner, Manner::Script) {
-                        for (stage, it) in [(&mut usual, &mut before), (&mut large, &mut outcome)] {
-                            it.reply_bytes =
-                                stage.play(&case, Manner::Pipeline, copies)?.reply_bytes;
-                        }
-                    }
-                    breaches.extend(growth(&before, &outcome));
+                    let before = usual.play(&case, manner, copies)?;
+                    let before = usual.effort(&case, manner, copies, &before)?;
+                    breaches.extend(growth(before, large.effort(&case, manner, copies, &outcome)?));
                 }
                 Ok(breaches)
             })?;
@@ -113,13 +113,12 @@ pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<u
 }
 
 /// Compares one play at the usual size with the same at ten times that size.
-fn growth(usual: &Outcome, large: &Outcome) -> Option<Breach> {
+fn growth(usual: Effort, large: Effort) -> Option<Breach> {
     // Pops with a count may empty the usual scene early.
     if large.reply_bytes > usual.reply_bytes * 3 / 2 + SHORT_REPLIES_BYTES {
         return None;
     }
-    let before = usual.cost.cpu_nanos;
-    let after = large.cost.cpu_nanos;
+    let (before, after) = (usual.cpu_nanos, large.cpu_nanos);
     let text = format!("{} become {}", millis(before), millis(after));
     let of_replies = large.reply_bytes as u64 * REPLIED_BYTE_NANOS;
     (after > GROWTH_MAX * before + of_replies).then_some((Rule::Growth, text))
@@ -192,6 +191,21 @@ impl Stage {
         self.rig.ask(&cleanup(&declared_keys(&case.request).into_iter().collect()))?;
         self.is_spoiled = is_listed(DESTRUCTIVE, case.spec.name);
         Ok(outcome)
+    }
+
+    /// A script drops the replies of its commands, so a pipeline of them is played for their size.
+    fn effort(
+        &mut self,
+        case: &Case,
+        manner: Manner,
+        copies: u64,
+        outcome: &Outcome,
+    ) -> Result<Effort, String> {
+        let reply_bytes = match manner {
+            Manner::Script => self.play(case, Manner::Pipeline, copies)?.reply_bytes,
+            _ => outcome.reply_bytes,
+        };
+        Ok(Effort { cpu_nanos: outcome.cost.cpu_nanos, reply_bytes })
     }
 
     fn check_deletion(mut self, judge: Judge) -> Result<Vec<Breach>, String> {
