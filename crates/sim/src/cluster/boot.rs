@@ -325,6 +325,16 @@ impl Cluster {
         self.after(soon + DOWNTIME_MIN, ClusterEvent::PowerOn { at });
     }
 
+    /// Tells a machine's node to stop. Its process goes on until the caller ends it.
+    pub(crate) fn begin_stop(&mut self, at: usize) {
+        let machine = &mut self.machines[at];
+        let now = machine.clocks.read(self.now);
+        if let Some(process) = &mut machine.process {
+            process.node.begin_stop(now);
+        }
+        self.schedule_turn(at);
+    }
+
     /// Cuts a machine's power: the process ends, and any part of its unsynced writes is lost.
     /// Returns whether the process was running.
     pub(crate) fn power_off(&mut self, at: usize) -> bool {

@@ -32,6 +32,11 @@ impl Cluster {
         self.view().status_of(at)
     }
 
+    /// Whether a node that was told to stop finds that no shard needs it.
+    pub(crate) fn may_stop(&self, at: usize) -> bool {
+        self.node_at(at).is_some_and(|node| node.stop_blocker().is_none())
+    }
+
     pub(crate) fn members_of(&self, at: usize) -> Option<&Membership> {
         self.view().members_of(at)
     }

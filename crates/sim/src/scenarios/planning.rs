@@ -267,11 +267,9 @@ fn stop_a_target(world: &mut World) -> Result<(), String> {
     world.run_for(50 * MILLI)?;
     world.cluster.process_ends(third, Loss::Nothing);
     world.run_for(20 * MILLI)?;
-    let now = world.cluster.machines[at].clocks.read(world.now());
-    world.cluster.machines[at].process.iter_mut().for_each(|it| it.node.begin_stop(now));
-    world.cluster.schedule_turn(at);
+    world.cluster.begin_stop(at);
     world.run_for(20 * MILLI)?;
-    let may_stop = world.cluster.node_at(at).is_some_and(|it| it.stop_blocker().is_none());
+    let may_stop = world.cluster.may_stop(at);
     world.cluster.process_ends(at, Loss::Nothing);
     forbid(world, may_stop, "a new voter may stop although its shard needs it")
 }

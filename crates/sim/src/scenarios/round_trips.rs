@@ -143,58 +143,6 @@ mod tests {
         Ok(())
     }
 
-    /// A restarted pod lacks a link for as long as DNS has its former address.
-    #[test]
-    fn node_may_not_stop_while_the_other_voters_lack_their_link() -> Result<(), String> {
-        for offset in [0, 1] {
-            let (mut world, mut machines) = zones("quorum")?;
-            machines.rotate_left(offset);
-            let [at, one, other] = machines;
-            let may_stop = |world: &World| {
-                world.cluster.node_at(at).is_some_and(|node| node.stop_blocker().is_none())
-            };
-            world.cluster.set_cut([(one, other), (other, one)]);
-            world.run_for(3_000_000)?;
-            let now = world.cluster.machines[at].clocks.read(world.now());
-            world.cluster.machines[at].process.iter_mut().for_each(|it| it.node.begin_stop(now));
-            world.cluster.schedule_turn(at);
-            world.run_for(1_000_000)?;
-            assert!(!may_stop(&world), "machine {at} is the only one that reaches both others");
-            world.cluster.set_cut([]);
-            world.run_for(5_000_000)?;
-            assert!(may_stop(&world), "the others have their link again");
-        }
-        Ok(())
-    }
-
-    #[test]
-    fn restarted_node_is_ready_only_with_its_links_to_the_running_peers() -> Result<(), String> {
-        let (mut world, [_, at, other]) = zones("quorum")?;
-        let unready = |world: &World| world.cluster.status_of(at).expect("it runs").unready;
-        let restart = |world: &mut World| {
-            world.cluster.power_off(at);
-            world.cluster.power_on(at);
-            world.run_for(3_000_000)
-        };
-        let waiting = [format!("node {} has no link to this node yet", world.cluster.id_of(other))];
-        let cut = [(at, other), (other, at)];
-        world.cluster.set_cut(cut);
-        restart(&mut world)?;
-        assert_eq!(unready(&world), waiting);
-        world.cluster.set_cut([]);
-        world.run_for(4_000_000)?;
-        assert!(unready(&world).is_empty(), "the link is up");
-        world.cluster.set_cut(cut);
-        restart(&mut world)?;
-        assert_eq!(unready(&world), waiting);
-        world.run_for(58_000_000)?;
-        assert!(unready(&world).is_empty(), "the wait has an end");
-        world.cluster.power_off(other);
-        restart(&mut world)?;
-        assert!(unready(&world).is_empty(), "a node that is down causes no wait");
-        Ok(())
-    }
-
     /// Regression: the leader left before its successor had heard it, and writes waited a lease.
     #[test]
     fn writes_wait_for_no_lease_of_a_leader_that_stops_in_good_order() -> Result<(), String> {

@@ -7,6 +7,7 @@ use crate::clock::{MILLI, SECOND};
 use crate::faults::network::{reset_dialer, reset_link};
 use crate::scenarios::conversation::{Conversation, key_in};
 use crate::wait::await_leader;
+use crate::world::World;
 
 #[test]
 fn a_kill_is_uncertain_while_the_leader_is_out_of_reach() -> Result<(), String> {
@@ -66,5 +67,57 @@ fn a_blocked_client_is_woken_after_a_new_link_has_replaced_an_open_one() -> Resu
         world.run_for(50 * MILLI)?;
         assert_eq!(worker.received(world).len(), 1, "shard {shard}");
     }
+    Ok(())
+}
+
+/// A restarted pod lacks a link for as long as DNS has its former address.
+#[test]
+fn node_may_not_stop_while_the_other_voters_lack_their_link() -> Result<(), String> {
+    for offset in [0, 1] {
+        let world = &mut world_of_one_shard()?;
+        let leader = await_leader(world, ShardId(1))?;
+        let [at, one, other] = [0, 1, 2].map(|step| (leader + offset + step) % 3);
+        world.cluster.set_cut([(one, other), (other, one)]);
+        world.run_for(3 * SECOND)?;
+        world.cluster.begin_stop(at);
+        world.run_for(SECOND)?;
+        assert!(
+            !world.cluster.may_stop(at),
+            "machine {at} is the only one that reaches both others"
+        );
+        world.cluster.set_cut([]);
+        world.run_for(5 * SECOND)?;
+        assert!(world.cluster.may_stop(at), "the others have their link again");
+    }
+    Ok(())
+}
+
+#[test]
+fn restarted_node_is_ready_only_with_its_links_to_the_running_peers() -> Result<(), String> {
+    let world = &mut world_of_one_shard()?;
+    let leader = await_leader(world, ShardId(1))?;
+    let [at, other] = [1, 2].map(|offset| (leader + offset) % 3);
+    let unready = |world: &World| world.cluster.status_of(at).expect("it runs").unready;
+    let restart = |world: &mut World| {
+        world.cluster.power_off(at);
+        world.cluster.power_on(at);
+        world.run_for(3 * SECOND)
+    };
+    let waiting = [format!("node {} has no link to this node yet", world.cluster.id_of(other))];
+    let cut = [(at, other), (other, at)];
+    world.cluster.set_cut(cut);
+    restart(world)?;
+    assert_eq!(unready(world), waiting);
+    world.cluster.set_cut([]);
+    world.run_for(4 * SECOND)?;
+    assert!(unready(world).is_empty(), "the link is up");
+    world.cluster.set_cut(cut);
+    restart(world)?;
+    assert_eq!(unready(world), waiting);
+    world.run_for(58 * SECOND)?;
+    assert!(unready(world).is_empty(), "the wait has an end");
+    world.cluster.power_off(other);
+    restart(world)?;
+    assert!(unready(world).is_empty(), "a node that is down causes no wait");
     Ok(())
 }
