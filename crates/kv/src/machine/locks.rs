@@ -63,6 +63,11 @@ impl Machine {
         lock_queue.has_lock_conflict(&locks, before)
     }
 
+    /// Whether one transaction has locked the whole shard.
+    pub fn is_locked_whole(&self) -> bool {
+        self.state.lock_queue().is_some_and(LockQueue::is_held_whole)
+    }
+
     /// Whether reads that are served together must also wait for a transaction that was prepared
     /// after their arrival. That transaction may have committed in another shard, and the reads
     /// must not show a later state without its changes. The danger exists if the transaction holds

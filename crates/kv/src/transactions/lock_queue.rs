@@ -399,8 +399,13 @@ impl LockQueue {
     /// Whether a transaction holds a lock on this key, or on the whole shard.
     /// A holder is the first place of each of its keys, so only the first place is examined.
     pub(crate) fn is_held(&self, key: LockedKey) -> bool {
-        let holds = |places: &Queue| places.first().is_some_and(|first| self.holds(first));
-        holds(&self.whole) || self.by_key.get(&key).is_some_and(holds)
+        let first = self.by_key.get(&key).and_then(Queue::first);
+        self.is_held_whole() || first.is_some_and(|first| self.holds(first))
+    }
+
+    /// Whether a transaction holds a lock on the whole shard.
+    pub(crate) fn is_held_whole(&self) -> bool {
+        self.whole.first().is_some_and(|first| self.holds(first))
     }
 
     /// The transactions that hold locks.

@@ -154,18 +154,24 @@ fn a_home_that_recovers_a_committed_call_delivers_the_changed_values() {
 
 #[test]
 fn an_exclusive_call_does_not_wait_for_a_woken_client_behind_its_lock() {
-    let mut host = host();
-    let jobs = key(&host, "jobs", 1);
-    let workers = [2, 3, 4, 5].map(ConnId);
-    for worker in workers {
-        host.ask_as(worker, &format!("BLPOP {jobs} 0"));
-    }
-    host.wait(30_000);
-    // The entry that commits one call's push gives the lock to the next call.
-    let call = format!("EVAL \"redis.call('DBSIZE') redis.call('RPUSH', '{jobs}', 'job')\" 0");
-    assert_eq!(ask_all(&mut host, 4, |_| call.clone()), ["$-1"; 4]);
-    for worker in workers {
-        assert!(host.take_answer_of(worker).ends_with("job\r\n"));
+    // The second command is heavy.
+    for listing in ["'DBSIZE'", "'KEYS', '*'"] {
+        let mut host = host();
+        let pairs: Vec<String> = (0..600).map(|number| number.to_string()).collect();
+        assert_eq!(ask(&mut host, &format!("MSET {}", pairs.join(" "))), "+OK");
+        host.node.cx.options.max_inline_elements = 100;
+        let jobs = key(&host, "jobs", 1);
+        let workers = [2, 3, 4, 5].map(ConnId);
+        for worker in workers {
+            host.ask_as(worker, &format!("BLPOP {jobs} 0"));
+        }
+        host.wait(30_000);
+        // The entry that commits one call's push gives the lock to the next call.
+        let call = format!("EVAL \"redis.call({listing}) redis.call('RPUSH', '{jobs}', 'job')\" 0");
+        assert_eq!(ask_all(&mut host, 4, |_| call.clone()), ["$-1"; 4], "{listing}");
+        for worker in workers {
+            assert!(host.take_answer_of(worker).ends_with("job\r\n"));
+        }
     }
 }
 

@@ -158,11 +158,14 @@ impl ReadGroup {
     #[cold]
     pub(super) fn take_turn(&mut self, now_ms: u64) -> Option<HeavyReads> {
         self.has_turn = false;
-        if self.reads.is_empty() {
-            return None;
-        }
-        let reads = self.reads.drain(..end_of_joined(&self.reads, 0)).collect();
-        Some(HeavyReads::new(reads, now_ms))
+        (!self.reads.is_empty()).then(|| self.take_run(0, now_ms))
+    }
+
+    /// Takes the read at `first` for a job, with the reads that are joined to it.
+    #[cold]
+    pub(super) fn take_run(&mut self, first: usize, now_ms: u64) -> HeavyReads {
+        let end = end_of_joined(&self.reads, first);
+        HeavyReads::new(self.reads.drain(first..end).collect(), now_ms)
     }
 }
 

@@ -470,7 +470,12 @@ impl LeaderState {
                     replies.work += wasted;
                     replies.items.truncate(items);
                     replies.bytes.truncate(bytes);
-                    self.heavy_queue.set_aside(&mut group.reads, first);
+                    // A turn may never come, if the reads that have them all wait for this lock.
+                    if read.is_of_lock_holder() && machine.is_locked_whole() {
+                        self.heavy_reads = Some(group.take_run(first, now_ms));
+                    } else {
+                        self.heavy_queue.set_aside(&mut group.reads, first);
+                    }
                     served = first;
                     joined = false;
                     continue;
@@ -505,13 +510,17 @@ impl LeaderState {
     /// that group. Only reads that have reached their index move, so none misses a write.
     #[cold]
     fn put_lock_holders_first(&mut self, applied: Index) {
+        // Without its turn, a heavy read would be set aside again and again.
+        let has_turn = self.ready.front().is_some_and(|group| {
+            group.has_turn && group.reads.first().is_some_and(LeaderRead::is_of_lock_holder)
+        });
         let mut reads = Vec::new();
         for group in self.ready.iter_mut().take_while(|group| group.index <= applied) {
             reads.extend(group.reads.extract_if(.., |read| read.is_of_lock_holder()));
         }
         self.ready.retain(|group| !group.reads.is_empty());
         let group = ReadGroup::new(reads, applied, applied);
-        self.ready.push_front(ReadGroup { wait: ReadWait::OVER, ..group });
+        self.ready.push_front(ReadGroup { wait: ReadWait::OVER, has_turn, ..group });
     }
 
     /// Makes the reads ready that no longer wait for locks, in the order of their connections.

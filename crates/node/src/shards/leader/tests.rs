@@ -368,3 +368,38 @@ fn a_read_does_not_miss_a_transaction_after_an_earlier_read_saw_a_later_write() 
     reader.apply(&["FLOTILLA FINISH 2 1 2 COMMIT"]);
     assert_eq!(reader.serve(), [2]);
 }
+
+/// A `KEYS *` of the transaction 2, 1, 1.
+fn locked_listing() -> LeaderRead {
+    let keys = ArgsBuf::from_slices(&[b"KEYS", b"*"]);
+    let words = "FLOTILLA read_locked 2 1 1 0 2".split(' ').map(str::as_bytes);
+    let words: Vec<&[u8]> = words.chain([keys.as_args().bytes()]).collect();
+    LeaderRead { slot: WHOLE_SHARD, args: ArgsBuf::from_slices(&words), ..read(1) }
+}
+
+/// All turns may belong to reads that wait for the lock, also in other shards.
+#[test]
+fn heavy_read_under_its_lock_on_the_shard_needs_no_turn() {
+    let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
+    let mut reader = Reader { machine, lead: LeaderState::new(Term(1), usize::MAX), seq: 0 };
+    reader.apply(&["SET a 1", "SET b 1"]);
+    reader.apply(&["FLOTILLA HOLD 2 1 1 9 WAIT 0", "DBSIZE"]);
+    let (lead, replies) = (&mut reader.lead, &mut Replies::default());
+    lead.queue_read(SHARD, locked_listing(), replies);
+    let round = lead.begin_round(Index(0));
+    lead.on_read_ready(round, Index(0));
+    lead.serve(SHARD, Index(2), &reader.machine, (None, 1), replies);
+    assert!(lead.heavy_reads.is_some() && lead.heavy_queue.is_empty());
+}
+
+#[test]
+fn heavy_read_keeps_its_turn_when_it_overtakes_a_woken_client() {
+    let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
+    let mut lead = LeaderState::new(Term(1), usize::MAX);
+    let client = (BlockedId { at_ms: 1, number: 1 }, NodeId(1));
+    lead.wakeups.reservations.add(client, Claim { keys: Vec::new(), is_cross_shard: true }, true);
+    lead.heavy_queue.set_aside(&mut vec![locked_listing()], 0);
+    lead.begin_heavy_turn();
+    lead.serve(SHARD, Index(0), &machine, (None, 1), &mut Replies::default());
+    assert!(lead.heavy_reads.is_some());
+}
