@@ -17,18 +17,23 @@ from harness.session import Session
 class Rounds(unittest.TestCase):
     """Interleaving, and the rejection of disturbed rounds."""
 
-    def measure(self, disturbances: list[str | None], no_gate: bool) -> tuple[list, list[str]]:
-        """Runs two systems for two rounds. Returns the numbers of their runs, and the caveats."""
+    def measure(self, stolen: list[int], foreign: int = 0, no_gate: bool = False) -> tuple:
+        """Runs two systems for two rounds, with these percentages of noise in their runs.
+
+        Returns the numbers of the runs that count for rates and for CPU times, and the caveats.
+        """
         numbers = iter(range(100))
+        start = noise.Ticks(0, 0, 0)
+        ends = (noise.Ticks(100_000, 1_000 * percent, 1_000 * foreign) for percent in stolen)
+        ticks = [it for end in ends for it in (start, end)]
 
         def run() -> Figures:
-            return {"number": next(numbers)}
+            return dict.fromkeys(("rate", "cpu"), next(numbers))
 
         with (
             TemporaryDirectory() as target,
             redirect_stderr(StringIO()),
-            patch.object(noise, "steal", side_effect=disturbances),
-            patch.object(noise, "foreign_load", return_value=None),
+            patch.object(noise.Ticks, "now", side_effect=ticks),
             patch.object(noise.Probes, "take", return_value=None),
         ):
             options = Namespace(
@@ -36,24 +41,26 @@ class Rounds(unittest.TestCase):
             )
             session = Session(options, Path())
             systems = interleave(session, "SET", [run, run])
-        return [[it["number"] for it in system.rounds] for system in systems], session.caveats
+        rates = [[it for it in system.values("rate") if not math.isnan(it)] for system in systems]
+        return rates, [system.values("cpu") for system in systems], session.caveats
 
     def test_systems_take_turns_to_go_first(self) -> None:
-        self.assertEqual(self.measure([None] * 4, no_gate=False), ([[0, 3], [1, 2]], []))
+        self.assertEqual(self.measure([0] * 4), ([[0, 3], [1, 2]], [[0, 3], [1, 2]], []))
 
-    def test_disturbed_round_is_replaced(self) -> None:
-        disturbances = [None, "a build", None, None, None, None]
-        self.assertEqual(self.measure(disturbances, no_gate=False), ([[3, 4], [2, 5]], []))
+    def test_disturbed_round_is_replaced_also_without_gate(self) -> None:
+        for no_gate in False, True:
+            kept = [[3, 4], [2, 5]]
+            self.assertEqual(self.measure([0, 2, 0, 0, 0, 0], no_gate=no_gate), (kept, kept, []))
+
+    def test_lasting_steal_leaves_only_cpu_times(self) -> None:
+        self.assertEqual(self.measure([2, 11, 2, 2, 2, 2]), ([[], []], [[3, 4], [2, 5]], []))
 
     def test_noisy_machine_doubles_rounds_and_gives_caveat(self) -> None:
-        _, caveats = self.measure(["a build"] * 8, no_gate=False)
-        self.assertEqual(caveats, ["SET: 4 of 4 rounds were disturbed; the first: a build"])
-
-    def test_steal_disturbs_a_round_also_without_gate(self) -> None:
-        disturbances = [None, "steal", None, None, None, None]
-        self.assertEqual(self.measure(disturbances, no_gate=True), ([[3, 4], [2, 5]], []))
-        _, caveats = self.measure(["steal"] * 8, no_gate=True)
-        self.assertEqual(caveats, ["SET: 4 of 4 rounds were disturbed; the first: steal"])
+        disturbed = "SET: 4 of 4 rounds were disturbed; the first:"
+        *_, caveats = self.measure([0] * 8, foreign=3)
+        self.assertEqual(caveats, [f"{disturbed} other processes took 3.0 % of the time"])
+        *_, caveats = self.measure([11] * 8, no_gate=True)
+        self.assertEqual(caveats, [f"{disturbed} the host gave 11.0 % of the time to others"])
 
     def test_ratio_is_median_of_pairs(self) -> None:
         ours = Series([{"rate": rate} for rate in (1, 10, 100)])
@@ -107,8 +114,8 @@ class Markdown(unittest.TestCase):
         self.assertEqual(markdown.header("", "p50"), "| | p50 |\n|---|--:|")
 
     def test_durations_change_their_unit(self) -> None:
-        texts = [markdown.duration(micros) for micros in (8.04, 123.4, 1234)]
-        self.assertEqual(texts, ["8.0 µs", "123 µs", "1.2 ms"])
+        texts = [markdown.duration(micros) for micros in (8.04, 123.4, 1234, math.nan)]
+        self.assertEqual(texts, ["8.0 µs", "123 µs", "1.2 ms", "–"])
 
     def test_footer_names_each_caveat_once(self) -> None:
         footer = markdown.footer(0, ["SET: errors", "SET: errors"])

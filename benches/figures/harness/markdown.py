@@ -22,7 +22,7 @@ def row(*cells: object) -> str:
 
 def whole(number: float, unit: str = "") -> str:
     """Formats a number without a fraction."""
-    return f"{number:,.0f} {unit}".strip()
+    return MISSING if math.isnan(number) else f"{number:,.0f} {unit}".strip()
 
 
 def hundreds(number: float) -> str:
@@ -32,7 +32,7 @@ def hundreds(number: float) -> str:
 
 def tenths(number: float, unit: str) -> str:
     """Formats a number with one decimal."""
-    return f"{number:,.1f} {unit}"
+    return MISSING if math.isnan(number) else f"{number:,.1f} {unit}"
 
 
 def times(ratio: float) -> str:

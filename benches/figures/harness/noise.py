@@ -16,6 +16,8 @@ from typing import NamedTuple
 
 PROBE_OFF_PERCENT_MAX = 10
 STEAL_PERCENT_MAX = 1
+# Linux does not count stolen time as a process's CPU time. But much of it makes batches larger.
+STEAL_PERCENT_MAX_FOR_CPU = 10
 FOREIGN_PERCENT_MAX = 2
 # Linux counts in ticks of 10 ms, so a shorter run is judged as if it had taken a second.
 TICKS_MIN = os.sysconf("SC_CLK_TCK") * (os.cpu_count() or 1)
@@ -59,10 +61,10 @@ def foreign_ticks() -> int:
     return sum(ticks.values()) - of_tree(os.getpid()) - of_tree(KTHREADD)
 
 
-def steal(before: Ticks, after: Ticks) -> str | None:
+def steal(before: Ticks, after: Ticks, percent_max: float = STEAL_PERCENT_MAX) -> str | None:
     """Describes the time that the hypervisor took during a run, if that is too much."""
     percent = 100 * (after.stolen - before.stolen) / max(after.total - before.total, TICKS_MIN)
-    if percent > STEAL_PERCENT_MAX:
+    if percent > percent_max:
         return f"the host gave {percent:.1f} % of the time to others"
     return None
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 
 from harness import loads, syncs
-from harness.markdown import duration, header, row, times, whole
+from harness.markdown import MISSING, duration, header, row, times, whole
 from harness.rounds import Series, interleave
 from harness.servers import LOCAL, Servers, cluster, single
 from harness.session import Session
@@ -61,4 +61,6 @@ def compare(nodes: Servers, peer: Servers, rows: Mapping[str, str]) -> Iterator[
 
 def speed(system: Series) -> str:
     """Formats the operations per second and the p99."""
+    if not system.has_clock:
+        return MISSING
     return f"{whole(system.median('rate'))} · {duration(system.median('p99'))}"

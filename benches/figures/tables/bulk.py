@@ -22,7 +22,13 @@ TEXT_BYTES = 16 << 20
 WRITER_PAUSE_SECONDS = 0.002
 # The time in which a server finishes its snapshot, or the rewrite of its log.
 SETTLING_SECONDS = 10
-UNITS = {"the load": "s", "the other writer's p99": "ms", "a start": "s", "its CPU time": "s"}
+UNITS = {
+    "the load": "s",
+    "the load's CPU time": "s",
+    "the other writer's p99": "ms",
+    "a start": "s",
+    "the start's CPU time": "s",
+}
 
 
 def table(session: Session) -> Iterator[str]:
@@ -53,12 +59,14 @@ def measure(session: Session, program: list[str]) -> Figures:
             loading.result()
             load_seconds = time.monotonic() - began
         time.sleep(session.size(SETTLING_SECONDS, 0))
+        load_cpu_seconds = cpu_seconds(server.pids[0])
         start_seconds = server.restart()
         start_cpu_seconds = cpu_seconds(server.pids[0])
         if (size := server.client().dbsize()) != keys + 1:
             raise Failure(f"{program[0]} has {size} of {keys + 1} keys after its restart")
     p99_ms = sorted(latencies)[len(latencies) * 99 // 100] * 1000
-    return dict(zip(UNITS, (load_seconds, p99_ms, start_seconds, start_cpu_seconds)))
+    figures = (load_seconds, load_cpu_seconds, p99_ms, start_seconds, start_cpu_seconds)
+    return dict(zip(UNITS, figures))
 
 
 def load(address: str, keys: int) -> None:

@@ -1,4 +1,4 @@
-"""The rate of three nodes for the standard tests of `redis-benchmark`, as a share of Valkey's."""
+"""Three nodes in the standard tests of `redis-benchmark`, beside Valkey."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -23,11 +23,18 @@ def table(session: Session) -> Iterator[str]:
             requests = session.size(requests, 1_600)
             runs = [partial(measure, servers, requests, depth) for servers in (nodes, valkey)]
             ours, theirs = interleave(session, name, runs)
-            yield row(name, *(times(ours.ratio(theirs, test)) for test in TESTS))
+            for title, figure in ("rate", "rate"), ("busiest", "cpu"):
+                ratios = (ours.ratio(theirs, f"{test} {figure}") for test in TESTS)
+                yield row(f"{name}: {title} ×", *map(times, ratios))
 
 
 def measure(servers: Servers, requests: int, depth: int) -> Figures:
-    """Empties the servers, and returns the rate of each test. Nearly every member is new."""
+    """Empties the servers, and returns each test's rate, and the CPU time of its busiest server."""
     servers.client().flushall()
+    # Nearly every member is new.
     flags = f"-r 1000000000 -P {depth} -t"
-    return {test: loads.redis_benchmark(servers, requests, flags, test)["rate"] for test in TESTS}
+    figures: dict[str, float] = {}
+    for test in TESTS:
+        result = loads.redis_benchmark(servers, requests, flags, test)
+        figures |= {f"{test} rate": result["rate"], f"{test} cpu": result["busiest"]}
+    return figures

@@ -8,10 +8,10 @@ from pathlib import Path
 
 from harness import loads
 from harness.markdown import header, row, tenths, whole
-from harness.rounds import Figures, interleave
+from harness.rounds import Figures, Series, interleave
 from harness.servers import Servers, cluster, single
 from harness.session import POLL_SECONDS, Failure, Session, run, spawn
-from harness.usage import peak_mebibytes
+from harness.usage import CpuMeter, peak_mebibytes
 
 
 def table(session: Session) -> Iterator[str]:
@@ -27,15 +27,20 @@ def table(session: Session) -> Iterator[str]:
             dump = (valkey.data / "dump.rdb").rename(directory / "dump.rdb")
         runs = [partial(by_import, session, dump, keys), partial(by_pipe, session, commands, keys)]
         imported, piped = interleave(session, "imports", runs, rounds=1)
-    yield header(f"{keys:,} strings", "time", "the program's memory")
-    seconds = [tenths(series.median("seconds"), "s") for series in (imported, piped)]
-    yield row("`flotilla import`", seconds[0], whole(imported.median("peak"), "MiB"))
-    yield row("`redis-cli --pipe`", seconds[1], "")
+    yield header(f"{keys:,} strings", "time", "the nodes' CPU time", "the program's memory")
+    yield row("`flotilla import`", *durations(imported), whole(imported.median("peak"), "MiB"))
+    yield row("`redis-cli --pipe`", *durations(piped), "")
+
+
+def durations(series: Series) -> list[str]:
+    """Formats the time of a load, and its CPU time."""
+    return [tenths(series.median("seconds"), "s"), tenths(series.median("cpu") / 1e6, "s")]
 
 
 def by_import(session: Session, dump: Path, keys: int) -> Figures:
-    """Returns the time and the peak memory of `flotilla import`."""
+    """Returns the times and the peak memory of `flotilla import`."""
     with cluster(session) as nodes:
+        meter = CpuMeter(nodes.pids)
         began = time.monotonic()
         peak = 0.0
         words = (session.flotilla, "import", dump, "--at", nodes.addresses[0])
@@ -43,21 +48,22 @@ def by_import(session: Session, dump: Path, keys: int) -> Figures:
             while importer.poll() is None:
                 peak = max(peak, peak_mebibytes(importer.pid))
                 time.sleep(POLL_SECONDS)
-        seconds = time.monotonic() - began
+        figures = {"seconds": time.monotonic() - began, **meter.per_operation()}
         if importer.returncode != 0:
             raise Failure("flotilla import has failed: see its output above")
         check_size(nodes, keys)
-    return {"seconds": seconds, "peak": peak}
+    return {**figures, "peak": peak}
 
 
 def by_pipe(session: Session, commands: Path, keys: int) -> Figures:
-    """Returns the time of `redis-cli --pipe`."""
+    """Returns the times of `redis-cli --pipe`."""
     with cluster(session) as nodes:
+        meter = CpuMeter(nodes.pids)
         began = time.monotonic()
         pipe(nodes, commands)
-        seconds = time.monotonic() - began
+        figures = {"seconds": time.monotonic() - began, **meter.per_operation()}
         check_size(nodes, keys)
-    return {"seconds": seconds}
+    return figures
 
 
 def pipe(servers: Servers, commands: Path) -> None:

@@ -12,7 +12,7 @@ import numpy
 
 from harness import loads
 from harness.costs import LOAD_DEPTH, wait_until_idle
-from harness.markdown import header, row, times, whole
+from harness.markdown import header, row, tenths, times, whole
 from harness.rounds import Figures, Run, interleave, once
 from harness.servers import Servers, cluster
 from harness.session import Failure, Session
@@ -70,7 +70,7 @@ def index_texts(nodes: Servers, documents: int) -> str:
     elections = terms(nodes) - terms_before
     return (
         f"Each node indexed {documents:,} texts with at most {cpu_seconds:.1f} s of CPU time,"
-        f" in {built.median('seconds'):.1f} s. Elections: {elections}.\n"
+        f" in {tenths(built.median('seconds'), 's')}. Elections: {elections}.\n"
     )
 
 

@@ -1,4 +1,4 @@
-"""The rate of commands whose keys lie in several of 16 shards, as a share of Valkey's."""
+"""The rate and the CPU time of commands with keys in several of 16 shards, beside Valkey."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -23,11 +23,11 @@ def table(session: Session) -> Iterator[str]:
     with cluster(session, "--shards", 16) as nodes, single(session, session.valkey) as valkey:
         # Otherwise the cluster would move the hot keys into one shard.
         nodes.verb("groups", "forbid", "")
-        yield header("", "rate ×")
+        yield header("", "rate ×", "CPU ×", "busiest ×")
         for name, command in session.selected(ROWS):
             runs = [
                 partial(loads.redis_benchmark, servers, requests, "-r 1000000", *command.split())
                 for servers in (nodes, valkey)
             ]
             ours, theirs = interleave(session, name, runs)
-            yield row(name, times(ours.ratio(theirs, "rate")))
+            yield row(name, *(times(ours.ratio(theirs, it)) for it in ("rate", "cpu", "busiest")))

@@ -1,4 +1,4 @@
-"""The rate of SET on three nodes with several shards, as a share of the rate with one shard."""
+"""The rate and the CPU time of SET on three nodes with several shards, beside one shard."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -17,7 +17,8 @@ def table(session: Session) -> Iterator[str]:
     """Compares each number of shards with the first."""
     one, *several = interleave(session, "SET", [partial(measure, session, it) for it in SHARDS])
     yield header("shards", *SHARDS[1:])
-    yield row("SET", *(times(sharded.ratio(one, "rate")) for sharded in several))
+    for title, figure in ("rate ×", "rate"), ("CPU ×", "cpu"), ("busiest ×", "busiest"):
+        yield row(title, *(times(sharded.ratio(one, figure)) for sharded in several))
 
 
 def measure(session: Session, shards: int) -> Figures:

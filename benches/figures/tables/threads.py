@@ -38,8 +38,8 @@ def table(session: Session) -> Iterator[str]:
             for threads in (1, THREADS)
         ]
         systems = interleave(session, name, runs)
-        cells = [tenths(system.median("thread"), "µs") for system in systems]
-        yield row(name, *cells[:2], times(systems[1].ratio(systems[0], "thread")), *cells[2:])
+        cells = [tenths(system.median("cpu"), "µs") for system in systems]
+        yield row(name, *cells[:2], times(systems[1].ratio(systems[0], "cpu")), *cells[2:])
 
 
 def measure(
@@ -67,4 +67,4 @@ def measure(
             count = commands() - first
             after = cpu_seconds_by_thread(server.pids[0])
     busiest = max(after[thread] - before.get(thread, 0) for thread in after)
-    return {"thread": busiest * 1e6 / count}
+    return {"cpu": busiest * 1e6 / count}

@@ -139,7 +139,7 @@ def syncs_of(node: str) -> int:
 def cell(place: Series) -> str:
     """Formats the p50 and the p99 in ms, if the load has them, and the rate."""
     rate = whole(place.median("rate"))
-    if "p50" not in place.rounds[0]:
+    if "p50" not in place.rounds[0] or not place.has_clock:
         return rate
     return f"{place.median('p50') / 1000:.2f} · {place.median('p99') / 1000:.1f} · {rate}"
 
