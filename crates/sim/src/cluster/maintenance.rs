@@ -192,8 +192,9 @@ impl Cluster {
                     self.counters.transfers_checked += 1;
                     arrived = self.checkers.transfers.check(at, shard, index);
                 }
-                // Only short runs never damage a disk.
-                if let Some(seed) = process.node.hash_seed().filter(|_| self.config.is_short()) {
+                // Rot may hit the file while it is written. The scrubber then finds the damage.
+                let is_checked = self.config.is_short() && !machine.ever_damaged;
+                if let Some(seed) = process.node.hash_seed().filter(|_| is_checked) {
                     self.counters.snapshots_checked += 1;
                     let state = snapshots::state_of(&mut machine.disk, &stored.file, seed);
                     let same = state
