@@ -22,6 +22,8 @@ impl Node {
         let skips_turn = has_request && !grace.has_skipped_turn;
         grace.has_skipped_turn = skips_turn;
         if skips_turn {
+            // This turn has no pass that looks at the lease, and the driver asks after each turn.
+            self.clients.expire_lease(now.time);
             self.shards.flush_peers(&mut self.cx, now);
         }
         skips_turn

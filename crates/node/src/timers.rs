@@ -68,6 +68,8 @@ impl Node {
         // This comes first: a long value may excuse the silence on which the other timers would
         // act.
         self.apply_grace_period(now);
+        // After a pause, a timer must not send data to a replica whose user may be deleted (P19).
+        self.clients.expire_lease(now.time);
         let Self { cx, shards, .. } = self;
         for shard in shards.replicas.shards_of(|it| it.due <= now.time) {
             shards.step(cx, shard, Input::Wake, now);

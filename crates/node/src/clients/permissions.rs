@@ -158,6 +158,11 @@ impl Clients {
         }
     }
 
+    /// Stops relying on the users of this node if the metadata lease has ended since the last pass.
+    pub(crate) fn expire_lease(&mut self, now: Time) {
+        self.metadata.expire_lease(now);
+    }
+
     /// Puts the stored users in force, and revokes what the connected clients have lost.
     fn apply_users(&mut self, cx: &mut Context, backend: &mut Backend<'_>, cluster: &mut Cluster) {
         let Some(metadata) = stored_metadata(backend.shards) else { return };

@@ -11,7 +11,8 @@
 //!
 //! Each pass of the event loop first puts the replica's metadata in force, and then calls
 //! [`MetadataState::update`], if [`MetadataState::needs_update`] says so. The [`Freshness`] that
-//! this decides holds for all commands of the pass.
+//! this decides holds for all commands of the pass. Timers run before the passes, and a turn may
+//! have no pass, so the node calls [`MetadataState::expire_lease`] in both places.
 //!
 //! Below feature level 2 nodes exchange no leases, and a node that has loaded the metadata always
 //! serves.
@@ -168,6 +169,14 @@ impl MetadataState {
         };
         // `Some` says that the reply has changed a state, on which the next pass must act.
         self.has_news |= was_awaited.is_some();
+    }
+
+    /// Ends [`Freshness::Current`] if the lease has ended since the last pass, as during a pause of
+    /// the process. The next pass decides again.
+    pub(crate) fn expire_lease(&mut self, now: Time) {
+        if self.is_current() && !self.lease.is_valid(now) {
+            self.freshness = Freshness::CatchingUp;
+        }
     }
 
     /// Makes the next pass call [`Self::update`].

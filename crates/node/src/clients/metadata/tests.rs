@@ -158,6 +158,29 @@ fn a_change_is_acknowledged_only_once_a_peer_with_a_grant_has_applied_it() {
 }
 
 #[test]
+fn an_ended_lease_does_not_count_for_timers() {
+    let mut host = with_ann();
+    let Host { node, now, .. } = &mut host;
+    now.time = node.users_freshness().1;
+    node.handle(*now, Event::Wake);
+    assert_eq!(node.users_freshness().0, Freshness::CatchingUp);
+    host.wait(10_000);
+    assert_eq!(host.node.users_freshness().0, Freshness::Current);
+}
+
+#[test]
+fn an_ended_lease_does_not_count_in_a_turn_without_a_pass() {
+    let mut host = with_ann();
+    let Host { node, now, .. } = &mut host;
+    now.time = node.users_freshness().1;
+    node.cx.grace_period.has_unsent_request = true;
+    assert!(node.end_turn(*now, &mut Vec::new()).is_none());
+    assert_eq!(node.users_freshness().0, Freshness::CatchingUp);
+    host.wait(10_000);
+    assert_eq!(host.node.users_freshness().0, Freshness::Current);
+}
+
+#[test]
 fn a_paused_command_is_checked_again() {
     for (commands, error) in [
         (&["SET a 1"][..], "-NOPERM "),
