@@ -581,6 +581,11 @@ impl Keyspace {
         self.slots.get(at).map_or(0, SlotTable::changed_at).max(self.all_changed_at)
     }
 
+    /// The index of the last entry that may have changed a table, or its database.
+    fn changed_or_swapped_at(&self, at: TableId) -> u64 {
+        self.changed_at(at).max(self.swapped_at)
+    }
+
     /// A key's version: no later entry has changed what a read of the key returns. `now_ms` is the
     /// applied clock. The keys of a slot share their version, and replicas may differ in it.
     pub(crate) fn version_of(&self, at: TableId, key: &[u8], now_ms: u64) -> u64 {
@@ -593,19 +598,31 @@ impl Keyspace {
         {
             return self.index;
         }
-        self.changed_at(at).max(self.swapped_at)
+        self.changed_or_swapped_at(at)
     }
 
     /// A hash that changes whenever a key does. A cross-shard read compares two such hashes to
     /// learn whether the key has changed in between.
     pub(crate) fn read_version_of(&self, at: TableId, key: &[u8], now_ms: u64) -> u64 {
+        // The table number alone would miss two swaps, of which the second undoes the first.
+        let index = self.changed_or_swapped_at(at);
+        self.hash_version(at, key, now_ms, index)
+    }
+
+    /// The read version that a command in the log gets below feature level 5. This hash may miss
+    /// swaps, but must stay as it is, since replies are part of the state hash.
+    pub(crate) fn logged_version_of(&self, at: TableId, key: &[u8], now_ms: u64) -> u64 {
+        self.hash_version(at, key, now_ms, self.changed_at(at))
+    }
+
+    /// Hashes the index of a key's last change with the key's table number and expiry.
+    fn hash_version(&self, at: TableId, key: &[u8], now_ms: u64, index: u64) -> u64 {
         let entry = self.find(at, key, now_ms);
         // An expired field changes no table until its purge, and further fields may expire
         // meanwhile. So the hash of such a key follows the clock.
         let expires = entry.and_then(|entry| entry.due_ms()).is_some_and(|due| due <= now_ms);
         let expiry_clock_ms = if expires { now_ms } else { 0 };
-        // Include the table number, since databases may have been swapped.
-        let table = hash_words(at.number().into(), self.changed_at(at), expiry_clock_ms);
+        let table = hash_words(at.number().into(), index, expiry_clock_ms);
         hash_words(table, entry.is_some().into(), 0)
     }
 

@@ -631,6 +631,41 @@ fn version_of_a_part_passes_the_known_index_with_any_change_of_its_keys() {
     }
 }
 
+/// Between the two swaps, the read may have got its part of another shard.
+#[test]
+fn read_versions_change_when_databases_are_swapped_and_swapped_back() {
+    let mut old_batch = read_batch::compat::begin(0);
+    read_batch::add(&mut old_batch, [&b"a"[..]].into_iter(), None);
+    for read in [request("FLOTILLA MARK a"), old_batch] {
+        let version = |shard: &Shard| {
+            let mut reply = Vec::new();
+            shard.machine.read(read.as_args(), slot_of(b"a").0, 0, shard.now_ms, &mut reply);
+            reply
+        };
+        let mut shard = Shard::new();
+        shard.apply(1, &["SET a 1"]);
+        let first = version(&shard);
+        shard.apply(1, &["SET c 1"]);
+        assert_eq!(version(&shard), first);
+
+        shard.apply(1, &["SWAPDB 0 1"]);
+        shard.apply(1, &["SWAPDB 0 1"]);
+        assert_ne!(version(&shard), first);
+    }
+}
+
+#[test]
+fn logged_read_version_of_level_4_ignores_swaps() {
+    let mut shard = Shard::new();
+    shard.version = table_version(4);
+    shard.apply(1, &["SET a 1"]);
+    let first = shard.replies(1, &["FLOTILLA MARK a"]);
+    assert!(first[0].starts_with(':'), "{first:?}");
+    shard.apply(1, &["SWAPDB 0 1"]);
+    shard.apply(1, &["SWAPDB 0 1"]);
+    assert_eq!(shard.replies(1, &["FLOTILLA MARK a"]), first);
+}
+
 #[test]
 fn version_of_a_part_shows_an_expiry_before_the_purge() {
     let mut shard = Shard::new();

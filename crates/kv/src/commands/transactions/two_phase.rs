@@ -18,6 +18,7 @@ use crate::execute::transaction_commands::{Run, check_in, id_in, watcher_in};
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
 use crate::feed::Tag;
 use crate::hashing::hash_words;
+use crate::keyspace::Keyspace;
 use flotilla_resp::encode;
 
 /// The reply to a request of a transaction that was aborted.
@@ -100,13 +101,12 @@ pub(crate) fn close(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
 /// `FLOTILLA MARK key [key ...]`: replies with a *read version*, a hash that changes whenever any
 /// of these keys does. A cross-shard read takes no locks, and compares two such versions instead.
 pub(crate) fn mark(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let version_of =
+        if call.is_logged { Keyspace::logged_version_of } else { Keyspace::read_version_of };
     let mut version = 0;
     for key in call.args.iter().skip(2) {
-        version = hash_words(
-            version,
-            call.keyspace.read_version_of(call.table_of(key), key, call.now_ms()),
-            0,
-        );
+        let of_key = version_of(call.keyspace, call.table_of(key), key, call.now_ms());
+        version = hash_words(version, of_key, 0);
     }
     // The shift keeps the integer from being negative.
     encode::integer(out, (version >> 1) as i64);
