@@ -655,6 +655,17 @@ fn read_versions_change_when_databases_are_swapped_and_swapped_back() {
 }
 
 #[test]
+fn logged_read_version_is_refused_alike_after_a_snapshot() {
+    let mut shard = Shard::new();
+    shard.apply(1, &["SET a 1"]);
+    shard.apply(1, &["SET c 1"]);
+    let mut restored = shard.restored();
+    let replies = shard.replies(1, &["FLOTILLA MARK a"]);
+    assert_eq!(restored.replies(1, &["FLOTILLA MARK a"]), replies);
+    assert!(replies[0].starts_with('-'), "{replies:?}");
+}
+
+#[test]
 fn logged_read_version_of_level_4_ignores_swaps() {
     let mut shard = Shard::new();
     shard.version = table_version(4);

@@ -218,6 +218,8 @@ gates! {
     /// The effects of `JSON.MSET`, and of a `JSON.NUMPOWBY` with one match, set only their paths,
     /// and not the whole document.
     JsonPathEffects = 5,
+    /// `FLOTILLA MARK` fails in the log, as in a script, since replicas may differ in its reply.
+    UnloggedVersions = 5,
 }
 
 impl Gate {

@@ -20,6 +20,7 @@ use crate::feed::Tag;
 use crate::hashing::hash_words;
 use crate::keyspace::Keyspace;
 use flotilla_resp::encode;
+use flotilla_shard::Gate;
 
 /// The reply to a request of a transaction that was aborted.
 pub(crate) const ABORTED: &[u8] = b"ABORTED the transaction was taken for dead";
@@ -101,6 +102,10 @@ pub(crate) fn close(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
 /// `FLOTILLA MARK key [key ...]`: replies with a *read version*, a hash that changes whenever any
 /// of these keys does. A cross-shard read takes no locks, and compares two such versions instead.
 pub(crate) fn mark(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    // Replicas may differ in a version, as after a snapshot, and would reply differently.
+    if call.is_logged && Gate::UnloggedVersions.is_open(call.level()) {
+        return Err(Failure::NotExecutableHere);
+    }
     let version_of =
         if call.is_logged { Keyspace::logged_version_of } else { Keyspace::read_version_of };
     let mut version = 0;
