@@ -21,7 +21,6 @@ use flotilla_shard::{MemberState, NodeId, ShardId, Slot, SlotMap};
 use crate::context::Context;
 use crate::context::slot_shares::Share;
 use crate::shards::leader_table::Leaders;
-use crate::shards::replica::Replica;
 use crate::shards::replicas::Replicas;
 
 /// The roles of the nodes, as cluster clients see them.
@@ -134,14 +133,21 @@ impl Primaries<'_> {
     pub(super) fn note_led_slots(&self, cx: &mut Context) {
         let Some(map) = &cx.map else { return };
         // A scan can miss nothing in an empty shard, unless keys of its slots are pinned elsewhere.
-        let is_empty = |shard: ShardId| {
-            !map.has_pins()
-                && self.replicas.get(shard).and_then(Replica::known_bytes) == Some(0)
-                && !cx.has_reported_keys(shard)
-        };
+        let is_empty = |shard: ShardId| !map.has_pins() && self.is_known_empty(cx, shard);
         let own = self.own_ranges(cx).filter(|share| !is_empty(share.shard));
         let ranges = own.map(|share| (share.first, share.last)).collect();
         cx.led_slots.update(ranges, cx.last_now.time);
+    }
+
+    /// Whether this node knows that a shard has no keys. An empty table alone may be outdated.
+    fn is_known_empty(&self, cx: &Context, shard: ShardId) -> bool {
+        let Some(replica) = self.replicas.get(shard) else { return false };
+        // Entries that are not applied yet may have keys, as after a restart.
+        let has_applied_log = replica.applied >= replica.raft.last_index();
+        // Without a leader, this node can't learn of the entries that its log lacks.
+        let has_leader = self.heard_leader(cx, shard).is_some();
+        let is_current = has_applied_log && has_leader;
+        is_current && replica.known_bytes() == Some(0) && !cx.has_reported_keys(shard)
     }
 
     /// The primary whose keys this node lists.

@@ -121,3 +121,21 @@ fn a_scan_by_an_old_map_covers_the_share_of_a_returned_node() -> Result<(), Stri
     assert_eq!((scanner.distinct_keys(), scanner.keys.len()), (KEYS, KEYS));
     Ok(())
 }
+
+#[test]
+fn a_scan_covers_the_shares_that_a_node_had_before_its_replay() -> Result<(), String> {
+    let (mut world, _) = filled_world()?;
+    for at in 0..3 {
+        world.cluster.power_off(at);
+    }
+    // Alone, the first voter is the primary of all slots, and can apply no entry.
+    world.cluster.power_on(0);
+    world.run_for(10 * SECOND)?;
+    world.cluster.power_on(1);
+    world.cluster.power_on(2);
+    world.run_for(SECOND)?;
+    let mut scanner = Scanner::default();
+    scanner.finish(&mut world, 0)?;
+    assert_eq!(scanner.distinct_keys(), KEYS);
+    Ok(())
+}
