@@ -40,24 +40,24 @@ def table(session: Session) -> Iterator[str]:
         source: list[int | Path] = [count, embeddings.resolve()] if is_embedded else [count]
         runs = [partial(in_crate, source, element, metric), partial(in_faiss, source, metric)]
         ours, theirs = interleave(session, name, runs, rounds=1)
-        search = whole(ours.median("search"), "ms")
-        ratio = times(ours.ratio(theirs, "search"))
-        in_shard = tenths(ours.median("in_shard"), "ms")
-        build = whole(ours.median("build") / 1000, "s")
+        search = whole(ours.median("cpu"), "ms")
+        ratio = times(ours.ratio(theirs, "cpu"))
+        in_shard = tenths(ours.median("shard_cpu"), "ms")
+        build = whole(ours.median("build_cpu") / 1000, "s")
         yield row(name, search, ratio, in_shard, build, whole(ours.median("bytes")))
 
 
 def in_crate(source: list[int | Path], element: str, metric: str) -> Figures:
-    """Runs the benchmark, and returns its times in ms and the index's bytes for one vector."""
+    """Runs the benchmark, and returns its CPU times in ms and the index's bytes for one vector."""
     output = run(*BENCH, "--", *source, f"{element}:{metric}", cwd=ROOT)
     durations = re.findall(r"([\d.]+)([nµm]?s)\b", output)
     search, in_shard, build = (float(number) * MILLISECONDS[unit] for number, unit in durations)
     [size] = re.findall(r"(\d+) bytes a vector", output)
-    return {"search": search, "in_shard": in_shard, "build": build, "bytes": int(size)}
+    return {"cpu": search, "shard_cpu": in_shard, "build_cpu": build, "bytes": int(size)}
 
 
 def in_faiss(source: list[int | Path], metric: str) -> Figures:
-    """Returns the ms of a search in faiss."""
+    """Returns the CPU time of a search in faiss, in ms."""
     output = run(sys.executable, FAISS, *source)
     [search] = re.findall(rf"{FAISS_INDEXES[metric]}: a search ([\d.]+)ms", output)
-    return {"search": float(search)}
+    return {"cpu": float(search)}
