@@ -3,8 +3,10 @@
 import math
 import unittest
 from argparse import Namespace
+from collections.abc import Sequence
 from contextlib import redirect_stderr
 from io import StringIO
+from itertools import zip_longest
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from unittest.mock import patch
@@ -17,14 +19,17 @@ from harness.session import Session
 class Rounds(unittest.TestCase):
     """Interleaving, and the rejection of disturbed rounds."""
 
-    def measure(self, stolen: list[int], foreign: int = 0, no_gate: bool = False) -> tuple:
+    def measure(
+        self, stolen: Sequence[int] = (), foreign: Sequence[int] = (), no_gate: bool = False
+    ) -> tuple:
         """Runs two systems for two rounds, with these percentages of noise in their runs.
 
         Returns the numbers of the runs that count for rates and for CPU times, and the caveats.
         """
         numbers = iter(range(100))
         start = noise.Ticks(0, 0, 0)
-        ends = (noise.Ticks(100_000, 1_000 * percent, 1_000 * foreign) for percent in stolen)
+        percents = zip_longest(stolen, foreign, fillvalue=0)
+        ends = (noise.Ticks(100_000, 1_000 * host, 1_000 * others) for host, others in percents)
         ticks = [it for end in ends for it in (start, end)]
 
         def run() -> Figures:
@@ -52,12 +57,20 @@ class Rounds(unittest.TestCase):
             kept = [[3, 4], [2, 5]]
             self.assertEqual(self.measure([0, 2, 0, 0, 0, 0], no_gate=no_gate), (kept, kept, []))
 
+    def test_round_that_another_process_disturbs_is_replaced(self) -> None:
+        kept = [[3, 4], [2, 5]]
+        self.assertEqual(self.measure(foreign=[0, 3, 0, 0, 0, 0]), (kept, kept, []))
+
+    def test_other_processes_disturb_no_round_without_gate(self) -> None:
+        kept = [[0, 3], [1, 2]]
+        self.assertEqual(self.measure(foreign=[50] * 4, no_gate=True), (kept, kept, []))
+
     def test_lasting_steal_leaves_only_cpu_times(self) -> None:
         self.assertEqual(self.measure([2, 11, 2, 2, 2, 2]), ([[], []], [[3, 4], [2, 5]], []))
 
     def test_noisy_machine_doubles_rounds_and_gives_caveat(self) -> None:
         disturbed = "SET: 4 of 4 rounds were disturbed; the first:"
-        *_, caveats = self.measure([0] * 8, foreign=3)
+        *_, caveats = self.measure(foreign=[3] * 8)
         self.assertEqual(caveats, [f"{disturbed} other processes took 3.0 % of the time"])
         *_, caveats = self.measure([11] * 8, no_gate=True)
         self.assertEqual(caveats, [f"{disturbed} the host gave 11.0 % of the time to others"])
