@@ -1,5 +1,6 @@
 """Reads the CPU time and the memory of processes from Linux."""
 
+import os
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -11,6 +12,12 @@ CPUCLOCK_SCHED = 2
 def cpu_seconds(pid: int) -> float:
     """Returns the user and system time of all threads of a process."""
     return time.clock_gettime(~pid << 3 | CPUCLOCK_SCHED)
+
+
+def cpu_seconds_of_children(pid: int) -> float:
+    """Returns the user and system time of the children that a process has reaped."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK")
 
 
 def cpu_seconds_by_thread(pid: int) -> dict[str, float]:

@@ -12,7 +12,7 @@ from harness.markdown import header, row, tenths, times
 from harness.rounds import Figures, interleave
 from harness.servers import DURABLE, single
 from harness.session import Failure, Session
-from harness.usage import cpu_seconds
+from harness.usage import cpu_seconds, cpu_seconds_of_children
 
 KEYS_PER_MSET = 500
 DEPTH = 100
@@ -59,7 +59,8 @@ def measure(session: Session, program: list[str]) -> Figures:
             loading.result()
             load_seconds = time.monotonic() - began
         time.sleep(session.size(SETTLING_SECONDS, 0))
-        load_cpu_seconds = cpu_seconds(server.pids[0])
+        # Valkey rewrites its log in child processes.
+        load_cpu_seconds = cpu_seconds(server.pids[0]) + cpu_seconds_of_children(server.pids[0])
         start_seconds = server.restart()
         start_cpu_seconds = cpu_seconds(server.pids[0])
         if (size := server.client().dbsize()) != keys + 1:
