@@ -3,6 +3,10 @@
 //! An entry *wakes* a client if the client was registered before the leader proposed the entry, and
 //! the entry gives one of its keys data. The check finds such entries in the leader's tables.
 //!
+//! A consumer in `XREADGROUP` is also woken, for an error, when its stream is removed. The check
+//! leaves out an eviction or an expiry of the stream: no client gets a reply for these, and Redis
+//! too may run a command between the removal and the error.
+//!
 //! - No follower commits a waking entry before the leader (P36).
 //! - While the leader has reserved the client's keys, no read that began after the entry's commit
 //!   sees those keys: at the leader, at a follower (P6), or at a lease holder (P37).
@@ -11,6 +15,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use flotilla_kv::command::{Family, Spec, awaits_idle_entries, entry_of};
+use flotilla_kv::eviction::is_eviction;
 use flotilla_kv::{Args, ArgsBuf, Machine, Readiness, awaited_keys};
 use flotilla_node::Node;
 use flotilla_node::probe::{BlockedClient, Reply};
@@ -48,6 +53,8 @@ struct Client {
     /// The leader has proposed the later entries with this client in mind.
     registered_at: Index,
     has_data: bool,
+    /// None of the command's keys expires before this time.
+    lives_until_ms: u64,
     /// The entry of the running turn that wakes the client.
     woken_by: Option<Index>,
     reserved: Option<Reserved>,
@@ -63,18 +70,24 @@ struct Reserved {
 
 impl Reservations {
     /// Looks for the clients that the last entry of a machine's table wakes.
-    pub(super) fn on_applied(&mut self, machine: usize, table: &Machine) {
+    pub(super) fn on_applied(&mut self, machine: usize, table: &Machine, entry: &[u8]) {
         if machine != self.leader || self.clients.is_empty() {
             return;
         }
         let index = Index(table.applied_index());
         for client in self.clients.values_mut() {
+            let args = client.args.as_args();
             let had_data = client.has_data;
-            client.has_data = has_data(table, client.args.as_args());
+            let may_lose_key = client.lives_until_ms <= table.clock_ms() || is_eviction(entry);
+            client.has_data = has_data(table, args);
+            client.lives_until_ms = lives_until_ms(table, args);
             if !client.has_data {
                 client.woken_by = None;
             } else if !had_data && index > client.registered_at && !self.has_waiting_scripts {
-                client.woken_by = Some(index);
+                let exists = |key: &[u8]| table.contains_key(args.database(), key);
+                if !may_lose_key || ready_keys(table, args).any(exists) {
+                    client.woken_by = Some(index);
+                }
             }
         }
         self.has_waiting_scripts = has_waiting_scripts(table);
@@ -165,6 +178,7 @@ impl Reservations {
                 args: blocked.args.into(),
                 registered_at: core.last_index(),
                 has_data: table.is_none_or(|table| has_data(table, blocked.args)),
+                lives_until_ms: table.map_or(0, |table| lives_until_ms(table, blocked.args)),
                 woken_by: None,
                 reserved: None,
             });
@@ -213,11 +227,21 @@ fn takes_elements(args: Args<'_>) -> bool {
 }
 
 fn has_data(table: &Machine, args: Args<'_>) -> bool {
-    let Some(spec) = entry_of(args) else { return false };
-    awaited_keys(spec, args).any(|key| {
+    ready_keys(table, args).next().is_some()
+}
+
+/// The keys for which a blocking command would get a reply. A consumer gets one for a missing key.
+fn ready_keys<'a>(table: &Machine, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
+    let keys = entry_of(args).into_iter().flat_map(move |spec| awaited_keys(spec, args));
+    keys.filter(move |key| {
         table.awaited_key(args.database(), key).is_some()
             && matches!(table.readiness(args, key), Readiness::For(1..))
     })
+}
+
+fn lives_until_ms(table: &Machine, args: Args<'_>) -> u64 {
+    let has_ttl = table.expiring_by(u64::MAX).is_read_by(args);
+    if has_ttl { table.next_expiry_ms().unwrap_or(0) } else { u64::MAX }
 }
 
 fn has_waiting_scripts(table: &Machine) -> bool {

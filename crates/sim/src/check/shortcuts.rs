@@ -163,7 +163,7 @@ impl Turn {
         let truth = shards.entry(shard).or_default();
         match step {
             Step::Applied(table, entry) => {
-                truth.reservations.on_applied(machine, table);
+                truth.reservations.on_applied(machine, table, entry);
                 let generation = table.generation(Slot(0));
                 truth.pipelines.on_applied(Index(table.applied_index()), generation);
                 counts.lagging_replies += truth.reads.on_applied(table)?;

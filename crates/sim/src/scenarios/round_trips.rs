@@ -186,6 +186,25 @@ mod tests {
         Ok(())
     }
 
+    /// Regression: the checker took the expiry for a push, which no follower may commit early.
+    #[test]
+    fn consumer_fails_when_its_stream_expires_among_early_commits() -> Result<(), String> {
+        let (mut world, [leader, follower, _]) = zones("quorum")?;
+        let consumer = Conversation::open(&mut world, leader)?;
+        let writer = Conversation::open(&mut world, follower)?;
+        consumer.ask(&mut world, &[&["XGROUP", "CREATE", "jobs", "g", "$", "MKSTREAM"]])?;
+        consumer.ask(&mut world, &[&["PEXPIRE", "jobs", "300"]])?;
+        let read = ["XREADGROUP", "GROUP", "g", "c", "BLOCK", "0", "STREAMS", "jobs", ">"];
+        consumer.send(&mut world, &[&read]);
+        for _ in 0..100 {
+            writer.send(&mut world, &[SET]);
+            world.run_for(ONE_WAY / 2)?;
+        }
+        let replies = consumer.replies(&mut world)?;
+        assert!(replies[0].as_error().is_some(), "{replies:?}");
+        Ok(())
+    }
+
     /// Regression: the client blocked for ever, since the leader had not applied the write yet.
     #[test]
     fn pop_fails_on_a_string_that_only_a_follower_has_committed() -> Result<(), String> {
