@@ -144,6 +144,9 @@ pub struct Keyspace {
     all_changed_at: u64,
     /// Index of the last entry that swapped databases. A swap changes keys, but no table.
     swapped_at: u64,
+    /// Index of the last entry that changed `ahead_ms`. That changes no table, but the Unix times
+    /// in replies, such as those of `PEXPIRETIME` and `DUMP`.
+    shifted_at: u64,
     /// Milliseconds by which the shard's clock is ahead of the wall clock (P9). Expiries are stored
     /// in the shard's time.
     pub(crate) ahead_ms: u64,
@@ -263,6 +266,7 @@ impl Keyspace {
             changes: 0,
             all_changed_at: 0,
             swapped_at: 0,
+            shifted_at: 0,
             ahead_ms: 0,
             attachment: None,
         }
@@ -271,6 +275,15 @@ impl Keyspace {
     /// Attributes all following changes to the entry at `index`.
     pub(crate) fn begin_entry(&mut self, index: u64) {
         self.index = index;
+    }
+
+    /// Takes the clock offset of the entry being applied.
+    pub(crate) fn shift_clock(&mut self, ahead_ms: u64) {
+        // A leader repeats a new offset in its entries until it has applied the first of them.
+        if ahead_ms != self.ahead_ms {
+            self.ahead_ms = ahead_ms;
+            self.shifted_at = self.index;
+        }
     }
 
     /// The index of the entry being applied.
@@ -581,9 +594,9 @@ impl Keyspace {
         self.slots.get(at).map_or(0, SlotTable::changed_at).max(self.all_changed_at)
     }
 
-    /// The index of the last entry that may have changed a table, or its database.
-    fn changed_or_swapped_at(&self, at: TableId) -> u64 {
-        self.changed_at(at).max(self.swapped_at)
+    /// The index of the last entry that may have changed a table, its database or the clock offset.
+    fn replies_changed_at(&self, at: TableId) -> u64 {
+        self.changed_at(at).max(self.swapped_at).max(self.shifted_at)
     }
 
     /// A key's version: no later entry has changed what a read of the key returns. `now_ms` is the
@@ -598,19 +611,19 @@ impl Keyspace {
         {
             return self.index;
         }
-        self.changed_or_swapped_at(at)
+        self.replies_changed_at(at)
     }
 
     /// A hash that changes whenever a key does. A cross-shard read compares two such hashes to
     /// learn whether the key has changed in between.
     pub(crate) fn read_version_of(&self, at: TableId, key: &[u8], now_ms: u64) -> u64 {
         // The table number alone would miss two swaps, of which the second undoes the first.
-        let index = self.changed_or_swapped_at(at);
+        let index = self.replies_changed_at(at);
         self.hash_version(at, key, now_ms, index)
     }
 
     /// The read version that a command in the log gets below feature level 5. This hash may miss
-    /// swaps, but must stay as it is, since replies are part of the state hash.
+    /// swaps and clock offsets, but must stay as it is, since replies are part of the state hash.
     pub(crate) fn logged_version_of(&self, at: TableId, key: &[u8], now_ms: u64) -> u64 {
         self.hash_version(at, key, now_ms, self.changed_at(at))
     }

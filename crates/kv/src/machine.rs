@@ -185,7 +185,7 @@ impl Machine {
             self.state.begin_entry(index, level);
             self.advance(view.stamp_ms);
             if let Some(ahead_ms) = view.ahead_ms {
-                self.state.keyspace.ahead_ms = ahead_ms;
+                self.state.keyspace.shift_clock(ahead_ms);
             }
             // `look_ahead` has prefetched the keys of an entry with a single batch.
             if view.count() > 1 {

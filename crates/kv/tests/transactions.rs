@@ -82,6 +82,15 @@ impl Shard {
         self.apply(node, lines).into_iter().map(|(_, reply)| reply).collect()
     }
 
+    /// Applies an entry that only sets the offset of the shard's clock from the wall clock.
+    fn set_ahead_ms(&mut self, ahead_ms: u64) {
+        let mut entry = EntryWriter::new(self.version, self.now_ms, None);
+        entry.set_ahead_ms(ahead_ms);
+        self.index += 1;
+        let mut answers = Answers::default();
+        self.machine.apply(self.index, &entry.finish(), &mut answers).expect("nobody diverges");
+    }
+
     /// The entry that a leader proposes when no key has room.
     fn eviction_entry(&self, settings: &CacheSettings) -> Vec<u8> {
         let excess = self.machine.excess(settings, 1).expect("the key has no room");
@@ -655,6 +664,32 @@ fn read_versions_change_when_databases_are_swapped_and_swapped_back() {
 }
 
 #[test]
+fn new_clock_offset_changes_read_versions() {
+    let read = |shard: &Shard, line: &str| {
+        let mut reply = Vec::new();
+        shard.machine.read(request(line).as_args(), slot_of(b"a").0, 0, shard.now_ms, &mut reply);
+        reply
+    };
+    let is_unchanged = |shard: &Shard, known: u64| {
+        read_versions(shard).1.map(|it| read_batch::is_unchanged_since(it, known))
+    };
+    let mut shard = Shard::new();
+    shard.apply(1, &["SET a 1 PX 9000"]);
+    let (known, _) = read_versions(&shard);
+    let expiry = read(&shard, "PEXPIRETIME a");
+    let hash = read(&shard, "FLOTILLA MARK a");
+
+    shard.set_ahead_ms(700);
+    assert_ne!(read(&shard, "PEXPIRETIME a"), expiry);
+    assert_ne!(read(&shard, "FLOTILLA MARK a"), hash);
+    assert_eq!(is_unchanged(&shard, known), Some(false));
+
+    let (known, _) = read_versions(&shard);
+    shard.set_ahead_ms(700);
+    assert_eq!(is_unchanged(&shard, known), Some(true), "the offset is the same");
+}
+
+#[test]
 fn logged_read_version_is_refused_alike_after_a_snapshot() {
     let mut shard = Shard::new();
     shard.apply(1, &["SET a 1"]);
@@ -666,7 +701,7 @@ fn logged_read_version_is_refused_alike_after_a_snapshot() {
 }
 
 #[test]
-fn logged_read_version_of_level_4_ignores_swaps() {
+fn logged_read_version_of_level_4_ignores_swaps_and_clock_offsets() {
     let mut shard = Shard::new();
     shard.version = table_version(4);
     shard.apply(1, &["SET a 1"]);
@@ -674,6 +709,8 @@ fn logged_read_version_of_level_4_ignores_swaps() {
     assert!(first[0].starts_with(':'), "{first:?}");
     shard.apply(1, &["SWAPDB 0 1"]);
     shard.apply(1, &["SWAPDB 0 1"]);
+    assert_eq!(shard.replies(1, &["FLOTILLA MARK a"]), first);
+    shard.set_ahead_ms(700);
     assert_eq!(shard.replies(1, &["FLOTILLA MARK a"]), first);
 }
 
