@@ -12,7 +12,7 @@
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::cache_settings::Policy;
-use flotilla_kv::command::{AclVerb, Local, Route, Spec, resolve};
+use flotilla_kv::command::{AclVerb, ClusterVerb, Local, Route, Spec, resolve};
 use flotilla_kv::internal::set_eviction_policy;
 use flotilla_resp::encode;
 use flotilla_shard::sharding::to_json;
@@ -141,6 +141,10 @@ impl Clients {
         if spec.route == Route::Local(Local::Acl(AclVerb::Log)) {
             self.log_denials(cx, conn);
         }
+        // The client may scan by this map, also if this node loses slots before the next tick.
+        if reads_slot_map(spec) {
+            backend.shards.note_led_slots(cx);
+        }
         let client = &self.connections.get(conn)?.client;
         let mut reply = Vec::new();
         let view = Overview {
@@ -266,10 +270,36 @@ impl Clients {
     }
 }
 
+/// Whether a command tells a cluster client the primaries of all slots.
+fn reads_slot_map(spec: &Spec) -> bool {
+    let Route::Local(Local::Cluster(verb)) = spec.route else { return false };
+    matches!(verb, ClusterVerb::Slots | ClusterVerb::Shards | ClusterVerb::Nodes)
+}
+
 #[cfg(test)]
 mod tests {
+    use flotilla_kv::SlotSet;
+    use flotilla_shard::slot_of;
+
+    use crate::context::led_slots::LedSlots;
     use crate::event::Event;
     use crate::testing::{CLIENT, Host};
+
+    #[test]
+    fn a_scan_covers_announced_slots_that_no_tick_has_seen() {
+        let mut host = Host::start(None, std::collections::BTreeMap::new());
+        host.ask("SET key value");
+        host.wait(100_000);
+        for command in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"] {
+            // The node had no slots at the last tick, and has none at the next one.
+            host.node.cx.led_slots = LedSlots::default();
+            host.ask(command);
+            let now = host.now.time;
+            host.node.cx.led_slots.update(Vec::new(), now);
+            let scanned = SlotSet::from_ranges(&host.node.cx.led_slots.expected(now, now));
+            assert!(scanned.contains(slot_of(b"key")), "{command}");
+        }
+    }
 
     /// Without a limit per turn, a quarter of a megabyte of local commands takes minutes in one
     /// turn.
