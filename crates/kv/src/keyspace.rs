@@ -31,6 +31,7 @@
 mod arena;
 mod change;
 mod changed_keys;
+mod compat;
 mod databases;
 mod digest;
 mod dirty_keys;
@@ -620,12 +621,6 @@ impl Keyspace {
         // The table number alone would miss two swaps, of which the second undoes the first.
         let index = self.replies_changed_at(at);
         self.hash_version(at, key, now_ms, index)
-    }
-
-    /// The read version that a command in the log gets below feature level 5. This hash may miss
-    /// swaps and clock offsets, but must stay as it is, since replies are part of the state hash.
-    pub(crate) fn logged_version_of(&self, at: TableId, key: &[u8], now_ms: u64) -> u64 {
-        self.hash_version(at, key, now_ms, self.changed_at(at))
     }
 
     /// Hashes the index of a key's last change with the key's table number and expiry.
