@@ -399,8 +399,11 @@ impl LockQueue {
     /// Whether a transaction holds a lock on this key, or on the whole shard.
     /// A holder is the first place of each of its keys, so only the first place is examined.
     pub(crate) fn is_held(&self, key: LockedKey) -> bool {
+        if self.is_held_whole() {
+            return true;
+        }
         let first = self.by_key.get(&key).and_then(Queue::first);
-        self.is_held_whole() || first.is_some_and(|first| self.holds(first))
+        first.is_some_and(|first| self.holds(first))
     }
 
     /// Whether a transaction holds a lock on the whole shard.
