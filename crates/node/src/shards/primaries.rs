@@ -142,12 +142,15 @@ impl Primaries<'_> {
     /// Whether this node knows that a shard has no keys. An empty table alone may be outdated.
     fn is_known_empty(&self, cx: &Context, shard: ShardId) -> bool {
         let Some(replica) = self.replicas.get(shard) else { return false };
+        if replica.known_bytes() != Some(0) {
+            return false;
+        }
         // Entries that are not applied yet may have keys, as after a restart.
         let has_applied_log = replica.applied >= replica.raft.last_index();
         // Without a leader, this node can't learn of the entries that its log lacks.
         let has_leader = self.heard_leader(cx, shard).is_some();
         let is_current = has_applied_log && has_leader;
-        is_current && replica.known_bytes() == Some(0) && !cx.has_reported_keys(shard)
+        is_current && !cx.has_reported_keys(shard)
     }
 
     /// The primary whose keys this node lists.
