@@ -14,7 +14,8 @@
 //! # Invariants
 //! - `databases` is a permutation, and part of the replicated state.
 //! - `totals` covers all tables, and `others[n - 1]` those with the table number `n`. Table number
-//!   0 has no totals of its own, which saves work on each usual write.
+//!   0 has no totals of its own, which saves work on each usual write. `others` ends at the highest
+//!   number whose tables have changed; empty tables may exist beyond it.
 //! - A flush raises `all_changed_at`, and a swap raises `swapped_at`, since no table records
 //!   either.
 
@@ -110,7 +111,10 @@ impl Keyspace {
         self.earliest.retain(|(_, at)| at.database() != database);
         let cleared = match database {
             0 => self.others.iter().fold(self.totals, |first, &other| first.without(other)),
-            _ => std::mem::take(&mut self.others[usize::from(database) - 1]),
+            _ => {
+                let totals = self.others.get_mut(usize::from(database) - 1);
+                totals.map(std::mem::take).unwrap_or_default()
+            }
         };
         // Each table records the entry that last changed it, and those records are gone with the
         // tables. `all_changed_at` therefore makes all keys count as changed by this entry.

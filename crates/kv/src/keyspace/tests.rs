@@ -330,6 +330,18 @@ fn what_was_cleared_is_freed_a_part_at_a_time() {
     assert!((20..200).contains(&calls), "{calls} calls");
 }
 
+/// A replica that starts from a snapshot has no tables for a database that was empty by then.
+#[test]
+fn a_flush_may_follow_an_eviction_in_an_unused_database() {
+    let mut keys = Keyspace::new(1);
+    keys.set(Slot(5), b"key", b"value", None);
+    keys.evict(&[victims::Victim { database: 3, key: (5, 0), digest: 0 }]);
+    keys.clear_database(3);
+    assert_eq!(keys.len(), 1);
+    keys.clear_all();
+    assert_eq!(keys.len(), 0);
+}
+
 #[test]
 fn purging_goes_by_expiry_then_slot_and_stops_at_its_limit() {
     let mut keys = Keyspace::new(1);
