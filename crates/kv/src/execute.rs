@@ -290,8 +290,9 @@ impl ShardView<'_> {
         out: &mut Vec<u8>,
     ) -> bool {
         let start = out.len();
-        // Every feature level allows this much, so the attempt need not select one.
+        // Every feature level allows this much.
         let elements = elements.min(SMALL_WORK_MAX);
+        set_level(self.context.level);
         let Some(done) = work::try_within(elements, || self.admit_and_read(scope, args, out))
         else {
             out.truncate(start);

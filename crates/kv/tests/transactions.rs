@@ -689,6 +689,21 @@ fn new_clock_offset_changes_read_versions() {
     assert_eq!(is_unchanged(&shard, known), Some(true), "the offset is the same");
 }
 
+/// The thread still has the level of its last logged command, which may be of any shard.
+#[test]
+fn short_read_runs_at_the_read_level_after_an_older_entry() {
+    let mut shard = Shard::new();
+    shard.version = table_version(Gate::TinyLimits.level() - 1);
+    assert_eq!(shard.replies(1, &["ZADD a 1 one"]), [":1 "]);
+    shard.machine.set_read_level(Gate::TinyLimits.level());
+
+    let count = request("ZCOUNT a 0 0x1p-99999999999999999999");
+    let place = (slot_of(b"a").0, 0);
+    let mut reply = Vec::new();
+    shard.machine.try_read(count.as_args(), place, shard.now_ms, 100, &mut reply);
+    assert_eq!(reply, b":0\r\n");
+}
+
 #[test]
 fn logged_read_version_is_refused_alike_after_a_snapshot() {
     let mut shard = Shard::new();
