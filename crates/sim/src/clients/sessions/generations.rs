@@ -65,6 +65,36 @@ impl Generation {
         ranges.filter(|it| it.returned >= grown).map(|it| it.sent).min()
     }
 
+    /// The keys that each cross-shard transaction writes, if it overlaps `search` in time.
+    fn cross_shard_writes_during(&self, cluster: &Cluster, search: &Operation) -> Vec<KeySet> {
+        let mut writes = Vec::new();
+        for (other, is_split) in &self.operations {
+            if *is_split || other.returned < search.sent || search.returned < other.sent {
+                continue;
+            }
+            let mut used = other.declared | self.watched_keys(other);
+            let mut written: KeySet = 0;
+            for (step, _) in &other.steps {
+                used |= step.keys;
+                if step.spec.is_write() {
+                    written |= step.keys;
+                }
+            }
+            let shards = keys_by_shard(cluster, &self.theme.keys, other);
+            if shards.iter().filter(|keys| **keys & used != 0).count() > 1 {
+                writes.push(written);
+            }
+        }
+        writes
+    }
+
+    /// The keys of the watch that an operation checks, if the operation is an `EXEC`.
+    fn watched_keys(&self, operation: &Operation) -> KeySet {
+        let Kind::Exec(id) = operation.kind else { return 0 };
+        let watches = self.operations.iter().filter(|(it, _)| it.kind == Kind::Watch(id));
+        watches.flat_map(|(it, _)| &it.steps).fold(0, |all, (step, _)| all | step.keys)
+    }
+
     fn is_over(&self) -> bool {
         let unknown = self.operations.iter().filter(|(it, _)| it.is_optional).count();
         self.calls >= CALLS_MAX || unknown >= UNKNOWN_MAX || self.known_until < Micros::MAX
@@ -179,10 +209,16 @@ impl Sessions {
             if is_split {
                 // One `SCAN` may read several pages of a shard.
                 let is_paged = operation.steps.iter().any(|(step, _)| step.spec.name == "scan");
+                let is_search = operation.steps.iter().any(|(step, _)| step.is_search());
                 for &shard_keys in concerned {
-                    let alone = members(shard_keys).map(|key| 1 << key);
-                    let views: Vec<KeySet> =
-                        if is_paged { alone.collect() } else { vec![shard_keys] };
+                    let views: Vec<KeySet> = if is_paged {
+                        members(shard_keys).map(|key| 1 << key).collect()
+                    } else if is_search {
+                        let writes = generation.cross_shard_writes_during(cluster, &operation);
+                        views_of_search(shard_keys, &writes)
+                    } else {
+                        vec![shard_keys]
+                    };
                     let part = |view| Operation { view, shard_keys, ..operation.clone() };
                     history.extend(views.into_iter().map(part));
                 }
@@ -202,4 +238,33 @@ fn keys_by_shard(cluster: &Cluster, keys: &Keys, operation: &Operation) -> Vec<K
         *sets.entry(maps.clone().map(|map| map.owner_of(key)).collect()).or_default() |= 1 << at;
     }
     sets.into_values().collect()
+}
+
+/// Splits a shard's keys into the sets that a search must show at one moment each. `writes` has the
+/// keys of each concurrent cross-shard transaction.
+///
+/// A search does not wait for a transaction that is prepared after the search arrives (P39). So the
+/// search may show that transaction's keys from before its commit, and other keys from afterwards.
+fn views_of_search(shard_keys: KeySet, writes: &[KeySet]) -> Vec<KeySet> {
+    let mut views: BTreeMap<Vec<bool>, KeySet> = BTreeMap::new();
+    for at in members(shard_keys) {
+        let key: KeySet = 1 << at;
+        let is_written_by = writes.iter().map(|written| written & key != 0).collect();
+        *views.entry(is_written_by).or_default() |= key;
+    }
+    views.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_is_split_only_between_keys_of_different_transactions() {
+        let shard_keys = 0b1101;
+        assert_eq!(views_of_search(shard_keys, &[]), [shard_keys]);
+        assert_eq!(views_of_search(shard_keys, &[0b0010]), [shard_keys]);
+        assert_eq!(views_of_search(shard_keys, &[0b0111]), [0b1000, 0b0101]);
+        assert_eq!(views_of_search(shard_keys, &[0b0110, 0b0011]), [0b1000, 0b0001, 0b0100]);
+    }
 }
