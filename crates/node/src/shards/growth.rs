@@ -522,8 +522,13 @@ impl Capacities {
 
 impl Peer {
     /// The peer's capacity levels; `None` if the peer has no link, or is full and has fallen
-    /// silent.
+    /// silent, or has reported its fullness only on a former link.
     fn report(&self, now: Time) -> Option<Capacities> {
+        // The peer may have regained its capacity while the link was down.
+        let is_from_former_link = self.announcement_received == 0;
+        if is_from_former_link && self.capacities.has_full() {
+            return None;
+        }
         // A full peer that hangs with its link open must not block writes for ever. But a program
         // of an earlier feature level does not repeat its report, so its silence proves nothing,
         // and its report holds as long as its link.

@@ -179,10 +179,30 @@ fn the_report_of_a_full_peer_ends_when_the_peer_falls_silent() {
     let mut peer = Peer::new(String::new(), true);
     peer.on_up(ConnId(9), node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), now));
     (peer.heard_at, peer.capacities.memory) = (now.time, Capacity::Full);
+    peer.announcement_received = 1;
     let counts = |peer: &Peer, micros| peer.report(now.time + micros).is_some();
     assert!(counts(&peer, SILENT_MICROS - 1) && !counts(&peer, SILENT_MICROS));
     peer.hello.iter_mut().for_each(|hello| hello.levels.known = 1);
     assert!(counts(&peer, SILENT_MICROS), "a program of level 1 does not repeat its report");
+}
+
+#[test]
+fn the_report_of_a_full_peer_ends_with_its_link() {
+    let Host { node, now, .. } = host();
+    let hello = || node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), now);
+    let full_disk = Capacities { disk: Capacity::Full, memory: Capacity::Ample };
+    let full_memory = Capacities { disk: Capacity::Ample, memory: Capacity::Full };
+    for capacities in [full_disk, full_memory] {
+        let mut peer = Peer::new(String::new(), true);
+        peer.on_up(ConnId(9), hello());
+        peer.heard_at = now.time;
+        peer.announcement_received = 1;
+        peer.capacities = capacities;
+        assert_eq!(peer.report(now.time), Some(capacities));
+        peer.on_down(now.time);
+        peer.on_up(ConnId(10), hello());
+        assert_eq!(peer.report(now.time), None);
+    }
 }
 
 /// Pipelines 100 requests that each copy a value of 1 MB, at a limit of 16 MiB that no further
