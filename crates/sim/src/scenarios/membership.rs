@@ -3,7 +3,7 @@
 
 use flotilla_shard::{META, MemberState, NodeId, Reason, Request, Setting, ShardId};
 
-use super::steps::{forbid, join_one, operate, resize, wipe};
+use super::steps::{forbid, join_one, operate, resize, submit, wipe};
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::{Cluster, Loss};
 use crate::faults::mounts;
@@ -176,7 +176,7 @@ pub(super) fn assign_an_id_when_deposed(world: &mut World) -> Result<(), String>
         (0..world.cluster.machines.len()).find(is_target).ok_or("all nodes have a replica")?;
     let others = world.cluster.all_but(target);
     // A new planner grants late, and would give no replica to a node that is silent by then.
-    operate(world, &Request::Set(Setting::Replicas(5)))?;
+    submit(world, &Request::Set(Setting::Replicas(5)))?;
     world.cluster.set_cut(others.iter().map(|at| (target, *at)));
     let node = world.cluster.id_of(target);
     await_step(world, "leader and target have the goal", |it| {

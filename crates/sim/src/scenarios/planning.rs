@@ -12,7 +12,7 @@ use super::membership::{
     shrink_right_after_deaths, take_the_address_of_a_down_node, unmount_under_a_paused_leader,
     wipe_a_joiner_at_an_ip_address,
 };
-use super::steps::{forbid, join_one, operate, resize, try_to_leave, watch, wipe};
+use super::steps::{forbid, join_one, operate, resize, submit, try_to_leave, watch, wipe};
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::{Cluster, Loss};
 use crate::hosts::ZONE_OF_MACHINE;
@@ -77,7 +77,7 @@ fn delay_an_assignment(world: &mut World) -> Result<(), String> {
         })
     };
     if let Some(shard) = poll(world, 2 * SECOND, assigned)? {
-        operate(world, &Request::Leave(vec![target]))?;
+        submit(world, &Request::Leave(vec![target]))?;
         poll(world, SECOND, |it| {
             it.node_at(at).filter(|it| !it.members().wants(shard, target)).map(drop)
         })?;

@@ -1,7 +1,7 @@
 //! Steps that several scenarios share.
 
 use flotilla_shard::sharding::Edit;
-use flotilla_shard::{META, Membership, NodeId, Request, Setting};
+use flotilla_shard::{META, MemberState, Membership, NodeId, Request, Setting};
 
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::fault::Fault;
@@ -17,8 +17,31 @@ pub(super) fn join_one(world: &mut World) -> Result<usize, String> {
     Ok(at)
 }
 
-/// Repeats an operator's request until it is granted.
+/// Repeats an operator's request until the cluster map shows it, as the command-line tools do.
 pub(super) fn operate(world: &mut World, request: &Request) -> Result<(), String> {
+    let mut is_granted = false;
+    await_step(world, "the cluster map shows the request", |cluster| {
+        if is_granted && cluster.newest_members().is_some_and(|it| shows(it, request)) {
+            return true;
+        }
+        is_granted |= cluster.request(request);
+        false
+    })
+}
+
+fn shows(members: &Membership, request: &Request) -> bool {
+    let is_active = |node: &NodeId| members.state_of(*node) == MemberState::Active;
+    match request {
+        Request::Join(applicant) => members.node_of(applicant.storage_id).is_some(),
+        Request::Leave(nodes) => !nodes.iter().any(is_active),
+        Request::Stay(nodes) => nodes.iter().all(is_active),
+        Request::Set(setting) => setting.is_in(&members.settings),
+    }
+}
+
+/// Repeats an operator's request until it is granted, and returns before the planner acts. The
+/// planner still drops the request if a newer report forbids it, or if the leadership changes.
+pub(super) fn submit(world: &mut World, request: &Request) -> Result<(), String> {
     await_step(world, "the request is granted", |it| it.request(request))
 }
 

@@ -269,7 +269,16 @@ fn fail_over(
         return Ok(());
     }
     let leave = Request::Leave(nodes.clone());
-    await_step(world, "the dead nodes may leave", |cluster| cluster.request(&leave))?;
+    // The planner may drop a request that it has granted, so the operator watches the map.
+    await_step(world, "the dead nodes are leaving", |cluster| {
+        let members = cluster.newest_members();
+        let is_shown = members
+            .is_some_and(|it| nodes.iter().all(|node| it.state_of(*node) != MemberState::Active));
+        if !is_shown {
+            cluster.request(&leave);
+        }
+        is_shown
+    })?;
     await_step(world, "the dead nodes have left", |cluster| {
         let members = cluster.newest_members();
         members.is_some_and(|it| nodes.iter().all(|node| it.state_of(*node) == MemberState::Left))
