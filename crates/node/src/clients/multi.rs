@@ -6,6 +6,8 @@
 //!
 //! # Invariants
 //! - An `EXEC` that must wait for its start has had no effect, and is planned again afterwards.
+//! - A command that this node has answered keeps its reply if the transaction starts again after a
+//!   move of keys. So the new plan has no key that the first one lacked.
 //! - The messages of a transaction are published only at its commit.
 //! - The node-local commands run before the outcome is known. If a watch or a message depends on
 //!   that outcome, their changes of the connection are *provisional*: they count only after the
@@ -211,6 +213,9 @@ impl Clients {
             {
                 // The command was rejected or needs no shard. Its reply is copied and converted.
                 charge(reply.len() as u64 * WORK_PER_BYTE);
+                // The client's later commands don't wait for this command's keys. So the command
+                // must not run in a restart, even if its function has been loaded by then.
+                queued.reply.get_or_insert_with(|| reply.clone());
             } else if let Route::Publish(kind) = queued.spec.route {
                 is_provisional |= !plan.requests.is_empty();
                 let message = message_of(kind, queued.args.as_args());

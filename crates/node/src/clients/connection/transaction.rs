@@ -68,7 +68,8 @@ pub(crate) struct Queued {
     pub(crate) args: ArgsBuf,
     /// The error that replaces the command if the user has lost the permission.
     pub(crate) denied: Option<Vec<u8>>,
-    /// The reply of a node-local command that has run, in case the transaction is planned again.
+    /// The reply of a command that this node has run or rejected, in case the transaction is
+    /// planned again.
     pub(crate) reply: Option<Vec<u8>>,
 }
 

@@ -217,7 +217,7 @@ impl ExecPlanner<'_> {
     ) -> Result<Member, Vec<u8>> {
         let spec = queued.spec;
         let args = queued.args.as_args();
-        // This node-local command has run already, and must not run twice.
+        // A node-local command must not run twice, and a rejected command must stay rejected.
         if let Some(reply) = &queued.reply {
             return Ok(Member::Answered(reply.clone()));
         }

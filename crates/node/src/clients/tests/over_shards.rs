@@ -398,6 +398,39 @@ fn no_shard_prepares_a_storing_sort_with_patterns_at_level_1() {
     assert!(reply.contains("-CROSSSLOT "), "{reply}");
 }
 
+#[test]
+fn a_transaction_that_restarts_after_a_move_calls_no_function_that_it_has_missed() {
+    let mut host = Host::with_shards(4, None, BTreeMap::new());
+    host.may_warn = true;
+    host.node.cx.options.recurrence_ms = 0;
+    host.wait(100_000);
+    let [own, locked, later, stalled] = [1, 2, 3, 4].map(|shard| key(&host, "k", shard));
+    let moving = key(&host, "moving", 1);
+    let [operator, writer, loader] = [2, 3, 4].map(ConnId);
+    host.ask_as(operator, &format!("FLOTILLA CHANGE GROUP ADD one KEY {moving} SHARD 2"));
+    host.wait(1_000_000);
+
+    // The move locks shard 1, and then waits in shard 2 until shard 4 has committed the `MSET`.
+    let replica = host.node.shards.replicas.get_mut(ShardId(4)).expect("the node has all shards");
+    replica.deferred_until = Some(host.now.time + 600_000);
+    host.ask_as(writer, &format!("MSET {locked} 1 {stalled} 1"));
+    host.ask_as(operator, "FLOTILLA CHANGE GROUP MOVE one 1");
+    host.wait(100_000);
+    let lines = format!("MULTI\nFCALL read 1 {later}\nSET {own} 1\nEXEC\nSET {later} 2");
+    assert_eq!(ask(&mut host, &lines), "+OK +QUEUED +QUEUED");
+
+    let library = "#!lua name=reads\nredis.register_function('read', \
+                   function(keys) return redis.call('GET', keys[1]) end)";
+    let mut load = Vec::new();
+    flotilla_resp::encode_command(&["FUNCTION", "LOAD", library].map(str::as_bytes), &mut load);
+    host.ask_as(loader, "PING");
+    host.tell(Event::Received { conn: loader, bytes: &load });
+    host.wait(1_000_000);
+    assert!(host.take_answer_of(loader).ends_with("reads\r\n"));
+    // A call in the restart would read the 2 of the client's later command.
+    assert_eq!(host.take_answer(), "*2\r\n-ERR Function not found\r\n+OK\r\n+OK\r\n");
+}
+
 /// A commit in shard 0 could wait there for a transaction that waits for the watched keys.
 #[test]
 fn a_watched_script_without_keys_commits_in_a_watched_shard() {
