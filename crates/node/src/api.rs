@@ -13,7 +13,7 @@ use std::sync::Arc;
 use flotilla_access::Users;
 use flotilla_raft::{Index, Time};
 use flotilla_shard::sharding::Edit;
-use flotilla_shard::{Request, ShardId, SlotMap};
+use flotilla_shard::{NodeId, Request, ShardId, Slot, SlotMap};
 
 use crate::clients::connection::Paused;
 use crate::clients::metadata::Freshness;
@@ -138,6 +138,12 @@ impl Node {
     pub fn slot_maps(&self) -> impl Iterator<Item = &SlotMap> {
         let moves = self.shards.replicas.values().filter_map(|it| it.machine()?.last_move());
         self.cx.map.iter().chain(moves.map(|last| &last.next))
+    }
+
+    /// Returns the first slot of each range, ascending, with the primary that the node announces to
+    /// cluster clients.
+    pub fn primaries(&self) -> Vec<(Slot, NodeId)> {
+        self.shards.primaries(&self.cx).iter().map(|range| (range.first, range.node)).collect()
     }
 
     /// Returns the buffer of a completed [`Output::Send`](crate::Output::Send) to the buffer pool.

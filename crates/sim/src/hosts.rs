@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_node::Options;
-use flotilla_shard::{Layout, NodeId};
+use flotilla_shard::{Layout, NodeId, Slot};
 
+use crate::clock::Micros;
 use crate::layout::PLAIN_PORT;
 
 /// The zones in the scenario `LostZones`.
@@ -34,8 +35,17 @@ pub(crate) struct Hosts {
     pub(crate) cluster: Option<String>,
     /// The machines that have lost a link, each with the node at its other end.
     pub(crate) links_lost: BTreeSet<(usize, NodeId)>,
-    /// The number of times that a node has lost a link.
-    pub(crate) link_losses: u64,
+    /// By machine; empty unless the scanner uses cluster ports.
+    pub(crate) announced: BTreeMap<usize, Announced>,
+}
+
+/// The primaries that a node announces to cluster clients.
+#[derive(Debug, Default)]
+pub(crate) struct Announced {
+    /// The first slot of each range, with its primary.
+    pub(crate) primaries: Vec<(Slot, NodeId)>,
+    /// The time of the last change.
+    pub(crate) since: Micros,
 }
 
 impl Hosts {
@@ -51,7 +61,7 @@ impl Hosts {
             command_lines: BTreeMap::new(),
             cluster: None,
             links_lost: BTreeSet::new(),
-            link_losses: 0,
+            announced: BTreeMap::new(),
         }
     }
 

@@ -10,8 +10,8 @@
 //! | `KEYS` | lists each key that stays, and no key twice; judged unless keys move meanwhile |
 //! | `DBSIZE` | counts each key that stays; in `MULTI`, just the keys that `KEYS` lists |
 //!
-//! A lost link can give slots to another primary and back between two equal maps. Such a round
-//! judges only `SCAN`.
+//! An election, a lost link or a silent node can give slots to another primary and back between two
+//! equal maps. So a round judges only `SCAN` if one of its primaries has changed its map meanwhile.
 //!
 //! In some runs the scanner uses plain ports, where one node has all keys.
 
@@ -77,8 +77,8 @@ struct Round {
     epoch: Option<u64>,
     /// Whether a machine was down when the primaries were asked.
     lacks_node: bool,
-    /// The number of links that nodes had lost by then.
-    link_losses: u64,
+    /// The time when the primaries were asked.
+    asked_at: Micros,
     /// The `COUNT` of each page.
     page_keys: u64,
     /// Whether the scanner pauses between two pages.
@@ -212,7 +212,7 @@ impl Scanner {
         let epoch_of = |at: &usize| cluster.node_at(*at)?.slot_maps().next().map(SlotMap::epoch);
         round.epoch = round.open.iter().all(|at| epoch_of(at) == Some(newest)).then_some(newest);
         round.lacks_node = lacks_node(cluster);
-        round.link_losses = cluster.hosts.link_losses;
+        round.asked_at = cluster.now;
 
         let command = |line: &str, purpose| (line.to_owned(), purpose);
         let mut commands = vec![round.page_at("0")];
@@ -319,6 +319,12 @@ impl Round {
         Ok(())
     }
 
+    /// Whether a primary has changed its map since the scanner asked, if only for a moment.
+    fn has_map_changed(&self, cluster: &Cluster) -> bool {
+        let mut announced = self.map.iter().filter_map(|(.., at)| cluster.hosts.announced.get(at));
+        announced.any(|announced| announced.since >= self.asked_at)
+    }
+
     /// Judges the replies of all primaries together.
     fn judge(&self, cluster: &mut Cluster) -> Result<(), String> {
         if let Some(key) = staying_keys().find(|key| !self.scanned.contains(key.as_bytes())) {
@@ -328,8 +334,7 @@ impl Round {
         cluster.counters.scans_checked += 1;
         cluster.counters.scans_without_a_node += u64::from(self.lacks_node);
         cluster.counters.scans_across_moves += u64::from(has_moved);
-        let has_lost_link = self.link_losses != cluster.hosts.link_losses;
-        if (has_moved || has_lost_link) && !self.map.is_empty() {
+        if (has_moved || self.has_map_changed(cluster)) && !self.map.is_empty() {
             return Ok(());
         }
         let mut listed = BTreeSet::new();

@@ -1,6 +1,6 @@
 //! Shows the state of the nodes to the checkers.
 
-use flotilla_node::Inspection;
+use flotilla_node::{Inspection, PortKind};
 use flotilla_shard::{FEATURE_LEVEL, ShardId};
 
 use super::Cluster;
@@ -212,6 +212,20 @@ impl Cluster {
         }
         if let Err(wrong) = levels::check_disks(self.view(), at, level) {
             self.fail(wrong);
+        }
+    }
+
+    /// Records for the scanner when a node announces other primaries than after its last turn.
+    pub(super) fn observe_primaries(&mut self, at: usize) {
+        if self.config.workload.scanned_port != Some(PortKind::Cluster) {
+            return;
+        }
+        let Some(node) = self.node_at(at) else { return };
+        let primaries = node.primaries();
+        let announced = self.hosts.announced.entry(at).or_default();
+        if announced.primaries != primaries {
+            announced.primaries = primaries;
+            announced.since = self.now;
         }
     }
 

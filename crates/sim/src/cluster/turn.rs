@@ -134,6 +134,7 @@ impl Cluster {
         self.observe(at, boot);
         self.observe_shortcuts(at, boot);
         self.observe_level(at, boot);
+        self.observe_primaries(at);
         inject(self);
         self.do_chores(at, boot);
         self.feed_meters(at, boot);
@@ -316,7 +317,6 @@ impl Cluster {
                 .fail(format!("node {} shard {shard} halted at entry {index}: {reason}", at + 1)),
             Notice::Link { node, up: false } => {
                 self.hosts.links_lost.insert((at, *node));
-                self.hosts.link_losses += 1;
             }
             Notice::Founded { cluster } => {
                 if self.hosts.cluster.get_or_insert_with(|| cluster.clone()) != cluster {
