@@ -55,7 +55,10 @@ pub(crate) fn contents(keys: &Replay) -> Contents {
 }
 
 /// The texts leave out times: a wall clock that is set changes the time of day of every expiry.
-pub(crate) fn contents_of_file(file: &[u8], is_compared: impl Fn(&Part<'_>) -> bool) -> Contents {
+pub(crate) fn contents_of_file(
+    file: &[u8],
+    mut is_compared: impl FnMut(&Part<'_>) -> bool,
+) -> Contents {
     let mut reader = Reader::open(Box::new(file)).expect(VALID).with_json();
     let mut all = Contents::new();
     while let Some(record) = reader.next_record().expect(VALID) {

@@ -13,10 +13,11 @@ use flotilla_kv::changes::Indexes;
 use flotilla_kv::feed::Tag;
 use flotilla_kv::keyspace::DATABASES;
 use flotilla_kv::{ArgsBuf, Machine, Replay, WHOLE_SHARD};
+use flotilla_rdb::Piece;
 use flotilla_resp::{Value, parse_value};
 use flotilla_shard::{META, ShardId, Slot, slot_of};
 
-use crate::check::copies::{LATE_MS, apply, contents, difference};
+use crate::check::copies::{Contents, LATE_MS, apply, contents_of_file, difference, file_of};
 use crate::clock::right_ms;
 use crate::cluster::Cluster;
 
@@ -39,6 +40,8 @@ pub(super) struct Archive {
 #[derive(Debug)]
 struct Backup {
     indexes: Indexes,
+    /// The latest of the shards' clocks, since keys move between shards.
+    clock_ms: u64,
     keys: Vec<(u8, [Vec<u8>; 3])>,
 }
 
@@ -102,23 +105,15 @@ impl Archive {
             from = segment.end;
         }
         let changes = self.changes_after(first, &ticks, cluster.time_error_ms())?;
-        // A restore names the streams that lose their producers. None keeps its count of
-        // duplicates.
         let has_loss = changes.iter().flat_map(|it| it.items()).any(|(tag, _)| tag == Tag::Loss);
-        let left_out = &["Messages {", "Window {", "Record("][..if has_loss { 3 } else { 1 }];
         for later in [&present].into_iter().chain(bases.map(|(_, backup)| backup)) {
             let mut keys = first.load()?;
             let is_due = |it: &&Change<'_>| later.indexes.get(&it.shard) >= Some(&it.index);
             for command in changes.iter().filter(is_due).flat_map(|it| it.commands()) {
                 apply(&mut keys, command.database(), &command.iter().collect::<Vec<_>>())?;
             }
-            let [restored, expected] = [keys, later.load()?].map(|keys| {
-                let mut contents = contents(&keys);
-                for (parts, _) in contents.values_mut() {
-                    parts.retain(|part| !left_out.iter().any(|it| part.starts_with(it)));
-                }
-                contents
-            });
+            let restored = restorable_contents(&keys, later.clock_ms, has_loss);
+            let expected = restorable_contents(&later.load()?, later.clock_ms, has_loss);
             difference(&restored, &expected, cluster.time_error_ms()).map_or(Ok(()), Err)?;
         }
         cluster.counters.changes_restored += changes.len() as u64;
@@ -168,6 +163,7 @@ impl Backup {
     /// and no expired key that awaits its deletion.
     fn take(cluster: &Cluster) -> Option<Self> {
         let (indexes, mut keys) = (committed(cluster), Vec::new());
+        let mut clock_ms = 0;
         for (shard, index) in &indexes {
             let nodes = (0..cluster.machines.len()).filter_map(|at| cluster.node_at(at));
             let mut tables = nodes.filter_map(|node| node.table(ShardId(*shard)));
@@ -176,6 +172,7 @@ impl Backup {
             if table.has_open_transactions() || has_expired {
                 return None;
             }
+            clock_ms = clock_ms.max(table.clock_ms());
             for database in 0..DATABASES {
                 let Value::Array(names) = read(table, database, b"KEYS", None)? else {
                     return None;
@@ -190,7 +187,7 @@ impl Backup {
                 }
             }
         }
-        Some(Self { indexes, keys })
+        Some(Self { indexes, clock_ms, keys })
     }
 
     fn load(&self) -> Result<Replay, String> {
@@ -200,6 +197,27 @@ impl Backup {
         }
         Ok(keys)
     }
+}
+
+/// The contents that a restore must reproduce when the shards' clocks show `clock_ms`.
+fn restorable_contents(keys: &Replay, clock_ms: u64, has_loss: bool) -> Contents {
+    let file = file_of(|file| keys.write_to(file));
+    let mut window_ms = 0;
+    contents_of_file(&file, |piece| match *piece {
+        // No stream keeps its count of duplicates.
+        Piece::Messages { .. } => false,
+        // A restore names the streams that lose their producers.
+        Piece::Window { .. } | Piece::Record(..) if has_loss => false,
+        // A stream's window precedes its records.
+        Piece::Window { seconds, .. } => {
+            window_ms = seconds * 1_000;
+            true
+        }
+        // An expired record of `XADD IDMP` counts as absent. A shard frees such records by its
+        // clock, and a replay by the entries' ids, so the two may store different ones.
+        Piece::Record(_, id) => id.ms.saturating_add(window_ms) > clock_ms,
+        _ => true,
+    })
 }
 
 /// The last committed entry of each data shard.
@@ -216,4 +234,31 @@ fn read(table: &Machine, database: u8, command: &[u8], key: Option<&[u8]>) -> Op
     let slot = key.map_or(WHOLE_SHARD, |key| slot_of(key).0);
     table.read(args.as_args(), slot, table.generation(Slot(0)), 0, &mut reply);
     Some(parse_value(&reply).ok()??.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A stream whose entry `5-0` has a record for each of these idempotent ids.
+    fn stream_with_records(names: &[&str]) -> Replay {
+        let mut keys = Replay::new(LATE_MS);
+        apply(&mut keys, 0, &[b"XADD", b"s", b"5-0", b"f", b"v"]).expect("the stream is new");
+        for name in names {
+            let words: [&[u8]; 5] = [b"XIDMPRECORD", b"s", b"p", name.as_bytes(), b"5-0"];
+            apply(&mut keys, 0, &words).expect("the entry exists");
+        }
+        keys
+    }
+
+    #[test]
+    fn a_record_of_a_producer_is_compared_until_it_expires() {
+        let one = stream_with_records(&["1"]);
+        let two = stream_with_records(&["1", "2"]);
+        let contents = |keys: &Replay, clock_ms: u64| restorable_contents(keys, clock_ms, false);
+        // The default window is 100 s.
+        let expiry_ms = 5 + 100_000;
+        assert_ne!(contents(&one, expiry_ms - 1), contents(&two, expiry_ms - 1));
+        assert_eq!(contents(&one, expiry_ms), contents(&two, expiry_ms));
+    }
 }
