@@ -176,6 +176,12 @@ impl Engine {
         self.interpreters[self.last as usize].last_machine().spent()
     }
 
+    /// Like [`Engine::spent`], but with the work beyond the run's limit. Replicas may differ in
+    /// that work, so it must not reach their state.
+    pub fn spent_uncapped(&self) -> u64 {
+        self.interpreters[self.last as usize].last_machine().spent_uncapped()
+    }
+
     /// The part of [`Engine::spent`] that is charged for compiling the script or loading its
     /// library.
     ///

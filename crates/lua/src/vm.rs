@@ -598,6 +598,12 @@ impl Machine {
         host.spent.min(host.budget)
     }
 
+    /// The work of the last run, in instructions, even beyond its budget.
+    pub(crate) fn spent_uncapped(&self) -> u64 {
+        // SAFETY: as in `host_mut`.
+        unsafe { (*self.host).spent }
+    }
+
     /// The limit that has ended the last run.
     pub(crate) fn stopped(&self) -> Option<Limit> {
         // SAFETY: as in `host_mut`.

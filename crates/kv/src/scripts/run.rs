@@ -60,6 +60,9 @@ const COPYING_DISCOUNT: u64 = 1024;
 const LOADING_WORK_PER_BYTE: u64 = 16;
 const LOADING_WORK_MAX: u64 = 16 * SHORT_INSTRUCTIONS_MAX;
 
+/// More work than any limit allows. A command reports this work to make the engine stop the script.
+const STOPPING_WORK: u64 = LONG_INSTRUCTIONS_MAX + 1;
+
 /// A run that has lacked input goes on to find further keys: at most this many, and for this many
 /// commands without a new one.
 const GUESSED_KEYS_MAX: usize = 100_000;
@@ -241,9 +244,10 @@ pub(super) fn run_call(
     // A run that has stopped its search for missing keys has reached no real limit. Its caller asks
     // for those keys.
     let lacks_input = limit_error.as_deref() == Some(LACKS_INPUT);
-    // `Runner::call` has made the engine stop by adding `LONG_INSTRUCTIONS_MAX + 1` to the work.
-    // The remainder takes that amount back.
-    let work = if lacks_input { work % (LONG_INSTRUCTIONS_MAX + 1) } else { work };
+    // In an entry, such a run counts as its whole limit. A trial counts only the real work, or the
+    // transaction's next script would find no budget left, and fail the trial.
+    let is_trial = state.context.budget.interrupt.is_some();
+    let work = if lacks_input && is_trial { work_before_stop().min(work) } else { work };
     // *Loading* is the engine's work to make the script or library callable. Up to `for_loading`,
     // that work counts as compilation. The rest builds a library's tables, which each call copies.
     let compiling = loading.min(for_loading);
@@ -272,6 +276,11 @@ pub(super) fn run_call(
         budget.error = stopped.filter(|_| !lacks_input).map(|_| run.reply.clone());
     }
     run
+}
+
+/// The real work of this thread's last run, which a command has ended with [`STOPPING_WORK`].
+fn work_before_stop() -> u64 {
+    with_engine(|engine| engine.spent_uncapped().saturating_sub(STOPPING_WORK))
 }
 
 /// Executes the commands of one run of a script.
@@ -350,8 +359,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         let reply = self.execute(command, is_read_only || command.is_read_only, &mut buffer);
         if Gate::ScriptBudgets.is_open(self.host.level) {
             let copied = buffer.as_args().bytes().len() as u64 / BYTES_PER_INSTRUCTION;
-            // More work than any limit allows makes the engine stop the script.
-            let work = if self.is_at_limit() { LONG_INSTRUCTIONS_MAX + 1 } else { copied };
+            let work = if self.is_at_limit() { STOPPING_WORK } else { copied };
             command.work.set(command.work.get() + work);
         }
         self.longest_command_bytes = self.longest_command_bytes.max(buffer.as_args().bytes().len());

@@ -1,12 +1,13 @@
 //! Suspended scripts, their trials on one replica, and the verdicts (P34).
 
+use flotilla_kv::execute::home_call::HomeCall;
 use flotilla_kv::machine::TrialVerdict;
 use flotilla_kv::scripts::{ScriptCall, ScriptSetting};
-use flotilla_kv::{ArgsBuf, Restorer};
+use flotilla_kv::{ArgsBuf, Restorer, TransactionId, WatchCheck};
 use flotilla_lua::Interrupt;
-use flotilla_shard::Gate;
+use flotilla_shard::{Gate, SLOTS};
 
-use super::{SEED, Shard, request, text};
+use super::{SEED, Shard, UPPER, request, text};
 
 /// The instructions of a script before its suspension, and those of its trial.
 const UNTRIED: u64 = 50_000;
@@ -100,6 +101,35 @@ fn a_verdict_has_the_seed_of_the_next_entry_and_twice_the_work_of_its_trial() {
     };
     assert_eq!(seed, shard.machines[0].applied_index() + 1);
     assert!((2_900_000..3_100_000).contains(&instructions), "{instructions}");
+}
+
+/// The trial of a call over several shards. Its first script asks its node, and then lacks a key.
+fn trial_behind_missing_key(second: &str) -> TrialVerdict {
+    let first = format!("for i = 1, 1e5 do end redis.pcall('INFO') redis.call('GET', '{UPPER}')");
+    let scripts = [long_call(&first), long_call(second)];
+    let call = HomeCall {
+        id: TransactionId { node: 1, incarnation: 1, number: 1 },
+        home: 1,
+        waits: true,
+        watch: WatchCheck::default(),
+        is_watched: false,
+        is_long: true,
+        dumps: Vec::new(),
+        commands: scripts.iter().map(ArgsBuf::as_args).collect(),
+    };
+    let mut shard = Shard::new(SLOTS / 2 - 1);
+    let place = shard.suspend(&[call.to_args()]);
+    shard.trial(place)
+}
+
+#[test]
+fn a_script_that_lacks_a_key_leaves_the_rest_of_its_trial_to_the_next_script() {
+    let TrialVerdict::Run { instructions, .. } = trial_behind_missing_key("return 1") else {
+        panic!("no script has reached a limit")
+    };
+    assert!((1_100_000..2_000_000).contains(&instructions), "{instructions}");
+    let endless = trial_behind_missing_key("while true do end");
+    assert!(matches!(endless, TrialVerdict::Fail(_)), "no replica may run an endless script");
 }
 
 /// The snapshot has [`CAPRICIOUS`], suspended in entry 1.
