@@ -12,7 +12,7 @@ use flotilla_archive::{
 use flotilla_kv::changes::Indexes;
 use flotilla_kv::feed::Tag;
 use flotilla_kv::keyspace::DATABASES;
-use flotilla_kv::{ArgsBuf, Machine, Replay, WHOLE_SHARD};
+use flotilla_kv::{ArgsBuf, Loss, Machine, Replay, WHOLE_SHARD};
 use flotilla_rdb::Piece;
 use flotilla_resp::{Value, parse_value};
 use flotilla_shard::{META, ShardId, Slot, slot_of};
@@ -106,14 +106,18 @@ impl Archive {
         }
         let changes = self.changes_after(first, &ticks, cluster.time_error_ms())?;
         let has_loss = changes.iter().flat_map(|it| it.items()).any(|(tag, _)| tag == Tag::Loss);
+        let has_lost_releases = changes.iter().any(loses_releases);
         for later in [&present].into_iter().chain(bases.map(|(_, backup)| backup)) {
             let mut keys = first.load()?;
             let is_due = |it: &&Change<'_>| later.indexes.get(&it.shard) >= Some(&it.index);
             for command in changes.iter().filter(is_due).flat_map(|it| it.commands()) {
                 apply(&mut keys, command.database(), &command.iter().collect::<Vec<_>>())?;
             }
-            let restored = restorable_contents(&keys, later.clock_ms, has_loss);
-            let expected = restorable_contents(&later.load()?, later.clock_ms, has_loss);
+            let mut restored = restorable_contents(&keys, later.clock_ms, has_loss);
+            let mut expected = restorable_contents(&later.load()?, later.clock_ms, has_loss);
+            if has_lost_releases {
+                leave_out_releases(&mut restored, &mut expected);
+            }
             difference(&restored, &expected, cluster.time_error_ms()).map_or(Ok(()), Err)?;
         }
         cluster.counters.changes_restored += changes.len() as u64;
@@ -220,6 +224,28 @@ fn restorable_contents(keys: &Replay, clock_ms: u64, has_loss: bool) -> Contents
     })
 }
 
+/// Whether a change tells a restore to name a stream that loses the state of `XNACK`.
+fn loses_releases(change: &Change<'_>) -> bool {
+    let description = Loss::Releases.description().as_bytes();
+    change.items().any(|(tag, words)| tag == Tag::Loss && words.get(1) == Some(description))
+}
+
+/// Removes the pending entries of each stream that should have released entries. In a restore, such
+/// an entry belongs to an extra consumer, or to its former consumer if the entry is deleted.
+fn leave_out_releases(restored: &mut Contents, expected: &mut Contents) {
+    let is_released = |part: &str| part.starts_with("Released(");
+    let is_kept = |part: &String| !is_released(part) && !part.starts_with("consumer's entry");
+    for (key, (parts, _)) in expected {
+        if !parts.iter().any(|part| is_released(part)) {
+            continue;
+        }
+        parts.retain(is_kept);
+        if let Some((restored_parts, _)) = restored.get_mut(key) {
+            restored_parts.retain(is_kept);
+        }
+    }
+}
+
 /// The last committed entry of each data shard.
 fn committed(cluster: &Cluster) -> Indexes {
     let shards = cluster.checkers.voters.keys().filter(|shard| **shard != META);
@@ -260,5 +286,33 @@ mod tests {
         let expiry_ms = 5 + 100_000;
         assert_ne!(contents(&one, expiry_ms - 1), contents(&two, expiry_ms - 1));
         assert_eq!(contents(&one, expiry_ms), contents(&two, expiry_ms));
+    }
+
+    /// The contents after these commands, which begin with the entry `5-0` pending for `c`.
+    fn contents_after(commands: &str) -> Contents {
+        let start = "XADD s 5-0 f v;XGROUP CREATE s g 0;XCLAIM s g c 0 5-0 FORCE JUSTID";
+        let mut keys = Replay::new(LATE_MS);
+        for command in start.split(';').chain(commands.split(';')) {
+            let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+            apply(&mut keys, 0, &words).expect("the command is valid");
+        }
+        restorable_contents(&keys, 0, true)
+    }
+
+    #[test]
+    fn a_loss_of_releases_excuses_only_pending_entries_of_streams_with_releases() {
+        let release = "XNACK s g FAIL IDS 1 5-0";
+        for (effects, commands, is_excused) in [
+            ("XCLAIM s g released 0 5-0 JUSTID", release, true),
+            ("XDEL s 5-0", "XDEL s 5-0;XNACK s g FAIL IDS 1 5-0", true),
+            ("XDEL s 5-0", release, false),
+            (release, "XACK s g 5-0", false),
+        ] {
+            let mut restored = contents_after(effects);
+            let mut expected = contents_after(commands);
+            assert!(difference(&restored, &expected, 0).is_some(), "{effects}");
+            leave_out_releases(&mut restored, &mut expected);
+            assert_eq!(difference(&restored, &expected, 0).is_none(), is_excused, "{effects}");
+        }
     }
 }
