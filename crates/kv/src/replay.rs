@@ -124,3 +124,37 @@ fn write_state(
     }
     outcome
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::ArgsBuf;
+    use crate::command::resolve;
+
+    /// Whether the record of an entry at 1,000 s outlasts a record at 2,000 s, in a replay at
+    /// `wall_ms`. The default window is 100 s.
+    fn keeps_first_record(wall_ms: u64) -> bool {
+        let mut replay = Replay::new(wall_ms);
+        for command in [
+            "XADD s 1000000-0 f v",
+            "XIDMPRECORD s p first 1000000-0",
+            "XADD s 2000000-0 f v",
+            "XIDMPRECORD s p second 2000000-0",
+        ] {
+            let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+            let args = ArgsBuf::from_slices(&words);
+            let Ok(spec) = resolve(args.as_args()) else { panic!("{command} is rejected") };
+            assert_eq!(replay.apply(spec, args.as_args()), None, "{command}");
+        }
+        let mut file = Writer::new(Vec::new(), Replay::SERVER.version());
+        replay.write_to(&mut file).expect("the file is in memory");
+        let file = file.finish().expect("the file is in memory");
+        file.windows(b"first".len()).any(|bytes| bytes == b"first")
+    }
+
+    #[test]
+    fn replay_of_a_future_id_frees_only_expired_records() {
+        assert!(keeps_first_record(1_099_999));
+        assert!(!keeps_first_record(1_100_000));
+    }
+}

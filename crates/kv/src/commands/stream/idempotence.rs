@@ -86,7 +86,12 @@ fn hash_of((name, value): (&[u8], &[u8])) -> u128 {
 /// commands that a Redis has logged, perhaps long ago. The shard's clock is then far ahead of all
 /// ids, and would expire every record. So the id's time counts there.
 pub(super) fn clock_for(call: &WriteCall<'_>, id: StreamId) -> u64 {
-    if call.state.context.is_replay { id.ms } else { call.scope.now_ms }
+    if !call.state.context.is_replay {
+        return call.scope.now_ms;
+    }
+    // An id in the future must not expire the records that are still live.
+    let wall_ms = call.scope.now_ms.saturating_sub(call.state.keyspace.ahead_ms);
+    id.ms.min(wall_ms)
 }
 
 /// Records and counts the message that has added an entry. Also frees some expired records.
