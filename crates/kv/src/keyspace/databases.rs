@@ -109,12 +109,11 @@ impl Keyspace {
             }
         }
         self.earliest.retain(|(_, at)| at.database() != database);
-        let cleared = match database {
-            0 => self.others.iter().fold(self.totals, |first, &other| first.without(other)),
-            _ => {
-                let totals = self.others.get_mut(usize::from(database) - 1);
-                totals.map(std::mem::take).unwrap_or_default()
-            }
+        let cleared = if database == 0 {
+            self.others.iter().fold(self.totals, |first, &other| first.without(other))
+        } else {
+            let totals = self.others.get_mut(usize::from(database) - 1);
+            totals.map(std::mem::take).unwrap_or_default()
         };
         // Each table records the entry that last changed it, and those records are gone with the
         // tables. `all_changed_at` therefore makes all keys count as changed by this entry.
