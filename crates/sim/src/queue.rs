@@ -47,6 +47,15 @@ impl<T> Queue<T> {
             .filter_map(|it| Some((it.sequence, self.slab[it.place as usize].as_ref()?)))
     }
 
+    /// The time of the last scheduled event that `is_wanted` accepts.
+    pub(crate) fn last_time_of(&self, is_wanted: impl Fn(&T) -> bool) -> Option<Micros> {
+        let wanted = self
+            .heap
+            .iter()
+            .filter(|it| self.slab[it.place as usize].as_ref().is_some_and(&is_wanted));
+        wanted.map(|it| it.at).max()
+    }
+
     /// Removes the next event and returns it with its time, unless it is later than `until`.
     pub(crate) fn pop_until(&mut self, until: Micros) -> Option<(Micros, T)> {
         if self.heap.peek()?.at > until {

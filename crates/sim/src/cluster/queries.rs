@@ -5,6 +5,7 @@ use flotilla_raft::{Raft, Term};
 use flotilla_shard::{FEATURE_LEVEL, META, Membership, NodeId, ShardId};
 
 use super::Cluster;
+use crate::clock::Micros;
 use crate::event::{ClusterEvent, Event};
 use crate::random::Random;
 
@@ -22,6 +23,19 @@ impl Cluster {
             _ => false,
         });
         running.map(|(number, _)| number).collect()
+    }
+
+    /// The time by which all running processes have had their scheduled turns, and have completed
+    /// their open writes to the log.
+    pub(crate) fn stalls_end_at(&self) -> Micros {
+        let last = self.queue.last_time_of(|event| match event {
+            Event::Turn { at, boot } | Event::Cluster(ClusterEvent::FrameDone { at, boot, .. }) => {
+                let machine = &self.machines[*at];
+                machine.process.is_some() && machine.boots == *boot
+            }
+            _ => false,
+        });
+        last.unwrap_or(self.now)
     }
 
     pub(crate) fn id_of(&self, at: usize) -> NodeId {

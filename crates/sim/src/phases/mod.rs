@@ -157,6 +157,9 @@ pub(crate) fn run_staged(world: &mut World) -> Result<(), String> {
 fn run_calm_end(world: &mut World) -> Result<(), String> {
     let features = world.cluster.config.features;
     if features.has(Feature::Channels) || features.has(Feature::Blocking) {
+        // The repair does not shorten a pause or a stalled write that has begun. Such a node still
+        // looks ready and has its connections, but answers no hello and wakes no client.
+        world.run_until(world.cluster.stalls_end_at())?;
         await_clients(world, |it| it.cluster.describe_missing_link())?;
         await_clients(world, |it| liveness::are_ready(it.view(), &[]).err())?;
         world.run_for(4 * SESSION_POLL)?;
