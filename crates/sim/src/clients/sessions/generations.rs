@@ -210,12 +210,13 @@ impl Sessions {
                 // One `SCAN` may read several pages of a shard.
                 let is_paged = operation.steps.iter().any(|(step, _)| step.spec.name == "scan");
                 let is_search = operation.steps.iter().any(|(step, _)| step.is_search());
+                let writes =
+                    is_search.then(|| generation.cross_shard_writes_during(cluster, &operation));
                 for &shard_keys in concerned {
                     let views: Vec<KeySet> = if is_paged {
                         members(shard_keys).map(|key| 1 << key).collect()
-                    } else if is_search {
-                        let writes = generation.cross_shard_writes_during(cluster, &operation);
-                        views_of_search(shard_keys, &writes)
+                    } else if let Some(writes) = &writes {
+                        views_of_search(shard_keys, writes)
                     } else {
                         vec![shard_keys]
                     };
