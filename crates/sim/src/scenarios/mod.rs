@@ -29,6 +29,7 @@ use copies::{copy_to_slow_disk, copy_to_stalled_disk};
 use idle::{run_idle, run_staged};
 use locks::run_locks;
 use planning::run_planning;
+pub(crate) use steps::shows;
 
 /// Drops all readers of changes, as an operator does who wants their backlogs gone at once.
 pub(crate) fn drop_readers(world: &mut World) -> Result<(), String> {

@@ -29,7 +29,8 @@ pub(super) fn operate(world: &mut World, request: &Request) -> Result<(), String
     })
 }
 
-fn shows(members: &Membership, request: &Request) -> bool {
+/// Whether the cluster map has the change that an operator has requested.
+pub(crate) fn shows(members: &Membership, request: &Request) -> bool {
     let is_active = |node: &NodeId| members.state_of(*node) == MemberState::Active;
     match request {
         Request::Join(applicant) => members.node_of(applicant.storage_id).is_some(),

@@ -11,6 +11,7 @@ use super::deployment::{Deployment, ask, await_serving};
 use super::ranges::{ends, templates, words_of};
 use super::{Depth, Sweep, without_panic};
 use crate::clock::{MILLI, Micros, SECOND};
+use crate::scenarios::shows;
 use crate::wait::{await_leader, await_step};
 use crate::world::World;
 
@@ -271,9 +272,7 @@ fn fail_over(
     let leave = Request::Leave(nodes.clone());
     // The planner may drop a request that it has granted, so the operator watches the map.
     await_step(world, "the dead nodes are leaving", |cluster| {
-        let members = cluster.newest_members();
-        let is_shown = members
-            .is_some_and(|it| nodes.iter().all(|node| it.state_of(*node) != MemberState::Active));
+        let is_shown = cluster.newest_members().is_some_and(|it| shows(it, &leave));
         if !is_shown {
             cluster.request(&leave);
         }
