@@ -270,7 +270,10 @@ impl Clients {
             Route::Keyed | Route::Meta | Route::EveryShard(_) | Route::Scan => {
                 self.start_in_shards(cx, backend, conn, spec, now)
             }
-            Route::Script(_) => self.start_script(cx, backend, conn, spec),
+            Route::Script(_) => {
+                let was_pipelined = false;
+                self.start_script(cx, backend, conn, spec, was_pipelined)
+            }
             Route::Watch => self.start_watch(cx, backend.shards, backend.requests, conn),
             // This `EXEC` has started already. It stays parked, and so holds back the next command,
             // until its outcome says whether its changes of the connection count.

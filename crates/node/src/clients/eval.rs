@@ -37,12 +37,16 @@ const CLIENT_IS_GONE: &[u8] = b"-ERR the script's client has closed its connecti
 
 impl Clients {
     /// Starts a client's call of a script or function, outside a transaction.
+    ///
+    /// `was_pipelined` marks a pipelined call that starts again after a move of keys. The client's
+    /// later commands may have run, so the call stays pipelined whatever the new prediction is.
     pub(crate) fn start_script(
         &mut self,
         cx: &mut Context,
         backend: &mut Backend<'_>,
         conn: ConnId,
         spec: &'static Spec,
+        was_pipelined: bool,
     ) -> Start {
         let Self { scripts, metadata, connections, pubsub, stats, .. } = self;
         let Some(client) = connections.get(conn).map(|it| &it.client) else { return Start::Done };
@@ -92,7 +96,7 @@ impl Clients {
         ) {
             return Start::Wait(why);
         }
-        self.start_job(cx, backend, conn, call, pipelining)
+        self.start_job(cx, backend, conn, call, pipelining, was_pipelined)
     }
 
     /// Starts a client's `SCRIPT KILL` or `FUNCTION KILL`.
@@ -123,10 +127,15 @@ impl Clients {
         conn: ConnId,
         mut calls: ScriptCommands,
         pipelining: Pipelining,
+        was_pipelined: bool,
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let place = caller.client.defer_with_command();
-        if let Pipelining::Free { .. } = pipelining {
+        if was_pipelined || matches!(pipelining, Pipelining::Free { .. }) {
+            // A single shard that refuses this call refuses all later commands too.
+            if cx.data_shards.len() > 1 {
+                caller.client.note_pipelined_script(place);
+            }
             let job = Job::pipelined(conn, calls, place);
             self.submit_job(cx, backend, job);
             return Start::Done;

@@ -118,6 +118,9 @@ impl Clients {
                 // `last_input_at` is the arrival of the refused command.
                 client.reply(KEYS_MOVED);
                 Start::Done
+            } else if restart.is_pipelined_script() {
+                let was_pipelined = true;
+                self.start_script(cx, backend, conn, spec, was_pipelined)
             } else {
                 self.start_command(cx, backend, cluster, conn, spec, cx.last_now)
             };

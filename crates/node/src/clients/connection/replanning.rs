@@ -65,6 +65,13 @@ pub(crate) struct Restart {
     current: Current,
 }
 
+impl Restart {
+    /// Whether the command calls a script, and later commands may have run in other shards.
+    pub(crate) fn is_pipelined_script(&self) -> bool {
+        self.command.is_pipelined_script
+    }
+}
+
 /// The fields of a client that the start of a command reads or changes, and that later commands
 /// change too. Each has the name of its field in [`Client`].
 struct Current {

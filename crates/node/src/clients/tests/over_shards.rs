@@ -398,15 +398,15 @@ fn no_shard_prepares_a_storing_sort_with_patterns_at_level_1() {
     assert!(reply.contains("-CROSSSLOT "), "{reply}");
 }
 
-#[test]
-fn a_transaction_that_restarts_after_a_move_calls_no_function_that_it_has_missed() {
-    let mut host = Host::with_shards(4, None, BTreeMap::new());
+/// Begins a move that keeps the first of four shards locked for half a second. That shard then
+/// refuses the commands that have waited.
+fn begin_stalled_move(host: &mut Host) {
     host.may_warn = true;
     host.node.cx.options.recurrence_ms = 0;
     host.wait(100_000);
-    let [own, locked, later, stalled] = [1, 2, 3, 4].map(|shard| key(&host, "k", shard));
-    let moving = key(&host, "moving", 1);
-    let [operator, writer, loader] = [2, 3, 4].map(ConnId);
+    let [locked, stalled] = [2, 4].map(|shard| key(host, "k", shard));
+    let moving = key(host, "moving", 1);
+    let [operator, writer] = [2, 3].map(ConnId);
     host.ask_as(operator, &format!("FLOTILLA CHANGE GROUP ADD one KEY {moving} SHARD 2"));
     host.wait(1_000_000);
 
@@ -416,6 +416,34 @@ fn a_transaction_that_restarts_after_a_move_calls_no_function_that_it_has_missed
     host.ask_as(writer, &format!("MSET {locked} 1 {stalled} 1"));
     host.ask_as(operator, "FLOTILLA CHANGE GROUP MOVE one 1");
     host.wait(100_000);
+}
+
+#[test]
+fn a_pipelined_script_that_restarts_after_a_move_uses_no_key_of_another_shard() {
+    let mut host = Host::with_shards(4, None, BTreeMap::new());
+    let [own, later] = [1, 3].map(|shard| key(&host, "k", shard));
+    let eval = "EVAL return(redis.call(ARGV[1],ARGV[2])) 1";
+    for _ in 0..20 {
+        assert_eq!(ask(&mut host, &format!("{eval} {own} GET {own}")), "$-1");
+    }
+    begin_stalled_move(&mut host);
+    assert_eq!(ask(&mut host, &format!("{eval} {own} GET {later}\nSET {later} 2")), "");
+
+    // Another client's call shows an undeclared key, so new calls are no longer pipelined.
+    let undeclared = key(&host, "undeclared", 3);
+    host.ask_as(ConnId(4), &format!("{eval} {later} GET {undeclared}"));
+    host.wait(1_000_000);
+    // A call over several shards would read the 2 of the client's later command.
+    let replies = host.take_answer();
+    assert!(replies.starts_with("-UNAVAILABLE ") && replies.ends_with("+OK\r\n"), "{replies}");
+}
+
+#[test]
+fn a_transaction_that_restarts_after_a_move_calls_no_function_that_it_has_missed() {
+    let mut host = Host::with_shards(4, None, BTreeMap::new());
+    let [own, later] = [1, 3].map(|shard| key(&host, "k", shard));
+    let loader = ConnId(4);
+    begin_stalled_move(&mut host);
     let lines = format!("MULTI\nFCALL read 1 {later}\nSET {own} 1\nEXEC\nSET {later} 2");
     assert_eq!(ask(&mut host, &lines), "+OK +QUEUED +QUEUED");
 
