@@ -241,11 +241,11 @@ pub(super) fn run_call(
     runner.keep_buffers();
     let Runner { host: ScriptHost { state, .. }, mut run, limit_error, .. } = runner;
     state.context.is_in_script = false;
-    // A run that has stopped its search for missing keys has reached no real limit. Its caller asks
-    // for those keys.
+    // A run that has stopped for lack of input has reached no real limit. Its caller asks for that
+    // input.
     let lacks_input = limit_error.as_deref() == Some(LACKS_INPUT);
-    // In an entry, such a run counts as its whole limit. A trial counts only the real work, or the
-    // transaction's next script would find no budget left, and fail the trial.
+    // In an entry, such a run counts as its whole limit. A trial counts only the real work, or its
+    // verdict would let the replicas run far longer than the trial has.
     let is_trial = state.context.budget.interrupt.is_some();
     let work = if lacks_input && is_trial { work_before_stop().min(work) } else { work };
     // *Loading* is the engine's work to make the script or library callable. Up to `for_loading`,
@@ -373,6 +373,10 @@ impl<'a, 'b> Runner<'a, 'b> {
             self.limit_error = Some(TOO_MUCH_GROWTH.to_owned());
         } else if self.published_bytes > PUBLISHED_BYTES_MAX {
             self.limit_error = Some(TOO_MUCH_PUBLISHED.to_owned());
+        } else if !self.run.notes.questions.is_empty() && self.is_in_trial() {
+            // Without its node's reply, the script might reach a limit that the real run would not
+            // reach. The verdict grants enough work to get here, and the replicas then ask.
+            self.limit_error = Some(LACKS_INPUT.to_owned());
         } else if let Some(keys) = self.access.guesses()
             && Gate::ExclusiveCalls.is_open(self.host.state.context.level)
         {
@@ -391,6 +395,11 @@ impl<'a, 'b> Runner<'a, 'b> {
             }
         }
         self.limit_error.is_some()
+    }
+
+    /// Whether the leader alone runs this script, to choose a verdict.
+    fn is_in_trial(&self) -> bool {
+        self.setting.is_suspended && self.host.state.context.budget.interrupt.is_some()
     }
 
     /// Checks a command, performs it, and counts it for the node's statistics. `Err` is the error

@@ -103,10 +103,22 @@ fn a_verdict_has_the_seed_of_the_next_entry_and_twice_the_work_of_its_trial() {
     assert!((2_900_000..3_100_000).contains(&instructions), "{instructions}");
 }
 
-/// The trial of a call over several shards. Its first script asks its node, and then lacks a key.
-fn trial_behind_missing_key(second: &str) -> TrialVerdict {
+#[test]
+fn a_script_that_would_loop_without_its_nodes_reply_passes_its_trial_and_asks() {
+    let mut shard = Shard::whole();
+    let script = "for i = 1, 1e5 do end while redis.pcall('INFO').err do end";
+    let place = shard.suspend(&[long_call(script)]);
+    let verdict = shard.trial(place);
+    assert!(matches!(verdict, TrialVerdict::Run { .. }), "{verdict:?}");
+    shard.decide(place, &verdict);
+    assert_eq!(shard.machines[0].long_script(), None, "the node has got the question");
+}
+
+/// In this call over several shards, the first script asks its node, and then lacks a key.
+#[test]
+fn a_trial_that_lacks_input_grants_only_twice_its_real_work() {
     let first = format!("for i = 1, 1e5 do end redis.pcall('INFO') redis.call('GET', '{UPPER}')");
-    let scripts = [long_call(&first), long_call(second)];
+    let scripts = [long_call(&first), long_call("while true do end")];
     let call = HomeCall {
         id: TransactionId { node: 1, incarnation: 1, number: 1 },
         home: 1,
@@ -119,17 +131,13 @@ fn trial_behind_missing_key(second: &str) -> TrialVerdict {
     };
     let mut shard = Shard::new(SLOTS / 2 - 1);
     let place = shard.suspend(&[call.to_args()]);
-    shard.trial(place)
-}
-
-#[test]
-fn a_script_that_lacks_a_key_leaves_the_rest_of_its_trial_to_the_next_script() {
-    let TrialVerdict::Run { instructions, .. } = trial_behind_missing_key("return 1") else {
+    let verdict = shard.trial(place);
+    let TrialVerdict::Run { instructions, .. } = verdict else {
         panic!("no script has reached a limit")
     };
     assert!((1_100_000..2_000_000).contains(&instructions), "{instructions}");
-    let endless = trial_behind_missing_key("while true do end");
-    assert!(matches!(endless, TrialVerdict::Fail(_)), "no replica may run an endless script");
+    shard.decide(place, &verdict);
+    assert_eq!(shard.machines[0].long_script(), None, "the call has its reply");
 }
 
 /// The snapshot has [`CAPRICIOUS`], suspended in entry 1.
