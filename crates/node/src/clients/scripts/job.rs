@@ -28,6 +28,7 @@ use flotilla_shard::{Gate, ShardId, SlotMap};
 use smallvec::SmallVec;
 
 use super::catalog::Script;
+use super::compat;
 use super::environment::{CallEnvironment, NodeView};
 use super::history::{Habits, History, Sending};
 use super::plan::{ScriptCommands, common_shard};
@@ -450,7 +451,11 @@ impl Encoder<'_> {
 
     /// Decides whether the run carries a text or only its name, and records the decision.
     fn sends_text(&mut self, named: Named<'_>) -> bool {
-        let sending = self.history.sending(named, self.job.shard(), self.run.sent_at);
+        let sending = if compat::needs_all_texts(self.view.cx, &self.job.commands) {
+            Sending::Text
+        } else {
+            self.history.sending(named, self.job.shard(), self.run.sent_at)
+        };
         self.run.texts.push((named.sha1, sending));
         sending == Sending::Text
     }

@@ -31,6 +31,7 @@
 //! most once.
 
 mod catalog;
+mod compat;
 mod environment;
 mod history;
 mod job;

@@ -219,6 +219,11 @@ impl ScriptCommands {
         &self.requests
     }
 
+    /// The number of commands that call a script.
+    pub(super) fn calls(&self) -> usize {
+        self.scripts.len()
+    }
+
     /// The first of the commands.
     #[expect(clippy::indexing_slicing, reason = "the commands include at least one script")]
     pub(crate) fn first_request(&self) -> &Request {

@@ -398,6 +398,19 @@ fn no_shard_prepares_a_storing_sort_with_patterns_at_level_1() {
     assert!(reply.contains("-CROSSSLOT "), "{reply}");
 }
 
+#[test]
+fn a_transaction_with_several_scripts_carries_their_texts_at_level_1() {
+    let mut host = Host::knowing(1);
+    let script = format!("return 1 --{}", "x".repeat(2_000));
+    let call = format!("EVAL \"{script}\" 1 k");
+    assert_eq!(ask(&mut host, &call), ":1");
+    let (_, bytes) = logged(&mut host, |host| {
+        let replies = ask(host, &format!("MULTI\n{call}\n{call}\nEXEC"));
+        assert_eq!(replies, "+OK +QUEUED +QUEUED *2 :1 :1");
+    });
+    assert!(bytes > 2 * script.len(), "{bytes}");
+}
+
 /// Begins a move that keeps the first of four shards locked for half a second. That shard then
 /// refuses the commands that have waited.
 fn begin_stalled_move(host: &mut Host) {
