@@ -143,11 +143,9 @@ pub struct Keyspace {
     pub(crate) has_had_large_value: bool,
     /// Index of the last entry that changed all slots at once.
     all_changed_at: u64,
-    /// Index of the last entry that swapped databases. A swap changes keys, but no table.
-    swapped_at: u64,
-    /// Index of the last entry that changed `ahead_ms`. That changes no table, but the Unix times
-    /// in replies, such as those of `PEXPIRETIME` and `DUMP`.
-    shifted_at: u64,
+    /// Index of the last entry that changed replies, but no table: a swap of databases, or a new
+    /// `ahead_ms`, which changes the Unix times of `PEXPIRETIME` and `DUMP`.
+    all_replies_changed_at: u64,
     /// Milliseconds by which the shard's clock is ahead of the wall clock (P9). Expiries are stored
     /// in the shard's time.
     pub(crate) ahead_ms: u64,
@@ -266,8 +264,7 @@ impl Keyspace {
             evicted: 0,
             changes: 0,
             all_changed_at: 0,
-            swapped_at: 0,
-            shifted_at: 0,
+            all_replies_changed_at: 0,
             ahead_ms: 0,
             attachment: None,
         }
@@ -283,7 +280,7 @@ impl Keyspace {
         // A leader repeats a new offset in its entries until it has applied the first of them.
         if ahead_ms != self.ahead_ms {
             self.ahead_ms = ahead_ms;
-            self.shifted_at = self.index;
+            self.all_replies_changed_at = self.index;
         }
     }
 
@@ -597,7 +594,7 @@ impl Keyspace {
 
     /// The index of the last entry that may have changed a table, its database or the clock offset.
     fn replies_changed_at(&self, at: TableId) -> u64 {
-        self.changed_at(at).max(self.swapped_at).max(self.shifted_at)
+        self.changed_at(at).max(self.all_replies_changed_at)
     }
 
     /// A key's version: no later entry has changed what a read of the key returns. `now_ms` is the

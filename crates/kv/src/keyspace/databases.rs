@@ -16,8 +16,8 @@
 //! - `totals` covers all tables, and `others[n - 1]` those with the table number `n`. Table number
 //!   0 has no totals of its own, which saves work on each usual write. `others` ends at the highest
 //!   number whose tables have changed; empty tables may exist beyond it.
-//! - A flush raises `all_changed_at`, and a swap raises `swapped_at`, since no table records
-//!   either.
+//! - A flush raises `all_changed_at`, and a swap raises `all_replies_changed_at`, since no table
+//!   records either.
 
 use flotilla_shard::Slot;
 
@@ -147,7 +147,7 @@ impl Keyspace {
                 Some(entry)
             });
         }
-        self.swapped_at = self.index;
+        self.all_replies_changed_at = self.index;
         self.databases.swap(one.into(), other.into());
         let of_first = self.databases[0];
         if let Some(dirty) = self.dirty_keys_mut() {
