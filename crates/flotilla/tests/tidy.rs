@@ -158,6 +158,7 @@ const PURE: [&str; 12] = [
 /// The dependencies allowed in pure crates: data structures, hashes, checksums, codecs. None of
 /// these does IO, reads a clock or draws randomness.
 const PURE_DEPENDENCIES: &[&str] = &[
+    "bitflags",
     "chrono",
     "ciborium-ll",
     "crc-fast",

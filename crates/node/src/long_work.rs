@@ -26,13 +26,14 @@ use flotilla_shard::{Gate, META, NodeId, ShardId};
 use crate::event::Now;
 use crate::node::Node;
 use crate::requests::RequestKind;
+use crate::shards::replicas::Flags;
 use crate::transport::codec::{Activity, BusyReport, Control, Reply, ReplyEncoder};
 
 impl Node {
     /// Advances the trials and the kills, in each pass.
     #[inline]
     pub(crate) fn drive_long_work(&mut self, now: Now) {
-        if self.shards.replicas.summary().is_busy {
+        if self.shards.replicas.summary().has(Flags::BUSY) {
             self.advance_trials(now);
         }
         if !self.clients.kills_mut().is_empty() || !self.cx.notifications.kills.is_empty() {
@@ -43,7 +44,7 @@ impl Node {
     /// Lets each trial take its next step, and reports a change at once.
     #[cold]
     fn advance_trials(&mut self, now: Now) {
-        for shard in self.shards.replicas.shards_of(|replica| replica.is_busy) {
+        for shard in self.shards.replicas.shards_of(|replica| replica.has(Flags::BUSY)) {
             if self.shards.advance_trial(&mut self.cx, shard, now)
                 && let Some(report) = self.shards.busy_report(shard, now.time)
             {
@@ -87,7 +88,9 @@ impl Node {
     pub(crate) fn watch_long_work(&mut self) {
         let replicas = self.shards.replicas.summary();
         let is_measuring = self.busy_meter.deadline() != Time::NEVER;
-        if replicas.is_busy || replicas.has_work || is_measuring || self.coordinator.is_computing()
+        if replicas.has(Flags::BUSY | Flags::WORK)
+            || is_measuring
+            || self.coordinator.is_computing()
         {
             self.report_long_work();
         }
@@ -95,7 +98,7 @@ impl Node {
 
     #[cold]
     fn report_long_work(&mut self) {
-        let busy = self.shards.replicas.shards_of(|replica| replica.is_busy || replica.has_work);
+        let busy = self.shards.replicas.shards_of(|replica| replica.has(Flags::BUSY | Flags::WORK));
         let is_computing = self.coordinator.is_computing();
         let now = self.cx.last_now.time;
         let Some(due) = self.busy_meter.end_turn(&self.cx, &busy, is_computing) else { return };

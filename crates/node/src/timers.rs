@@ -11,6 +11,7 @@ use flotilla_raft::{Input, Time};
 
 use crate::event::Now;
 use crate::node::Node;
+use crate::shards::replicas::Flags;
 
 impl Node {
     /// The time at which the node next needs an [`Event::Wake`](crate::Event::Wake).
@@ -25,7 +26,7 @@ impl Node {
             || shards.indexing.has_work()
             || cx.grace_period.has_skipped_turn
             || self.has_work()
-            || replicas.has_backlog
+            || replicas.has(Flags::BACKLOG)
         {
             cx.last_now.time
         } else {

@@ -30,6 +30,7 @@ use crate::context::Context;
 use crate::event::Now;
 use crate::shards::Shards;
 use crate::shards::leader::LeaderState;
+use crate::shards::replicas::Flags;
 use crate::transport::peers::Peer;
 
 /// The interval between checks, microseconds.
@@ -73,7 +74,7 @@ impl Recovery {
     /// Records the transactions that have entered a lock queue, and forgets those that have left.
     fn note_queued(&mut self, shards: &mut Shards, now: Time) {
         let before = std::mem::take(&mut self.queued_at);
-        for shard in shards.replicas.shards_of(|summary| summary.has_transactions) {
+        for shard in shards.replicas.shards_of(|summary| summary.has(Flags::TRANSACTIONS)) {
             let Some(replica) = shards.replicas.get(shard) else { continue };
             let Some(machine) = replica.machine() else { continue };
             for id in machine.queued_transactions() {
@@ -165,7 +166,7 @@ impl Coordinator {
     /// The open transactions of this node's shards whose coordinators will not end them.
     fn orphans(&self, cx: &Context, shards: &mut Shards, now: Now) -> Vec<Orphan> {
         let mut orphans = Vec::new();
-        for shard in shards.replicas.shards_of(|summary| summary.has_transactions) {
+        for shard in shards.replicas.shards_of(|summary| summary.has(Flags::TRANSACTIONS)) {
             let Some(replica) = shards.replicas.get(shard) else { continue };
             let Some(machine) = replica.machine() else { continue };
             let leads = replica.lead.is_some() && replica.is_open();
@@ -209,7 +210,7 @@ impl Coordinator {
 
     /// When [`Coordinator::recover`] next has work to do.
     pub(crate) fn next_recovery_at(&self, shards: &Shards) -> Time {
-        if shards.replicas.summary().has_transactions {
+        if shards.replicas.summary().has(Flags::TRANSACTIONS) {
             self.recovery.check_at
         } else {
             Time::NEVER

@@ -27,7 +27,7 @@ use crate::shards::cache::leased_uses::LeasedUses;
 use crate::shards::leader::eviction::Eviction;
 use crate::shards::leader_table::Leaders;
 use crate::shards::replica::Replica;
-use crate::shards::replicas::Replicas;
+use crate::shards::replicas::{Flags, Replicas};
 use crate::small_map::SmallMap;
 
 /// The number of plans per planning period.
@@ -109,7 +109,7 @@ impl Cache {
         let nodes = i64::from(memory.other_nodes) + 1;
         let left = (memory.data_max().min(i64::MAX as u64) as i64 - data as i64) / nodes;
         let tables = replicas.tables_memory();
-        let is_loading = replicas.summary().is_partial;
+        let is_loading = replicas.summary().has(Flags::PARTIAL);
         let of_meta = replicas.get(META).map_or(0, Replica::memory);
         self.room = Some((tables - of_meta).saturating_add_signed(left));
         let unshrunk =

@@ -5,7 +5,7 @@
 
 use flotilla_kv::Machine;
 
-use crate::shards::replicas::Replicas;
+use crate::shards::replicas::{Flags, Replicas};
 
 /// The number of keys freed per turn from each table's deferred-free queue.
 const FREED_PER_TURN: usize = 256;
@@ -32,10 +32,10 @@ impl Garbage {
         if self.tables.last_mut().is_some_and(|table| table.free(FREED_PER_TURN)) {
             self.tables.pop();
         }
-        if !replicas.summary().has_garbage {
+        if !replicas.summary().has(Flags::GARBAGE) {
             return;
         }
-        for shard in replicas.shards_of(|it| it.has_garbage) {
+        for shard in replicas.shards_of(|it| it.has(Flags::GARBAGE)) {
             let replica = replicas.get_mut(shard);
             self.has_work |= replica.is_some_and(|replica| !replica.free(FREED_PER_TURN));
         }

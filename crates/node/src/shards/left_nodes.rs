@@ -12,7 +12,7 @@ use flotilla_shard::{MemberState, NodeId};
 
 use crate::context::Context;
 use crate::shards::forwarded::EncodedBatch;
-use crate::shards::replicas::Replicas;
+use crate::shards::replicas::{Flags, Replicas};
 use crate::shards::replies::Replies;
 
 /// A session with this incarnation rejects every real incarnation of its node.
@@ -24,7 +24,7 @@ const FENCE: u64 = u64::MAX;
 pub(super) fn fence(cx: &Context, replicas: &mut Replicas, replies: &mut Replies) {
     let nodes = (0..cx.members.nodes.len()).map(NodeId::at);
     for node in nodes.filter(|node| cx.members.state_of(*node) == MemberState::Left) {
-        for shard in replicas.shards_of(|it| it.leads) {
+        for shard in replicas.shards_of(|it| it.has(Flags::LEADS)) {
             let Some(replica) = replicas.get_mut(shard) else { continue };
             // A fenced session has that incarnation already. Without a session, nothing is to be
             // dropped.

@@ -32,7 +32,7 @@ pub(crate) mod read_guard;
 pub(crate) mod read_index;
 pub(crate) mod readiness;
 pub(crate) mod replica;
-mod replicas;
+pub(crate) mod replicas;
 pub(crate) mod replies;
 pub(crate) mod root;
 pub(crate) mod searches;

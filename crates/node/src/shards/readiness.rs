@@ -18,7 +18,7 @@ use flotilla_shard::ShardId;
 
 use crate::context::Context;
 use crate::shards::replica::Replica;
-use crate::shards::replicas::Replicas;
+use crate::shards::replicas::{Flags, Replicas};
 
 /// After the builds, a recovery waits this long for a moment without dirty keys, microseconds.
 /// Under steady writes that moment may never come.
@@ -131,7 +131,7 @@ impl Readiness {
     #[inline]
     pub(super) fn needs_review(&self, replicas: &Replicas) -> bool {
         // A replica that has received a snapshot is partial for at least a turn.
-        !self.is_recovered || replicas.summary().is_partial
+        !self.is_recovered || replicas.summary().has(Flags::PARTIAL)
     }
 
     /// The shards whose leadership this node should transfer now, if it leads them.

@@ -11,6 +11,7 @@
 
 use std::cell::Cell;
 
+use bitflags::bitflags;
 use flotilla_kv::Machine;
 use flotilla_raft::Time;
 use flotilla_shard::{META, ShardId};
@@ -51,38 +52,46 @@ pub(crate) struct Summary {
     pub(crate) log_bytes: u64,
     /// The work of their replay beyond those bytes; the sum of several.
     pub(crate) replay_bytes: u64,
-    /// Committed entries wait to be applied.
-    pub(crate) has_backlog: bool,
-    /// Whether a heavy entry or read waits for a job.
-    pub(crate) needs_job: bool,
-    /// The leader has long work: a job, or scripts that wait for further entries.
-    pub(crate) is_busy: bool,
-    /// The replica is restoring its state from disk.
-    pub(crate) is_loading: bool,
-    /// The table is missing or incomplete.
-    pub(crate) is_partial: bool,
-    /// The leader has reads to confirm or serve, or a clock entry to propose.
-    pub(crate) has_work: bool,
-    /// The leader has commands that it can propose.
-    pub(crate) has_staged: bool,
-    /// The leader has a key that expires.
-    pub(crate) expires: bool,
-    /// The replica has memory to free.
-    pub(crate) has_garbage: bool,
-    /// The snapshot on disk is unreadable, or a damaged entry needs a snapshot that covers it.
-    pub(crate) lacks_snapshot: bool,
-    /// The shard takes part in open cross-shard transactions.
-    pub(crate) has_transactions: bool,
-    /// The leader has changed keys that blocked clients wait for.
-    pub(crate) has_wakeups: bool,
-    /// The leader has reserved keys for woken clients.
-    pub(crate) has_reservations: bool,
     /// The next timeout of a woken client.
     pub(crate) wakeups_at: Time,
-    /// The replica leads, has applied its term's first entry, and has its table here.
-    pub(crate) leads: bool,
-    /// The replica records keyspace events.
-    pub(crate) records_events: bool,
+    flags: Flags,
+}
+
+bitflags! {
+    /// The states of a replica that a turn must attend to. Each turn combines them several times.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) struct Flags: u16 {
+        /// Committed entries wait to be applied.
+        const BACKLOG = 1 << 0;
+        /// A heavy entry or read waits for a job.
+        const NEEDS_JOB = 1 << 1;
+        /// The leader has long work: a job, or scripts that wait for further entries.
+        const BUSY = 1 << 2;
+        /// The replica is restoring its state from disk.
+        const LOADING = 1 << 3;
+        /// The table is missing or incomplete.
+        const PARTIAL = 1 << 4;
+        /// The leader has reads to confirm or serve, or a clock entry to propose.
+        const WORK = 1 << 5;
+        /// The leader has commands that it can propose.
+        const STAGED = 1 << 6;
+        /// The leader has a key that expires.
+        const EXPIRIES = 1 << 7;
+        /// The replica has memory to free.
+        const GARBAGE = 1 << 8;
+        /// The snapshot on disk is unreadable, or a damaged entry needs a snapshot that covers it.
+        const LACKS_SNAPSHOT = 1 << 9;
+        /// The shard takes part in open cross-shard transactions.
+        const TRANSACTIONS = 1 << 10;
+        /// The leader has changed keys that blocked clients wait for.
+        const WAKEUPS = 1 << 11;
+        /// The leader has reserved keys for woken clients.
+        const RESERVATIONS = 1 << 12;
+        /// The replica leads, has applied its term's first entry, and has its table here.
+        const LEADS = 1 << 13;
+        /// The replica records keyspace events.
+        const EVENTS = 1 << 14;
+    }
 }
 
 impl Summary {
@@ -91,59 +100,53 @@ impl Summary {
         due: Time::NEVER,
         log_bytes: 0,
         replay_bytes: 0,
-        has_backlog: false,
-        needs_job: false,
-        is_busy: false,
-        is_loading: false,
-        is_partial: false,
-        has_work: false,
-        has_staged: false,
-        expires: false,
-        has_garbage: false,
-        lacks_snapshot: false,
-        has_transactions: false,
-        has_wakeups: false,
-        has_reservations: false,
         wakeups_at: Time::NEVER,
-        leads: false,
-        records_events: false,
+        flags: Flags::empty(),
     };
 
     /// Computes the summary of one replica.
     fn of(replica: &Replica) -> Self {
         let machine = replica.machine();
         let is_loading = replica.is_loading();
-        let due = replica.raft.deadline().min(replica.deferred_until.unwrap_or(Time::NEVER));
-        let of_follower = Self {
-            due: if replica.is_halted() { Time::NEVER } else { due },
-            log_bytes: replica.raft.log_bytes(),
-            replay_bytes: replica.replay_bytes(),
-            has_backlog: replica.has_backlog(),
-            needs_job: replica.needs_job(),
-            is_busy: replica.is_busy(),
-            is_loading,
-            is_partial: !replica.has_table() || is_loading,
-            has_garbage: replica.has_garbage(),
-            lacks_snapshot: replica.mending_snapshot().is_some(),
-            has_transactions: machine.is_some_and(Machine::has_open_transactions),
-            records_events: machine.is_some_and(Machine::has_listeners),
-            ..Self::NOTHING
-        };
+        let mut flags = Flags::empty();
+        flags.set(Flags::BACKLOG, replica.has_backlog());
+        flags.set(Flags::NEEDS_JOB, replica.needs_job());
+        flags.set(Flags::BUSY, replica.is_busy());
+        flags.set(Flags::LOADING, is_loading);
+        flags.set(Flags::PARTIAL, !replica.has_table() || is_loading);
+        flags.set(Flags::GARBAGE, replica.has_garbage());
+        flags.set(Flags::LACKS_SNAPSHOT, replica.mending_snapshot().is_some());
+        flags.set(Flags::TRANSACTIONS, machine.is_some_and(Machine::has_open_transactions));
+        flags.set(Flags::EVENTS, machine.is_some_and(Machine::has_listeners));
+        let mut wakeups_at = Time::NEVER;
         // A leader can serve and propose only once its term's first entry is applied, and while its
         // table is here.
         let open = replica.lead.as_ref().filter(|_| replica.is_open());
-        let Some((lead, machine)) = open.zip(machine) else { return of_follower };
-        Self {
-            has_work: lead.has_work(replica.applied),
-            has_staged: lead.has_staged(),
-            expires: machine.next_expiry_ms().is_some(),
-            has_wakeups: machine.has_pending_events()
-                || lead.wakeups.has_unchecked(replica.applied),
-            has_reservations: !lead.wakeups.reservations.is_empty(),
-            wakeups_at: lead.wakeups.deadline(),
-            leads: true,
-            ..of_follower
+        if let Some((lead, machine)) = open.zip(machine) {
+            let has_wakeups =
+                machine.has_pending_events() || lead.wakeups.has_unchecked(replica.applied);
+            flags.insert(Flags::LEADS);
+            flags.set(Flags::WORK, lead.has_work(replica.applied));
+            flags.set(Flags::STAGED, lead.has_staged());
+            flags.set(Flags::EXPIRIES, machine.next_expiry_ms().is_some());
+            flags.set(Flags::WAKEUPS, has_wakeups);
+            flags.set(Flags::RESERVATIONS, !lead.wakeups.reservations.is_empty());
+            wakeups_at = lead.wakeups.deadline();
         }
+        let due = replica.raft.deadline().min(replica.deferred_until.unwrap_or(Time::NEVER));
+        Self {
+            due: if replica.is_halted() { Time::NEVER } else { due },
+            log_bytes: replica.raft.log_bytes(),
+            replay_bytes: replica.replay_bytes(),
+            wakeups_at,
+            flags,
+        }
+    }
+
+    /// Whether any of these flags is set.
+    #[inline]
+    pub(crate) fn has(&self, flags: Flags) -> bool {
+        self.flags.intersects(flags)
     }
 
     /// Combines two summaries.
@@ -153,22 +156,8 @@ impl Summary {
             due: self.due.min(other.due),
             log_bytes: self.log_bytes + other.log_bytes,
             replay_bytes: self.replay_bytes + other.replay_bytes,
-            has_backlog: self.has_backlog | other.has_backlog,
-            needs_job: self.needs_job | other.needs_job,
-            is_busy: self.is_busy | other.is_busy,
-            is_loading: self.is_loading | other.is_loading,
-            is_partial: self.is_partial | other.is_partial,
-            has_work: self.has_work | other.has_work,
-            has_staged: self.has_staged | other.has_staged,
-            expires: self.expires | other.expires,
-            has_garbage: self.has_garbage | other.has_garbage,
-            lacks_snapshot: self.lacks_snapshot | other.lacks_snapshot,
-            has_transactions: self.has_transactions | other.has_transactions,
-            has_wakeups: self.has_wakeups | other.has_wakeups,
-            has_reservations: self.has_reservations | other.has_reservations,
             wakeups_at: self.wakeups_at.min(other.wakeups_at),
-            leads: self.leads | other.leads,
-            records_events: self.records_events | other.records_events,
+            flags: self.flags | other.flags,
         }
     }
 }
@@ -398,7 +387,7 @@ mod tests {
             }
         }
         let replicas = &host.node.shards.replicas;
-        assert!(replicas.shards_of(|it| it.has_work || it.has_staged).is_empty());
+        assert!(replicas.shards_of(|it| it.has(Flags::WORK | Flags::STAGED)).is_empty());
         let grown = replicas.shards_of(|it| it.log_bytes > 0);
         let expected = replicas.values().filter(|replica| replica.raft.log_bytes() > 0);
         let expected: Vec<ShardId> = expected.map(|replica| replica.shard).collect();

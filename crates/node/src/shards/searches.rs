@@ -22,7 +22,7 @@ use flotilla_shard::ShardId;
 use crate::context::Context;
 use crate::shards::leader::LeaderRead;
 use crate::shards::leader::heavy_reads::HeavyReads;
-use crate::shards::replicas::Replicas;
+use crate::shards::replicas::{Flags, Replicas};
 
 /// The most scans under way on a node. Each keeps old vectors alive. The origin of a further search
 /// asks again.
@@ -140,7 +140,7 @@ impl Scans {
         let threads = cx.options.job_threads;
         let leads = replicas.values().filter_map(|replica| replica.lead.as_ref());
         let mut free = threads.saturating_sub(leads.filter(|it| it.has_heavy_turn()).count());
-        let mut shards = replicas.shards_of(|it| it.is_busy);
+        let mut shards = replicas.shards_of(|it| it.has(Flags::BUSY));
         let first = shards.partition_point(|shard| *shard < self.next_shard);
         shards.rotate_left(first);
         for shard in shards {

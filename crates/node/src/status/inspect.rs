@@ -14,6 +14,7 @@ use flotilla_shard::{META, Membership, NodeId, ShardId};
 use crate::node::Node;
 use crate::probe::BlockedClient;
 use crate::shards::replica::{Replica, State};
+use crate::shards::replicas::Flags;
 
 /// One replica of a node at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -230,7 +231,7 @@ impl Node {
 
     /// Whether the snapshot of a local replica is unreadable and has no successor yet.
     pub fn lacks_snapshot(&self) -> bool {
-        self.shards.replicas.summary().lacks_snapshot
+        self.shards.replicas.summary().has(Flags::LACKS_SNAPSHOT)
     }
 
     /// Checks all local invariants of all replicas, in time linear in their logs. Panics with the

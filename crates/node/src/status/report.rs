@@ -27,6 +27,7 @@ use crate::sharding::ShardingState;
 use crate::shards::Shards;
 use crate::shards::replica::offload::TableStats;
 use crate::shards::replica::{Replica, State};
+use crate::shards::replicas::Flags;
 use crate::small_map::SmallMap;
 use crate::transport::codec::Capacity;
 use crate::{
@@ -139,7 +140,7 @@ impl Overview<'_> {
         CacheStatus {
             evictable_bytes: self.shards.cache.evictable_bytes(),
             uncounted_bytes: self.cx.budget.used.total(),
-            freeing: self.shards.replicas.shards_of(|it| it.has_garbage).len() as u64,
+            freeing: self.shards.replicas.shards_of(|it| it.has(Flags::GARBAGE)).len() as u64,
             policy: (settings.policy != Policy::default()).then(|| settings.policy.name().into()),
             databases: settings.budgets.iter().map(of_database).collect(),
         }

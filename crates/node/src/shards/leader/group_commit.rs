@@ -25,7 +25,7 @@ use crate::shards::growth::Growth;
 use crate::shards::leader::LeaderState;
 use crate::shards::leader::clock::Clock;
 use crate::shards::replica::{Replica, State};
-use crate::shards::replicas::Replicas;
+use crate::shards::replicas::{Flags, Replicas};
 
 /// The minimum interval between clock entries for expiries, microseconds. Keys that expire one
 /// after the other thus share entries.
@@ -156,7 +156,7 @@ pub(in crate::shards) fn next_clock_entry_at(
     replicas: &Replicas,
     clock: &Clock,
 ) -> Time {
-    if !replicas.summary().expires {
+    if !replicas.summary().has(Flags::EXPIRIES) {
         return Time::NEVER;
     }
     let now = cx.last_now;

@@ -53,7 +53,7 @@ use crate::probe;
 use crate::shards::leader::reservations::{Claim, Reservations};
 use crate::shards::replica::offload::TableChange;
 use crate::shards::replica::{Replica, State};
-use crate::shards::replicas::Replicas;
+use crate::shards::replicas::{Flags, Replicas};
 use crate::shards::wake_warnings::BlockedKeys;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{BlockedId, PacketKind, WakeupItem, WakeupMessage, put_wakeup};
@@ -512,10 +512,10 @@ pub(in crate::shards) fn on_item(
 #[inline]
 pub(in crate::shards) fn wake_clients(cx: &mut Context, replicas: &mut Replicas, now: Time) {
     let summary = replicas.summary();
-    if !summary.has_wakeups && summary.wakeups_at > now {
+    if !summary.has(Flags::WAKEUPS) && summary.wakeups_at > now {
         return;
     }
-    for shard in replicas.shards_of(|it| it.has_wakeups || it.wakeups_at <= now) {
+    for shard in replicas.shards_of(|it| it.has(Flags::WAKEUPS) || it.wakeups_at <= now) {
         let Some(replica) = replicas.get_mut(shard) else { continue };
         if let Replica { lead: Some(lead), state: State::Serving(machine), applied, .. } = replica {
             let when = Now { time: now, ..cx.last_now };
@@ -529,10 +529,10 @@ pub(in crate::shards) fn wake_clients(cx: &mut Context, replicas: &mut Replicas,
 /// Holds back the staged commands that would overtake the attempts of woken clients.
 #[inline]
 pub(in crate::shards) fn await_attempts(replicas: &mut Replicas) {
-    if !replicas.summary().has_reservations {
+    if !replicas.summary().has(Flags::RESERVATIONS) {
         return;
     }
-    for shard in replicas.shards_of(|it| it.has_reservations) {
+    for shard in replicas.shards_of(|it| it.has(Flags::RESERVATIONS)) {
         if let Some(Replica { lead: Some(lead), state: State::Serving(machine), .. }) =
             replicas.get_mut(shard)
         {
@@ -550,10 +550,10 @@ pub(in crate::shards) fn set_key_events(
     are_wanted: bool,
     has_new_keys: bool,
 ) {
-    if !are_wanted && !replicas.summary().records_events {
+    if !are_wanted && !replicas.summary().has(Flags::EVENTS) {
         return;
     }
-    for shard in replicas.shards_of(|it| it.records_events || it.leads) {
+    for shard in replicas.shards_of(|it| it.has(Flags::EVENTS | Flags::LEADS)) {
         let Some(replica) = replicas.get(shard) else { continue };
         let leads = replica.lead.is_some();
         let wants_events = are_wanted && leads;

@@ -19,6 +19,7 @@ use crate::event::{DiskSpace, MemoryUse, Now};
 use crate::shards::leader::eviction;
 use crate::shards::leader::eviction::EvictionStep;
 use crate::shards::replica::Replica;
+use crate::shards::replicas::Flags;
 use crate::shards::{Shards, buffers};
 use crate::transport::codec::{Capacities, Control};
 
@@ -124,7 +125,9 @@ impl Shards {
     #[inline(never)]
     fn evict_from_all(&mut self, cx: &mut Context, now: Now) {
         self.cache.cancel_search();
-        for shard in self.replicas.shards_of(|it| it.leads).into_iter().filter(|it| *it != META) {
+        for shard in
+            self.replicas.shards_of(|it| it.has(Flags::LEADS)).into_iter().filter(|it| *it != META)
+        {
             match eviction::step(cx, &mut self.replicas, &self.cache, shard, now.time) {
                 EvictionStep::Nothing => continue,
                 EvictionStep::Searching => {}

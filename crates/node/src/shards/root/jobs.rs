@@ -11,16 +11,17 @@ use crate::event::Now;
 use crate::shards::Shards;
 use crate::shards::leader::heavy_reads::HeavyReads;
 use crate::shards::replica::offload::{JobResult, TableJob};
+use crate::shards::replicas::Flags;
 use crate::shards::searches::ScanJob;
 
 impl Shards {
     /// Lends out the table of a replica that has a heavy read or entry waiting.
     #[inline]
     pub(crate) fn take_job(&mut self) -> Option<Box<TableJob>> {
-        if !self.replicas.summary().needs_job {
+        if !self.replicas.summary().has(Flags::NEEDS_JOB) {
             return None;
         }
-        let shard = *self.replicas.shards_of(|it| it.needs_job).first()?;
+        let shard = *self.replicas.shards_of(|it| it.has(Flags::NEEDS_JOB)).first()?;
         self.jobs += 1;
         self.replicas.get_mut(shard)?.start_table_job(self.jobs, &mut self.scans)
     }
@@ -72,7 +73,7 @@ impl Shards {
     /// for a thread serves nothing.
     #[inline]
     pub(crate) fn begin_heavy_turns(&mut self, cx: &Context) {
-        if self.replicas.summary().is_busy {
+        if self.replicas.summary().has(Flags::BUSY) {
             self.scans.share_threads(cx, &mut self.replicas);
         }
     }

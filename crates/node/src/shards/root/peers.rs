@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::event::{Now, Output};
 use crate::health::monitor::Tick;
 use crate::shards::replica::Replica;
+use crate::shards::replicas::Flags;
 use crate::shards::snapshots::rounds::strip_entries;
 use crate::shards::{Shards, lease_backoff};
 use crate::transport::codec::{Announcement, Capacity, RaftPacket};
@@ -176,7 +177,7 @@ impl Shards {
         let fit = has_room
             && has_indexes
             && !cx.run_state.is_stopping
-            && !self.replicas.summary().is_partial;
+            && !self.replicas.summary().has(Flags::PARTIAL);
         // Only a changed announcement gets a new generation, and is sent to the peers.
         let announced = (cx.announcement.fit, cx.announcement.capacities, cx.announcement.place);
         if (fit, capacities, place) != announced

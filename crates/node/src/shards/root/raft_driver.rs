@@ -15,6 +15,7 @@ use crate::shards::apply_budget::APPLIED_PER_TURN;
 use crate::shards::disk_full::Shortage;
 use crate::shards::leader::LeaderState;
 use crate::shards::replica::Halt;
+use crate::shards::replicas::Flags;
 
 impl Shards {
     /// Passes one input to a Raft core and executes all resulting effects.
@@ -131,7 +132,7 @@ impl Shards {
     /// Applies a slice of the backlog of earlier turns, shard by shard. The first shard that gets
     /// no budget now goes first next time.
     pub(crate) fn apply_backlog(&mut self, cx: &mut Context, now: Now) {
-        if !self.replicas.summary().has_backlog {
+        if !self.replicas.summary().has(Flags::BACKLOG) {
             return;
         }
         let mut budget = APPLIED_PER_TURN;

@@ -25,7 +25,7 @@ use crate::shards::leader::{LeaderState, group_commit, trackers, wakeups};
 use crate::shards::leased_reads::LeasedReader;
 use crate::shards::read_guard::NeedsLeader;
 use crate::shards::replica::Replica;
-use crate::shards::replicas::Summary;
+use crate::shards::replicas::{Flags, Summary};
 use crate::shards::replies::ShardAnswer;
 use crate::shards::{Shards, forwarded, left_nodes};
 use crate::transport::codec::{
@@ -59,11 +59,11 @@ impl Shards {
     /// Proposes one entry per shard for its staged batches, or a clock entry if one is due. Then
     /// confirms the reads of this turn.
     pub(crate) fn propose(&mut self, cx: &mut Context, now: Now) {
-        let is_busy = |it: &Summary| it.has_work || it.has_staged || it.expires;
+        let is_busy = |it: &Summary| it.has(Flags::WORK | Flags::STAGED | Flags::EXPIRIES);
         if !is_busy(&self.replicas.summary()) {
             return;
         }
-        if self.replicas.summary().has_staged {
+        if self.replicas.summary().has(Flags::STAGED) {
             self.follow_growth(cx);
         }
         for shard in self.replicas.shards_of(is_busy) {
@@ -109,10 +109,10 @@ impl Shards {
         now: Now,
         has_room: impl Fn(&Context) -> bool,
     ) {
-        if !self.replicas.summary().has_work {
+        if !self.replicas.summary().has(Flags::WORK) {
             return;
         }
-        for shard in self.replicas.shards_of(|it| it.has_work) {
+        for shard in self.replicas.shards_of(|it| it.has(Flags::WORK)) {
             let servable = |replica: &Replica| {
                 replica.lead.as_ref().is_some_and(|lead| lead.has_servable(replica.applied))
             };
@@ -273,12 +273,12 @@ impl Shards {
     /// Whether another pass of the turn has work to do.
     pub(crate) fn has_local_work(&self) -> bool {
         let replicas = self.replicas.summary();
-        replicas.has_work || replicas.has_wakeups || replicas.has_staged
+        replicas.has(Flags::WORK | Flags::WAKEUPS | Flags::STAGED)
     }
 
     /// The time at which staged commands are proposed: now, if there are any.
     pub(crate) fn next_entry_at(&self, cx: &Context) -> Time {
-        if self.replicas.summary().has_staged { cx.last_now.time } else { Time::NEVER }
+        if self.replicas.summary().has(Flags::STAGED) { cx.last_now.time } else { Time::NEVER }
     }
 
     /// The time at which the next expiry may need a clock entry.

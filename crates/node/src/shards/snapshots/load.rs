@@ -19,7 +19,7 @@ use flotilla_shard::ShardId;
 use crate::context::Context;
 use crate::event::{Notice, Output};
 use crate::shards::replica::Replica;
-use crate::shards::replicas::Replicas;
+use crate::shards::replicas::{Flags, Replicas};
 use crate::shards::replies::Replies;
 
 /// The number of chunks requested before they are needed, so that the disk and the decompressing
@@ -83,7 +83,7 @@ impl Loading {
         replies: &mut Replies,
         now: Time,
     ) {
-        if !replicas.summary().is_loading {
+        if !replicas.summary().has(Flags::LOADING) {
             self.since = None;
             self.reported_at = None;
             return;

@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::event::Unchanged;
 use crate::shards::growth::Growth;
 use crate::shards::replica::Replica;
-use crate::shards::replicas::Replicas;
+use crate::shards::replicas::{Flags, Replicas};
 use crate::shards::snapshots::Snapshots;
 use crate::shards::snapshots::create::HURRIED_SLICES;
 use crate::shards::snapshots::log_size::{LogSize, UNTHROTTLE_FACTOR};
@@ -118,7 +118,7 @@ impl Snapshots {
 
     /// Schedules new snapshots at once, not in the next round, for shards with a damaged one.
     fn plan_replacements(&mut self, replicas: &Replicas) {
-        if !replicas.summary().lacks_snapshot {
+        if !replicas.summary().has(Flags::LACKS_SNAPSHOT) {
             return;
         }
         for replica in replicas.values() {
