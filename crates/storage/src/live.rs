@@ -371,7 +371,9 @@ impl ShardLog {
             }
         }
         while self.terms.pop_back_if(|run| run.0 >= first).is_some() {}
-        self.holes.split_off(&first);
+        while self.holes.last_key_value().is_some_and(|(index, _)| *index >= first) {
+            self.holes.pop_last();
+        }
         self.last = self.last.min(first.previous());
     }
 

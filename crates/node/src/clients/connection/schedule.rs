@@ -165,6 +165,9 @@ impl Connections {
 
     /// Lets the throttled clients try again.
     pub(crate) fn release_throttled(&mut self) {
+        if self.schedule.throttled.is_empty() {
+            return;
+        }
         for conn in std::mem::take(&mut self.schedule.throttled) {
             self.wake(conn);
         }

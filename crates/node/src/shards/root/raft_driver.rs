@@ -44,7 +44,8 @@ impl Shards {
             }
             std::mem::swap(&mut effects, &mut more);
         }
-        self.effect_pool.extend([effects, more]);
+        self.effect_pool.push(effects);
+        self.effect_pool.push(more);
     }
 
     /// Executes one effect, and appends the effects that it causes to `more`.

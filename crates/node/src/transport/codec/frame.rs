@@ -27,7 +27,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crc_fast::{CrcAlgorithm, Digest};
+use crc_fast::{CrcAlgorithm, Digest, crc32_iscsi};
 
 use super::{LinkError, Packet, PacketKind};
 
@@ -301,7 +301,7 @@ impl FrameReader {
         }
         let mut head = [0; 4];
         head.copy_from_slice(&self.header[CHECKED..BODY_CHECKED]);
-        let (checksum, _) = checksums(&self.header[..CHECKED], &[]);
+        let checksum = crc32_iscsi(&self.header[..CHECKED]);
         let number = FrameNumber(u32::from_le_bytes(head) ^ checksum);
         if std::mem::take(&mut self.mid_connection) {
             self.due = number;
