@@ -160,7 +160,7 @@ impl ChunkWriter {
     /// Like `push`, with the number (below 128) of the origin's connection that sent the command.
     /// If a command waits for locks, later commands with the same number wait behind it (P16).
     /// Several connections may share a number.
-    #[inline]
+    #[inline(always)]
     pub fn push_from_sender(
         &mut self,
         sender: u8,

@@ -65,16 +65,21 @@ impl<K: Key, V> SmallMap<K, V> {
     }
 
     /// Returns the value of `key`; inserts the result of `make` if there is none.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn get_or_insert(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
-        let place = self.position_of(&key).unwrap_or_else(|place| {
-            if self.0.is_empty() {
-                // Most maps never get a second key.
-                self.0.reserve_exact(1);
-            }
-            self.0.insert(place, (key, make()));
-            place
-        });
+        match self.position_of(&key) {
+            Ok(place) => &mut self.0[place].1,
+            Err(place) => self.insert_at(place, key, make()),
+        }
+    }
+
+    #[cold]
+    fn insert_at(&mut self, place: usize, key: K, value: V) -> &mut V {
+        if self.0.is_empty() {
+            // Most maps never get a second key.
+            self.0.reserve_exact(1);
+        }
+        self.0.insert(place, (key, value));
         &mut self.0[place].1
     }
 
@@ -180,6 +185,12 @@ impl<K: Key, V> SmallMap<K, V> {
         if self.0.get(guess).is_some_and(|(other, _)| other == key) {
             return Ok(guess);
         }
+        self.search(key)
+    }
+
+    /// Not inlined, so that each lookup's code stays short.
+    #[inline(never)]
+    fn search(&self, key: &K) -> Result<usize, usize> {
         self.0.binary_search_by_key(key, |(key, _)| *key)
     }
 }

@@ -26,7 +26,7 @@ pub const OK: &[u8] = b"+OK\r\n";
 /// Appends `+OK`.
 #[inline(always)]
 pub fn ok(out: &mut Vec<u8>) {
-    out.extend(*b"+OK\r\n");
+    out.extend_from_slice(OK);
 }
 
 /// Appends `-text`. The text begins with an upper-case code, such as `ERR`. CR and LF in the text

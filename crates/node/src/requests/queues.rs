@@ -39,10 +39,11 @@ impl RequestQueues {
     }
 
     /// Returns the queue of a shard for a change, and marks the queue active.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn get_mut(&mut self, shard: ShardId) -> Option<&mut RequestQueue> {
         let entry = self.all.get_mut(&shard)?;
         if !entry.is_active {
+            std::hint::cold_path();
             entry.is_active = true;
             self.active.push(shard);
         }

@@ -42,6 +42,7 @@ const RELAY: Route = Route::Local(Local::Flotilla(FlotillaVerb::Relay));
 impl Client {
     /// Looks up and checks the request just decoded, for a cluster at feature level `level`.
     /// Returns `None` if the request needs nothing more: it was rejected, or queued until `EXEC`.
+    #[inline(always)]
     pub(super) fn admit(&mut self, options: &Options, level: u8) -> Option<&'static Spec> {
         let args = self.args.as_args();
         // If the total is within the limit, so is each argument.

@@ -88,7 +88,7 @@ impl RequestQueue {
     }
 
     /// Removes and returns the write `seq`, whose reply has arrived; `None` if it is not pending.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn complete_write(&mut self, seq: u64, now: Time) -> Option<Write> {
         // Most replies arrive in the order of the writes.
         if self.gap.is_empty() && self.writes.front().is_some_and(|first| first.seq == seq) {
