@@ -8,7 +8,7 @@
 //! thread. So a [`MergeJob`] owns all its inputs, and a try changes none of them. A panic in a
 //! merge becomes that command's error.
 
-use flotilla_kv::execute::reply_too_long;
+use flotilla_kv::execute::{charge, reply_too_long};
 use flotilla_kv::indexes::{Batch, QueryResult, guarded};
 use flotilla_kv::rare::may_panic;
 use flotilla_search::{Error, Format, Gathered, Gatherer};
@@ -48,8 +48,7 @@ impl MergeJob {
     /// Merges at once. Returns `None` if that takes more than `work_max`, or if any command fails;
     /// a job must then merge.
     pub(super) fn try_within(&self, work_max: u64) -> Option<Merged> {
-        let held_bytes: usize = self.gatherers.iter().map(Gatherer::held_bytes).sum();
-        if (self.part_bytes + held_bytes) as u64 * WORK_PER_BYTE > work_max {
+        if self.estimated_work() > work_max {
             return None;
         }
         let merged = self.merge(work_max / self.gatherers.len().max(1) as u64);
@@ -71,8 +70,15 @@ impl MergeJob {
         self.merged
     }
 
+    /// The work of reading and merging the parts, and the rows that cursors have held.
+    fn estimated_work(&self) -> u64 {
+        let held_bytes: usize = self.gatherers.iter().map(Gatherer::held_bytes).sum();
+        (self.part_bytes + held_bytes) as u64 * WORK_PER_BYTE
+    }
+
     /// Merges the parts of each command with at most `work_max`.
     fn merge(&self, work_max: u64) -> Merged {
+        charge(self.estimated_work());
         let answers = self.replies.iter().map(|reply| Batch::answers_in(reply, self.is_released));
         // A malformed reply has no parts, which `parts_at` reports.
         let answers: Vec<_> = answers.map(Option::unwrap_or_default).collect();

@@ -33,6 +33,24 @@ fn short_write_with_many_aliases_goes_to_a_job() {
 }
 
 #[test]
+fn merge_counts_work_for_each_value_of_its_parts() {
+    const TAGS: usize = 500;
+    let groups = "FT.AGGREGATE i * LOAD 1 @t APPLY split(@t) AS s GROUPBY 1 @s LIMIT 0 1";
+    for search in ["FT.TAGVALS i t", groups] {
+        let host = &mut host(1, 0);
+        ask(host, &format!("HSET d0 t {};{COUNT}", words(TAGS)));
+        host.node.cx.options.max_inline_elements = 0;
+        host.holds_jobs = true;
+        ask(host, search);
+        assert!(!super::run_job(host));
+        let mut merge = host.jobs.pop().filter(crate::Job::is_search).expect("a job merges");
+        let before = charged();
+        merge.run();
+        assert!(charged() - before > 100 * TAGS as u64, "{search}");
+    }
+}
+
+#[test]
 fn build_skips_the_dirty_keys_ahead_of_its_cursor() {
     let host = &mut host(1, 0);
     // The tags `a` and `b` have a late and an early slot.
