@@ -55,6 +55,13 @@ const SLACK_BYTES_MAX: usize = 64 << 10;
 /// An aggregate reply above this length is converted to RESP2 by a job.
 const CONVERTED_INLINE_BYTES_MAX: usize = 1 << 20;
 
+/// A converted reply has this much room for the replies behind it. Otherwise the event loop would
+/// copy the whole reply to append the next one.
+const CONVERTED_SPARE_BYTES: usize = 64 << 10;
+
+/// The work of copying one byte of a long reply, about nanoseconds.
+const COPY_WORK_PER_BYTE: u64 = 1;
+
 /// A long reply that a job converts to RESP2, item by item.
 #[derive(Debug)]
 pub(crate) struct Conversion {
@@ -67,8 +74,10 @@ pub(crate) struct Conversion {
 impl Conversion {
     /// Converts the reply.
     pub(crate) fn run(&mut self) {
-        let mut resp2 = Vec::with_capacity(self.bytes.len());
+        let mut resp2 = Vec::with_capacity(self.bytes.len() + CONVERTED_SPARE_BYTES);
         write_as(Encoding::Resp2, &self.bytes, &mut resp2);
+        // RESP2 may be longer than RESP3, and have taken the room.
+        resp2.reserve_exact(CONVERTED_SPARE_BYTES);
         self.bytes = resp2;
     }
 }
@@ -289,6 +298,11 @@ impl Replies {
     #[expect(clippy::indexing_slicing, reason = "a place stays queued during its conversion")]
     pub(super) fn finish_conversion(&mut self, Conversion { place, bytes, .. }: Conversion) {
         let index = (place - self.first) as usize;
+        // The reply becomes the output without a copy, if it is next and has room for the others.
+        let has_room = self.held_live <= bytes.capacity() - bytes.len();
+        let is_moved = index == 0 && self.ready.is_empty() && has_room;
+        let copied_bytes = if is_moved { self.held_live } else { bytes.len() + self.bytes() };
+        charge(copied_bytes as u64 * COPY_WORK_PER_BYTE);
         if index > 0 {
             // The bytes are RESP2 already, and `Resp3` copies them unchanged.
             self.places[index] = ReplyState::Held(self.hold(Encoding::Resp3, &bytes));
@@ -447,6 +461,8 @@ fn null_reply(encoding: Encoding, timed_command: TimedCommand) -> &'static [u8] 
 
 #[cfg(test)]
 mod tests {
+    use flotilla_kv::execute::charged;
+
     use super::*;
 
     fn taken(replies: &mut Replies) -> String {
@@ -483,6 +499,25 @@ mod tests {
         }
         assert!(taken(&mut replies) == format!("{resp2}{resp2}{resp3}+last\r\n"));
         assert!(replies.take_conversion().is_none());
+    }
+
+    #[test]
+    fn converted_reply_is_copied_and_counted_only_before_a_long_reply() {
+        let bulk = |bytes| format!("${bytes}\r\n{}\r\n", "x".repeat(bytes));
+        let long = format!("*1\r\n{}", bulk(CONVERTED_INLINE_BYTES_MAX));
+        for (next_bytes, is_copied) in [(100, false), (2 * CONVERTED_SPARE_BYTES, true)] {
+            let mut replies = Replies::default();
+            let place = replies.defer(Protocol::Resp2, TimedCommand::default());
+            replies.fill(place, long.as_bytes());
+            replies.push(Protocol::Resp2, bulk(next_bytes).as_bytes());
+            let mut conversion = replies.take_conversion().expect("the reply is long");
+            conversion.run();
+            let capacity = conversion.bytes.capacity();
+            let before = charged();
+            replies.finish_conversion(conversion);
+            assert_eq!(replies.ready.capacity() > capacity, is_copied);
+            assert_eq!(charged() - before >= long.len() as u64, is_copied);
+        }
     }
 
     #[test]
