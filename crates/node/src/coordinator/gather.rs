@@ -24,6 +24,8 @@ use crate::requests::shard_reply::{
 
 /// The replies to a batch of reads may be as long as those of this many single commands.
 const FULL_REPLIES_MAX: usize = 4;
+/// The header of an array is at most this long.
+const ARRAY_HEADER_BYTES_MAX: usize = 23;
 
 /// A command that waits for the replies of its parts.
 #[derive(Debug)]
@@ -98,6 +100,35 @@ pub(crate) enum Member {
     /// holds many commands for one shard. The list names each command's part, in the client's
     /// order.
     Compounds(usize, Vec<u16>),
+}
+
+impl Member {
+    fn part_count(&self) -> usize {
+        match self {
+            Self::Answered(_) => 0,
+            Self::Parts(count, _) | Self::Compounds(count, _) => *count,
+        }
+    }
+
+    /// The length of the reply that the command already has; 0 if the command has parts.
+    fn answered_bytes(&self) -> usize {
+        if let Self::Answered(reply) = self { reply.len() } else { 0 }
+    }
+
+    /// Appends the command's reply, given the replies of its own parts.
+    fn write_reply(&self, own: &[PartReply<'_>], out: &mut Vec<u8>) {
+        match self {
+            Self::Answered(reply) => out.extend_from_slice(reply),
+            Self::Compounds(_, order) => {
+                let mut compounds: Vec<&[u8]> = own.iter().map(|part| part.reply).collect();
+                for part in order {
+                    out.extend_from_slice(compound::next_reply(&mut compounds[usize::from(*part)]));
+                }
+            }
+            Self::Parts(_, Some(combine)) => combine.replies(own, out),
+            Self::Parts(_, None) => own.iter().for_each(|part| out.extend_from_slice(part.reply)),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -287,7 +318,11 @@ impl Gather {
             return vec![reply_too_long(self.bytes_max)];
         }
         let mut answers = Vec::new();
-        answer_each(members, &self.answered(), |member| answers.push(member));
+        for (member, own) in with_parts(members, &self.answered()) {
+            let mut reply = Vec::new();
+            member.write_reply(own, &mut reply);
+            answers.push(reply);
+        }
         answers
     }
 
@@ -320,9 +355,7 @@ impl Gather {
         let parts = self.answered();
         let mut out = Vec::new();
         match &self.kind {
-            GatherKind::Batch(members) => {
-                answer_each(members, &parts, |member| out.extend_from_slice(&member));
-            }
+            GatherKind::Batch(members) => answer_each(members, &parts, &mut out),
             GatherKind::Command(combine) => combine.replies(&parts, &mut out),
             GatherKind::Transaction { has_check, members } => {
                 answer_members(*has_check, members, &parts, &mut out);
@@ -359,37 +392,31 @@ fn answer_members(
     }
     let commands =
         |member: &Member| if let Member::Compounds(_, parts) = member { parts.len() } else { 1 };
+    // A buffer that grows by itself would copy long replies again.
+    let of_parts: usize = parts.iter().map(|part| part.reply.len()).sum();
+    let of_node: usize = members.iter().map(Member::answered_bytes).sum();
+    out.reserve(ARRAY_HEADER_BYTES_MAX + of_parts + of_node);
     encode::array_header(out, members.iter().map(commands).sum());
-    answer_each(members, parts, |member| out.extend_from_slice(&member));
+    answer_each(members, parts, out);
 }
 
-/// Passes the reply of each command to `answer`.
-fn answer_each(members: &[Member], mut parts: &[PartReply<'_>], mut answer: impl FnMut(Vec<u8>)) {
-    for member in members {
-        let mut reply = Vec::new();
-        match member {
-            Member::Answered(answered) => reply.extend_from_slice(answered),
-            Member::Compounds(count, order) => {
-                let (own, rest) = parts.split_at(*count);
-                parts = rest;
-                let mut compounds: Vec<&[u8]> = own.iter().map(|part| part.reply).collect();
-                for part in order {
-                    reply.extend_from_slice(compound::next_reply(
-                        &mut compounds[usize::from(*part)],
-                    ));
-                }
-            }
-            Member::Parts(count, combine) => {
-                let (own, rest) = parts.split_at(*count);
-                parts = rest;
-                match combine {
-                    Some(combine) => combine.replies(own, &mut reply),
-                    None => own.iter().for_each(|part| reply.extend_from_slice(part.reply)),
-                }
-            }
-        }
-        answer(reply);
+/// Appends the reply of each command.
+fn answer_each(members: &[Member], parts: &[PartReply<'_>], out: &mut Vec<u8>) {
+    for (member, own) in with_parts(members, parts) {
+        member.write_reply(own, out);
     }
+}
+
+/// Pairs each command with its own parts.
+fn with_parts<'a>(
+    members: &'a [Member],
+    mut parts: &'a [PartReply<'a>],
+) -> impl Iterator<Item = (&'a Member, &'a [PartReply<'a>])> {
+    members.iter().map(move |member| {
+        let (own, rest) = parts.split_at(member.part_count());
+        parts = rest;
+        (member, own)
+    })
 }
 
 #[cfg(test)]
@@ -426,6 +453,22 @@ mod tests {
         assert!(gather.answer(1, &half));
         assert_eq!(gather.replies.capacity(), 0);
         assert_eq!(gather.combined(), flotilla_kv::execute::REPLY_TOO_LONG);
+    }
+
+    #[test]
+    fn reply_of_a_transaction_is_allocated_once() {
+        let long = format!("+{}\r\n", "x".repeat(1_000));
+        let members = vec![
+            Member::Parts(1, None),
+            Member::Answered(long.clone().into()),
+            Member::Parts(1, None),
+        ];
+        let mut gather = Gather::of_transaction(1, false, members, vec![Vec::new(); 2]);
+        gather.answer(0, long.as_bytes());
+        gather.answer(1, long.as_bytes());
+        let reply = gather.combined();
+        assert_eq!(reply, format!("*3\r\n{}", long.repeat(3)).as_bytes());
+        assert!(reply.capacity() <= reply.len() + ARRAY_HEADER_BYTES_MAX);
     }
 
     #[test]

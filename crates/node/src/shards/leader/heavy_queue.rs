@@ -257,8 +257,12 @@ impl LeaderState {
         }
         // The job began only because its origin had room, so these replies are not postponed.
         replies.have_room = true;
+        let mut later_bytes: usize = done.results.iter().map(|(_, reply)| reply.len()).sum();
         for (read, (outcome, reply)) in done.reads.iter().zip(done.results) {
+            later_bytes -= reply.len();
             let start = replies.store_owned(reply);
+            // The buffer grows once, and so does not copy a transaction's replies again.
+            replies.bytes.reserve(later_bytes);
             let uses = (&mut self.hot_keys, &mut self.access_times, done.now_ms);
             answer(shard, read, (outcome, start), uses, None, replies);
         }
