@@ -90,7 +90,12 @@ pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<u
             let name = format!("{} ({manner:?} of {copies})", shown(&case.request));
             findings.check(case.spec.name, &name, || {
                 let outcome = first.take().map_or_else(|| large.play(&case, manner, copies), Ok)?;
-                let mut breaches = judge.steps(&outcome.cost);
+                let mut breaches = match manner {
+                    Manner::Transaction => {
+                        judge.transaction_steps(&outcome.cost, outcome.reply_bytes)
+                    }
+                    Manner::Pipeline | Manner::Script => judge.steps(&outcome.cost),
+                };
                 breaches.extend(large.check_peak(&outcome));
                 let nanos = outcome.cost.cpu_nanos;
                 let noise = GROWN_PIPELINE_NANOS.max(copies * GROWN_REQUEST_NANOS);

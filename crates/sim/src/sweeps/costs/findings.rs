@@ -5,6 +5,9 @@ use super::scenes::is_listed;
 
 /// The promised time of a turn.
 const TURN_NANOS_MAX: u64 = 50_000_000;
+/// A transaction's turn may take this much longer for each byte of its replies. The replies of one
+/// state become one array in one turn, and pass about five buffers of fresh memory on their way.
+const TRANSACTION_BYTE_NANOS: u64 = 2;
 /// The time of one turn or job that may go uncounted.
 const UNCOUNTED_NANOS_MAX: u64 = 5_000_000;
 /// A start may take this long beyond twice the load of its data.
@@ -94,8 +97,17 @@ impl Judge {
 
     /// Checks the longest turn, and the counted work.
     pub(super) fn steps(self, cost: &Cost) -> Vec<Breach> {
+        self.steps_within(cost, TURN_NANOS_MAX)
+    }
+
+    /// The same for a transaction, whose many long replies may prolong a turn (`guarantees.md`).
+    pub(super) fn transaction_steps(self, cost: &Cost, reply_bytes: usize) -> Vec<Breach> {
+        self.steps_within(cost, TURN_NANOS_MAX + reply_bytes as u64 * TRANSACTION_BYTE_NANOS)
+    }
+
+    fn steps_within(self, cost: &Cost, turn_nanos_max: u64) -> Vec<Breach> {
         let mut breaches = Vec::new();
-        if self.exceeds(cost.longest_turn_nanos, TURN_NANOS_MAX) {
+        if self.exceeds(cost.longest_turn_nanos, turn_nanos_max) {
             breaches
                 .push((Rule::Turn, format!("a turn takes {}", millis(cost.longest_turn_nanos))));
         }
@@ -196,6 +208,19 @@ mod tests {
             result_of("ttl", &[Rule::Turn; 3]).is_err_and(|it| it.contains("Turn: case: slow"))
         );
         assert_eq!(result_of("ttl", &[Rule::Turn, Rule::Turn, Rule::Work]), Ok(1));
+    }
+
+    #[test]
+    fn long_replies_excuse_a_transactions_turn_but_no_uncounted_work() {
+        let meter = Meter { cpu_nanos: || 0, live_bytes: || 0, take_peak_bytes: || 0 };
+        let judge = Judge { meter, margin: 1.0 };
+        let nanos = 200_000_000;
+        let cost = Cost { longest_turn_nanos: nanos, worst_step_nanos: nanos, ..Cost::default() };
+        let rules = |reply_bytes| -> Vec<Rule> {
+            judge.transaction_steps(&cost, reply_bytes).iter().map(|(rule, _)| *rule).collect()
+        };
+        assert_eq!(rules(100 << 20), [Rule::Work]);
+        assert_eq!(rules(10 << 20), [Rule::Turn, Rule::Work]);
     }
 
     #[test]
