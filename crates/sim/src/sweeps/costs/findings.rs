@@ -112,7 +112,9 @@ impl Judge {
                 .push((Rule::Turn, format!("a turn takes {}", millis(cost.longest_turn_nanos))));
         }
         if self.exceeds(cost.worst_step_nanos, cost.explained_nanos + UNCOUNTED_NANOS_MAX) {
-            let text = format!("{} count as {}", millis(cost.cpu_nanos), millis(cost.work));
+            let step = millis(cost.worst_step_nanos);
+            let explained = millis(cost.explained_nanos);
+            let text = format!("a step takes {step}, of which its work explains {explained}");
             breaches.push((Rule::Work, text));
         }
         breaches
