@@ -19,7 +19,8 @@ use crate::values::Kind;
 const BIG_BYTES: usize = 64 << 10;
 
 /// Beyond this many queued bytes, items are freed at once: one entry may create and remove many.
-const WAITING_BYTES_MAX: usize = 64 << 20;
+/// Each shard has a queue, and the least margin above a node's memory limit is 64 MiB.
+const WAITING_BYTES_MAX: usize = 16 << 20;
 
 /// Freeing this many bytes counts like freeing one more item.
 const BYTES_PER_STEP: usize = 4 << 10;
