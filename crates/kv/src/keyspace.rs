@@ -421,18 +421,26 @@ impl Keyspace {
     }
 
     /// Sets a key to a collection that is a tree.
-    pub(crate) fn set_large(
-        &mut self,
-        at: TableId,
-        key: &[u8],
-        large: Large,
-        expires_at_ms: Option<u64>,
-    ) {
+    fn set_large(&mut self, at: TableId, key: &[u8], large: Large, expires_at_ms: Option<u64>) {
         let hash = self.hasher.hash(key);
         let expires_at_ms = nonzero_expiry(expires_at_ms);
         let item = Item::tree(key, large, expires_at_ms);
         self.has_had_large_value = true;
         self.change(at, |change| change.set_item(hash, key, item));
+    }
+
+    /// Like `set_large`, for a tree of which the running command has built at most `built_entries`.
+    /// Frees as much removed data in exchange, since one entry may build and replace many trees.
+    pub(crate) fn set_built(
+        &mut self,
+        at: TableId,
+        key: &[u8],
+        large: Large,
+        expires_at_ms: Option<u64>,
+        built_entries: usize,
+    ) {
+        self.free_queue.free_for(&large, built_entries);
+        self.set_large(at, key, large, expires_at_ms);
     }
 
     /// Sets a key to a value of any type. A tree is shared, copy on write.
@@ -515,7 +523,9 @@ impl Keyspace {
             (Form::Packed(packed), _) => {
                 self.set_flat(at, key, Flat::packed(&packed), expires_at_ms);
             }
-            (Form::Tree(tree), _) => self.set_large(at, key, tree.into(), expires_at_ms),
+            (Form::Tree(tree), _) => {
+                self.set_built(at, key, tree.into(), expires_at_ms, usize::MAX)
+            }
         }
         Ok(())
     }

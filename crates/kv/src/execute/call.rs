@@ -16,6 +16,7 @@ use flotilla_shard::{Slot, slot_of};
 
 use super::ownership::WritableKeys;
 use super::random::Random;
+use super::work::recorded_work;
 use super::{Failure, record_work, reply_max};
 use crate::args::Args;
 use crate::command::Spec;
@@ -296,7 +297,10 @@ impl<'a> WriteCall<'a> {
             Form::Packed(packed) => {
                 self.state.keyspace.set_flat(at, key, Flat::packed(&packed), None);
             }
-            Form::Tree(tree) => self.state.keyspace.set_large(at, key, tree.into(), None),
+            Form::Tree(tree) => {
+                // The result may share most entries with an operand, and then has cost little work.
+                self.state.keyspace.set_built(at, key, tree.into(), None, recorded_work());
+            }
         }
     }
 

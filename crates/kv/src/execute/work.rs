@@ -130,6 +130,12 @@ pub(crate) fn record_work(elements: usize) {
     WORK.set(WORK.get() + elements as u64);
 }
 
+/// The examined elements since the last [`take_work`], which include those of the running command.
+/// Replicas may differ in this number, so no reply or state may depend on it.
+pub(super) fn recorded_work() -> usize {
+    WORK.get() as usize
+}
+
 /// Returns and resets the number of elements that commands have examined on this thread.
 #[doc(hidden)]
 #[inline]
@@ -202,6 +208,27 @@ mod tests {
         assert_eq!(run(2, "LPOS l last").0, ":1000001");
         assert_eq!(run(2, "LINSERT l AFTER last x").0, ":1000003");
         assert_eq!(run(2, "LREM l 1 last").0, ":1");
+    }
+
+    #[test]
+    fn command_that_builds_a_tree_frees_the_replaced_one() {
+        let mut state = ShardState::new(1);
+        state.set_level(flotilla_shard::FEATURE_LEVEL);
+        let mut leaves_garbage = |line: &str| {
+            take_work();
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            assert!(answer(&mut state, &words).starts_with(':'));
+            state.keyspace.has_garbage()
+        };
+        let members: Vec<_> = (0..5_000).map(|number| format!("member:{number:020}")).collect();
+        for key in ["l", "{l}2"] {
+            leaves_garbage(&format!("SADD {key} {}", members.join(" ")));
+        }
+        for line in ["SUNIONSTORE {l}3 l {l}2", "SORT l ALPHA STORE {l}3"].repeat(2) {
+            assert!(!leaves_garbage(line), "{line}");
+        }
+        // A result that shares its operand's entries costs no work, and must stay quick.
+        assert!(leaves_garbage("SUNIONSTORE {l}3 l"));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::item::Item;
 use super::slot_table::{Part, SlotTable};
 use super::slots::Page;
 use super::snapshot_view::{CowEntries, CowEntry};
-use crate::values::Kind;
+use crate::values::{Kind, Large};
 
 /// An item larger than this is queued and freed later, in a step of its own.
 const BIG_BYTES: usize = 64 << 10;
@@ -24,6 +24,12 @@ const WAITING_BYTES_MAX: usize = 16 << 20;
 
 /// Freeing this many bytes counts like freeing one more item.
 const BYTES_PER_STEP: usize = 4 << 10;
+
+/// A leaf of a tree has more bytes than this, on average.
+const LEAF_BYTES_MIN: usize = 64;
+
+/// An entry lies in at most this many leaves: a sorted set has two trees.
+const LEAVES_PER_ENTRY_MAX: usize = 2;
 
 /// The steps that are spent on the former state of a tree before the rest is queued.
 const FORMER_TREE_STEPS: usize = 32;
@@ -49,8 +55,8 @@ impl FreeQueue {
     /// Queues a big item, unless the queue is full; frees a small item at once.
     ///
     /// A big collection is queued even if the queue is full. Freeing it takes long, and such
-    /// collections can't pile up quickly, since commands had to carry each of their entries. A JSON
-    /// document is no such collection, since its pieces are few, and each edit leaves an old
+    /// collections don't pile up, since the commands that build them call [`Self::free_for`]. A
+    /// JSON document is no such collection, since its pieces are few, and each edit leaves an old
     /// version.
     pub(super) fn push_item(&mut self, mut item: Item) {
         if let Some(Some(large)) = item.large_mut() {
@@ -92,6 +98,14 @@ impl FreeQueue {
     /// Queues the copy-on-write entries of a snapshot view.
     pub(super) fn push_cow_entries(&mut self, cow_entries: CowEntries) {
         self.cow_entries.push(cow_entries);
+    }
+
+    /// Frees at least as many leaves as a command has allocated for a new tree. The command has
+    /// built at most `built_entries` of the tree's entries, and shares the others.
+    pub(super) fn free_for(&mut self, large: &Large, built_entries: usize) {
+        let leaves_by_entries = built_entries.min(large.len()) * LEAVES_PER_ENTRY_MAX;
+        let leaves_by_bytes = large.sums().bytes as usize / LEAF_BYTES_MIN;
+        self.free(leaves_by_entries.min(leaves_by_bytes));
     }
 
     /// Frees about `at_most` items (a big one counts as several); returns whether all are freed.
