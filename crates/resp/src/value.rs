@@ -214,7 +214,7 @@ impl<'a> Parser<'a> {
         let Some(length) = self.length()? else { return Ok(None) };
         let mut elements = Vec::new();
         for _ in 0..length {
-            elements.push(self.value(depth + 1)?);
+            push_within(&mut elements, self.value(depth + 1)?, length);
         }
         Ok(Some(elements))
     }
@@ -223,10 +223,22 @@ impl<'a> Parser<'a> {
         let length = self.length()?.ok_or(INVALID)?;
         let mut pairs = Vec::new();
         for _ in 0..length {
-            pairs.push((self.value(depth + 1)?, self.value(depth + 1)?));
+            let pair = (self.value(depth + 1)?, self.value(depth + 1)?);
+            push_within(&mut pairs, pair, length);
         }
         Ok(pairs)
     }
+}
+
+/// Appends one of `length` declared items. The capacity doubles as usual, but ends at `length`.
+fn push_within<T>(items: &mut Vec<T>, item: T, length: usize) {
+    /// The first capacity of a longer aggregate.
+    const FIRST_CAPACITY: usize = 4;
+    if items.len() == items.capacity() {
+        let missing = length - items.len();
+        items.reserve_exact(items.len().max(FIRST_CAPACITY).min(missing));
+    }
+    items.push(item);
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -302,6 +314,18 @@ mod tests {
         assert_eq!(parse_value(b"$9223372036854775807\r\n"), Ok(None));
         let nested = [b"*1\r\n".repeat(MAX_DEPTH), b":1\r\n".to_vec()].concat();
         assert!(parse_value(&nested).is_ok_and(|found| found.is_some()));
+    }
+
+    #[test]
+    fn parsed_array_has_no_spare_capacity() {
+        for length in [1, 2, 5, 33] {
+            let mut bytes = Vec::new();
+            encode_command(&vec![&b"x"[..]; length], &mut bytes);
+            let Ok(Some((Value::Array(elements), _))) = parse_value(&bytes) else {
+                panic!("a command is an array");
+            };
+            assert_eq!(elements.capacity(), length);
+        }
     }
 
     #[test]
