@@ -163,11 +163,12 @@ impl<'a> Source<'a> {
         let by = if is_forced { None } else { order.by };
         let is_alpha = order.is_alpha || is_forced;
         let mut bytes = 0;
-        let items = elements.into_iter().map(|element| {
+        let mut items = Vec::with_capacity(elements.len());
+        for element in elements {
             let item = self.sort_item(element, by, is_alpha)?;
-            count_copy(&mut bytes, item.text.as_deref().unwrap_or_default()).map(|()| item)
-        });
-        let mut items = items.collect::<Result<Vec<_>, _>>()?;
+            count_copy(&mut bytes, item.text.as_deref().unwrap_or_default())?;
+            items.push(item);
+        }
         let compare = |one: &SortItem, other: &SortItem| {
             let ordering = one.compare(other);
             if order.is_descending { ordering.reverse() } else { ordering }
@@ -187,15 +188,16 @@ impl<'a> Source<'a> {
         let hasher = self.keyspace.hasher();
         if let Some(list) = list::rows_of(value) {
             check_work(list.len())?;
-            return Ok(list.entries(0).map(|(_, [element])| element.to_vec()).collect());
+            return Ok(collect_exact(list.len(), list.entries(0).map(|(_, [it])| it.to_vec())));
         }
         if let Some(set) = Set::of(hasher, value) {
             check_work(set.len())?;
-            return Ok(set.rows().entries(0).map(|(_, [member])| member.to_vec()).collect());
+            let members = set.rows().entries(0).map(|(_, [member])| member.to_vec());
+            return Ok(collect_exact(set.len(), members));
         }
         let set = SortedSet::of(hasher, value).ok_or(Failure::WrongType)?;
         check_work(set.len())?;
-        Ok(set.entries(0).map(|(_, member)| member.to_vec()).collect())
+        Ok(collect_exact(set.len(), set.entries(0).map(|(_, member)| member.to_vec())))
     }
 
     /// Looks up an element's sort key. A missing sort key counts as 0, or sorts before all texts.
@@ -280,6 +282,13 @@ impl<'a> Source<'a> {
     }
 }
 
+/// Collects `len` texts without spare capacity, which could be as large as the texts' own memory.
+fn collect_exact(len: usize, texts: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
+    let mut all = Vec::with_capacity(len);
+    all.extend(texts);
+    all
+}
+
 /// Adds a copied value to `bytes`, and fails above the limit: many elements may name one value.
 fn count_copy(bytes: &mut usize, value: &[u8]) -> Result<(), Failure> {
     *bytes += value.len();
@@ -329,11 +338,12 @@ pub(crate) fn named_keys(keyspace: &Keyspace, args: Args<'_>, now_ms: u64) -> Op
         Some(Err(Failure::TooMuchWork)) => return None,
         elements => elements.and_then(Result::ok).unwrap_or_default(),
     };
-    let patterns: Vec<&[u8]> = order.by.into_iter().chain(order.get).collect();
+    let mut patterns: Vec<&[u8]> = order.by.into_iter().chain(order.get).collect();
+    patterns.retain(|pattern| key_of(pattern, b"").is_some());
     let named = elements
         .iter()
         .flat_map(|element| patterns.iter().filter_map(move |pattern| key_of(pattern, element)));
-    Some(named.map(|(key, _)| key).collect())
+    Some(collect_exact(elements.len() * patterns.len(), named.map(|(key, _)| key)))
 }
 
 impl SortItem {
@@ -378,6 +388,21 @@ mod tests {
         let scope = Scope { slot: Some(slot_of(words[1])), now_ms: 1, ttl_clock_ms: 1, owned };
         execute::write(&mut keyspace, &scope, args.as_args(), &mut out);
         String::from_utf8(out).expect("the reply is UTF-8").replace("\r\n", " ")
+    }
+
+    #[test]
+    fn named_keys_have_no_spare_capacity() {
+        let mut keyspace = Keyspace::new(7);
+        let pushed = keyspace.edit(slot_of(b"l").into(), b"l", 0, |list: &mut ListEdit| {
+            for _ in 0..33 {
+                list.push(b"1");
+            }
+        });
+        pushed.expect("the key is new");
+        let words: Vec<&[u8]> = "SORT l BY a* GET # GET b*".split(' ').map(str::as_bytes).collect();
+        let args = ArgsBuf::from_slices(&words);
+        let keys = named_keys(&keyspace, args.as_args(), 1).expect("the list is short");
+        assert_eq!((keys.len(), keys.capacity()), (66, 66));
     }
 
     #[test]
