@@ -85,6 +85,7 @@ pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<u
             let copies = (scale.case_nanos / alone.cost.cpu_nanos.max(1)).clamp(2, COPIES_MAX);
             plays.extend(Manner::ALL.map(|manner| (manner, copies)));
         }
+        let one_reply_bytes = alone.reply_bytes;
         let mut first = Some(alone);
         for (manner, copies) in plays {
             let name = format!("{} ({manner:?} of {copies})", shown(&case.request));
@@ -96,7 +97,7 @@ pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<u
                     }
                     Manner::Pipeline | Manner::Script => judge.steps(&outcome.cost),
                 };
-                breaches.extend(large.check_peak(&outcome));
+                breaches.extend(large.check_peak(&outcome, manner, one_reply_bytes));
                 let nanos = outcome.cost.cpu_nanos;
                 let noise = GROWN_PIPELINE_NANOS.max(copies * GROWN_REQUEST_NANOS);
                 if !scene.may_grow(case.spec.name, &case.request) && judge.exceeds(nanos, noise) {
@@ -234,9 +235,18 @@ impl Stage {
         Vec::from_iter(is_wrong.then_some((Rule::Memory, text)))
     }
 
-    fn check_peak(&self, outcome: &Outcome) -> Option<Breach> {
+    /// Checks the peak of a play. A script builds the reply of each command and drops it, so one
+    /// such reply counts, although the client gets none.
+    fn check_peak(
+        &self,
+        outcome: &Outcome,
+        manner: Manner,
+        one_reply_bytes: usize,
+    ) -> Option<Breach> {
+        let reply_bytes =
+            if manner == Manner::Script { one_reply_bytes } else { outcome.reply_bytes };
         let peak = outcome.cost.peak_bytes;
-        let explained = self.scene_bytes.max(SLACK_BYTES) + outcome.reply_bytes as i64;
+        let explained = self.scene_bytes.max(SLACK_BYTES) + reply_bytes as i64;
         let text = format!("{} beside a scene of {}", mebibytes(peak), mebibytes(self.scene_bytes));
         (peak > TRANSIENT_COPIES_MAX * explained).then_some((Rule::Memory, text))
     }
