@@ -220,6 +220,9 @@ gates! {
     JsonPathEffects = 5,
     /// `FLOTILLA MARK` fails in the log, as in a script, since replicas may differ in its reply.
     UnloggedVersions = 5,
+    /// The digest of a string, and the entries that a command reads, delivers or claims in a
+    /// stream, count towards a script's limit of work.
+    CountedScans = 5,
 }
 
 impl Gate {

@@ -5,7 +5,7 @@
 //! first, and the number of an expiry later: so a syntax error hides an invalid number.
 
 use super::number::integer;
-use super::{Failure, WriteCall};
+use super::{BYTES_PER_ELEMENT, Failure, WriteCall, record_scan};
 use crate::args::ArgsIter;
 use crate::scope::Scope;
 
@@ -102,8 +102,9 @@ impl Comparison {
 /// Digits of a digest.
 const DIGEST_DIGITS: usize = 16;
 
-/// The digest of a string: XXH3 with 64 bits, in hexadecimal digits.
+/// The digest of a string: XXH3 with 64 bits, in hexadecimal digits. Counts its work.
 pub(crate) fn digest(value: &[u8]) -> String {
+    record_scan(value.len() / BYTES_PER_ELEMENT);
     format!("{:016x}", xxhash_rust::xxh3::xxh3_64(value))
 }
 

@@ -136,6 +136,14 @@ pub(super) fn recorded_work() -> usize {
     WORK.get() as usize
 }
 
+/// Like [`record_work`], for work that older entries did not count: their scripts must reach their
+/// limits as they did.
+pub(crate) fn record_scan(elements: usize) {
+    if is_gate_open(Gate::CountedScans) {
+        record_work(elements);
+    }
+}
+
 /// Returns and resets the number of elements that commands have examined on this thread.
 #[doc(hidden)]
 #[inline]

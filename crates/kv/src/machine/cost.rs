@@ -22,6 +22,7 @@ use crate::commands::generic::whole::DRAW_ELEMENTS;
 use crate::commands::json::estimate;
 use crate::entry::{Chunk, EntryView};
 use crate::execute::home_call::{commands_of, is_long_call};
+use crate::execute::options::Comparison;
 use crate::execute::{BYTES_PER_ELEMENT, ELEMENT_BYTES, MAX_VALUE_BYTES, compound};
 use crate::parse::parse_i64;
 use crate::scripts::{ScriptCall, is_long, level_of_call};
@@ -151,7 +152,7 @@ impl Machine {
                 _ if spec.role == Role::Transfer && !spec.is_of_meta() => {
                     self.moves.commit_work(&self.state.keyspace)
                 }
-                Cost::Arguments if scans_strings(spec) => values(),
+                Cost::Arguments if scans_strings(spec) || compares_digest(spec, args) => values(),
                 Cost::Arguments if draws_key(spec) => DRAW_ELEMENTS,
                 Cost::Arguments if pads_string(spec) => self.cost_of_padding(spec, args),
                 Cost::Arguments | Cost::Page => self.cost_by_options(spec, args).unwrap_or(0),
@@ -260,6 +261,16 @@ fn scans_strings(spec: &Spec) -> bool {
         && if spec.is_write() { !spec.has_one_key() } else { !spec.has(Flag::Fast) }
 }
 
+/// Whether a command may hash the whole string at its key, as `SET` and `DELEX` do with `IFDEQ`.
+fn compares_digest(spec: &Spec, args: Args<'_>) -> bool {
+    let needs_digest = |it| matches!(it, Comparison::DigestEqual | Comparison::DigestUnequal);
+    // The keyword and its digest follow the name and the key.
+    args.len() >= 4
+        && spec.family == Family::String
+        && spec.has_one_key()
+        && args.iter().skip(2).filter_map(Comparison::of).any(needs_digest)
+}
+
 #[cfg(test)]
 mod tests {
     use flotilla_shard::{SLOTS, Slot};
@@ -281,6 +292,17 @@ mod tests {
         machine.state.set_level(flotilla_shard::FEATURE_LEVEL);
         machine.state.write(&scope, command(line).as_args(), &mut reply);
         assert_ne!(reply[0], b'-', "{line}");
+    }
+
+    /// The counted work of a logged command under a script's lowered limit; `None` at that limit.
+    fn work_within(machine: &mut Machine, level: u8, line: &str, elements: usize) -> Option<u64> {
+        let slot = Some(slot_of(b"k"));
+        let scope = Scope { slot, now_ms: 1, ttl_clock_ms: 1, owned: SlotSet::all() };
+        let args = command(line);
+        machine.state.set_level(level);
+        crate::execute::take_work();
+        let is_done = machine.state.write_within(&scope, args.as_args(), elements, &mut Vec::new());
+        is_done.then(crate::execute::take_work)
     }
 
     /// An entry with the command `first`, and then `times` the command `line`.
@@ -376,6 +398,21 @@ mod tests {
             crate::execute::take_work() as usize
         };
         assert_eq!([4, 5].map(work_at), [0, DRAW_ELEMENTS]);
+    }
+
+    #[test]
+    fn digests_of_a_long_string_are_heavy_and_counted() {
+        let machine = &mut Machine::new(1, &[]);
+        run(machine, "SETRANGE k 1023999 x");
+        let writes = ["DELEX k IFDEQ 0123456789abcdef", "SET k v IFDEQ 0123456789abcdef"];
+        for line in writes {
+            assert!(machine.is_heavy(&entry(line, line, 99), 50_000), "{line}");
+        }
+        assert!(!machine.is_heavy(&entry("SET k v", "SET k v IFEQ old", 99), 50_000));
+        for line in writes.into_iter().chain(["DIGEST k"]) {
+            assert_eq!(work_within(machine, 4, line, 50_000), Some(0), "{line}");
+            assert_eq!(work_within(machine, 5, line, 50_000), Some(1_000), "{line}");
+        }
     }
 
     #[test]
