@@ -77,8 +77,8 @@ use ownership::WritableKeys;
 #[doc(hidden)]
 pub use work::ELEMENT_BYTES;
 pub(crate) use work::{
-    BYTES_PER_ELEMENT, check_geo_work, check_lowered_limit, check_work, has_large_limit,
-    lowered_limit, record_scan, record_work, reply_max, with_limit, work_max,
+    BYTES_PER_ELEMENT, check_geo_work, check_lowered_limit, check_scan, check_work,
+    has_large_limit, lowered_limit, record_scan, record_work, reply_max, with_limit, work_max,
 };
 
 /// The RESP error that replaces a reply above the limit.

@@ -183,6 +183,11 @@ pub(crate) fn check_lowered_limit(elements: usize) -> Result<(), Failure> {
     if elements > LOWERED_LIMIT.get() { Err(Failure::TooMuchWork) } else { Ok(()) }
 }
 
+/// Like [`check_lowered_limit`], before work that [`record_scan`] counts.
+pub(crate) fn check_scan(elements: usize) -> Result<(), Failure> {
+    if is_gate_open(Gate::CountedScans) { check_lowered_limit(elements) } else { Ok(()) }
+}
+
 #[cfg(test)]
 mod tests {
     use flotilla_shard::{SLOTS, Slot, slot_of};

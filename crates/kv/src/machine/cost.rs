@@ -416,6 +416,31 @@ mod tests {
     }
 
     #[test]
+    fn long_reads_and_claims_of_a_stream_are_heavy_and_counted() {
+        let machine_with_100_pending_and_100_new = || {
+            let mut machine = Machine::new(1, &[]);
+            (0..200).for_each(|_| run(&mut machine, "XADD k * f v"));
+            run(&mut machine, "XGROUP CREATE k g 0");
+            run(&mut machine, "XREADGROUP GROUP g c COUNT 100 STREAMS k >");
+            machine
+        };
+        for (line, work) in [
+            ("XREAD STREAMS k 0", 200),
+            ("XREADGROUP GROUP g c STREAMS k >", 1_600),
+            ("XREADGROUP GROUP g c STREAMS k 0", 1_600),
+            ("XAUTOCLAIM k g d 999999 0", 1_600),
+        ] {
+            let machine = &mut machine_with_100_pending_and_100_new();
+            assert!(machine.is_heavy(&entry(line, "", 0), work), "{line}");
+            assert!(!machine.is_heavy(&entry(line, "", 0), work + 20), "{line}");
+            assert_eq!(work_within(machine, 5, line, work - 1), None, "{line}");
+            assert_eq!(work_within(machine, 5, line, work), Some(work as u64), "{line}");
+            let machine = &mut machine_with_100_pending_and_100_new();
+            assert_eq!(work_within(machine, 4, line, work - 1), Some(0), "{line}");
+        }
+    }
+
+    #[test]
     fn long_padding_and_moves_of_long_strings_are_heavy() {
         let machine = &mut Machine::new(1, &[]);
         run(machine, "SETRANGE k 999999 x");

@@ -10,14 +10,15 @@
 //! only if the reply has it.
 
 use super::ids::{first_of_interval, strict_id};
-use super::reading::{List, write_entry};
+use super::reading::{DELIVERY_ELEMENTS, List, write_entry};
 use super::{delivered_again, no_group};
+use crate::args::Args;
 use crate::execute::number::{at_least, integer};
 use crate::execute::options::Keyword;
-use crate::execute::{Failure, Lookup, MAX_REPLY_BYTES, WriteCall};
+use crate::execute::{Failure, Lookup, MAX_REPLY_BYTES, WriteCall, check_scan, record_scan};
 use crate::parse::{parse_i64, until_nul};
-use crate::values::StreamEdit;
 use crate::values::stream::{Delivery, Entries, Group, StreamId};
+use crate::values::{StreamEdit, StreamTree};
 use flotilla_resp::encode;
 
 /// Number of pending entries that `XAUTOCLAIM` examines per entry that it may claim.
@@ -78,6 +79,7 @@ impl Claim<'_> {
         id: StreamId,
         list: &mut List,
     ) -> Claimed {
+        record_scan(DELIVERY_ELEMENTS);
         let before = group.delivery(id);
         let Some(fields) = entries.get(id) else {
             let was_pending = group.acknowledge(id);
@@ -202,38 +204,65 @@ impl Claim<'_> {
     }
 }
 
+/// The options of an `XAUTOCLAIM`.
+#[derive(Clone, Copy)]
+struct AutoClaim {
+    count: usize,
+    has_ids_only: bool,
+}
+
+impl AutoClaim {
+    fn parse(args: Args<'_>) -> Result<Self, Failure> {
+        let mut count = COUNT_DEFAULT;
+        let mut has_ids_only = false;
+        let mut words = args.iter().skip(6);
+        while let Some(word) = words.next() {
+            match Keyword::of(word).as_slice() {
+                b"count" if words.len() > 0 => {
+                    let number = integer(words.next().unwrap_or_default()).ok();
+                    let number = number.filter(|number| (1..=COUNT_MAX).contains(number));
+                    count = number.ok_or(Failure::Text(b"ERR COUNT must be > 0"))? as usize;
+                }
+                b"justid" => has_ids_only = true,
+                _ => return Err(Failure::Syntax),
+            }
+        }
+        Ok(Self { count, has_ids_only })
+    }
+
+    /// The most pending entries that the command examines.
+    fn tries_max(self, group: &Group) -> usize {
+        self.count.saturating_mul(TRIES_PER_ENTRY).min(TRIES_MAX).min(group.pending_len())
+    }
+}
+
+/// Estimates the work of an `XAUTOCLAIM`.
+pub(super) fn xautoclaim_work(args: Args<'_>, stream: &StreamTree) -> Option<usize> {
+    let group = stream.group(args.get(2)?)?;
+    Some(AutoClaim::parse(args).ok()?.tries_max(group) * DELIVERY_ELEMENTS)
+}
+
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
 pub(crate) fn xautoclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let wrong = Failure::Text(b"ERR Invalid min-idle-time argument for XAUTOCLAIM");
     let min_idle_ms = parse_i64(call.arg(4)).ok_or(wrong)?;
     let start = first_of_interval(call.arg(5))?;
-    let mut count = COUNT_DEFAULT;
-    let mut has_ids_only = false;
-    let mut words = call.args.iter().skip(6);
-    while let Some(word) = words.next() {
-        match Keyword::of(word).as_slice() {
-            b"count" if words.len() > 0 => {
-                let number = integer(words.next().unwrap_or_default()).ok();
-                let number = number.filter(|number| (1..=COUNT_MAX).contains(number));
-                count = number.ok_or(Failure::Text(b"ERR COUNT must be > 0"))? as usize;
-            }
-            b"justid" => has_ids_only = true,
-            _ => return Err(Failure::Syntax),
-        }
-    }
+    let options = AutoClaim::parse(call.args)?;
     let key = call.arg(1);
     let name = call.arg(2);
     let now_ms = call.scope.now_ms;
-    if call.stream(key)?.and_then(|stream| stream.group(name)).is_none() {
+    let Some(group) = call.stream(key)?.and_then(|stream| stream.group(name)) else {
         return Err(no_group(key, name, ""));
-    }
+    };
+    let tries = options.tries_max(group);
+    check_scan(tries * DELIVERY_ELEMENTS)?;
     let claim = Claim {
         consumer: call.arg(3),
         min_idle_ms,
         delivered_ms: now_ms,
         count: None,
         is_forced: false,
-        has_ids_only,
+        has_ids_only: options.has_ids_only,
         now_ms,
         level: call.level(),
     };
@@ -244,10 +273,9 @@ pub(crate) fn xautoclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
     call.edit(key, |stream: &mut StreamEdit| {
         stream.change_group(name, |entries, group| {
             let number = claim.begin(group);
-            let tries = count.saturating_mul(TRIES_PER_ENTRY).min(TRIES_MAX);
             // One more id than may be tried, since that id becomes the cursor.
             let tried: Vec<_> = group.pending(start).take(tries + 1).map(|(id, _)| id).collect();
-            let mut left = count;
+            let mut left = options.count;
             for (number_of_try, &id) in tried.iter().enumerate() {
                 if number_of_try == tries || left == 0 {
                     next = id;

@@ -20,8 +20,8 @@ use crate::args::Args;
 use crate::command::{Readiness, Role, entry_of};
 use crate::execute::options::Keyword;
 use crate::execute::{
-    Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, check_lowered_limit, check_work,
-    null_array, record_work, reply_max, timeout,
+    Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, check_lowered_limit, check_scan,
+    check_work, null_array, record_scan, record_work, reply_max, timeout,
 };
 use crate::limits::DELIVERED_MAX;
 use crate::parse::parse_i64;
@@ -32,6 +32,9 @@ use flotilla_shard::Gate;
 
 /// The reply of `XREAD` is full after about this many of the shortest entries.
 const ENTRIES_OF_A_REPLY_MAX: usize = 1_000_000;
+
+/// Delivering an entry, or trying to claim one, takes as long as examining this many elements.
+pub(super) const DELIVERY_ELEMENTS: usize = 16;
 
 /// `XRANGE key start end [COUNT count]`
 pub(crate) fn xrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -233,6 +236,20 @@ impl<'a> XreadArgs<'a> {
         let keys = self.args.iter().skip(first).take(count);
         keys.zip(ids).map(|(key, (at, id))| (key, at, id))
     }
+
+    /// The most entries that an `XREADGROUP` delivers from a stream for the id `>`.
+    fn new_max(self, entries: &Entries, group: &Group) -> usize {
+        let new = entries.len() - entries.position_after(group.last_id);
+        let claimable = if self.min_idle_ms.is_some() { group.pending_len() } else { 0 };
+        (new + claimable).min(self.count).min(DELIVERED_MAX)
+    }
+
+    /// The same for any other id, which asks for the consumer's pending entries.
+    fn redelivered_max(self, group: &Group) -> usize {
+        let consumer = self.group.and_then(|(_, name)| group.consumer(name));
+        let owned = consumer.map_or(0, |it| group.owned_len(it.number));
+        owned.min(self.count).min(DELIVERED_MAX)
+    }
 }
 
 const NO_GROUP: Failure = Failure::Text(b"ERR Missing GROUP option for XREADGROUP");
@@ -291,11 +308,24 @@ pub(super) fn level_of(args: Args<'_>) -> u8 {
     if has_claim(args) { Gate::Redis8Options.level() } else { 0 }
 }
 
-/// The number of pending entries that an `XREADGROUP` must index before it can claim any. A group
-/// gets its index by delivery time only at its first `CLAIM`.
-pub(super) fn indexing_work(args: Args<'_>, stream: &StreamTree) -> usize {
-    let parsed = XreadArgs::parse(args).ok().filter(|parsed| parsed.min_idle_ms.is_some());
-    parsed.and_then(|parsed| stream.group(parsed.group()?)).map_or(0, Group::indexing_work)
+/// Estimates the work of an `XREAD` in one of its streams.
+pub(super) fn xread_work(args: Args<'_>, stream: &StreamTree) -> Option<usize> {
+    Some(XreadArgs::parse(args).ok()?.count.min(stream.entries().len()))
+}
+
+/// Estimates the work of an `XREADGROUP` in one of its streams: the deliveries, and the index by
+/// delivery time, which a group gets at its first `CLAIM`.
+pub(super) fn xreadgroup_work(args: Args<'_>, stream: &StreamTree) -> Option<usize> {
+    let parsed = XreadArgs::parse(args).ok()?;
+    let group = stream.group(parsed.group()?)?;
+    let indexed = if parsed.min_idle_ms.is_some() { group.indexing_work() } else { 0 };
+    let mut deliveries = parsed.new_max(stream.entries(), group);
+    // With several streams, any of the ids may be that of this stream.
+    let (_, keys) = parsed.keys;
+    if keys > 1 || parsed.streams().any(|(.., id)| id != b">") {
+        deliveries = deliveries.max(parsed.redelivered_max(group));
+    }
+    Some(indexed + deliveries * DELIVERY_ELEMENTS)
 }
 
 /// The pending entries that have been idle long enough and are still in the stream, the idlest
@@ -388,8 +418,8 @@ pub(crate) fn xread(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
         let entries = stream.entries();
         let position = entries.position_after(start);
         if position < entries.len() && !reply.is_full() {
-            // In the log, this count would change where old scripts reach their limits.
-            if !call.is_logged {
+            // In older entries, this count would change where scripts reach their limits.
+            if !call.is_logged || Gate::CountedScans.is_open(call.level()) {
                 let count = parsed.count.min(entries.len() - position);
                 check_lowered_limit(count)?;
                 record_work(count.min(ENTRIES_OF_A_REPLY_MAX));
@@ -410,8 +440,10 @@ pub(crate) fn xreadgroup(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
     let parsed = XreadArgs::parse(call.args)?;
     let (group, consumer) = parsed.group.ok_or(NO_GROUP)?;
     let mut starts = Vec::new();
+    let mut deliveries = 0;
     for (key, _, id) in parsed.streams() {
-        let Some(found) = call.stream(key)?.and_then(|stream| stream.group(group)) else {
+        let found = call.stream(key)?.and_then(|it| Some((it.entries(), it.group(group)?)));
+        let Some((entries, found)) = found else {
             return Err(no_group(key, group, " in XREADGROUP with GROUP option"));
         };
         if parsed.min_idle_ms.is_some() {
@@ -425,7 +457,13 @@ pub(crate) fn xreadgroup(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
             b">" => StreamId::MAX,
             _ => strict_id(id)?,
         });
+        deliveries += if starts.last() == Some(&StreamId::MAX) {
+            parsed.new_max(entries, found)
+        } else {
+            parsed.redelivered_max(found)
+        };
     }
+    check_scan(deliveries * DELIVERY_ELEMENTS)?;
     let now_ms = call.scope.now_ms;
     let level = call.level();
     let mut reply = Reply::new(call.args);
@@ -480,6 +518,7 @@ impl Reader<'_> {
                 if !list.push(|out| write_claimed(id, fields, idle_ms, count, out)) {
                     return;
                 }
+                record_scan(DELIVERY_ELEMENTS);
                 let count = delivered_again(count, self.level);
                 self.group.deliver(id, Delivery { consumer, at_ms: now_ms, count });
             }
@@ -492,6 +531,7 @@ impl Reader<'_> {
                 if !is_added {
                     return;
                 }
+                record_scan(if parsed.is_acknowledged { 1 } else { DELIVERY_ELEMENTS });
                 reads.advance(self.group, id);
                 if !parsed.is_acknowledged {
                     self.group.deliver(id, Delivery { consumer, at_ms: now_ms, count: 1 });
@@ -521,6 +561,7 @@ impl Reader<'_> {
         }
         let count = parsed.count.min(DELIVERED_MAX);
         let owned: Vec<_> = self.group.owned(number, first).take(count).collect();
+        record_scan(owned.len() * DELIVERY_ELEMENTS);
         let args = parsed.args;
         reply.stream(key, |list| {
             for (id, delivery) in owned {
