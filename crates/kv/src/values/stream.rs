@@ -39,6 +39,7 @@ mod content;
 mod encode;
 mod entries;
 mod group;
+mod groups;
 mod id;
 mod idempotence;
 mod index;
@@ -47,15 +48,13 @@ mod reads;
 mod record;
 mod summed;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 pub(crate) use changes::OWNER_OF_RELEASED;
 pub(crate) use content::StreamContent;
 pub use encode::FrameSize;
 pub(super) use encode::StreamEncoder;
 pub(crate) use entries::{Entries, Head, Measured};
 pub(crate) use group::{Consumer, Delivery, Group};
+use groups::Groups;
 pub(crate) use id::StreamId;
 pub(crate) use idempotence::{Idempotence, Message, Window};
 pub(crate) use progress::Progress;
@@ -85,16 +84,13 @@ pub(crate) fn row_width(first: Element<'_>) -> usize {
     if matches!(first, Element::Integer(GROUP..)) { 3 } else { 2 }
 }
 
-/// The consumer groups of a stream, by name.
-type Groups = BTreeMap<Arc<[u8]>, Group>;
-
 /// A stream.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StreamTree {
     /// Whether the head is present; the head is the first row when a snapshot is loaded.
     has_head: bool,
     pub(super) entries: Entries,
-    groups: Arc<Groups>,
+    groups: Groups,
     /// The memory and the digest of all groups.
     groups_sums: Sums,
     /// The number of their snapshot rows.
@@ -133,8 +129,13 @@ impl StreamTree {
     }
 
     /// The consumer groups by name.
-    pub(crate) fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &Group)> {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (&[u8], &Group)> {
         self.groups.iter().map(|(name, group)| (&**name, group))
+    }
+
+    /// The number of consumer groups.
+    pub(crate) fn groups_len(&self) -> usize {
+        self.groups.len()
     }
 
     /// The progress of all groups.
@@ -149,7 +150,7 @@ impl StreamTree {
 
     /// Whether some group has this id pending, or has yet to read that far.
     pub(crate) fn refers_to(&self, id: StreamId) -> bool {
-        self.groups.values().any(|group| group.last_id < id || group.delivery(id).is_some())
+        self.groups().any(|(_, group)| group.last_id < id || group.delivery(id).is_some())
     }
 
     /// The ids among the first `count` entries that no group has pending. Walks the entries and the
@@ -158,7 +159,8 @@ impl StreamTree {
         let first = self.entries.first_id().unwrap_or_default();
         // Without pending entries, no group need be visited.
         let visited = if count > 0 && self.progress.pending() > 0 { self.groups.len() } else { 0 };
-        let groups = self.groups.values().take(visited).filter(|group| group.pending_len() > 0);
+        let groups = self.groups().take(visited).map(|(_, group)| group);
+        let groups = groups.filter(|group| group.pending_len() > 0);
         let mut pending: Vec<_> = groups.map(|it| it.pending.keys_from(first).peekable()).collect();
         // Each group's cursor skips its ids below the key. Encoded ids have the order of the ids.
         let is_acknowledged = move |key: &_| {
@@ -279,7 +281,7 @@ impl StreamTree {
             [Element::Integer(SHAPE), Element::Text(names)] if self.entries.len() == 0 => {
                 self.entries.shapes.push_loaded(word, names)
             }
-            [Element::Text(seq), Element::Text(record)] if self.groups.is_empty() => {
+            [Element::Text(seq), Element::Text(record)] if self.groups.len() == 0 => {
                 self.entries.push_loaded(word, seq, record)
             }
             [Element::Integer(kind), Element::Text(name), Element::Text(about)] => {
@@ -298,9 +300,8 @@ impl StreamTree {
         key: &[u8],
         about: &[u8],
     ) -> Option<()> {
-        let groups = Arc::make_mut(&mut self.groups);
         if kind == GROUP {
-            let is_after = groups.last_key_value().is_none_or(|(last, _)| **last < *key);
+            let is_after = self.groups.last_name().is_none_or(|last| **last < *key);
             if !is_after || word != 0 {
                 return None;
             }
@@ -308,12 +309,11 @@ impl StreamTree {
             self.groups_sums = self.groups_sums.with(group.sums(key));
             self.groups_rows += 1;
             self.progress.add(group.progress());
-            groups.insert(key.into(), group);
+            self.groups.insert(key, group);
             return Some(());
         }
-        let mut last = groups.last_entry()?;
-        let name = last.key().clone();
-        let group = last.get_mut();
+        let name = self.groups.last_name()?.clone();
+        let group = self.groups.get_mut(&name)?;
         let before = group.sums(&name);
         let progress_before = group.progress();
         match kind {
@@ -338,12 +338,7 @@ impl StreamTree {
         {
             return false;
         }
-        // If the groups are shared, their last owner frees them.
-        let Some(groups) = Arc::get_mut(&mut self.groups) else { return true };
-        if groups.last_entry().is_some_and(|mut last| last.get_mut().free_step()) {
-            groups.pop_last();
-        }
-        groups.is_empty()
+        self.groups.free_step()
     }
 }
 
@@ -401,17 +396,13 @@ impl StreamEdit {
         self.stream.groups_sums = self.stream.groups_sums.with(group.sums(name));
         self.stream.groups_rows += group.rows_len();
         self.stream.progress.add(group.progress());
-        Arc::make_mut(&mut self.stream.groups).insert(name.into(), group);
+        self.stream.groups.insert(name, group);
         self.is_changed = true;
     }
 
     /// Removes a group; returns whether it existed.
     pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
-        // The check comes first, since `make_mut` copies the map of groups if a clone shares it.
-        if self.stream.group(name).is_none() {
-            return false;
-        }
-        let Some(group) = Arc::make_mut(&mut self.stream.groups).remove(name) else { return false };
+        let Some(group) = self.stream.groups.remove(name) else { return false };
         let sums = group.sums(name);
         self.stream.groups_sums = self.stream.groups_sums.changed(sums, Sums::default());
         self.stream.groups_rows -= group.rows_len();
@@ -427,11 +418,9 @@ impl StreamEdit {
         name: &[u8],
         change: impl FnOnce(&Entries, &mut Group) -> R,
     ) -> Option<R> {
-        // The check comes first, since `make_mut` copies the map of groups if a clone shares it.
-        self.stream.group(name)?;
         let StreamTree { entries, groups, groups_sums, groups_rows, progress, .. } =
             &mut *self.stream;
-        let group = Arc::make_mut(groups).get_mut(name)?;
+        let group = groups.get_mut(name)?;
         let sums_before = group.sums(name);
         let rows_before = group.rows_len();
         let progress_before = group.progress();
@@ -448,7 +437,8 @@ impl StreamEdit {
 
     /// Calls `change` with the entries and each group.
     pub(crate) fn change_groups(&mut self, mut change: impl FnMut(&Entries, &mut Group)) {
-        for name in self.stream.groups.keys().cloned().collect::<Vec<_>>() {
+        let names: Vec<_> = self.stream.groups.iter().map(|(name, _)| name.clone()).collect();
+        for name in names {
             self.change_group(&name, &mut change);
         }
     }
@@ -484,7 +474,8 @@ impl StreamEdit {
     fn free_group_later(&mut self, group: Group) {
         // The queue judges by the sums whether the value is large enough to wait.
         let groups_sums = group.sums(b"");
-        let groups = Arc::new(BTreeMap::from([(Arc::default(), group)]));
+        let mut groups = Groups::default();
+        groups.insert(b"", group);
         self.free_later(StreamTree { groups, groups_sums, ..StreamTree::default() });
     }
 

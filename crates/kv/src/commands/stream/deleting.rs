@@ -134,7 +134,7 @@ fn delete_each(
 
 /// The most lookups in groups that an `XDELEX` or `XACKDEL` makes.
 pub(super) fn work(args: Args<'_>, stream: &StreamTree) -> usize {
-    args.len() * stream.groups().len()
+    args.len() * stream.groups_len()
 }
 
 /// Parses the options from argument `first` on, which may come in any order. Returns the ids

@@ -36,7 +36,7 @@ pub(crate) fn stream(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
         integer_field(name, number as i64, out);
     }
     let Some(count) = count else {
-        integer_field("groups", stream.groups().len() as i64, out);
+        integer_field("groups", stream.groups_len() as i64, out);
         let first = entries.from(0).next();
         let last = entries.back(entries.len()).next();
         for (name, entry) in [("first-entry", first), ("last-entry", last)] {

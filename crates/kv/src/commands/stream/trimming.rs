@@ -259,7 +259,7 @@ impl<'a> AddOrTrimOptions<'a> {
                     group.acknowledge(id);
                 }
             }),
-            References::Respect if stream.view().groups().len() == 0 => {}
+            References::Respect if stream.view().groups_len() == 0 => {}
             References::Respect => {
                 // Entries that a group still needs stay, so the removed ones may have gaps between
                 // them.
@@ -289,10 +289,10 @@ impl<'a> AddOrTrimOptions<'a> {
         let cutting = excess.min(stream.entries().len() - excess);
         match self.references.unwrap_or_default() {
             References::Keep => cutting,
-            References::Delete => cutting + stream.groups().len() + pending_among(stream, excess),
+            References::Delete => cutting + stream.groups_len() + pending_among(stream, excess),
             References::Respect => {
                 let visited = self.candidates(stream).min(excess + stream.progress().pending());
-                cutting + visited.saturating_mul(stream.groups().len())
+                cutting + visited.saturating_mul(stream.groups_len())
             }
         }
     }
@@ -303,7 +303,7 @@ impl<'a> AddOrTrimOptions<'a> {
         let removed = match self.references.unwrap_or_default() {
             References::Keep => 0,
             References::Delete => pending_among(stream, self.excess(stream.entries())),
-            References::Respect if stream.groups().len() == 0 => 0,
+            References::Respect if stream.groups_len() == 0 => 0,
             References::Respect => self.excess(stream.entries()).min(self.candidates(stream)),
         };
         removed.saturating_mul(BUILT_PER_CHANGE)

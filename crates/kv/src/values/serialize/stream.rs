@@ -73,7 +73,7 @@ impl Serializer<'_> {
             write_pair(max_deleted_id, out);
             write::length(entries_added, out);
         }
-        write::length(stream.groups().len() as u64, out);
+        write::length(stream.groups_len() as u64, out);
         for (name, group) in stream.groups() {
             if group.pending_len() + group.consumers_len() > self.elements_max {
                 return Err(Excess::Elements);
