@@ -15,6 +15,7 @@ use flotilla_kv::command::{Local, Route};
 use flotilla_kv::execute::reply_too_long;
 
 use crate::clients::connection::{Queued, Wait};
+use crate::clients::pubsub::listed_topic;
 use crate::clients::{Clients, local};
 use crate::cluster::Cluster;
 use crate::context::Context;
@@ -23,7 +24,8 @@ use crate::sharding::ShardingState;
 use crate::shards::Shards;
 use crate::status::report::Overview;
 
-/// A transaction with at most this many node-local commands answers all when it starts.
+/// A transaction with at most this many node-local commands answers all when it starts. A
+/// listing of channels may take milliseconds, and counts as this many.
 const AT_ONCE_MAX: usize = 16;
 
 impl Clients {
@@ -39,7 +41,7 @@ impl Clients {
     ) -> Option<Wait> {
         let client = &mut self.connections.get_mut(conn)?.client;
         let count = client.queued()?.len();
-        let local_count = client.queued()?.iter().filter(|queued| is_local(queued)).count();
+        let local_count: usize = client.queued()?.iter().map(local_count_of).sum();
         if local_count <= AT_ONCE_MAX {
             return None;
         }
@@ -56,13 +58,14 @@ impl Clients {
             if !lacks_reply(queued) || (follows_effect && !is_constant) {
                 continue;
             }
+            let spec = queued.spec;
             let Some(mut reply) =
                 self.report_of(cx, shards, sharding, cluster, conn, queued.clone())
             else {
                 follows_effect = true;
                 continue;
             };
-            self.connections.charge_local_reply(reply.len());
+            self.charge_local(spec, &reply);
             // Short commands must not pile up replies without bound.
             if reply_bytes > cx.reply_max() {
                 reply = reply_too_long(cx.reply_max());
@@ -101,6 +104,11 @@ impl Clients {
     }
 }
 
+/// The number of node-local commands that a queued command counts as.
+fn local_count_of(queued: &Queued) -> usize {
+    if listed_topic(queued.spec).is_some() { AT_ONCE_MAX } else { usize::from(is_local(queued)) }
+}
+
 /// Whether the client's node answers a queued command by itself.
 fn is_local(queued: &Queued) -> bool {
     matches!(queued.spec.route, Route::Local(_)) && !queued.spec.has_keys()
@@ -120,7 +128,7 @@ mod tests {
 
     use flotilla_kv::execute::charged;
 
-    use crate::event::Event;
+    use crate::event::{ConnId, Event};
     use crate::testing::{CLIENT, Host};
 
     #[test]
@@ -143,5 +151,26 @@ mod tests {
         assert!(answer.starts_with("*24\r\n$-1\r\n:1\r\n+OK\r\n$3\r\nann\r\n*"), "{answer:.50}");
         host.ask("COMMAND");
         assert!(answer.ends_with(&host.take_answer().repeat(20)));
+    }
+
+    #[test]
+    fn listings_of_many_channels_take_turns() {
+        let mut host = Host::start(None, BTreeMap::new());
+        for first in (0..40_000).step_by(1_000) {
+            let names: Vec<_> = (first..first + 1_000).map(|it| format!("c{it}")).collect();
+            host.ask_as(ConnId(2), &format!("SUBSCRIBE {}", names.join(" ")));
+        }
+        let pipeline = "PUBSUB CHANNELS other\r\n".repeat(12);
+        for request in [format!("MULTI\r\n{pipeline}EXEC\r\n"), pipeline] {
+            let before = charged();
+            host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: request.as_bytes() });
+            let mut outputs = Vec::new();
+            let write = host.node.end_turn(host.now, &mut outputs);
+            let first_turn = charged() - before;
+            host.carry_out_all(outputs, write);
+            (0..30).for_each(|_| host.wait(1_000));
+            assert!(2 * first_turn < charged() - before, "{request}");
+            assert!(host.take_answer().ends_with(&"*0\r\n".repeat(12)), "{request}");
+        }
     }
 }

@@ -156,19 +156,22 @@ impl Clients {
             now,
         };
         let mut change = local::answer(client, spec, &view, &mut reply);
-        if !change.action.as_ref().is_some_and(NodeAction::writes_reply) {
-            self.connections.charge_local_reply(reply.len());
-        }
         let is_administrative = change.action.as_ref().is_some_and(NodeAction::is_administrative);
         let is_pending = change.users.is_some() || change.policy.is_some();
         if !is_pending && let Some(action) = change.action.take() {
             self.perform(cx, backend, cluster, conn, action, &mut reply);
         }
+        self.charge_local(spec, &reply);
         if is_administrative && let Some(caller) = self.connections.get(conn) {
             // A change that the meta shard stores gets another line.
             cx.log(audit::local(&caller.client, spec, (!is_pending).then_some(&reply)));
         }
         Some((change, reply))
+    }
+
+    /// Charges a node-local command and its reply to this turn's budget.
+    pub(super) fn charge_local(&mut self, spec: &Spec, reply: &[u8]) {
+        self.connections.charge_local_reply(reply.len() + self.pubsub.listing_bytes(spec));
     }
 
     /// Performs the action of a client's current command. Some actions write the command's reply.
@@ -201,9 +204,6 @@ impl Clients {
             },
             NodeAction::DescribeScripts(verb) => {
                 *reply = self.scripts.answer(backend.shards, verb, args);
-            }
-            NodeAction::DescribeChannels(verb) => {
-                *reply = self.pubsub.introspect(verb, args, caller.client.port_kind());
             }
             NodeAction::Relay(address) => cx.outputs.push(Output::Relay { conn, address }),
             NodeAction::RequestNextLevel => cluster.request_next_level(cx, now),

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use flotilla_access::{AccessLog, Secrets, Users};
 use flotilla_kv::SlotSet;
+use flotilla_kv::command::PubSubVerb;
 use flotilla_resp::encode;
 use flotilla_shard::{ShardId, Slot};
 
@@ -179,6 +180,10 @@ impl View for Overview<'_> {
 
     fn channels(&self) -> [usize; 3] {
         self.clients.pubsub.local_counts()
+    }
+
+    fn describe_channels(&self, client: &Client, verb: PubSubVerb, out: &mut Vec<u8>) {
+        self.clients.pubsub.introspect(verb, client.args(), client.port_kind(), out);
     }
 
     fn timing(&self) -> &Timing {

@@ -9,7 +9,7 @@
 //! of the same command has taken place by then, whatever becomes of that change.
 
 use flotilla_kv::cache_settings::Policy;
-use flotilla_kv::command::{PubSubVerb, ScriptVerb};
+use flotilla_kv::command::ScriptVerb;
 use flotilla_raft::Time;
 
 use super::{Reconfigured, SaveReply};
@@ -142,8 +142,6 @@ pub(crate) enum NodeAction {
     ChangeCluster,
     /// Reply with the placement of keys.
     DescribeSharding,
-    /// `PUBSUB`. The pub/sub part produces the reply.
-    DescribeChannels(PubSubVerb),
     /// `SCRIPT EXISTS` and `SCRIPT KILL`. The scripts' part produces the reply.
     DescribeScripts(ScriptVerb),
 }
@@ -164,17 +162,6 @@ impl NodeAction {
                 | Self::ResetAclLog
                 | Self::ResetSlowLog
                 | Self::ResetStats
-        )
-    }
-
-    /// Whether another part of the node produces the command's reply.
-    pub(crate) fn writes_reply(&self) -> bool {
-        matches!(
-            self,
-            Self::ChangeCluster
-                | Self::DescribeSharding
-                | Self::DescribeChannels(_)
-                | Self::DescribeScripts(_)
         )
     }
 }

@@ -116,7 +116,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         }
         Local::Latency(verb) => return latency::reply(client, verb, view, out),
         Local::Memory(verb) => return memory::reply(verb, view, out),
-        Local::PubSub(verb) => return NodeAction::DescribeChannels(verb).into(),
+        Local::PubSub(verb) => view.describe_channels(client, verb, out),
         Local::Script(verb) => return NodeAction::DescribeScripts(verb).into(),
         Local::SlowLog(verb) => return slow_log::reply(client, verb, view, out),
         // `FT.CONFIG HELP` without an option lists the subcommands.

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_access::{AccessLog, Secrets, Users};
+use flotilla_kv::command::PubSubVerb;
 use flotilla_shard::Slot;
 
 use crate::clients::connection::{Census, Client};
@@ -120,6 +121,9 @@ pub(crate) trait View {
 
     /// The numbers of channels, patterns and shard channels with a local subscriber, in this order.
     fn channels(&self) -> [usize; 3];
+
+    /// Appends the reply to a client's `PUBSUB`.
+    fn describe_channels(&self, client: &Client, verb: PubSubVerb, out: &mut Vec<u8>);
 
     /// The latency statistics.
     fn timing(&self) -> &Timing;

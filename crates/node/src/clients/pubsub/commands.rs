@@ -1,7 +1,7 @@
 //! The pub/sub commands of clients: `PUBLISH`, `SUBSCRIBE`, `UNSUBSCRIBE`, their variants, and
 //! `PUBSUB`.
 //!
-//! Each function runs on the client's node, and returns the reply in RESP3. Except for `PUBSUB`, a
+//! Each function runs on the client's node, and makes the reply in RESP3. Except for `PUBSUB`, a
 //! command starts only after its client's earlier replies (`runs_alone` in `clients/dispatch.rs`).
 //! The counts in the replies include the subscribers of other nodes, as far as this node has heard
 //! of them.
@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_kv::Args;
-use flotilla_kv::command::{PubSubVerb, SubscriptionKind};
+use flotilla_kv::command::{Local, PubSubVerb, Route, Spec, SubscriptionKind};
 use flotilla_kv::execute::Glob;
 use flotilla_kv::scripts::Message;
 use flotilla_raft::Time;
@@ -27,6 +27,9 @@ use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::transport::codec::Topic;
 
 const TOO_MANY: &[u8] = b"ERR a client can subscribe to at most 1048576 channels and patterns";
+
+/// Matching a name with a pattern takes about as long as replying with this many bytes.
+const MATCHED_NAME_BYTES: usize = 8;
 
 impl PubSub {
     /// Executes a client's `PUBLISH` or `SPUBLISH`, and returns the reply.
@@ -116,21 +119,40 @@ impl PubSub {
         self.remove_all(ConnId(caller.client.id()), &std::mem::take(&mut caller.subscriptions));
     }
 
-    /// Returns the reply to a subcommand of `PUBSUB`. A cluster client adds up the replies of all
+    /// Appends the reply to a subcommand of `PUBSUB`. A cluster client adds up the replies of all
     /// nodes, so the cluster port tells only of this node's subscribers.
-    pub(crate) fn introspect(&self, verb: PubSubVerb, args: Args<'_>, port: PortKind) -> Vec<u8> {
+    pub(crate) fn introspect(
+        &self,
+        verb: PubSubVerb,
+        args: Args<'_>,
+        port: PortKind,
+        out: &mut Vec<u8>,
+    ) {
         let topic = match verb {
             PubSubVerb::Channels | PubSubVerb::NumSub => Topic::Channel,
             PubSubVerb::ShardChannels | PubSubVerb::ShardNumSub => Topic::ShardChannel,
             PubSubVerb::NumPat => Topic::Pattern,
         };
-        let mut reply = Vec::new();
         if port == PortKind::Cluster {
-            describe(verb, args, self.subscribers.local(topic), |it| it.len() as u64, &mut reply);
+            describe(verb, args, self.subscribers.local(topic), |it| it.len() as u64, out);
         } else {
-            describe(verb, args, self.subscribers.totals(topic), |count| *count, &mut reply);
+            describe(verb, args, self.subscribers.totals(topic), |count| *count, out);
         }
-        reply
+    }
+
+    /// The work of a node-local command on the names of channels, in bytes of a reply.
+    pub(crate) fn listing_bytes(&self, spec: &Spec) -> usize {
+        let names = listed_topic(spec).map_or(0, |topic| self.subscribers.totals(topic).len());
+        names * MATCHED_NAME_BYTES
+    }
+}
+
+/// The topic whose names a command goes through, as `PUBSUB CHANNELS` does.
+pub(crate) fn listed_topic(spec: &Spec) -> Option<Topic> {
+    match spec.route {
+        Route::Local(Local::PubSub(PubSubVerb::Channels)) => Some(Topic::Channel),
+        Route::Local(Local::PubSub(PubSubVerb::ShardChannels)) => Some(Topic::ShardChannel),
+        _ => None,
     }
 }
 

@@ -40,7 +40,7 @@ use crate::clients::connection::{Connections, Subscription, Subscriptions};
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::transport::codec::Topic;
-pub(crate) use commands::message_of;
+pub(crate) use commands::{listed_topic, message_of};
 use delivery::Inbox;
 pub(crate) use delivery::encode_push;
 use filters::FilterGrants;

@@ -9,7 +9,7 @@ mod topology;
 use std::collections::BTreeMap;
 
 use flotilla_access::{AccessLog, Secrets, Users};
-use flotilla_kv::command::{Route, find};
+use flotilla_kv::command::{PubSubVerb, Route, find};
 use flotilla_raft::Time;
 use flotilla_shard::{FEATURE_LEVEL, NodeId, ShardId, Slot};
 
@@ -184,6 +184,10 @@ impl View for World {
 
     fn channels(&self) -> [usize; 3] {
         [2, 1, 0]
+    }
+
+    fn describe_channels(&self, _: &Client, _: PubSubVerb, out: &mut Vec<u8>) {
+        flotilla_resp::encode::array_header(out, 0);
     }
 
     fn timing(&self) -> &Timing {
