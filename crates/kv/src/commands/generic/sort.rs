@@ -19,6 +19,7 @@ use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work, reply_max, work_max};
 use crate::keyspace::{Entry, Keyspace};
+use crate::limits::SMALL_WORK_MAX;
 use crate::parse::double::parse_weight;
 use crate::parse::until_nul;
 use crate::scope::{Scope, SlotSet};
@@ -188,16 +189,16 @@ impl<'a> Source<'a> {
         let hasher = self.keyspace.hasher();
         if let Some(list) = list::rows_of(value) {
             check_work(list.len())?;
-            return Ok(collect_exact(list.len(), list.entries(0).map(|(_, [it])| it.to_vec())));
+            return Ok(collect_reserving(list.len(), list.entries(0).map(|(_, [it])| it.to_vec())));
         }
         if let Some(set) = Set::of(hasher, value) {
             check_work(set.len())?;
             let members = set.rows().entries(0).map(|(_, [member])| member.to_vec());
-            return Ok(collect_exact(set.len(), members));
+            return Ok(collect_reserving(set.len(), members));
         }
         let set = SortedSet::of(hasher, value).ok_or(Failure::WrongType)?;
         check_work(set.len())?;
-        Ok(collect_exact(set.len(), set.entries(0).map(|(_, member)| member.to_vec())))
+        Ok(collect_reserving(set.len(), set.entries(0).map(|(_, member)| member.to_vec())))
     }
 
     /// Looks up an element's sort key. A missing sort key counts as 0, or sorts before all texts.
@@ -282,8 +283,8 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Collects `len` texts without spare capacity, which could be as large as the texts' own memory.
-fn collect_exact(len: usize, texts: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
+/// Collects texts into room for `len`. Spare capacity could be as large as the texts' own memory.
+fn collect_reserving(len: usize, texts: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
     let mut all = Vec::with_capacity(len);
     all.extend(texts);
     all
@@ -343,7 +344,9 @@ pub(crate) fn named_keys(keyspace: &Keyspace, args: Args<'_>, now_ms: u64) -> Op
     let named = elements
         .iter()
         .flat_map(|element| patterns.iter().filter_map(move |pattern| key_of(pattern, element)));
-    Some(collect_exact(elements.len() * patterns.len(), named.map(|(key, _)| key)))
+    // The client chooses both factors, and a failed reservation would end the process.
+    let reserved = elements.len().saturating_mul(patterns.len()).min(SMALL_WORK_MAX);
+    Some(collect_reserving(reserved, named.map(|(key, _)| key)))
 }
 
 impl SortItem {
