@@ -426,6 +426,7 @@ mod tests {
         };
         for (line, work) in [
             ("XREAD STREAMS k 0", 200),
+            ("XREAD STREAMS k k 0 0", 400),
             ("XREADGROUP GROUP g c STREAMS k >", 1_600),
             ("XREADGROUP GROUP g c STREAMS k 0", 1_600),
             ("XAUTOCLAIM k g d 999999 0", 1_600),

@@ -412,6 +412,7 @@ pub(crate) fn xread(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
             _ => strict_id(id)?,
         });
     }
+    let mut total = 0;
     let mut reply = Reply::new(call.args);
     for ((key, ..), start) in parsed.streams().zip(starts) {
         let Some(stream) = call.stream(key)? else { continue };
@@ -421,7 +422,8 @@ pub(crate) fn xread(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
             // In older entries, this count would change where scripts reach their limits.
             if !call.is_logged || Gate::CountedScans.is_open(call.level()) {
                 let count = parsed.count.min(entries.len() - position);
-                check_lowered_limit(count)?;
+                total += count;
+                check_lowered_limit(total)?;
                 record_work(count.min(ENTRIES_OF_A_REPLY_MAX));
             }
             reply.stream(key, |list| {
