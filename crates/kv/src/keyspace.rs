@@ -524,7 +524,7 @@ impl Keyspace {
                 self.set_flat(at, key, Flat::packed(&packed), expires_at_ms);
             }
             (Form::Tree(tree), _) => {
-                self.set_built(at, key, tree.into(), expires_at_ms, usize::MAX)
+                self.set_built(at, key, tree.into(), expires_at_ms, usize::MAX);
             }
         }
         Ok(())
