@@ -99,6 +99,15 @@ impl History {
         }
     }
 
+    /// Like [`Self::sending`], for a pipelined call, which can't restart if the shard lacks a text.
+    /// After a move of keys, such a call may go to a shard that has not confirmed its text.
+    pub(super) fn pipelined_sending(&self, named: Named<'_>, shard: ShardId, now: Time) -> Sending {
+        match self.sending(named, shard, now) {
+            Sending::Name => Sending::Name,
+            Sending::Text | Sending::UnconfirmedName => Sending::Text,
+        }
+    }
+
     /// Whether a script has a record of using only its declared keys, so that it may be pipelined.
     pub(super) fn stays_in_shard(&self, name: &[u8; 20]) -> bool {
         let stays =
@@ -213,6 +222,19 @@ fn is_node_command(name: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pipelined_call_carries_its_text_until_the_shard_has_confirmed_it() {
+        let named = Named { sha1: [1; 20], text: Some(&[b' '; SHORT_TEXT_BYTES + 1]) };
+        let shard = ShardId(1);
+        let now = Time(0);
+        let mut history = History::default();
+        history.record_run(named.sha1, shard, now, Sending::Text);
+        assert_eq!(history.sending(named, shard, now), Sending::UnconfirmedName);
+        assert_eq!(history.pipelined_sending(named, shard, now), Sending::Text);
+        history.record_run(named.sha1, shard, now, Sending::UnconfirmedName);
+        assert_eq!(history.pipelined_sending(named, shard, now), Sending::Name);
+    }
 
     #[test]
     fn habits_are_read_from_string_literals() {

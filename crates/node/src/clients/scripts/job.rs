@@ -453,6 +453,8 @@ impl Encoder<'_> {
     fn sends_text(&mut self, named: Named<'_>) -> bool {
         let sending = if compat::needs_all_texts(self.view.cx, &self.job.commands) {
             Sending::Text
+        } else if self.job.is_pipelined() {
+            self.history.pipelined_sending(named, self.job.shard(), self.run.sent_at)
         } else {
             self.history.sending(named, self.job.shard(), self.run.sent_at)
         };
