@@ -172,7 +172,18 @@ impl Node {
     fn run_passes(&mut self, now: Now) {
         let mut served = 0;
         for _ in 0..PASSES_MAX {
-            served += self.run_pass(now);
+            self.serve_clients(now);
+            self.flush_queues(now);
+            let Self { cx, shards, clients, .. } = self;
+            // The pop of a woken client goes before other commands on its keys (P17).
+            shards.await_attempts();
+            shards.evict(cx, now);
+            shards.propose(cx, now);
+            shards.serve_reads(cx, now, |cx| clients.connections().reply_room(cx, 0) > 0);
+            shards.begin_heavy_turns(cx);
+            // The bytes of replies, and other work in the same unit.
+            served += shards.replies.bytes.len() + shards.replies.work;
+            self.deliver_replies(now);
             if !self.has_work()
                 || Branch::TurnEnds.or(served >= SERVED_BYTES_PER_TURN)
                 || !self.clients.has_budget()
@@ -181,25 +192,6 @@ impl Node {
             }
         }
         charge(served as u64 * WORK_PER_BYTE);
-    }
-
-    /// Runs one pass. Returns the bytes of its replies, plus its other work in the same unit.
-    ///
-    /// Not inlined: the compiler would prepare many values for a loop that mostly runs once.
-    #[inline(never)]
-    fn run_pass(&mut self, now: Now) -> usize {
-        self.serve_clients(now);
-        self.flush_queues(now);
-        let Self { cx, shards, clients, .. } = self;
-        // The pop of a woken client goes before other commands on its keys (P17).
-        shards.await_attempts();
-        shards.evict(cx, now);
-        shards.propose(cx, now);
-        shards.serve_reads(cx, now, |cx| clients.connections().reply_room(cx, 0) > 0);
-        shards.begin_heavy_turns(cx);
-        let served = shards.replies.bytes.len() + shards.replies.work;
-        self.deliver_replies(now);
-        served
     }
 
     /// Starts the clients' commands, and continues the commands that can go on.

@@ -185,12 +185,6 @@ impl<K: Key, V> SmallMap<K, V> {
         if self.0.get(guess).is_some_and(|(other, _)| other == key) {
             return Ok(guess);
         }
-        self.search(key)
-    }
-
-    /// Not inlined, so that each lookup's code stays short.
-    #[inline(never)]
-    fn search(&self, key: &K) -> Result<usize, usize> {
         self.0.binary_search_by_key(key, |(key, _)| *key)
     }
 }
