@@ -28,19 +28,27 @@ pub(crate) struct Replicas {
     all: SmallMap<ShardId, CachedReplica>,
     /// The cached summary of each [`BLOCK`] replicas, since few of a thousand change in a turn.
     /// Empty if the node has no more than one block.
-    blocks: Vec<Cell<Option<Summary>>>,
-    /// The cached summary of all replicas; `None` if one may have changed.
-    together: Cell<Option<Summary>>,
+    blocks: Vec<Cache>,
+    /// The cached summary of all replicas.
+    together: Cache,
 }
 
 /// The number of replicas that share a block summary.
 const BLOCK: usize = 32;
 
-/// A replica and its cached summary, which is `None` if the replica may have changed.
+/// A replica and its cached summary.
 #[derive(Debug)]
 struct CachedReplica {
     replica: Replica,
-    summary: Cell<Option<Summary>>,
+    summary: Cache,
+}
+
+/// A cached summary. A caller loads only the fields that it uses, unlike from an `Option`.
+#[derive(Debug)]
+struct Cache {
+    summary: Cell<Summary>,
+    /// False if a replica may have changed since the summary was computed.
+    is_current: Cell<bool>,
 }
 
 /// A summary of one replica or several. For several, a flag is set if it holds for any.
@@ -162,47 +170,69 @@ impl Summary {
     }
 }
 
+impl Default for Cache {
+    fn default() -> Self {
+        Self { summary: Cell::new(Summary::NOTHING), is_current: Cell::new(false) }
+    }
+}
+
+impl Cache {
+    #[inline(always)]
+    fn get_or_compute(&self, compute: impl FnOnce() -> Summary) -> Summary {
+        if !self.is_current.get() {
+            self.refresh(compute);
+        }
+        self.summary.get()
+    }
+
+    #[inline(never)]
+    fn refresh(&self, compute: impl FnOnce() -> Summary) {
+        self.summary.set(compute());
+        self.is_current.set(true);
+    }
+
+    fn invalidate(&self) {
+        self.is_current.set(false);
+    }
+
+    fn agrees_with(&self, summary: Summary) -> bool {
+        !self.is_current.get() || self.summary.get() == summary
+    }
+}
+
 impl CachedReplica {
+    #[inline(always)]
     fn summary(&self) -> Summary {
-        self.summary.get().unwrap_or_else(|| {
-            let summary = Summary::of(&self.replica);
-            self.summary.set(Some(summary));
-            summary
-        })
+        self.summary.get_or_compute(|| Summary::of(&self.replica))
     }
 
     fn invalidate(&mut self) -> &mut Replica {
-        self.summary.set(None);
+        self.summary.invalidate();
         &mut self.replica
     }
 }
 
 impl Replicas {
     /// The summary of all replicas.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn summary(&self) -> Summary {
-        self.together.get().unwrap_or_else(|| self.recompute())
+        self.together.get_or_compute(|| self.combine())
     }
 
-    fn recompute(&self) -> Summary {
-        let together = if self.blocks.is_empty() {
-            let summaries = self.all.values().map(CachedReplica::summary);
-            summaries.reduce(Summary::with).unwrap_or(Summary::NOTHING)
+    fn combine(&self) -> Summary {
+        if self.blocks.is_empty() {
+            self.all.values().map(CachedReplica::summary).fold(Summary::NOTHING, Summary::with)
         } else {
             let blocks = (0..self.blocks.len()).map(|block| self.block(block));
             blocks.fold(Summary::NOTHING, Summary::with)
-        };
-        self.together.set(Some(together));
-        together
+        }
     }
 
     /// The summary of one block of replicas.
     fn block(&self, block: usize) -> Summary {
-        self.blocks[block].get().unwrap_or_else(|| {
+        self.blocks[block].get_or_compute(|| {
             let summaries = self.in_block(block).map(CachedReplica::summary);
-            let together = summaries.fold(Summary::NOTHING, Summary::with);
-            self.blocks[block].set(Some(together));
-            together
+            summaries.fold(Summary::NOTHING, Summary::with)
         })
     }
 
@@ -224,18 +254,17 @@ impl Replicas {
 
     /// Panics if a cached summary is stale.
     pub(crate) fn check(&self) {
-        let is = |kept: &Cell<Option<Summary>>, now: Summary| kept.get().is_none_or(|it| it == now);
         let checked = |cached: &CachedReplica| {
             let now = Summary::of(&cached.replica);
-            assert!(is(&cached.summary, now), "a replica's cached summary is current");
+            assert!(cached.summary.agrees_with(now), "a replica's cached summary is current");
             now
         };
         for (number, block) in self.blocks.iter().enumerate() {
             let now = self.in_block(number).map(checked).fold(Summary::NOTHING, Summary::with);
-            assert!(is(block, now), "a block's cached summary is current");
+            assert!(block.agrees_with(now), "a block's cached summary is current");
         }
         let now = self.all.values().map(checked).fold(Summary::NOTHING, Summary::with);
-        assert!(is(&self.together, now), "the cached summary of all replicas is current");
+        assert!(self.together.agrees_with(now), "the cached summary of all replicas is current");
     }
 
     /// The replica of a shard.
@@ -248,9 +277,9 @@ impl Replicas {
     #[inline]
     pub(crate) fn get_mut(&mut self, shard: ShardId) -> Option<&mut Replica> {
         let place = self.all.position_of(&shard).ok()?;
-        self.together.set(None);
+        self.together.invalidate();
         if let Some(block) = self.blocks.get(place / BLOCK) {
-            block.set(None);
+            block.invalidate();
         }
         Some(self.all.at_mut(place).invalidate())
     }
@@ -270,7 +299,7 @@ impl Replicas {
 
     /// Inserts a shard's replica, replacing any other.
     pub(crate) fn insert(&mut self, shard: ShardId, replica: Replica) {
-        self.all.insert(shard, CachedReplica { replica, summary: Cell::new(None) });
+        self.all.insert(shard, CachedReplica { replica, summary: Cache::default() });
         self.invalidate_totals();
     }
 
@@ -283,10 +312,10 @@ impl Replicas {
 
     /// Invalidates the combined summaries, since any replica or its position may have changed.
     fn invalidate_totals(&mut self) {
-        self.together.set(None);
+        self.together.invalidate();
         self.blocks.clear();
         if self.all.len() > BLOCK {
-            self.blocks.resize_with(self.all.len().div_ceil(BLOCK), Cell::default);
+            self.blocks.resize_with(self.all.len().div_ceil(BLOCK), Cache::default);
         }
     }
 
