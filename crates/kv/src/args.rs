@@ -124,11 +124,13 @@ impl<'a> Args<'a> {
     /// The first argument after the name; equal to [`Args::get`] with index 1.
     #[inline]
     pub fn first(&self) -> Option<&'a [u8]> {
-        if self.len() < 2 {
+        // The number of arguments, and the length of the name.
+        let (head, rest) = self.bytes.split_first_chunk::<8>()?;
+        if u32_at(head, 0) & COUNT < 2 {
             return None;
         }
-        let rest = &self.bytes[8 + u32_at(self.bytes, 4) as usize..];
-        Some(&rest[4..][..u32_at(rest, 0) as usize])
+        let (len, rest) = rest.get(u32_at(head, 4) as usize..)?.split_first_chunk()?;
+        rest.get(..u32::from_le_bytes(*len) as usize)
     }
 
     /// The arguments in order, the name first.
@@ -144,14 +146,14 @@ impl<'a> Args<'a> {
         /// Three arguments, the first one of three bytes.
         const BEGINS: [u8; 8] = [3, 0, 0, 0, 3, 0, 0, 0];
         const NAME: u32 = u32::from_le_bytes(*b"set\0");
-        let (begins, rest) = self.bytes.split_first_chunk()?;
+        // The head ends with the name's 3 bytes and the key's length.
+        let (head, rest) = self.bytes.split_first_chunk::<15>()?;
         // Ignore the case of the letters, and mask out the byte after the name.
-        if *begins != BEGINS || (u32_at(rest, 0) | 0x0020_2020) & 0x00ff_ffff != NAME {
+        if !head.starts_with(&BEGINS) || (u32_at(head, 8) | 0x0020_2020) & 0x00ff_ffff != NAME {
             return None;
         }
-        // `rest` has the name's 3 bytes, the key's length and the key, the value's length and the
-        // value.
-        let (key, rest) = rest[7..].split_at(u32_at(rest, 3) as usize);
+        // `rest` has the key, the value's length and the value.
+        let (key, rest) = rest.split_at(u32_at(head, 11) as usize);
         Some([key, &rest[4..]])
     }
 
