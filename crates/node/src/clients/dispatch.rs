@@ -40,6 +40,8 @@
 //! | parked | on arrival, and when the user changes | when planned after the wait |
 //! | blocked on a key | on arrival, and when the user changes | before it blocks |
 
+use std::ops::ControlFlow;
+
 use flotilla_kv::args::Args;
 use flotilla_kv::command::{AclVerb, ConfigVerb, Family, Local, Role, Route, ScriptVerb, Spec};
 use flotilla_kv::following::READ_ONLY;
@@ -71,6 +73,7 @@ use crate::shards::replies::count_work;
 
 impl Clients {
     /// Starts the commands that a client has sent, until none is left or the client must wait.
+    #[inline(always)]
     pub(super) fn drain(
         &mut self,
         cx: &mut Context,
@@ -89,30 +92,46 @@ impl Clients {
             }
         }
         while let Some(spec) = self.run_fast_path(cx, backend.shards, backend.requests, conn, now) {
-            // The command may be answered at once, and may change the client's subscriptions or
-            // watch.
-            self.connections.schedule_flush(conn);
-            let start = self.start_in_order(cx, backend, cluster, conn, spec, now);
-            self.connections.recount(conn);
-            // A command that this node executes itself has no queue to hold it back. Without a
-            // budget for each turn, a pipeline of those would delay the heartbeats.
-            let has_budget = self.connections.has_local_budget() && self.pubsub.has_budget();
-            let is_within_budget = has_budget || !spec.is_of_node();
-            // A command that may have to start again has made its client replan, and the next
-            // command waits for that outcome.
-            if matches!(start, Start::Done)
-                && is_within_budget
-                && !self.connections.is_replanning(conn)
-            {
-                continue;
+            if self.start_on_slow_path(cx, backend, cluster, conn, spec, now).is_break() {
+                return;
             }
-            let Some(mut caller) = self.connections.connection(conn) else { return };
-            return match start {
+        }
+    }
+
+    /// Starts or parks a command that [`Self::run_fast_path`] has returned. Breaks if the client's
+    /// next command must wait.
+    #[inline(never)]
+    fn start_on_slow_path(
+        &mut self,
+        cx: &mut Context,
+        backend: &mut Backend<'_>,
+        cluster: &mut Cluster,
+        conn: ConnId,
+        spec: &'static Spec,
+        now: Now,
+    ) -> ControlFlow<()> {
+        // The command may be answered at once, and may change the client's subscriptions or watch.
+        self.connections.schedule_flush(conn);
+        let start = self.start_in_order(cx, backend, cluster, conn, spec, now);
+        self.connections.recount(conn);
+        // A command that this node executes itself has no queue to hold it back. Without a budget
+        // for each turn, a pipeline of those would delay the heartbeats.
+        let has_budget = self.connections.has_local_budget() && self.pubsub.has_budget();
+        let is_within_budget = has_budget || !spec.is_of_node();
+        // A command that may have to start again has made its client replan, and the next command
+        // waits for that outcome.
+        if matches!(start, Start::Done) && is_within_budget && !self.connections.is_replanning(conn)
+        {
+            return ControlFlow::Continue(());
+        }
+        if let Some(mut caller) = self.connections.connection(conn) {
+            match start {
                 Start::Done => caller.wait(Wait::NextTurn),
                 Start::Wait(why) => caller.park(spec, why),
                 Start::Next(next) => caller.park(next, Wait::Replies),
-            };
+            }
         }
+        ControlFlow::Break(())
     }
 
     /// Starts a client's commands in order, and returns the first command that cannot take the fast
