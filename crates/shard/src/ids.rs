@@ -61,7 +61,10 @@ impl StorageId {
     /// changes.
     pub fn node_name(&self) -> String {
         let digest: [u8; 32] = Sha256::digest(self.0).into();
-        hex::encode(&digest[..20])
+        // `INFO` names each node, and `hex::encode` is slow.
+        let mut digits = [0; 40];
+        hex::encode_to_slice(&digest[..20], &mut digits).expect("a byte has two digits");
+        String::from_utf8_lossy(&digits).into_owned()
     }
 }
 
