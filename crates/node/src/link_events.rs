@@ -113,6 +113,11 @@ impl Node {
             }
         }
         self.read_packets(conn, now);
+        // The remaining checks concern only a partial packet, or a link without a hello.
+        let is_settled = |link: &Link| link.hello.is_some() && link.reader.unfinished() == 0;
+        if self.cx.links.get(conn).is_none_or(is_settled) {
+            return;
+        }
         self.note_partial_packet(conn, now);
         // One read may hold the hello and much that follows it, so the packets are handled first.
         if let Some(link) = self.cx.links.get_mut(conn).filter(|link| link.hello.is_none()) {

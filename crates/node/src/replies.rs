@@ -84,12 +84,14 @@ impl Node {
             let mut backend = Backend { shards, requests, coordinator, sharding };
             clients.deliver_invalidations(cx, &mut backend, invalidations);
         }
+        if shards.replies.items.is_empty() {
+            shards.replies.clear();
+            return self.dispatch_notifications(now);
+        }
         // The replies leave the shards for the loop, since their owners need the shards too.
         let mut replies = std::mem::take(&mut shards.replies);
-        if !replies.items.is_empty() {
-            // The replies make room in the queues.
-            clients.connections_mut().release_throttled();
-        }
+        // The replies make room in the queues.
+        clients.connections_mut().release_throttled();
         let saturated = cx.saturated_nodes(&replies);
         for (shard, origin, answer) in &replies.items {
             let Self { cx, shards, .. } = self;

@@ -244,12 +244,18 @@ impl Replicas {
     /// The shards whose summary satisfies `wanted`, in order. If `wanted` holds for a replica, it
     /// must hold for every combined summary that includes the replica.
     pub(crate) fn shards_of(&self, wanted: impl Fn(&Summary) -> bool) -> SmallVec<[ShardId; 16]> {
-        let of = |cached: &CachedReplica| wanted(&cached.summary()).then_some(cached.replica.shard);
-        if self.blocks.is_empty() {
-            return self.all.values().filter_map(of).collect();
+        let mut shards = SmallVec::new();
+        for block in 0..self.blocks.len().max(1) {
+            if !self.blocks.is_empty() && !wanted(&self.block(block)) {
+                continue;
+            }
+            for cached in self.in_block(block) {
+                if wanted(&cached.summary()) {
+                    shards.push(cached.replica.shard);
+                }
+            }
         }
-        let blocks = (0..self.blocks.len()).filter(|block| wanted(&self.block(*block)));
-        blocks.flat_map(|block| self.in_block(block)).filter_map(of).collect()
+        shards
     }
 
     /// Panics if a cached summary is stale.
