@@ -2,7 +2,7 @@
 
 use flotilla_shard::{MemberState, NodeId, Request, ShardId};
 
-use crate::check::{balance, convergence, locks};
+use crate::check::{balance, bounds, convergence, locks};
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::{Cluster, Loss};
 use crate::world::World;
@@ -60,8 +60,10 @@ pub(crate) fn await_answers(world: &mut World, first: usize, until: Micros) -> R
     Ok(())
 }
 
-/// Waits until no replica holds a lock.
+/// Waits until no replica holds a lock. The present backlog extends the deadline: a replica that
+/// lags still takes and releases the locks of finished transactions.
 pub(crate) fn await_unlocked(world: &mut World, until: Micros) -> Result<(), String> {
+    let until = until + bounds::time_for_backlog(world.view());
     while let Some(locked) = locks::locked(world.view()) {
         if world.now() >= until {
             return Err(format!("a lock outlives its transaction: {locked}"));
@@ -71,8 +73,10 @@ pub(crate) fn await_unlocked(world: &mut World, until: Micros) -> Result<(), Str
     Ok(())
 }
 
-/// Waits until all replicas of each shard have the same state.
+/// Waits until all replicas of each shard have the same state. The present backlog extends the
+/// deadline.
 pub(crate) fn await_agreement(world: &mut World, until: Micros) -> Result<(), String> {
+    let until = until + bounds::time_for_backlog(world.view());
     loop {
         let Some(differs) = convergence::disagreement(world.view()) else { return Ok(()) };
         if world.now() >= until {

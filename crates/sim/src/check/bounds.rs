@@ -51,9 +51,15 @@ pub(crate) fn check_caught_up(
     Ok(())
 }
 
+/// The time that the simulated threads and disks need for the committed entries that replicas have
+/// yet to apply. The load sets the size of that backlog, so no fixed bound covers it.
+pub(crate) fn time_for_backlog(view: View<'_>) -> Micros {
+    time_for_jobs(view) + time_for_reads(view)
+}
+
 /// The time that a replica needs for the entries behind its job, if each is a job too.
 /// A job takes as long as a message here, and a restarted node runs the jobs of its log again.
-pub(crate) fn time_for_jobs(view: View<'_>) -> Micros {
+fn time_for_jobs(view: View<'_>) -> Micros {
     let processes = view.machines.iter().filter_map(|machine| machine.process.as_ref());
     let replicas = processes.flat_map(|process| process.node.inspect());
     let busy = replicas.filter(|replica| replica.is_offloaded || replica.awaits_job);
@@ -63,7 +69,7 @@ pub(crate) fn time_for_jobs(view: View<'_>) -> Micros {
 
 /// The time that a node needs for the unapplied entries that are only on its disk. Under the tiny
 /// memory budget a read may bring a single entry, and all shards share one reading thread.
-pub(crate) fn time_for_reads(view: View<'_>) -> Micros {
+fn time_for_reads(view: View<'_>) -> Micros {
     let processes = view.machines.iter().filter_map(|machine| machine.process.as_ref());
     let entries = processes.map(|Process { node, .. }| {
         let on_disk = node.inspect().filter_map(|replica| {

@@ -46,9 +46,9 @@ const REPAIRED_WITHIN: Micros = 10 * SECOND;
 const ANSWERED_WITHIN: Micros = 10 * SECOND;
 /// At the lowest simulated rate, this is the time for a snapshot of 900 kB.
 const SNAPSHOT_WITHIN: Micros = 60 * SECOND;
-/// All locks are released within this time after the last transaction.
+/// All locks are released within this time after the last transaction, plus the backlog's time.
 const UNLOCKED_WITHIN: Micros = 2 * SECOND;
-/// All replicas agree within this time after the last request.
+/// All replicas agree within this time after the last request, plus the backlog's time.
 const CONVERGED_WITHIN: Micros = 5 * SECOND;
 /// In the family `pairs`, all nodes run and have their links this long after the repair.
 const SETTLED_WITHIN: Micros = 300 * MILLI;
@@ -363,8 +363,7 @@ fn await_all(
 /// transfer, the replica waits for its leader's timeout.
 fn lag_max(world: &World) -> Micros {
     let timeout = world.cluster.config.node.election_timeout_ms * 1_000;
-    let backlog = bounds::time_for_jobs(world.view()) + bounds::time_for_reads(world.view());
-    UNANSWERED_FOR * timeout + KEPT_UP_WITHIN + backlog
+    UNANSWERED_FOR * timeout + KEPT_UP_WITHIN + bounds::time_for_backlog(world.view())
 }
 
 /// Waits until all nodes say that all is well, unless a machine is lost for good.

@@ -1,5 +1,6 @@
 //! Runs the scenarios about zones, and about calls over several shards, by themselves.
 
+mod backlogs;
 mod cluster_copiers;
 mod cluster_replicas;
 mod cluster_scans;
