@@ -9,6 +9,9 @@ use flotilla_shard::{MemberState, Membership, NodeId, Placement, ShardId};
 
 use crate::trace::mixed;
 
+/// The replica ids of the cluster's founding are below this number.
+const FOUNDING_IDS_END: u64 = 1 << 16;
+
 /// The maps and replicas that the nodes have shown so far.
 #[derive(Debug, Default)]
 pub(crate) struct Placements {
@@ -20,6 +23,7 @@ pub(crate) struct Placements {
     goals: BTreeSet<(ShardId, Vec<u64>, BTreeSet<NodeId>)>,
     /// The replicas that a leader has had in its configuration.
     admitted: BTreeSet<(ShardId, ReplicaId)>,
+    first_voters: FirstVoters,
     /// By machine: its boot, and the replicas that it had or its map wanted after its last turn.
     expected: BTreeMap<usize, (u64, BTreeSet<ShardId>)>,
     /// By machine: a hash of the boot, the map's version and the replicas that `expected` is of.
@@ -58,6 +62,7 @@ impl Placements {
     }
 
     fn check_map(&mut self, members: &Membership) -> Result<(), String> {
+        self.first_voters.on_map(members);
         for (shard, Placement { replicas, goal, .. }) in members.placements() {
             let Some(voters) = goal.as_ref().map(|goal| &goal.voters) else { continue };
             let process = |node: &NodeId| members.member(*node).map(|it| it.site.process.clone());
@@ -94,7 +99,8 @@ impl Placements {
         }
     }
 
-    /// A running node creates a replica only if its map wants one, with an id from a leader.
+    /// A running node creates a replica only if its map wants one, with an id from a leader, or as
+    /// a first voter of an added shard.
     fn check_replicas(
         &mut self,
         (at, boot): (usize, u64),
@@ -117,7 +123,10 @@ impl Placements {
             if id.0 >> 32 > 0 && !self.admitted.contains(&(shard, id)) {
                 return Err(format!("shard {shard}: no leader has given node {me} the id {id}"));
             }
-            if now.insert(shard) && before.is_some_and(|(_, had)| !had.contains(&shard)) {
+            let is_first_start = self.first_voters.note_replica((at, boot), shard, id);
+            let is_wanted = !now.insert(shard);
+            let was_expected = before.is_none_or(|(_, had)| had.contains(&shard));
+            if !is_wanted && !was_expected && !is_first_start {
                 return Err(format!(
                     "node {me} creates a replica of shard {shard} against its map"
                 ));
@@ -129,5 +138,73 @@ impl Placements {
             self.judged.insert(at, hash);
         }
         Ok(())
+    }
+}
+
+/// The first voters of the shards that were added after the founding. Such a voter counts toward
+/// the shard's majority before its node has seen the map. So a late node starts that replica even
+/// if a goal already drops the voter.
+#[derive(Debug, Default)]
+struct FirstVoters {
+    /// Each voter that a map has named, with the machines and boots in which the voter has run.
+    boots: BTreeMap<(ShardId, ReplicaId), BTreeSet<(usize, u64)>>,
+}
+
+impl FirstVoters {
+    /// Notes the first voters in a committed map. They stay noted, since a node may start a replica
+    /// by this map and adopt a later map in the same turn.
+    fn on_map(&mut self, members: &Membership) {
+        for (shard, placement) in members.placements().filter(|(_, it)| it.index == 0) {
+            for &id in placement.replicas.iter().filter(|id| **id >= FOUNDING_IDS_END) {
+                self.boots.entry((shard, ReplicaId(id))).or_default();
+            }
+        }
+    }
+
+    /// Notes that a machine runs a replica. Returns whether the replica is a first voter that has
+    /// not run in this boot before. A crash may lose the record of an earlier boot's start.
+    fn note_replica(&mut self, (at, boot): (usize, u64), shard: ShardId, id: ReplicaId) -> bool {
+        self.boots.get_mut(&(shard, id)).is_some_and(|boots| boots.insert((at, boot)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_shard::{Goal, META, Reason};
+
+    use super::*;
+
+    const ADDED: ShardId = ShardId(1);
+    const FOUNDER: ReplicaId = ReplicaId(1);
+    const FIRST_VOTER: ReplicaId = ReplicaId(FOUNDING_IDS_END + 1);
+
+    /// Returns a map whose added shard has this voter on node 1, and a goal that drops the voter.
+    fn map_with(voter: ReplicaId, index: u64) -> Membership {
+        let meta =
+            Placement { voters: vec![NodeId(1)], replicas: vec![FOUNDER.0], index: 0, goal: None };
+        let goal = Some(Goal { voters: vec![NodeId(2)], reason: Reason::Leave });
+        let added = Placement { voters: vec![NodeId(1)], replicas: vec![voter.0], index, goal };
+        Membership { shards: vec![meta, added], ..Membership::default() }
+    }
+
+    #[test]
+    fn first_voter_that_a_goal_drops_starts_once_in_a_boot() {
+        let mut voters = FirstVoters::default();
+        voters.on_map(&map_with(FIRST_VOTER, 0));
+        assert!(voters.note_replica((0, 1), ADDED, FIRST_VOTER));
+        voters.on_map(&map_with(FIRST_VOTER, 0));
+        assert!(!voters.note_replica((0, 1), ADDED, FIRST_VOTER));
+        assert!(voters.note_replica((0, 2), ADDED, FIRST_VOTER));
+    }
+
+    #[test]
+    fn only_the_first_placement_of_an_added_shard_names_first_voters() {
+        let assigned = ReplicaId(1 << 32);
+        let mut voters = FirstVoters::default();
+        voters.on_map(&map_with(FIRST_VOTER, 0));
+        voters.on_map(&map_with(assigned, 7));
+        assert!(!voters.note_replica((0, 1), ADDED, assigned));
+        assert!(!voters.note_replica((0, 1), META, FOUNDER));
+        assert!(voters.note_replica((0, 1), ADDED, FIRST_VOTER));
     }
 }
