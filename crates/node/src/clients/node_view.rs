@@ -208,7 +208,7 @@ impl Overview<'_> {
         let owned = SlotSet::from_ranges(&ranges);
         let counted = owned.iter().filter(|slot| slots.contains(*slot)).count() as u64;
         let part = |total: u64| (total * counted).checked_div(owned.len() as u64).unwrap_or(total);
-        let totals = status.databases(|replica| replica.shard == shard.0).into_iter();
+        let totals = status.databases_of_shards(|id| id == shard.0).into_iter();
         totals
             .map(|(database, (keys, expiring))| (database, (part(keys), part(expiring))))
             .collect()

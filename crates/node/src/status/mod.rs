@@ -173,14 +173,15 @@ impl Status {
         Self::sum_databases(counted.map(|it| (it.keys, it.expiring_keys, &it.databases)))
     }
 
-    /// The same for the whole cluster. Shards without a replica here count by their last report.
-    pub(crate) fn all_databases(&self) -> BTreeMap<u8, (u64, u64)> {
-        let own = self.data_replicas().map(|it| (it.keys, it.expiring_keys, &it.databases));
-        let others = self
-            .health
-            .shards
-            .iter()
-            .filter(|it| self.replicas.iter().all(|own| own.shard != it.id));
+    /// The same for these shards. Shards without a replica here count by their last report.
+    pub(crate) fn databases_of_shards(
+        &self,
+        is_counted: impl Fn(u32) -> bool,
+    ) -> BTreeMap<u8, (u64, u64)> {
+        let is_remote = |shard: u32| self.replicas.iter().all(|own| own.shard != shard);
+        let own = self.data_replicas().filter(|it| is_counted(it.shard));
+        let own = own.map(|it| (it.keys, it.expiring_keys, &it.databases));
+        let others = self.health.shards.iter().filter(|it| is_counted(it.id) && is_remote(it.id));
         Self::sum_databases(own.chain(others.map(|it| (it.keys, it.details.0, &it.details.1))))
     }
 
@@ -415,4 +416,18 @@ pub struct IndexBuildStatus {
     pub percent: u8,
     /// Whether the build waits for memory.
     pub is_paused: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ShardHealth;
+
+    #[test]
+    fn shard_without_a_local_replica_counts_by_its_report() {
+        let report = |id, keys| ShardHealth { id, keys, ..ShardHealth::default() };
+        let mut status = Status::default();
+        status.health.shards.extend([report(1, 5), report(2, 7)]);
+        assert_eq!(status.databases_of_shards(|id| id == 2), BTreeMap::from([(0, (7, 0))]));
+    }
 }

@@ -1,9 +1,10 @@
 //! `INFO`: the node in Redis's `field:value` lines, for people, clients and monitors.
 //!
 //! The reply includes only the fields that the node can report truthfully. `# Keyspace` counts the
-//! keys of this node's own replicas. The cluster port counts only this node's slots, so the sum
-//! over all primaries is the total; the plain port counts all local replicas. A node that
-//! cluster clients see as a replica counts the slots of its primary (`shards/primaries.rs`).
+//! keys of this node's own replicas, and those of other shards by their leaders' reports. The plain
+//! port counts all shards. The cluster port counts only this node's slots, so the sum over all
+//! primaries is the total. A node that cluster clients see as a replica counts the slots of its
+//! primary (`shards/primaries.rs`).
 //!
 //! The client's own node answers from its [`View`], and asks no other node. Names and formats are
 //! those of Redis wherever Redis has the field, since programs parse them. `ROLE` is here too,
@@ -387,7 +388,7 @@ fn sentinel(inputs: &Inputs<'_>, lines: &mut Lines) {
 /// One line for each database. The module's head says which keys each port counts.
 fn keyspace(inputs: &Inputs<'_>, lines: &mut Lines) {
     let databases = match inputs.port_kind {
-        PortKind::Plain => inputs.status.all_databases(),
+        PortKind::Plain => inputs.status.databases_of_shards(|_| true),
         _ => inputs.view.announced_keys(inputs.status),
     };
     for (database, (keys, expires)) in databases {
