@@ -97,13 +97,16 @@ impl Primaries<'_> {
 
     /// The shards whose keys this node counts for cluster clients, with the slots that count. Keys
     /// that are pinned to a shard have slots of other shards, and count at its first primary.
+    ///
+    /// A shard with only pinned keys counts at the primary of slot 0. That shard's leader may have
+    /// no slots, and then no client asks the leader.
     pub(super) fn counted_slots(&self, cx: &Context) -> Vec<(ShardId, SlotSet)> {
         let primaries = self.primaries(cx);
         let listed = self.listed_primary(cx);
         let mut counted = Vec::new();
         for &shard in &cx.data_shards {
             let ranges = || primaries.iter().copied().filter(|range| range.shard == shard);
-            let first = ranges().next().map(|it| it.node).or(self.announced_leader(cx, shard));
+            let first = ranges().next().or(primaries.first().copied()).map(|range| range.node);
             // The first primary counts all slots but those of the shard's other primaries.
             let slots = if first == Some(listed) {
                 slots_of(ranges().filter(|range| range.node != listed)).complement()
@@ -193,4 +196,37 @@ fn is_meant_as_primary(cx: &Context, node: NodeId) -> bool {
 
 fn slots_of(shares: impl Iterator<Item = Share>) -> SlotSet {
     SlotSet::from_ranges(&shares.map(|share| (share.first, share.last)).collect::<Vec<_>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_shard::SLOTS;
+
+    use super::*;
+    use crate::testing::{Host, PEER};
+
+    const OWN_SHARD: ShardId = ShardId(1);
+    const PEER_SHARD: ShardId = ShardId(2);
+
+    /// The shards that a node counts, each with its number of slots, if `owner` has all slots. The
+    /// node and its peer each lead one shard.
+    fn counted_shards(owner: ShardId) -> Vec<(ShardId, usize)> {
+        let mut host = Host::with_shards(1, None, BTreeMap::new());
+        host.ask("SET key value");
+        let cx = &mut host.node.cx;
+        let mut placement = cx.members.shards[1].clone();
+        placement.voters = vec![PEER];
+        cx.members.shards.push(placement);
+        cx.data_shards.push(PEER_SHARD);
+        cx.map = Some(SlotMap::from_owners(1, |_| Some(owner)));
+        let counted = host.node.shards.counted_slots(&host.node.cx);
+        counted.iter().map(|(shard, slots)| (*shard, slots.len())).collect()
+    }
+
+    #[test]
+    fn shard_without_slots_counts_only_at_the_primary_of_slot_0() {
+        let all = usize::from(SLOTS);
+        assert_eq!(counted_shards(OWN_SHARD), [(OWN_SHARD, all), (PEER_SHARD, all)]);
+        assert_eq!(counted_shards(PEER_SHARD), []);
+    }
 }
