@@ -512,6 +512,25 @@ fn a_collection_keeps_its_expiry_when_it_becomes_a_tree() {
 }
 
 #[test]
+fn read_of_a_due_hash_waits_also_after_a_read_without_keys() {
+    let mut single = Single::new();
+    // These keys use up the purge, so the hash keeps its expired field.
+    for n in 0..1_000 {
+        single.line(&format!("SET key:{n} v PXAT 5000"));
+    }
+    single.line("HSET hash a 1 b 2");
+    single.line("HPEXPIREAT hash 5001 FIELDS 1 a");
+    single.line("HPEXPIREAT hash 5005 FIELDS 1 b");
+    single.tick(5_001);
+    let size = ArgsBuf::from_slices(&[b"DBSIZE"]);
+    let field = ArgsBuf::from_slices(&[b"HGET", b"hash", b"b"]);
+    let mut expiring = single.machine.expiring_by(5_010);
+    assert!(expiring.is_read_by(field.as_args()));
+    _ = expiring.is_read_by(size.as_args());
+    assert!(expiring.is_read_by(field.as_args()), "the answer for DBSIZE says nothing of a hash");
+}
+
+#[test]
 fn a_mass_expiry_is_purged_over_several_entries_and_never_shows() {
     let mut single = Single::new();
     for n in 0..1_000 {

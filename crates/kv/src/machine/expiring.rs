@@ -19,23 +19,25 @@ pub struct Expiring<'a> {
     applied_ms: u64,
     /// The leader's reading of the same clock.
     leader_ms: u64,
-    /// Whether any such key exists, computed lazily: the check visits each slot with keys that wait
-    /// to be purged.
+    /// Whether any key is due by the leader's clock. That key may have expired by the applied clock
+    /// already, and only await a purge.
+    has_due_key: bool,
+    /// The answer for commands without keys, computed lazily: the check visits each slot with keys
+    /// that wait to be purged. Commands with keys must not use this answer: the expiry index lists
+    /// a hash only under its earliest time, so an unpurged field hides the later times.
     any: Option<bool>,
 }
 
 impl<'a> Expiring<'a> {
     pub(crate) fn new(keyspace: &'a Keyspace, applied_ms: u64, leader_ms: u64) -> Self {
-        let due = keyspace.next_expiry_ms().is_some_and(|at| at <= leader_ms);
-        // A key that is due may have expired by the applied clock already, and only await a purge.
-        let any = if due { None } else { Some(false) };
-        Self { keyspace, applied_ms, leader_ms, any }
+        let has_due_key = keyspace.next_expiry_ms().is_some_and(|at| at <= leader_ms);
+        Self { keyspace, applied_ms, leader_ms, has_due_key, any: None }
     }
 
     /// Whether a read touches one of these keys, or a hash with such a field. A command without
     /// keys touches all keys.
     pub fn is_read_by(&mut self, args: Args<'_>) -> bool {
-        if self.any == Some(false) {
+        if !self.has_due_key {
             return false;
         }
         // An unknown or malformed command gets an error, whatever the keys.
