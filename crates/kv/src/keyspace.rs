@@ -97,7 +97,7 @@ use self::totals::Totals;
 use crate::hashing::{KeyHasher, hash_words};
 use crate::scope::SlotSet;
 use crate::values::hash::first_expiry_ms;
-use crate::values::{Collection, Form, Hash, Kind, Large, Owned, Value, packed};
+use crate::values::{Collection, Form, Kind, Large, Owned, Value, packed};
 
 /// No key has expired at this time, so a lookup also finds the keys that wait for a purge.
 pub(crate) const BEFORE_ANY_EXPIRY_MS: u64 = 0;
@@ -501,7 +501,7 @@ impl Keyspace {
     ) -> Result<(), WrongKind> {
         let hash = self.hasher.hash(key);
         let found = self.slots.get(at).and_then(|table| table.locate(hash, key));
-        let found = found.filter(|(_, item)| !item.is_expired(now_ms));
+        let found = found.filter(|(_, item)| !expiry::is_absent(&self.hasher, item, now_ms));
         let (packed, expires_at_ms) = match found.map(|(at, item)| (at, item, item.content())) {
             None => (packed::empty(T::KIND), None),
             Some((_, item, Value::Packed(kind, packed))) if T::takes(kind) => {
@@ -592,7 +592,7 @@ impl Keyspace {
         let Some(item) = self.slots.get(at).and_then(|table| table.find(hash, key)) else {
             return false;
         };
-        let existed = !item.is_expired(now_ms);
+        let existed = !expiry::is_absent(&self.hasher, &item, now_ms);
         self.change(at, |mut change| change.remove_item(hash, key));
         existed
     }
@@ -668,9 +668,7 @@ impl Keyspace {
         }
         let value = item.content();
         // A hash whose fields have all expired is absent, like any empty collection.
-        if value.kind() == Some(Kind::ExpiringHash)
-            && Hash::of(&self.hasher, value, now_ms).is_some_and(|hash| hash.len() == 0)
-        {
+        if expiry::has_only_expired_fields(&self.hasher, value, now_ms) {
             return None;
         }
         Some(Entry { value, expires_at_ms: item.expires_at_ms() })

@@ -355,6 +355,7 @@ impl Machine {
     /// Appends the reply of `CLUSTER GETKEYSINSLOT`.
     #[doc(hidden)]
     pub fn list_slot_keys(&self, slot: Slot, count: usize, out: &mut Vec<u8>) {
+        crate::level::set_level(self.state.context.level);
         whole::keys_in_slot(&self.state.keyspace, (slot, count), self.clock_ms, out);
     }
 

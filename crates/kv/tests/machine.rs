@@ -530,6 +530,31 @@ fn read_of_a_due_hash_waits_also_after_a_read_without_keys() {
     assert!(expiring.is_read_by(field.as_args()), "the answer for DBSIZE says nothing of a hash");
 }
 
+/// A machine whose next entries find `hash` stored, with its only field expired.
+fn with_unpurged_hash() -> Single {
+    let mut single = Single::new();
+    // These keys use up the purge.
+    for n in 0..2_000 {
+        single.line(&format!("SET key:{n} v PXAT 5000"));
+    }
+    single.line("HSET hash a 1");
+    single.line("PEXPIREAT hash 9000");
+    single.line("HPEXPIREAT hash 5001 FIELDS 1 a");
+    single.tick(5_001);
+    single
+}
+
+#[test]
+fn hash_with_only_expired_fields_is_absent_before_its_purge() {
+    assert_eq!(with_unpurged_hash().line("DEL hash"), ":0");
+    assert_eq!(with_unpurged_hash().line("SADD hash member"), ":1");
+    assert_eq!(with_unpurged_hash().line("KEYS *"), "*0");
+
+    let mut single = with_unpurged_hash();
+    assert_eq!(single.line("HSET hash b 2"), ":1");
+    assert_eq!(single.read("PEXPIRETIME hash"), ":-1", "a new hash inherits no expiry");
+}
+
 #[test]
 fn a_mass_expiry_is_purged_over_several_entries_and_never_shows() {
     let mut single = Single::new();

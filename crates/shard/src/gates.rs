@@ -223,6 +223,9 @@ gates! {
     /// The digest of a string, and the entries that a command reads, delivers or claims in a
     /// stream, count towards a script's limit of work.
     CountedScans = 5,
+    /// A hash whose fields have all expired is absent before its purge also for deletions, edits of
+    /// collections and listings of keys.
+    ExpiredHashes = 5,
 }
 
 impl Gate {

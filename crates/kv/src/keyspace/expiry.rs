@@ -18,10 +18,13 @@
 //! - Each removal becomes a `DEL` or `HDEL` for the *feeds*, the readers of the shard's changes
 //!   (`feeds.rs`). A Redis replica removes no expired key by itself.
 
+use flotilla_shard::Gate;
+
 use super::item::ItemView;
 use super::{BEFORE_ANY_EXPIRY_MS, Keyspace, LockedKey, TableId};
 use crate::hashing::KeyHasher;
-use crate::values::{Hash, HashEdit};
+use crate::level::is_gate_open;
+use crate::values::{Hash, HashEdit, Kind, Value};
 
 /// Maximum number of expired fields that one purge step removes from a hash. The limit bounds the
 /// work of an entry. Replicas must agree on the number, since it decides which fields remain.
@@ -202,4 +205,20 @@ impl Keyspace {
             self.slots.get(at).is_some_and(|table| table.expires_between(from_ms, to_ms))
         })
     }
+}
+
+/// Whether the running command must treat a stored key as absent at `now_ms`.
+#[inline]
+pub(super) fn is_absent(hasher: &KeyHasher, item: &ItemView<'_>, now_ms: u64) -> bool {
+    if item.is_expired(now_ms) {
+        return true;
+    }
+    is_gate_open(Gate::ExpiredHashes) && has_only_expired_fields(hasher, item.content(), now_ms)
+}
+
+/// Whether a value is a hash whose fields have all expired at `now_ms`.
+#[inline]
+pub(super) fn has_only_expired_fields(hasher: &KeyHasher, value: Value<'_>, now_ms: u64) -> bool {
+    value.kind() == Some(Kind::ExpiringHash)
+        && Hash::of(hasher, value, now_ms).is_some_and(|hash| hash.len() == 0)
 }

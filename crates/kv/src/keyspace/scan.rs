@@ -23,6 +23,7 @@
 use flotilla_shard::{Gate, SLOTS, Slot};
 
 use super::Keyspace;
+use super::expiry::is_absent;
 use super::item::ItemView;
 use super::slot_table::{PREFIX_BITS, PREFIX_TAIL, SlotTable};
 use super::sub_table::SubTable;
@@ -253,7 +254,7 @@ impl Keyspace {
             (one.0, one.1.key()).cmp(&(other.0, other.1.key()))
         };
         let (_, &mut (_, item), _) = items.select_nth_unstable_by(position, by_hash);
-        (!item.is_expired(now_ms)).then(|| item.key())
+        (!is_absent(&self.hasher, &item, now_ms)).then(|| item.key())
     }
 
     /// The least key that is not expired at `now_ms`, in the first slot with such a key. Every
@@ -261,7 +262,8 @@ impl Keyspace {
     pub(crate) fn first_key(&self, database: u8, slots: &SlotSet, now_ms: u64) -> Option<&[u8]> {
         self.tables_of(database, slots).find_map(|table| {
             let parts = table.parts().flat_map(SubTable::iter);
-            parts.filter(|item| !item.is_expired(now_ms)).map(|item| item.key()).min()
+            let live = parts.filter(|item| !is_absent(&self.hasher, item, now_ms));
+            live.map(|item| item.key()).min()
         })
     }
 
@@ -299,7 +301,8 @@ impl Walk<'_> {
                 if last.is_some_and(|last| hash > last) {
                     break;
                 }
-                if !item.is_expired(self.now_ms) && !(self.visit)(item.key(), item.content()) {
+                let is_live = !is_absent(self.hasher, &item, self.now_ms);
+                if is_live && !(self.visit)(item.key(), item.content()) {
                     self.left = 0;
                     if self.is_stable {
                         last = Some(hash | self.tail);
