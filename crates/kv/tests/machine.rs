@@ -511,13 +511,18 @@ fn a_collection_keeps_its_expiry_when_it_becomes_a_tree() {
     assert_eq!(single.read("PEXPIRETIME set"), ":5000");
 }
 
-#[test]
-fn read_of_a_due_hash_waits_also_after_a_read_without_keys() {
+/// A machine with so many keys due at 5,000 ms that the next purges reach no later expiry.
+fn with_busy_purge() -> Single {
     let mut single = Single::new();
-    // These keys use up the purge, so the hash keeps its expired field.
-    for n in 0..1_000 {
+    for n in 0..2_000 {
         single.line(&format!("SET key:{n} v PXAT 5000"));
     }
+    single
+}
+
+#[test]
+fn read_of_a_due_hash_waits_also_after_a_read_without_keys() {
+    let mut single = with_busy_purge();
     single.line("HSET hash a 1 b 2");
     single.line("HPEXPIREAT hash 5001 FIELDS 1 a");
     single.line("HPEXPIREAT hash 5005 FIELDS 1 b");
@@ -532,11 +537,7 @@ fn read_of_a_due_hash_waits_also_after_a_read_without_keys() {
 
 /// A machine whose next entries find `hash` stored, with its only field expired.
 fn with_unpurged_hash() -> Single {
-    let mut single = Single::new();
-    // These keys use up the purge.
-    for n in 0..2_000 {
-        single.line(&format!("SET key:{n} v PXAT 5000"));
-    }
+    let mut single = with_busy_purge();
     single.line("HSET hash a 1");
     single.line("PEXPIREAT hash 9000");
     single.line("HPEXPIREAT hash 5001 FIELDS 1 a");
