@@ -165,7 +165,7 @@ pub struct Spec {
     pub complexity: &'static str,
     /// The quantity to which the work of one call is proportional.
     pub cost: Cost,
-    /// Estimates the work that certain arguments add to the command's `cost`.
+    /// Estimates the work that certain arguments add to the `cost` of a command with one key.
     pub(crate) work_by_options: Option<WorkFn>,
     /// The bytes that a JSON write reads in a match of its path, if one walk is not enough.
     pub(crate) bytes_in_match: Option<fn(Args<'_>, flotilla_json::Node<'_>) -> usize>,

@@ -20,6 +20,7 @@ use crate::args::Args;
 use crate::command::{Cost, Family, Flag, Merge, Role, Route, Spec, entry_of};
 use crate::commands::generic::whole::DRAW_ELEMENTS;
 use crate::commands::json::estimate;
+use crate::commands::stream::reading;
 use crate::entry::{Chunk, EntryView};
 use crate::execute::home_call::{commands_of, is_long_call};
 use crate::execute::options::Comparison;
@@ -210,15 +211,16 @@ impl Machine {
 
     /// The work on a large collection that a command has only with certain arguments.
     fn cost_by_options(&self, spec: &Spec, args: Args<'_>) -> Option<usize> {
-        let work_in = spec.work_by_options?;
-        let work_at = |key| {
+        let value_at = |key: &[u8]| {
             let at = self.state.keyspace.table(slot_of(key), args.database());
-            work_in(args, self.state.keyspace.find(at, key, self.clock_ms)?.value)
+            self.state.keyspace.find(at, key, self.clock_ms).map(|entry| entry.value)
         };
-        if spec.has_one_key() {
-            return work_at(args.get(1)?);
+        if matches!(spec.role, Role::StreamRead | Role::GroupRead) {
+            return reading::work(args, value_at);
         }
-        Some(spec.keys(args).ok()?.filter_map(|(_, key)| work_at(key)).sum())
+        let work_in = spec.work_by_options?;
+        debug_assert!(spec.has_one_key(), "{} has several keys", spec.name);
+        work_in(args, value_at(args.get(1)?)?)
     }
 
     /// The number of elements in the large collections, JSON documents and strings at these keys. A

@@ -308,21 +308,31 @@ pub(super) fn level_of(args: Args<'_>) -> u8 {
     if has_claim(args) { Gate::Redis8Options.level() } else { 0 }
 }
 
-/// Estimates the work of an `XREAD` in one of its streams.
-pub(super) fn xread_work(args: Args<'_>, stream: &StreamTree) -> Option<usize> {
-    Some(XreadArgs::parse(args).ok()?.count.min(stream.entries().len()))
+/// Estimates the work of an `XREAD` or `XREADGROUP` in all its streams. A command may have
+/// thousands of both options and keys, so the options are parsed once.
+pub(crate) fn work<'a>(
+    args: Args<'_>,
+    value_at: impl Fn(&[u8]) -> Option<Value<'a>>,
+) -> Option<usize> {
+    let parsed = XreadArgs::parse(args).ok()?;
+    let works = parsed.streams().filter_map(|(key, _, id)| {
+        let stream = stream_of(value_at(key)?)?;
+        match parsed.group() {
+            None => Some(parsed.count.min(stream.entries().len())),
+            Some(_) => xreadgroup_work(parsed, stream, id),
+        }
+    });
+    Some(works.sum())
 }
 
 /// Estimates the work of an `XREADGROUP` in one of its streams: the deliveries, and the index by
 /// delivery time, which a group gets at its first `CLAIM`.
-pub(super) fn xreadgroup_work(args: Args<'_>, stream: &StreamTree) -> Option<usize> {
-    let parsed = XreadArgs::parse(args).ok()?;
+fn xreadgroup_work(parsed: XreadArgs<'_>, stream: &StreamTree, id: &[u8]) -> Option<usize> {
     let group = stream.group(parsed.group()?)?;
     let indexed = if parsed.min_idle_ms.is_some() { group.indexing_work() } else { 0 };
     let mut deliveries = parsed.new_max(stream.entries(), group);
-    // With several streams, any of the ids may be that of this stream.
     let (_, keys) = parsed.keys;
-    if keys > 1 || parsed.streams().any(|(.., id)| id != b">") {
+    if keys > 1 || id != b">" {
         deliveries = deliveries.max(parsed.redelivered_max(group));
     }
     Some(indexed + deliveries * DELIVERY_ELEMENTS)

@@ -374,7 +374,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Returns each stream's entries after a given ID, optionally blocking for new \
                   ones.",
         syntax: "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
-        work_by_options: Some(|args, value| reading::xread_work(args, stream_of(value)?)),
         run: Run::Read(reading::xread),
         role: Role::StreamRead,
         ..READ_MANY
@@ -389,7 +388,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
                   blocking for new ones, or returns the consumer's pending entries.",
         syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] \
                  [NOACK] STREAMS key [key ...] id [id ...]",
-        work_by_options: Some(|args, value| reading::xreadgroup_work(args, stream_of(value)?)),
         difference: "Returns at most 62,500 entries per stream and about 32 MiB per call. A \
                      cross-shard read returns up to about 32 MiB per stream. A cross-shard script, \
                      or a cross-shard transaction with other keys, copies the entire streams \
