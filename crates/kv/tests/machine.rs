@@ -714,3 +714,10 @@ fn estimate_of_many_streams_and_options_takes_linear_time() {
         });
     }
 }
+
+#[test]
+fn estimate_of_many_json_paths_takes_linear_time() {
+    let mut single = Single::new();
+    assert_eq!(single.line(&format!("JSON.SET k $ [{}1]", "1,".repeat(50_000))), "+OK");
+    assert_linear_estimate(&single.machine, |keys| format!("JSON.MSET{}", " k $ 1".repeat(keys)));
+}

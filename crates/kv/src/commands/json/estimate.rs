@@ -35,6 +35,8 @@ pub(crate) fn of_command(spec: &Spec, args: Args<'_>, keyspace: &Keyspace, now_m
     let mut dry_run = Budget::for_bytes(DRY_RUN_BYTES_MAX).at_most(DRY_RUN_BYTES_MAX);
     let mut whole_bytes = 0;
     let mut path_bytes = 0;
+    // The keys are in order, so one pass over the arguments finds all their paths.
+    let mut words = args.iter().enumerate();
     for (index, key) in spec.keys(args).into_iter().flatten() {
         let entry = keyspace.find(keyspace.table(slot_of(key), args.database()), key, now_ms);
         let Some(document) = entry.and_then(|entry| json_of(entry.value)) else { continue };
@@ -42,7 +44,7 @@ pub(crate) fn of_command(spec: &Spec, args: Args<'_>, keyspace: &Keyspace, now_m
         let has_one_path = spec.is_write() || args.len() <= index + 2;
         let mut tried = None;
         if matches!(document, Stored::Pieces(_)) && has_one_path && !feeds_get_value {
-            let path = args.get(index + 1).unwrap_or(ROOT);
+            let path = words.find(|&(at, _)| at > index).map_or(ROOT, |(_, word)| word);
             tried = bytes_along(path, document, spec, args, &mut dry_run);
         }
         match tried {
