@@ -135,6 +135,7 @@ impl Machine {
         match spec.cost {
             Cost::Paths if grown > 0 => estimate::of_whole_documents(spec, args, grown),
             Cost::Values => grown,
+            _ if spec.role == Role::StreamRead => grown,
             _ => 0,
         }
     }
@@ -241,7 +242,7 @@ impl Machine {
 
 /// Whether a command may go through the whole collections or documents at its keys.
 fn scans_values(spec: &Spec) -> bool {
-    matches!(spec.cost, Cost::Values | Cost::Paths)
+    matches!(spec.cost, Cost::Values | Cost::Paths) || spec.role == Role::StreamRead
 }
 
 /// Whether a command may extend the string at its key up to an offset, as `SETRANGE` does.
@@ -441,6 +442,38 @@ mod tests {
             let machine = &mut machine_with_100_pending_and_100_new();
             assert_eq!(work_within(machine, 4, line, work - 1), Some(0), "{line}");
         }
+    }
+
+    #[test]
+    fn estimate_of_a_stream_read_follows_its_ids() {
+        let machine = &mut Machine::new(1, &[]);
+        (1..=200).for_each(|ms| run(machine, &format!("XADD k {ms}-0 f v")));
+        run(machine, "XGROUP CREATE k g 0");
+        run(machine, "XREADGROUP GROUP g c STREAMS k >");
+        run(machine, "XGROUP CREATE k late 100");
+        for (line, work) in [
+            ("XREAD BLOCK 0 STREAMS k $", 0),
+            ("XREAD STREAMS k 200-0", 0),
+            ("XREAD STREAMS k +", 1),
+            ("XREAD STREAMS {k}none k k 0 150 $", 50),
+            ("XREADGROUP GROUP g c STREAMS k >", 0),
+            ("XREADGROUP GROUP g c STREAMS k k > >", 0),
+            ("XREADGROUP GROUP g c STREAMS k k > 0", 3_200),
+            ("XREADGROUP GROUP late c STREAMS k k > 0", 3_200),
+        ] {
+            let args = command(line);
+            assert_eq!(machine.cost_of(args.as_args()), args.as_args().len() + work, "{line}");
+            assert_eq!(work_within(machine, 5, line, 50_000), Some(work as u64), "{line}");
+        }
+    }
+
+    #[test]
+    fn many_xreads_of_entries_that_their_entry_adds_are_heavy() {
+        let machine = &mut Machine::new(1, &[]);
+        run(machine, "XADD k 1-0 f v");
+        let add = format!("XADD k 2-0{}", " f v".repeat(500));
+        assert!(machine.is_heavy(&entry(&add, "XREAD STREAMS k 1-0", 500), 50_000));
+        assert!(!machine.is_heavy(&entry(&add, "XREAD STREAMS k 1-0", 5), 50_000));
     }
 
     #[test]

@@ -318,11 +318,17 @@ pub(crate) fn work<'a>(
     let works = parsed.streams().filter_map(|(key, _, id)| {
         let stream = stream_of(value_at(key)?)?;
         match parsed.group() {
-            None => Some(parsed.count.min(stream.entries().len())),
+            None => xread_work(parsed, stream.entries(), id),
             Some(_) => xreadgroup_work(parsed, stream, id),
         }
     });
     Some(works.sum())
+}
+
+/// Estimates the work of an `XREAD` in one of its streams; `None` if the command will fail.
+fn xread_work(parsed: XreadArgs<'_>, entries: &Entries, id: &[u8]) -> Option<usize> {
+    let start = start_of(Some(entries), id).ok()?;
+    Some(parsed.count.min(entries.len() - entries.position_after(start)))
 }
 
 /// Estimates the work of an `XREADGROUP` in one of its streams: the deliveries, and the index by
@@ -330,11 +336,15 @@ pub(crate) fn work<'a>(
 fn xreadgroup_work(parsed: XreadArgs<'_>, stream: &StreamTree, id: &[u8]) -> Option<usize> {
     let group = stream.group(parsed.group()?)?;
     let indexed = if parsed.min_idle_ms.is_some() { group.indexing_work() } else { 0 };
-    let mut deliveries = parsed.new_max(stream.entries(), group);
+    let new = parsed.new_max(stream.entries(), group);
     let (_, keys) = parsed.keys;
-    if keys > 1 || id != b">" {
-        deliveries = deliveries.max(parsed.redelivered_max(group));
-    }
+    let deliveries = match id {
+        b">" => new,
+        // The command may name the stream twice, and redeliver the entries that it has delivered.
+        _ if keys > 1 => new + parsed.redelivered_max(group),
+        // The highest id stands for `>`.
+        _ => new.max(parsed.redelivered_max(group)),
+    };
     Some(indexed + deliveries * DELIVERY_ELEMENTS)
 }
 
@@ -410,17 +420,7 @@ pub(crate) fn xread(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     let mut starts = Vec::new();
     for (key, _, id) in parsed.streams() {
         let entries = call.stream(key)?.map(StreamTree::entries);
-        let last_id = || entries.map_or(StreamId::ZERO, |entries| entries.head().last_id);
-        starts.push(match id {
-            b"$" => last_id(),
-            // The last existing entry, or else the next one to arrive.
-            b"+" => {
-                let top_id = entries.and_then(Entries::top_id);
-                top_id.and_then(StreamId::previous).unwrap_or_else(last_id)
-            }
-            b">" => return Err(NEW_OF_XREAD),
-            _ => strict_id(id)?,
-        });
+        starts.push(start_of(entries, id)?);
     }
     let mut total = 0;
     let mut reply = Reply::new(call.args);
@@ -444,6 +444,21 @@ pub(crate) fn xread(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     }
     reply.finish(out);
     Ok(())
+}
+
+/// The id after which an `XREAD` with the argument `id` reads a stream.
+fn start_of(entries: Option<&Entries>, id: &[u8]) -> Result<StreamId, Failure> {
+    let last_id = || entries.map_or(StreamId::ZERO, |entries| entries.head().last_id);
+    match id {
+        b"$" => Ok(last_id()),
+        // The last existing entry, or else the next one to arrive.
+        b"+" => {
+            let top_id = entries.and_then(Entries::top_id);
+            Ok(top_id.and_then(StreamId::previous).unwrap_or_else(last_id))
+        }
+        b">" => Err(NEW_OF_XREAD),
+        _ => strict_id(id),
+    }
 }
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time]
