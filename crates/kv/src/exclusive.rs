@@ -208,7 +208,8 @@ impl<'a> LockedKeys<'a> {
         }
         self.fetch_remote(state, &keys)?;
 
-        // `SORT` finds further keys in its data.
+        // `SORT` finds further keys in its data. If they are too many, the caller's own search
+        // for them refuses the command.
         let database = args.database();
         let further = pattern_keys(state, args, self.now_ms, usize::MAX).into_iter().flatten();
         let further: Vec<Key> = further.map(|name| Key { database, name }).collect();

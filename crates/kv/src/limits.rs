@@ -55,6 +55,14 @@ pub(crate) const WORK_MAX: usize = 100_000_000;
 /// The command fails and changes nothing, as it does on the older nodes of the cluster.
 pub(crate) const SMALL_WORK_MAX: usize = 1_000_000;
 
+/// Keys that the patterns of a `SORT` name, in a script or over several shards.
+///
+/// The command fails and changes nothing. Such a `SORT` first lists a key for each element and
+/// pattern, whatever its `LIMIT`. Each key counts with its element, its pattern and 64 bytes.
+///
+/// Below feature level 5, there is no limit.
+pub(crate) const PATTERN_KEYS_BYTES_MAX: usize = 576 << 20;
+
 /// Keys of a shard for `KEYS` in a transaction that writes.
 ///
 /// `KEYS` fails. Such a command may run on the event loop, and would take longer than an election
@@ -201,6 +209,9 @@ pub const NAME_BYTES_MAX: usize = 1 << 10;
 
 // The longest string fits into a reply, and into the copies of a dry run.
 const _: () = assert!(MAX_VALUE_BYTES < MAX_REPLY_BYTES && MAX_VALUE_BYTES < DRY_RUN_BYTES_MAX);
+
+// A call that lacks the keys of a `SORT` names them in one reply.
+const _: () = assert!(PATTERN_KEYS_BYTES_MAX <= LONG_REPLY_BYTES_MAX);
 
 // A script's messages fit into its reply.
 const _: () = assert!(PUBLISHED_BYTES_MAX <= MAX_REPLY_BYTES);

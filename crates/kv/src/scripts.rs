@@ -46,9 +46,9 @@ pub use calls::{CallCount, CallReport, ScriptCalls};
 pub use needs::{Message, ScriptNeeds, ScriptOutput, ScriptReply};
 pub use node_commands::{is_question, receivers_question};
 pub use notes::ScriptNotes;
-pub(crate) use run::{ELEMENT_WORK, key_in_other_database_at};
+pub(crate) use run::{ELEMENT_WORK, TOO_MANY_PATTERN_KEYS, key_in_other_database_at};
 pub use run::{ScriptAccess, ScriptRun, Stop, key_in_other_database, with_engine};
 #[doc(hidden)]
-pub use run::{ScriptHost, pattern_keys, run_script_with};
+pub use run::{ScriptHost, all_pattern_keys, pattern_keys, run_script_with};
 pub use setting::{Named, ScriptSetting, Subscription, SubscriptionKind};
 pub(crate) use setting::{is_long, is_suspended, level_of_call};

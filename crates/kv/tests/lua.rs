@@ -325,6 +325,28 @@ fn a_long_script_is_undone_and_makes_the_next_entry_heavy_also_after_a_snapshot(
     }
 }
 
+#[test]
+fn sort_that_names_too_many_keys_stops_its_script_from_level_5_on() {
+    // The whole pattern counts, but its field is no part of a key, so level 4 needs little memory.
+    let long = format!("w*->field\0{}", "x".repeat(64 << 10));
+    let sorts = "redis.call('INCR', 'n') \
+                 return redis.pcall('SORT', 'l', 'BY', ARGV[1], 'LIMIT', 0, 1)";
+    let refusal = "-ERR the BY and GET patterns of SORT would name over 576 MiB of keys";
+    for (level, pattern, reply, exists) in [
+        (5, long.as_str(), refusal, ":0 "),
+        (5, "w*->field", "*1 $1 1 ", ":1 "),
+        (4, long.as_str(), "*1 $1 1 ", ":1 "),
+    ] {
+        let mut shard = Shard { version: table_version(level), ..Shard::whole() };
+        shard.ask(&format!("RPUSH l {}", "1 ".repeat(10_000).trim_end()));
+        let mut replies = shard.run(sorts, &["l", "n"], &[pattern]);
+        // A script that meets a limit runs again as a long one, in the next entry.
+        replies.extend(shard.apply(1, &[]));
+        assert!(text(&replies[0]).starts_with(reply), "level {level}: {replies:?}");
+        assert_eq!(shard.ask("EXISTS n"), exists);
+    }
+}
+
 /// These replies and effects are those of commit `708b51f`, whose logs must replay alike.
 #[test]
 fn entries_of_level_1_keep_their_meaning() {

@@ -226,6 +226,8 @@ gates! {
     /// A hash whose fields have all expired is absent before its purge also for deletions, edits of
     /// collections and listings of keys.
     ExpiredHashes = 5,
+    /// A script or a call over several shards refuses a `SORT` whose patterns name too many keys.
+    BoundedPatternKeys = 5,
 }
 
 impl Gate {

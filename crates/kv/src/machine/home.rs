@@ -58,7 +58,8 @@ use crate::keyspace::{BEFORE_ANY_EXPIRY_MS, TableId};
 use crate::limits::SHORT_ELEMENTS_MAX;
 use crate::scope::Scope;
 use crate::scripts::{
-    Attempt, ELEMENT_WORK, SHORT_INSTRUCTIONS_MAX, Stop, is_script, pattern_keys,
+    Attempt, ELEMENT_WORK, SHORT_INSTRUCTIONS_MAX, Stop, TOO_MANY_PATTERN_KEYS, is_script,
+    pattern_keys,
 };
 use crate::transactions::{Prepared, QueuedGroup, State};
 
@@ -220,8 +221,14 @@ impl Execution<'_> {
             return true;
         }
         let keys = pattern_keys(self.state, args, now_ms, elements_max(is_long));
-        // The search for the keys of `SORT` has reached the limit. In a long call, the command
-        // itself then gives the error.
+        // The search for the keys of `SORT` has reached a limit. The command must not run, since it
+        // would take the keys of other shards for absent.
+        if keys.is_none() && Gate::BoundedPatternKeys.is_open(self.state.context.level) {
+            encode::error(out, TOO_MANY_PATTERN_KEYS);
+            self.state.context.note_script(take_work() * ELEMENT_WORK);
+            return false;
+        }
+        // Earlier levels have only the limit on work, whose error the command of a long call gives.
         let Some(keys) = keys else { return is_long && self.write_anywhere(args, true, out) };
         // A key that is locked, or belongs to another shard and was not lent, fails the attempt.
         for key in keys {

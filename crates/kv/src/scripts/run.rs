@@ -73,6 +73,9 @@ const TOO_MUCH_GROWTH: &str = "ERR script stopped: it added more than 2 GiB of d
 
 const TOO_MUCH_PUBLISHED: &str = "ERR script stopped: it published more than 64 MiB";
 
+pub(crate) const TOO_MANY_PATTERN_KEYS: &str = "ERR the BY and GET patterns of SORT would name \
+    over 576 MiB of keys: sort fewer elements, or use fewer or shorter patterns";
+
 /// The initial size of the buffers for a script's commands and for their replies. Buffers that have
 /// not grown serve the next script.
 const BUFFER_BYTES: usize = 512;
@@ -483,10 +486,19 @@ impl<'a, 'b> Runner<'a, 'b> {
             // Other shards have done the work.
         } else if spec.has_keys() {
             // The search for the keys of patterns counts as work, wherever the keys are.
-            if self.access.checks_keys() || spec.reads_pattern_keys(buffer.as_args()) {
-                self.admit_keys(spec, buffer.as_args());
+            let args = buffer.as_args();
+            let admitted = if self.access.checks_keys() || spec.reads_pattern_keys(args) {
+                self.admit_keys(spec, args)
+            } else {
+                Ok(())
+            };
+            match admitted {
+                Ok(()) => self.execute_keyed(spec, args, &mut out),
+                Err(text) => {
+                    encode::error(&mut out, text);
+                    self.limit_error = Some(text.to_owned());
+                }
             }
-            self.execute_keyed(spec, buffer.as_args(), &mut out);
         } else {
             if Gate::ScriptBudgets.is_open(self.host.level) && spec.cost == Cost::Shard {
                 elements = self.host.state.keyspace.len();
@@ -564,8 +576,8 @@ impl<'a, 'b> Runner<'a, 'b> {
         self.host.state.context.level
     }
 
-    /// Requests access to all keys that a command uses.
-    fn admit_keys(&mut self, spec: &Spec, args: Args<'_>) {
+    /// Requests access to all keys that a command uses. Fails if they are too many to list.
+    fn admit_keys(&mut self, spec: &Spec, args: Args<'_>) -> Result<(), &'static str> {
         let database = args.database();
         for (_, key) in spec.keys_at(args, self.entry_level()).into_iter().flatten() {
             self.admit(database, key);
@@ -574,11 +586,11 @@ impl<'a, 'b> Runner<'a, 'b> {
             self.admit(database, key);
         }
         if spec.reads_pattern_keys(args) {
-            let keys = pattern_keys(self.host.state, args, self.host.now_ms, usize::MAX);
-            for key in keys.into_iter().flatten() {
+            for key in all_pattern_keys(self.host.state, args, self.host.now_ms)? {
                 self.admit(database, &key);
             }
         }
+        Ok(())
     }
 
     /// Reports a key that the script uses, unless every key is available.
@@ -639,7 +651,7 @@ impl<'a, 'b> Runner<'a, 'b> {
 }
 
 /// The keys that a command names by patterns; `None` if their search would process more than
-/// `elements` elements.
+/// `elements` elements, or their list would be too large.
 pub fn pattern_keys(
     state: &ShardState,
     args: Args<'_>,
@@ -651,6 +663,25 @@ pub fn pattern_keys(
     }
     set_level(state.context.level);
     with_limit(elements, || sort::named_keys(&state.keyspace, args, now_ms))
+}
+
+/// Like [`pattern_keys`], under the full limits.
+///
+/// # Errors
+/// The keys are too many to list. The command must then get this error and not run, since it would
+/// take the keys of other shards for absent.
+#[doc(hidden)]
+pub fn all_pattern_keys(
+    state: &ShardState,
+    args: Args<'_>,
+    now_ms: u64,
+) -> Result<Vec<Vec<u8>>, &'static str> {
+    match pattern_keys(state, args, now_ms, usize::MAX) {
+        Some(keys) => Ok(keys),
+        None if Gate::BoundedPatternKeys.is_open(state.context.level) => Err(TOO_MANY_PATTERN_KEYS),
+        // Earlier levels have only the limit on work, at which the command itself fails.
+        None => Ok(Vec::new()),
+    }
 }
 
 /// The key of another database that a command writes: `COPY` with `DB`, and `MOVE`.

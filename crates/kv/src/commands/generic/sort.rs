@@ -19,19 +19,23 @@ use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work, reply_max, work_max};
 use crate::keyspace::{Entry, Keyspace};
-use crate::limits::SMALL_WORK_MAX;
+use crate::level::is_gate_open;
+use crate::limits::{PATTERN_KEYS_BYTES_MAX, SMALL_WORK_MAX};
 use crate::parse::double::parse_weight;
 use crate::parse::until_nul;
 use crate::scope::{Scope, SlotSet};
 use crate::values::{Hash, Kind, ListEdit, Set, SortedSet, Value, list};
 use flotilla_resp::encode;
-use flotilla_shard::slot_of;
+use flotilla_shard::{Gate, slot_of};
 
 const NOT_NUMBERS: Failure =
     Failure::Text(b"ERR One or more scores can't be converted into double");
 const FOREIGN_KEY: Failure = Failure::Text(
     b"CROSSSLOT BY or GET of SORT names a key of another shard: use a {tag} that all keys share",
 );
+
+/// The memory of a listed key beside its name: its place in the list, and its allocation.
+const KEY_OVERHEAD_BYTES: usize = 64;
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]
 /// [STORE destination]`
@@ -325,7 +329,8 @@ pub fn may_leave_slot(args: Args<'_>) -> bool {
     })
 }
 
-/// The keys that the patterns of a `SORT` name; `None` if the sorted key is above the work limit.
+/// The keys that the patterns of a `SORT` name; `None` if the sorted key is above the work limit,
+/// or the list would be above [`PATTERN_KEYS_BYTES_MAX`].
 pub(crate) fn named_keys(keyspace: &Keyspace, args: Args<'_>, now_ms: u64) -> Option<Vec<Vec<u8>>> {
     let may_store = true;
     let Ok(order) = Order::parse(args, may_store) else { return Some(Vec::new()) };
@@ -341,12 +346,26 @@ pub(crate) fn named_keys(keyspace: &Keyspace, args: Args<'_>, now_ms: u64) -> Op
     };
     let mut patterns: Vec<&[u8]> = order.by.into_iter().chain(order.get).collect();
     patterns.retain(|pattern| key_of(pattern, b"").is_some());
+    if is_gate_open(Gate::BoundedPatternKeys)
+        && listed_bytes(&elements, &patterns) > PATTERN_KEYS_BYTES_MAX
+    {
+        return None;
+    }
     let named = elements
         .iter()
         .flat_map(|element| patterns.iter().filter_map(move |pattern| key_of(pattern, element)));
     // The client chooses both factors, and a failed reservation would end the process.
     let reserved = elements.len().saturating_mul(patterns.len()).min(SMALL_WORK_MAX);
     Some(collect_reserving(reserved, named.map(|(key, _)| key)))
+}
+
+/// The size of a list with one key for each element and pattern.
+fn listed_bytes(elements: &[Vec<u8>], patterns: &[&[u8]]) -> usize {
+    let element_bytes: usize = elements.iter().map(Vec::len).sum();
+    let pattern_bytes: usize = patterns.iter().map(|it| it.len() + KEY_OVERHEAD_BYTES).sum();
+    let of_elements = element_bytes.saturating_mul(patterns.len());
+    let of_patterns = pattern_bytes.saturating_mul(elements.len());
+    of_elements.saturating_add(of_patterns)
 }
 
 impl SortItem {

@@ -12,10 +12,11 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::exclusive::LockedKeys;
 use flotilla_kv::execute::home_call::Keys;
 use flotilla_kv::scripts::{
-    Message, ScriptAccess, ScriptCall, ScriptHost, ScriptSetting, pattern_keys, run_script_with,
+    Message, ScriptAccess, ScriptCall, ScriptHost, ScriptSetting, all_pattern_keys, run_script_with,
 };
 use flotilla_kv::{Args, KeyEvent, Scope, ShardState, Slot, SlotSet};
 use flotilla_lua::Interrupt;
+use flotilla_resp::encode;
 use flotilla_shard::{SLOTS, SlotMap, slot_of};
 
 use super::exclusive::requests_of;
@@ -193,7 +194,14 @@ impl<'a, 'b> Executor<'a, 'b> {
         }
         // A pattern of `SORT` may find keys that were not borrowed. `admits` records them as
         // missing.
-        for key in pattern_keys(&self.state, args, now_ms, usize::MAX).into_iter().flatten() {
+        let keys = match all_pattern_keys(&self.state, args, now_ms) {
+            Ok(keys) => keys,
+            Err(text) => {
+                encode::error(&mut reply, text);
+                return reply;
+            }
+        };
+        for key in keys {
             self.access.admits(&self.state.keyspace, args.database(), &key);
         }
         let slot = (request.slot != WHOLE_SHARD).then_some(Slot(request.slot));
