@@ -91,13 +91,12 @@ pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<u
             let name = format!("{} ({manner:?} of {copies})", shown(&case.request));
             findings.check(case.spec.name, &name, || {
                 let outcome = first.take().map_or_else(|| large.play(&case, manner, copies), Ok)?;
+                let built_bytes = built_bytes(&outcome, manner, one_reply_bytes);
                 let mut breaches = match manner {
-                    Manner::Transaction => {
-                        judge.transaction_steps(&outcome.cost, outcome.reply_bytes)
-                    }
+                    Manner::Transaction => judge.transaction_steps(&outcome.cost, built_bytes),
                     Manner::Pipeline | Manner::Script => judge.steps(&outcome.cost),
                 };
-                breaches.extend(large.check_peak(&outcome, manner, one_reply_bytes));
+                breaches.extend(large.check_peak(&outcome.cost, built_bytes));
                 let nanos = outcome.cost.cpu_nanos;
                 let noise = GROWN_PIPELINE_NANOS.max(copies * GROWN_REQUEST_NANOS);
                 if !scene.may_grow(case.spec.name, &case.request) && judge.exceeds(nanos, noise) {
@@ -116,6 +115,16 @@ pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<u
             .check("delete", "the deletion", || build(scale.elements)?.check_deletion(judge))?;
     }
     findings.into_result()
+}
+
+/// The size of the replies that a play builds, although the client may get less.
+fn built_bytes(outcome: &Outcome, manner: Manner, one_reply_bytes: usize) -> usize {
+    match manner {
+        Manner::Pipeline => outcome.reply_bytes,
+        Manner::Transaction => outcome.reply_bytes + outcome.replaced_bytes,
+        // A script drops the reply of each command before it builds the next.
+        Manner::Script => one_reply_bytes,
+    }
 }
 
 /// Compares one play at the usual size with the same at ten times that size.
@@ -235,17 +244,9 @@ impl Stage {
         Vec::from_iter(is_wrong.then_some((Rule::Memory, text)))
     }
 
-    /// Checks the peak of a play. A script builds the reply of each command and drops it, so one
-    /// such reply counts, although the client gets none.
-    fn check_peak(
-        &self,
-        outcome: &Outcome,
-        manner: Manner,
-        one_reply_bytes: usize,
-    ) -> Option<Breach> {
-        let reply_bytes =
-            if manner == Manner::Script { one_reply_bytes } else { outcome.reply_bytes };
-        let peak = outcome.cost.peak_bytes;
+    /// Checks the peak of a play that has built replies of this size.
+    fn check_peak(&self, cost: &Cost, reply_bytes: usize) -> Option<Breach> {
+        let peak = cost.peak_bytes;
         let explained = self.scene_bytes.max(SLACK_BYTES) + reply_bytes as i64;
         let text = format!("{} beside a scene of {}", mebibytes(peak), mebibytes(self.scene_bytes));
         (peak > TRANSIENT_COPIES_MAX * explained).then_some((Rule::Memory, text))

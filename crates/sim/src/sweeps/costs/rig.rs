@@ -25,12 +25,16 @@ const WALL_MS: u64 = 1_700_000_000_000;
 const LAST_COMMAND: &str = "end-of-pipeline";
 /// The rig looks at so many bytes at each end of a piece of the replies.
 const SEEN_BYTES: usize = 200;
+/// The error that replaces a reply above its limit begins so. The limit follows, in MiB.
+const TOO_LONG: &str = "-ERR the reply would be longer than ";
 
 /// The outcome of a pipeline.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub(super) cost: Cost,
     pub(super) reply_bytes: usize,
+    /// The limit of a last reply that an error has replaced. The node has built that much in vain.
+    pub(super) replaced_bytes: usize,
     /// The first reply, if that is an error.
     pub(super) error: Option<String>,
     is_complete: bool,
@@ -233,9 +237,33 @@ impl Outcome {
         self.reply_bytes += bytes.len();
         let end = String::from_utf8_lossy(&bytes[bytes.len() - seen..]);
         self.is_complete |= end.contains(LAST_COMMAND);
+        self.replaced_bytes = limit_in(&end).unwrap_or(self.replaced_bytes);
     }
+}
+
+/// The limit that the error for a long reply names, if the text has this error.
+fn limit_in(text: &str) -> Option<usize> {
+    let (mebibytes, _) = text.split_once(TOO_LONG)?.1.split_once(" MiB")?;
+    Some(mebibytes.parse::<usize>().ok()? << 20)
 }
 
 fn now_at(time: Time) -> Now {
     Now { time, wall_ms: WALL_MS + time.0 / MILLI }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
+
+    use super::*;
+
+    #[test]
+    fn only_the_error_for_a_long_reply_counts_as_replaced_bytes() {
+        let mut outcome = Outcome::default();
+        outcome.record(b"+QUEUED\r\n-ERR a value may have at most 16 MiB\r\n");
+        assert_eq!(outcome.replaced_bytes, 0);
+        outcome.record(REPLY_TOO_LONG);
+        outcome.record(LAST_COMMAND.as_bytes());
+        assert_eq!(outcome.replaced_bytes, MAX_REPLY_BYTES);
+    }
 }
