@@ -176,6 +176,9 @@ impl<'a> Serializer<'a> {
 
     /// Writes a hash. Redis and Valkey have different types for a hash with expiring fields.
     fn hash(&mut self, hash: Hash<'_>, out: &mut Vec<u8>) -> Result<u16, Excess> {
+        // The search for the earliest expiry visits all fields, which a first try on the event loop
+        // must not do.
+        self.check_count(hash.len())?;
         let expiry = |field: Element<'_>| hash.expires_at_ms(field.text(&mut [0; 20]));
         let pair = |[field, value]: [Element<'_>; 2], out: &mut Vec<u8>| {
             element(field, out);
@@ -212,6 +215,11 @@ impl<'a> Serializer<'a> {
         Ok(self.server.version())
     }
 
+    /// Fails if a collection has too many entries.
+    fn check_count(&self, count: usize) -> Result<(), Excess> {
+        if count > self.elements_max { Err(Excess::Elements) } else { Ok(()) }
+    }
+
     /// Writes a count, and then the entries, as long as they are within the limits.
     fn each<E>(
         &self,
@@ -220,9 +228,7 @@ impl<'a> Serializer<'a> {
         out: &mut Vec<u8>,
         write: impl Fn(E, &mut Vec<u8>),
     ) -> Result<(), Excess> {
-        if count > self.elements_max {
-            return Err(Excess::Elements);
-        }
+        self.check_count(count)?;
         write::length(count as u64, out);
         for entry in entries {
             write(entry, out);
@@ -236,4 +242,35 @@ impl<'a> Serializer<'a> {
 
 fn element(element: Element<'_>, out: &mut Vec<u8>) {
     write::text(element.text(&mut [0; 20]), out);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::values::hash::HashEdit;
+    use crate::values::{Collection as _, Form, packed};
+
+    #[test]
+    fn hash_above_the_limit_is_refused_before_its_earliest_expiry_is_known() {
+        let hasher = KeyHasher::new(1);
+        let mut hash = HashEdit::open(&hasher, Form::Packed(packed::empty(Kind::Hash)));
+        for field in [b"a", b"b"] {
+            hash.put([field, b"value"]);
+            hash.expire(field, 100);
+        }
+        let attempt = |elements_max| {
+            let has_seen_expiry = Cell::new(false);
+            let wall_ms = |at_ms| {
+                has_seen_expiry.set(true);
+                at_ms
+            };
+            let unlimited = Serializer::unlimited(Server::Redis8, &hasher, 0, &wall_ms);
+            let mut serializer = Serializer { elements_max, ..unlimited };
+            (serializer.hash(hash.view(0), &mut Vec::new()).is_ok(), has_seen_expiry.get())
+        };
+        assert_eq!(attempt(2), (true, true));
+        assert_eq!(attempt(1), (false, false));
+    }
 }
