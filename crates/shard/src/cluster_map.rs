@@ -23,8 +23,8 @@ use crate::{FoundingRecord, Membership};
 /// | 2 | scripts that carry their user's rules, run as jobs and are undone at a limit |
 /// | 3 | scripts that can be killed |
 /// | 4 | shards that refuse to write a key of another shard, and archives with users and settings |
-/// | 5 | the [gates](crate::Gate) of this level |
-pub const FEATURE_LEVEL: u8 = 5;
+/// | 5, 6 | the [gates](crate::Gate) of these levels |
+pub const FEATURE_LEVEL: u8 = 6;
 
 /// The state that all nodes of a cluster agree on. A new field requires a higher feature level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

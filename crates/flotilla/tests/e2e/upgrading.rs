@@ -147,7 +147,7 @@ fn a_cluster_of_up_is_founded_at_the_latest_level() {
     let up = Cluster::of_lanes(4, 2).start();
     let at = format!("127.0.0.1:{}", up.port(1));
     let text = output_of(&["upgrade", "--at", &at]);
-    assert_eq!(text, "feature level 5, the highest that its nodes support\n");
+    assert_eq!(text, "feature level 6, the highest that its nodes support\n");
     let said: i64 = client(up.port(4)).hset("hash", "field", 1).expect("it is known");
     assert_eq!(said, 1);
 }
