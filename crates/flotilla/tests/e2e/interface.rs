@@ -17,6 +17,7 @@ static RELEASED: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(|| {
         include_str!("../fixtures/interface-6b6893b.json"),
         include_str!("../fixtures/interface-1f39582.json"),
         include_str!("../fixtures/interface-b6c83ea.json"),
+        include_str!("../fixtures/interface-f5c0d0a.json"),
     ] {
         let lists: BTreeMap<String, Vec<String>> = serde_json::from_str(text).expect("lists");
         for (kind, names) in lists {

@@ -2,6 +2,7 @@
 
 mod api;
 mod processes;
+mod released;
 #[cfg(feature = "tls")]
 mod tls;
 

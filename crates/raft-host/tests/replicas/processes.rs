@@ -25,11 +25,11 @@ const OPERATIONS_PER_KEY: u64 = 20;
 const PATIENCE: Duration = Duration::from_mins(1);
 
 /// A process that is killed by `SIGKILL` when it is dropped.
-struct Node(Child);
+pub(crate) struct Node(Child);
 
 impl Node {
     /// Runs this test's own program as a node.
-    fn start(root: &Path, port: u16, partitions: &str) -> Self {
+    pub(crate) fn start(root: &Path, port: u16, partitions: &str) -> Self {
         let mut command = Command::new(std::env::current_exe().expect("this program exists"));
         command.args(["--exact", TEST, "--nocapture"]).current_dir(root).stdout(Stdio::null());
         command.env(ARGUMENTS, format!("127.0.0.1 {port} {partitions}"));
@@ -44,7 +44,7 @@ impl Drop for Node {
     }
 }
 
-fn ask(port: u16, request: &str) -> io::Result<String> {
+pub(crate) fn ask(port: u16, request: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.write_all(format!("{request}\n").as_bytes())?;
     let mut reply = String::new();
@@ -52,7 +52,7 @@ fn ask(port: u16, request: &str) -> io::Result<String> {
     Ok(reply.trim_end().to_owned())
 }
 
-fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
+pub(crate) fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !is_done() {
         assert!(Instant::now() < deadline, "waited in vain until {what}");

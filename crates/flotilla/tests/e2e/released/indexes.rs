@@ -1,14 +1,22 @@
-//! The search indexes in the data of 0.4.0, as `tests/fixtures/README.md` describes them.
+//! The search indexes in the data of 0.4.0 and 0.5.0, as `tests/fixtures/README.md` describes them.
+
+use flotilla_shard::Gate;
 
 use crate::support::Network;
 
-/// Asserts that a cluster has the indexes and aliases of exactly these ages, the oldest first.
-pub(super) fn assert_ages(network: &Network, port: u16, ages: &[&str]) {
+/// Asserts that a cluster has the indexes and aliases of exactly these ages, the oldest first, from
+/// the fixture of this feature level.
+pub(super) fn assert_ages(network: &Network, port: u16, level: u8, ages: &[&str]) {
+    let has_plots = Gate::ShapesAndPhonetics.is_open(level);
+    let indexes_per_age = if has_plots { 3 } else { 2 };
     let listed = network.redis(port, &["FT._LIST"]);
-    assert_eq!(listed.lines().count(), 2 * ages.len(), "{listed}");
+    assert_eq!(listed.lines().count(), indexes_per_age * ages.len(), "{listed}");
     for age in ages {
         assert_items(network, port, age);
         assert_pages(network, port, age);
+        if has_plots {
+            assert_plots(network, port, age);
+        }
         let deleted = network.redis(port, &["FT.INFO", &format!("{age}-deleted")]);
         assert!(!deleted.contains("index_name"), "{deleted}");
     }
@@ -43,6 +51,17 @@ fn assert_pages(network: &Network, port: u16, age: &str) {
     // Page 13 has the title "ein Haus" and the tags "A;b".
     assert_eq!(count(network, port, alias, "@n:[13 13] @tags:{A} @title:Hauses"), 1);
     assert_eq!(count(network, port, alias, "@n:[13 13] @tags:{a}"), 0);
+}
+
+fn assert_plots(network: &Network, port: u16, age: &str) {
+    let index = &format!("five-{age}");
+    assert_eq!(count(network, port, index, "@owner:Jon"), 10);
+    assert_eq!(count(network, port, index, "@use:pasture"), 10);
+
+    let search = ["FT.SEARCH", index, "@area:[CONTAINS $point]", "NOCONTENT", "DIALECT", "3"];
+    let point = ["PARAMS", "2", "point", "POINT(7.5 0.5)"];
+    let found = network.redis(port, &[&search[..], &point].concat());
+    assert_eq!(found, format!("1\ndoc:five:{age}:plot:7"));
 }
 
 /// The number of documents that match a query.

@@ -16,7 +16,7 @@ const KEYS: usize = 17;
 #[ignore = "needs root, ip, tar and xz"]
 fn data_of_level_5_opens_in_namespaces() {
     let data = unpack(FIXTURE);
-    let network = Network::new("level-5");
+    let network = Network::new("one-node-5");
     std::thread::scope(|scope| {
         scope.spawn(|| {
             network.enter();

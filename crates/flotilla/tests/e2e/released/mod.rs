@@ -53,8 +53,12 @@ const CONTENTS_OF_708B51F: (usize, u64) = (1_104, 153_794_173_538_620_691);
 const CONTENTS_OF_ARCHIVE: (usize, u64) = (1_488, 203_422_662_563_455_139);
 
 /// The archive of 0.4.0 at its end, as that program restores it, and before `doc:new:` was written.
-const CONTENTS_OF_ARCHIVE_2: (usize, u64) = (1_894, 259_685_102_200_578_815);
-const EARLIER_CONTENTS_OF_ARCHIVE_2: (usize, u64) = (1_691, 231_481_293_422_910_129);
+const CONTENTS_OF_ARCHIVE_OF_0_4: (usize, u64) = (1_894, 259_685_102_200_578_815);
+const EARLIER_CONTENTS_OF_ARCHIVE_OF_0_4: (usize, u64) = (1_691, 231_481_293_422_910_129);
+
+/// The archive of 0.5.0 at its end, as that program restores it, and before `doc:new:` was written.
+const CONTENTS_OF_ARCHIVE_OF_0_5: (usize, u64) = (1_936, 264_864_995_181_463_647);
+const EARLIER_CONTENTS_OF_ARCHIVE_OF_0_5: (usize, u64) = (1_712, 233_897_932_945_936_317);
 
 const ZONES: [&str; 3] = [" --zone a", " --zone b", " --zone c"];
 
@@ -84,6 +88,12 @@ const VERSION_0_4: Release = Release {
     commit: "b6c83ea",
     level: 4,
     contents: (1_894, 259_378_762_229_195_105),
+    settings: &["reads: lease", "leader-zone: b"],
+};
+const VERSION_0_5: Release = Release {
+    commit: "f5c0d0a",
+    level: 5,
+    contents: (1_936, 264_878_213_658_099_629),
     settings: &["reads: lease", "leader-zone: b"],
 };
 
@@ -180,7 +190,7 @@ fn value_of(n: usize) -> Option<String> {
 
 #[test]
 #[ignore = "needs root, ip, tar, xz and redis-cli"]
-fn data_of_the_first_release_opens_and_is_upgraded() {
+fn data_of_the_first_release_opens_in_namespaces_and_is_upgraded() {
     for (archive, keys) in
         [("written-by-5df4f5c.tar.xz", 1_838), ("written-by-5df4f5c-with-snapshot.tar.xz", 1_938)]
     {
@@ -286,6 +296,12 @@ fn data_of_level_4_opens_in_namespaces_and_is_upgraded() {
     open_and_upgrade(&VERSION_0_4);
 }
 
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn data_of_level_5_opens_in_namespaces_and_is_upgraded() {
+    open_and_upgrade(&VERSION_0_5);
+}
+
 fn open_and_upgrade(release: &Release) {
     let data = unpack(&format!("written-by-{}.tar.xz", release.commit));
     let mut network = Network::new(&format!("level-{}", release.level));
@@ -329,7 +345,7 @@ fn a_backup_of_level_4_is_restored_in_namespaces() {
 #[ignore = "needs root, ip, tar, xz and redis-cli"]
 fn an_archive_of_level_4_is_restored_in_namespaces() {
     restore_and_check(&VERSION_0_4, "archive", |release, network, port| {
-        assert_eq!(network.digest(port), CONTENTS_OF_ARCHIVE_2);
+        assert_eq!(network.digest(port), CONTENTS_OF_ARCHIVE_OF_0_4);
         assert_all_but_keys(release, network, port);
     });
 }
@@ -339,8 +355,32 @@ fn an_archive_of_level_4_is_restored_in_namespaces() {
 fn a_moment_of_an_archive_of_level_4_is_restored_in_namespaces() {
     let moment = ["--time", "2027-01-02T16:10:59Z"];
     let (_data, network) = restore_anew("moment", &VERSION_0_4, "archive", &moment);
-    assert_eq!(network.digest(5962), EARLIER_CONTENTS_OF_ARCHIVE_2);
-    indexes::assert_ages(&network, 5962, &["old"]);
+    assert_eq!(network.digest(5962), EARLIER_CONTENTS_OF_ARCHIVE_OF_0_4);
+    indexes::assert_ages(&network, 5962, VERSION_0_4.level, &["old"]);
+}
+
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn a_backup_of_level_5_is_restored_in_namespaces() {
+    restore_and_check(&VERSION_0_5, "backup", assert_contents);
+}
+
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn an_archive_of_level_5_is_restored_in_namespaces() {
+    restore_and_check(&VERSION_0_5, "archive", |release, network, port| {
+        assert_eq!(network.digest(port), CONTENTS_OF_ARCHIVE_OF_0_5);
+        assert_all_but_keys(release, network, port);
+    });
+}
+
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn a_moment_of_an_archive_of_level_5_is_restored_in_namespaces() {
+    let moment = ["--time", "2027-01-05T14:37:26Z"];
+    let (_data, network) = restore_anew("moment", &VERSION_0_5, "archive", &moment);
+    assert_eq!(network.digest(5962), EARLIER_CONTENTS_OF_ARCHIVE_OF_0_5);
+    indexes::assert_ages(&network, 5962, VERSION_0_5.level, &["old"]);
 }
 
 fn restore_and_check(release: &Release, folder: &str, check: fn(&Release, &Network, u16)) {
@@ -383,7 +423,7 @@ fn assert_contents(release: &Release, network: &Network, port: u16) {
 
 fn assert_all_but_keys(release: &Release, network: &Network, port: u16) {
     if Gate::Modules.is_open(release.level) {
-        indexes::assert_ages(network, port, &["old", "new"]);
+        indexes::assert_ages(network, port, release.level, &["old", "new"]);
     }
     let settings = network.ask(program(), &["set", "-p", &port.to_string()]);
     for line in release.settings {
@@ -409,6 +449,7 @@ fn one_data_directory_of_each_release_gives_a_backup() {
         ("written-by-6b6893b.tar.xz", 1_963, true),
         ("written-by-1f39582.tar.xz", 1_964, true),
         ("written-by-b6c83ea.tar.xz", 2_369, true),
+        ("written-by-f5c0d0a.tar.xz", 2_412, true),
     ] {
         let data = unpack(archive);
         let backup = data.path().join("backup");

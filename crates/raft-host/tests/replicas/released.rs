@@ -1,0 +1,65 @@
+//! The directories that the example of 0.5.0 wrote open, whole, and go on.
+//!
+//! The fixture has the three directories of one partition after `kill -9`. For N in 0..200, `oldN`
+//! is `vN`, in a snapshot, and `newN` is `wN`, in the log. `big` is `49` repeated 400,000 times.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::processes::{Node, ask, wait_until};
+
+const TEST: &str = "released::directories_of_version_0_5_open_in_namespaces";
+/// Set in the child process that runs the test in a network namespace.
+const IN_NAMESPACE: &str = "IN_NAMESPACE";
+/// The directories are bound to these ports.
+const PORTS: [u16; 3] = [5991, 5992, 5993];
+const PARTITIONS: &str = "[['127.0.0.1:5991','127.0.0.1:5992','127.0.0.1:5993']]";
+
+#[test]
+#[ignore = "needs root, ip, tar and xz"]
+fn directories_of_version_0_5_open_in_namespaces() {
+    if std::env::var_os(IN_NAMESPACE).is_none() {
+        let mut child = Command::new("unshare");
+        child.arg("--net").arg(std::env::current_exe().expect("this program exists"));
+        let said = run(child.args(["--ignored", "--exact", TEST]).env(IN_NAMESPACE, "1"));
+        assert!(said.contains("1 passed"), "{said}");
+        return;
+    }
+    run(Command::new("ip").args(["link", "set", "lo", "up"]));
+    let root = tempfile::tempdir().expect("a directory for the test");
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let fixture = fixtures.join("written-by-f5c0d0a.tar.xz");
+    run(Command::new("tar").arg("xf").arg(fixture).current_dir(&root));
+
+    let nodes = start(root.path());
+    assert_eq!(reply(PORTS[0], "SET later x"), "OK");
+    drop(nodes);
+
+    let _nodes = start(root.path());
+    assert_eq!(reply(PORTS[1], "GET later"), "VALUE x");
+}
+
+/// Starts the nodes, and checks the fixture's values at each.
+fn start(root: &Path) -> [Node; 3] {
+    let nodes = PORTS.map(|port| Node::start(root, port, PARTITIONS));
+    for port in PORTS {
+        wait_until("the node serves", || ask(port, "GET absent").is_ok_and(|it| it == "NONE"));
+        for number in 0..200 {
+            assert_eq!(reply(port, &format!("GET old{number}")), format!("VALUE v{number}"));
+            assert_eq!(reply(port, &format!("GET new{number}")), format!("VALUE w{number}"));
+        }
+        assert!(reply(port, "GET big") == format!("VALUE {}", "49".repeat(400_000)));
+    }
+    nodes
+}
+
+fn reply(port: u16, request: &str) -> String {
+    ask(port, request).expect("the node answers")
+}
+
+/// Runs a program that must succeed, and returns its output.
+fn run(command: &mut Command) -> String {
+    let output = command.output().expect("the program is installed");
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
