@@ -13,27 +13,37 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # `.ci/run` fails if one of its long sections is missing here.
+        # `.ci/run` fails if a section of a release, or a search, is missing here.
         section:
-          - optimized
-          - turn_time
-          - upgrades
-          - costs
-          - release_build
-          - long_kubernetes
+          - slow
+          - ignored
+          - programs
           - cluster_clients
+          - packages
+          - kubernetes
+          - other_soaks
+          - upgrades
+          - old_upgrades
+          - floors
+          - sweeps
+          - optimized
+          - mutants
+          - slow_units
+          - api
+          - costs
+          - lua
+          - models
+          - threads
+          - licences
+          - health
           - full_load
           - memory
           - growth
-          - old_upgrades
-          - api
+          - turn_time
           - seeds
-          - largest
-          - threads
-          - models
           - long_soak
-          - long_lua
           - long_models
+          - largest
           - all_mutants
     runs-on: ubuntu-latest
     container:

@@ -16,9 +16,10 @@ mod worker;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::bail;
+use anyhow::{Context as _, bail, ensure};
 use flotilla_sim::is_family;
 
 use crate::joined::{Joined, VARIABLE, build, cargo_in};
@@ -38,6 +39,9 @@ pub(crate) struct Options {
     /// The mutants to hunt [default: all]
     #[arg(value_name = "ID")]
     ids: Vec<String>,
+    /// Hunt only the mutants of files that have changed since this commit
+    #[arg(long, value_name = "COMMIT")]
+    since: Option<String>,
     /// The CPU time within which each mutant must be caught
     #[arg(long, default_value_t = 60)]
     seconds: u64,
@@ -71,13 +75,26 @@ impl Options {
             }
         }
         let asked = |at: &usize| self.ids.is_empty() || self.ids.contains(&mutants[*at].id);
-        let asked: Vec<usize> = (0..mutants.len()).filter(asked).collect();
+        let mut asked: Vec<usize> = (0..mutants.len()).filter(asked).collect();
+        if let Some(commit) = &self.since {
+            let changed = changed_files(commit)?;
+            asked.retain(|&at| mutants[at].edits.iter().any(|edit| changed.contains(&edit.file)));
+        }
         let Some(sample) = self.sample else { return Ok(asked) };
         let count = asked.len();
         let stride = (STRIDE..STRIDE + count).find(|stride| gcd(*stride, count) == 1).unwrap_or(1);
         let first = self.turn % count.max(1) * sample;
         Ok((first..first + sample.min(count)).map(|at| asked[at * stride % count]).collect())
     }
+}
+
+/// The files that differ from those of a commit, by their paths from the workspace root.
+fn changed_files(commit: &str) -> anyhow::Result<BTreeSet<String>> {
+    let mut git = Command::new("git");
+    git.args(["diff", "--name-only", commit, "--"]);
+    let output = git.current_dir(root()).output().context("can't run git")?;
+    ensure!(output.status.success(), "git diff: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())
 }
 
 fn gcd(a: usize, b: usize) -> usize {

@@ -70,9 +70,6 @@ pub(crate) struct Options {
     /// Package this binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// Take a binary that is larger than a build of --release, for a trial of the packages
-    #[arg(long, requires = "program")]
-    any_size: bool,
     /// Build the image on this Debian 12, such as oci-archive:FILE [default: the Dockerfile's]
     #[arg(long, value_name = "IMAGE")]
     base: Option<String>,
@@ -96,7 +93,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let processor = &Processor::of(&program)?;
     let bytes = fs::metadata(&program)?.len();
     ensure!(
-        options.any_size || bytes < PROGRAM_BYTES_MAX,
+        bytes < PROGRAM_BYTES_MAX,
         "the binary has {bytes} bytes: package a build of --release"
     );
     let name = format!("../flotilla-{VERSION}-linux-{}", processor.name);

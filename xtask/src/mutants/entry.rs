@@ -46,7 +46,8 @@ pub(super) struct Mutant {
 /// A text and its replacement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Replacement {
-    file: String,
+    /// The file's path from the workspace root.
+    pub(super) file: String,
     anchor: String,
     text: String,
 }

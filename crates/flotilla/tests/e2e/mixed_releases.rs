@@ -1,4 +1,4 @@
-//! Nodes of the last release and of today apply generated commands alike at feature level 4 (P12).
+//! Nodes of the last release and of today apply generated commands alike at feature level 5 (P12).
 //!
 //! The state hash covers a reply only until the client's node has acknowledged that reply. So a
 //! script stores each command's reply and resulting values in a list, the *records*. After each
@@ -51,27 +51,27 @@ const RECORD: &str = "
     return redis.call('RPUSH', KEYS[1], table.concat(record, ' | '))";
 
 #[test]
-#[ignore = "needs the last release in FLOTILLA_LEVEL_4"]
-fn follower_applies_commands_like_the_release_of_level_4() {
+#[ignore = "needs the last release in FLOTILLA_LEVEL_5"]
+fn follower_applies_commands_like_the_release_of_level_5() {
     let mut nodes = start_released();
     replace_follower(&mut nodes, program());
     compare_replicas(&nodes, 1);
 }
 
 #[test]
-#[ignore = "needs the last release in FLOTILLA_LEVEL_4"]
-fn leader_applies_commands_like_the_release_of_level_4() {
+#[ignore = "needs the last release in FLOTILLA_LEVEL_5"]
+fn leader_applies_commands_like_the_release_of_level_5() {
     let mut nodes = start_released();
     for place in NODES {
         replace(&mut nodes, place, program());
     }
-    replace_follower(&mut nodes, &released_program(4));
+    replace_follower(&mut nodes, &released_program(5));
     compare_replicas(&nodes, 2);
 }
 
 fn start_released() -> Cluster {
     let mut nodes = Cluster::of_shards(NODES.len(), 1);
-    nodes.program = released_program(4);
+    nodes.program = released_program(5);
     nodes.start_all();
     // With a read lease, each node answers reads from its own replica.
     verb(nodes.port(1), "set reads lease");
@@ -122,7 +122,7 @@ fn compare_replicas(nodes: &Cluster, seed: u64) {
     assert!(compared >= RECORDS_MIN, "only {compared} records were compared");
     pass_checkpoint(nodes, META_SHARD, |number| format!("SCRIPT LOAD return({number})"));
     pass_checkpoint(nodes, DATA_SHARD, |number| format!("SET entries {number}"));
-    assert_eq!(nodes.report(1).expect("the node answers")["level"], 4);
+    assert_eq!(nodes.report(1).expect("the node answers")["level"], 5);
 }
 
 /// JSON commands with their paths, and the definitions of indexes.

@@ -51,7 +51,7 @@ fn standby_follows_the_indexes_and_aliases_of_a_cluster() {
 
 /// That release tells no version of its indexes.
 #[test]
-#[ignore = "needs the last release in FLOTILLA_LEVEL_4"]
+#[ignore = "needs version 0.4.0 in FLOTILLA_LEVEL_4"]
 fn standby_follows_the_indexes_of_the_release_of_level_4() {
     let mut nodes = Cluster::of_shards(1, 1);
     nodes.program = released_program(4);

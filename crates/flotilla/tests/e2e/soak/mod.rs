@@ -27,6 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use flotilla_shard::Gate;
 use flotilla_sim::Random;
 
 use self::deployment::Deployment;
@@ -61,8 +62,14 @@ fn chaos() {
 }
 
 #[test]
-#[ignore = "needs the last release in FLOTILLA_LEVEL_4"]
+#[ignore = "needs the last release in FLOTILLA_LEVEL_5"]
 fn upgrade() {
+    soak(Plan::Upgrade { from_level: 5 }, setting("SHARDS", 3));
+}
+
+#[test]
+#[ignore = "needs version 0.4.0 in FLOTILLA_LEVEL_4"]
+fn old_upgrade_from_level_4() {
     soak(Plan::Upgrade { from_level: 4 }, setting("SHARDS", 3));
 }
 
@@ -96,7 +103,7 @@ fn soak(plan: Plan, shards: u64) {
         session.insist("the ballast is written", workloads::fill);
     }
     session.insist("the first keys are written", workloads::prepare);
-    if !matches!(plan, Plan::Upgrade { .. }) {
+    if Gate::SearchRounds.is_open(plan.first_level()) {
         session.insist("the library is written", workloads::prepare_library);
     }
     if plan.has_reports() {

@@ -96,6 +96,9 @@ pub(super) fn light(level: u8) -> Vec<Workload> {
         lists.push(vec![documents::workload(15)]);
         lists.push(reports::workloads(15));
     }
+    if Gate::SearchRounds.is_open(level) {
+        lists.push(library::workloads());
+    }
     lists.into_iter().flatten().collect()
 }
 
