@@ -75,8 +75,8 @@ pub enum Tag {
     Tick,
     /// Stands before the units of an entry, with two [numbers](crate::changes::numbers_item).
     Entry,
-    /// A command on the producers of a stream, which only Flotilla's readers get.
-    Producers,
+    /// A command on state of a stream that Redis 7.0 lacks. Only Flotilla's readers get it.
+    StreamState,
     /// The name of a part of the users and settings, and its whole content. Only archivers use it.
     Settings,
 }
@@ -101,7 +101,7 @@ impl Tag {
         Self::Mark,
         Self::Tick,
         Self::Entry,
-        Self::Producers,
+        Self::StreamState,
         Self::Settings,
     ];
 }

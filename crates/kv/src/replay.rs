@@ -130,6 +130,8 @@ mod tests {
     use super::*;
     use crate::args::ArgsBuf;
     use crate::command::resolve;
+    use crate::feed::{Cursor, Tag, take_item};
+    use crate::hashing::hash_words;
 
     /// Whether the record of an entry at 1,000 s outlasts a record at 2,000 s, in a replay at
     /// `wall_ms`. The default window is 100 s.
@@ -150,6 +152,74 @@ mod tests {
         replay.write_to(&mut file).expect("the file is in memory");
         let file = file.finish().expect("the file is in memory");
         file.windows(b"first".len()).any(|bytes| bytes == b"first")
+    }
+
+    /// Writes of the stream `s`. Each `?` stands for a small number.
+    const STREAM_WRITES: [&str; 21] = [
+        "XADD s 1-* f v",
+        "XADD s IDMP p? m? * f v",
+        "XADD s IDMP p? m? MAXLEN ? * f v",
+        "XADD s DELREF IDMP p? m? MAXLEN ? * f v",
+        "XCFGSET s IDMP-MAXSIZE ?",
+        "XIDMPRECORD s p? m? 1-?",
+        "XGROUP CREATE s g 0 MKSTREAM",
+        "XGROUP SETID s g 0",
+        "XGROUP CREATECONSUMER s g c?",
+        "XGROUP DELCONSUMER s g c?",
+        "XREADGROUP GROUP g c? COUNT ? STREAMS s >",
+        "XREADGROUP GROUP g c? STREAMS s 0",
+        "XREADGROUP GROUP g c? CLAIM ? STREAMS s >",
+        "XNACK s g FAIL IDS 3 1-? 1-? 1-? FORCE",
+        "XNACK s g SILENT IDS 2 1-? 1-?",
+        "XCLAIM s g c? 0 1-? 1-?",
+        "XAUTOCLAIM s g c? 0 0 COUNT ?",
+        "XACK s g 1-?",
+        "XDEL s 1-?",
+        "XSETSTATE s PENDING g c? 1-? 7 ?",
+        "XSETSTATE s RELEASED g 1-? ?",
+    ];
+
+    #[test]
+    fn effects_repeat_the_whole_state_of_a_stream() {
+        let mut state = ShardState::new(0);
+        state.set_level(FEATURE_LEVEL);
+        let owned = SlotSet::all();
+        state.keyspace.open_backlog(owned, b"", 0);
+        let mut replay = Replay::new(2_000_000);
+        let mut draws = (0..).map(|number| hash_words(number, 0, 0) as usize);
+        let mut draw = |end: usize| draws.next().expect("the numbers have no end") % end;
+        for index in 1..3_000 {
+            let write = match index % 60 {
+                0 => "DEL s",
+                1..4 => STREAM_WRITES[0],
+                _ => STREAM_WRITES[draw(STREAM_WRITES.len())],
+            };
+            let filled = |byte| if byte == b'?' { b'0' + draw(4) as u8 } else { byte };
+            let command: Vec<u8> = write.bytes().map(filled).collect();
+            let words: Vec<&[u8]> = command.split(|byte| *byte == b' ').collect();
+            let now_ms = 1 + index / 2;
+            let scope = Scope { slot: Some(slot_of(b"s")), now_ms, ttl_clock_ms: now_ms, owned };
+            state.keyspace.begin_entry(index);
+            state.write(&scope, ArgsBuf::from_slices(&words).as_args(), &mut Vec::new());
+            state.keyspace.end_entry(now_ms);
+
+            let mut effects = Vec::new();
+            let backlog = state.keyspace.backlog().expect("it is open");
+            backlog.read(Cursor::in_entry(index, 0), 1 << 20, &mut |it| effects.extend(it));
+            let mut rest = &effects[..];
+            while let Some((tag, effect)) = take_item(&mut rest) {
+                assert_ne!(tag, Tag::Loss);
+                if matches!(tag, Tag::Command | Tag::StreamState) {
+                    let Ok(spec) = resolve(effect) else { panic!("an effect is rejected") };
+                    assert_eq!(replay.apply(spec, effect), None);
+                }
+            }
+            let mut files = [(); 2].map(|()| Writer::new(Vec::new(), Replay::SERVER.version()));
+            write_state(&state, &|at_ms| at_ms, &mut files[0]).expect("the file is in memory");
+            replay.write_to(&mut files[1]).expect("the file is in memory");
+            let [expected, found] = files.map(|file| file.finish().expect("the file is in memory"));
+            assert_eq!(found, expected, "write {index}: {}", command.escape_ascii());
+        }
     }
 
     #[test]

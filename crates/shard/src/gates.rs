@@ -228,6 +228,9 @@ gates! {
     ExpiredHashes = 5,
     /// A script or a call over several shards refuses a `SORT` whose patterns name too many keys.
     BoundedPatternKeys = 5,
+    /// The effects of a write have the whole state of a stream: its consumers' times, its released
+    /// entries and its producers.
+    ExactStreamEffects = 6,
 }
 
 impl Gate {

@@ -91,6 +91,7 @@ struct KeyEffects<'a> {
     feeds: &'a mut Feeds,
     key: &'a NamedKey<'a>,
     now_ms: u64,
+    level: u8,
 }
 
 impl<'a> Recording<'a> {
@@ -209,7 +210,7 @@ impl<'a> Recording<'a> {
         for key in &self.keys {
             if feeds.follows(key.at, key.name) {
                 self.record_replay(
-                    KeyEffects { keyspace, feeds, key, now_ms },
+                    KeyEffects { keyspace, feeds, key, now_ms, level: self.level },
                     reply,
                     [now_ms, ahead_ms, seed.0, seed.1],
                 );
@@ -219,7 +220,7 @@ impl<'a> Recording<'a> {
 
     /// Records the change of a key that is moving. The receiver lacks the command's other keys.
     fn record_replay(&self, effects: KeyEffects<'_>, reply: &[u8], context: [u64; 4]) {
-        let KeyEffects { keyspace, feeds, key, now_ms } = effects;
+        let KeyEffects { keyspace, feeds, key, now_ms, level } = effects;
         let place = (key.at, key.name);
         let mut named = self.spec.keys_at(self.args, self.level).into_iter().flatten();
         if named.all(|(_, name)| name == key.name)
@@ -238,7 +239,7 @@ impl<'a> Recording<'a> {
                 return feeds.resend(key.at, key.name);
             }
             feeds.replay_effects(place, context, |feeds| {
-                self.record_key(&mut KeyEffects { keyspace, feeds, key, now_ms }, reply);
+                self.record_key(&mut KeyEffects { keyspace, feeds, key, now_ms, level }, reply);
             });
         }
     }
@@ -265,7 +266,7 @@ impl<'a> Recording<'a> {
         }
         if feeds.has_backlog() && self.spec.effect == Effect::Producers {
             if !has_failed && !self.has_lent_key {
-                feeds.push_args(Tag::Producers, self.args);
+                feeds.push_args(Tag::StreamState, self.args);
             }
             return;
         }
@@ -277,14 +278,21 @@ impl<'a> Recording<'a> {
             }
             if let [one, other] = &self.keys[..] {
                 let key = if one.arg_index > other.arg_index { one } else { other };
-                KeyEffects { keyspace, feeds, key, now_ms: self.now_ms }.repeat_field_expiry();
+                KeyEffects { keyspace, feeds, key, now_ms: self.now_ms, level: self.level }
+                    .repeat_field_expiry();
             }
             return;
         }
         for key in &self.keys {
             if key.is_touched(keyspace, feeds) {
                 self.record_key(
-                    &mut KeyEffects { keyspace, feeds, key, now_ms: self.now_ms },
+                    &mut KeyEffects {
+                        keyspace,
+                        feeds,
+                        key,
+                        now_ms: self.now_ms,
+                        level: self.level,
+                    },
                     reply,
                 );
             }
@@ -392,7 +400,11 @@ impl KeyEffects<'_> {
         self.push(b"DEL", &[]);
         if let Some(stream) = stream_of(new.value) {
             // Servers disagree on the format of some entries.
-            let groups = Box::new(stream.without_entries()).into();
+            let mut groups = stream.without_entries();
+            if Gate::ExactStreamEffects.is_open(self.level) {
+                groups = groups.without_later_state();
+            }
+            let groups = Box::new(groups).into();
             self.restore(Value::Large(&groups));
             self.stream([Value::Large(&groups), new.value]);
         } else {
@@ -486,8 +498,13 @@ impl KeyEffects<'_> {
     fn stream(&mut self, values: [Value<'_>; 2]) {
         let [Some(old), Some(new)] = values.map(stream_of) else { return };
         let wall_ms = |at_ms: u64| at_ms.saturating_sub(self.keyspace.ahead_ms);
-        let emit = &mut |words: &[&[u8]]| self.feeds.push(Tag::Command, self.key.database, words);
-        let loss = new.changes_since(old, self.key.name, &wall_ms, emit);
+        let NamedKey { database, name, .. } = *self.key;
+        let emit = &mut |words: &[&[u8]]| self.feeds.push(Tag::Command, database, words);
+        let loss = new.changes_since(old, name, self.level, &wall_ms, emit);
+        if Gate::ExactStreamEffects.is_open(self.level) {
+            let emit = &mut |words: &[&[u8]]| self.feeds.push(Tag::StreamState, database, words);
+            new.state_changes_since(old, name, &wall_ms, emit);
+        }
         self.losses(loss);
     }
 
@@ -542,7 +559,7 @@ mod tests {
         keyspace.with_feeds(|keyspace, feeds| {
             feeds.push(Tag::Command, 0, &[&[7; 1_000]]);
             full_len = feeds.len();
-            KeyEffects { keyspace, feeds, key: &key, now_ms: 1 }.value(new);
+            KeyEffects { keyspace, feeds, key: &key, now_ms: 1, level: 0 }.value(new);
         });
         assert_eq!(keyspace.feeds().map(Feeds::len), Some(full_len));
     }

@@ -46,11 +46,11 @@ mod index;
 mod progress;
 mod reads;
 mod record;
+mod state;
 mod summed;
 
 pub(crate) use changes::OWNER_OF_RELEASED;
 pub(crate) use content::StreamContent;
-pub use encode::FrameSize;
 pub(super) use encode::StreamEncoder;
 pub(crate) use entries::{Entries, Head, Measured};
 pub(crate) use group::{Consumer, Delivery, Group};
@@ -60,6 +60,8 @@ pub(crate) use idempotence::{Idempotence, Message, Window};
 pub(crate) use progress::Progress;
 pub(crate) use reads::ReadCounter;
 pub(crate) use record::Fields;
+pub use state::substitute_stream_state;
+pub(crate) use state::{set_messages, set_record};
 
 use super::element::Element;
 use super::tree::Tree;

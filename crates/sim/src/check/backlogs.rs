@@ -8,10 +8,11 @@
 use std::collections::BTreeMap;
 
 use flotilla_kv::changes::{NUMBERS_ITEM_BYTES, numbers_in};
+use flotilla_kv::command::table_version;
 use flotilla_kv::feed::{Cursor, Tag, take_item};
 use flotilla_kv::{EntryView, Machine, Replay, TransactionId};
 use flotilla_rdb::Piece;
-use flotilla_shard::Slot;
+use flotilla_shard::{Gate, Slot};
 
 use super::copies::{apply, contents_of_file, difference, file_of, load};
 use crate::trace::digest_of;
@@ -31,6 +32,8 @@ pub(super) struct BacklogCheck {
     starts: Vec<u64>,
     /// Whether an entry has asked to stop the present backlog. The command may wait for locks.
     may_stop: bool,
+    /// Whether the shard has had an entry whose effects may lack some state of streams.
+    has_inexact_entry: bool,
     /// `None` while the shard has no backlog.
     replayed: Option<Replayed>,
     /// By machine: the entry that its replica has applied last, and the start of its span then.
@@ -61,6 +64,9 @@ impl BacklogCheck {
         let index = table.applied_index();
         let is_new = index > self.applied;
         self.applied = self.applied.max(index);
+        let exact_version = table_version(Gate::ExactStreamEffects.level());
+        self.has_inexact_entry |=
+            EntryView::parse(entry).is_ok_and(|it| it.version < exact_version);
         let Some(span) = table.backlog_span() else {
             if is_new {
                 self.replayed = None;
@@ -85,7 +91,7 @@ impl BacklogCheck {
             && table.backlog_opened_at() == Some(index)
             && read_from(table, 0).is_ok_and(|all| all == effects);
         if !has_begun_anew && let Some(replayed) = &mut self.replayed {
-            return replayed.follow(table, &effects);
+            return replayed.follow(table, &effects, !self.has_inexact_entry);
         }
         self.starts.push(index);
         self.may_stop = false;
@@ -119,7 +125,12 @@ impl Replayed {
     }
 
     /// Replays the effects of the table's last entry. Returns whether the two were compared.
-    fn follow(&mut self, table: &Machine, mut effects: &[u8]) -> Result<bool, String> {
+    fn follow(
+        &mut self,
+        table: &Machine,
+        mut effects: &[u8],
+        is_exact: bool,
+    ) -> Result<bool, String> {
         // Keys move between shards without effects, and a new offset shifts all expiries.
         let has_moved = self.generation != table.generation(Slot(0));
         let is_shifted = self.ahead_ms != table.ahead_ms();
@@ -134,10 +145,11 @@ impl Replayed {
         let mut has_changed = self.digest != table.keys_digest();
         while let Some((tag, words)) = take_item(&mut effects) {
             match tag {
-                Tag::Command | Tag::FieldExpiry | Tag::Databases | Tag::Producers => {
+                Tag::Command | Tag::FieldExpiry | Tag::Databases | Tag::StreamState => {
                     apply(&mut self.keys, words.database(), &words.iter().collect::<Vec<_>>())?;
                     has_changed = true;
                 }
+                Tag::Loss if is_exact => return Err("an effect loses some state of a key".into()),
                 // The readers are told that these effects are not exact.
                 Tag::Loss => {
                     *self = Self::of(table)?;
@@ -154,7 +166,8 @@ impl Replayed {
         self.digest = table.keys_digest();
         let expected = file_of(|file| table.write_to(file));
         let replayed = file_of(|file| self.keys.write_to(file));
-        match compare(&replayed, &expected, table.clock_ms().saturating_sub(self.ahead_ms)) {
+        let now_ms = table.clock_ms().saturating_sub(self.ahead_ms);
+        match compare(&replayed, &expected, now_ms, is_exact) {
             None => Ok(true),
             Some(wrong) => {
                 Err(format!("by the effects up to entry {}, {wrong}", table.applied_index()))
@@ -167,7 +180,13 @@ impl Replayed {
 ///
 /// The effects of a command delete the expired parts of all keys that it names. If the command
 /// changes only some of these keys, the table keeps the expired parts of the others until a purge.
-fn compare(replayed: &[u8], table: &[u8], now_ms: u64) -> Option<String> {
+fn compare(replayed: &[u8], table: &[u8], now_ms: u64, is_exact: bool) -> Option<String> {
+    let has_effects = |piece: &Piece<'_>| match piece {
+        // The records of `XADD IDMP` lapse without an effect. The archive's checker compares them.
+        Piece::Record(..) => false,
+        Piece::Window { .. } | Piece::Messages { .. } => is_exact,
+        _ => true,
+    };
     let replayed = contents_of_file(replayed, has_effects);
     let mut expected = contents_of_file(table, has_effects);
     if replayed == expected {
@@ -196,11 +215,6 @@ fn asks_to_stop(entry: &[u8]) -> bool {
     let Ok(entry) = EntryView::parse(entry) else { return false };
     let mut commands = entry.chunks().flat_map(|chunk| chunk.commands());
     commands.any(|command| command.args.get(1) == Some(b"backlog_stop"))
-}
-
-/// The records of `XADD IDMP` lapse, and its duplicates are counted, without any effect.
-fn has_effects(piece: &Piece<'_>) -> bool {
-    !matches!(piece, Piece::Window { .. } | Piece::Record(..) | Piece::Messages { .. })
 }
 
 /// The bytes of a backlog from an entry on.
@@ -246,9 +260,12 @@ mod tests {
             ("HSET k a 1 b 2 c 3;HPEXPIREAT k 100 FIELDS 2 a b", "HDEL k a"),
         ] {
             let (whole, less) = (file_after(writes), file_after(&format!("{writes};{removal}")));
-            assert_eq!(compare(&less, &whole, 100), None, "{writes}");
-            assert!(compare(&less, &whole, 99).is_some(), "{writes}: removed too early");
-            assert!(compare(&whole, &less, 100).is_some(), "{writes}: purged without an effect");
+            assert_eq!(compare(&less, &whole, 100, true), None, "{writes}");
+            assert!(compare(&less, &whole, 99, true).is_some(), "{writes}: removed too early");
+            assert!(
+                compare(&whole, &less, 100, true).is_some(),
+                "{writes}: purged without an effect"
+            );
         }
     }
 }

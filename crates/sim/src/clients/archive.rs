@@ -106,6 +106,11 @@ impl Archive {
         }
         let changes = self.changes_after(first, &ticks, cluster.time_error_ms())?;
         let has_loss = changes.iter().flat_map(|it| it.items()).any(|(tag, _)| tag == Tag::Loss);
+        // Below feature level 6, the effects lack some state of streams.
+        let is_exact = cluster.config.old_percent == 0;
+        if has_loss && is_exact {
+            return Err("a change loses some state of a key".to_owned());
+        }
         let has_lost_releases = changes.iter().any(loses_releases);
         for later in [&present].into_iter().chain(bases.map(|(_, backup)| backup)) {
             let mut keys = first.load()?;
@@ -113,8 +118,9 @@ impl Archive {
             for command in changes.iter().filter(is_due).flat_map(|it| it.commands()) {
                 apply(&mut keys, command.database(), &command.iter().collect::<Vec<_>>())?;
             }
-            let mut restored = restorable_contents(&keys, later.clock_ms, has_loss);
-            let mut expected = restorable_contents(&later.load()?, later.clock_ms, has_loss);
+            let mut restored = restorable_contents(&keys, later.clock_ms, is_exact, has_loss);
+            let mut expected =
+                restorable_contents(&later.load()?, later.clock_ms, is_exact, has_loss);
             if has_lost_releases {
                 leave_out_releases(&mut restored, &mut expected);
             }
@@ -204,12 +210,11 @@ impl Backup {
 }
 
 /// The contents that a restore must reproduce when the shards' clocks show `clock_ms`.
-fn restorable_contents(keys: &Replay, clock_ms: u64, has_loss: bool) -> Contents {
+fn restorable_contents(keys: &Replay, clock_ms: u64, is_exact: bool, has_loss: bool) -> Contents {
     let file = file_of(|file| keys.write_to(file));
     let mut window_ms = 0;
     contents_of_file(&file, |piece| match *piece {
-        // No stream keeps its count of duplicates.
-        Piece::Messages { .. } => false,
+        Piece::Messages { .. } => is_exact,
         // A restore names the streams that lose their producers.
         Piece::Window { .. } | Piece::Record(..) if has_loss => false,
         // A stream's window precedes its records.
@@ -224,7 +229,7 @@ fn restorable_contents(keys: &Replay, clock_ms: u64, has_loss: bool) -> Contents
     })
 }
 
-/// Whether a change tells a restore to name a stream that loses the state of `XNACK`.
+/// Whether a change from below feature level 6 tells a restore that a stream loses its releases.
 fn loses_releases(change: &Change<'_>) -> bool {
     let description = Loss::Releases.description().as_bytes();
     change.items().any(|(tag, words)| tag == Tag::Loss && words.get(1) == Some(description))
@@ -281,7 +286,8 @@ mod tests {
     fn a_record_of_a_producer_is_compared_until_it_expires() {
         let one = stream_with_records(&["1"]);
         let two = stream_with_records(&["1", "2"]);
-        let contents = |keys: &Replay, clock_ms: u64| restorable_contents(keys, clock_ms, false);
+        let contents =
+            |keys: &Replay, clock_ms: u64| restorable_contents(keys, clock_ms, false, false);
         // The default window is 100 s.
         let expiry_ms = 5 + 100_000;
         assert_ne!(contents(&one, expiry_ms - 1), contents(&two, expiry_ms - 1));
@@ -296,7 +302,7 @@ mod tests {
             let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
             apply(&mut keys, 0, &words).expect("the command is valid");
         }
-        restorable_contents(&keys, 0, true)
+        restorable_contents(&keys, 0, false, true)
     }
 
     #[test]

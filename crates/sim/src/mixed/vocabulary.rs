@@ -35,6 +35,7 @@ const EXCLUDED: [(&str, &str); 11] = [
         "quit reset flotilla|relay",
         "they end the session's login; sessions close their connections instead",
     ),
+    ("xsetstate", "the effects of other commands have it, and their checkers replay it"),
     ("client|reply", "a session matches replies to commands by counting them"),
     ("client|kill client|pause", "they disturb other clients, whose checkers would fail"),
     ("client|unblock", "it makes a blocking command return null although its key has data"),

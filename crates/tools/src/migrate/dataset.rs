@@ -18,7 +18,7 @@ use flotilla_cli::progress::{Progress, mib};
 use flotilla_kv::command::resolve;
 use flotilla_kv::keyspace::DATABASES;
 use flotilla_kv::limits::LARGE_VALUE_BYTES_MAX;
-use flotilla_kv::{ArgsBuf, FrameSize, Replay};
+use flotilla_kv::{ArgsBuf, Replay};
 use flotilla_rdb::{JSON_TYPE, Key, Omission, Reader, Record};
 use flotilla_server::wall_ms;
 
@@ -183,11 +183,7 @@ impl Dataset {
     /// Reads a key's value, and names the key if it is unsupported or loses a detail.
     fn check_key(&mut self, key: &Key, reader: &mut Reader<'_>) -> anyhow::Result<()> {
         let mut longest = key.name.len();
-        let mut size = FrameSize::default();
-        let omission = reader.value(&mut |piece| {
-            longest = longest.max(piece.lengths().1);
-            size.add(piece);
-        })?;
+        let omission = reader.value(&mut |piece| longest = longest.max(piece.lengths().1))?;
         let place = (key.database, &key.name[..]);
         if key.database >= DATABASES.into() {
             self.unsupported.add_key(place, &format!("a cluster has {DATABASES} databases"));
@@ -199,9 +195,6 @@ impl Dataset {
             } else {
                 self.unsupported.add_key(place, &reason(&omission));
             }
-        }
-        if !size.is_exact() {
-            self.warnings.add(Some(place), FrameSize::LOSS);
         }
         Ok(())
     }

@@ -7,9 +7,8 @@
 //! A *producer* is a client of `XADD IDMP`, for which a stream remembers messages in order to
 //! reject duplicates. A *group* here is a consumer group.
 
-use flotilla_cli::progress::Progress;
-use flotilla_kv::{FrameSize, SnapshotItem};
-use flotilla_rdb::{Piece, shown};
+use flotilla_kv::SnapshotItem;
+use flotilla_rdb::Piece;
 use flotilla_resp::Value;
 
 use crate::migrate::serialized::Serialized;
@@ -27,26 +26,15 @@ pub(crate) struct StreamState {
 }
 
 impl StreamState {
-    /// Reads the state of a stream in a backup. Returns `None` for another type. Also returns
-    /// `None`, and prints a warning, for a stream with too much such state to be restored exactly.
+    /// Reads the state of a stream in a backup. Returns `None` for another type.
     pub(super) fn of_item(item: &SnapshotItem<'_>) -> anyhow::Result<Option<Self>> {
         if item.kind() != "stream" {
             return Ok(None);
         }
         let Some((key, dump)) = item.dump() else { return Ok(None) };
         let mut state = Self::default();
-        let mut size = FrameSize::default();
-        Serialized::Dump(&dump).read(key.kind, &mut |piece| {
-            size.add(piece);
-            state.add(piece);
-        })?;
-        if !size.is_exact() {
-            let name = shown(&key.name);
-            let database = key.database;
-            let loss = FrameSize::LOSS;
-            Progress::new().say(&format!("warning: key {name} in database {database}: {loss}"));
-        }
-        Ok(size.is_exact().then_some(state))
+        Serialized::Dump(&dump).read(key.kind, &mut |piece| state.add(piece))?;
+        Ok(Some(state))
     }
 
     /// Reads the reply to `XINFO STREAM key FULL`.

@@ -4,6 +4,7 @@ mod failures;
 mod indexes;
 mod moments;
 mod refusals;
+mod streams;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -170,7 +170,7 @@ fn every_kind_survives_every_way_in_and_out() {
 
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
-fn restore_of_more_pending_entries_than_one_command_holds_warns() {
+fn restore_of_more_pending_entries_than_one_command_holds_is_exact() {
     const FILL: &str = "for i = ARGV[1] + 1, ARGV[1] + 1000 do
         redis.call('XADD', 's', 'IDMP', i % 5000, i, '*', 'n', i)
         redis.call('XREADGROUP', 'GROUP', 'g', i % 7, 'STREAMS', 's', '>')
@@ -182,9 +182,15 @@ fn restore_of_more_pending_entries_than_one_command_holds_warns() {
         let words = [b"EVAL", FILL.as_bytes(), b"0", filled.as_bytes()];
         source.wire().ask(&words).expect("the node answers");
     }
+    let newest = "local entries = redis.call('XREVRANGE', 's', '+', '-', 'COUNT', 3)
+        redis.call('XNACK', 's', 'g', 'FAIL', 'IDS', 2, entries[1][1], entries[2][1])
+        redis.call('XDEL', 's', entries[2][1], entries[3][1])";
+    source.wire().ask(&[b"EVAL", newest.as_bytes(), b"0"]).expect("the node answers");
     source.run("backup --to backup", true, &[]);
     let restore = format!("restore --from {}/backup", source.directory.path().display());
-    target.run(&restore, true, &["key 's' in database 0: the stream has over 200,000"]);
+    target.run(&restore, true, &["1 keys, each read back"]);
+    let dump = |scene: &Scene| scene.wire().ask(&[b"DUMP", b"s"]).expect("the node answers");
+    assert!(dump(&target) == dump(&source), "the streams differ");
     for line in ["XPENDING s g", "XADD s IDMP 4999 4999 * n 1", "XADD s IDMP 1 1 * n 1"] {
         assert_eq!(target.ask(0, line), source.ask(0, line), "{line}");
     }

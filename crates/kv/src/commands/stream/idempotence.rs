@@ -10,6 +10,7 @@
 //! replicated clock, and the hash of the fields must never change.
 
 use flotilla_resp::encode;
+use flotilla_shard::Gate;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::NO_SUCH_KEY;
@@ -17,8 +18,10 @@ use super::ids::strict_id;
 use crate::args::ArgsIter;
 use crate::execute::number::integer;
 use crate::execute::{Failure, Lookup, WriteCall};
-use crate::values::StreamEdit;
-use crate::values::stream::{Message, StreamId, Window};
+use crate::feed::Tag;
+use crate::values::serialize::Loss;
+use crate::values::stream::{Message, StreamId, Window, set_messages, set_record};
+use crate::values::{StreamEdit, StreamTree};
 
 /// The option `IDMP` or `IDMPAUTO`.
 #[derive(Clone, Copy, Debug)]
@@ -103,6 +106,44 @@ pub(super) fn record(stream: &mut StreamEdit, message: Message<'_>, id: StreamId
     });
 }
 
+/// Checks the two names of a message.
+pub(super) fn message_of<'a>(producer: &'a [u8], name: &'a [u8]) -> Result<Message<'a>, Failure> {
+    if producer.is_empty() {
+        return Err(Failure::Text(b"ERR producer ID must be non-empty"));
+    }
+    if name.is_empty() {
+        return Err(Failure::Text(b"ERR idempotent ID must be non-empty"));
+    }
+    Ok(Message { producer, name })
+}
+
+/// Records the effects that an `XADD` needs if `XIDMPRECORD` can't repeat its message: the
+/// counters, and the record of an `added` message whose entry is trimmed at once.
+pub(super) fn record_effects(
+    call: &mut WriteCall<'_>,
+    added: Option<(Message<'_>, StreamId)>,
+) -> Result<(), Failure> {
+    let key = call.arg(1);
+    let database = call.args.database();
+    if !call.state.keyspace.feeds().is_some_and(|feeds| feeds.awaits_entry) {
+        return Ok(());
+    }
+    let Some(state) = call.stream(key)?.and_then(StreamTree::idempotence) else { return Ok(()) };
+    let counters = [state.added, state.duplicates];
+    let is_exact = Gate::ExactStreamEffects.is_open(call.level());
+    let Some(feeds) = call.state.keyspace.feeds_mut() else { return Ok(()) };
+    if is_exact {
+        let emit = &mut |words: &[&[u8]]| feeds.push(Tag::StreamState, database, words);
+        if let Some((message, id)) = added {
+            set_record(key, message, id, emit);
+        }
+        set_messages(key, counters, emit);
+    } else if added.is_some() {
+        feeds.push(Tag::Loss, database, &[key, Loss::Producers.description().as_bytes()]);
+    }
+    Ok(())
+}
+
 /// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`: a change removes all records.
 pub(crate) fn xcfgset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let stream = call.stream(call.arg(1))?.ok_or(NO_SUCH_KEY)?;
@@ -144,13 +185,7 @@ pub(crate) fn xidmprecord(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result
     let key = call.arg(1);
     let id = strict_id(call.arg(4))?;
     let now_ms = call.scope.now_ms;
-    let message = Message { producer: call.arg(2), name: call.arg(3) };
-    if message.producer.is_empty() {
-        return Err(Failure::Text(b"ERR producer ID must be non-empty"));
-    }
-    if message.name.is_empty() {
-        return Err(Failure::Text(b"ERR idempotent ID must be non-empty"));
-    }
+    let message = message_of(call.arg(2), call.arg(3))?;
     let stream = call.stream(key)?.ok_or(NO_SUCH_KEY)?;
     stream.entries().get(id).ok_or(Failure::Text(b"ERR No such message in stream"))?;
     match stream.idempotence().and_then(|it| it.find(message, now_ms)) {

@@ -24,6 +24,7 @@ pub(super) mod table;
 mod deleting;
 mod idempotence;
 mod ids;
+mod state;
 mod trimming;
 
 use crate::args::Args;
@@ -31,7 +32,6 @@ use crate::execute::number::integer;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work};
 use crate::feed::Tag;
 use crate::parse::until_nul;
-use crate::values::serialize::Loss;
 use crate::values::stream::{Head, Message, StreamId};
 use crate::values::{StreamEdit, StreamTree};
 use deleting::References;
@@ -81,6 +81,7 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         call.edit(key, |stream: &mut StreamEdit| {
             stream.change_idempotence(|it| it.duplicates = it.duplicates.wrapping_add(1));
         })?;
+        idempotence::record_effects(call, None)?;
         encode::bulk(out, id.to_string());
         return Ok(());
     }
@@ -108,6 +109,7 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         call.report("xtrim");
     }
     let mut text = [0; StreamId::TEXT_BYTES_MAX];
+    let added = message.map(|message| (message, id));
     let id = id.text(&mut text);
     // `awaits_entry` asks this command to record its own effects. They name the generated id and
     // the exact remaining length: the receiver has another clock, and would round a trim with `~`
@@ -121,10 +123,10 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         feeds.push_words(Tag::Command, database, head.chain(fields));
         if let Some(Message { producer, name }) = message.filter(|_| len > 0) {
             let words = [b"XIDMPRECORD", key, producer, name, id];
-            feeds.push(Tag::Producers, database, &words);
-        } else if message.is_some() {
+            feeds.push(Tag::StreamState, database, &words);
+        } else if added.is_some() {
             // `XIDMPRECORD` needs the entry, and the trim has removed that entry.
-            feeds.push(Tag::Loss, database, &[key, Loss::Producers.description().as_bytes()]);
+            idempotence::record_effects(call, added)?;
         }
     }
     encode::bulk(out, id);

@@ -9,7 +9,7 @@
 //! `work_by_options` estimates the work that some options add, so that a host can run a heavy
 //! command as a job. The limits in the texts are in `reading.rs`, `claiming.rs` and `trimming.rs`.
 
-use super::{claiming, deleting, group, idempotence, info, reading};
+use super::{claiming, deleting, group, idempotence, info, reading, state};
 use crate::command::{
     Category, Cost, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Role, Route, Run,
     Shipping, Spec, Timeout, id_position,
@@ -417,6 +417,22 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
         run: Run::Write(stream::xsetid),
         events: Events::Reported,
+        ..CHANGE
+    },
+    Spec {
+        name: "xsetstate",
+        arity: -5,
+        flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
+        summary: "Sets a part of a stream's consumer groups or producers, for a restore.",
+        syntax: "key <CONSUMER group consumer seen-time active-time | PENDING group consumer id \
+                 delivery-time count | RELEASED group id count | RECORD producer-id idempotent-id \
+                 id | MESSAGES added duplicates>",
+        since: "",
+        level: 6,
+        complexity: "O(log N)",
+        difference: "Not in Redis. Restores, imports and `flotilla changes` use this command for \
+                     consumers' times, and for the state of `XNACK` and `XADD IDMP`.",
+        run: Run::Write(state::xsetstate),
         ..CHANGE
     },
     Spec {

@@ -3,10 +3,13 @@
 //! Stream commands use the clock, and some exist only in later versions of Redis. So a Redis
 //! replica can't get them as they are. `execute/effects.rs` clones the stream before such a
 //! command, and asks this file for the difference afterwards. Clones share their unchanged nodes,
-//! so the comparison costs only as much as the change (`tree/differences.rs`).
+//! so the comparison costs only as much as the change (`tree/differences.rs`). From feature level 6
+//! on, `state.rs` adds the changes that these commands can't express.
 //!
 //! The comparison relies on there being just one command between the two states. For example, a new
 //! group has no consumers yet, and a command that removes a consumer changes no other delivery.
+
+use flotilla_shard::Gate;
 
 use super::commands::{add_entry, claim, set_group, set_head};
 use super::id::read;
@@ -20,13 +23,14 @@ use crate::values::serialize::Loss;
 pub(crate) const OWNER_OF_RELEASED: &[u8] = b"released";
 
 impl StreamTree {
-    /// Emits the commands for one command's changes to `old`, a clone. Returns a change that the
-    /// commands can't express, if any. The commands also lack the consumers' times, which counts as
-    /// no loss. `wall_ms` converts the shard's clock to the time of day.
+    /// Emits the commands for one command's changes to `old`, a clone. Below feature level 6,
+    /// returns a change that the commands can't express, other than the consumers' times. `wall_ms`
+    /// converts the shard's clock to the time of day.
     pub(crate) fn changes_since(
         &self,
         old: &Self,
         key: &[u8],
+        level: u8,
         wall_ms: &dyn Fn(u64) -> u64,
         emit: Emit<'_>,
     ) -> Option<Loss> {
@@ -42,12 +46,12 @@ impl StreamTree {
                 set_group(b"CREATE", [key, name], position(group), emit);
                 continue;
             };
-            loss = loss.or(self.deliveries_since([old, group], [key, name], wall_ms, emit));
+            loss = loss.or(self.deliveries_since([old, group], [key, name], level, wall_ms, emit));
             if position(old) != position(group) {
                 set_group(b"SETID", [key, name], position(group), emit);
             }
         }
-        loss
+        if Gate::ExactStreamEffects.is_open(level) { None } else { loss }
     }
 
     /// A state with the groups but without entries, from which `XADD` leads to this one.
@@ -62,6 +66,7 @@ impl StreamTree {
         &self,
         [old, new]: [&Group; 2],
         [key, name]: [&[u8]; 2],
+        level: u8,
         wall_ms: &dyn Fn(u64) -> u64,
         emit: Emit<'_>,
     ) -> Option<Loss> {
@@ -82,6 +87,9 @@ impl StreamTree {
                 return emit(&[b"XACK", key, name, id.to_string().as_bytes()]);
             };
             let owner = new.consumer_at(delivery.consumer).map(|it| it.name);
+            if owner.is_none() && Gate::ExactStreamEffects.is_open(level) {
+                return;
+            }
             loss = loss.or(owner.is_none().then_some(Loss::Releases));
             // A claim of a deleted entry would acknowledge it.
             if self.entries.get(id).is_some() {
@@ -124,7 +132,7 @@ impl Entries {
 }
 
 /// The id of a tree's entry, from its sort word and its key.
-fn id_of(ms: u64, seq: Element<'_>) -> StreamId {
+pub(super) fn id_of(ms: u64, seq: Element<'_>) -> StreamId {
     let [seq] = read(text(seq)).expect("the key of an entry is a number");
     StreamId { ms, seq }
 }

@@ -1,6 +1,6 @@
 //! The commands that set each part of a stream, and their sequence for a whole stream.
 //!
-//! The free functions each emit one command, and also serve `changes.rs` and `encode.rs`.
+//! The free functions each emit one command, and also serve the other files of this folder.
 //! `StreamTree::commands` recreates a stream from a snapshot. `FLOTILLA DIGEST` is a hash of that
 //! sequence, and digests from different versions are compared. So the sequence is released, and
 //! neither its order nor its words may change.
@@ -123,12 +123,21 @@ pub(super) fn claim(
 ) {
     let id = id.to_string();
     let [at_ms, count] = delivery.map(|it| it.to_string());
-    let claim = [b"XCLAIM", key, group, consumer, b"0", id.as_bytes(), b"TIME", at_ms.as_bytes()];
-    emit(&[&claim[..], &[b"RETRYCOUNT", count.as_bytes(), b"FORCE", b"JUSTID"]].concat());
+    claim_texts([key, group, consumer], [&id, &at_ms, &count].map(String::as_bytes), emit);
+}
+
+/// Like [`claim`], with the id, the time and the count as texts.
+pub(super) fn claim_texts(
+    [key, group, consumer]: [&[u8]; 3],
+    [id, at_ms, count]: [&[u8]; 3],
+    emit: Emit<'_>,
+) {
+    let claim = [b"XCLAIM", key, group, consumer, b"0", id, b"TIME", at_ms];
+    emit(&[&claim[..], &[b"RETRYCOUNT", count, b"FORCE", b"JUSTID"]].concat());
 }
 
 /// Makes an entry pending without a consumer.
-pub(super) fn release([key, group]: [&[u8]; 2], id: StreamId, count: u64, emit: Emit<'_>) {
+fn release([key, group]: [&[u8]; 2], id: StreamId, count: u64, emit: Emit<'_>) {
     let id = id.to_string();
     let count = count.to_string();
     let release = [&b"XNACK"[..], key, group, b"FAIL", b"IDS", b"1", id.as_bytes()];
@@ -136,7 +145,7 @@ pub(super) fn release([key, group]: [&[u8]; 2], id: StreamId, count: u64, emit: 
 }
 
 /// Sets the limits of the records of `XADD IDMP`.
-fn set_window(key: &[u8], window: Window, emit: Emit<'_>) {
+pub(super) fn set_window(key: &[u8], window: Window, emit: Emit<'_>) {
     let [seconds, records] = [window.seconds, window.records].map(|it| it.to_string());
     let seconds = seconds.as_bytes();
     let records = records.as_bytes();
@@ -144,6 +153,6 @@ fn set_window(key: &[u8], window: Window, emit: Emit<'_>) {
 }
 
 /// Records a producer's message for an entry, which must exist.
-pub(super) fn record([key, producer, name]: [&[u8]; 3], id: StreamId, emit: Emit<'_>) {
+fn record([key, producer, name]: [&[u8]; 3], id: StreamId, emit: Emit<'_>) {
     emit(&[b"XIDMPRECORD", key, producer, name, id.to_string().as_bytes()]);
 }

@@ -1,18 +1,18 @@
 //! Turns the pieces of a stream, as the parser of RDB files delivers them, into commands. The
 //! encoder of all values (`values/encode.rs`) uses this file for imports and restores.
 //!
-//! No command sets a consumer's times, a deleted pending entry, or the counters of `XADD IDMP`. So
 //! `RESTORE` first creates the stream's *frame*: its groups and producers, without entries. The
 //! entries follow as `XADD`s. The frame is complete only after the last piece, so the caller must
 //! send it ahead of the commands that it has got meanwhile.
 //!
-//! The frame is one argument, and so has a limited size. Pieces beyond that size become commands,
-//! and lose those details. [`FrameSize`] lets a tool warn of that beforehand.
+//! The frame is one argument, and so has a limited size. Pieces beyond that size become commands of
+//! `state.rs`, which a cluster below feature level 6 refuses.
 
 use flotilla_rdb::{Piece, StreamHead, append_footer};
 
-use super::commands::{claim, record, release, set_group, set_head};
-use super::{Head, StreamContent, StreamEdit, StreamId};
+use super::commands::{set_group, set_head};
+use super::state::{set_consumer, set_pending, set_record, set_released};
+use super::{Head, Message, StreamContent, StreamEdit};
 use crate::hashing::KeyHasher;
 use crate::limits::MAX_VALUE_BYTES;
 use crate::values::encode::Emit;
@@ -29,19 +29,14 @@ const _: () = assert!(GROUP_BYTES_MAX + RECORD_BYTES_MAX < MAX_VALUE_BYTES);
 
 /// An upper estimate of the size of a stream's groups and producers.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct FrameSize {
+struct FrameSize {
     group_bytes: usize,
     record_bytes: usize,
 }
 
 impl FrameSize {
-    /// The warning for a stream that is not exact.
-    pub const LOSS: &str = "the stream has over 200,000 pending entries or about 50,000 records of \
-        XADD IDMP: the further ones are lost if their entries may have been deleted, and \
-        consumers' idle times and the counters of XADD IDMP may change";
-
     /// Counts the next piece, and returns whether it belongs in the frame.
-    pub fn add(&mut self, piece: Piece<'_>) -> bool {
+    fn add(&mut self, piece: Piece<'_>) -> bool {
         let (bytes, max) = match piece {
             Piece::Text(_)
             | Piece::Scored(..)
@@ -58,11 +53,6 @@ impl FrameSize {
         *bytes += PIECE_BYTES + piece.lengths().0;
         *bytes <= max
     }
-
-    /// Whether the commands for the counted pieces lose nothing.
-    pub fn is_exact(self) -> bool {
-        self.group_bytes <= GROUP_BYTES_MAX && self.record_bytes <= RECORD_BYTES_MAX
-    }
 }
 
 /// The state between the pieces of one stream.
@@ -73,10 +63,6 @@ pub(in crate::values) struct StreamEncoder {
     /// The names of the last group and consumer.
     group: Vec<u8>,
     consumer: Vec<u8>,
-    /// The id of the first entry. An entry that is not below this id, and is above
-    /// `max_deleted_id`, still exists.
-    first_id: Option<StreamId>,
-    max_deleted_id: StreamId,
 }
 
 impl StreamEncoder {
@@ -93,17 +79,13 @@ impl StreamEncoder {
             return self.frame.push(piece);
         }
         let group = &self.group[..];
-        // Commands take signed numbers.
-        let signed = |number: u64| number.min(i64::MAX as u64);
         match piece {
             Piece::Entry(id, texts) => {
-                self.first_id.get_or_insert(id.into());
                 emit(&[&[&b"XADD"[..], key, id.to_string().as_bytes()], texts].concat());
             }
             Piece::Head(StreamHead { last_id, max_deleted_id, entries_added, .. }) => {
                 let last_id = last_id.into();
                 let max_deleted_id = max_deleted_id.into();
-                self.max_deleted_id = max_deleted_id;
                 // The frame's last id stays zero, so that the `XADD`s can follow. With
                 // `has_counters`, the groups' counts are not derived from this empty head.
                 self.frame
@@ -113,18 +95,15 @@ impl StreamEncoder {
             Piece::Group { last_id, entries_read, .. } => {
                 set_group(b"CREATE", [key, group], (last_id.into(), entries_read), emit);
             }
-            Piece::Consumer { name, .. } => emit(&[b"XGROUP", b"CREATECONSUMER", key, group, name]),
-            Piece::Pending(it) => {
-                let delivery = [it.at_ms, it.count].map(signed);
-                claim([key, group, &self.consumer], it.id.into(), delivery, emit);
+            Piece::Consumer { name, seen_ms, active_ms } => {
+                set_consumer([key, group, name], seen_ms, active_ms, emit);
             }
-            Piece::Released(it) => release([key, group], it.id.into(), signed(it.count), emit),
+            Piece::Pending(it) => {
+                set_pending([key, group, &self.consumer], it.id.into(), [it.at_ms, it.count], emit);
+            }
+            Piece::Released(it) => set_released([key, group], it.id.into(), it.count, emit),
             Piece::Record([producer, name], id) => {
-                let id = id.into();
-                // `XIDMPRECORD` needs its entry, so a record whose entry may be gone is dropped.
-                if self.first_id.is_some_and(|first| first <= id) && self.max_deleted_id < id {
-                    record([key, producer, name], id, emit);
-                }
+                set_record(key, Message { producer, name }, id.into(), emit);
             }
             Piece::Window { .. } | Piece::Messages { .. } => unreachable!("the frame has these"),
             Piece::Text(_) | Piece::Scored(..) | Piece::Field(..) => {

@@ -50,7 +50,7 @@ pub(crate) struct Group {
     /// Numbers of consumers by name.
     pub(super) numbers: Tree<2>,
     /// Names of consumers by number, with their times.
-    consumers: Summed,
+    pub(super) consumers: Summed,
     /// Pending entries by id.
     pub(super) pending: Summed,
     /// The ids of pending entries by consumer number.

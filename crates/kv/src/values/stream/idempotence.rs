@@ -67,7 +67,7 @@ pub(crate) struct Message<'a> {
 
 impl<'a> Message<'a> {
     /// The message of a record's key; `None` if the key is malformed.
-    fn of(key: &'a [u8]) -> Option<Self> {
+    pub(super) fn of(key: &'a [u8]) -> Option<Self> {
         let (len, rest) = key.split_first_chunk()?;
         let (producer, name) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
         Some(Self { producer, name })
@@ -113,7 +113,7 @@ pub(crate) struct Idempotence {
     /// The number of messages that were recognized as duplicates.
     pub(crate) duplicates: u64,
     /// The entry ids by key.
-    records: Summed,
+    pub(super) records: Summed,
     /// The records by producer and entry id; see [`Message::key_with`].
     by_producer: Index,
     /// The keys by the time in their entry ids.
@@ -185,7 +185,12 @@ impl Idempotence {
 
     /// The id of the entry that a message has added, unless the record has expired.
     pub(crate) fn find(&self, message: Message<'_>, now_ms: u64) -> Option<StreamId> {
-        id_of(self.records.get(0, &message.key())?).filter(|id| id.ms >= self.oldest_ms(now_ms))
+        self.stored(message).filter(|id| id.ms >= self.oldest_ms(now_ms))
+    }
+
+    /// The entry id in a message's record, even if the record has expired.
+    pub(super) fn stored(&self, message: Message<'_>) -> Option<StreamId> {
+        id_of(self.records.get(0, &message.key())?)
     }
 
     /// The numbers of producers and of records that have not expired.

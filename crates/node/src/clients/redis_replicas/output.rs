@@ -11,7 +11,7 @@
 
 use flotilla_kv::changes::numbers_item;
 use flotilla_kv::feed::{Tag, push_args, push_item, take_item};
-use flotilla_kv::{Args, Loss, Server};
+use flotilla_kv::{Args, ArgsBuf, Loss, Server, substitute_stream_state};
 use flotilla_rdb::shown;
 use flotilla_resp::{encode, encode_command};
 use flotilla_shard::ShardId;
@@ -89,15 +89,33 @@ impl Output {
         let start = self.bytes.len();
         let mut count = 0;
         each_item(parts, |tag, words| {
-            // A Redis replica gets no users and settings.
-            if tag != Tag::Settings && !self.note_loss(tag, words) {
-                count += self.filtered_command(words);
-            }
+            count += match tag {
+                // A Redis replica gets no users and settings.
+                Tag::Settings => 0,
+                Tag::StreamState => self.stream_state(words),
+                _ if self.note_loss(tag, words) => 0,
+                _ => self.filtered_command(words),
+            };
         });
         if count > 1 {
             self.bytes.splice(start..start, *b"*1\r\n$5\r\nMULTI\r\n");
             encode_command(&[b"EXEC"], &mut self.bytes);
         }
+    }
+
+    /// Writes the substitute for a command that Redis 7.0 lacks; returns the number of commands.
+    fn stream_state(&mut self, words: Args<'_>) -> usize {
+        let mut count = 0;
+        let loss = substitute_stream_state(&words.iter().collect::<Vec<_>>(), &mut |substitute| {
+            let mut command = ArgsBuf::from_slices(substitute);
+            command.set_database(words.database());
+            count += self.filtered_command(command.as_args());
+        });
+        if let Some(loss) = loss {
+            let key = words.first().unwrap_or_default();
+            self.add_loss(words.database(), key, loss.description().as_bytes());
+        }
+        count
     }
 
     /// Writes the replica's part of an effect, and returns the number of commands, without
@@ -143,20 +161,24 @@ impl Output {
         let word = |at| words.get(at).unwrap_or_default();
         let (key, loss) = match tag {
             Tag::Loss => (word(0), word(1)),
-            Tag::Producers => (word(1), Loss::Producers.description().as_bytes()),
             Tag::FieldExpiry if self.server == Some(Server::Redis7) => {
                 (word(1), Loss::FieldExpiry.description().as_bytes())
             }
             _ => return false,
         };
+        self.add_loss(words.database(), key, loss);
+        true
+    }
+
+    /// Notes a loss, if the replica gets the key.
+    fn add_loss(&mut self, database: u8, key: &[u8], description: &[u8]) {
         if self.filter.as_ref().is_none_or(|slots| slots.has_key(key)) {
             self.losses.push(KeyLoss {
-                database: words.database(),
-                key: key.to_vec(),
-                description: loss.to_vec(),
+                database,
+                key: key.into(),
+                description: description.into(),
             });
         }
-        true
     }
 }
 

@@ -154,6 +154,11 @@ fn a_replica_gets_effects_and_no_replies() {
             "XREADGROUP GROUP g c NOACK STREAMS x >",
             "MULTI XGROUP CREATECONSUMER x g c XGROUP SETID x g 1-0 ENTRIESREAD 1 EXEC",
         ),
+        (
+            "XNACK x g FAIL IDS 1 1 RETRYCOUNT 7 FORCE",
+            "XCLAIM x g released 0 1-0 TIME 0 RETRYCOUNT 7 FORCE JUSTID",
+        ),
+        ("XREADGROUP GROUP g c STREAMS x >", ""),
         ("XADD x MAXLEN 1 1-* f w", "XADD x MAXLEN 1 1-1 f w"),
         ("MSET b 1 c 2", "MULTI MSET b 1 MSET c 2 EXEC"),
         ("SET a 1; SET b 2", "SET a 1 SET b 2"),
@@ -166,7 +171,7 @@ fn a_replica_gets_effects_and_no_replies() {
     }
     host.ask("INFO replication");
     let info = host.take_answer();
-    assert!(info.contains(",port=6380,state=online,offset=0,") && info.contains("losses=1\r"));
+    assert!(info.contains(",port=6380,state=online,offset=0,") && info.contains("losses=2\r"));
 }
 
 #[test]
