@@ -369,6 +369,12 @@ impl Readers {
 }
 
 impl Reader {
+    /// The first entry of a shard whose effects an archiver has neither stored nor spooled.
+    pub fn first_unspooled(&self, shard: u32) -> u64 {
+        let spooled = self.spooled.as_ref().and_then(|spooled| spooled.places.get(&shard));
+        spooled.map_or(self.needs(shard), |place| place.index)
+    }
+
     /// Whether a shard's backlog begins after the reader's position.
     fn lacks_effects(&self, poll: &Poll) -> bool {
         poll.spans.iter().any(|(shard, span)| self.needs(*shard) < span.first)

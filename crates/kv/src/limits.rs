@@ -242,4 +242,4 @@ pub(crate) const READERS_MAX: usize = 64;
 /// The changes that one shard keeps for its slowest reader; less if memory is short.
 ///
 /// The oldest changes go. Their reader gets an error, and begins again with a full copy.
-pub(crate) const BACKLOG_BYTES_MAX: usize = 256 << 20;
+pub const BACKLOG_BYTES_MAX: usize = 256 << 20;

@@ -16,7 +16,7 @@
 //!
 //! 1. The node drops what it can rebuild: the log's tail, pools, cached scripts, tracked keys.
 //! 2. The node applies back pressure: requests stay in their sockets, long replies are postponed,
-//!    and writes wait for a snapshot.
+//!    and writes wait for a snapshot or an archiver.
 //! 3. The node disconnects the reader that lags: a client, or a Redis replica. That can't be
 //!    undone, so readers may first use a part of the free memory, even beyond the budget.
 //!
@@ -34,7 +34,7 @@ pub(crate) mod overhead;
 
 use std::ops::{Index, IndexMut};
 
-use flotilla_kv::limits::{LONG_REPLY_BYTES_MAX, MAX_REPLY_BYTES};
+use flotilla_kv::limits::{BACKLOG_BYTES_MAX, LONG_REPLY_BYTES_MAX, MAX_REPLY_BYTES};
 use flotilla_kv::rare::Limit;
 
 /// The part of the limit that data may not fill, so that a full node still has its buffers.
@@ -78,8 +78,8 @@ const OLD_VALUES: ElasticShare =
 /// A snapshot hurries at half of the least [`OLD_VALUES`], well before writes have to wait.
 const HURRY_OF_WRITES: Fraction = Fraction(1, 8);
 
-/// Writes wait for a save long before its feed is dropped.
-const SAVE_OF_FEEDS: Fraction = Fraction(1, 3);
+/// Writes wait for a save or an archiver long before its feed or its effects are dropped.
+const AWAITED_OF_FEEDS: Fraction = Fraction(1, 3);
 
 /// One short command must not take all free memory.
 const PADDING_OF_FREE: Fraction = Fraction(1, 2);
@@ -196,7 +196,12 @@ impl Budget {
     /// The old values beyond which writes wait for a save. The rest of [`Budget::feeds_share`]
     /// takes the writes that are under way, and those that go on beside a slow save.
     pub(crate) fn save_share(&self) -> u64 {
-        SAVE_OF_FEEDS.of(self.feeds_share())
+        AWAITED_OF_FEEDS.of(self.feeds_share())
+    }
+
+    /// The effects that an archiver may lack before writes wait for it.
+    pub(crate) fn unspooled_share(&self) -> u64 {
+        AWAITED_OF_FEEDS.of(self.feeds_share().min(BACKLOG_BYTES_MAX as u64))
     }
 
     /// The longest request whose copies fit into the memory.

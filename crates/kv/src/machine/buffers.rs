@@ -28,6 +28,11 @@ impl Machine {
         self.state.keyspace.backlog().map(Backlog::span)
     }
 
+    /// The backlog's full blocks from the entry `first` on, each as its last entry and its bytes.
+    pub fn backlog_blocks(&self, first: u64) -> impl Iterator<Item = (u64, u64)> {
+        self.state.keyspace.backlog().into_iter().flat_map(move |it| it.blocks_from(first))
+    }
+
     /// The index of the entry in which a reader last began. A request to end the backlog that was
     /// decided before this entry is ignored.
     pub fn backlog_opened_at(&self) -> Option<u64> {

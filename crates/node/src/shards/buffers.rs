@@ -14,6 +14,7 @@ use flotilla_shard::META;
 
 use crate::budget::{Buffer, Buffers};
 use crate::context::Context;
+use crate::shards::archive_pace::ArchivePace;
 use crate::shards::replica::Replica;
 use crate::shards::replicas::Replicas;
 
@@ -119,15 +120,24 @@ pub(super) fn count(replicas: &Replicas, used: &mut Buffers) {
 }
 
 /// Applies the shares of a new budget, and drops the longest feed if the feeds exceed theirs.
-pub(super) fn spend(cx: &Context, replicas: &mut Replicas) {
+pub(super) fn spend(cx: &Context, replicas: &mut Replicas, pace: &ArchivePace) {
     share_among_logs(cx, replicas);
     let excess = cx.budget.used[Buffer::Feeds].saturating_sub(cx.budget.feeds_share());
-    if excess > 0 {
-        // The reader learns of its loss when it reads on, and the node then logs a warning.
-        let machines = replicas.values_mut().filter_map(Replica::machine_mut);
-        if let Some(largest) = machines.max_by_key(|machine| machine.feed_bytes()) {
-            largest.drop_longest_feed(excess as usize);
-        }
+    if excess == 0 {
+        return;
+    }
+    // The effects that writes wait for stay, as long as they alone fit into the share.
+    let awaited = |replica| pace.awaited_bytes(replicas, replica);
+    let keeps_awaited = replicas.values().map(awaited).sum::<u64>() <= cx.budget.feeds_share();
+    let spare_bytes = replicas.values().filter_map(|replica| {
+        let kept = if keeps_awaited { awaited(replica) } else { 0 };
+        Some((replica.machine()?.feed_bytes() - kept, replica.shard))
+    });
+    // The reader learns of its loss when it reads on, and the node then logs a warning.
+    if let Some((spare, shard)) = spare_bytes.max()
+        && let Some(machine) = replicas.get_mut(shard).and_then(Replica::machine_mut)
+    {
+        machine.drop_longest_feed(excess.min(spare) as usize);
     }
 }
 

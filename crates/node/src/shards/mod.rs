@@ -11,6 +11,7 @@
 //! is connected to. The *driver* is the server or the simulator, which does the node's IO.
 
 mod apply_budget;
+mod archive_pace;
 pub(crate) mod buffers;
 pub(crate) mod cache;
 mod disk_full;
@@ -94,6 +95,7 @@ pub(crate) struct Shards {
 
     pub(crate) snapshots: Snapshots,
     snapshot_pace: SnapshotPace,
+    archive_pace: archive_pace::ArchivePace,
     pub(crate) loading: Loading,
 
     pub(crate) growth: Growth,
@@ -128,6 +130,7 @@ impl Shards {
             progress: Progress::default(),
             snapshots: Snapshots::default(),
             snapshot_pace: SnapshotPace::default(),
+            archive_pace: archive_pace::ArchivePace::default(),
             loading: Loading::default(),
             growth: Growth::default(),
             full_disk: FullDisk::default(),

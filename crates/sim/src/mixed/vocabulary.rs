@@ -14,7 +14,7 @@ const STAGED: &str = "auth hello select multi exec discard watch unwatch eval ev
     psubscribe ssubscribe monitor ft.search";
 
 /// Commands that sessions never send, with the reason.
-const EXCLUDED: [(&str, &str); 11] = [
+const EXCLUDED: [(&str, &str); 12] = [
     (
         "ft._list ft.aggregate ft.aliasadd ft.aliasdel ft.aliaslist ft.aliasupdate ft.alter \
          ft.config|get ft.create ft.cursor|del ft.cursor|read ft.drop ft.dropindex ft.hybrid \

@@ -1,5 +1,6 @@
 //! Continuous backup into a directory: the manual's page, damage, holes, and readers that return.
 
+mod bursts;
 mod failures;
 mod indexes;
 mod moments;

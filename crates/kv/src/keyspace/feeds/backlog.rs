@@ -104,6 +104,12 @@ impl Backlog {
         self.block_bytes + self.tail.len()
     }
 
+    /// The full blocks from the entry `first` on, each as its last entry and its bytes.
+    pub(crate) fn blocks_from(&self, first: u64) -> impl Iterator<Item = (u64, u64)> {
+        let start = self.blocks.partition_point(|(last, _)| *last < first);
+        self.blocks.range(start..).map(|(last, block)| (*last, block.len() as u64))
+    }
+
     /// The last entry in which a reader has begun, or a move has brought keys.
     pub(crate) fn opened(&self) -> u64 {
         self.opened

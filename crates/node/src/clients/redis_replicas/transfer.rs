@@ -22,7 +22,7 @@
 //! - The file has exactly the writes before the start point, and the stream those after it.
 //! - A reader whose next effects are gone is disconnected, and skips nothing.
 //! - The node reads only as fast as the reader's socket takes bytes. The rest waits in the shards,
-//!   and no writer waits for a reader, except for a save.
+//!   and no writer waits for a reader, except for a save or an archiver.
 
 use flotilla_kv::changes::{self, ArchiveState, Reader};
 use flotilla_kv::entry::WHOLE_SHARD;

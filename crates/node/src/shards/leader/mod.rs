@@ -120,6 +120,8 @@ pub(crate) struct LeaderState {
     pub(crate) is_delayed: bool,
     /// Whether writes wait until snapshots hold fewer old values.
     pub(crate) awaits_snapshot: bool,
+    /// Whether writes wait until an archiver has more of the shard's effects.
+    pub(crate) awaits_archiver: bool,
     /// Admits the batches of each epoch in order.
     gate: EpochGate,
     /// The Raft core rejected the last proposal as busy; staged batches wait until it has capacity.
@@ -183,6 +185,7 @@ impl LeaderState {
             shortage: Shortage::None,
             is_delayed: false,
             awaits_snapshot: false,
+            awaits_archiver: false,
             blocked: false,
             gate: EpochGate::default(),
             staged: Vec::new(),
@@ -298,12 +301,13 @@ impl LeaderState {
         !self.staged.is_empty() && !self.is_held()
     }
 
-    /// Whether staged batches must wait: for the Raft core, a lagging replica, a snapshot, the
-    /// verdict on a long script, an eviction, or the pop of a woken client.
+    /// Whether staged batches must wait: for the Raft core, a lagging replica, a snapshot, an
+    /// archiver, the verdict on a long script, an eviction, or the pop of a woken client.
     fn is_held(&self) -> bool {
         self.blocked
             || self.is_delayed
             || self.awaits_snapshot
+            || self.awaits_archiver
             || self.trials.blocks_proposals()
             || self.eviction.holds_writes
             || self.wakeups.reservations.holds_writes()
@@ -334,8 +338,9 @@ impl LeaderState {
         }
         let mut count = 0;
         let mut bytes = 0;
-        // A clock entry may be due while the batches wait for a woken client.
-        let ready = if self.wakeups.reservations.holds_writes() { 0 } else { self.staged.len() };
+        // A clock entry may be due while the batches wait for a woken client or an archiver.
+        let must_stay = self.wakeups.reservations.holds_writes() || self.awaits_archiver;
+        let ready = if must_stay { 0 } else { self.staged.len() };
         while count < ready && bytes < self.entry_bytes {
             let batch_bytes = self.staged[count].bytes.len();
             // A batch that fills an entry goes alone, and then needs no copy.

@@ -185,14 +185,16 @@ impl Shards {
 
     /// Applies the shares of a new budget to the logs and the feeds.
     pub(crate) fn spend_budget(&mut self, cx: &mut Context) {
-        buffers::spend(cx, &mut self.replicas);
+        buffers::spend(cx, &mut self.replicas, &self.archive_pace);
     }
 
     /// Lets leaders stop proposing, and followers stop applying, while snapshots must catch up.
+    /// Leaders also wait for archivers.
     #[inline]
-    pub(crate) fn pace_writes(&mut self, cx: &Context, now: Time) {
+    pub(crate) fn pace_writes(&mut self, cx: &mut Context, now: Time) {
         let is_creating = self.snapshots.creator.is_creating();
         self.snapshot_pace.pace_writes(cx, &mut self.replicas, is_creating, now);
+        self.archive_pace.pace_writes(cx, &mut self.replicas, now);
     }
 
     /// Begins a measurement with the shards' buffers.
