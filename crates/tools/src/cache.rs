@@ -104,18 +104,24 @@ fn risks(status: &Status, database: u8, budget: u64, keys: Option<usize>) -> Vec
     risks
 }
 
-/// Gives a cluster the saved policy and budgets. The keys are restored by then, so a refused
-/// setting fails nothing: the operator gets its command instead.
-pub(crate) fn restore(saved: &CacheSettings, pipe: &mut Pipe, progress: &mut Progress) {
+/// Gives a cluster the saved policy and budgets. Returns the command and the cause for each one
+/// that the cluster has refused.
+pub(crate) fn restore(
+    saved: &CacheSettings,
+    pipe: &mut Pipe,
+    progress: &mut Progress,
+) -> Vec<String> {
     let policy = Some(saved.policy).filter(|policy| *policy != Policy::default());
     let policy = policy.map(|policy| format!("POLICY {}", policy.name()));
     let budgets = saved.budgets.iter().map(|(number, bytes)| format!("DATABASE {number} {bytes}"));
+    let mut refused = Vec::new();
     for words in policy.into_iter().chain(budgets) {
-        progress.say(&match change(pipe, &words.split(' ').collect::<Vec<_>>()) {
-            Ok(()) => format!("restored the setting cache {}", words.to_lowercase()),
-            Err(reason) => format!("not restored: `FLOTILLA CACHE {words}`: {reason:#}"),
-        });
+        match change(pipe, &words.split(' ').collect::<Vec<_>>()) {
+            Ok(()) => progress.say(&format!("restored the setting cache {}", words.to_lowercase())),
+            Err(reason) => refused.push(format!("`FLOTILLA CACHE {words}`: {reason:#}")),
+        }
     }
+    refused
 }
 
 /// Sends `FLOTILLA CACHE` with these words, and fails at an error reply.

@@ -2,8 +2,7 @@
 //!
 //! A *group* is keys that stay in one shard: *pins*, which are prefixes, and single keys with their
 //! slots. A full restore calls this after the cluster settings, and before the first key. The keys
-//! can be used without their groups, so no failure here ends the restore: the operator gets a line
-//! instead.
+//! can be used without their groups, so a failure here fails the restore only at its end.
 
 use std::time::Duration;
 
@@ -14,27 +13,32 @@ use flotilla_shard::sharding::{Group, Sharding, to_json};
 
 use crate::members::Cluster;
 use crate::print::count;
-use crate::settings::{Chosen, change_setting, chosen_in};
+use crate::settings::{Chosen, chosen_in};
 use crate::sharding::{self, Request, request};
 
 /// The restore goes on if no move ends for this long.
 const PATIENCE: Duration = Duration::from_mins(1);
 
 /// Gives the cluster at `at` the saved groups, forbidden prefixes and the settings that are stored
-/// with them. Waits until the groups' slots have moved.
-pub(super) fn restore(saved: &Sharding, at: &str, login: &Login, progress: &mut Progress) {
+/// with them. Waits until the groups' slots have moved. Returns a line for each refusal.
+pub(super) fn restore(
+    saved: &Sharding,
+    at: &str,
+    login: &Login,
+    progress: &mut Progress,
+) -> Vec<String> {
+    let mut refused = Vec::new();
     for Chosen { name, value, backup } in chosen_in(saved) {
         // The new cluster may refuse such a setting, which must not cost it the groups.
         if backup == SettingBackup::Alone {
-            let outcome = change_setting(at, login.clone(), name, &value);
-            let outcome = outcome.map_err(|error| format!("{error:#}"));
-            progress.say(&super::settings::report(name, &value, outcome));
+            refused.extend(super::settings::set(at, login, name, &value, progress).err());
         }
     }
     let mut cluster = match store(saved, at, login) {
         Ok(cluster) => cluster,
         Err(error) => {
-            return progress.say(&format!("not all groups of keys are restored: {error:#}"));
+            refused.push(format!("the groups of keys and their settings: {error:#}"));
+            return refused;
         }
     };
     let show = &mut |line: &str| progress.show(|| line.to_owned());
@@ -42,6 +46,7 @@ pub(super) fn restore(saved: &Sharding, at: &str, login: &Login, progress: &mut 
     let late = settled.err().map(|error| format!("; their keys will move later: {error:#}"));
     let groups = count(saved.groups.len(), "group");
     progress.say(&format!("restored {groups} of keys{}", late.unwrap_or_default()));
+    refused
 }
 
 /// Sends the forbidden prefixes, the settings and the groups, until the cluster has stored them.

@@ -102,11 +102,12 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     )?;
     marker::check_no_other(&addresses, &login, Some(&contents.id()))?;
     let marker = Marker::set(&mut pipe, &contents.id(), restore.again)?;
+    let mut refused = Vec::new();
     if let Some(saved) = &manifest.settings {
-        settings::restore(saved, &addresses.join(","), &login, &mut progress)?;
+        refused = settings::restore(saved, &addresses.join(","), &login, &mut progress)?;
     }
     if let Some(saved) = &sharding {
-        groups::restore(saved, &addresses.join(","), &login, &mut progress);
+        refused.extend(groups::restore(saved, &addresses.join(","), &login, &mut progress));
     }
     let task = Task {
         contents: &contents,
@@ -128,9 +129,17 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     marker.check(&mut pipe)?;
     check_count(&mut pipe, found)?;
     // Eviction begins only now, since it would have failed the comparison and the count.
-    crate::cache::restore(&cache, &mut pipe, &mut progress);
+    refused.extend(crate::cache::restore(&cache, &mut pipe, &mut progress));
     // The marker is deleted before the login's own user is restored, whose rules may deny that.
     users.restore(&mut pipe, &mut progress, |pipe| marker.remove(pipe))?;
+    if !refused.is_empty() {
+        bail!(
+            "the keys, functions, indexes and users are restored, but the cluster has refused \
+             these settings. Remove the cause, and set them by hand:\n  {}\n{}",
+            refused.join("\n  "),
+            contents.remarks()
+        );
+    }
     let mut out = std::io::stdout().lock();
     if restore.json {
         let done = json!({

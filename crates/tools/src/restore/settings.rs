@@ -23,14 +23,14 @@ use crate::status::look_at_founded;
 /// cluster without one.
 const FIRST_PLAN_WITHIN: Duration = Duration::from_secs(2);
 
-/// Gives the cluster at `at` the saved settings. A setting that can't be restored is no reason to
-/// withhold the keys, so the operator gets its command instead.
+/// Gives the cluster at `at` the saved settings, as far as they fit its shape. Returns a line for
+/// each one that the cluster has refused. That is no reason to withhold the keys.
 pub(super) fn restore(
     saved: &Settings,
     at: &str,
     login: &Login,
     progress: &mut Progress,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Vec<String>> {
     let view = look_at_founded(at, login)?;
     let nodes = view.nodes.iter().filter(|node| view.is_active(node.id)).count();
     // The last shard stands for all data shards; the first one is the meta shard.
@@ -38,30 +38,38 @@ pub(super) fn restore(
         view.shards.last().map_or(0, |it| it.replicas.iter().filter(|it| it.voter).count());
     // The new cluster may have another shape, and a restore never makes it less redundant.
     let fits = |count: u8| (voters..=nodes).contains(&count.into());
+    let mut refused = Vec::new();
     for (name, value) in differences(saved, &view.settings) {
         let replicas = if name == "replicas" { saved.replicas } else { None };
-        let outcome = match replicas {
+        let reason = match replicas {
             // The cluster has that many replicas already, without the setting.
             Some(count) if usize::from(count) == voters => continue,
             _ if has_no_planner(&view.settings) && starts_planner(name) => {
-                Err("this cluster keeps its initial replica placement".to_owned())
+                "this cluster keeps its initial replica placement".to_owned()
             }
-            Some(count) if !fits(count) => {
-                Err(format!("this cluster has {voters} on {nodes} nodes"))
+            Some(count) if !fits(count) => format!("this cluster has {voters} on {nodes} nodes"),
+            _ => {
+                refused.extend(set(at, login, name, &value, progress).err());
+                continue;
             }
-            _ => change_setting(at, login.clone(), name, &value).map_err(|it| format!("{it:#}")),
         };
-        progress.say(&report(name, &value, outcome));
+        progress.say(&format!("not restored: `flotilla set {name} {value}`: {reason}"));
     }
-    Ok(())
+    Ok(refused)
 }
 
-/// The line that says whether a setting is restored.
-pub(super) fn report(name: &str, value: &str, outcome: Result<String, String>) -> String {
-    match outcome {
-        Ok(_) => format!("restored the setting {name}: {value}"),
-        Err(reason) => format!("not restored: `flotilla set {name} {value}`: {reason}"),
-    }
+/// Restores one setting. The error has the command for the operator, and the cause.
+pub(super) fn set(
+    at: &str,
+    login: &Login,
+    name: &str,
+    value: &str,
+    progress: &mut Progress,
+) -> Result<(), String> {
+    change_setting(at, login.clone(), name, value)
+        .map_err(|error| format!("`flotilla set {name} {value}`: {error:#}"))?;
+    progress.say(&format!("restored the setting {name}: {value}"));
+    Ok(())
 }
 
 /// Gives a cluster that was just founded the time for its first plan, which sets its defaults.

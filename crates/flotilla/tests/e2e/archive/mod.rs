@@ -185,6 +185,21 @@ fn documents_users_and_settings_are_those_of_the_moment() {
 }
 
 #[test]
+fn a_restore_whose_settings_are_refused_brings_the_keys_and_fails() {
+    let scene = Scene::new(&[]);
+    assert_eq!(scene.nodes.run(&["set", "sentinel-name", "shop"]).0, Some(0));
+    for line in ["SET k 1", "FLOTILLA CACHE POLICY allkeys-lru"] {
+        assert_eq!(scene.nodes.wire(1).say(line), "OK");
+    }
+    assert_eq!(scene.nodes.run(&["backup", "--to", &scene.archive]).0, Some(0));
+    let new = Scene { archive: scene.archive.clone(), ..Scene::new(&[]) };
+    new.nodes.wire(1).say("ACL SETUSER ann on >secret ~* +@all -flotilla|change -flotilla|cache");
+    let missing = ["`flotilla set sentinel-name shop`", "`FLOTILLA CACHE POLICY allkeys-lru`"];
+    new.restore(&["--user", "ann", "--pass", "secret"], 1, &missing);
+    assert_eq!(new.nodes.wire(1).say("GET k"), "1");
+}
+
+#[test]
 fn the_check_and_the_drill_pass_only_with_a_recent_archive() {
     let scene = Scene::new(&[]);
     let check =
