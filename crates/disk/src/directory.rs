@@ -2,24 +2,46 @@
 //!
 //! Two processes on one directory would overwrite each other's log, and vote twice under one id.
 //! The lock is an `flock` on the directory itself, so the kernel releases it when the process dies.
+//! That lock may not reach other machines, so the process also claims the directory (`claim.rs`).
 
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, IFlags, flock, fstatfs, ioctl_getflags, ioctl_setflags};
+
+use crate::claim::{Claim, is_claim_file};
+use crate::{FileDisk, WriteMode};
 
 /// The file system type that `statfs` reports for btrfs.
 const BTRFS: u32 = 0x9123_683e;
 
-/// Creates the data directory if it is missing, and locks it while the returned file stays open.
+/// The exclusive use of a data directory, which ends when this value is dropped.
+#[derive(Debug)]
+pub struct DirectoryLock {
+    path: PathBuf,
+    /// Dropped before the `flock`, so that the next holder of that lock finds no claim.
+    claim: Claim,
+    _locked: File,
+}
+
+impl DirectoryLock {
+    /// Returns a handle for the directory's files, which changes none once the lock is lost.
+    pub fn disk(&self, mode: WriteMode) -> FileDisk {
+        FileDisk::leased(&self.path, mode, self.claim.lease())
+    }
+}
+
+/// Creates the data directory if it is missing, and locks it. Takes a second if the last owner has
+/// crashed in another container, on another machine, or before this machine's boot.
 ///
 /// The error has the kind [`io::ErrorKind::WouldBlock`] if the directory is locked already.
-pub fn lock_directory(path: &Path) -> io::Result<File> {
+pub fn lock_directory(path: &Path) -> io::Result<DirectoryLock> {
     create_durably(path)?;
     let directory = File::open(path)?;
     flock(&directory, FlockOperation::NonBlockingLockExclusive)?;
-    Ok(directory)
+    let claim = Claim::take(&directory)?;
+    Ok(DirectoryLock { path: path.to_owned(), claim, _locked: directory })
 }
 
 /// Creates a directory and its missing ancestors, and syncs them to survive a power loss.
@@ -43,7 +65,8 @@ pub fn create_durably(path: &Path) -> io::Result<()> {
 pub fn overwrite_in_place(directory: &Path) -> io::Result<()> {
     let handle = File::open(directory)?;
     let found = fstatfs(&handle)?.f_type as u32;
-    if found != BTRFS || std::fs::read_dir(directory)?.next().is_some() {
+    let mut entries = std::fs::read_dir(directory)?.flatten();
+    if found != BTRFS || entries.any(|it| !is_claim_file(&it.file_name().to_string_lossy())) {
         return Ok(());
     }
     let flags = ioctl_getflags(&handle)?;

@@ -6,17 +6,22 @@
 //!
 //! Reads bypass the page cache where the file system allows: after a failed sync the cache may hold
 //! data that the medium does not. Every error names the file and the system's error.
+//!
+//! In a locked directory, no call changes a file or reports it as durable after another process has
+//! taken the directory over (`claim.rs`).
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use flotilla_storage::{AlignedBuffer, BLOCK, Disk, DiskError};
 use rustix::fs::{Advice, fadvise, statvfs};
 
+use crate::claim::{Lease, taken};
 use crate::preallocation::{AllocationRate, CreateFile, allocate, fill};
 use crate::write_mode::{WriteMode, open_direct};
 
@@ -44,6 +49,8 @@ pub struct FileDisk {
     preallocation: AllocationRate,
     /// Whether a removal leaves freeing the space of a large file to another thread.
     frees_later: bool,
+    /// The lease of a locked directory.
+    lease: Option<Arc<Lease>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +60,8 @@ enum Access {
 }
 
 impl FileDisk {
-    /// Creates a handle for the files of `directory`.
+    /// Creates a handle for the files of a directory that no other process uses. A node gets its
+    /// handle from [`DirectoryLock::disk`](crate::DirectoryLock::disk).
     pub fn new(directory: &Path, mode: WriteMode) -> Self {
         Self {
             directory: directory.to_owned(),
@@ -61,12 +69,26 @@ impl FileDisk {
             open: None,
             preallocation: AllocationRate::default(),
             frees_later: false,
+            lease: None,
         }
+    }
+
+    /// Creates a handle that changes files only while the lease holds.
+    pub(crate) fn leased(directory: &Path, mode: WriteMode, lease: Arc<Lease>) -> Self {
+        Self { lease: Some(lease), ..Self::new(directory, mode) }
+    }
+
+    /// Fails if another process is known to have taken the directory over. Never blocks.
+    pub fn check_owned(&self) -> Result<(), DiskError> {
+        if self.lease.as_ref().is_some_and(|lease| lease.is_lost()) {
+            return Err(failed(&self.directory, "use", &taken()));
+        }
+        Ok(())
     }
 
     /// Returns another handle for the same directory, for another thread.
     pub fn another(&self) -> Self {
-        Self::new(&self.directory, self.mode)
+        Self { lease: self.lease.clone(), ..Self::new(&self.directory, self.mode) }
     }
 
     /// Returns a handle for a start, whose removals wait only for space that may be needed.
@@ -83,11 +105,18 @@ impl FileDisk {
             WriteMode::WriteThenSync => OpenOptions::new().write(true).open(&path),
         };
         let file = file.map_err(|error| failed(&path, "open", &error))?;
-        Ok(LogFile { path, file, mode: self.mode })
+        Ok(LogFile { path, file, mode: self.mode, lease: self.lease.clone() })
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
+    }
+
+    /// Returns the path of a file that this process may change now.
+    fn path_to_change(&self, name: &str) -> Result<PathBuf, DiskError> {
+        let path = self.path(name);
+        check_lease(self.lease.as_deref(), &path)?;
+        Ok(path)
     }
 
     /// Returns the file, and opens it unless the last call used it in the same way. Opening for
@@ -133,7 +162,7 @@ impl FileDisk {
     /// Creates a file with the function `make`, and makes its name durable.
     fn make(&mut self, name: &str, bytes: u64, make: CreateFile) -> Result<(), DiskError> {
         self.forget(name);
-        let path = self.path(name);
+        let path = self.path_to_change(name)?;
         let begun = Instant::now();
         if let Err(error) = make(&path, bytes, self.mode) {
             // The partial file may occupy all free space. If the removal fails, the next recovery
@@ -184,34 +213,36 @@ impl Disk for FileDisk {
     }
 
     fn write(&mut self, name: &str, offset: u64, data: &[u8]) -> Result<(), DiskError> {
-        let path = self.path(name);
+        let path = self.path_to_change(name)?;
         let file = self.opened(name, Access::Write)?;
         file.write_all_at(data, offset).map_err(|error| failed(&path, "write", &error))
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        let path = self.path(name);
+        let path = self.path_to_change(name)?;
         let file = self.opened(name, Access::Write)?;
-        file.sync_all().map_err(|error| failed(&path, "sync", &error))
+        file.sync_all().map_err(|error| failed(&path, "sync", &error))?;
+        check_lease(self.lease.as_deref(), &path)
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         self.forget(from);
         self.forget(to);
-        let path = self.path(from);
+        let path = self.path_to_change(from)?;
         std::fs::rename(&path, self.path(to)).map_err(|error| failed(&path, "rename", &error))
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         self.forget(name);
-        let path = self.path(name);
+        let path = self.path_to_change(name)?;
         remove(&path, self.frees_later).map_err(|error| failed(&path, "remove", &error))
     }
 
     fn sync_directory(&mut self) -> Result<(), DiskError> {
         File::open(&self.directory)
             .and_then(|directory| directory.sync_all())
-            .map_err(|error| failed(&self.directory, "sync", &error))
+            .map_err(|error| failed(&self.directory, "sync", &error))?;
+        check_lease(self.lease.as_deref(), &self.directory)
     }
 }
 
@@ -221,21 +252,27 @@ pub struct LogFile {
     path: PathBuf,
     file: File,
     mode: WriteMode,
+    lease: Option<Arc<Lease>>,
 }
 
 impl LogFile {
     /// Writes a frame, which is durable on return. An error is fatal.
     pub fn write_durably(&self, offset: u64, frame: &[u8]) -> Result<(), DiskError> {
+        check_lease(self.lease.as_deref(), &self.path)?;
         self.file
             .write_all_at(frame, offset)
             .map_err(|error| failed(&self.path, "write", &error))?;
-        match self.mode {
-            WriteMode::Direct => Ok(()),
-            WriteMode::WriteThenSync => {
-                self.file.sync_data().map_err(|error| failed(&self.path, "sync", &error))
-            }
+        if self.mode == WriteMode::WriteThenSync {
+            self.file.sync_data().map_err(|error| failed(&self.path, "sync", &error))?;
         }
+        // During a slow write, a new owner may have read the log without this frame.
+        check_lease(self.lease.as_deref(), &self.path)
     }
+}
+
+/// Fails if the directory of the file at `path` is no longer this process's.
+fn check_lease(lease: Option<&Lease>, path: &Path) -> Result<(), DiskError> {
+    lease.map_or(Ok(()), Lease::check).map_err(|error| failed(path, "change", &error))
 }
 
 /// Describes the failed operation `what`, and tells a full disk from other errors.

@@ -161,6 +161,12 @@ impl Frames {
         (self.is_idle() && self.log.needs_seal()).then(|| self.last_write + SEAL_AFTER)
     }
 
+    /// Fails if another process has taken the data directory over. An idle node would otherwise go
+    /// on answering reads from its outdated tables.
+    pub(crate) fn check_directory(&self) -> Result<(), ServerError> {
+        self.disk.check_owned().map_err(fatal)
+    }
+
     /// Whether no frame is being written or waiting.
     fn is_idle(&self) -> bool {
         self.inline.is_none() && self.in_flight.is_empty() && self.waiting.is_empty()

@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_disk::{FileDisk, WriteMode, overwrite_in_place};
+use flotilla_disk::{DirectoryLock, WriteMode, overwrite_in_place};
 use flotilla_node::{
     Boot, BootError, FORMER_DISK_IS_LOST, FileTask, FirstUsers, Job, Node, Options as NodeOptions,
     PortKind, Secrets,
@@ -86,7 +86,7 @@ pub(crate) fn run_node(
     };
     let opened = Instant::now();
     // The lock lasts as long as this binding, and so until the lane has ended.
-    let _lock = lock_directory(&config.data)?;
+    let lock = lock_directory(&config.data)?;
     finish_removal(&config.data).map_err(ServerError::system("can't remove the data"))?;
     if let Err(error) = overwrite_in_place(&config.data) {
         log_line(
@@ -103,7 +103,7 @@ pub(crate) fn run_node(
     log_startup(config, address, &ports, &probe, network.accepted_max());
 
     let clock = Clock::new();
-    let mut disk = FileDisk::new(&config.data, probe.mode);
+    let mut disk = lock.disk(probe.mode);
     let (backups, admin_end) = backup::ends(disk.another(), network.waker());
     // Only the HTTP port reads the status that the lane publishes.
     let publishes = ports.http.is_some();
@@ -479,9 +479,8 @@ fn log_startup(config: &Config, address: SocketAddr, ports: &Ports, probe: &Prob
     }
 }
 
-/// Creates the data directory if it is missing, and locks it against other processes while the
-/// returned file stays open.
-fn lock_directory(path: &Path) -> Result<std::fs::File, ServerError> {
+/// Creates the data directory if it is missing, and locks it against other processes.
+fn lock_directory(path: &Path) -> Result<DirectoryLock, ServerError> {
     flotilla_disk::lock_directory(path).map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => ServerError::Locked(path.to_owned()),
         _ => ServerError::Directory { path: path.to_owned(), reason: error.to_string() },

@@ -4,12 +4,14 @@
 //! two replicas, or a replica and a tool, from using one log. A directory with other files and no
 //! log is refused, since its path is probably a mistake.
 
-use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use flotilla_disk::{FileDisk, PROBE_FILE, choose_write_mode, lock_directory, overwrite_in_place};
+use flotilla_disk::{
+    DirectoryLock, FileDisk, PROBE_FILE, choose_write_mode, is_claim_file, lock_directory,
+    overwrite_in_place,
+};
 use flotilla_storage::is_own_file;
 
 use crate::Failure;
@@ -18,7 +20,7 @@ use crate::Failure;
 pub(crate) struct Directory {
     pub(crate) disk: FileDisk,
     /// Each thread that writes to the directory holds the lock, so no later start meets its writes.
-    lock: Arc<File>,
+    lock: Arc<DirectoryLock>,
 }
 
 impl Directory {
@@ -37,7 +39,7 @@ impl Directory {
         overwrite_in_place(path).map_err(failed)?;
         // A probe finds the best kind of durable write that the file system supports.
         let (mode, _) = choose_write_mode(path).map_err(failed)?;
-        Ok(Self { disk: FileDisk::new(path, mode), lock })
+        Ok(Self { disk: lock.disk(mode), lock })
     }
 
     /// Like [`Directory::open`], but fails if the directory is missing.
@@ -63,7 +65,7 @@ fn foreign_file(path: &Path) -> io::Result<Option<String>> {
             return Ok(None);
         }
         // The root of a new file system has `lost+found`, and a crash may leave the probe's file.
-        if name != "lost+found" && name != PROBE_FILE {
+        if name != "lost+found" && name != PROBE_FILE && !is_claim_file(&name) {
             foreign = Some(name);
         }
     }

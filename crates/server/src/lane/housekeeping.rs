@@ -25,6 +25,7 @@ impl Lane {
             return Ok(());
         }
         self.housekept_at = now;
+        self.frames.check_directory()?;
         self.report_damage();
         self.feed_meters()?;
         self.measure(now);
