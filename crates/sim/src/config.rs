@@ -10,7 +10,6 @@ use crate::family::{
 use crate::fault::{Fault, Planned};
 use crate::features::{Feature, Features};
 use crate::forcing::Forcing;
-use crate::layout::META_VOTERS;
 use crate::scenario::Scenario;
 
 /// A run is a function of its seed and this configuration.
@@ -125,13 +124,9 @@ impl Config {
     }
 
     /// Whether nodes must know every acknowledged change of users and functions. P19 promises that
-    /// at the latest level, with clocks of similar rates, and if no partition can have a data
-    /// shard's majority without the majority of shard 0.
+    /// at the latest level, with clocks of similar rates.
     pub(crate) fn checks_freshness(&self) -> bool {
-        let (layout, nodes) = (&self.layout, self.layout.nodes.len());
-        let votes_everywhere = layout.shard_ids().all(|it| layout.replicas(it).len() == nodes);
-        let has_same_voters = votes_everywhere && nodes <= META_VOTERS && self.joiners == 0;
-        self.old_percent == 0 && self.drift_ppm < 90_000 && (has_same_voters || self.is_orderly())
+        self.old_percent == 0 && self.drift_ppm < 90_000
     }
 
     /// The maximum error of a wall clock, milliseconds, including the lag of a frozen clock.

@@ -14,6 +14,7 @@ mod recovering_indexes;
 mod sick_holders;
 mod slot_shares;
 mod slow_reads;
+mod split_networks;
 mod splits;
 
 use flotilla_node::PortKind;

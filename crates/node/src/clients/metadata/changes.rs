@@ -16,7 +16,7 @@ use flotilla_kv::command::{Route, Spec};
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, META};
 
-use super::{MetadataState, read_version};
+use super::{MetadataState, read_version, voters_of};
 use crate::clients::connection::Client;
 use crate::context::Context;
 use crate::event::{ConnId, PortKind};
@@ -26,7 +26,7 @@ use crate::requests::{Requests, VersionRead};
 /// The error for a committed change that too few nodes have confirmed in time.
 const UNCONFIRMED: &[u8] =
     b"-UNCERTAIN the change is stored, but too few nodes have confirmed it: \
-    some nodes may still serve without the change\r\n";
+    some nodes may still serve without the change; repeat it once each shard has a leader\r\n";
 
 /// The start of the errors for a library that exists already, or does not exist.
 const LIBRARY_ERROR: &[u8] = b"-ERR Library ";
@@ -84,7 +84,8 @@ impl MetadataState {
     /// The newest version that counts on every node; without leases, on this node.
     pub(crate) fn acknowledged(&self, cx: &Context) -> u64 {
         if cx.has(Gate::DocumentLeases) {
-            self.lease.acknowledged(cx.me, cx.members.voters_of(META))
+            let shards = cx.data_shards.iter().chain([&META]);
+            self.lease.acknowledged(cx.me, shards.map(|shard| voters_of(cx, *shard)))
         } else {
             self.lease.version()
         }

@@ -7,19 +7,22 @@
 //! At each tick a node sends its version of the metadata to its peers, and asks for a *grant*. A
 //! peer grants if that version is recent. The grants of a majority of the meta shard's voters are a
 //! lease, which counts from the time of asking. Each node also reports a *settled* version: every
-//! node with an unexpired grant from it has applied that version. A change is acknowledged once a
-//! majority reports it as settled.
+//! node with an unexpired grant from it has applied that version.
 //!
-//! Proof: a lease's majority and an acknowledgement's majority share a voter. If that voter granted
+//! When the meta shard's majority is silent, the majority of any data shard renews the lease, so
+//! that data shards serve without the meta shard. This is the *fallback*. So a change is
+//! acknowledged only once at least half of the voters of *every* shard report it as settled.
+//!
+//! Proof: a lease's majority and an acknowledgement's half share a voter. If that voter granted
 //! before its report, the holder had applied the change by then. If the voter granted afterwards,
 //! it granted only to a version at or above the settled one.
 //!
+//! The two nodes may know different cluster maps. But a shard changes its voters only towards a
+//! goal that a majority of them has heard of, and a node sends its map ahead of its grants. So
+//! while a shard has a goal, its present and its future voters both count ([`Voters`]).
+//!
 //! Invariants: `settled <= version`; neither descends. A grantor counts a grant for longer than its
 //! holder does, so the monotonic clocks may differ in rate by a fifth.
-//!
-//! The proof does not cover the *fallback*. When the meta shard's majority is silent, the majority
-//! of any data shard renews the lease. A part of the network that has such a majority so serves by
-//! the metadata that it has, and may miss a change.
 
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
@@ -64,6 +67,46 @@ pub(crate) struct MetadataLease {
     /// The ticks since the last renewal by the meta shard's majority.
     ticks_without_meta: u32,
     ticked_at: Time,
+}
+
+/// The voters of a shard.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Voters<'a> {
+    /// The voters by this node's cluster map.
+    pub(crate) present: &'a [NodeId],
+    /// The voters that the shard may have got since.
+    pub(crate) future: &'a [NodeId],
+}
+
+impl<'a> Voters<'a> {
+    /// The voters of a shard that does not change them.
+    pub(crate) fn stable(nodes: &'a [NodeId]) -> Self {
+        Self { present: nodes, future: nodes }
+    }
+
+    /// The highest value that a majority has reached, of the present and of the future voters.
+    fn of_majority<T: Copy + Default + Ord>(self, value: impl Fn(&NodeId) -> T) -> T {
+        self.reached_by(|voters| voters / 2 + 1, value)
+    }
+
+    /// The highest value that at least one node of each possible majority has reached.
+    fn of_half<T: Copy + Default + Ord>(self, value: impl Fn(&NodeId) -> T) -> T {
+        self.reached_by(|voters| voters.div_ceil(2), value)
+    }
+
+    /// The highest value that `needed` voters have reached; the default if there are no voters.
+    fn reached_by<T: Copy + Default + Ord>(
+        self,
+        needed: fn(usize) -> usize,
+        value: impl Fn(&NodeId) -> T,
+    ) -> T {
+        let among = |nodes: &[NodeId]| {
+            let mut values: Vec<T> = nodes.iter().map(&value).collect();
+            values.sort_unstable();
+            values.iter().rev().take(needed(nodes.len())).min().copied().unwrap_or_default()
+        };
+        among(self.present).min(among(self.future))
+    }
 }
 
 /// The state of the protocol with one peer.
@@ -165,8 +208,8 @@ impl MetadataLease {
     pub(crate) fn renew<'a>(
         &mut self,
         me: NodeId,
-        meta: &[NodeId],
-        data_shards: impl Iterator<Item = &'a [NodeId]>,
+        meta: Voters<'_>,
+        data_shards: impl Iterator<Item = Voters<'a>>,
         now: Time,
     ) {
         if !self.is_loaded() {
@@ -174,11 +217,10 @@ impl MetadataLease {
         }
         // The latest request that a majority has granted, or a later one. A node always grants
         // itself.
-        let granted_at = |voters: &[NodeId]| {
-            let of = |node: &NodeId| {
+        let granted_at = |voters: Voters<'_>| {
+            voters.of_majority(|node| {
                 if *node == me { Some(now) } else { self.peers.get(node)?.granted_at }
-            };
-            majority_value(voters.iter().map(of).collect())
+            })
         };
         let mut renewed_at = granted_at(meta);
         if renewed_at > self.renewed_by_meta_at {
@@ -220,14 +262,18 @@ impl MetadataLease {
         }
     }
 
-    /// The newest version that may be acknowledged: the version is settled on this node and on a
-    /// majority of the meta shard's voters.
-    pub(crate) fn acknowledged(&self, me: NodeId, meta: &[NodeId]) -> u64 {
+    /// The newest version that may be acknowledged: the version is settled on this node, and on
+    /// half of the voters of each of these shards.
+    pub(crate) fn acknowledged<'a>(
+        &self,
+        me: NodeId,
+        shards: impl Iterator<Item = Voters<'a>>,
+    ) -> u64 {
         let settled = |node: &NodeId| match self.peers.get(node) {
             None if *node == me => self.settled,
             peer => peer.map_or(0, |peer| peer.settled),
         };
-        majority_value(meta.iter().map(settled).collect()).min(self.settled)
+        shards.map(|voters| voters.of_half(settled)).fold(self.settled, u64::min)
     }
 
     /// Whether a peer's message repeats its versions, while the meta shard's majority renews this
@@ -282,12 +328,6 @@ impl MetadataLease {
     pub(crate) fn next_tick_at(&self) -> Time {
         self.ticked_at + self.tick_micros
     }
-}
-
-/// The highest value that a majority has reached; the default if there are no values.
-fn majority_value<T: Copy + Default + Ord>(mut values: Vec<T>) -> T {
-    values.sort_unstable_by(|a, b| b.cmp(a));
-    values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
 #[cfg(test)]

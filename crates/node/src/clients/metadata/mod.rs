@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::{Args, Metadata};
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, META, NodeId};
+use flotilla_shard::{Gate, META, NodeId, ShardId};
 
 use crate::clients::connection::Connections;
 use crate::context::Context;
@@ -43,7 +43,7 @@ use crate::shards::Shards;
 use crate::transport::codec::MetadataLeaseMessage;
 
 use changes::Change;
-use lease::MetadataLease;
+use lease::{MetadataLease, Voters};
 use libraries::LibraryChanges;
 use lookups::Lookup;
 
@@ -213,7 +213,7 @@ impl MetadataState {
             }
         }
         let has_loaded = !self.lease.is_loaded() && self.load(cx, requests, is_tick);
-        self.exchange(cx, is_tick || is_newer || has_loaded, now);
+        self.exchange(cx, shards, is_tick || is_newer || has_loaded, now);
         // A node that leaves the cluster may never catch up, so its commands must not wait for
         // that.
         let freshness = match &self.lease {
@@ -326,15 +326,14 @@ impl MetadataState {
     }
 
     /// Renews and settles the lease, and tells the peers. `asks` requests new grants.
-    fn exchange(&mut self, cx: &mut Context, asks: bool, now: Time) {
+    fn exchange(&mut self, cx: &mut Context, shards: &Shards, asks: bool, now: Time) {
         let me = cx.me;
-        let members = &cx.members;
         // Without leases, the node is its own majority.
         if !cx.has(Gate::DocumentLeases) {
-            return self.lease.renew(me, &[me], std::iter::empty(), now);
+            return self.lease.renew(me, Voters::stable(&[me]), std::iter::empty(), now);
         }
-        let data_shards = cx.data_shards.iter().map(|shard| members.voters_of(*shard));
-        self.lease.renew(me, members.voters_of(META), data_shards, now);
+        let data_shards = cx.data_shards.iter().map(|shard| grantors_of(cx, shards, *shard));
+        self.lease.renew(me, grantors_of(cx, shards, META), data_shards, now);
         let has_settled = self.lease.settle(cx.peers.map.keys().copied(), now);
         let is_valid = self.lease.is_valid(now);
         if is_valid || asks {
@@ -350,6 +349,25 @@ impl MetadataState {
             }
         }
     }
+}
+
+/// The voters of a shard by this node's cluster map.
+fn voters_of(cx: &Context, shard: ShardId) -> Voters<'_> {
+    let Some(placement) = cx.members.placement(shard) else { return Voters::stable(&[]) };
+    Voters { present: &placement.voters, future: placement.wanted() }
+}
+
+/// The voters of a shard whose grants renew this node's lease.
+fn grantors_of<'a>(cx: &'a Context, shards: &Shards, shard: ShardId) -> Voters<'a> {
+    let voters = voters_of(cx, shard);
+    // A sole voter sees in its own log that no other node votes yet. That voter must not depend on
+    // nodes which only receive a copy.
+    let is_sole_voter = voters.present == [cx.me]
+        && shards
+            .replicas
+            .get(shard)
+            .is_some_and(|replica| replica.raft.configuration().all_voters() == [replica.id]);
+    if is_sole_voter { Voters::stable(voters.present) } else { voters }
 }
 
 /// Asks the meta shard's leader for the version of the metadata. Returns the request's number.

@@ -197,8 +197,8 @@ pub(crate) struct Assignment {
 /// users, functions and scripts (P19).
 ///
 /// A node asks each peer for a *grant*, and the grants of a majority of the meta shard's voters are
-/// a lease. A change is acknowledged only once a majority reports it as `settled`. So no holder
-/// misses an acknowledged change. `clients/metadata/lease.rs` has the proof and its limits.
+/// a lease. A change is acknowledged only once the voters of each shard report it as `settled`.
+/// So no holder misses an acknowledged change. `clients/metadata/lease.rs` has the proof.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MetadataLeaseMessage {
     /// The version of the users, functions and scripts that is in force on the sender.

@@ -72,9 +72,10 @@ impl Cluster {
                 node.on_loaded();
             }
         }
-        node.renew(me, &self.ids, [self.data_shard.as_slice()].into_iter(), now);
+        let [meta, data] = [&self.ids, &self.data_shard].map(|nodes| Voters::stable(nodes));
+        node.renew(me, meta, [data].into_iter(), now);
         let has_settled = node.settle(self.ids.iter().copied().filter(|id| *id != me), now);
-        self.acknowledged = self.acknowledged.max(node.acknowledged(me, &self.ids));
+        self.acknowledged = self.acknowledged.max(node.acknowledged(me, [meta, data].into_iter()));
         assert!(!node.is_valid(now) || node.version() >= self.acknowledged, "node {me} is stale");
         if asks || has_settled {
             let message = node.message(asks.then_some(now));
@@ -145,7 +146,7 @@ fn a_lease_counts_from_its_request_however_late_the_grant_is() {
     let grant = grantor.on_message(voters[0], holder.message(Some(asked_at)), asked_at);
     let now = asked_at + 4 * TICK;
     holder.on_message(voters[1], grant.expect("the holder is up to date"), now);
-    holder.renew(voters[0], &voters, std::iter::empty(), now);
+    holder.renew(voters[0], Voters::stable(&voters), std::iter::empty(), now);
     assert_eq!(holder.valid_until(), asked_at + LEASE_TICKS * TICK);
 }
 
@@ -158,7 +159,7 @@ fn a_change_waits_until_a_majority_has_settled_it() {
     for settled in [0, 1] {
         let report = MetadataLeaseMessage { version: 1, settled, asks_at: None, grants: None };
         lease.on_message(voters[1], report, now);
-        assert_eq!(lease.acknowledged(voters[0], &voters), settled);
+        assert_eq!(lease.acknowledged(voters[0], [Voters::stable(&voters)].into_iter()), settled);
     }
 }
 
@@ -188,11 +189,40 @@ fn the_majority_of_a_data_shard_serves_without_the_majority_of_meta() {
 }
 
 #[test]
+fn change_waits_for_a_data_shard_that_is_cut_off() {
+    let mut cluster = Cluster::new(5);
+    cluster.data_shard.truncate(3);
+    cluster.broken = [0, 1].into_iter().flat_map(|a| [2, 3, 4].map(|b| (a, b))).collect();
+    cluster.lagging[..2].fill(true);
+    cluster.committed += 1;
+    cluster.run(50 * TICK);
+    assert!(cluster.serves(0) && cluster.acknowledged == 0);
+    cluster.broken.clear();
+    cluster.lagging.fill(false);
+    cluster.change();
+}
+
+#[test]
+fn lease_and_acknowledgement_need_the_present_and_the_future_voters() {
+    let nodes = [1, 2, 3, 4].map(NodeId);
+    let moving = Voters { present: &nodes[..3], future: &nodes[1..] };
+    for (ids, suffice) in [([1, 2], false), ([3, 4], false), ([2, 3], true)] {
+        let has_answered = |node: &NodeId| ids.contains(&node.0);
+        assert_eq!(moving.of_majority(has_answered), suffice, "{ids:?}");
+        assert_eq!(moving.of_half(has_answered), suffice, "{ids:?}");
+    }
+    // One of two voters denies every lease to the other.
+    let pair = Voters::stable(&nodes[..2]);
+    assert!(pair.of_half(|node| node.0 == 1) && !pair.of_majority(|node| node.0 == 1));
+}
+
+#[test]
 fn the_only_voter_of_a_data_shard_asks_its_peers_after_a_pause() {
     let mut cluster = Cluster::new(3);
     cluster.data_shard.truncate(1);
     (cluster.paused[0], cluster.broken) = (true, vec![(0, 1), (0, 2)]);
-    cluster.change();
+    cluster.committed += 1;
+    cluster.run(20 * TICK);
     (cluster.paused[0], cluster.lagging[0], cluster.broken) = (false, true, Vec::new());
     cluster.run(20 * TICK);
     assert!(!cluster.serves(0));
@@ -203,6 +233,7 @@ fn no_node_with_a_lease_lacks_an_acknowledged_change() {
     for seed in 0..60 {
         let (mut random, count) = (SplitMix64::new(seed), 3 + seed as usize % 3);
         let mut cluster = Cluster::new(count);
+        cluster.data_shard.truncate(1 + random.below(count as u64) as usize);
         for _ in 0..150 {
             let [at, other] = [0; 2].map(|_| random.below(count as u64) as usize);
             match random.below(8) {
