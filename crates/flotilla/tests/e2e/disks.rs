@@ -2,11 +2,13 @@
 //! its old command line and nothing else is done.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use flotilla_server::Status;
 use redis::Commands as _;
+use rustix::process::Signal;
 
 use crate::support::{Cluster, client, status, wait_for};
 
@@ -285,4 +287,41 @@ fn damage_at_different_places_of_every_log_is_healed_and_served_in_time() {
         assert_eq!(said.repaired, 0, "nothing was left to be repaired: {said:?}");
     }
     check(&nodes, &["key", "more"]);
+}
+
+/// Every `flock` succeeds here, as between two machines that mount a directory by NFS.
+#[test]
+#[ignore = "needs strace"]
+fn two_servers_on_one_directory_lose_no_write_without_file_locks() {
+    let mut nodes = Cluster::of_one(&[]);
+    let script = nodes.file("without-locks");
+    let strace = "strace -D -f -o /dev/null --seccomp-bpf --trace=flock --inject=flock:retval=0";
+    fs::write(&script, format!("#!/bin/sh\nexec {strace} '{}' \"$@\"\n", nodes.program))
+        .and_then(|()| fs::set_permissions(&script, fs::Permissions::from_mode(0o700)))
+        .expect("a file in the test's directory");
+    nodes.program = script.display().to_string();
+    let mut nodes = nodes.start();
+    nodes.seeds = vec![2];
+    nodes.start_node_on(2, 1);
+    nodes.wait_until_it_says(2, "is in use by another process");
+    nodes.kill(2);
+    write(&nodes, "first");
+
+    // The second server takes over from a paused one, which then stops.
+    let mut paused = nodes.wire(1);
+    nodes.process(1).signal(Signal::STOP);
+    paused.send(b"SET late x\r\n").expect("it is connected");
+    nodes.start_node_on(2, 1);
+    once(&nodes, 2, "the second server is ready", |_| true);
+    nodes.process(1).signal(Signal::CONT);
+    assert!(paused.reply().is_err(), "the former owner acknowledges nothing");
+    assert!(!nodes.process(1).wait().success());
+    nodes.wait_until_it_says(1, "another process has taken over the data directory");
+    nodes.kill(1);
+    write(&nodes, "second");
+
+    nodes.kill(2);
+    nodes.start_node_on(2, 1);
+    nodes.wait_until_ready();
+    check(&nodes, &["first", "second"]);
 }
