@@ -78,6 +78,11 @@ pub struct Boot {
 }
 
 impl Boot {
+    /// The addresses at which the node looks for its cluster: its seeds, or the list of all nodes.
+    pub(crate) fn seeds(&self) -> &[String] {
+        self.options.serve.as_ref().map_or(&self.layout.nodes, |serve| &serve.seeds)
+    }
+
     /// Whether the log holds, or may have held, data of a shard.
     pub(crate) fn has_past(&self) -> bool {
         self.incomplete || !self.shards.is_empty() || !self.lost.is_empty()

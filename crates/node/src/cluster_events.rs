@@ -167,6 +167,9 @@ impl Node {
             // Exactly one end of a link dials: the node with the lower number. Addresses can't
             // decide, since two nodes may disagree on them.
             peer.is_dialed = self.cx.me < node;
+            let seeds = self.cluster.founding.seeds();
+            peer.has_doubtful_address =
+                seeds.epoch > 0 && !seeds.addresses.iter().any(|seed| seed == address);
             // A new address never closes a working link (P21).
             if peer.link.is_none() && peer.address != address {
                 peer.move_to(address.to_owned(), now.time);

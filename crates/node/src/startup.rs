@@ -56,6 +56,7 @@ impl Node {
             Origin { node: me.0, incarnation: state.incarnation, nonce: boot.nonce, lane: 0 };
         state.mark_lost_replicas(&boot);
         let has_moved = state.announce(&address);
+        state.start_with_seeds(boot.seeds(), now.wall_ms);
         let log_writes = LogWrites::new(state.encode(), removed);
         let layout = state.layout_in_force(&boot.layout).clone();
         // Before the founding, nodes find each other only by the addresses in the layout.

@@ -231,6 +231,8 @@ gates! {
     /// The effects of a write have the whole state of a stream: its consumers' times, its released
     /// entries and its producers.
     ExactStreamEffects = 6,
+    /// A node stores its seeds and their epoch, which keep a cluster apart from its clones.
+    StoredSeeds = 6,
 }
 
 impl Gate {

@@ -98,7 +98,9 @@ pub(crate) fn await_balance(world: &mut World) -> Result<(), String> {
             world.cluster.raise_level(0, 0);
         }
         let cluster = &world.cluster;
-        if let Some(at) = member_that_needs_new_seeds(cluster).or_else(|| stranded_member(cluster))
+        if let Some(at) = member_that_needs_new_seeds(cluster)
+            .or_else(|| stranded_member(cluster))
+            .or_else(|| member_of_another_epoch(cluster))
         {
             world.cluster.process_ends(at, Loss::Nothing);
         }
@@ -140,6 +142,16 @@ fn member_that_needs_new_seeds(cluster: &Cluster) -> Option<usize> {
     let all_run = cluster.machines.iter().all(|machine| machine.process.is_some());
     let is_stuck = all_run && (0..seeds.len()).all(is_blank) && !members.clone().any(knows_a_seed);
     members.next().filter(|_| is_stuck)
+}
+
+/// A member that the operator must restart because its seeds have moved while the member ran. Such
+/// seeds can't be told from those of a clone, and have begun another epoch (P21).
+fn member_of_another_epoch(cluster: &Cluster) -> Option<usize> {
+    let seeds = &cluster.hosts.addresses[..cluster.config.layout.nodes.len()];
+    let members = (0..cluster.machines.len()).filter(|at| cluster.members_of(*at).is_some());
+    let epoch = |at: usize| cluster.node_at(at).map(flotilla_node::Node::seeds_epoch);
+    let mut outdated = members.clone().filter(|at| cluster.hosts.seeds[at] != seeds);
+    outdated.find(|at| members.clone().any(|other| epoch(other) != epoch(*at)))
 }
 
 /// A member that the operator must restart for another reason: the member has moved, and its seeds

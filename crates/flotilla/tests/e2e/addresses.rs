@@ -17,6 +17,12 @@ fn readyz(port: u16) -> String {
     answer
 }
 
+fn copy_disk(cluster: &Cluster, from: usize, to: usize) {
+    let copied =
+        Command::new("cp").arg("-r").arg(cluster.data(from)).arg(cluster.data(to)).status();
+    assert!(copied.expect("there is cp").success());
+}
+
 #[test]
 fn a_cluster_serves_at_new_addresses_and_two_nodes_swap_theirs() {
     let mut cluster = Cluster::of_serve().start();
@@ -41,6 +47,54 @@ fn a_cluster_serves_at_new_addresses_and_two_nodes_swap_theirs() {
     cluster.wait_until_well();
     assert_eq!((cluster.status(5).me, cluster.status(4).nodes.len()), (3, 3));
     assert_eq!(client(cluster.port(5)).get("kept"), Ok("yes".to_owned()));
+}
+
+#[test]
+fn two_seeds_move_while_the_other_nodes_run() {
+    let mut cluster = Cluster::of_serve().start();
+    cluster.start_node(4);
+    wait_for("the fourth node has joined", || (cluster.status(4).nodes.len() == 4).then_some(()));
+    (1..=2).for_each(|place| cluster.kill(place));
+    cluster.seeds = vec![5, 6, 3];
+    cluster.start_node_on(5, 1);
+    cluster.start_node_on(6, 2);
+    cluster.wait_until_well();
+}
+
+/// The clone has copies of two of the three disks, and so keeps dialling the original's first node.
+/// The original dials the clone's node that has got the address of its own third node.
+#[test]
+fn clone_with_other_seeds_never_links_with_the_original() {
+    let mut cluster = Cluster::of_serve().start();
+    let () = client(cluster.port(1)).set("owner", "original").expect("it is stored");
+    (1..=3).for_each(|place| cluster.kill(place));
+    copy_disk(&cluster, 2, 5);
+    copy_disk(&cluster, 3, 6);
+    (1..=2).for_each(|place| cluster.start_node(place));
+
+    cluster.seeds = vec![3, 5];
+    for round in ["first start", "restart"] {
+        cluster.start_node_on(3, 6);
+        cluster.start_node(5);
+        wait_for("the clone serves", || {
+            status(cluster.port(3))?.ready.then_some(())?;
+            client(cluster.port(3)).set::<_, _, ()>("owner", round).ok()
+        });
+        wait_for("both sides have dialled", || (cluster.status(3).uptime_ms > 1_500).then_some(()));
+        assert_eq!(client(cluster.port(1)).get("owner"), Ok("original".to_owned()), "{round}");
+        assert_eq!(client(cluster.port(5)).get("owner"), Ok(round.to_owned()));
+        let ports: Vec<u16> = cluster.status(5).nodes.iter().map(|node| node.port).collect();
+        assert_eq!(ports, [0, cluster.port(5), cluster.port(3)], "no client goes to the original");
+        cluster.kill(3);
+        cluster.kill(5);
+    }
+    cluster.wait_until_it_says(1, "was started with other seeds");
+
+    // The original has not taken the clone's starts for those of its own disk.
+    cluster.seeds = vec![1, 2, 3];
+    cluster.start_node(3);
+    cluster.wait_until_well();
+    assert_eq!([1, 2, 3].map(|place| cluster.status(place).disk), [0; 3]);
 }
 
 #[test]
@@ -70,8 +124,7 @@ fn run_takes_a_list_with_new_addresses() {
 fn a_copy_of_a_running_disk_waits_and_says_so() {
     let mut cluster = Cluster::of_serve().start();
     cluster.stop(2);
-    let copied = Command::new("cp").arg("-r").arg(cluster.data(2)).arg(cluster.data(4)).status();
-    assert!(copied.expect("there is cp").success());
+    copy_disk(&cluster, 2, 4);
     cluster.start_node(2);
     cluster.wait_until_well();
     let (before, counter) = (cluster.status(2), Counter::start(cluster.port(2)));

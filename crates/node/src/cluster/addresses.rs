@@ -13,7 +13,8 @@
 //!
 //! Invariants: a new address never closes a working link; a disk that runs at one address is not
 //! accepted as the node at a second address. Only a node that has a link with the first process, or
-//! is that process, can tell. Without such a link, the second address counts as a move.
+//! is that process, can tell. Without such a link, the second address counts as a move, unless the
+//! second process has other seeds (`founding/seeds.rs`).
 //!
 //! A *seed* is an address from the command line. A *directory* is a node's cluster map with the
 //! addresses that it knows. A node is *blank* until its disk belongs to a cluster.
@@ -42,8 +43,6 @@ const DUPLICATE_WAIT_MICROS: u64 = 3 * INTRODUCE_EVERY;
 /// The introductions of this node.
 #[derive(Debug, Default)]
 pub(crate) struct Introductions {
-    /// The addresses from the command line.
-    seeds: Vec<String>,
     /// The members that have dialled this blank seed: the other seeds may all have left.
     callers: BTreeMap<(ClusterId, NodeId), Announced>,
     /// The open introductions by address: the connection, and the time to close it.
@@ -53,9 +52,9 @@ pub(crate) struct Introductions {
 }
 
 impl Introductions {
-    /// Creates the state of a node with these seeds; the first introductions are at `due`.
-    pub(crate) fn new(seeds: Vec<String>, due: Time) -> Self {
-        Self { seeds, due, ..Self::default() }
+    /// Creates the state of a node whose first introductions are at `due`.
+    pub(crate) fn new(due: Time) -> Self {
+        Self { due, ..Self::default() }
     }
 
     /// Records a member that has dialled this blank seed. Returns the callers of its cluster.
@@ -102,7 +101,8 @@ impl Cluster {
     /// Returns the addresses at which this node has no link and wants one.
     fn unlinked_addresses(&self, cx: &Context) -> BTreeSet<String> {
         let missing = || cx.peers.map.values().filter(|peer| peer.link.is_none());
-        let mut addresses: BTreeSet<String> = self.introductions.seeds.iter().cloned().collect();
+        let mut addresses: BTreeSet<String> =
+            self.founding.seeds().addresses.iter().cloned().collect();
         if cx.record.is_none() {
             // The founding dials the nodes of its list.
             addresses.retain(|address| cx.layout.node_at(address).is_none());
@@ -120,6 +120,41 @@ impl Cluster {
         addresses
     }
 
+    /// Whether this node has dialled this connection at one of its seeds.
+    pub(super) fn leads_to_seed(&self, conn: ConnId) -> bool {
+        let mut seeds = self.founding.seeds().addresses.iter();
+        seeds.any(|seed| self.introductions.open.get(seed).is_some_and(|(open, _)| *open == conn))
+    }
+
+    /// Refuses a hello from a clone of this cluster, or from the original of this clone.
+    pub(super) fn refuse_clone(
+        &mut self,
+        cx: &mut Context,
+        conn: ConnId,
+        hello: &Hello,
+        now: Time,
+    ) -> Result<(), String> {
+        if hello.cluster.is_none() || hello.cluster != self.founding.cluster() {
+            return Ok(());
+        }
+        let epoch = self.founding.seeds().epoch;
+        self.founding.check_seeds(hello, self.leads_to_seed(conn))?;
+        let seeds = self.founding.seeds();
+        if seeds.epoch == epoch {
+            return Ok(());
+        }
+        // The nodes that have refused the former epoch accept this node now.
+        self.introductions.due = now;
+        for peer in cx.peers.map.values() {
+            if let (Some(link), Some(hello)) = (peer.link, &peer.hello)
+                && !seeds.admits(&hello.seeds)
+            {
+                cx.notifications.refused_links.push((link, "the peer has other seeds"));
+            }
+        }
+        Ok(())
+    }
+
     /// Handles the hello of an introduction. An error closes the connection.
     pub(crate) fn on_introduction(
         &mut self,
@@ -134,6 +169,7 @@ impl Cluster {
             let is_seed = |serve: &Serve| serve.seeds.contains(&cx.address);
             if let Some(cluster) = hello.cluster
                 && cx.options.serve.as_ref().is_some_and(is_seed)
+                && self.founding.seeds().admits(&hello.seeds)
             {
                 let addresses = self.introductions.note_caller(cluster, hello);
                 cx.send_control(conn, &Control::Directory(Directory { map: None, addresses }), now);

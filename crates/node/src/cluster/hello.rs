@@ -23,7 +23,8 @@
 //! 1. The proof of the secret, before anything is believed.
 //! 2. The link's format, and the *feature levels*: each binary must know the formats and commands
 //!    that the other node's disk requires.
-//! 3. Whether two processes run with copies of one disk (`addresses.rs`).
+//! 3. Copies: whether one of the nodes is of a clone of the cluster (`founding/seeds.rs`), and
+//!    whether two processes run with copies of one disk (`addresses.rs`).
 //! 4. The sender's role (`Founding::role`): a peer, a stranger, or an error such as another
 //!    cluster.
 //! 5. This node's own disk, against the sender's knowledge (`rollback_detection.rs`).
@@ -53,7 +54,7 @@ use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;
 use crate::transport::codec::{
-    FORMAT, Hello, LinkError, OLDEST_FORMAT, Packet, PacketKind, Purpose,
+    FORMAT, Hello, LinkError, OLDEST_FORMAT, Packet, PacketKind, Purpose, SEEDS_FORMAT,
 };
 use crate::transport::links::Link;
 
@@ -77,7 +78,11 @@ impl Cluster {
         let Some(link) = cx.links.get(conn) else { return };
         // An introduction dials an address and expects no particular node, so its hello names this
         // node as the receiver.
-        let hello = self.hello(cx, (link.node.unwrap_or(cx.me), link.purpose), now);
+        let mut hello = self.hello(cx, (link.node.unwrap_or(cx.me), link.purpose), now);
+        // The operator has named this address, so a node of any release may answer there.
+        if self.leads_to_seed(conn) {
+            hello.oldest_format = OLDEST_FORMAT;
+        }
         cx.send_hello(conn, &hello, now);
     }
 
@@ -116,9 +121,11 @@ impl Cluster {
     /// Returns this node's hello to the node `to`. `codec/hello.rs` describes the fields.
     pub(crate) fn hello(&self, cx: &Context, (to, purpose): (NodeId, Purpose), now: Now) -> Hello {
         let (disk, storage_id) = self.founding.own_disk();
+        let seeds = self.founding.seeds().clone();
         Hello {
             format: FORMAT,
-            oldest_format: OLDEST_FORMAT,
+            // A release that knows no epochs would take a clone's node for its own.
+            oldest_format: if seeds.epoch == 0 { OLDEST_FORMAT } else { SEEDS_FORMAT },
             levels: self.founding.levels(),
             map_version: cx.map_version(),
             purpose,
@@ -137,6 +144,7 @@ impl Cluster {
             address: cx.address.clone(),
             // Only the answer of step 3 names another process on the receiver's disk.
             duplicate: String::new(),
+            seeds,
         }
     }
 
@@ -176,11 +184,20 @@ impl Cluster {
         if link.hello.is_some() {
             return Err("the other node sent two hellos".to_string());
         }
+        let was_dialed = link.dialed;
+        // Until the hello, only a dialled link has a node.
+        let dialed_node = link.node;
         let to = (hello.from, hello.purpose);
         // Step 2: the feature levels.
         if let Err(reason) = self.founding.check_levels(&hello) {
             let objection = Some(format!("{} answers, but {reason}", hello.address));
             self.objections.note(hello.storage_id, objection, now.time);
+            self.answer_hello(cx, conn, to, now);
+            return Err(reason);
+        }
+        // Step 3, clones. No later step may see their hellos, which would move a member's address,
+        // or make its disk look outdated.
+        if let Err(reason) = self.refuse_clone(cx, conn, &hello, now.time) {
             self.answer_hello(cx, conn, to, now);
             return Err(reason);
         }
@@ -195,7 +212,7 @@ impl Cluster {
             let reason =
                 format!("{} has a copy of the disk that runs at {duplicate}", hello.address);
             let answer = Hello { duplicate, ..self.hello(cx, to, now) };
-            if !link.dialed {
+            if !was_dialed {
                 cx.send_hello(conn, &answer, now);
             }
             return Err(reason);
@@ -207,8 +224,8 @@ impl Cluster {
             self.postpone_founding(cx, now.time);
         }
         let is_introduction = hello.purpose == Purpose::Introduction;
-        // Step 4. Until the hello, only a dialled link has a node.
-        let role = self.founding.on_hello(&hello, link.node)?;
+        // Step 4.
+        let role = self.founding.on_hello(&hello, dialed_node)?;
         self.note_older_disk(&hello, now.time);
         let stranger = role == PeerRole::Stranger;
         let Some(link) = cx.links.get_mut(conn) else { return Ok(None) };
@@ -272,7 +289,11 @@ impl Cluster {
             }
             // The *witness* is the sender. If founded, it has sent its cluster map and addresses,
             // the `directory`, ahead of the record.
-            let witness = Witness { directory: link.directory.clone(), was_dialed: link.dialed };
+            let witness = Witness {
+                directory: link.directory.clone(),
+                was_dialed: link.dialed,
+                seeds_epoch: hello.seeds.epoch,
+            };
             self.founding.on_message(hello, message, &witness);
             self.objections.note(hello.storage_id, self.founding.take_objection(), now.time);
         }

@@ -105,10 +105,14 @@ impl Cluster {
     /// Creates the state of a node that starts, perhaps at a new address.
     pub(crate) fn new(founding: Founding, boot: &Boot, has_moved: bool, now: Time) -> Self {
         let serve = boot.options.serve.as_ref();
-        let seeds = serve.map_or(&boot.layout.nodes, |serve| &serve.seeds).clone();
         let is_blank = founding.record().is_none();
-        // Peers can't dial a node whose address they don't know, so such a node calls at once.
-        let waits = if has_moved || is_blank { 0 } else { FIRST_INTRODUCTION_MICROS };
+        // Peers can't dial a node whose address they don't know, so such a node calls at once. So
+        // does a node that must learn the epoch of its new seeds.
+        let waits = if has_moved || is_blank || founding.has_new_seeds() {
+            0
+        } else {
+            FIRST_INTRODUCTION_MICROS
+        };
         let seed = serve.filter(|serve| serve.may_found && is_blank);
         Self {
             founding,
@@ -123,7 +127,7 @@ impl Cluster {
             persisted_at: now,
             assignments: Assignments::default(),
             upgrade: LevelUpgrade::default(),
-            introductions: Introductions::new(seeds, now + waits),
+            introductions: Introductions::new(now + waits),
             found_at: seed.map_or(Time::NEVER, |seed| now + seed.founding_delay_ms * 1_000),
             join_at: now,
             planning: Planning::default(),

@@ -299,6 +299,7 @@ mod tests {
             known: None,
             address: "127.0.0.1:7002".to_owned(),
             duplicate: String::new(),
+            seeds: crate::transport::codec::Seeds::default(),
         };
         let mut peer = Peer::new("127.0.0.1:7002".to_owned(), true);
         peer.on_up(ConnId(77), hello);

@@ -163,6 +163,11 @@ impl Node {
         self.clients.metadata().acknowledged(&self.cx)
     }
 
+    /// Returns the epoch of this node's seeds, which tells a cluster from its clones.
+    pub fn seeds_epoch(&self) -> u64 {
+        self.cluster.founding.seeds().epoch
+    }
+
     /// Returns the table of this node's replica of a shard, if the table can be read.
     pub fn table(&self, shard: ShardId) -> Option<&flotilla_kv::Machine> {
         self.shards.replicas.get(shard)?.machine()

@@ -371,14 +371,21 @@ impl Context {
     /// Returns all nodes of the cluster, ascending.
     pub(crate) fn node_statuses(&self) -> Vec<NodeStatus> {
         let status = |node: NodeId| {
-            let address = self.address_of(node);
+            let mut address = self.address_of(node);
             let member = self.members.member(node);
+            let peer = self.peers.map.get(&node);
+            let hello = peer.and_then(|peer| peer.hello.as_ref());
+            // A clone must not send its clients and tools to the original. As in Redis Cluster, a
+            // node without a known address has an empty host and port 0.
+            if hello.is_none() && peer.is_some_and(|peer| peer.has_doubtful_address) {
+                address = "";
+            }
             let (ip, port) = address.rsplit_once(':').unwrap_or((address, "0"));
             let port: u16 = port.parse().unwrap_or(0);
-            let hello = self.peers.map.get(&node).and_then(|peer| peer.hello.as_ref());
             let (cluster_port, http_port) = match hello {
                 _ if node == self.me => (self.ports.cluster, self.ports.http),
                 Some(hello) => (hello.cluster_port, hello.http_port),
+                None if port == 0 => (0, 0),
                 // A peer that has never sent a hello is assumed to use the default.
                 None => (port.checked_add(CLUSTER_PORT_OFFSET).unwrap_or(0), 0),
             };

@@ -178,6 +178,8 @@ impl Outbox {
 pub(crate) struct Peer {
     /// The peer's address, `host:port`.
     pub(crate) address: String,
+    /// Whether this node may be of a clone, and the address that of a node of the original (P21).
+    pub(crate) has_doubtful_address: bool,
     /// Whether this node dials the peer, and not the reverse. Before the founding addresses decide:
     /// lists in different orders give nodes different numbers.
     pub(crate) is_dialed: bool,
@@ -229,6 +231,7 @@ impl Peer {
     pub(crate) fn new(address: String, is_dialed: bool) -> Self {
         Self {
             address,
+            has_doubtful_address: false,
             is_dialed,
             link: None,
             dialing: None,

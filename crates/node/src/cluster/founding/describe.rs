@@ -11,7 +11,7 @@ use flotilla_shard::{ClusterId, FoundingRecord, Layout, Membership, NodeId, Shar
 
 use crate::options::FORMER_DISK_IS_LOST;
 use crate::small_map::SmallMap;
-use crate::transport::codec::Hello;
+use crate::transport::codec::{Hello, Seeds};
 
 /// The cluster knows another disk at this node's address.
 pub(super) fn wiped(
@@ -191,6 +191,17 @@ pub(super) fn stranger(layout: &Layout, hello: &Hello) -> String {
 /// The peer is a member of another cluster.
 pub(super) fn other_cluster(ours: ClusterId, theirs: ClusterId, hello: &Hello) -> String {
     format!("node {} belongs to cluster {theirs}, this one to {ours}: refused", hello.from)
+}
+
+/// The peer is of a clone of this cluster, or of the original of this clone.
+pub(super) fn other_seeds(ours: &Seeds, hello: &Hello) -> String {
+    format!(
+        "{} was started with other seeds than this node's ({}), and so counts as a node of a \
+         separate cluster on copied disks: refused. If the two are one cluster, start all nodes \
+         with the same seeds",
+        hello.address,
+        ours.addresses.join(","),
+    )
 }
 
 /// The peer has this node's own disk id.

@@ -300,8 +300,9 @@ impl Founding {
         }
         // Another cluster that had a node at this address may still look for it there. So the
         // witness must be on this node's list, or was dialled by this node, or its record has this
-        // node's layout.
-        let is_founder = self.start.joins && record.layout == self.layout;
+        // node's layout. A clone has that record too, but other seeds.
+        let is_founder =
+            self.start.joins && record.layout == self.layout && self.seeds().admits(&hello.seeds);
         if self.layout.node_at(&hello.address).is_none() && !witness.was_dialed && !is_founder {
             let text = describe::other_founded(&record, &hello.address, &self.state.address);
             self.objection = Some(text.clone());

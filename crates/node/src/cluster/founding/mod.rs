@@ -34,11 +34,12 @@
 //! [`Founding`] does no IO. Its *host*, the node (`cluster_events.rs`), logs the state that it
 //! passes to [`Founding::new`], calls the inputs, and carries out the [`Output`]s after each input.
 //! After the founding, the type remains the owner of the node's persistent state, which `disks.rs`,
-//! `levels.rs` and `start.rs` change.
+//! `levels.rs`, `seeds.rs` and `start.rs` change.
 
 mod describe;
 mod disks;
 mod levels;
+mod seeds;
 mod start;
 mod state;
 

@@ -30,6 +30,8 @@ pub(crate) struct Start {
     pub(super) joins: bool,
     /// The seeds; none for a node that was given a list.
     seeds: Vec<String>,
+    /// The other seeds, or nodes of the list, that have not answered with the same list yet.
+    pub(super) unheard_seeds: BTreeSet<String>,
 }
 
 /// The founded node from which a blank node learns of the cluster.
@@ -39,6 +41,8 @@ pub(crate) struct Witness {
     pub(crate) directory: Directory,
     /// Whether the blank node dialled the witness, at an address from its own command line.
     pub(crate) was_dialed: bool,
+    /// The epoch of the witness's seeds.
+    pub(crate) seeds_epoch: u64,
 }
 
 /// Whether an address has a host name and no IP address.
@@ -61,7 +65,13 @@ impl Start {
 
     /// Returns the start options of a node that was given a list with its address.
     pub(super) fn listed(address: String) -> Self {
-        Self { address, may_found: true, joins: false, seeds: Vec::new() }
+        Self {
+            address,
+            may_found: true,
+            joins: false,
+            seeds: Vec::new(),
+            unheard_seeds: BTreeSet::new(),
+        }
     }
 
     /// Returns the member whose place a blank node at this address takes. An IP address may have
@@ -93,7 +103,9 @@ impl Witness {
 
 impl Founding {
     /// Sets the start options of this boot.
-    pub(crate) fn at(mut self, start: Start) -> Self {
+    pub(crate) fn at(mut self, mut start: Start) -> Self {
+        start.unheard_seeds = self.state.seeds.addresses.iter().cloned().collect();
+        start.unheard_seeds.remove(&start.address);
         if start.joins {
             // Seeds are no list of all nodes: there is nothing to compare.
             self.outputs.retain(|output| !matches!(output, Output::Warning(_)));
@@ -166,6 +178,7 @@ impl Founding {
         self.state.me = me;
         self.state.address.clone_from(&members.member(me).expect("`me` is a member").address);
         self.state.addresses.clone_from(&witness.directory.addresses);
+        self.state.seeds.epoch = witness.seeds_epoch;
         self.layout = record.layout.clone();
         self.state.agree_to(record);
         // The first version of the map follows from the record, and is not stored.

@@ -22,7 +22,7 @@ use flotilla_shard::{
 
 use super::start::address_in;
 use crate::Boot;
-use crate::transport::codec::{Announced, DiskPosition};
+use crate::transport::codec::{Announced, DiskPosition, Seeds};
 
 /// The format of a disk that accepts every binary: that of feature level 0.
 const FORMAT: u32 = 2;
@@ -92,6 +92,12 @@ pub(crate) struct NodeState {
     /// The memory that the node's search indexes take, bytes. Zero below feature level 5.
     #[serde(default, skip_serializing_if = "is_none")]
     pub(crate) index_bytes: u64,
+    /// The seeds of the latest boot (`seeds.rs`). A disk below feature level 6 does not keep them.
+    #[serde(default, skip_serializing_if = "Seeds::is_unknown")]
+    pub(crate) seeds: Seeds,
+    /// Whether the seeds have changed, and not all have answered with the new list since.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub(crate) has_new_seeds: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes fields so")]
@@ -139,6 +145,8 @@ impl NodeState {
             displaced: BTreeSet::new(),
             first_voters: BTreeMap::new(),
             index_bytes: 0,
+            seeds: Seeds::default(),
+            has_new_seeds: false,
         }
     }
 
@@ -213,6 +221,9 @@ impl NodeState {
         // A binary of level 0 could not decode the addresses, so they stay in memory.
         if self.format == FORMAT && !self.addresses.is_empty() {
             return Self { addresses: BTreeMap::new(), ..self.clone() }.encode();
+        }
+        if !Gate::StoredSeeds.is_open(self.least_level) && !self.seeds.is_unknown() {
+            return Self { seeds: Seeds::default(), has_new_seeds: false, ..self.clone() }.encode();
         }
         serde_json::to_vec(self).expect("a state has only strings, numbers and flags")
     }

@@ -15,13 +15,19 @@ use super::LinkError;
 use super::wire::{Reader, put_bytes};
 
 /// The latest version of the link's format that this code supports.
-pub(crate) const FORMAT: u16 = 13;
+pub(crate) const FORMAT: u16 = 14;
 
 /// The earliest supported version. Two nodes use the latest version that both support.
 pub(crate) const OLDEST_FORMAT: u16 = 13;
 
+/// The first version whose hello has the seeds.
+pub(crate) const SEEDS_FORMAT: u16 = 14;
+
 /// The longest host name, a colon and a port.
 const ADDRESS_BYTES_MAX: usize = 261;
+
+/// The most seeds in a hello: far more than a cluster has nodes.
+const SEEDS_MAX: u64 = 4_096;
 
 /// The upper limit of a node's disk number. The number becomes the high bits of an incarnation, and
 /// must not overflow there.
@@ -57,6 +63,8 @@ const DISKS_MAX: u64 = 1 << 24;
 /// | | seen follows | flag, only if known follows |
 /// | | seen: incarnation, nonce, durable_through, earlier | u64 each, only after the flag |
 /// | | address, duplicate | bytes each, UTF-8 |
+/// | | seeds: epoch, count | u64 each, from format 14 on |
+/// | | seeds: addresses | bytes each, UTF-8 |
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
     /// The latest version of the link's format that the sender supports.
@@ -100,6 +108,18 @@ pub(crate) struct Hello {
     /// The address of another process that runs with the receiver's disk; empty if there is none.
     /// The receiver then waits, since two copies of one disk would vote twice.
     pub(crate) duplicate: String,
+    /// The sender's seeds; none, in epoch 0, in a format without them.
+    pub(crate) seeds: Seeds,
+}
+
+/// The addresses at which a node looks for its cluster (`cluster/founding/seeds.rs`).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Seeds {
+    /// The addresses from the command line.
+    pub(crate) addresses: Vec<String>,
+    /// The number that tells a cluster from its clones.
+    pub(crate) epoch: u64,
 }
 
 /// The feature levels of a node.
@@ -184,6 +204,9 @@ impl Hello {
         }
         put_bytes(out, self.address.as_bytes());
         put_bytes(out, self.duplicate.as_bytes());
+        if self.format >= SEEDS_FORMAT {
+            self.seeds.encode(out);
+        }
     }
 
     /// Reads the body of a packet. Fails with [`LinkError::Format`] if the two sides have no common
@@ -229,6 +252,7 @@ impl Hello {
             known: known(&mut reader)?,
             address: address(&mut reader, "address")?,
             duplicate: address(&mut reader, "address of the duplicate")?,
+            seeds: if format >= SEEDS_FORMAT { seeds(&mut reader)? } else { Seeds::default() },
         };
         // Only a later format may have further fields.
         if format <= FORMAT {
@@ -252,6 +276,31 @@ fn address(reader: &mut Reader<'_>, field: &'static str) -> Result<String, LinkE
 fn cluster(reader: &mut Reader<'_>) -> Result<Option<ClusterId>, LinkError> {
     let follows = reader.flag("cluster")?;
     follows.then(|| reader.array("cluster").map(ClusterId)).transpose()
+}
+
+impl Seeds {
+    /// Whether a disk or a hello has no seeds.
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.addresses.is_empty()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.epoch.to_le_bytes());
+        out.extend_from_slice(&(self.addresses.len() as u64).to_le_bytes());
+        for address in &self.addresses {
+            put_bytes(out, address.as_bytes());
+        }
+    }
+}
+
+fn seeds(reader: &mut Reader<'_>) -> Result<Seeds, LinkError> {
+    let epoch = reader.fixed_u64("epoch of the seeds")?;
+    let count = reader.fixed_u64("number of seeds")?;
+    if count > SEEDS_MAX {
+        return Err(LinkError::Value { field: "number of seeds" });
+    }
+    let addresses = (0..count).map(|_| address(reader, "seed")).collect::<Result<_, _>>()?;
+    Ok(Seeds { addresses, epoch })
 }
 
 impl KnownDisk {

@@ -329,7 +329,12 @@ proptest! {
         body.push(7);
         prop_assert_eq!(Hello::decode(&body), Err(LinkError::Long));
         body[..2].copy_from_slice(&(FORMAT + 1).to_le_bytes());
-        prop_assert_eq!(Hello::decode(&body), Ok(Hello { format: FORMAT + 1, ..hello }));
+        prop_assert_eq!(Hello::decode(&body), Ok(Hello { format: FORMAT + 1, ..hello.clone() }));
+        // The oldest format has no seeds.
+        let old = Hello { format: OLDEST_FORMAT, ..hello };
+        body.clear();
+        old.encode(&mut body);
+        prop_assert_eq!(Hello::decode(&body), Ok(Hello { seeds: Seeds::default(), ..old }));
     }
 
     #[test]

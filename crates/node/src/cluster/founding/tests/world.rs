@@ -256,6 +256,7 @@ impl World {
                 http_port: 0,
                 address: node.state.address.clone(),
                 duplicate: String::new(),
+                seeds: node.seeds().clone(),
                 disk: node.own_disk().0,
                 known: node.record().and_then(|_| node.disk_of(NodeId::at(to))).map(known),
             };

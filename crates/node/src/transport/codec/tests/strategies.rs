@@ -12,8 +12,8 @@ use proptest::sample::select;
 use crate::transport::codec::{
     Activity, Announcement, BusyReport, Capacities, Capacity, ChunkView, ConfirmingTerm,
     DiskPosition, FORMAT, Hello, Kill, KillOutcome, KnownDisk, Levels, MapUpdate, OLDEST_FORMAT,
-    Purpose, ReadOutcome, RefusalReason, Reply, Request, Snapshot, SnapshotOutcome, SnapshotReply,
-    WriteOutcome,
+    Purpose, ReadOutcome, RefusalReason, Reply, Request, Seeds, Snapshot, SnapshotOutcome,
+    SnapshotReply, WriteOutcome,
 };
 
 /// Generates numbers of every width, small ones more often.
@@ -74,6 +74,10 @@ pub(super) fn hello() -> impl Strategy<Value = Hello> {
         http_port: rest.1,
         address: format!("host-{}:7000", rest.0),
         duplicate: if rest.1 % 2 == 0 { String::new() } else { "[::1]:7000".to_owned() },
+        seeds: Seeds {
+            addresses: vec!["seed:7000".to_owned(); (boot.1 % 3) as usize],
+            epoch: boot.1,
+        },
         disk: rest.3.0,
         known: rest.3.1.map(|(number, id, (alive, needed), seen)| KnownDisk {
             number,
