@@ -15,9 +15,9 @@
 //! The file system orders an answer and a removal, so only one of them succeeds. An owner that was
 //! paused for the whole wait finds its file gone, and acknowledges nothing more.
 //!
-//! Invariant: a challenger reads the log only after the former owner's lease has ended, and so finds
-//! every write that the former owner has reported as durable. For that, the clocks of the machines
-//! must agree in rate within a factor of two.
+//! Invariant: a challenger reads the log only after the former owner's lease has ended, and so
+//! finds every write that the former owner has reported as durable. For that, the clocks of the
+//! machines must agree in rate within a factor of two.
 
 use std::fs::File;
 use std::io;
