@@ -2,9 +2,9 @@
 
 use flotilla_shard::ShardId;
 
+use super::family_with;
 use crate::clock::SECOND;
 use crate::cluster::Cluster;
-use crate::families::family_with;
 use crate::family::LOCKS;
 use crate::features::Features;
 use crate::layout::{local, position};
