@@ -15,6 +15,10 @@ use crate::metadata::{Kind, Metadata};
 pub(crate) const IMPORTER: &[u8] = b"importer";
 pub(crate) const PAUSED: &[u8] = b"paused";
 
+/// The key in database 0 in which the importer stores its progress.
+#[doc(hidden)]
+pub const MARKER: &[u8] = b"{flotilla.import}";
+
 /// The error for the writes of all other clients.
 pub const READ_ONLY: &str = "READONLY You can't write against a read only replica. This cluster \
                              follows another server until `flotilla import --cut-over`";

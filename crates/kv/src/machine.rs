@@ -52,7 +52,7 @@ mod two_phase;
 
 use std::collections::VecDeque;
 
-use flotilla_shard::{ClusterMap, Slot};
+use flotilla_shard::{ClusterMap, Slot, slot_of};
 
 use self::batch::small_batch_commands;
 use self::moves::Moves;
@@ -61,6 +61,7 @@ use crate::command::TABLE_VERSION;
 use crate::commands::generic::whole;
 use crate::entry::{EntryView, Origin};
 use crate::eviction::is_eviction;
+use crate::following::MARKER;
 use crate::index_catalog::Catalog;
 use crate::indexes::{Indexes, WORK_PER_ELEMENT};
 use crate::keyspace::DATABASES;
@@ -357,6 +358,12 @@ impl Machine {
     pub fn list_slot_keys(&self, slot: Slot, count: usize, out: &mut Vec<u8>) {
         crate::level::set_level(self.state.context.level);
         whole::keys_in_slot(&self.state.keyspace, (slot, count), self.clock_ms, out);
+    }
+
+    /// The value of an importer's [`MARKER`], if this shard has that key.
+    #[doc(hidden)]
+    pub fn import_marker(&self) -> Option<&[u8]> {
+        Some(self.state.keyspace.get(slot_of(MARKER), MARKER, self.clock_ms)?.value)
     }
 
     /// Bytes of keys and values, including the per-key table overhead.

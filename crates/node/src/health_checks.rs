@@ -23,6 +23,7 @@ use flotilla_shard::{Gate, NodeId};
 use crate::clients::metadata::Freshness;
 use crate::event::Now;
 use crate::health::assessment::dead_links;
+use crate::health::import::ImportWatch;
 use crate::health::monitor::Tick;
 use crate::health::neighbours::neighbours;
 use crate::health::{HealthState, slowness};
@@ -74,6 +75,7 @@ impl Node {
         let Some(tick) = self.cx.health.tick(now.time) else { return };
         if tick.ends_period {
             self.end_measuring_period(now);
+            self.watch_import(now);
         }
         // Before the founding there is no cluster to assess.
         if self.cx.map.is_none() {
@@ -116,6 +118,20 @@ impl Node {
         shards.progress.end_period(&shards.replicas, now.time);
         for peer in cx.peers.map.values_mut() {
             peer.meter.end_period();
+        }
+    }
+
+    /// Reads the marker of `flotilla import --follow` from the local replica.
+    fn watch_import(&mut self, now: Now) {
+        let Self { cx, shards, .. } = self;
+        let Some(replica) = cx.shard_of_import_marker().and_then(|it| shards.replicas.get(it))
+        else {
+            cx.health.import = None;
+            return;
+        };
+        let watch = cx.health.import.get_or_insert_with(|| ImportWatch::new(now.time));
+        if let Some(machine) = replica.machine() {
+            watch.note(machine.import_marker(), now.time);
         }
     }
 

@@ -179,6 +179,15 @@ impl Context {
         Some(peer == voter || report.links.contains_key(&voter))
     }
 
+    /// The shard in which an importer stores its progress; `None` unless the cluster follows a
+    /// server.
+    pub(crate) fn shard_of_import_marker(&self) -> Option<ShardId> {
+        if self.importer == 0 {
+            return None;
+        }
+        self.map.as_ref()?.owner(flotilla_shard::slot_of(flotilla_kv::following::MARKER))
+    }
+
     /// Whether a peer has reported that it leads a shard with keys.
     pub(crate) fn has_reported_keys(&self, shard: ShardId) -> bool {
         let reports = self.members.voters_of(shard).iter().filter_map(|node| self.report_of(*node));

@@ -21,8 +21,8 @@ use super::slowness::Link;
 use super::tolerance::{Tolerance, Voter};
 use super::vitals::{LeadVitals, NodeSet, Reports, Unfit, Vitals};
 use super::{
-    Cause, Finding, FindingKey, Health, HealthState, NodeHealth, ShardHealth, duration, joined,
-    shard_names,
+    Cause, Finding, FindingKey, Health, HealthState, NodeHealth, ShardHealth, duration, import,
+    joined, shard_names,
 };
 
 /// All that one node knows about the cluster's health.
@@ -141,9 +141,12 @@ impl Observations<'_> {
             let leader = self.leaders.get(shard).copied().unwrap_or(node);
             findings.push(Finding::new(leader, Cause::Unbalanced, evidence));
         }
-        if !vitals.stopped_readers.is_empty() {
-            let evidence = vitals.stopped_readers.join("; ");
-            findings.push(Finding::new(node, Cause::ArchiveBehind, evidence));
+        let (imports, readers): (Vec<_>, Vec<_>) =
+            vitals.stopped_readers.iter().partition(|it| it.starts_with(import::SUBJECT));
+        for (cause, evidence) in [(Cause::ImportBehind, imports), (Cause::ArchiveBehind, readers)] {
+            if !evidence.is_empty() {
+                findings.push(Finding::new(node, cause, joined(evidence, "; ")));
+            }
         }
         if !vitals.shortages.is_empty() {
             findings.push(Finding::new(node, Cause::ShortOfRoom, vitals.shortages.join("; ")));

@@ -10,6 +10,7 @@
 //! |---|---|---|
 //! | choose the links to judge | [`neighbours`] | a few peers |
 //! | measure the links, the disk and the event loop | [`meters`] | a report: [`vitals`] |
+//! | watch the importer of a cluster that follows a server | [`import`] | a part of the report |
 //! | compare the reports | [`slowness`] | a [`Finding`] for each slow node or link; better leaders |
 //! | debounce the findings | [`monitor`] | the lasting findings |
 //! | add the silent nodes, and count majorities | [`assessment`], [`tolerance`] | [`Health`] |
@@ -21,6 +22,7 @@
 pub(crate) mod assessment;
 pub(crate) mod changes;
 pub(crate) mod handover;
+pub(crate) mod import;
 pub(crate) mod meters;
 pub(crate) mod monitor;
 pub(crate) mod neighbours;
@@ -187,6 +189,9 @@ pub enum Cause {
     /// The node leads the meta shard, and an archiver or another named reader of changes has
     /// stopped; or the node serves an archiver that keeps failing.
     ArchiveBehind,
+    /// The cluster follows a server, and its importer has stopped or lags. The node leads the shard
+    /// in which the importer stores its progress.
+    ImportBehind,
     /// The node is silent, and the observer can't see why.
     #[serde(other)]
     Unknown,
@@ -221,6 +226,7 @@ impl Cause {
             Self::ShortOfRoom => ("short_of_room", "is short of room"),
             Self::Unbalanced => ("unbalanced", "has too large a share"),
             Self::ArchiveBehind => ("archive_behind", "sees an archive that is behind"),
+            Self::ImportBehind => ("import_behind", "sees an import that is behind"),
             Self::Unknown => ("unknown", "is out of reach"),
         }
     }

@@ -18,6 +18,7 @@ use flotilla_shard::NodeId;
 
 use super::changes::Changes;
 use super::handover::Handover;
+use super::import::ImportWatch;
 use super::meters::{DiskMeter, LoopMeter};
 use super::vitals::Vitals;
 use super::{Cause, Finding, FindingKey};
@@ -57,6 +58,8 @@ pub(crate) struct Monitor {
     pub(crate) has_first_links: bool,
     /// The limit of clients, while the node has reached it.
     pub(crate) reached_clients_max: Option<usize>,
+    /// The importer's progress, while the cluster follows a server and the node has the marker.
+    pub(crate) import: Option<ImportWatch>,
 }
 
 impl Monitor {
@@ -78,6 +81,7 @@ impl Monitor {
             without_majority: Outage::default(),
             has_first_links: false,
             reached_clients_max: None,
+            import: None,
         }
     }
 

@@ -39,7 +39,7 @@ pub(crate) struct Vitals {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) heavy_shard: Option<(ShardId, String)>,
     /// At the meta shard's leader: the named readers of changes that have stopped, as text. At any
-    /// node: its archivers that keep failing.
+    /// node: its archivers that keep failing, and an importer that is behind ([`super::import`]).
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) stopped_readers: Vec<String>,
     /// Whether the node has handed over for slowness, and wants no leadership yet.

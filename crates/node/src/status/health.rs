@@ -113,6 +113,10 @@ impl Overview<'_> {
         for (name, cause) in self.clients.failing_archivers() {
             vitals.stopped_readers.push(ReaderStatus::evidence_of_failure(name, cause));
         }
+        let marker_replica = cx.shard_of_import_marker().and_then(|it| shards.replicas.get(it));
+        if marker_replica.is_some_and(|replica| replica.lead.is_some()) {
+            vitals.stopped_readers.extend(cx.health.import.as_ref().and_then(|it| it.trouble(now)));
+        }
         shards.progress.describe(cx, &shards.replicas, &mut vitals);
         for shard in shards.readiness.shards_without_indexes() {
             vitals.unfit.entry(*shard).or_insert(Unfit::CatchingUp);
