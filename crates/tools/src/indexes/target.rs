@@ -275,7 +275,8 @@ fn ask_during_build(words: &[&[u8]], pipe: &mut Pipe) -> anyhow::Result<Value> {
     }
 }
 
-fn index_names(pipe: &mut Pipe) -> anyhow::Result<Names> {
+/// The names of a cluster's indexes.
+pub(crate) fn index_names(pipe: &mut Pipe) -> anyhow::Result<Names> {
     Ok(names_in(&pipe.ask(&[b"FT._LIST"])?))
 }
 

@@ -36,6 +36,8 @@ pub(super) struct Dataset {
     pub(super) unsupported: Unsupported,
     /// The details that a cluster does not keep.
     pub(super) warnings: Findings,
+    /// The number of warnings that are about a key of several sources.
+    pub(super) shared_keys: u64,
     /// The modules' data outside the keys.
     pub(super) modules: Modules,
     /// The number of commands that were replayed.
@@ -65,6 +67,7 @@ impl Dataset {
             snapshots: vec![],
             unsupported,
             warnings,
+            shared_keys: 0,
             modules: Modules::default(),
             commands: 0,
             bytes: 0,
@@ -102,6 +105,7 @@ impl Dataset {
                 if earlier.is_some_and(|earlier| earlier != source) {
                     let reason = "several sources have this key; only the last value is kept";
                     self.warnings.add(Some((words.database().into(), key)), reason);
+                    self.shared_keys += 1;
                 }
             })?;
         }
@@ -117,6 +121,14 @@ impl Dataset {
                 self.check(file, record, reader)
             })?;
             let name = &file.name;
+            if let Some(scanned) = &file.scanned {
+                self.modules.has_scanned_server = true;
+                if let Some(error) = &scanned.functions_refusal {
+                    let loss =
+                        format!("the functions of {name}, since FUNCTION DUMP fails: {error}");
+                    self.unsupported.findings.add(None, &loss);
+                }
+            }
             // The commands begin after the snapshot, so this is 0 for a file without one.
             let start = commands.offset();
             ensure!(number == 0 || start == 0, "{name} has a snapshot, but is not the first file");
@@ -192,6 +204,7 @@ impl Dataset {
         } else if let Some(omission) = omission {
             if omission.keeps_contents() {
                 self.warnings.add(Some(place), &reason(&omission));
+                self.modules.unsupported.insert("the metadata of a module on keys".to_owned());
             } else {
                 self.unsupported.add_key(place, &reason(&omission));
             }

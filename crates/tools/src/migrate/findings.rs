@@ -4,7 +4,7 @@
 //! Every finding is printed at once and counted, but only the first ones stay in memory for
 //! `--json`. [`Unsupported`] also remembers its keys, so that later passes leave them out.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use flotilla_cli::progress::Progress;
 use flotilla_rdb::shown;
@@ -67,16 +67,20 @@ pub(super) struct Unsupported {
     /// The hashes of the keys with their databases, and of the libraries' code. With 64 bits, a
     /// collision is too unlikely to matter.
     hashes: HashSet<u64>,
+    /// The databases of the keys.
+    databases: BTreeSet<u64>,
 }
 
 impl Unsupported {
     pub(super) fn new() -> Self {
-        Self { findings: Findings::new(Some("unsupported")), hashes: HashSet::new() }
+        let findings = Findings::new(Some("unsupported"));
+        Self { findings, hashes: HashSet::new(), databases: BTreeSet::new() }
     }
 
     /// Adds a key, unless it was added before.
     pub(super) fn add_key(&mut self, place: DatabaseKey<'_>, reason: &str) {
         if self.hashes.insert(hash_of(place)) {
+            self.databases.insert(place.0);
             self.findings.add(Some(place), reason);
         }
     }
@@ -89,9 +93,17 @@ impl Unsupported {
         }
     }
 
+    pub(super) fn has_keys(&self) -> bool {
+        !self.databases.is_empty()
+    }
+
+    pub(super) fn has_keys_in(&self, database: u64) -> bool {
+        self.databases.contains(&database)
+    }
+
     pub(super) fn has_key(&self, place: DatabaseKey<'_>) -> bool {
         // Most imports have nothing unsupported, and need no hash for each key.
-        !self.hashes.is_empty() && self.hashes.contains(&hash_of(place))
+        self.has_keys() && self.hashes.contains(&hash_of(place))
     }
 
     pub(super) fn has_library(&self, code: &[u8]) -> bool {

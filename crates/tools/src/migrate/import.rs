@@ -24,9 +24,10 @@ use super::evictions::Evictions;
 use super::filter::hash_of;
 use super::findings::Findings;
 use super::follow;
+use super::live::Live;
 use super::load::Loader;
 use super::serialized::{Serialized, type_name};
-use super::source::{Source, Sources};
+use super::source::{Source, SourceFile, Sources};
 use crate::arguments::Contact;
 use crate::indexes::Names;
 use crate::indexes::source::Found;
@@ -52,8 +53,8 @@ pub struct Import {
     #[arg(long)]
     check: bool,
     /// Import into a cluster that has keys, as after an interrupted import. Keys of the sources
-    /// replace keys of the same name; other keys stay. With --follow: begin anew also if the
-    /// source has lost writes that the cluster has
+    /// replace keys of the same name, also those of an earlier source; other keys stay. With
+    /// --follow: trust the source, also if it has lost writes or a replica of it was promoted
     #[arg(long)]
     pub(super) replace: bool,
     /// Leave out the keys, search indexes and data of modules that a cluster can't hold, instead
@@ -131,7 +132,7 @@ impl Import {
 
     /// Creates the sources' search indexes and aliases, and waits for their builds.
     fn copy_indexes(&self, dataset: &Dataset, progress: &mut Progress) -> anyhow::Result<()> {
-        let pipe = &mut Target::reserved(self, 0)?.pipe;
+        let pipe = &mut Target::reserved(self, 0, false)?.pipe;
         let outcome = Copier::REPLACING.copy_and_build(&dataset.modules.indexes, pipe, progress);
         outcome.say_created(progress);
         match outcome.check() {
@@ -160,6 +161,22 @@ impl Import {
         };
         for loss in &dataset.modules.unsupported {
             findings.add(None, loss);
+        }
+        ensure!(
+            dataset.shared_keys == 0 || self.replace,
+            "{} keys, named above, are in several sources, so nothing is imported. To keep the \
+             last source's values, pass --replace",
+            dataset.shared_keys
+        );
+        let has_changed =
+            |file: &&SourceFile| file.scanned.as_ref().is_some_and(|it| it.has_changed);
+        if let Some(file) = sources.iter().flatten().find(has_changed) {
+            ensure!(
+                self.check || self.skip_unsupported,
+                "nothing was imported: {} has taken writes during the scan, so keys may be missing \
+                 or of different times. Stop the writers, or pass --skip-unsupported",
+                file.name
+            );
         }
         ensure!(
             self.accepts(&dataset) || self.check,
@@ -204,6 +221,14 @@ impl Import {
         print(self, dataset, &totals?)
     }
 
+    /// A node of the cluster, as a server that can be copied.
+    pub(super) fn node(&self) -> anyhow::Result<Live> {
+        let login = self.login.read()?;
+        let view = look_at_founded(&self.contact.at, &login)?;
+        let node = view.nodes.iter().find(|node| node.up && node.ready);
+        Ok(Live::with_login(node.context("no node is ready")?.address.clone(), login))
+    }
+
     fn check_level_for_json(&self) -> anyhow::Result<()> {
         let view = look_at_founded(&self.contact.at, &self.login.read()?)?;
         ensure!(
@@ -224,7 +249,8 @@ impl Import {
 impl Target {
     /// Connects as the importer with this token, or with 0 as any client. Reserves nothing itself:
     /// `follow/marker.rs` makes the cluster refuse all writes without the token.
-    pub(super) fn reserved(import: &Import, token: u64) -> anyhow::Result<Self> {
+    /// `is_empty` says that the cluster has none of the keys to come.
+    pub(super) fn reserved(import: &Import, token: u64, is_empty: bool) -> anyhow::Result<Self> {
         let login = import.login.read()?;
         let view = look_at_founded(&import.contact.at, &login)?;
         ensure!(
@@ -235,13 +261,13 @@ impl Target {
         let addresses = view.nodes.iter().map(|node| node.address.clone()).collect();
         let first = view.nodes.iter().position(|node| node.up).unwrap_or(0);
         let pipe = Pipe::new(addresses, login.clone(), first).with_token(token);
-        let loader = Loader::new(&view, &login, None, !import.replace, token);
+        let loader = Loader::new(&view, &login, None, is_empty, token);
         Ok(Self { loader, evictions: Evictions::watch(&view, &login), pipe, follows: token > 0 })
     }
 
     /// Connects as any client. Fails if the cluster has keys, unless `--replace` is given.
     fn connect(import: &Import) -> anyhow::Result<Self> {
-        let mut target = Self::reserved(import, 0)?;
+        let mut target = Self::reserved(import, 0, !import.replace)?;
         let keys = if import.replace { 0 } else { key_count(&mut target.pipe)? };
         ensure!(
             keys == 0,

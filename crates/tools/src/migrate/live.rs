@@ -26,7 +26,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read as _, Write as _};
+use std::io::{self, BufRead, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -39,6 +39,7 @@ use flotilla_resp::Value;
 use flotilla_server::{TlsClient, Trust};
 use flotilla_shard::{SLOTS, partitions};
 
+use super::modules::unlisted_indexes;
 use super::ownership::{Slots, check_snapshot};
 use super::source::SourceFile;
 use super::{scan, temporary_file, temporary_trouble};
@@ -50,6 +51,8 @@ use crate::print::for_people;
 
 /// The time limit for a question that another node or a later attempt can answer too.
 const QUICK_ANSWER: Duration = Duration::from_secs(5);
+/// The time limit for a former replica. The source's writes wait meanwhile.
+const ROLE_ANSWER: Duration = Duration::from_secs(1);
 /// The longest line of a server before its snapshot.
 const LINE_BYTES_MAX: u64 = 4 << 10;
 /// The places of the system's CA certificates on Debian and on Red Hat.
@@ -143,6 +146,14 @@ pub(super) enum PsyncReply {
     Rejected(String),
 }
 
+/// The state of a server that was a replica.
+pub(super) enum Role {
+    Master,
+    Replica,
+    /// The server's machine refuses the connection.
+    Down,
+}
+
 /// A connection that asks a server for the offset of its stream.
 pub(super) struct Offsets {
     client: Client,
@@ -162,11 +173,18 @@ impl Live {
             let notice = "ignoring the URL's database number: all databases of the source are read";
             Progress::new().say(notice);
         }
-        Ok(Self {
-            address: url.address.clone(),
-            login: flags.read(url)?,
-            known: RefCell::default(),
-        })
+        Ok(Self::with_login(url.address.clone(), flags.read(url)?))
+    }
+
+    pub(super) fn with_login(address: String, login: Login) -> Self {
+        Self { address, login, known: RefCell::default() }
+    }
+
+    /// The snapshot of one master. That of a Flotilla node has all slots.
+    pub(super) fn snapshot(&self, progress: &mut Progress) -> anyhow::Result<SourceFile> {
+        let address = self.any_master();
+        let snapshot = self.at(&address).snapshot(&[ONLY_FILE, ALL_SLOTS], progress)?;
+        snapshot.map_err(|error| anyhow::anyhow!("{address} rejects PSYNC ({error})"))
     }
 
     /// Copies the server, or all masters of its cluster.
@@ -228,16 +246,51 @@ impl Live {
 
     /// The search indexes. All masters of a cluster have the same.
     pub(super) fn indexes(&self, candidates: &Names) -> anyhow::Result<Found> {
-        let known = self.known.borrow();
-        let address = known.first().unwrap_or(&self.address);
-        let read = || indexes::source::read(&mut self.at(address).connect(PATIENCE)?, candidates);
+        let address = self.any_master();
+        let read = || {
+            let mut client = self.at(&address).connect(PATIENCE)?;
+            let mut found = indexes::source::read(&mut client, candidates)?;
+            // The snapshot of a Flotilla cluster need not show its indexes, but its `INFO` does.
+            if let Some(error) = found.refusal.take_if(|_| has_had_indexes(&mut client)) {
+                found.unsupported.push(unlisted_indexes(&error));
+                found.is_incomplete = true;
+            }
+            anyhow::Ok(found)
+        };
         read().with_context(|| format!("can't read the search indexes of {address}"))
     }
 
     /// Opens a connection for a master's offsets, and asks once.
     pub(super) fn offsets(&self, address: &str) -> anyhow::Result<Offsets> {
-        let mut client = self.at(address).connect(QUICK_ANSWER)?;
-        let mut offsets = Offsets {
+        Offsets::over(self.at(address).connect(QUICK_ANSWER)?)
+    }
+
+    /// Asks a former replica of the source, which has the source's login, for its role.
+    pub(super) fn role_of(&self, address: &str) -> anyhow::Result<Role> {
+        let is_refused = |error: &anyhow::Error| {
+            error.downcast_ref::<io::Error>().map(io::Error::kind)
+                == Some(io::ErrorKind::ConnectionRefused)
+        };
+        match self.at(address).connect(ROLE_ANSWER).and_then(Offsets::over) {
+            Ok(server) if server.is_master() => Ok(Role::Master),
+            Ok(_) => Ok(Role::Replica),
+            Err(error) if is_refused(&error) => Ok(Role::Down),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn any_master(&self) -> String {
+        self.known.borrow().first().unwrap_or(&self.address).clone()
+    }
+
+    fn at<'a>(&'a self, address: &'a str) -> Server<'a> {
+        Server { address, login: &self.login }
+    }
+}
+
+impl Offsets {
+    fn over(mut client: Client) -> anyhow::Result<Self> {
+        let mut offsets = Self {
             has_info: may_run_info(&mut client)?,
             client,
             last: 0,
@@ -247,12 +300,6 @@ impl Live {
         offsets.ask().map(|_| offsets)
     }
 
-    fn at<'a>(&'a self, address: &'a str) -> Server<'a> {
-        Server { address, login: &self.login }
-    }
-}
-
-impl Offsets {
     /// Renews the server's state, and returns the present offset.
     pub(super) fn ask(&mut self) -> anyhow::Result<u64> {
         if !self.has_info {
@@ -287,12 +334,30 @@ impl Offsets {
         self.field("role") == "master"
     }
 
+    /// The addresses of the server's replicas, each with the seconds since its last
+    /// acknowledgement. A reader without a port, such as an importer, is left out.
+    pub(super) fn replicas(&self) -> BTreeMap<String, u64> {
+        let replica = |line: &str| {
+            let (_, pairs) = line.strip_prefix("slave")?.split_once(':')?;
+            let value = |name: &str| pairs.split(',').find_map(|pair| pair.strip_prefix(name));
+            let port = value("port=")?.parse().ok().filter(|port| *port > 0)?;
+            Some((partitions::join(value("ip=")?, port).ok()?, value("lag=")?.parse().ok()?))
+        };
+        self.info.lines().filter_map(replica).collect()
+    }
+
     /// Whether the server has had all writes up to this replication id and offset.
     pub(super) fn continues(&self, id: &str, offset: u64) -> bool {
-        // After a failover, the former id is valid up to this offset.
-        let former_end = self.field("second_repl_offset").parse().unwrap_or(0);
-        self.field("master_replid") == id
-            || (self.field("master_replid2") == id && offset < former_end)
+        self.field("master_replid") == id || self.promoted_at(id).is_some_and(|end| offset <= end)
+    }
+
+    /// The last offset that the server has got from the master with this replication id, if the
+    /// server has succeeded that master.
+    pub(super) fn promoted_at(&self, id: &str) -> Option<u64> {
+        if self.field("master_replid2") != id {
+            return None;
+        }
+        self.field("second_repl_offset").parse::<u64>().ok()?.checked_sub(1)
     }
 
     fn field(&self, name: &str) -> &str {
@@ -303,8 +368,12 @@ impl Offsets {
 impl Server<'_> {
     fn connect(&self, timeout: Duration) -> anyhow::Result<Client> {
         // The advice of a failed connection is about a cluster's flags.
-        let stream = self.login.reach(self.address, timeout);
-        let mut client = Client::over(stream.map_err(|it| anyhow::anyhow!("{}", it.root_cause()))?);
+        let stream = self.login.reach(self.address, timeout).map_err(|error| {
+            let cause = error.root_cause();
+            let kind = cause.downcast_ref().map_or(io::ErrorKind::Other, io::Error::kind);
+            io::Error::new(kind, cause.to_string())
+        });
+        let mut client = Client::over(stream?);
         self.login.log_in_to_any_server(&mut client)?;
         Ok(client)
     }
@@ -504,6 +573,11 @@ pub(super) fn info(client: &mut Client, section: &[u8]) -> anyhow::Result<String
         }
         other => bail!("INFO failed: {}", for_people(&other)),
     }
+}
+
+/// Whether a server is a Flotilla cluster in which a search index was ever created.
+fn has_had_indexes(client: &mut Client) -> bool {
+    info(client, b"replication").is_ok_and(|it| !matches!(field(&it, "indexes_version"), "" | "0"))
 }
 
 /// Whether the ACL allows `INFO`; the user of a Redis replica needs no such rule.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | files, standard input and live servers become files that can be read several times | `source`, `live` |
 //! | a first pass verifies the files, and names the keys that a cluster can't hold | `dataset`, `findings` |
-//! | the commands of an append-only file become a snapshot | `replay` |
+//! | the commands of an append-only file become a snapshot | `replay`, `skipped` |
 //! | each key of the snapshots becomes commands, which are safe to repeat | `serialized`, `load` |
 //! | a live server's later writes are applied exactly once | `follow` |
 //!
@@ -27,6 +27,7 @@ mod live;
 mod modules;
 pub(crate) mod replay;
 mod scan;
+mod skipped;
 mod source;
 
 use std::fs::File;

@@ -26,6 +26,8 @@ const NEEDS_SERVER: &str = "only a running source passes indexes on";
 pub(super) struct Modules {
     /// Whether the snapshot of a running server has indexes.
     has_served_indexes: bool,
+    /// Whether a server was copied by `SCAN`, which shows no trace of indexes or aliases.
+    pub(super) has_scanned_server: bool,
     /// The texts that such snapshots store with their indexes. The aliases are among them.
     pub(super) candidates: Names,
     /// The indexes and aliases that the cluster gets.
@@ -73,9 +75,9 @@ impl Modules {
         for Found { indexes, unsupported, refusal, has_guessed_aliases, .. } in answers {
             is_any_seen |= !indexes.is_empty() || !unsupported.is_empty() || refusal.is_some();
             if let Some(error) = refusal {
-                let loss = format!("no indexes are copied, since FT._LIST fails: {error}");
-                // Only a snapshot with indexes proves that something is lost.
-                if self.has_served_indexes {
+                let loss = unlisted_indexes(&error);
+                // A snapshot without indexes proves that nothing is lost.
+                if self.has_served_indexes || self.has_scanned_server {
                     self.unsupported.insert(loss);
                 } else {
                     warnings.add(None, &loss);
@@ -84,7 +86,12 @@ impl Modules {
             // Without a snapshot's texts, as after a copy by `SCAN`, there were no names to try.
             if has_guessed_aliases && !self.has_served_indexes {
                 let advice = "if its indexes have any, add them with FT.ALIASADD";
-                warnings.add(None, &format!("the source shows no aliases: {advice}"));
+                let loss = format!("the source shows no aliases: {advice}");
+                if self.has_scanned_server {
+                    self.unsupported.insert(loss);
+                } else {
+                    warnings.add(None, &loss);
+                }
             }
             self.indexes.extend(indexes);
             self.unsupported.extend(unsupported);
@@ -94,4 +101,9 @@ impl Modules {
             self.unsupported.insert(loss.to_owned());
         }
     }
+}
+
+/// The sentence on a server that answers `FT._LIST` with this error.
+pub(super) fn unlisted_indexes(error: &str) -> String {
+    format!("no indexes are copied, since FT._LIST fails: {error}")
 }

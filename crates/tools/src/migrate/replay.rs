@@ -20,7 +20,7 @@
 //! the first pass has ended: a key and its commands still meet in one bucket. So no command may be
 //! noted after a [`Partition`] is made, which its borrow of the [`Log`] ensures.
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_kv::command::{Route, resolve};
 use flotilla_kv::keyspace::DATABASES;
@@ -33,11 +33,14 @@ use super::buckets::Buckets;
 use super::filter::KeyFilter;
 use super::findings::Unsupported;
 use super::serialized::Serialized;
+use super::skipped::{hides_its_keys, keys_of, reject, swaps_unsupported, uses_unsupported};
 use super::source::{Source, SourceFile};
 use super::{temporary_file, temporary_trouble};
 
 /// The size of each filter. A false positive only sends a key through a bucket needlessly.
 const FILTER_BYTES: usize = 4 << 20;
+/// The way around any command that the replay can't execute.
+const USE_SNAPSHOT: &str = "use an RDB file, which needs no command replay";
 
 /// A summary of a source's commands.
 pub(crate) struct Log {
@@ -112,9 +115,9 @@ impl<'a> Step<'a> {
             b"xadd" if is_duplicate_message(args) => return Self::Nothing,
             _ => {}
         }
-        // An unknown command fails in the replay. Its first argument is most likely its key.
-        let Ok(spec) = resolve(args) else { return Self::Keys(args.get(1).into_iter().collect()) };
-        let keys: Vec<_> = spec.keys(args).into_iter().flatten().map(|(_, key)| key).collect();
+        let keys = keys_of(args);
+        // An unknown command fails in the replay, which then names its keys.
+        let Ok(spec) = resolve(args) else { return Self::Keys(keys) };
         match spec.route {
             Route::Meta => Self::Functions,
             Route::EveryShard(_) => Self::AllKeys,
@@ -257,7 +260,7 @@ impl Log {
         for (number, bucket) in buckets.into_buckets().enumerate() {
             progress.show(|| format!("replaying commands: part {} of {count}", number + 1));
             let mut replay = Replay::new(now_ms);
-            bucket.read(|args| apply(&mut replay, args, unsupported))?;
+            bucket.try_read(|args| apply(&mut replay, args, unsupported))?;
             replay.write_to(&mut writer).with_context(temporary_trouble)?;
         }
         let file = writer.finish().with_context(temporary_trouble)?;
@@ -266,15 +269,16 @@ impl Log {
 }
 
 /// Executes a command. If the command fails or uses an unsupported key, its keys are unsupported.
-fn apply(replay: &mut Replay, args: Args<'_>, unsupported: &mut Unsupported) {
+fn apply(replay: &mut Replay, args: Args<'_>, unsupported: &mut Unsupported) -> anyhow::Result<()> {
+    ensure!(
+        !swaps_unsupported(args, unsupported),
+        "SWAPDB may move unsupported keys, so they can't be left out; {USE_SNAPSHOT}"
+    );
     let database = args.database().into();
-    if unsupported.findings.count > 0
-        && let Step::Keys(keys) = Step::of(args)
-        && keys.iter().any(|key| unsupported.has_key((database, key)))
-    {
-        let reason = "a command uses the key together with an unsupported key; use an RDB file, \
-                      which needs no command replay";
-        return reject(args, database, reason, unsupported);
+    if uses_unsupported(args, unsupported) {
+        let reason = "a command uses the key together with an unsupported key";
+        reject(args, database, &format!("{reason}; {USE_SNAPSHOT}"), unsupported);
+        return Ok(());
     }
     let error = match resolve(args) {
         Ok(spec) => replay.apply(spec, args).map(<[u8]>::to_vec),
@@ -283,27 +287,10 @@ fn apply(replay: &mut Replay, args: Args<'_>, unsupported: &mut Unsupported) {
     if let Some(error) = error {
         let name = shown(args.get(0).unwrap_or_default());
         let error = shown(&error);
-        let reason = format!(
-            "the command {name} fails with {error}; use an RDB file, which needs no command \
-             replay"
-        );
+        let reason = format!("the command {name} fails with {error}; {USE_SNAPSHOT}");
         reject(args, database, &reason, unsupported);
     }
-}
-
-/// Names the keys of a command as unsupported.
-pub(super) fn reject(args: Args<'_>, database: u64, reason: &str, unsupported: &mut Unsupported) {
-    let keys = match Step::of(args) {
-        Step::Keys(keys) => keys,
-        Step::EachKey(width) => args.iter().skip(1).step_by(width).collect(),
-        _ => Vec::new(),
-    };
-    if keys.is_empty() {
-        unsupported.findings.add(None, reason);
-    }
-    for key in keys {
-        unsupported.add_key((database, key), reason);
-    }
+    Ok(())
 }
 
 /// Partitions a source into buckets.
@@ -358,6 +345,12 @@ impl Sorter<'_> {
         let exists = database < DATABASES.into();
         command.set_database(if exists { database as u8 } else { 0 });
         let args = command.as_args();
+        ensure!(
+            !hides_its_keys(args),
+            "the command {} can't be replayed, and does not name the keys that it changes; \
+             {USE_SNAPSHOT}",
+            shown(args.get(0).unwrap_or_default())
+        );
         match Step::of(args) {
             Step::Select(number) => *selected = number,
             Step::Begin | Step::Commit | Step::Nothing => {}

@@ -14,7 +14,7 @@ use flotilla_rdb::{Payload, Writer, shown};
 use flotilla_resp::{Value, encode_command};
 use flotilla_server::wall_ms;
 
-use super::live::{array, info};
+use super::live::{array, field, info};
 use super::source::SourceFile;
 use super::{temporary_file, temporary_trouble};
 use crate::print::for_people;
@@ -25,6 +25,15 @@ const PAGE_KEYS: &[u8] = b"500";
 const TTL_ERROR_MS: u64 = 2_000;
 /// The RDB version in the header of a copy from Redis.
 const REDIS_VERSION: u16 = 12;
+
+/// The ways in which a copy falls short of a snapshot.
+#[derive(Clone, Debug)]
+pub(super) struct Scanned {
+    /// Whether the server has counted writes during the copy.
+    pub(super) has_changed: bool,
+    /// The error of `FUNCTION DUMP`, unless the server has no functions.
+    pub(super) functions_refusal: Option<String>,
+}
 
 /// Copies a server into a temporary RDB file.
 pub(super) fn copy(
@@ -42,7 +51,8 @@ pub(super) fn copy(
     let probe = client.command(&[b"PEXPIRETIME", b"k"])?;
     let is_exact = !probe.as_error().is_some_and(|error| error.starts_with("ERR"));
     let mut scan = Scan { writer: Writer::new(file, version), client, is_exact, keys: 0 };
-    scan.functions()?;
+    let changes_before = scan.changes()?;
+    let functions_refusal = scan.functions()?;
     let keyspace = info(&mut scan.client, b"keyspace")?;
     let number = |line: &str| line.strip_prefix("db")?.split(':').next()?.parse().ok();
     let listed: Vec<u64> = keyspace.lines().filter_map(number).collect();
@@ -59,9 +69,11 @@ pub(super) fn copy(
             progress.show(|| format!("scanning {address}: {keys} keys"));
         })?;
     }
+    let has_changed = scan.changes()? != changes_before;
     let file = scan.writer.finish().with_context(temporary_trouble)?;
     let mut file = SourceFile::new(address, file);
     file.expiry_error_ms = if is_exact { 0 } else { TTL_ERROR_MS };
+    file.scanned = Some(Scanned { has_changed, functions_refusal });
     Ok(file)
 }
 
@@ -76,23 +88,28 @@ struct Scan {
 }
 
 impl Scan {
-    /// Copies the function libraries, or warns if the server refuses.
-    fn functions(&mut self) -> anyhow::Result<()> {
-        match self.client.command(&[b"FUNCTION", b"DUMP"])? {
-            Value::Bulk(dump) => {
-                let payload =
-                    Payload::open(&dump).context("the dump of the functions is damaged")?;
-                // The code may be compressed, so it may take 256 times the dump's size.
-                payload.functions(dump.len() << 8)?.iter().for_each(|it| self.writer.functions(it));
-            }
-            // Functions came with Redis 7.0 too, so an older server has none to lose.
-            reply if self.is_exact => {
-                let reply = for_people(&reply);
-                Progress::new().say(&format!("warning: no functions are copied: {reply}"));
-            }
-            _ => {}
+    /// The server's count of writes; empty if the server tells none.
+    fn changes(&mut self) -> anyhow::Result<String> {
+        let persistence = info(&mut self.client, b"persistence")?;
+        Ok(field(&persistence, "rdb_changes_since_last_save").to_owned())
+    }
+
+    /// Copies the function libraries. Returns the server's error if it may have some, and refuses.
+    fn functions(&mut self) -> anyhow::Result<Option<String>> {
+        let reply = self.client.command(&[b"FUNCTION", b"DUMP"])?;
+        if let Value::Bulk(dump) = &reply {
+            let payload = Payload::open(dump).context("the dump of the functions is damaged")?;
+            // The code may be compressed, so it may take 256 times the dump's size.
+            payload.functions(dump.len() << 8)?.iter().for_each(|it| self.writer.functions(it));
+            return Ok(None);
         }
-        Ok(())
+        let error = reply.as_error().unwrap_or_default();
+        let may_have_any = match field(&info(&mut self.client, b"memory")?, "number_of_libraries") {
+            // Functions came with Redis 7.0, and an older server lacks the count and the command.
+            "" => self.is_exact && !error.contains("unknown command"),
+            count => count != "0",
+        };
+        Ok(may_have_any.then(|| error.to_owned()))
     }
 
     /// Selects a database, and returns the server's error, if any. Sends nothing for database 0,

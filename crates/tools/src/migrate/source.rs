@@ -19,6 +19,7 @@ use flotilla_rdb::aof::{self, Commands};
 use flotilla_rdb::{Reader, Record, is_snapshot};
 
 use super::live::{Live, SourceLogin};
+use super::scan::Scanned;
 use super::{temporary_file, temporary_trouble};
 use crate::address::Url;
 use crate::indexes::Names;
@@ -63,6 +64,8 @@ pub(super) struct SourceFile {
     pub(super) expiry_error_ms: u64,
     /// Whether the file is the snapshot of a running server, which can tell its search indexes.
     pub(super) is_of_server: bool,
+    /// The troubles of a copy by `SCAN`; `None` for any other file.
+    pub(super) scanned: Option<Scanned>,
     file: Rc<File>,
 }
 
@@ -121,7 +124,8 @@ impl Sources {
 
 impl SourceFile {
     pub(super) fn new(name: &str, file: File) -> Self {
-        Self { name: name.to_owned(), expiry_error_ms: 0, is_of_server: false, file: Rc::new(file) }
+        let name = name.to_owned();
+        Self { name, expiry_error_ms: 0, is_of_server: false, scanned: None, file: Rc::new(file) }
     }
 
     /// The snapshot that a running server has sent.

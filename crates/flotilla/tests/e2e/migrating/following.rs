@@ -151,3 +151,69 @@ fn cut_over_waits_for_deleting_clients_and_fails_after_skipped_writes() {
     check(cut_over.wait_with_output().expect("it ends"), false, &["1 writes of the source were"]);
     assert!(has_paused || scene.ask(0, "DBSIZE") == ask(&mut source.wire, "DBSIZE"));
 }
+
+#[test]
+#[ignore = "needs redis-server"]
+fn new_copy_keeps_the_keys_that_the_source_still_has() {
+    let (scene, ports) = (Scene::new(1, 2), PortRange::claim(1));
+    let flags = "--repl-backlog-size 16kb";
+    let mut source =
+        RedisServer::start("redis-server", ports.first(), scene.directory.path(), flags);
+    let library = b"#!lua name=l\nredis.register_function('f', function() return 1 end)";
+    source.wire.ask(&[b"FUNCTION", b"LOAD", library]).expect("the server answers");
+    let url = source.url();
+    let mut importer = scene.follow(&url);
+    let mut write = |lines: &str| lines.split(';').for_each(|line| _ = ask(&mut source.wire, line));
+    write("SELECT 3;SET deleted 1;SELECT 0;RPUSH list a;RPUSH expired a;PEXPIRE expired 2000");
+    write("SET kept 1");
+    scene.await_reply("GET kept", "1");
+    importer.kill();
+    write("FUNCTION FLUSH;SELECT 3;DEL deleted;SELECT 0;DEL expired;RPUSH list b");
+    (0..20).for_each(|_| write(&format!("APPEND long {}", "x".repeat(10_000))));
+    scene.await_reply("EXISTS expired", "0");
+
+    let mut wire = scene.wire();
+    let (stop, stopped) = channel::<()>();
+    let reader = std::thread::spawn(move || {
+        while stopped.try_recv() == Err(TryRecvError::Empty) {
+            assert_eq!(ask(&mut wire, "GET kept"), "1");
+        }
+    });
+    importer = scene.follow(&url);
+    assert!(importer.printed().contains("the import begins anew"));
+    drop(stop);
+    reader.join().expect("the key was never missing");
+    write("RPUSH expired b");
+    scene.await_reply("LRANGE expired 0 -1", "b");
+    scene.run(&format!("compare {url}"), true, &["4 keys are equal"]);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn keys_that_come_from_a_skipped_write_are_named() {
+    let (scene, ports) = (Scene::new(1, 1), PortRange::claim(1));
+    let mut source =
+        RedisServer::start("redis-server", ports.first(), scene.directory.path(), "--databases 32");
+    let importer = scene.follow(&format!("{} --skip-unsupported", source.url()));
+    let lines = "SELECT 20;SET moved 1;MOVE moved 0;SELECT 0;COPY moved copied;SET last 1";
+    lines.split(';').for_each(|line| _ = ask(&mut source.wire, line));
+    scene.await_reply("GET last", "1");
+    for named in ["'moved' in database 0", "'copied' in database 0"] {
+        assert!(importer.printed().contains(named), "{}", importer.printed());
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn standby_without_an_importer_is_not_well() {
+    let (source, standby) = (Scene::new(1, 1), Scene::new(3, 1));
+    let url = format!("redis://{}", source.address());
+    let is_behind = || {
+        let printed = standby.command("status").output().expect("it starts").stdout;
+        String::from_utf8_lossy(&printed).contains("sees an import that is behind")
+    };
+    standby.follow(&url).kill();
+    wait_for("the finding", || is_behind().then_some(()));
+    let _importer = standby.follow(&url);
+    wait_for("the end of the finding", || (!is_behind()).then_some(()));
+}

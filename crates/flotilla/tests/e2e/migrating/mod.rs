@@ -2,6 +2,7 @@
 
 mod certificates;
 mod cluster_ports;
+mod failovers;
 mod following;
 mod indexes;
 mod modules;
@@ -208,11 +209,12 @@ fn json_documents_come_in_compare_in_any_order_and_go_out() {
 }
 
 #[test]
-fn the_last_source_of_a_key_wins() {
+fn last_source_of_a_key_wins_only_with_replace() {
     let scene = Scene::new(1, 1);
     scene.write("first.aof", &["SET a 1", "SADD b 1", "SET c 1"].map(encoded).concat());
     scene.write("second.aof", &["SADD a 2", "SET b 2", "SET c 2"].map(encoded).concat());
-    scene.run("import first.aof second.aof", true, &["3 warnings"]);
+    scene.run("import first.aof second.aof", false, &["3 keys", "nothing is imported"]);
+    scene.run("import first.aof second.aof --replace", true, &["3 warnings"]);
     scene.run("compare second.aof", true, &[]);
 }
 
@@ -225,7 +227,7 @@ fn no_key_is_lost_or_wrong_without_a_word() {
     write("first.aof", "SET both 1;SET first 1;SELECT 1;SET apart 1");
     write("second.aof", "SET both 2;SET apart 2");
     let shared = "key 'both' in database 0: several sources have this key";
-    scene.run("import --check first.aof second.aof", true, &[shared, "1 warnings"]);
+    scene.run("import --check --replace first.aof second.aof", true, &[shared, "1 warnings"]);
 
     write("derived.aof", "SET k 1;ARSET k 0 x;RENAME k renamed;SET other 1");
     let derived = "key 'renamed' in database 0: a command uses the key together with";
@@ -240,6 +242,32 @@ fn no_key_is_lost_or_wrong_without_a_word() {
     write("trims.aof", &format!("{trims};XTRIM s MINID = 4 LIMIT 1"));
     scene.run("import trims.aof", true, &["imported 1 keys"]);
     assert_eq!(scene.ask(0, "XRANGE s - +"), "4-0 f v");
+}
+
+#[test]
+fn skipped_command_leaves_no_stale_key() {
+    let scene = Scene::new(1, 1);
+    let write = |lines: &str| {
+        let lines = format!("RPUSH from a;RPUSH to b;SET other 1;{lines}");
+        scene.write("in.aof", &lines.split(';').flat_map(encoded).collect::<Vec<_>>());
+    };
+    for (lines, named) in [
+        ("LMOVEM from to LEFT RIGHT", "'to' in database 0"),
+        ("ZMOVE from to other", "'to' in database 0"),
+        ("FUTURE 1 from STORE to", "'to' in database 0"),
+        ("ARSET k 0 x;SORT from BY * STORE to", "'to' in database 0"),
+        ("SELECT 1;ARSET k 0 x;COPY k to DB 0 REPLACE", "'to' in database 0"),
+        ("DEL to;SELECT 20;SET to 1;MOVE to 0", "'to' in database 0"),
+    ] {
+        write(lines);
+        scene.run("import in.aof --skip-unsupported", true, &[named]);
+        assert_eq!([scene.ask(0, "EXISTS to"), scene.ask(0, "GET other")], ["0", "1"], "{lines}");
+        scene.ask(0, "FLUSHALL");
+    }
+    for lines in ["ARSET to 0 x;SWAPDB 0 1", "SWAPDB 0 20", "TRIMSLOTS RANGES 1 0 9"] {
+        write(lines);
+        scene.run("import in.aof --skip-unsupported", false, &["use an RDB file"]);
+    }
 }
 
 #[test]

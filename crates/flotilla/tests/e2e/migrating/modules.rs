@@ -2,6 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use flotilla_rdb::write;
 use flotilla_resp::{Value, encode, parse_value};
@@ -42,6 +43,8 @@ struct SearchServer {
     has_filter: bool,
     hides_indexes: bool,
     rejects_synonyms: bool,
+    /// `FT.INFO` is denied while this is true.
+    denies_info: Option<&'static AtomicBool>,
 }
 
 impl SearchServer {
@@ -73,13 +76,18 @@ impl SearchServer {
     fn reply_to(self, command: &str) -> Vec<u8> {
         let mut out = Vec::new();
         match command.split(' ').collect::<Vec<_>>()[..] {
+            ["PSYNC", "id", _] => out.extend(b"+CONTINUE\r\n"),
+            ["REPLCONF", "ACK", _] => {}
             ["PSYNC", ..] => {
                 let file = snapshot(&[(INDEXES, &["boats", "name", "HASH", "boat:", "fleet"])]);
                 out.extend(format!("+FULLRESYNC id 0\r\n${}\r\n", file.len()).bytes().chain(file));
             }
-            ["INFO", ..] => encode::bulk(&mut out, "role:master"),
+            ["INFO", ..] => encode::bulk(&mut out, "role:master\r\nmaster_repl_offset:0"),
             ["FT._LIST"] if self.hides_indexes => encode::error(&mut out, "NOPERM no right"),
             ["FT._LIST"] => encode::value(&mut out, &list("boats")),
+            ["FT.INFO", _] if self.denies_info.is_some_and(|it| it.load(Ordering::SeqCst)) => {
+                encode::error(&mut out, "NOPERM no right");
+            }
             ["FT.INFO", "boats" | "fleet"] => encode::value(&mut out, &self.info()),
             ["FT.INFO", _] => encode::error(&mut out, "Unknown index name"),
             ["FT.SYNDUMP", "boats"] if self.has_synonyms => {
@@ -135,6 +143,27 @@ fn import_finds_the_aliases_of_a_server_that_lists_none() {
 }
 
 #[test]
+fn resumed_import_creates_a_skipped_index_with_its_alias() {
+    static IS_DENIED: AtomicBool = AtomicBool::new(true);
+    let scene = Scene::new(1, 1);
+    let url = SearchServer { denies_info: Some(&IS_DENIED), ..SearchServer::default() }.start();
+    scene.follow(&format!("{url} {SKIP}")).kill();
+    assert_eq!(scene.ask(0, "FT._LIST"), "");
+    IS_DENIED.store(false, Ordering::SeqCst);
+    let _importer = scene.follow(&url);
+    assert_eq!(["FT._LIST", "FT.SEARCH fleet *"].map(|line| scene.ask(0, line)), ["boats", "0"]);
+}
+
+#[test]
+fn hidden_indexes_of_a_cluster_need_consent() {
+    let (source, target) = (Scene::new(1, 1), Scene::new(1, 1));
+    source.ask(0, "SET k v");
+    source.ask(0, "FT.CREATE boats SCHEMA name TEXT");
+    source.ask(0, "ACL SETUSER replica on >pw +psync +replconf +ping +info");
+    needs_consent(&target, &format!("redis://replica:pw@{}", source.address()), "FT._LIST fails");
+}
+
+#[test]
 fn import_copies_synonyms() {
     let scene = Scene::new(1, 1);
     let server = SearchServer { has_synonyms: true, ..SearchServer::default() };
@@ -159,7 +188,11 @@ fn indexes_that_cannot_be_copied_need_consent() {
 fn data_of_modules_in_a_file_needs_consent_unless_it_is_empty() {
     let scene = Scene::new(1, 1);
     let logged = [snapshot(&[]), encoded("FT.CREATE boats SCHEMA name TEXT")].concat();
+    let mut with_metadata = snapshot(&[]);
+    let after_header = "REDIS0012".len();
+    with_metadata.splice(after_header..after_header, *b"\xF3\x01name\0");
     for (file, finding) in [
+        (with_metadata, "loses the metadata of a module"),
         (snapshot(&[(INDEXES, &["boats"])]), "has search indexes, such as 'boats'"),
         (logged, "has commands that change search indexes"),
         (snapshot(&[(DICTIONARIES, &["words"])]), "has dictionaries of FT.DICTADD"),

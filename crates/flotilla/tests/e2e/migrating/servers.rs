@@ -239,3 +239,24 @@ fn source_that_lists_no_database_is_scanned_or_refused() {
     ask(&mut proxy.wire, "ACL SETUSER default -scan");
     scene.run(&format!("compare {}", proxy.url()), false, &["NOPERM"]);
 }
+
+#[test]
+#[ignore = "needs redis-server"]
+fn scan_that_may_lose_data_needs_consent() {
+    let scene = Scene::new(1, 1);
+    let mut source = RedisServer::empty("redis-server");
+    let import = format!("import {} --replace", source.url());
+    ask(&mut source.wire, "DEBUG POPULATE 2000");
+    ask(&mut source.wire, "ACL SETUSER default -psync -function|dump");
+    scene.run(&import, true, &["imported 2000 keys"]);
+
+    let mut running = scene.command(&import).spawn().expect("it starts");
+    while running.try_wait().expect("it is a child").is_none() {
+        ask(&mut source.wire, "INCR busy");
+    }
+    check(running.wait_with_output().expect("it ends"), false, &["writes during the scan"]);
+
+    let library = b"#!lua name=l\nredis.register_function('f', function() return 1 end)";
+    source.wire.ask(&[b"FUNCTION", b"LOAD", library]).expect("the server answers");
+    scene.run(&import, false, &["FUNCTION DUMP fails", "nothing was imported"]);
+}

@@ -8,12 +8,13 @@
 //! Unless `--force` is given, the cluster opens only after three quiet checks that ended after this
 //! command began, and after its search indexes are built. If data is missing, or no marker shows
 //! that the copy was complete, the cluster opens all the same, and the exit code is 1.
+//! If another server may have taken the source's place (`failover.rs`), the cluster stays closed.
 
 use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use flotilla_cli::progress::Progress;
 use serde_json::json;
 
@@ -27,6 +28,8 @@ use crate::migrate::import::Import;
 const QUIET_CHECKS: u64 = 3;
 /// An importer that has a copy measures its lag much more often than this.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// A replica that restarts is a trouble for a moment. A cut-over fails at one that lasts this long.
+const TROUBLE_MAX: Duration = Duration::from_secs(3);
 
 /// Runs the subcommand.
 pub(in crate::migrate) fn run(import: &Import) -> anyhow::Result<ExitCode> {
@@ -104,7 +107,15 @@ fn await_quiet(cluster: &mut Standby, first: &Marker) -> anyhow::Result<()> {
     // The importer's count of checks, and the time at which that count last rose.
     let mut checks = first.checks;
     let mut checked_at = Instant::now();
+    let mut untroubled_at = Instant::now();
     while let Some(marker) = cluster.read()? {
+        match &marker.trouble {
+            Some(trouble) if untroubled_at.elapsed() > TROUBLE_MAX => {
+                bail!("the cluster has not cut over, and stays read-only: {trouble}");
+            }
+            Some(_) => {}
+            None => untroubled_at = Instant::now(),
+        }
         // Quiet checks from before this wait say nothing about the writes since.
         if marker.quiet_checks.min(marker.checks.saturating_sub(first.checks)) >= QUIET_CHECKS {
             progress.clear();
@@ -124,9 +135,10 @@ fn await_quiet(cluster: &mut Standby, first: &Marker) -> anyhow::Result<()> {
             [] => "waiting for `flotilla import --follow` to complete its copy; start that \
                    command again if it has ended"
                 .to_owned(),
-            _ => {
-                format!("waiting for the source's writers to stop; lag: {}", lag(marker.lag_bytes))
-            }
+            _ => format!(
+                "waiting until the source has no writers and is known to be the master; lag: {}",
+                lag(marker.lag_bytes)
+            ),
         });
         std::thread::sleep(CHECK_EVERY / 4);
     }

@@ -15,19 +15,20 @@
 //! - Each transaction raises `version`, so the old and the new marker always differ.
 //! - The marker is written only under the reservation, and is deleted before that ends.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_kv::ArgsBuf;
+pub(in crate::migrate) use flotilla_kv::following::MARKER;
 use flotilla_resp::Value;
 use serde::{Deserialize, Serialize};
 
+use super::failover::Peers;
 use crate::migrate::import::{Import, Target};
 use crate::patience::{Attempts, PATIENCE};
 use crate::restore::{Pipe, Requests, key_count};
 
-/// The marker's name, in database 0.
-pub(in crate::migrate) const MARKER: &[u8] = b"{flotilla.import}";
 /// The errors that only an operator can end.
 const LASTING: [&str; 3] = ["OOM ", "MISCONF ", "NOPERM "];
 
@@ -46,7 +47,8 @@ pub(super) struct Superseded;
 #[error("{0}")]
 pub(super) struct Rejected(String);
 
-/// The value of the marker, as JSON.
+/// The value of the marker, as JSON. The nodes read some fields for their health
+/// (`node/health/import.rs`), and a marker of 0.5.0 lacks those with a default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Marker {
     /// The importer that has written the marker.
@@ -65,6 +67,21 @@ pub(super) struct Marker {
     /// The number of the last checks that found all writes up to the check before them applied,
     /// with no write of a client in between.
     pub(super) quiet_checks: u64,
+    /// The positions of the last complete copy, while a new copy replaces it.
+    #[serde(default)]
+    pub(super) former_sources: Vec<Position>,
+    /// At the last check, the cluster had all writes that were older than this.
+    #[serde(default)]
+    pub(super) lag_ms: u64,
+    /// Whether the importer may run `INFO`. Otherwise each check waits for a ping of the source.
+    #[serde(default)]
+    pub(super) has_info: bool,
+    /// The reason why another server than the source may have the newest writes.
+    #[serde(default)]
+    pub(super) trouble: Option<String>,
+    /// The servers around each master, by the master's replication id.
+    #[serde(default)]
+    pub(super) peers: BTreeMap<String, Peers>,
 }
 
 /// The point in a master's stream up to which the cluster has all writes.
@@ -78,6 +95,16 @@ pub(super) struct Position {
     pub(super) offset: u64,
     /// The database that the stream has selected there.
     pub(super) database: u64,
+    /// The offset after the last write, if it is known. Only pings and messages have come since.
+    #[serde(default)]
+    pub(super) written: Option<u64>,
+}
+
+impl Position {
+    /// The least offset that a server must have had, to have all writes of the cluster.
+    pub(super) fn needed_offset(&self) -> u64 {
+        self.written.unwrap_or(self.offset)
+    }
 }
 
 /// A cluster, and the marker as this process has last written it.
@@ -93,7 +120,8 @@ impl Standby {
     pub(super) fn connect(import: &Import) -> anyhow::Result<Self> {
         // A new `RandomState` has random keys. 0 is no token, since it ends a reservation.
         let token = RandomState::new().hash_one(0).max(1);
-        Ok(Self { pipe: Target::reserved(import, token)?.pipe, token, marker: Marker::default() })
+        let pipe = Target::reserved(import, token, false)?.pipe;
+        Ok(Self { pipe, token, marker: Marker::default() })
     }
 
     /// A standby behind a pipe that shows no token.
@@ -117,6 +145,7 @@ impl Standby {
             let take_over = |marker: &mut Marker| {
                 marker.token = token;
                 marker.quiet_checks = 0;
+                marker.trouble = None;
             };
             match self.commit(&[], take_over) {
                 // The last transaction of the other importer was still under way.

@@ -6,7 +6,7 @@
 //!
 //! The marker is a key of the cluster, which meanwhile refuses all other writes. The importer
 //! resumes at the marker's offsets if every master can continue there. Otherwise it makes a new
-//! *copy*: it loads all masters' snapshots in place of the cluster's keys.
+//! *copy*: it loads all masters' snapshots over the cluster's keys, without the [`surplus`].
 //!
 //! | error | the importer |
 //! |---|---|
@@ -17,20 +17,23 @@
 //!
 //! A *unit* is one command or one whole transaction of the source. The importer *claims* the
 //! cluster by reserving its writes and writing the marker. A *stray key* is a key in the snapshot
-//! of a master that does not own its slot. A *check* measures the lag, and is *quiet* if no client
-//! has written since the last one; the cut-over waits for quiet checks.
+//! of a master that does not own its slot. The cut-over waits for quiet [`checks`].
 //!
 //! # Invariants
 //! - No write of the source is applied twice, and no transaction of the source is split.
 //! - A new copy never replaces keys that the source may have lost, unless `--replace` is given.
+//! - The cluster is never emptied for a new copy.
 //! - Stream number `n` belongs to `sources[n]` of the marker, in the order of the masters'
 //!   addresses.
 
+mod checks;
 pub(super) mod cut_over;
+mod failover;
 mod indexes;
 mod link;
 pub(super) mod marker;
 mod stream;
+mod surplus;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -41,6 +44,7 @@ use anyhow::{Context as _, bail, ensure};
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_kv::ArgsBuf;
 
+use self::failover::Peers;
 use self::indexes::Mirror;
 use self::marker::{IsCutOver, Position, Rejected, Standby, Superseded};
 use self::stream::{NeedsCopy, Stream, Unit};
@@ -50,6 +54,7 @@ use super::findings::Unsupported;
 use super::import::{Import, Target};
 use super::live::{Connection, Live, Masters, Offsets, PsyncReply, receive_file};
 use super::ownership::check_snapshot;
+use super::skipped::{reject, swaps_unsupported, uses_unsupported};
 use crate::indexes::Names;
 
 /// The interval at which the importer measures its lag, and stores it.
@@ -82,9 +87,12 @@ struct Importer<'a> {
     import: &'a Import,
     source: Live,
     cluster: Standby,
-    /// The keys that were named for a skipped write.
+    /// The keys that were named as left out of the copy, or for a skipped write.
     unsupported: Unsupported,
     mirror: Mirror,
+    /// The servers around each master, by the master's replication id.
+    peers: BTreeMap<String, Peers>,
+    failovers_checked_at: Instant,
     progress: Progress,
     /// The last warning, which is not repeated.
     warned: String,
@@ -104,6 +112,8 @@ pub(super) fn run(import: &Import) -> anyhow::Result<ExitCode> {
         cluster,
         unsupported,
         mirror: Mirror::default(),
+        peers: BTreeMap::new(),
+        failovers_checked_at: Instant::now(),
         progress,
         warned: String::new(),
     };
@@ -136,6 +146,9 @@ impl Importer<'_> {
         // has the snapshots, so that an early failure leaves the cluster writable.
         if self.cluster.read()?.is_some() {
             self.cluster.claim()?;
+            if !self.import.replace {
+                self.peers.clone_from(&self.cluster.marker().peers);
+            }
         } else {
             self.cluster.check_empty()?;
         }
@@ -237,10 +250,11 @@ impl Importer<'_> {
         for (address, slots) in masters {
             // A master is known by its slots, since a failover changes its address.
             let known = known.iter().find(|it| may_resume && it.slots == hash_of(slots));
-            let from = known.map(|it| (&it.id[..], it.offset));
+            let known = known.map(|it| self.position_at(address, it)).transpose()?;
+            let from = known.as_ref().map(|it| (&it.id[..], it.offset));
             match (self.replicate(masters, address, from)?, known) {
                 (PsyncReply::Continue { id, link }, Some(known)) => {
-                    let position = Position { id: id.unwrap_or(known.id.clone()), ..known.clone() };
+                    let position = Position { id: id.unwrap_or(known.id), ..known };
                     followed.push(self.start(masters, address, link, position)?);
                 }
                 (answer, _) => {
@@ -252,9 +266,26 @@ impl Importer<'_> {
                 }
             }
         }
-        let (streams, positions): (_, Vec<_>) = followed.into_iter().unzip();
-        self.cluster.commit(&[], |marker| marker.sources = positions)?;
+        let (streams, positions): (Vec<_>, Vec<_>) = followed.into_iter().unzip();
+        self.peers.retain(|id, _| positions.iter().any(|position| position.id == *id));
+        self.cluster.commit(&[], |marker| {
+            marker.sources = positions;
+            marker.former_sources.clear();
+            marker.has_info = streams.iter().all(|stream| stream.offsets.has_info);
+            marker.peers.clone_from(&self.peers);
+        })?;
         Ok(streams)
+    }
+
+    /// The position at which the server at `address` should continue a stream. After a failover,
+    /// the old master goes on to send pings and messages, which its successor has never had.
+    fn position_at(&self, address: &str, known: &Position) -> anyhow::Result<Position> {
+        let server = self.source.offsets(address).context(Interrupted)?;
+        let offset = match server.promoted_at(&known.id) {
+            Some(end) if end >= known.needed_offset() => end.min(known.offset),
+            _ => known.offset,
+        };
+        Ok(Position { offset, ..known.clone() })
     }
 
     /// Copies all masters, of which one has answered already. A master closes a link that nobody
@@ -279,7 +310,8 @@ impl Importer<'_> {
             };
             let file = receive_file(address, &mut link, &mut self.progress);
             let file = file.context(Interrupted)?;
-            let position = Position { slots: hash_of(&masters[address]), id, offset, database: 0 };
+            let slots = hash_of(&masters[address]);
+            let position = Position { slots, id, offset, database: 0, written: Some(offset) };
             // The stream is spooled from here on, while the snapshots are verified and loaded.
             followed.insert(address, self.start(masters, address, link, position)?);
             if masters.len() > 1 {
@@ -291,6 +323,7 @@ impl Importer<'_> {
             &|candidates: &Names| Ok(vec![self.source.indexes(candidates).context(Interrupted)?]);
         let dataset = self.import.verify(&files, ask_server, &mut self.progress)?;
         self.replace_keys(&dataset)?;
+        self.unsupported = dataset.unsupported;
         self.mirror.note_copy(dataset.modules);
         self.mirror_indexes()?;
         Ok(followed.into_values().collect())
@@ -310,15 +343,16 @@ impl Importer<'_> {
         }
     }
 
-    /// Begins to spool a master's stream.
+    /// Begins to spool a master's stream, and notes the master's replicas.
     fn start(
-        &self,
+        &mut self,
         masters: &Masters,
         address: &str,
         link: Connection,
         position: Position,
     ) -> anyhow::Result<(Stream, Position)> {
         let offsets = self.source.offsets(address).context(Interrupted)?;
+        self.peers.entry(position.id.clone()).or_default().note(&offsets.replicas());
         let slots = (masters.len() > 1).then(|| masters[address].clone());
         Ok((Stream::start(link, offsets, &position, slots), position))
     }
@@ -328,14 +362,16 @@ impl Importer<'_> {
         // A replica passes its master's stream on without a `SELECT` of its own, so the database of
         // the first commands would be unknown.
         ensure!(servers.iter().all(Offsets::is_master), IS_REPLICA);
-        let known = &self.cluster.marker().sources;
-        let is_kept = |old: &Position| servers.iter().any(|it| it.continues(&old.id, old.offset));
+        let marker = self.cluster.marker();
+        let known = [&marker.sources[..], &marker.former_sources].concat();
+        let is_kept =
+            |old: &Position| servers.iter().any(|it| it.continues(&old.id, old.needed_offset()));
         ensure!(
             self.import.replace || known.iter().all(is_kept),
             "the source has restarted, has lost writes, or is another server, so the cluster may \
              have the only copy of some keys. With --replace, a new copy replaces all keys"
         );
-        if has_tried_to_resume && !known.is_empty() {
+        if has_tried_to_resume && !marker.sources.is_empty() {
             self.warn(
                 "the source's backlog no longer has the writes since the last offset (see \
                  repl-backlog-size), or its slots have moved: the import begins anew",
@@ -347,19 +383,22 @@ impl Importer<'_> {
     /// Replaces the cluster's keys with those of the snapshots. The marker has no sources
     /// meanwhile, so an interrupted copy begins anew.
     fn replace_keys(&mut self, dataset: &Dataset) -> anyhow::Result<()> {
-        if self.cluster.is_claimed() {
-            for flush in [&[&b"FLUSHALL"[..]][..], &[b"FUNCTION", b"FLUSH"]] {
-                let flush = &ArgsBuf::from_slices(flush);
-                self.cluster.commit(&[flush], |marker| {
-                    marker.sources.clear();
-                    marker.skipped = 0;
-                })?;
-            }
+        let surplus = if self.cluster.is_claimed() {
+            let surplus = self.find_surplus(dataset)?;
+            self.cluster.commit(&[], |marker| {
+                marker.former_sources.append(&mut marker.sources);
+                marker.skipped = 0;
+                marker.trouble = None;
+            })?;
+            Some(surplus)
         } else {
             self.cluster.claim()?;
-        }
-        let target = Target::reserved(self.import, self.cluster.marker().token)?;
-        let copied = self.import.copy(dataset, Some(target), &mut self.progress);
+            None
+        };
+        let target = Target::reserved(self.import, self.cluster.marker().token, surplus.is_none())?;
+        let copied = surplus
+            .map_or(Ok(()), |surplus| surplus.remove(&mut self.cluster.pipe))
+            .and_then(|()| self.import.copy(dataset, Some(target), &mut self.progress));
         // A cut-over or another importer makes the copy fail with a mere write error. An empty
         // commit reads the marker, and fails with the true cause first.
         self.cluster.commit(&[], |_| ()).and(copied)
@@ -378,14 +417,18 @@ impl Importer<'_> {
         let Some(last) = units.last() else { return Ok(()) };
         let refused: Vec<_> = units.iter().flat_map(|unit| &unit.refused).collect();
         for (command, database, reason) in &refused {
-            super::replay::reject(command.as_args(), *database, reason, &mut self.unsupported);
+            reject(command.as_args(), *database, reason, &mut self.unsupported);
         }
         ensure!(
             refused.is_empty() || self.import.skip_unsupported,
             "a write of the source, named above, is unsupported; --skip-unsupported leaves it out"
         );
         let commands: Vec<_> = units.iter().flat_map(|unit| &unit.commands).collect();
+        self.name_dependents(&commands);
         let committed = self.cluster.commit(&commands, |marker| {
+            if let Some(write) = units.iter().rfind(|unit| unit.is_write()) {
+                marker.sources[number].written = Some(write.end);
+            }
             marker.sources[number].offset = last.end;
             marker.sources[number].database = last.database;
             marker.skipped += refused.len() as u64;
@@ -406,6 +449,20 @@ impl Importer<'_> {
         }
     }
 
+    /// Names the keys that commands make from keys which are wrong or missing here.
+    fn name_dependents(&mut self, commands: &[&ArgsBuf]) {
+        for args in commands.iter().map(|command| command.as_args()) {
+            let reason = if uses_unsupported(args, &self.unsupported) {
+                "a command uses the key together with a key that is named above"
+            } else if swaps_unsupported(args, &self.unsupported) {
+                "SWAPDB has moved keys that are named above to another database"
+            } else {
+                continue;
+            };
+            reject(args, args.database().into(), reason, &mut self.unsupported);
+        }
+    }
+
     /// Names the keys of commands that have worked in the source, and have failed here.
     fn name_failures(&mut self, mut failures: Vec<(&ArgsBuf, String)>) -> anyhow::Result<()> {
         // Every master of a Redis Cluster sends the same change of functions.
@@ -414,52 +471,11 @@ impl Importer<'_> {
         for (command, error) in &failures {
             let args = command.as_args();
             let reason = format!("a write has failed with {error}");
-            super::replay::reject(args, args.database().into(), &reason, &mut self.unsupported);
+            reject(args, args.database().into(), &reason, &mut self.unsupported);
         }
         if !failures.is_empty() {
             self.cluster.commit(&[], |marker| marker.skipped += failures.len() as u64)?;
         }
-        Ok(())
-    }
-
-    /// Measures the lag, and stores it for the cut-over. Fails if the source's masters have
-    /// changed.
-    fn check(&mut self, masters: &Masters, streams: &mut [Stream]) -> anyhow::Result<()> {
-        // A server that is no cluster has no slots.
-        if masters.values().any(|slots| !slots.is_empty()) {
-            let is_same = self.source.masters().context(Interrupted)? == *masters;
-            if !is_same {
-                return Err(anyhow::anyhow!("its masters have changed").context(Interrupted));
-            }
-        }
-        if !streams.iter().all(Stream::is_measurable) {
-            return Ok(());
-        }
-        let mut lag_bytes = 0;
-        let mut is_quiet = true;
-        for (stream, position) in streams.iter_mut().zip(&self.cluster.marker().sources) {
-            let (lag, is_settled) = stream.measure(position.offset).context(Interrupted)?;
-            lag_bytes += lag;
-            is_quiet &= is_settled;
-        }
-        // A Flotilla cluster has the changes of its indexes in `INFO`, and not in its stream.
-        let indexes_version = streams.first().and_then(|it| it.offsets.indexes_version());
-        let may_hide_changes = streams.iter().any(|it| it.offsets.hides_index_changes());
-        if indexes_version != self.mirror.version || may_hide_changes {
-            self.mirror_indexes()?;
-            self.mirror.version = indexes_version;
-        }
-        if !streams.iter().all(|stream| stream.offsets.is_master()) {
-            // A replica may be behind its master, so its offset allows no cut-over.
-            self.warn(IS_REPLICA);
-            return Ok(());
-        }
-        self.progress.show(|| format!("following; lag: {}", lag(lag_bytes)));
-        self.cluster.commit(&[], |marker| {
-            marker.lag_bytes = lag_bytes;
-            marker.checks += 1;
-            marker.quiet_checks = if is_quiet { marker.quiet_checks + 1 } else { 0 };
-        })?;
         Ok(())
     }
 }

@@ -5,6 +5,8 @@
 //! A command is kept for the cluster, refused as unsupported, or ends the stream with
 //! [`NeedsCopy`], after which the importer loads new snapshots. `link.rs` supplies the bytes.
 
+use std::time::Instant;
+
 use anyhow::{Context as _, bail};
 use flotilla_kv::command::{Flag, resolve};
 use flotilla_kv::keyspace::DATABASES;
@@ -14,11 +16,13 @@ use flotilla_rdb::shown;
 use flotilla_resp::RequestDecoder;
 use flotilla_resp::limits::ARGUMENTS_MAX;
 
+use super::failover::Hello;
 use super::link::Link;
 use super::marker::Position;
 use crate::migrate::live::{Connection, Offsets};
 use crate::migrate::ownership::{Slots, has_foreign_key};
 use crate::migrate::replay::{Step, database_of, deletes_indexed_keys, is_among};
+use crate::migrate::skipped::hides_its_keys;
 
 /// A transaction in the cluster ends at this many commands, or at this size in bytes.
 const BATCH_COMMANDS: usize = 8_192;
@@ -50,6 +54,13 @@ pub(super) struct Stream {
     /// Whether the master has sent its periodic `PING`, and a write, since the last measurement.
     has_pinged: bool,
     has_written: bool,
+    pub(super) started_at: Instant,
+    /// The cluster has all writes that the master had at this time.
+    pub(super) current_at: Instant,
+    /// The oldest measured offset that the cluster may lack, with the time of that measurement.
+    awaited: (u64, Instant),
+    /// The master that Sentinel has named.
+    pub(super) hello: Option<Hello>,
 }
 
 /// Commands that the source has applied atomically.
@@ -78,7 +89,12 @@ impl Stream {
         from: &Position,
         slots: Option<Slots>,
     ) -> Self {
+        let now = Instant::now();
         Self {
+            started_at: now,
+            current_at: now,
+            awaited: (offsets.last, now),
+            hello: None,
             link: Link::start(connection),
             offsets,
             slots,
@@ -131,7 +147,13 @@ impl Stream {
             let has_caught_up = applied >= self.offsets.last;
             // `has_new_changes` comes first, since each call must note the server's count.
             let is_quiet = !self.offsets.has_new_changes()? && has_caught_up;
-            return Ok((self.offsets.ask()?.saturating_sub(applied), is_quiet));
+            let offset = self.offsets.ask()?;
+            let (awaited_offset, measured_at) = self.awaited;
+            if applied >= awaited_offset {
+                self.current_at = measured_at;
+                self.awaited = (offset, Instant::now());
+            }
+            return Ok((offset.saturating_sub(applied), is_quiet));
         }
         // Without `INFO`, this only renews the server's role, and the unread bytes stand in for the
         // lag.
@@ -139,6 +161,7 @@ impl Stream {
         let is_quiet = !self.has_written;
         self.has_pinged = false;
         self.has_written = false;
+        self.current_at = Instant::now();
         Ok((self.link.unread(), is_quiet))
     }
 
@@ -174,7 +197,7 @@ impl Stream {
             Step::Select(number) => self.open.database = number,
             Step::Begin => self.is_in_transaction = true,
             Step::Commit => self.is_in_transaction = false,
-            Step::Nothing => {}
+            Step::Nothing => Hello::note(&mut self.hello, args),
             // The command is not repeated: `indexes.rs` copies the source's present search indexes,
             // and needs the name in case it is an alias.
             Step::Indexes => self.open.index_names.extend(args.get(1).map(<[u8]>::to_vec)),
@@ -185,6 +208,7 @@ impl Stream {
             Step::AllKeys if self.slots.is_some() => bail!(NeedsCopy("one master was flushed")),
             // The streams of two masters have no common order.
             _ if is_among(args, &MIGRATIONS) => bail!(NeedsCopy("a slot is migrating")),
+            _ if hides_its_keys(args) => bail!(NeedsCopy("a command has changed unknown keys")),
             _ if self.slots.as_ref().is_some_and(|slots| has_foreign_key(args, slots)) => {
                 bail!(NeedsCopy("a master has sent a write to a slot of another master"))
             }
@@ -205,6 +229,11 @@ impl Stream {
 }
 
 impl Unit {
+    /// Whether the unit has changed the source's data.
+    pub(super) fn is_write(&self) -> bool {
+        !self.commands.is_empty() || !self.refused.is_empty() || self.changes_indexes
+    }
+
     /// Whether a client has certainly caused the unit, and not the source's clock.
     pub(super) fn is_of_client(&self) -> bool {
         self.commands.iter().any(|command| !is_among(command.as_args(), &REMOVALS))
