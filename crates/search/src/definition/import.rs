@@ -28,6 +28,10 @@ impl Definition {
         let info = array(info)?;
         let definition = array(required(info, "index_definition")?)?;
         let mut words = texts(required(info, "index_options")?)?;
+        // Redis does not show a score of 0.
+        if entry(definition, "default_score").is_none() {
+            words.extend(["SCORE".into(), "0".into()]);
+        }
         for (name, option) in OPTIONS {
             if let Some(value) = entry(definition, name) {
                 words.extend([option.into(), text(value)?]);
@@ -84,7 +88,7 @@ fn field_words(attribute: &[Vec<u8>]) -> Result<Vec<Vec<u8>>> {
             words.push(surface.clone());
             words.extend_from_slice(flags);
         }
-        // Only Flotilla shows this flag, without a value. All its values mean the same.
+        // Flotilla shows this flag, and an import adds it for Redis. All its values mean the same.
         [.., last] if last == b"PHONETIC" => {
             words.extend_from_slice(rest);
             words.push("dm:en".into());

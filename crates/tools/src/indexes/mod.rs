@@ -6,6 +6,7 @@
 //! Indexes and aliases share one namespace, and every alias in [`Indexes`] names one of its
 //! definitions.
 
+mod hidden_options;
 pub(crate) mod source;
 pub(crate) mod target;
 

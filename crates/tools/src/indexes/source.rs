@@ -14,6 +14,7 @@ use flotilla_rdb::shown;
 use flotilla_resp::Value;
 use flotilla_search::{Definition, Synonyms};
 
+use super::hidden_options::{self, is_temporary};
 use super::{Indexes, Names, index_name_in, names_in};
 use crate::patience::{Attempts, PATIENCE};
 
@@ -56,10 +57,14 @@ impl Found {
     /// Adds one index with its synonyms and aliases, or a sentence on why that is impossible.
     fn read_index(&mut self, server: &mut Client, name: &[u8]) -> anyhow::Result<()> {
         let index = format!("the index {}", shown(name));
-        let info = ask(server, &[b"FT.INFO", name])?;
+        let mut info = ask(server, &[b"FT.INFO", name])?;
+        let phonetics = hidden_options::add_phonetics(&mut info, |query| {
+            ask(server, &[b"FT.EXPLAIN", name, query])
+        })?;
         let synonyms = ask(server, &[b"FT.SYNDUMP", name])?;
         let aliases = ask(server, &[b"FT.ALIASLIST", name])?;
-        let mut errors = [&info, &synonyms, &aliases].into_iter().filter_map(Value::as_error);
+        let mut errors =
+            [&info, &phonetics, &synonyms, &aliases].into_iter().filter_map(Value::as_error);
         if let Some(error) = errors.find(|error| !is_lasting(error)) {
             // A client may have dropped the index since the listing. Any other such error may pass.
             let is_dropped = !names_in(&ask(server, &[b"FT._LIST"])?).contains(name);
@@ -74,6 +79,9 @@ impl Found {
                 return Ok(());
             }
         };
+        if let Some(error) = refusal_in(&phonetics) {
+            self.unsupported.push(format!("{index} may have PHONETIC; FT.EXPLAIN fails: {error}"));
+        }
         if let Some(error) = refusal_in(&synonyms) {
             self.unsupported.push(format!("{index} may have synonyms; FT.SYNDUMP fails: {error}"));
         } else if synonyms.as_error().is_none() {
@@ -127,7 +135,15 @@ fn definition_in(info: &Value) -> Result<Definition, String> {
     if let Some(error) = info.as_error() {
         return Err(format!("FT.INFO fails: {error}"));
     }
-    Definition::from_info(info).map_err(|error| error.to_string())
+    let definition = Definition::from_info(info).map_err(|error| error.to_string())?;
+    if is_temporary(info) {
+        return Err(
+            "it is TEMPORARY, unless the source runs with NOGC. Indexes don't expire here, \
+                    so create a lasting one yourself"
+                .to_owned(),
+        );
+    }
+    Ok(definition)
 }
 
 #[cfg(test)]
@@ -148,6 +164,68 @@ mod tests {
         let mut server = Login::default().connect(&address, PATIENCE).expect("it listens");
         let found = read(&mut server, &Names::new()).expect("the server answers");
         assert_eq!(found.refusal, None);
+    }
+
+    /// Reads the index `i` from a server that describes it as RediSearch does. That index has the
+    /// text fields `a` and `b`, and `FT.EXPLAIN` gets the `plans` in turn.
+    fn read_from_redis(statistics: &str, plans: &'static [&str]) -> Found {
+        let list = |items: &[&str]| format!("*{}\r\n{}", items.len(), items.join("\r\n"));
+        let words = |text: &str| {
+            let count = text.split(' ').count();
+            format!("*{count}\r\n+{}", text.replace(' ', "\r\n+"))
+        };
+        let text_field = |name| words(&format!("identifier {name} attribute {name} type TEXT"));
+        let info = list(&[
+            "+index_options",
+            "*0",
+            "+index_definition",
+            &list(&["+prefixes", "*0"]),
+            "+attributes",
+            &list(&[&text_field("a"), &text_field("b")]),
+            statistics,
+            "*0",
+            "+cursor_stats",
+            "*0",
+        ]);
+        let mut plans = plans.iter();
+        let address = mock::start(move |name| match name {
+            b"FT._LIST" => words("i"),
+            b"FT.INFO" => info.clone(),
+            b"FT.EXPLAIN" => (*plans.next().expect("each field is tried once")).to_owned(),
+            _ => "*0".to_owned(),
+        });
+        let mut server = Login::default().connect(&address, PATIENCE).expect("it listens");
+        read(&mut server, &Names::new()).expect("the server answers")
+    }
+
+    #[test]
+    fn phonetic_field_of_redis_keeps_its_option() {
+        let found = read_from_redis("+gc_stats", &["-field does not support phonetics", "+UNION"]);
+        let lines = found.indexes.command_lines();
+        assert!(lines[0].ends_with("SCHEMA a AS a TEXT b AS b TEXT PHONETIC dm:en"), "{lines:?}");
+        assert_eq!(found.unsupported, [""; 0]);
+    }
+
+    #[test]
+    fn index_whose_phonetic_fields_are_unknown_is_a_loss() {
+        let found = read_from_redis("+gc_stats", &["-NOPERM no right"]);
+        assert!(
+            found.unsupported.concat().contains("may have PHONETIC"),
+            "{:?}",
+            found.unsupported
+        );
+    }
+
+    #[test]
+    fn score_that_redis_does_not_show_is_zero() {
+        let lines = read_from_redis("+gc_stats", &["+UNION"; 2]).indexes.command_lines();
+        assert!(lines[0].contains(" SCORE 0 "), "{lines:?}");
+    }
+
+    #[test]
+    fn temporary_index_is_a_loss() {
+        let found = read_from_redis("+dialect_stats", &["+UNION"; 2]);
+        assert!(found.unsupported.concat().contains("TEMPORARY"), "{:?}", found.unsupported);
     }
 
     #[test]
