@@ -5,14 +5,10 @@
 //! (`matcher.rs`), the search without indexes that tests compare with, begins here too. So both
 //! leave out the same documents. Highlights and `matched_terms` read content again during a search.
 //!
-//! A document *fails*, and matches no search, in two cases:
-//!
-//! - One of its values has the wrong type, as in Redis.
-//! - Indexing the document might take more than the limit on *work*, the counted time of `work.rs`.
-//!
-//! Invariant: whether a document fails depends only on the document, the schema and the limit. So
-//! all estimates here assume the worst case, in which every word is new to the index. The words
-//! that an index does know would differ from shard to shard.
+//! A document *fails*, and matches no search, if one of its values has the wrong type, as in Redis.
+//! No document fails for its cost: the caller's limits on *work* and memory (`work.rs`) only tell
+//! that caller to try again with more. The estimates assume the worst case, in which every word is
+//! new to the index.
 
 use std::borrow::Cow;
 
@@ -26,7 +22,7 @@ use crate::error::{Error, Result, shown};
 use crate::geo::GeoPoint;
 use crate::pattern::Pattern;
 use crate::query::{Filter, Query, QueryVector};
-use crate::shape::{SHAPE_BYTES, Shape};
+use crate::shape::{SHAPE_BYTES, Shape, Surface};
 use crate::text::{self, StopWords, fully_folded};
 use crate::value::Value;
 use crate::vector::{Space, Vector};
@@ -36,6 +32,10 @@ use crate::work::{BYTE, INDEXED_BYTE, INSERTION, LOOKUP, NEW_WORD, STEP, Work};
 const NEW_WORD_BYTES: usize = 220;
 /// The memory of a number or a geo point in an index.
 const NUMBER_BYTES: usize = 48;
+/// The most bytes in the forward index (`index/cell.rs`) for a byte of a text, and for any other
+/// value.
+const CELL_BYTES_PER_TEXT_BYTE: usize = 3;
+const CELL_BYTES_PER_VALUE: usize = 16;
 
 /// The values of a document in all fields of a schema.
 #[derive(Debug)]
@@ -44,6 +44,9 @@ pub(crate) struct Content<'a> {
     pub(crate) fields: Vec<Values<'a>>,
     /// The factor of the document's scores, from `SCORE_FIELD` or `SCORE`. Finite, and at least 0.
     pub(crate) score: f64,
+    /// The error of the first skipped value: an invalid shape, or a vector that is not finite. It
+    /// counts as a failure, but as in Redis the rest of the document is indexed.
+    pub(crate) skipped: Option<Error>,
 }
 
 /// The values of one field. Only the list of the field's type has elements, and under `NOINDEX`
@@ -59,6 +62,8 @@ pub(crate) struct Values<'a> {
     pub(crate) numbers: Vec<f64>,
     pub(crate) points: Vec<GeoPoint>,
     pub(crate) shape: Option<Shape>,
+    /// See [`Content::skipped`].
+    skipped: Option<Error>,
     pub(crate) vectors: Vec<Vector>,
     /// The *sort value*, by which `SORTBY` orders, if the field is `SORTABLE` or numeric. Never
     /// null.
@@ -68,22 +73,27 @@ pub(crate) struct Values<'a> {
 impl<'a> Content<'a> {
     /// Reads the content of a document, and counts the work of indexing that content.
     ///
-    /// Fails with [`Error::DocumentTooLarge`] if the work might pass its limit, and otherwise with
-    /// the error of the first wrong value. `seed` seeds a hash table, and no result depends on it.
+    /// Fails if the work or the memory might pass its limit, and at the first wrong value. `seed`
+    /// seeds a hash table, and no result depends on it.
     pub(crate) fn of(
         schema: &Schema,
         document: Document<'a>,
         seed: u64,
         work: &mut Work,
     ) -> Result<Self> {
-        match Self::read(schema, document, work) {
-            Ok(content) if content.has_room_for_words(&schema.stop_words, seed, work) => {
-                Ok(content)
-            }
-            Err(error) if !error.is_out_of_work() => Err(error),
-            // The work has run out, or too little is left for the words.
-            _ => Err(Error::DocumentTooLarge),
+        let content = Self::read(schema, document, work)?;
+        if !content.has_room_for_words(&schema.stop_words, seed, work) {
+            return Err(Error::OutOfWork(work.done()));
         }
+        // The forward index addresses a document's values with 32 bits.
+        if u32::try_from(content.cell_bytes_max()).is_err() {
+            return Err(Error::DocumentTooLarge);
+        }
+        if !work.bytes_left().is_some_and(|left| content.words_fit(left, &schema.stop_words, seed))
+        {
+            return Err(Error::OutOfMemory);
+        }
+        Ok(content)
     }
 
     /// Reads the content of an indexed document for a search. The search indexes no word, and so
@@ -102,13 +112,16 @@ impl<'a> Content<'a> {
 
     fn read(schema: &Schema, document: Document<'a>, work: &mut Work) -> Result<Self> {
         let mut fields = Vec::with_capacity(schema.fields.len());
+        let mut skipped = None;
         for (position, field) in schema.fields.iter().enumerate() {
             let named = |cause| Error::InField {
                 field: shown(&field.name),
                 position,
                 cause: Box::new(cause),
             };
-            fields.push(Values::of(field, document, work).map_err(named)?);
+            let mut values = Values::of(field, document, work).map_err(named)?;
+            skipped = skipped.or(values.skipped.take().map(named));
+            fields.push(values);
         }
         let mut score = schema.score;
         if let Some(source) = &schema.score_field {
@@ -116,7 +129,7 @@ impl<'a> Content<'a> {
             // A wrong score fails no document: the index's default applies.
             score = own.filter(|own| own.is_finite() && *own >= 0.0).unwrap_or(score);
         }
-        Ok(Self { fields, score })
+        Ok(Self { fields, score, skipped })
     }
 
     /// Whether the work that is left suffices even if the index knows none of the words.
@@ -134,15 +147,17 @@ impl<'a> Content<'a> {
         self.has_words_at_most(work.left() / NEW_WORD, stop_words, seed)
     }
 
-    /// Whether `bytes_max` of memory suffices even if the index knows none of the words and tags.
-    pub(crate) fn fits(&self, bytes_max: usize, stop_words: &StopWords, seed: u64) -> bool {
-        // A word has two bytes of text or more, and at most four bytes in the forward index
-        // (`index/cell.rs`).
-        let text_bytes = self.text_bytes();
-        let bytes = 2 * text_bytes + self.fields.iter().map(Values::other_bytes).sum::<usize>();
-        let Some(left) = bytes_max.checked_sub(bytes) else { return false };
-        let words_max = left / NEW_WORD_BYTES;
-        text_bytes / 2 <= words_max || self.has_words_at_most(words_max as u64, stop_words, seed)
+    /// Whether `bytes_max` of memory suffices even if the index knows none of the words.
+    fn words_fit(&self, bytes_max: usize, stop_words: &StopWords, seed: u64) -> bool {
+        let words_max = bytes_max / NEW_WORD_BYTES;
+        self.text_bytes() / 2 <= words_max
+            || self.has_words_at_most(words_max as u64, stop_words, seed)
+    }
+
+    fn cell_bytes_max(&self) -> usize {
+        let values =
+            self.fields.iter().map(|it| it.tags.len() + it.numbers.len() + it.points.len());
+        self.text_bytes() * CELL_BYTES_PER_TEXT_BYTE + values.sum::<usize>() * CELL_BYTES_PER_VALUE
     }
 
     /// The size of all texts, each with a separator.
@@ -241,15 +256,7 @@ impl<'a> Values<'a> {
         Ok(false)
     }
 
-    /// The most memory of the indexed values that are no texts.
-    fn other_bytes(&self) -> usize {
-        let tags: usize = self.tags.iter().map(|tag| NEW_WORD_BYTES + tag.len()).sum();
-        let vectors: usize = self.vectors.iter().map(|it| it.space.indexed_bytes()).sum();
-        let shape = self.shape.as_ref().map_or(0, |shape| SHAPE_BYTES + shape.bytes());
-        tags + vectors + shape + (self.numbers.len() + self.points.len()) * NUMBER_BYTES
-    }
-
-    /// Adds one value, or fails if its type is wrong.
+    /// Adds one value and reserves its memory, or fails if its type is wrong.
     fn add(&mut self, field: &Field, item: Item<'a>, work: &mut Work) -> Result<()> {
         // A binary vector is only copied, which is far cheaper than parsing.
         let is_blob = matches!((field.kind, item), (Kind::Vector { .. }, Item::Bytes(_)));
@@ -262,30 +269,65 @@ impl<'a> Values<'a> {
             Kind::Text { .. } => {
                 let text = item.text().ok_or_else(invalid)?;
                 if is_indexed(&text) {
+                    // A word has two bytes of text or more, and seldom more than four bytes in the
+                    // forward index.
+                    work.reserve(1, size_of_val(&text) + 2 * (text.len() + 1))?;
                     self.texts.push(text);
                 }
             }
-            Kind::Tag { .. } if item.is(JsonKind::Boolean) => self.tags.push(item.bytes().to_vec()),
+            Kind::Tag { .. } if item.is(JsonKind::Boolean) => {
+                self.add_tag(item.bytes().to_vec(), work)?;
+            }
             Kind::Tag { separator } => {
                 for tag in item.text().ok_or_else(invalid)?.split(|&byte| Some(byte) == separator) {
                     work.spend(1, INSERTION)?;
                     let tag = if separator.is_some() { tag.trim_ascii() } else { tag };
                     if is_indexed(tag) {
-                        self.tags.push(field.normalized(tag));
+                        self.add_tag(field.normalized(tag), work)?;
                     }
                 }
             }
-            Kind::Numeric => self.numbers.push(item.number().ok_or_else(invalid)?),
-            Kind::Geo => self.points.push(GeoPoint::parse(&item.text().ok_or_else(invalid)?)?),
-            Kind::Shape { .. } if self.shape.is_some() => {
-                return Err(Error::InvalidShape("a field holds only one shape"));
+            Kind::Numeric => {
+                self.numbers.push(item.number().ok_or_else(invalid)?);
+                work.reserve(1, NUMBER_BYTES)?;
+            }
+            Kind::Geo => {
+                self.points.push(GeoPoint::parse(&item.text().ok_or_else(invalid)?)?);
+                work.reserve(1, NUMBER_BYTES)?;
             }
             Kind::Shape { surface } => {
-                self.shape = Some(Shape::parse(&item.text().ok_or_else(invalid)?, surface, work)?);
+                self.add_shape(&item.text().ok_or_else(invalid)?, surface, work)?;
             }
-            Kind::Vector { space, .. } => self.vectors.push(vector(space, item)?),
+            Kind::Vector { space, .. } => {
+                match vector(space, item) {
+                    Err(error @ Error::VectorNotFinite) if !work.is_at_level_5() => {
+                        self.skipped = Some(error);
+                    }
+                    vector => self.vectors.push(vector?),
+                }
+                work.reserve(1, space.indexed_bytes())?;
+            }
         }
         Ok(())
+    }
+
+    fn add_tag(&mut self, tag: Vec<u8>, work: &mut Work) -> Result<()> {
+        work.reserve(1, NEW_WORD_BYTES + tag.len())?;
+        self.tags.push(tag);
+        Ok(())
+    }
+
+    fn add_shape(&mut self, text: &[u8], surface: Surface, work: &mut Work) -> Result<()> {
+        if self.shape.is_some() || self.skipped.is_some() {
+            return Err(Error::InvalidShape("a field holds only one shape"));
+        }
+        match Shape::parse(text, surface, work) {
+            Err(error @ Error::InvalidShape(_)) if !work.is_at_level_5() => {
+                self.skipped = Some(error);
+            }
+            shape => self.shape = Some(shape?),
+        }
+        work.reserve(1, SHAPE_BYTES)
     }
 }
 
@@ -324,7 +366,7 @@ fn vector(space: Space, item: Item<'_>) -> Result<Vector> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Content, Document, Error, NEW_WORD, Work};
+    use super::{Content, Document, NEW_WORD, Work};
     use crate::Definition;
 
     #[test]
@@ -335,6 +377,6 @@ mod tests {
             Content::of(&definition.schema, Document::Hash(&[(b"t", text)]), 0, work).map(drop)
         };
         assert_eq!(index(b"1 2 1 2 1 2"), Ok(()));
-        assert!(index(b"1 2 3 4 5 6").is_err_and(|error| error == Error::DocumentTooLarge));
+        assert!(index(b"1 2 3 4 5 6").is_err_and(|error| error.is_out_of_work()));
     }
 }

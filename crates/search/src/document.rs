@@ -12,14 +12,18 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use flotilla_json::{Budget, Json, Kind, Node, Path, Pieces, Stored};
+use flotilla_json::{Budget, Json, Kind, MATCHES_MAX, Node, Path, Pieces, Stored};
 use typed_arena::Arena;
 
+use crate::compat::Rules;
 use crate::definition::KeyType;
 use crate::error::{Error, Result, shown};
 use crate::value::Value;
 use crate::words::number;
 use crate::work::{BYTE, LOOKUP, STEP, Work};
+
+/// The memory of a match of a path, and of its item.
+const MATCH_BYTES: usize = size_of::<Node<'_>>() + size_of::<Item<'_>>();
 
 /// The live value of a key.
 #[derive(Clone, Copy, Debug)]
@@ -141,11 +145,15 @@ impl Source {
         let Some((json, path)) = document.json().zip(self.path.as_ref()) else {
             return Ok(Vec::new());
         };
-        let mut budget = Budget::for_bytes(json.text_len()).at_most(work.left() as usize);
+        let mut budget = budget_for(json.text_len(), work);
         let matches = path.nodes_within(json.root(), &mut budget);
         // This comes before the path's own error, so that a path that has used up the search's work
         // fails with `OutOfWork`.
         work.spend(budget.spent(), 1)?;
+        // If the lack of memory has set the limit on matches, the caller must learn that.
+        if matches!(matches, Err(flotilla_json::Error::TooManyMatches)) && !work.is_at_level_5() {
+            work.reserve(budget.matches_max() + 1, MATCH_BYTES)?;
+        }
         let matches = matches.map_err(Error::Path)?;
         // Callers walk through an array, even one of nulls, and `item_of` copies a spread value.
         let read = matches.iter().filter(|it| it.kind() == Kind::Array || it.as_flat().is_none());
@@ -175,6 +183,16 @@ impl Source {
         let first = first.scalars().next().map_or(Value::Null, Item::value);
         Ok(Some(first.shown_as(array)))
     }
+}
+
+/// The budget of a path in a document of this length.
+fn budget_for(len: usize, work: &Work) -> Budget {
+    let budget = if work.indexing() == Some(Rules::Current) {
+        Budget::for_indexing(len, MATCHES_MAX.max(work.bytes_left().unwrap_or(0) / MATCH_BYTES))
+    } else {
+        Budget::for_bytes(len)
+    };
+    budget.at_most(work.left() as usize)
 }
 
 /// One value that a [`Source`] selects.

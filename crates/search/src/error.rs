@@ -201,7 +201,18 @@ pub enum Error {
         .0 / WORK_PER_MS
     )]
     OutOfWork(u64),
-    /// Indexing a document needs more work than one document may take.
+    /// Indexing a document needs more memory than the caller allows.
+    #[error("the document does not fit into the memory")]
+    OutOfMemory,
+    /// An index lacks a document that Redis would hold, so a search might miss a match.
+    #[error("the key `{key}` can't be indexed, so change or delete it: {cause}")]
+    Incomplete {
+        /// The key of the document.
+        key: String,
+        /// The message of its indexing failure.
+        cause: String,
+    },
+    /// A document has more values than an index can hold.
     #[error(
         "the document has too many words or values to index; split the document, or index fewer \
          fields"
@@ -241,13 +252,14 @@ impl Error {
         Self::TooMany { things, max }
     }
 
+    /// The error without the field in which it has occurred.
+    pub(crate) fn cause(&self) -> &Self {
+        if let Self::InField { cause, .. } = self { cause } else { self }
+    }
+
     /// Whether the work ran out, also while a field was read.
     pub(crate) fn is_out_of_work(&self) -> bool {
-        match self {
-            Self::OutOfWork(_) => true,
-            Self::InField { cause, .. } => cause.is_out_of_work(),
-            _ => false,
-        }
+        matches!(self.cause(), Self::OutOfWork(_))
     }
 
     /// The position of the field whose value a document failed on.

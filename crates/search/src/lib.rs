@@ -43,6 +43,7 @@ pub mod limits;
 
 mod aggregate;
 mod analyzer;
+mod compat;
 mod content;
 mod definition;
 mod document;
@@ -64,6 +65,7 @@ mod vector;
 mod words;
 mod work;
 
+pub use compat::Rules;
 pub use definition::{Definition, Grammar, KeyType, Synonyms};
 pub use document::{Document, Documents, JsonPieces};
 pub use error::Error;

@@ -35,7 +35,7 @@ pub const SYNONYM_BYTES_MAX: usize = 256 << 10;
 /// The default limit on work lets a shard scan about 12 million vectors of 768 floats.
 pub const DIMENSIONS_MAX: usize = 32_768;
 
-/// The arguments of a search, and its query with the parameters filled in.
+/// The arguments of a search, and its query with the parameters filled in, without polygons.
 ///
 /// The search fails. The origin and every shard parse the query.
 pub const QUERY_BYTES_MAX: usize = 1 << 20;
@@ -50,10 +50,10 @@ pub const CLAUSES_MAX: usize = 10_000;
 /// The search fails. A scan keeps a set of candidates for each.
 pub const PROBES_MAX: usize = 32;
 
-/// Work of validating the shapes of a query: enough for a polygon of about 2,000 vertices.
+/// The polygons of a search: enough for 200,000 vertices with all their digits.
 ///
-/// The search fails. The origin and every shard parse the query, and other commands wait meanwhile.
-pub const QUERY_SHAPES_WORK_MAX: u64 = 30_000_000;
+/// The search fails. The origin sends them to every shard.
+pub const POLYGON_BYTES_MAX: usize = 8 << 20;
 
 /// Nesting of a query or an expression.
 ///
@@ -70,10 +70,10 @@ pub const ROWS_MAX: usize = 1_000_000;
 /// The aggregation fails. Its matches don't count, unless a reducer keeps their values.
 pub const AGGREGATION_BYTES_MAX: usize = 512 << 20;
 
-/// Work of a search on one shard, or of indexing one document, in units of about a nanosecond.
+/// Work of a search on one shard, in units of about a nanosecond.
 ///
-/// The search fails, or the document counts as an indexing failure. Other commands wait meanwhile.
-/// A search can ask for another limit with `TIMEOUT`.
+/// The search fails. Other commands wait meanwhile. A search can ask for another limit with
+/// `TIMEOUT`.
 pub const WORK_MAX: u64 = 1_000_000_000;
 
 /// The work that takes about a millisecond.

@@ -13,12 +13,12 @@
 use std::collections::BTreeSet;
 
 use crate::aggregate::{self, Match, Pipeline};
+use crate::compat::Rules;
 use crate::content::Content;
 use crate::definition::Schema;
 use crate::document::Document;
 use crate::error::Result;
 use crate::info::{FailedField, Failure, Summary};
-use crate::limits::WORK_MAX;
 use crate::part::Row;
 use crate::query::{Filter, Query, QueryVector, Term};
 use crate::request::{Action, Format, Found, Hybrid, Listed, Order, Request, Search, reply_tags};
@@ -34,15 +34,19 @@ pub fn reply_without_index(
     resp3: bool,
     out: &mut Vec<u8>,
 ) -> Result<()> {
+    parse_shapes(request)?;
     let mut candidates = Vec::new();
     // For each document that can't be indexed: its key, the error's text, and the position of the
     // field at fault.
     let mut failures = Vec::new();
     for &(key, document) in documents {
-        match Candidate::new(request, key, document) {
-            Ok(candidate) => candidates.extend(candidate),
-            Err(error) => failures.push((key, error.to_string(), error.field_position())),
-        }
+        let candidate = Candidate::new(request, key, document);
+        let error = match &candidate {
+            Ok(candidate) => candidate.as_ref().and_then(|it| it.content.skipped.as_ref()),
+            Err(error) => Some(error),
+        };
+        failures.extend(error.map(|error| (key, error.to_string(), error.field_position())));
+        candidates.extend(candidate.ok().flatten());
     }
     match &request.action {
         Action::Search(search) => {
@@ -98,8 +102,16 @@ pub fn reply_without_index(
 /// `KNN` accepts every document with a vector, as if no other document existed.
 pub fn matches(request: &Request, key: &[u8], document: Document<'_>) -> bool {
     let Ok(Some(candidate)) = Candidate::new(request, key, document) else { return false };
+    if parse_shapes(request).is_err() {
+        return false;
+    }
     let searches = request.searches();
     searches.is_empty() || searches.iter().any(|search| candidate.matches(&search.query))
+}
+
+fn parse_shapes(request: &Request) -> Result<()> {
+    let work = &mut Work::up_to(u64::MAX);
+    request.searches().iter().try_for_each(|search| search.query.parse_shapes(work))
 }
 
 /// A document that an index would hold.
@@ -119,8 +131,9 @@ impl<'a> Candidate<'a> {
         if !request.definition.covers(key) || document.key_type() != schema.key_type {
             return Ok(None);
         }
-        // No result depends on the seed. The limit is that of an index, so the same documents fail.
-        let content = Content::of(schema, document, 0, &mut Work::up_to(WORK_MAX))?;
+        let work = &mut Work::of_indexing(Rules::Current, u64::MAX, usize::MAX);
+        // No result depends on the seed.
+        let content = Content::of(schema, document, 0, work)?;
         let mut texts = Vec::new();
         for (field, values) in content.fields.iter().enumerate() {
             for text in &values.texts {

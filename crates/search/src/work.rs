@@ -1,12 +1,14 @@
-//! Counted *work*: the limit on the time of a search, or of indexing one document.
+//! Counted *work*: the limit on the time of a search, and on the time that indexing a document may
+//! take on the event loop.
 //!
 //! A unit is about a nanosecond of an optimized build. No clock is read, so a simulated run can be
-//! repeated, and all replicas agree on whether a document is too large to index.
+//! repeated. Indexing also counts its memory here, since a document may need many times its size.
 //!
 //! Each loop whose length a client or the data decides must call [`Work::spend`], if possible
 //! before the loop runs. The constants are rough costs of common operations. A wrong cost changes
 //! no reply, except that the limit comes earlier or later.
 
+use crate::compat::Rules;
 use crate::error::{Error, Result};
 
 /// One step of a loop over adjacent memory.
@@ -20,8 +22,7 @@ pub(crate) const BYTE: u64 = 2;
 pub(crate) const INDEXED_BYTE: u64 = 25;
 /// An insertion into a large B-tree, or a removal.
 pub(crate) const INSERTION: u64 = 5 * LOOKUP;
-/// A word that enters or leaves a dictionary, with its stem. With this cost, the limit on work also
-/// bounds the memory that one document adds.
+/// A word that enters or leaves a dictionary, with its stem.
 pub(crate) const NEW_WORD: u64 = 25 * LOOKUP;
 
 /// The work done so far, and its limit.
@@ -29,12 +30,32 @@ pub(crate) const NEW_WORD: u64 = 25 * LOOKUP;
 pub(crate) struct Work {
     done: u64,
     max: u64,
+    /// The rules of the index that the work fills. `None` in a search.
+    indexing: Option<Rules>,
+    /// The memory that is reserved so far, and its limit.
+    bytes: usize,
+    bytes_max: usize,
 }
 
 impl Work {
     /// No work so far, and a limit of `max` units.
     pub(crate) fn up_to(max: u64) -> Self {
-        Self { done: 0, max }
+        Self { done: 0, max, indexing: None, bytes: 0, bytes_max: usize::MAX }
+    }
+
+    /// The work of indexing one document, within `max` units and `bytes_max` of memory.
+    pub(crate) fn of_indexing(rules: Rules, max: u64, bytes_max: usize) -> Self {
+        Self { indexing: Some(rules), bytes_max, ..Self::up_to(max) }
+    }
+
+    /// Counts the memory of `count` values of `bytes` each, and fails beyond the limit.
+    pub(crate) fn reserve(&mut self, count: usize, bytes: usize) -> Result<()> {
+        self.bytes = self.bytes.saturating_add(count.saturating_mul(bytes));
+        // At level 5, the limit on work must first decide whether the document needs any memory.
+        if self.bytes_left().is_none() && !self.is_at_level_5() {
+            return Err(Error::OutOfMemory);
+        }
+        Ok(())
     }
 
     /// Counts `count` operations of `cost` units each, and fails beyond the limit. The failed
@@ -61,5 +82,20 @@ impl Work {
     /// The units that may still be spent.
     pub(crate) fn left(&self) -> u64 {
         self.max.saturating_sub(self.done)
+    }
+
+    /// The memory that may still be reserved. `None` beyond the limit.
+    pub(crate) fn bytes_left(&self) -> Option<usize> {
+        self.bytes_max.checked_sub(self.bytes)
+    }
+
+    /// The rules of the index that the work fills. `None` in a search.
+    pub(crate) fn indexing(&self) -> Option<Rules> {
+        self.indexing
+    }
+
+    /// Whether the work fills an index under the rules of `compat.rs`.
+    pub(crate) fn is_at_level_5(&self) -> bool {
+        self.indexing == Some(Rules::Level5)
     }
 }

@@ -11,7 +11,7 @@
 //! | both together | the caller's own, from [`Budget::at_most`] |
 
 use crate::limits::{PASSES_MAX, PATTERN_WORK_BYTES_MAX, WORK_BYTES_MAX};
-use crate::{Error, PATH_BYTES_MAX};
+use crate::{Error, MATCHES_MAX, PATH_BYTES_MAX};
 
 /// The work that even the shortest document allows: that of a document of 2 KiB.
 const WORK_BYTES_MIN: usize = PASSES_MAX * (2 << 10);
@@ -30,6 +30,8 @@ pub struct Budget {
     spent_on_patterns: usize,
     /// The caller's limit on both kinds of work together.
     total_limit: usize,
+    /// The limit on the values that one step selects.
+    matches_max: usize,
 }
 
 impl Budget {
@@ -40,6 +42,17 @@ impl Budget {
             limit: len.saturating_mul(PASSES_MAX).clamp(WORK_BYTES_MIN, WORK_BYTES_MAX),
             spent_on_patterns: 0,
             total_limit: usize::MAX,
+            matches_max: MATCHES_MAX,
+        }
+    }
+
+    /// The budget of a search index, which grows with the text without a bound. One step may select
+    /// as many values as the text can have, but at most `matches_max`.
+    pub fn for_indexing(len: usize, matches_max: usize) -> Self {
+        Self {
+            limit: len.saturating_mul(PASSES_MAX).max(WORK_BYTES_MIN),
+            matches_max: len.max(MATCHES_MAX).min(matches_max),
+            ..Self::for_bytes(len)
         }
     }
 
@@ -77,6 +90,11 @@ impl Budget {
             return Err(Error::TooMuchWork);
         }
         Ok(())
+    }
+
+    /// The limit on the values that one step selects.
+    pub fn matches_max(&self) -> usize {
+        self.matches_max
     }
 
     /// The work so far.

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use super::pattern::Patterns;
 use super::{Budget, Comparison, Filter, Operand, Path, Step};
 use crate::compat::Rules;
-use crate::{Error, Json, Kind, MATCHES_MAX, Node};
+use crate::{Error, Json, Kind, Node};
 
 /// The values that the path selects, from the root on.
 pub(super) fn matches<'a>(
@@ -151,7 +151,7 @@ impl<'a> Selector<'a, '_> {
 
     /// Appends a match, within the limit on the matches of one step.
     fn push(&mut self, value: Node<'a>, out: &mut Vec<Node<'a>>) -> Result<(), Error> {
-        if out.len() == MATCHES_MAX {
+        if out.len() == self.budget.matches_max() {
             return Err(Error::TooManyMatches);
         }
         out.push(value);

@@ -11,11 +11,11 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_search::{Definition, Document, Excess, Index};
+use flotilla_search::{Definition, Document, Excess, Index, Rules};
 use flotilla_shard::SLOTS;
 
 use super::{Room, WORK_PER_ELEMENT};
-use crate::keyspace::{BuildCursor, Keyspace};
+use crate::keyspace::{BuildCursor, DirtyKeys, Keyspace};
 use crate::rare::Limit;
 
 /// A document that takes at most this much memory enters without room, and leaves if its index has
@@ -62,14 +62,27 @@ impl LocalIndex {
     pub(super) fn new(
         name: Vec<u8>,
         definition: &Definition,
+        rules: Rules,
         keyspace: &Keyspace,
         build: Build,
     ) -> Self {
         let mut index = Index::new(definition.clone(), keyspace.hash_seed());
+        index.set_rules(rules);
         if Limit::VectorScans.of(false, true) {
             index.use_tiny_vector_blocks();
         }
         Self { name, index, build: Some(build) }
+    }
+
+    /// Changes the rules of the index and its predecessor, and marks the keys that may enter now.
+    pub(super) fn set_rules(&mut self, rules: Rules, dirty: &mut DirtyKeys) {
+        let predecessor = self.build.as_mut().and_then(|build| build.predecessor.as_mut());
+        for index in predecessor.into_iter().chain([&mut self.index]) {
+            index.set_rules(rules);
+            for key in index.failed_keys() {
+                dirty.mark(key);
+            }
+        }
     }
 
     /// Whether a definition differs from that of the index only in its synonyms.

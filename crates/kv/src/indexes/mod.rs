@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use flotilla_search::{Definition, Excess, Index};
+use flotilla_search::{Definition, Excess, Index, Rules};
 
 use self::live_documents::LiveDocuments;
 use self::local_index::{Build, LocalIndex, Reading};
@@ -115,8 +115,10 @@ impl Default for Room {
 pub(crate) struct Indexes {
     /// The version of the catalog whose indexes these are.
     catalog_version: u64,
+    /// The rules of all indexes.
+    rules: Rules,
     all: BTreeMap<IndexId, LocalIndex>,
-    /// The dropped indexes, which are freed in steps. Each has its cursor for `Index::retain`,
+    /// The dropped indexes, which are freed in steps. Each has its cursor for `Index::free`,
     /// which begins at 0.
     dropped: Vec<(Index, u32)>,
     /// Whether an index has panicked. The replica then has no index until the catalog changes.
@@ -136,12 +138,15 @@ pub(crate) struct Indexes {
 }
 
 impl Machine {
-    /// Creates and drops indexes until the replica has those of the catalog. Builds pause unless
-    /// the node `has_room`.
+    /// Creates and drops indexes until the replica has those of the catalog, under these rules.
+    /// Builds pause unless the node `has_room`.
     #[doc(hidden)]
-    pub fn follow_catalog(&mut self, catalog: &Catalog, has_room: bool) {
+    pub fn follow_catalog(&mut self, catalog: &Catalog, rules: Rules, has_room: bool) {
         let indexes = self.indexes.get_or_insert_default();
         indexes.room.may_build = has_room;
+        if indexes.rules != rules {
+            indexes.set_rules(rules, &mut self.state.keyspace);
+        }
         if indexes.catalog_version != catalog.version() {
             indexes.follow(catalog, &mut self.state.keyspace);
         }
@@ -222,6 +227,12 @@ impl Machine {
         self.indexes.as_ref().is_some_and(|it| it.catalog_version == catalog.version())
     }
 
+    /// Whether the replica has indexes under other rules than these.
+    #[doc(hidden)]
+    pub fn has_other_index_rules(&self, rules: Rules) -> bool {
+        self.indexes.as_ref().is_some_and(|it| it.rules != rules)
+    }
+
     /// Whether the indexes lag behind the catalog or the keys, or have memory to free.
     #[doc(hidden)]
     pub fn needs_upkeep(&self, catalog: &Catalog) -> bool {
@@ -292,13 +303,24 @@ impl Indexes {
             // `FT.INFO` may show the progress only of a first build. A successor's build is none,
             // since a client may have seen the earlier index complete.
             let build = Build::new(!catalog.is_successor(named.id), predecessor);
-            let local = LocalIndex::new(named.name.clone(), &named.definition, keyspace, build);
+            let name = named.name.clone();
+            let local = LocalIndex::new(name, &named.definition, self.rules, keyspace, build);
             self.all.insert(named.id, local);
         }
         self.drop_indexes(earlier.into_values().flat_map(LocalIndex::into_indexes));
         keyspace.mark_keys_under(prefixes);
         self.has_failed = false;
         self.catalog_version = catalog.version();
+    }
+
+    /// Changes the rules of all indexes, which then read their failed documents again.
+    fn set_rules(&mut self, rules: Rules, keyspace: &mut Keyspace) {
+        self.rules = rules;
+        // A keyspace has dirty keys if it has an index.
+        let Some(dirty) = keyspace.dirty_keys_mut() else { return };
+        for local in self.all.values_mut() {
+            local.set_rules(rules, dirty);
+        }
     }
 
     /// Drops an index that `altered` replaces, but returns the part that can answer meanwhile.
@@ -319,9 +341,8 @@ impl Indexes {
         while work > 0
             && let Some((mut index, cursor)) = self.dropped.pop()
         {
-            // A large index is emptied in steps, by a `retain` that keeps no document.
             if index.bytes() > FREED_AT_ONCE_BYTES {
-                let next = index.retain(cursor, work, &mut |_| false);
+                let next = index.free(cursor, work);
                 self.dropped.extend(next.map(|next| (index, next)));
                 break;
             }
@@ -338,7 +359,8 @@ impl Indexes {
     fn start_over(&mut self, keyspace: &Keyspace) {
         for (id, old) in std::mem::take(&mut self.all) {
             let definition = old.index.definition();
-            let new = LocalIndex::new(old.name.clone(), definition, keyspace, Build::default());
+            let name = old.name.clone();
+            let new = LocalIndex::new(name, definition, self.rules, keyspace, Build::default());
             self.all.insert(id, new);
             self.drop_indexes(old.into_indexes());
         }

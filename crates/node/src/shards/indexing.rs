@@ -20,7 +20,7 @@ use flotilla_kv::index_catalog::Catalog;
 use flotilla_kv::indexes::{Allowance, IndexingCost, Upkeep, WORK_PER_ELEMENT};
 use flotilla_kv::rare::Limit;
 use flotilla_kv::{Machine, Metadata, PrefixSet};
-use flotilla_search::Definition;
+use flotilla_search::{Definition, Rules};
 use flotilla_shard::{META, ShardId};
 
 use crate::context::Context;
@@ -47,6 +47,8 @@ const AVERAGED_BYTES: u64 = 256 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Indexing {
     catalog: Catalog,
+    /// The rules of the cluster's feature level, so that all replicas hold the same documents.
+    rules: Rules,
     /// Whether the catalog or a replica may have an index.
     is_used: bool,
     /// Whether the next turn should come at once.
@@ -126,6 +128,7 @@ impl Indexing {
         growth: &Growth,
         evicts: bool,
     ) -> Option<u64> {
+        self.rules = if cx.level >= 6 { Rules::Current } else { Rules::Level5 };
         let shards = self.shards_that_need_upkeep(replicas);
         self.has_work = false;
         let Some(first) = shards.first() else {
@@ -163,7 +166,7 @@ impl Indexing {
         let bytes_before = machine.index_bytes();
         let is_outdated = !machine.has_catalog(catalog);
         // The indexes that a node had before must fit again, even if keys have taken their room.
-        machine.follow_catalog(catalog, has_room || (is_recovering && room > 0));
+        machine.follow_catalog(catalog, self.rules, has_room || (is_recovering && room > 0));
         machine.limit_indexes(room, is_recovering);
         let upkeep = machine.update_indexes(work);
         if is_outdated {
@@ -233,13 +236,12 @@ impl Indexing {
 
     /// The shards whose indexes have work, in the order in which they take turns.
     fn shards_that_need_upkeep(&self, replicas: &Replicas) -> Vec<ShardId> {
-        let Self { catalog, next, .. } = self;
+        let Self { catalog, rules, next, .. } = self;
+        let lags = |it: &Machine| it.needs_upkeep(catalog) || it.has_other_index_rules(*rules);
         let needs_upkeep = |replica: &&Replica| {
             // A replica that replays its log after a start would index a key at each write. A build
             // after the replay reads each key once.
-            replica.shard != META
-                && !replica.is_replaying()
-                && replica.machine().is_some_and(|it| it.needs_upkeep(catalog))
+            replica.shard != META && !replica.is_replaying() && replica.machine().is_some_and(lags)
         };
         let replicas = replicas.values().filter(needs_upkeep);
         let mut shards: Vec<ShardId> = replicas.map(|replica| replica.shard).collect();

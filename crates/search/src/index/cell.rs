@@ -79,6 +79,15 @@ impl Cells {
         }
     }
 
+    /// Cells for the same fields, without values.
+    pub(super) fn emptied(&self) -> Self {
+        let mut cells = CellWriter::default();
+        for (field, _) in self.iter() {
+            cells.end_cell(field, Format::Empty);
+        }
+        cells.finish()
+    }
+
     /// The size of the allocation.
     pub(super) fn bytes(&self) -> usize {
         self.0.len()
@@ -143,7 +152,7 @@ impl CellWriter {
     /// Ends the cell of a field. Fields must ascend, since [`Cells::get`] searches the headers.
     pub(super) fn end_cell(&mut self, field: usize, format: Format) {
         let field = u16::try_from(field).expect("a schema has few fields");
-        let end = u32::try_from(self.values.len()).expect("the limit on work bounds a document");
+        let end = u32::try_from(self.values.len()).expect("the content fits into the cells");
         self.headers.extend(field.to_le_bytes());
         self.headers.push(format as u8);
         self.headers.extend(end.to_le_bytes());

@@ -12,6 +12,7 @@
 //! of each field, and the index refuses a query that was parsed under another definition.
 
 use std::collections::BTreeSet;
+use std::iter;
 use std::ops::RangeInclusive;
 
 use super::cell::{Cell, CellWriter, Format};
@@ -117,6 +118,18 @@ impl Column {
             }
             Self::Shapes(shapes) => shapes.remove(id),
             Self::Vectors(vectors) => vectors.remove(id),
+        }
+    }
+
+    /// Frees up to `count` of the values that cells name. Returns whether all are freed.
+    pub(super) fn free(&mut self, count: usize) -> bool {
+        match self {
+            Self::Text(dictionary) | Self::Tags(dictionary) => dictionary.free(count),
+            Self::Sorted(sorted) => {
+                iter::from_fn(|| sorted.pop_first()).take(count).for_each(drop);
+                sorted.is_empty()
+            }
+            Self::Shapes(_) | Self::Vectors(_) => true,
         }
     }
 

@@ -227,6 +227,25 @@ impl Dictionary {
         self.bytes -= word_bytes(&text);
     }
 
+    /// Frees up to `count` words and as many of their forms, whatever documents have them. Returns
+    /// whether all are freed. The dictionary then serves no write and no search.
+    pub(super) fn free(&mut self, count: usize) -> bool {
+        for _ in 0..count.min(self.by_text.len()) {
+            let (text, word) = self.by_text.pop_first().expect("a word is left");
+            let postings = self.words.remove(word).postings;
+            let ids: usize = postings.summands().map(|(ids, _)| ids.len() as usize).sum();
+            self.bytes -= word_bytes(&text) + ids * POSTING_BYTES;
+            // A word has at most one form of each kind, so the forms end no later than the words.
+            if let Some((stem, _)) = self.by_stem.pop_first() {
+                self.bytes -= STEM_BYTES + stem.len();
+            }
+            if self.by_phonetic_code.pop_first().is_some() {
+                self.bytes -= PHONETIC_CODE_BYTES;
+            }
+        }
+        self.by_text.is_empty()
+    }
+
     /// Returns the numbers of the words that [match](Term::matches) a term, ascending and distinct.
     pub(super) fn expand_term(&self, term: &Term, work: &mut Work) -> Result<Vec<u32>> {
         let mut words = self.expand(&term.pattern, work)?;

@@ -18,8 +18,8 @@
 //!
 //! # Invariants
 //!
-//! - An entry is either *live* or *failed*: a document fails if it can't be indexed (`content.rs`).
-//!   Only live ids are in the columns, the sort values, `missing` and `lengths`.
+//! - An entry is *live* unless its document can't be indexed (`content.rs`), and then has a
+//!   *failure*. Only live ids are in the columns, the sort values, `missing` and `lengths`.
 //! - A column has a word, a tag or a number for an id exactly if that id's cell has it.
 //! - Ids are reused, and so depend on history. No reply may depend on an id.
 
@@ -65,12 +65,13 @@ use slab::Slab;
 use sort_values::SortValues;
 use summary::EntrySums;
 
+use crate::compat::Rules;
 use crate::content::Content;
 use crate::definition::Definition;
 use crate::document::Document;
 use crate::error::Error;
 use crate::limits::WORK_MAX;
-use crate::work::{LOOKUP, NEW_WORD, STEP, Work};
+use crate::work::{INSERTION, LOOKUP, NEW_WORD, STEP, Work};
 
 /// The bytes of a shared key in a B-tree, beyond its text: its counts and its slot in a node.
 const TREE_KEY_BYTES: usize = 64;
@@ -83,6 +84,7 @@ const KEY_WORK: u64 = 5 * LOOKUP;
 #[derive(Clone, Debug)]
 pub struct Index {
     definition: Definition,
+    rules: Rules,
     /// The seed of the hash tables.
     seed: u64,
     /// The length of the start that all covered keys share.
@@ -162,15 +164,22 @@ impl Index {
             columns,
             sort_values,
             definition,
+            rules: Rules::Current,
             seed,
         }
+    }
+
+    /// Chooses the rules for later writes. The caller must then put the
+    /// [failed keys](Self::failed_keys) again.
+    pub fn set_rules(&mut self, rules: Rules) {
+        self.rules = rules;
     }
 
     /// Replaces the entry of `key`, and returns the work done, in units of about a nanosecond.
     ///
     /// A key that the definition does not cover, by its prefix or its type, loses its entry. A
-    /// document that has a value of the wrong type, or is too large, matches no search, and counts
-    /// as a failure until its key changes.
+    /// document that has a value of the wrong type matches no search, and counts as a failure until
+    /// its key changes.
     pub fn put(&mut self, key: &[u8], document: Document<'_>) -> u64 {
         self.put_within(key, document, u64::MAX, usize::MAX).expect("there is no limit")
     }
@@ -187,18 +196,18 @@ impl Index {
         if !self.definition.covers(key) || document.key_type() != self.definition.key_type() {
             return Ok(self.remove(key));
         }
-        let schema = &self.definition.schema;
-        let mut work = Work::up_to(work_max.min(WORK_MAX));
-        let content = Content::of(schema, document, self.seed, &mut work);
-        match &content {
-            // Only the full limit decides whether a document fails, so that all replicas agree.
-            // Under a lower limit, the caller must try again with more.
-            Err(Error::DocumentTooLarge) if work_max < WORK_MAX => return Err(Excess::Work),
-            Ok(content) if !content.fits(bytes_max, &schema.stop_words, self.seed) => {
-                return Err(Excess::Memory);
-            }
-            _ => {}
-        }
+        let has_level_5_limit = self.rules == Rules::Level5 && work_max >= WORK_MAX;
+        let work_max = if has_level_5_limit { WORK_MAX } else { work_max };
+        let mut work = Work::of_indexing(self.rules, work_max, bytes_max);
+        let content = match Content::of(&self.definition.schema, document, self.seed, &mut work) {
+            Err(error) => Err(match error.cause() {
+                Error::OutOfWork(_) if has_level_5_limit => Error::DocumentTooLarge,
+                Error::OutOfWork(_) => return Err(Excess::Work),
+                Error::OutOfMemory => return Err(Excess::Memory),
+                _ => error,
+            }),
+            content => content,
+        };
         // Nothing has changed so far, and nothing is refused from here on.
         let removal = self.remove(key);
         let key: Arc<[u8]> = key.into();
@@ -207,17 +216,14 @@ impl Index {
         let entry = Entry { key: key.clone(), key_head, document_bytes, ..Entry::default() };
         let id = self.entries.insert(entry);
         self.ids.insert(key.clone(), id);
-        let filling = match content {
-            Ok(content) => self.fill(id, content),
-            Err(error) => {
-                self.bytes += self.failures.insert(key, &error);
-                0
-            }
-        };
+        if let Some(error) = content.as_ref().map_or_else(Some, |it| it.skipped.as_ref()) {
+            self.bytes += self.failures.insert(key, error, self.rules);
+        }
+        let filling = content.map_or(0, |content| self.fill(id, content));
         self.bytes += self.entries[id].bytes();
         self.entry_sums.add(&self.entries[id]);
         // A document that was too large may have counted far more work than was done.
-        Ok(removal + KEY_WORK + work.done().min(WORK_MAX) + filling)
+        Ok(removal + KEY_WORK + work.done().min(work_max) + filling)
     }
 
     /// Adds the content of a new entry to all structures, and makes that entry live. Returns the
@@ -264,7 +270,7 @@ impl Index {
         let entry = self.entries.remove(id);
         let failure_bytes = self.failures.remove(key);
         let was_live = self.live.remove(id);
-        assert_eq!(was_live, failure_bytes == 0, "an entry is live unless it failed");
+        assert!(was_live || failure_bytes > 0, "an entry is live unless it failed");
         if was_live {
             self.lengths.remove(id, entry.words);
         }
@@ -292,29 +298,44 @@ impl Index {
         work
     }
 
-    /// Removes the entries whose keys `keep` rejects, from `cursor` on, for about `work_max`.
+    /// Frees a part of an index that is no longer used, for about `work_max`. The first cursor is
+    /// 0. Returns the next cursor, or `None` at the end.
     ///
-    /// The first cursor is 0. Returns the next cursor, or `None` at the end. The cursor is an id,
-    /// and entries keep their ids, so a pass visits each entry that exists throughout the pass.
-    pub fn retain(
-        &mut self,
-        mut cursor: u32,
-        work_max: u64,
-        keep: &mut dyn FnMut(&[u8]) -> bool,
-    ) -> Option<u32> {
+    /// One document may have millions of values. So the columns go first, value by value, and then
+    /// the entries.
+    pub fn free(&mut self, mut cursor: u32, work_max: u64) -> Option<u32> {
+        let values_max = 1 + (work_max / INSERTION) as usize;
         let mut work = 0;
+        for column in &mut self.columns {
+            let work_before = column.values_work();
+            self.bytes -= column.bytes();
+            let is_empty = column.free(values_max);
+            self.bytes += column.bytes();
+            work += work_before - column.values_work();
+            if !is_empty || work > work_max {
+                return Some(cursor);
+            }
+        }
         while cursor < self.entries.end() {
             if work > work_max {
                 return Some(cursor);
             }
-            work += match self.entries.get(cursor) {
-                Some(entry) if keep(&entry.key) => LOOKUP,
-                Some(entry) => self.remove(&entry.key.clone()),
-                None => STEP,
-            };
+            work += if self.entries.get(cursor).is_some() { self.free_entry(cursor) } else { STEP };
             cursor += 1;
         }
         None
+    }
+
+    /// Removes an entry whose values have left the columns, and returns the work done.
+    fn free_entry(&mut self, id: u32) -> u64 {
+        let entry = &mut self.entries[id];
+        self.bytes -= entry.bytes();
+        self.entry_sums.subtract(entry);
+        entry.cells = entry.cells.emptied();
+        self.bytes += entry.bytes();
+        self.entry_sums.add(entry);
+        let key = entry.key.clone();
+        self.remove(&key)
     }
 
     /// Estimates the work of removing `key` in the worst case, in which all its words leave the
@@ -323,7 +344,9 @@ impl Index {
         let Some(&id) = self.ids.get(key) else { return 0 };
         let entry = &self.entries[id];
         let cells_work: u64 = entry.cells.iter().map(|(_, cell)| removal_work(cell)).sum();
-        u64::from(entry.words) * NEW_WORD + cells_work
+        let values: u64 = entry.cells.iter().map(|(_, cell)| cell.len() as u64).sum();
+        let words = u64::from(entry.words);
+        words * NEW_WORD + (values - words) * INSERTION + cells_work
     }
 
     /// Takes over a definition that differs only in its synonyms. Queries expand synonyms, so the
@@ -336,6 +359,11 @@ impl Index {
     /// The definition of the index.
     pub fn definition(&self) -> &Definition {
         &self.definition
+    }
+
+    /// The keys whose documents count as failures.
+    pub fn failed_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.failures.keys()
     }
 
     /// Whether `key` has an entry, even a failed one.

@@ -66,6 +66,9 @@ impl Index {
         inputs: Inputs<'_>,
     ) -> Result<Part> {
         self.check_definition(request)?;
+        if !matches!(request.action, Action::Info { .. }) {
+            self.failures.check_completeness()?;
+        }
         let mut work = Work::up_to(request.work_max());
         let mut writer = Writer::default();
         let fetch = inputs.fetch.unwrap_or(&Fetch::All);

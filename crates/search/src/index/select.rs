@@ -106,6 +106,7 @@ impl<'a> QueryEvaluation<'a> {
 
     /// The documents that pass the query's filter.
     pub(super) fn filtered(&mut self) -> Result<RoaringBitmap> {
+        self.query.parse_shapes(self.work)?;
         self.select(&self.query.filter, &self.index.live)
     }
 

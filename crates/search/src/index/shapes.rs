@@ -2,7 +2,7 @@
 //! boxes.
 //!
 //! Two shapes can only touch if their boxes intersect. So the R-tree finds the documents *near* a
-//! query's shape, and only those get the exact test of `shape.rs`. All other documents are disjoint
+//! query's shape, and only those get the exact test of `shape`. All other documents are disjoint
 //! from that shape. The R-tree's structure depends on the order of writes, but the set of near
 //! documents does not.
 //!
@@ -41,7 +41,7 @@ impl Shapes {
     /// Adds the shape of a document that has none.
     pub(super) fn insert(&mut self, id: u32, shape: &Shape) {
         assert!(self.ids.insert(id), "a document has one shape");
-        let bounds = rectangle(shape.bounds);
+        let bounds = rectangle(shape.bounds());
         if self.documents_with(&bounds).next().is_none() {
             self.boxes.insert(bounds);
         }
@@ -53,7 +53,7 @@ impl Shapes {
     /// Removes the shape of a document, if the document has one.
     pub(super) fn remove(&mut self, id: u32) {
         let Some(shape) = self.by_id.remove(&id) else { return };
-        let bounds = rectangle(shape.bounds);
+        let bounds = rectangle(shape.bounds());
         assert!(self.by_box.remove(&(box_key(&bounds), id)), "each shape has a box");
         if self.documents_with(&bounds).next().is_none() {
             self.boxes.remove(&bounds).expect("each box is in the R-tree");
@@ -70,7 +70,8 @@ impl Shapes {
         work: &mut Work,
     ) -> Result<RoaringBitmap> {
         let mut near = Vec::new();
-        for bounds in filter.bounds() {
+        for copy in filter.copies(work)? {
+            let bounds = copy.bounds();
             for found in self.boxes.locate_in_envelope_intersecting(rectangle(bounds).envelope()) {
                 let before = near.len();
                 near.extend(self.documents_with(found));

@@ -12,7 +12,7 @@ use super::parser::{Clause, Parser};
 use crate::definition::Kind;
 use crate::error::{Error, Result, shown};
 use crate::geo::Circle;
-use crate::limits::FIELDS_MAX;
+use crate::limits::{FIELDS_MAX, POLYGON_BYTES_MAX};
 use crate::pattern::Pattern;
 use crate::shape::{Relation, ShapeFilter};
 use crate::text::{folded, unescaped, unescaped_parameter};
@@ -129,21 +129,20 @@ impl Parser<'_> {
 
     /// Reads the rest of `@name:[RELATION $shape]`.
     fn shapes(&mut self, name: &[u8], relation: Relation) -> Result<Filter> {
-        let text = self.parameter()?;
+        let text = self.uncounted_parameter()?;
+        // Each clause copies its shape.
+        self.shape_bytes += text.len();
+        if self.shape_bytes > POLYGON_BYTES_MAX {
+            return Err(Error::too_many("bytes in the polygons", POLYGON_BYTES_MAX));
+        }
         self.cursor.expect("]")?;
         let field = self.schema.position(name).ok_or_else(|| unknown_field(name, "GEOSHAPE"))?;
         let Kind::Shape { surface } = self.schema.fields[field].kind else {
             return Err(unknown_field(name, "GEOSHAPE"));
         };
-        let cause = match ShapeFilter::parse(relation, text, surface, &mut self.shapes_work) {
-            Ok(filter) => return Ok(Filter::Shapes { field, filter }),
-            // The limit is that on the shapes of a query, which no `TIMEOUT` raises.
-            Err(Error::OutOfWork(_)) => {
-                Error::InvalidShape("too many vertices; simplify the shape")
-            }
-            Err(cause) => cause,
-        };
-        Err(Error::QueryShape(Box::new(cause)))
+        let filter = Arc::new(ShapeFilter::new(relation, text, surface));
+        self.query.shapes.push(filter.clone());
+        Ok(Filter::Shapes { field, filter })
     }
 
     /// Reads an argument that may be a parameter with a sign, such as `-$low`.

@@ -40,11 +40,18 @@ pub(crate) struct Query {
     /// All terms in the order of the text, also those under a negation.
     pub(crate) terms: Vec<Term>,
     pub(crate) probes: Vec<QueryVector>,
+    /// All clauses on shapes.
+    pub(crate) shapes: Vec<Arc<ShapeFilter>>,
     /// The `KNN` clause, which applies after the filter.
     pub(crate) nearest: Option<Nearest>,
 }
 
 impl Query {
+    /// Parses the query's shapes, so that an invalid one fails even a search that tests no shape.
+    pub(crate) fn parse_shapes(&self, work: &mut Work) -> Result<()> {
+        self.shapes.iter().try_for_each(|filter| filter.copies(work).map(drop))
+    }
+
     /// Whether a term has a weight, so that BM25 or TF-IDF can give a score above 0.
     pub(crate) fn has_weights(&self) -> bool {
         self.terms.iter().any(|term| term.weight > 0.0)
@@ -87,7 +94,7 @@ pub(crate) enum Filter {
     /// The document has a geo point in the circle.
     Circle { field: usize, circle: Circle },
     /// The document's shape has a relation to that of the query.
-    Shapes { field: usize, filter: ShapeFilter },
+    Shapes { field: usize, filter: Arc<ShapeFilter> },
     /// The document is within the radius of this probe.
     VectorRange(usize),
     /// `ismissing`: the document lacks the field, which has `INDEXMISSING`.

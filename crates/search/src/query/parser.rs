@@ -23,10 +23,9 @@ use std::sync::Arc;
 use super::{Cursor, Filter, Options, Query};
 use crate::definition::{Kind, Schema};
 use crate::error::{Error, Result, shown};
-use crate::limits::{CLAUSES_MAX, QUERY_BYTES_MAX, QUERY_SHAPES_WORK_MAX};
+use crate::limits::{CLAUSES_MAX, QUERY_BYTES_MAX};
 use crate::text::is_word_byte;
 use crate::words::{bad_arguments, count, keyword, magnitude};
-use crate::work::Work;
 
 /// A parsed clause. `None` stands for stop words, which the operators around them ignore.
 pub(super) type Clause = Result<Option<Filter>>;
@@ -42,8 +41,8 @@ pub(super) struct Parser<'a> {
     pub(super) scope: Arc<[usize]>,
     /// The text fields that `INFIELDS` allows, in ascending order.
     pub(super) allowed: Arc<[usize]>,
-    /// The work of validating the query's shapes.
-    pub(super) shapes_work: Work,
+    /// The size of the shapes that were used so far.
+    pub(super) shape_bytes: usize,
     /// The number of clauses so far.
     clauses: usize,
     /// The size of the query with the parameters and synonyms that were used so far.
@@ -62,10 +61,11 @@ impl Query {
             query: Self::default(),
             scope: text_fields.clone(),
             allowed: text_fields,
-            shapes_work: Work::up_to(QUERY_SHAPES_WORK_MAX),
+            shape_bytes: 0,
             clauses: 0,
-            bytes: text.len(),
+            bytes: 0,
         };
+        parser.count_bytes(text.len())?;
         if !options.in_fields.is_empty() {
             // As in Redis, `INFIELDS` may name fields that the index lacks, in every dialect.
             parser.allowed = parser.known_text_fields(options.in_fields)?;
@@ -263,16 +263,20 @@ impl<'a> Parser<'a> {
 
     /// Reads `$name`, and returns the parameter's value, which is never parsed as a query.
     pub(super) fn parameter(&mut self) -> Result<&'a [u8]> {
+        let value = self.uncounted_parameter()?;
+        self.count_bytes(value.len())?;
+        Ok(value)
+    }
+
+    /// Like [`Self::parameter`], but the caller must limit the size of the value.
+    pub(super) fn uncounted_parameter(&mut self) -> Result<&'a [u8]> {
         if self.is_dialect_1() {
             return Err(self.cursor.expected("DIALECT 2, which parameters need"));
         }
         self.cursor.expect("$")?;
         let name = self.cursor.word()?;
-        let Some(&value) = self.options.parameters.get(name.as_slice()) else {
-            return Err(Error::UnknownParameter(shown(&name)));
-        };
-        self.count_bytes(value.len())?;
-        Ok(value)
+        let value = self.options.parameters.get(name.as_slice()).copied();
+        value.ok_or_else(|| Error::UnknownParameter(shown(&name)))
     }
 
     /// Counts bytes that the query takes from elsewhere, and may take many times.

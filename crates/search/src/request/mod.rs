@@ -38,10 +38,11 @@ use crate::definition::{Definition, Kind, Schema};
 use crate::error::{Error, Result, shown};
 use crate::highlight::Highlights;
 use crate::info::Summary;
-use crate::limits::{QUERY_BYTES_MAX, ROWS_MAX, WORK_MAX, WORK_PER_MS};
+use crate::limits::{POLYGON_BYTES_MAX, QUERY_BYTES_MAX, ROWS_MAX, WORK_MAX, WORK_PER_MS};
 use crate::part::Reader;
 use crate::query::Query;
 use crate::score::Scorer;
+use crate::shape::is_polygon;
 use crate::text::{is_word_byte, unescaped};
 use crate::words::{Words, unknown_argument};
 use crate::work::Work;
@@ -91,9 +92,7 @@ pub(crate) enum Action {
 impl Request {
     /// Parses the words after the command's name. The first word is the name of the index.
     pub fn parse(verb: Verb, definition: &Definition, words: &[&[u8]]) -> Result<Self> {
-        if words.iter().map(|word| word.len() + 1).sum::<usize>() > QUERY_BYTES_MAX {
-            return Err(Error::too_many("bytes in the search", QUERY_BYTES_MAX));
-        }
+        check_size(words)?;
         let schema = &definition.schema;
         let mut words = Words(words);
         let name = words.value("the index")?;
@@ -331,6 +330,21 @@ impl Search {
         }
         Ok(())
     }
+}
+
+/// Refuses arguments that are too long. Polygons have a limit of their own, since a query's parser
+/// does not read them.
+fn check_size(words: &[&[u8]]) -> Result<()> {
+    let bytes_of = |polygons: bool| -> usize {
+        words.iter().filter(|word| is_polygon(word) == polygons).map(|word| word.len() + 1).sum()
+    };
+    if bytes_of(false) > QUERY_BYTES_MAX {
+        return Err(Error::too_many("bytes in the search", QUERY_BYTES_MAX));
+    }
+    if bytes_of(true) > POLYGON_BYTES_MAX {
+        return Err(Error::too_many("bytes in the polygons", POLYGON_BYTES_MAX));
+    }
+    Ok(())
 }
 
 /// Whether the arguments have all words of one of the `names`, with or without escapes. A false hit

@@ -7,6 +7,7 @@ mod aggregations;
 mod costs;
 mod edges;
 mod generate;
+mod large;
 mod pages;
 mod properties;
 mod scripts;

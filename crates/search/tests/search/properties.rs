@@ -170,12 +170,10 @@ fn removing_all_keys_in_steps_frees_all_bytes() {
     for seed in seeds(8) {
         let mut index = Generator::new(seed).cluster(1).shards.remove(0);
         let empty = Index::new(index.definition().clone(), 0).bytes();
-        for kept in ["a:", "none"] {
-            assert!(index.bytes() > empty + 100 * index.len());
-            let mut cursor = Some(0);
-            while let Some(from) = cursor {
-                cursor = index.retain(from, 0, &mut |key| key.starts_with(kept.as_bytes()));
-            }
+        assert!(index.bytes() > empty + 100 * index.len());
+        let mut cursor = Some(0);
+        while let Some(from) = cursor {
+            cursor = index.free(from, 0);
         }
         assert_eq!((index.len(), index.bytes()), (0, empty));
     }

@@ -179,6 +179,20 @@ fn info_waits_for_the_build_after_too_many_dirty_keys() {
 }
 
 #[test]
+fn costly_document_enters_its_index_when_the_level_rises_to_6() {
+    let host = &mut Host::knowing(5);
+    ask(host, "FT.CREATE i SCHEMA s GEOSHAPE FLAT");
+    // Release 0.5.0 counts work for each pair of edges.
+    let vertices: Vec<_> = (0..15_000_u64).map(|x| format!("{x} {}", x * x)).collect();
+    host.ask_args(&["HSET", "large", "s", &format!("POLYGON(({}))", vertices.join(","))]);
+    let search = "FT.SEARCH i * NOCONTENT";
+    assert_eq!(ask(host, search), ":1 :0");
+    host.node.cx.level = 6;
+    after_ms(host, 1);
+    assert_eq!(ask(host, search), ":1 large");
+}
+
+#[test]
 fn synonyms_apply_at_once_without_a_build_and_end_with_their_index() {
     let host = &mut slow_host(2);
     let create = "FT.CREATE pets PREFIX 1 pet: SCHEMA name TEXT";
