@@ -101,11 +101,6 @@ pub(crate) const SOURCE_BYTES_MAX: usize = 256 << 20;
 /// The command fails, as in Redis, whose table may have 512 MiB at 4 bytes per cell.
 pub(crate) const LCS_CELLS_MAX: usize = 512 << 18;
 
-/// Entries that one `XREADGROUP` delivers from a stream.
-///
-/// The next call delivers the rest. A delivery costs as much as 16 reads.
-pub(crate) const DELIVERED_MAX: usize = 62_500;
-
 /// Strings and JSON documents that a cross-shard transaction changes in one shard.
 ///
 /// The transaction fails and changes nothing. The shard copies the strings to compute the replies
@@ -218,9 +213,6 @@ const _: () = assert!(PUBLISHED_BYTES_MAX <= MAX_REPLY_BYTES);
 
 // A command that is cheap enough for the event loop is allowed at every feature level.
 const _: () = assert!(SHORT_ELEMENTS_MAX <= SMALL_WORK_MAX && SMALL_WORK_MAX < WORK_MAX);
-
-// The deliveries from one stream are allowed at every feature level.
-const _: () = assert!(16 * DELIVERED_MAX <= SMALL_WORK_MAX);
 
 // No script that ran before an upgrade reaches the limit afterwards.
 const _: () =

@@ -233,6 +233,10 @@ gates! {
     ExactStreamEffects = 6,
     /// A node stores its seeds and their epoch, which keep a cluster apart from its clones.
     StoredSeeds = 6,
+    /// A generated stream id has the time of day, also while the shard's clock is ahead of it.
+    WallClockIds = 6,
+    /// A logged command that reads or claims stream entries returns all of them, or fails.
+    WholeStreamReplies = 6,
 }
 
 impl Gate {

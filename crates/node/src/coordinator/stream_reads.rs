@@ -126,6 +126,66 @@ mod tests {
         }
     }
 
+    /// The number of entries in the replies to these lines.
+    fn entries_in(host: &mut Host, lines: &str) -> usize {
+        answer(host, lines).matches("\r\nfield\r\n").count()
+    }
+
+    /// Adds an entry of 1 MiB to the stream `a`, which has the group `g`.
+    fn add_long_entry(host: &mut Host) {
+        answer(host, "XGROUP CREATE a g 0 MKSTREAM");
+        host.ask_args(&["XADD", "a", "1", "field", &"x".repeat(1 << 20)]);
+        answer(host, "PING");
+    }
+
+    /// The words after `STREAMS` that read the stream `a` from its start, this many times.
+    fn repeated(times: usize) -> String {
+        format!("{}{}", "a ".repeat(times), "0 ".repeat(times))
+    }
+
+    #[test]
+    fn long_replies_have_all_entries() {
+        let mut host = host(2);
+        add_long_entry(&mut host);
+        answer(&mut host, "XREADGROUP GROUP g x STREAMS a >");
+        let streams = repeated(40);
+        for lines in [
+            format!("XREAD STREAMS {streams}"),
+            format!("XREAD STREAMS b c {streams} 0 0"),
+            format!("MULTI\nDEL {{a}}other\nXREAD STREAMS {streams}\nEXEC"),
+            format!("XREADGROUP GROUP g x STREAMS {streams}"),
+            format!("XCLAIM a g y 0 {}", "1 ".repeat(40)),
+        ] {
+            assert_eq!(entries_in(&mut host, &lines), 40, "{lines}");
+        }
+    }
+
+    #[test]
+    fn reply_above_the_limit_is_an_error_and_delivers_nothing() {
+        let mut host = host(1);
+        add_long_entry(&mut host);
+        answer(&mut host, "XREADGROUP GROUP g x STREAMS a >");
+        for line in [
+            format!("XREADGROUP GROUP g x STREAMS {}", repeated(161)),
+            format!("XCLAIM a g y 0 {}", "1 ".repeat(161)),
+        ] {
+            let reply = answer(&mut host, &line);
+            assert!(reply.starts_with("-ERR the reply would be longer than 160 MiB"));
+            let pending = answer(&mut host, "XPENDING a g - + 1 x");
+            assert!(pending.ends_with(":1\r\n"), "one delivery: {pending}");
+        }
+    }
+
+    #[test]
+    fn level_5_cuts_only_logged_replies() {
+        let mut host = Host::knowing(5);
+        add_long_entry(&mut host);
+        answer(&mut host, "XREADGROUP GROUP g x STREAMS a >");
+        let streams = repeated(40);
+        assert_eq!(entries_in(&mut host, &format!("XREAD STREAMS {streams}")), 40);
+        assert_eq!(entries_in(&mut host, &format!("XREADGROUP GROUP g x STREAMS {streams}")), 32);
+    }
+
     #[test]
     fn a_read_does_not_move_whole_streams() {
         let mut host = host(2);

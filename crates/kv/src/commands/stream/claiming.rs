@@ -5,26 +5,27 @@
 //! an entry that is no longer in the stream removes it from the pending entries.
 //!
 //! Every replica runs these writes from its log, and idle times count on the shard's replicated
-//! clock. All errors precede the edit. A claim can't fail for a long reply, since it has changed
-//! the group by then. Instead it stops at half of [`MAX_REPLY_BYTES`], and an entry is transferred
-//! only if the reply has it.
+//! clock. All errors precede the edit. So a claim measures its reply first, and an entry is
+//! transferred only if the reply has it. Below feature level 6, a long reply ends early instead.
 
 use super::ids::{first_of_interval, strict_id};
-use super::reading::{DELIVERY_ELEMENTS, List, write_entry};
+use super::reading::{DELIVERY_ELEMENTS, List, ReplySize, delivered_bytes_max, write_entry};
 use super::{delivered_again, no_group};
 use crate::args::Args;
 use crate::execute::number::{at_least, integer};
 use crate::execute::options::Keyword;
-use crate::execute::{Failure, Lookup, MAX_REPLY_BYTES, WriteCall, check_scan, record_scan};
+use crate::execute::{Failure, Lookup, WriteCall, check_scan, record_scan};
+use crate::level::is_gate_open;
 use crate::parse::{parse_i64, until_nul};
 use crate::values::stream::{Delivery, Entries, Group, StreamId};
 use crate::values::{StreamEdit, StreamTree};
 use flotilla_resp::encode;
+use flotilla_shard::Gate;
 
 /// Number of pending entries that `XAUTOCLAIM` examines per entry that it may claim.
 const TRIES_PER_ENTRY: usize = 10;
 
-/// Maximum number of pending entries that one `XAUTOCLAIM` examines; the next call continues.
+/// Maximum number of pending entries that one `XAUTOCLAIM` examines below feature level 6.
 pub(super) const TRIES_MAX: usize = 100_000;
 
 /// The largest count of `XAUTOCLAIM`. Redis divides by the 16 bytes of an id.
@@ -69,6 +70,31 @@ impl Claim<'_> {
         group.note_consumer(self.consumer, self.now_ms, active_ms)
     }
 
+    /// Whether the options allow the claim of an entry with this last delivery.
+    fn allows(&self, before: Option<Delivery>) -> bool {
+        // A released entry has no delivery time, and is always idle enough.
+        let is_idle = |delivery: Delivery| {
+            let is_old = |at_ms| self.now_ms as i64 - at_ms as i64 >= self.min_idle_ms;
+            self.min_idle_ms <= 0 || delivery.delivered_ms().is_none_or(is_old)
+        };
+        // A pending entry must be idle long enough. Any other entry needs `FORCE`.
+        before.map_or(self.is_forced, is_idle)
+    }
+
+    /// Fails if the reply would be too long for a claim of up to `count` of these entries.
+    fn check_reply(
+        &self,
+        (entries, group): (&Entries, &Group),
+        ids: &[StreamId],
+        count: usize,
+    ) -> Result<(), Failure> {
+        if self.has_ids_only || !is_gate_open(Gate::WholeStreamReplies) {
+            return Ok(());
+        }
+        let claimed = ids.iter().copied().filter(|id| self.allows(group.delivery(*id)));
+        ReplySize::default().add_existing(entries, claimed.take(count))
+    }
+
     /// Transfers an entry to the consumer with this number, if the options allow it, and adds the
     /// entry to `list`.
     fn claim(
@@ -85,13 +111,7 @@ impl Claim<'_> {
             let was_pending = group.acknowledge(id);
             return if was_pending { Claimed::Gone } else { Claimed::No };
         };
-        // A released entry has no delivery time, and is always idle enough.
-        let is_idle = |delivery: Delivery| {
-            let is_old = |at_ms| self.now_ms as i64 - at_ms as i64 >= self.min_idle_ms;
-            self.min_idle_ms <= 0 || delivery.delivered_ms().is_none_or(is_old)
-        };
-        // A pending entry must be idle long enough. Any other entry needs `FORCE`.
-        if !before.map_or(self.is_forced, is_idle) {
+        if !self.allows(before) {
             return Claimed::No;
         }
         // The reply comes first: an entry that does not fit must keep its owner.
@@ -122,14 +142,22 @@ impl Claim<'_> {
     }
 }
 
+/// The entries of a stream and one of its groups; an error if either is missing.
+fn entries_and_group<'a>(
+    call: &'a WriteCall<'_>,
+    key: &[u8],
+    name: &[u8],
+) -> Result<(&'a Entries, &'a Group), Failure> {
+    let found = call.stream(key)?.and_then(|it| Some((it.entries(), it.group(name)?)));
+    found.ok_or_else(|| no_group(key, name, ""))
+}
+
 /// `XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds]
 /// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]`
 pub(crate) fn xclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     let name = call.arg(2);
-    if call.stream(key)?.and_then(|stream| stream.group(name)).is_none() {
-        return Err(no_group(key, name, ""));
-    }
+    let found = entries_and_group(call, key, name)?;
     let wrong = Failure::Text(b"ERR Invalid min-idle-time argument for XCLAIM");
     let min_idle_ms = parse_i64(call.arg(4)).ok_or(wrong)?;
     // The options begin at the first argument that is no id.
@@ -146,7 +174,8 @@ pub(crate) fn xclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
         level: call.level(),
     };
     let last_id = claim.parse_options(call, 5 + ids.len())?;
-    let mut list = List::new(MAX_REPLY_BYTES / 2);
+    claim.check_reply(found, &ids, ids.len())?;
+    let mut list = List::new(delivered_bytes_max());
     call.edit(key, |stream: &mut StreamEdit| {
         stream.change_group(name, |entries, group| {
             group.last_id = group.last_id.max(last_id);
@@ -232,7 +261,7 @@ impl AutoClaim {
 
     /// The most pending entries that the command examines.
     fn tries_max(self, group: &Group) -> usize {
-        self.count.saturating_mul(TRIES_PER_ENTRY).min(TRIES_MAX).min(group.pending_len())
+        self.count.saturating_mul(TRIES_PER_ENTRY).min(group.pending_len())
     }
 }
 
@@ -251,10 +280,11 @@ pub(crate) fn xautoclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
     let key = call.arg(1);
     let name = call.arg(2);
     let now_ms = call.scope.now_ms;
-    let Some(group) = call.stream(key)?.and_then(|stream| stream.group(name)) else {
-        return Err(no_group(key, name, ""));
-    };
-    let tries = options.tries_max(group);
+    let (entries, group) = entries_and_group(call, key, name)?;
+    let mut tries = options.tries_max(group);
+    if !is_gate_open(Gate::WholeStreamReplies) {
+        tries = tries.min(TRIES_MAX);
+    }
     check_scan(tries * DELIVERY_ELEMENTS)?;
     let claim = Claim {
         consumer: call.arg(3),
@@ -266,15 +296,16 @@ pub(crate) fn xautoclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
         now_ms,
         level: call.level(),
     };
-    let mut claimed = List::new(MAX_REPLY_BYTES / 2);
+    // One more id than may be tried, since that id becomes the cursor.
+    let tried: Vec<_> = group.pending(start).take(tries + 1).map(|(id, _)| id).collect();
+    claim.check_reply((entries, group), &tried[..tries.min(tried.len())], options.count)?;
+    let mut claimed = List::new(delivered_bytes_max());
     let mut gone = List::new(usize::MAX);
     // The cursor for the next call; 0-0 means that all pending entries were examined.
     let mut next = StreamId::ZERO;
     call.edit(key, |stream: &mut StreamEdit| {
         stream.change_group(name, |entries, group| {
             let number = claim.begin(group);
-            // One more id than may be tried, since that id becomes the cursor.
-            let tried: Vec<_> = group.pending(start).take(tries + 1).map(|(id, _)| id).collect();
             let mut left = options.count;
             for (number_of_try, &id) in tried.iter().enumerate() {
                 if number_of_try == tries || left == 0 {
@@ -308,9 +339,7 @@ pub(crate) fn xautoclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
 pub(crate) fn xnack(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     let name = call.arg(2);
-    if call.stream(key)?.and_then(|stream| stream.group(name)).is_none() {
-        return Err(no_group(key, name, ""));
-    }
+    entries_and_group(call, key, name)?;
     // The delivery count after the release: `SILENT` takes the last delivery back, and `FATAL`
     // marks the entry as failed for good.
     let count_after: fn(u64) -> u64 = match Keyword::of(call.arg(3)).as_slice() {

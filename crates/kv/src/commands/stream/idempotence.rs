@@ -6,15 +6,15 @@
 //! records per producer. An `XADD` with a recorded message adds nothing, and replies with the
 //! earlier entry's id (`mod.rs`). `values/stream/idempotence.rs` stores the records.
 //!
-//! The records are replicated state. They expire by the time in their entry's id and by the shard's
-//! replicated clock, and the hash of the fields must never change.
+//! The records are replicated state. They expire by the time in their entry's id and by the time of
+//! day of the log entries, and the hash of the fields must never change.
 
 use flotilla_resp::encode;
 use flotilla_shard::Gate;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::NO_SUCH_KEY;
-use super::ids::strict_id;
+use super::ids::{id_time_ms, strict_id};
 use crate::args::ArgsIter;
 use crate::execute::number::integer;
 use crate::execute::{Failure, Lookup, WriteCall};
@@ -85,15 +85,27 @@ fn hash_of((name, value): (&[u8], &[u8])) -> u128 {
     hasher.digest128()
 }
 
-/// The time by which older records expire when the entry `id` is added. A *replay* applies the
-/// commands that a Redis has logged, perhaps long ago. The shard's clock is then far ahead of all
-/// ids, and would expire every record. So the id's time counts there.
+/// The id of the entry that a message has added, unless its record has expired. A *replay* applies
+/// the commands that a Redis has logged, and finds none: Redis has taken these messages for new.
+pub(super) fn find(
+    call: &WriteCall<'_>,
+    stream: &StreamTree,
+    message: Message<'_>,
+) -> Option<StreamId> {
+    if call.state.context.is_replay {
+        return None;
+    }
+    stream.idempotence()?.find(message, id_time_ms(call))
+}
+
+/// The time by which older records expire when the entry `id` is added. The commands of a replay
+/// may be old, and the present would expire every record. So the id's time counts there.
 pub(super) fn clock_for(call: &WriteCall<'_>, id: StreamId) -> u64 {
+    let wall_ms = id_time_ms(call);
     if !call.state.context.is_replay {
-        return call.scope.now_ms;
+        return wall_ms;
     }
     // An id in the future must not expire the records that are still live.
-    let wall_ms = call.scope.now_ms.saturating_sub(call.state.keyspace.ahead_ms);
     id.ms.min(wall_ms)
 }
 
@@ -184,11 +196,10 @@ pub(crate) fn xcfgset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
 pub(crate) fn xidmprecord(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     let id = strict_id(call.arg(4))?;
-    let now_ms = call.scope.now_ms;
     let message = message_of(call.arg(2), call.arg(3))?;
     let stream = call.stream(key)?.ok_or(NO_SUCH_KEY)?;
     stream.entries().get(id).ok_or(Failure::Text(b"ERR No such message in stream"))?;
-    match stream.idempotence().and_then(|it| it.find(message, now_ms)) {
+    match find(call, stream, message) {
         None => {
             let now_ms = clock_for(call, id);
             call.edit(key, |stream: &mut StreamEdit| record(stream, message, id, now_ms))?;

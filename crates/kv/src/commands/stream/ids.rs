@@ -7,7 +7,10 @@
 //!
 //! Invariant: a new id is above the stream's last id, even if the clock is behind that id.
 
-use crate::execute::Failure;
+use flotilla_shard::Gate;
+
+use crate::execute::{Failure, Lookup};
+use crate::level::is_gate_open;
 use crate::parse::{parse_i64, until_nul};
 use crate::values::stream::StreamId;
 
@@ -30,7 +33,7 @@ pub(super) enum NewId {
 
 impl NewId {
     /// The id for a new entry after `last`; `None` if the requested id is not above `last`, or no
-    /// id is left. `now_ms` is the shard's replicated clock.
+    /// id is left. `now_ms` comes from [`id_time_ms`].
     pub(super) fn after(self, last: StreamId, now_ms: u64) -> Option<StreamId> {
         match self {
             Self::Next if now_ms > last.ms => Some(StreamId { ms: now_ms, seq: 0 }),
@@ -51,6 +54,15 @@ impl NewId {
             _ => strict_id(text).map(Self::Whole),
         }
     }
+}
+
+/// The present, as the time in an id. Clients compare ids with their own clocks, so this is the
+/// time of day. The shard's clock stays ahead of that after wall clocks were set back (P9).
+pub(super) fn id_time_ms(call: &impl Lookup) -> u64 {
+    if !is_gate_open(Gate::WallClockIds) {
+        return call.now_ms();
+    }
+    call.now_ms().saturating_sub(call.keyspace().ahead_ms)
 }
 
 /// Parses an id whose sequence part defaults to `missing_seq`.

@@ -9,6 +9,7 @@
 //! shard's clock.
 
 use super::group::no_such_group;
+use super::ids::id_time_ms;
 use super::reading::{List, write_entries, write_entry};
 use super::trimming::BLOCK;
 use super::{NO_SUCH_KEY, count_of};
@@ -26,7 +27,7 @@ pub(crate) fn stream(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
     let stream = call.stream(call.arg(2))?.ok_or(NO_SUCH_KEY)?;
     let count = full_count(call)?;
     let entries = stream.entries();
-    let of_producers = stream.idempotence().map(|it| producer_fields(it, call.scope.now_ms));
+    let of_producers = stream.idempotence().map(|it| producer_fields(it, id_time_ms(call)));
     let more = of_producers.map_or(0, |fields| fields.len());
     // After the 7 fields of the head come `entries` and `groups` with `FULL`, or else `groups`,
     // `first-entry` and `last-entry`.

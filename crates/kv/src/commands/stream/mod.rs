@@ -5,8 +5,8 @@
 //! Shards call these functions through the rows in `table.rs`. Every replica runs a write from its
 //! log, so a result may depend only on the arguments and on replicated state. The caller has
 //! checked the arity. A function that fails has changed nothing, and the caller replaces its partly
-//! written reply with the error. A generated id has the time of the shard's replicated clock, and
-//! is above the stream's last id.
+//! written reply with the error. A generated id has the time of day of its log entry, and is above
+//! the stream's last id.
 //!
 //! A *replay* applies the commands of a Redis, from its append-only file or its replication stream.
 //! Redis rewrites commands for these, so a replay accepts some forms that a client may not send.
@@ -37,7 +37,7 @@ use crate::values::{StreamEdit, StreamTree};
 use deleting::References;
 use flotilla_resp::encode;
 use flotilla_shard::{FEATURE_LEVEL, Gate};
-use ids::{NewId, strict_id};
+use ids::{NewId, id_time_ms, strict_id};
 use trimming::AddOrTrimOptions;
 pub use trimming::with_trimming_block;
 
@@ -72,12 +72,11 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         encode::null(out);
         return Ok(());
     }
-    let now_ms = call.scope.now_ms;
     let mut digest = [0; 16];
     let pairs = fields.clone().step_by(2).zip(fields.clone().skip(1).step_by(2));
     let message = trimming.producer.map(|producer| producer.message(pairs.clone(), &mut digest));
     // The producer has sent this message before. Nothing is added or trimmed.
-    if let Some(id) = message.and_then(|message| stream?.idempotence()?.find(message, now_ms)) {
+    if let Some(id) = message.and_then(|message| idempotence::find(call, stream?, message)) {
         call.edit(key, |stream: &mut StreamEdit| {
             stream.change_idempotence(|it| it.duplicates = it.duplicates.wrapping_add(1));
         })?;
@@ -89,7 +88,7 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     if last_id == StreamId::MAX {
         return Err(NO_MORE_IDS);
     }
-    let id = new_id.after(last_id, now_ms).ok_or(LOW_ID)?;
+    let id = new_id.after(last_id, id_time_ms(call)).ok_or(LOW_ID)?;
     let old_len = stream.map_or(0, |stream| stream.entries().len());
     if let Some(stream) = stream {
         check_work(trimming.work(stream))?;

@@ -10,8 +10,9 @@
 //!
 //! # Invariants
 //! - `XREADGROUP` checks all its keys and ids before it changes the first stream.
-//! - An entry is delivered only if the reply has it. So a long reply of `XREAD` or `XREADGROUP` is
-//!   no error: it ends early, at half of [`MAX_REPLY_BYTES`], and the next call gets the rest.
+//! - An entry is delivered only if the reply has it. So `XREADGROUP` measures its reply first, and
+//!   fails without a change if the reply would be too long. Below feature level 6, the reply of a
+//!   logged command ends early instead, at [`CUT_REPLY_BYTES`].
 
 use super::claiming::TRIES_MAX;
 use super::ids::{first_of_interval, last_of_interval, strict_id};
@@ -21,17 +22,23 @@ use crate::command::{Readiness, Role, entry_of};
 use crate::execute::options::Keyword;
 use crate::execute::{
     Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, check_lowered_limit, check_scan,
-    check_work, null_array, record_scan, record_work, reply_max, timeout,
+    check_work, full_reply_max, null_array, record_scan, record_work, reply_max, timeout,
 };
-use crate::limits::DELIVERED_MAX;
+use crate::level::is_gate_open;
 use crate::parse::parse_i64;
 use crate::values::stream::{Delivery, Entries, Fields, Group, ReadCounter, StreamId, stream_of};
 use crate::values::{StreamEdit, StreamTree, Value};
 use flotilla_resp::encode;
 use flotilla_shard::Gate;
 
-/// The reply of `XREAD` is full after about this many of the shortest entries.
-const ENTRIES_OF_A_REPLY_MAX: usize = 1_000_000;
+/// Below feature level 6, a logged reply with entries ends at this size.
+const CUT_REPLY_BYTES: usize = MAX_REPLY_BYTES / 2;
+
+/// A reply of that size has about this many of the shortest entries.
+const CUT_REPLY_ENTRIES: usize = 1_000_000;
+
+/// Below feature level 6, `XREADGROUP` delivers at most this many entries of a stream.
+const CUT_DELIVERIES: usize = 62_500;
 
 /// Delivering an entry, or trying to claim one, takes as long as examining this many elements.
 pub(super) const DELIVERY_ELEMENTS: usize = 16;
@@ -241,14 +248,36 @@ impl<'a> XreadArgs<'a> {
     fn new_max(self, entries: &Entries, group: &Group) -> usize {
         let new = entries.len() - entries.position_after(group.last_id);
         let claimable = if self.min_idle_ms.is_some() { group.pending_len() } else { 0 };
-        (new + claimable).min(self.count).min(DELIVERED_MAX)
+        (new + claimable).min(self.count)
     }
 
     /// The same for any other id, which asks for the consumer's pending entries.
     fn redelivered_max(self, group: &Group) -> usize {
         let consumer = self.group.and_then(|(_, name)| group.consumer(name));
         let owned = consumer.map_or(0, |it| group.owned_len(it.number));
-        owned.min(self.count).min(DELIVERED_MAX)
+        owned.min(self.count)
+    }
+
+    /// Counts the reply that an `XREADGROUP` would give for one stream, after the id `start`.
+    fn measure(
+        self,
+        (entries, group): (&Entries, &Group),
+        start: StreamId,
+        now_ms: u64,
+        size: &mut ReplySize,
+    ) -> Result<(), Failure> {
+        if let Some(first) = start.next() {
+            let consumer = self.group.and_then(|(_, name)| group.consumer(name));
+            let owned = consumer.into_iter().flat_map(|it| group.owned(it.number, first));
+            return size.add_existing(entries, owned.take(self.count).map(|(id, _)| id));
+        }
+        let mut claimed = Vec::new();
+        if let Some(min_idle_ms) = self.min_idle_ms {
+            claimed = idle_ids((entries, group), min_idle_ms, now_ms, self.count);
+        }
+        let new = entries.from(entries.position_after(group.last_id));
+        new.take(self.count - claimed.len()).try_for_each(|(id, fields)| size.add(id, fields))?;
+        size.add_existing(entries, claimed.into_iter())
     }
 }
 
@@ -349,18 +378,35 @@ fn xreadgroup_work(parsed: XreadArgs<'_>, stream: &StreamTree, id: &[u8]) -> Opt
 }
 
 /// The pending entries that have been idle long enough and are still in the stream, the idlest
-/// first, each with its idle time. `None` if the group has no index by time.
+/// first, each with its idle time. `None` if the group has no index by time. The search covers the
+/// `wanted` number of pending entries, and at least [`TRIES_MAX`].
 fn claimable<'a>(
     (entries, group): (&'a Entries, &'a Group),
     min_idle_ms: u64,
     now_ms: u64,
+    wanted: usize,
 ) -> Option<impl Iterator<Item = (StreamId, Delivery, u64)>> {
     let with_idle_time = move |(id, delivery): (StreamId, Delivery)| {
         let idle_ms = now_ms.saturating_sub(delivery.delivered_ms().unwrap_or(0));
         (idle_ms >= min_idle_ms).then_some((id, delivery, idle_ms))
     };
-    let idle = group.by_idleness()?.take(TRIES_MAX).map_while(with_idle_time);
+    let idle = group.by_idleness()?.take(wanted.max(TRIES_MAX)).map_while(with_idle_time);
     Some(idle.filter(|(id, ..)| entries.get(*id).is_some()))
+}
+
+/// The first `count` ids of [`claimable`], also for a group that has no index by time yet.
+fn idle_ids(
+    (entries, group): (&Entries, &Group),
+    min_idle_ms: u64,
+    now_ms: u64,
+    count: usize,
+) -> Vec<StreamId> {
+    if let Some(idle) = claimable((entries, group), min_idle_ms, now_ms, count) {
+        return idle.take(count).map(|(id, ..)| id).collect();
+    }
+    let mut indexed = group.clone();
+    indexed.index_by_time();
+    idle_ids((entries, &indexed), min_idle_ms, now_ms, count)
 }
 
 /// Whether a key with this value can serve a client that is blocked on a stream read, and how many
@@ -399,7 +445,7 @@ pub(crate) fn readiness(
             let new = entries.len() - entries.position_after(group.last_id);
             // Without the index, an attempt must build the index and find out.
             let may_claim = parsed.min_idle_ms.is_some_and(|min_idle_ms| {
-                let idle = claimable((entries, group), min_idle_ms, now_ms);
+                let idle = claimable((entries, group), min_idle_ms, now_ms, 1);
                 idle.map_or(group.pending_len() > 0, |mut idle| idle.next().is_some())
             });
             match new + usize::from(may_claim) {
@@ -423,7 +469,8 @@ pub(crate) fn xread(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
         starts.push(start_of(entries, id)?);
     }
     let mut total = 0;
-    let mut reply = Reply::new(call.args);
+    let is_whole = !call.is_logged || is_gate_open(Gate::WholeStreamReplies);
+    let mut reply = Reply::new(call.args, if is_whole { reply_max() } else { CUT_REPLY_BYTES });
     for ((key, ..), start) in parsed.streams().zip(starts) {
         let Some(stream) = call.stream(key)? else { continue };
         let entries = stream.entries();
@@ -434,13 +481,16 @@ pub(crate) fn xread(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
                 let count = parsed.count.min(entries.len() - position);
                 total += count;
                 check_lowered_limit(total)?;
-                record_work(count.min(ENTRIES_OF_A_REPLY_MAX));
+                record_work(if is_whole { count } else { count.min(CUT_REPLY_ENTRIES) });
             }
             reply.stream(key, |list| {
                 let mut entries = entries.from(position).take(parsed.count);
                 entries.all(|(id, fields)| list.push(|out| write_entry(id, fields, out)));
             });
         }
+    }
+    if is_whole && reply.is_full() {
+        return Err(Failure::ReplyTooLong);
     }
     reply.finish(out);
     Ok(())
@@ -464,8 +514,12 @@ fn start_of(entries: Option<&Entries>, id: &[u8]) -> Result<StreamId, Failure> {
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time]
 /// [NOACK] STREAMS key [key ...] id [id ...]`: one attempt, which never waits.
 pub(crate) fn xreadgroup(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let parsed = XreadArgs::parse(call.args)?;
+    let mut parsed = XreadArgs::parse(call.args)?;
     let (group, consumer) = parsed.group.ok_or(NO_GROUP)?;
+    let is_whole = is_gate_open(Gate::WholeStreamReplies);
+    if !is_whole {
+        parsed.count = parsed.count.min(CUT_DELIVERIES);
+    }
     let mut starts = Vec::new();
     let mut deliveries = 0;
     for (key, _, id) in parsed.streams() {
@@ -492,8 +546,16 @@ pub(crate) fn xreadgroup(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
     }
     check_scan(deliveries * DELIVERY_ELEMENTS)?;
     let now_ms = call.scope.now_ms;
+    if is_whole {
+        let mut size = ReplySize::default();
+        for ((key, ..), start) in parsed.streams().zip(&starts) {
+            let found = call.stream(key)?.and_then(|it| Some((it.entries(), it.group(group)?)));
+            let found = found.expect("the first loop has found each group");
+            parsed.measure(found, *start, now_ms, &mut size)?;
+        }
+    }
     let level = call.level();
-    let mut reply = Reply::new(call.args);
+    let mut reply = Reply::new(call.args, delivered_bytes_max());
     for ((key, ..), start) in parsed.streams().zip(starts) {
         call.edit(key, |stream: &mut StreamEdit| {
             stream.change_group(group, |entries, group| {
@@ -523,7 +585,7 @@ impl Reader<'_> {
     /// group has received yet.
     fn deliver_new(&mut self, key: &[u8], parsed: XreadArgs<'_>, reply: &mut Reply<'_>) {
         let now_ms = self.now_ms;
-        let count = parsed.count.min(DELIVERED_MAX);
+        let count = parsed.count;
         // Even an attempt that finds nothing creates the consumer, and records when it was seen.
         let known = self.group.consumer(self.consumer);
         let active_ms = known.and_then(|consumer| consumer.active_ms);
@@ -531,7 +593,7 @@ impl Reader<'_> {
         let mut claimed = Vec::new();
         if let Some(min_idle_ms) = parsed.min_idle_ms {
             self.group.index_by_time();
-            let idle = claimable((self.entries, self.group), min_idle_ms, now_ms);
+            let idle = claimable((self.entries, self.group), min_idle_ms, now_ms, count);
             claimed.extend(idle.into_iter().flatten().take(count));
         }
         let position = self.entries.position_after(self.group.last_id);
@@ -586,8 +648,7 @@ impl Reader<'_> {
         if reply.is_full() {
             return;
         }
-        let count = parsed.count.min(DELIVERED_MAX);
-        let owned: Vec<_> = self.group.owned(number, first).take(count).collect();
+        let owned: Vec<_> = self.group.owned(number, first).take(parsed.count).collect();
         record_scan(owned.len() * DELIVERY_ELEMENTS);
         let args = parsed.args;
         reply.stream(key, |list| {
@@ -614,26 +675,61 @@ impl Reader<'_> {
     }
 }
 
-/// A reply with entries by stream key: a map, or pairs in RESP2. If the reply is full, the client
-/// must request the rest with another command.
+/// The size at which the reply of a write ends, which delivers or claims entries. From feature
+/// level 6 on, [`ReplySize`] has refused a longer reply before. The spare bytes are for the parts
+/// that the measure leaves out: keys, idle times, and the ids of deleted entries.
+pub(super) fn delivered_bytes_max() -> usize {
+    if is_gate_open(Gate::WholeStreamReplies) { 2 * full_reply_max() } else { CUT_REPLY_BYTES }
+}
+
+/// Measures the entries in the reply of a write, which can't fail once it has changed a group.
+#[derive(Default)]
+pub(super) struct ReplySize {
+    bytes: usize,
+    /// The last entry, as in a reply.
+    entry: Vec<u8>,
+}
+
+impl ReplySize {
+    /// Counts an entry, and fails if the reply is too long.
+    fn add(&mut self, id: StreamId, fields: Fields<'_>) -> Result<(), Failure> {
+        self.entry.clear();
+        write_entry(id, fields, &mut self.entry);
+        self.bytes += self.entry.len();
+        if self.bytes > reply_max() { Err(Failure::ReplyTooLong) } else { Ok(()) }
+    }
+
+    /// Like `add`, for each of these ids that is in the stream.
+    pub(super) fn add_existing(
+        &mut self,
+        entries: &Entries,
+        ids: impl Iterator<Item = StreamId>,
+    ) -> Result<(), Failure> {
+        let mut existing = ids.filter_map(|id| Some((id, entries.get(id)?)));
+        existing.try_for_each(|(id, fields)| self.add(id, fields))
+    }
+}
+
+/// A reply with entries by stream key: a map, or pairs in RESP2. A full reply takes no more.
 struct Reply<'a> {
     args: Args<'a>,
     streams: usize,
     bytes: Vec<u8>,
+    bytes_max: usize,
 }
 
 impl<'a> Reply<'a> {
-    fn new(args: Args<'a>) -> Self {
-        Self { args, streams: 0, bytes: Vec::new() }
+    fn new(args: Args<'a>, bytes_max: usize) -> Self {
+        Self { args, streams: 0, bytes: Vec::new(), bytes_max }
     }
 
     fn is_full(&self) -> bool {
-        self.bytes.len() > MAX_REPLY_BYTES / 2
+        self.bytes.len() > self.bytes_max
     }
 
     /// Adds a stream with the entries that `fill` lists.
     fn stream(&mut self, key: &[u8], fill: impl FnOnce(&mut List)) {
-        let bytes_max = (MAX_REPLY_BYTES / 2).saturating_sub(self.bytes.len());
+        let bytes_max = self.bytes_max.saturating_sub(self.bytes.len());
         let mut list = List::new(bytes_max);
         fill(&mut list);
         if self.args.is_resp2() {

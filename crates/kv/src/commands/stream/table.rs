@@ -71,10 +71,8 @@ const READ_MANY: Spec = Spec {
     further_keys: FurtherKeys::Streams(1),
     categories: &[Category::Read, Category::Stream, Category::Slow, Category::Blocking],
     complexity: "O(log N + M) for each stream with M entries given",
-    difference: "Returns up to about 32 MiB per call; call again from the last ID for the rest. A \
-                 cross-shard read returns up to about 32 MiB per stream and fails above 64 MiB in \
-                 total, so use `COUNT`. A cross-shard script, or a cross-shard transaction with \
-                 other keys, copies the entire streams outside the shard that runs it.",
+    difference: "A cross-shard script, or a cross-shard transaction with other keys, copies the \
+                 entire streams outside the shard that runs it.",
     replies_by_protocol: true,
     timeout: Timeout::Block,
     argument_error: Some(reading::argument_error),
@@ -234,10 +232,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
                  *|id field value [field value ...]",
         options_level: Some(stream::level_of_xadd),
         complexity: "O(log N), and O(N) in the entries that are trimmed",
-        difference: "Generated IDs use the shard's replicated clock. For trimming, see \
-                     `XTRIM`. `IDMPAUTO` hashes fields differently from Redis, so it misses a \
-                     duplicate of a message that a Redis has recorded. A duplicate counts as a \
-                     change for `WATCH`. Later idempotent messages free the memory of expired IDs.",
+        difference: "For trimming, see `XTRIM`. `IDMPAUTO` hashes fields differently from Redis, \
+                     so it misses a duplicate of a message that a Redis has recorded. A duplicate \
+                     counts as a change for `WATCH`. Later idempotent messages free the memory of \
+                     expired IDs.",
         run: Run::Write(stream::xadd),
         effect: Effect::Append,
         role: Role::StreamTrim,
@@ -252,8 +250,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Transfers idle pending entries to a consumer, one page at a time.",
         syntax: "key group consumer min-idle-time start [COUNT count] [JUSTID]",
         since: "6.2.0",
-        difference: "Examines at most 100,000 pending entries and returns up to about 32 MiB per \
-                     call.",
         has_long_reply: Some(|_| true),
         work_by_options: Some(|args, value| claiming::xautoclaim_work(args, stream_of(value)?)),
         run: Run::Write(claiming::xautoclaim),
@@ -276,7 +272,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Transfers the given pending entries to another consumer.",
         syntax: "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME \
                  unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
-        difference: "Returns up to about 32 MiB per call, and claims only the entries that fit.",
         has_long_reply: Some(|_| true),
         run: Run::Write(claiming::xclaim),
         events: Events::NewConsumer,
@@ -388,12 +383,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
                   blocking for new ones, or returns the consumer's pending entries.",
         syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] \
                  [NOACK] STREAMS key [key ...] id [id ...]",
-        difference: "Returns at most 62,500 entries per stream and about 32 MiB per call. A \
-                     cross-shard read returns up to about 32 MiB per stream. A cross-shard script, \
-                     or a cross-shard transaction with other keys, copies the entire streams \
-                     outside the shard that runs it. `CLAIM` examines the 100,000 idlest pending \
-                     entries, and orders those of one millisecond by ID. A group's first `CLAIM` \
-                     visits all its pending entries.",
+        difference: "Fails if the entries exceed 160 MiB, so use `COUNT`; streams of other shards \
+                     still deliver theirs. A cross-shard script, or a cross-shard transaction with \
+                     other keys, copies the entire streams outside the shard that runs it. `CLAIM` \
+                     examines the `COUNT` idlest pending entries, but at least 100,000, and orders \
+                     those of one millisecond by ID. A group's first `CLAIM` visits all its \
+                     pending entries.",
         has_long_reply: Some(|_| true),
         effect: Effect::Stream,
         run: Run::Write(reading::xreadgroup),

@@ -10,7 +10,7 @@
 //! | 4 | length of the producer's name, big-endian |
 //! | … | the producer's name, then the idempotent id |
 //!
-//! The records are replicated state, and `now_ms` is the shard's clock. Invariant: `by_producer`
+//! The records are replicated state, and `now_ms` is a time as in ids. Invariant: `by_producer`
 //! and `by_age` each have one key for each record, and `producers` has one for each producer with
 //! records. Snapshots store only the head and `records`, and loading rebuilds these indexes.
 

@@ -466,6 +466,52 @@ mod tests {
         }
     }
 
+    /// Makes the wall clock a day ahead for a moment.
+    fn glitch(host: &mut Host) {
+        host.may_warn = true;
+        for ahead_ms in [24 * HOUR_MS, 0] {
+            host.wall_ahead_ms = ahead_ms;
+            host.wait(1_500_000);
+        }
+    }
+
+    /// How far the id that `XADD` gives a new stream is ahead of the wall clock, milliseconds.
+    fn id_error_ms(host: &mut Host, key: &str) -> i64 {
+        let reply = answer(host, &format!("XADD {key} * f v"));
+        let ms = reply.split(['\n', '-']).nth(1).and_then(|ms| ms.parse::<i64>().ok());
+        ms.expect(&reply) - host.now.wall_ms as i64
+    }
+
+    #[test]
+    fn streams_have_the_time_of_day_after_clocks_were_ahead() {
+        let mut host = host();
+        glitch(&mut host);
+        assert_eq!(id_error_ms(&mut host, "s"), 0);
+        let time = answer(&mut host, "EVAL return(redis.call([[time]])[1]) 1 s");
+        assert!(time.ends_with(&(host.now.wall_ms / 1_000).to_string()), "{time}");
+
+        answer(&mut host, "XCFGSET s IDMP-DURATION 1");
+        let send = "XADD s IDMP producer message * f v";
+        let first = answer(&mut host, send);
+        assert_eq!(answer(&mut host, send), first);
+        assert!(answer(&mut host, "XINFO STREAM s").contains("iids-tracked\r\n:1\r\n"));
+        host.wait(1_000_000);
+        let trim = format!("XTRIM s MINID {}", host.now.wall_ms - 500);
+        assert_eq!(number(&mut host, &trim), 2);
+        assert_ne!(answer(&mut host, send), first, "the record has expired");
+
+        let mut host = host.restart();
+        host.wait(1_000_000);
+        assert_eq!(id_error_ms(&mut host, "later"), 0);
+    }
+
+    #[test]
+    fn stream_ids_of_level_5_keep_the_shard_clock() {
+        let mut host = Host::knowing(5);
+        glitch(&mut host);
+        assert_eq!(id_error_ms(&mut host, "s"), 24 * HOUR_MS);
+    }
+
     #[test]
     fn a_clock_that_was_behind_ends_no_key_early() {
         let mut host = host();
