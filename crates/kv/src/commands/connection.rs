@@ -271,8 +271,9 @@ const CLIENT_COMMANDS: &[Spec] = &[
                  [OPTOUT] [NOLOOP]",
         since: "6.0.0",
         difference: "`REDIRECT` names a client of the same node. A new leader or a broken link \
-                     sends the null invalidation. A script's declared keys are tracked, as in \
-                     Redis 7.0. `NOLOOP` may report a client's own write over several shards.",
+                     sends the null invalidation. A script's first read of an undeclared key is \
+                     followed by an invalidation. `NOLOOP` may report a client's own write over \
+                     several shards.",
         route: Route::Local(Local::Client(ClientVerb::Tracking)),
         ..CLIENT
     },

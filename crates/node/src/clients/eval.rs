@@ -231,7 +231,8 @@ impl Clients {
         }
     }
 
-    /// Passes the notes of finished scripts to the statistics, the monitors and the ACL log.
+    /// Passes the notes of finished scripts to the statistics, the monitors, client-side caching
+    /// and the ACL log. The scripts' replies follow.
     pub(crate) fn record_notes(
         &mut self,
         cx: &mut Context,
@@ -247,6 +248,9 @@ impl Clients {
         });
         for args in &notes.calls.shown {
             self.connections.show_script_command(args.as_args(), cx.last_now);
+        }
+        if let Some(caller) = self.connections.get(conn) {
+            self.tracking.on_script_calls(&caller.client, &notes.calls);
         }
         // The keys of the script's commands show which keys should share a shard (P32).
         sharding.note_script(conn, std::mem::take(&mut notes.calls.shown));

@@ -47,6 +47,8 @@ pub(crate) struct Tracker {
     pub(crate) is_redirect_broken: bool,
     /// The replies before this reply slot may be cached, so an invalidation must not overtake them.
     pub(crate) cached_until: u64,
+    /// The reply slot behind the last script whose reply the client may cache.
+    pub(crate) scripts_until: u64,
 }
 
 impl TrackingMode {
@@ -81,6 +83,11 @@ impl Tracker {
 }
 
 impl Client {
+    /// Whether the node must track the keys that the client's current command reads.
+    pub(crate) fn tracks_reads(&self) -> bool {
+        self.tracker.as_ref().is_some_and(|it| it.caches_reply() && !it.mode.is_broadcast())
+    }
+
     /// Turns tracking on or off. Returns the previous mode.
     pub(crate) fn set_tracking(&mut self, mode: Option<TrackingMode>) -> Option<TrackingMode> {
         let before = self.tracker.take();
@@ -93,6 +100,7 @@ impl Client {
                 // A new mode does not stop the client from caching the replies that are on their
                 // way.
                 cached_until: before.as_ref().map_or(0, |before| before.cached_until),
+                scripts_until: before.as_ref().map_or(0, |before| before.scripts_until),
             })
         });
         before.map(|before| before.mode)

@@ -157,8 +157,13 @@ impl<'a> CallEnvironment<'a> {
     /// groups of keys from such samples.
     pub(super) fn sample(&mut self, kind: Sampled) {
         if self.view.samples.take(self.view.cx, kind) {
-            self.report = CallReport::Commands;
+            self.report_commands();
         }
+    }
+
+    /// Makes the script report its commands.
+    pub(super) fn report_commands(&mut self) {
+        self.report = CallReport::Commands;
     }
 
     /// The facts in the form of a user's call, with the replies to earlier node-local commands.

@@ -428,6 +428,9 @@ impl Encoder<'_> {
         if self.run.texts.is_empty() {
             environment.sample(Sampled::Scripts);
         }
+        if job.commands.tracks_reads {
+            environment.report_commands();
+        }
         let mut setting = environment.setting(self.user, &job.node_replies);
         // The question for a channel's receivers costs a restart.
         setting.may_ask_for_receivers =

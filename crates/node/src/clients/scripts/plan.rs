@@ -44,6 +44,8 @@ pub(crate) struct ScriptCommands {
     pub(super) requests: RequestList,
     /// The scripts, by the ascending indexes of their requests.
     scripts: SmallVec<[(usize, Script); 1]>,
+    /// Whether the client may cache a reply, so that the node must learn the scripts' keys (P28).
+    pub(super) tracks_reads: bool,
 }
 
 /// The rule that orders a call among its client's other commands.
@@ -64,6 +66,7 @@ pub(crate) struct TransactionScripts {
     scripts: SmallVec<[(usize, Script); 1]>,
     /// The scripts and functions as the commands so far will leave them, once one changes them.
     preview: Option<(Catalog, Metadata)>,
+    tracks_reads: bool,
 }
 
 impl Scripts {
@@ -93,7 +96,8 @@ impl Scripts {
             _ => Pipelining::Alone,
         };
         let requests = RequestList::from([request_to(shard, args.into())]);
-        Ok((ScriptCommands { requests, scripts: [(0, script)].into() }, pipelining))
+        let tracks_reads = client.tracks_reads();
+        Ok((ScriptCommands { requests, scripts: [(0, script)].into(), tracks_reads }, pipelining))
     }
 
     /// Caches the scripts of a transaction, since a later command may call one by its SHA-1.
@@ -202,6 +206,7 @@ impl TransactionScripts {
                 scripts.choose_shard(view, client, &script.call(args, &mut words), script.flags)?;
             (script, shard)
         };
+        self.tracks_reads = client.tracks_reads();
         self.scripts.push((requests.len(), script));
         requests.push(request_to(shard, args.into()));
         Ok(())
@@ -209,7 +214,7 @@ impl TransactionScripts {
 
     /// Joins the scripts with the transaction's requests.
     pub(crate) fn into_commands(self, requests: RequestList) -> ScriptCommands {
-        ScriptCommands { requests, scripts: self.scripts }
+        ScriptCommands { requests, scripts: self.scripts, tracks_reads: self.tracks_reads }
     }
 }
 
@@ -242,13 +247,16 @@ impl ScriptCommands {
         let at = self.requests.len();
         self.scripts.extend(call.scripts.into_iter().map(|(_, script)| (at, script)));
         self.requests.extend(call.requests);
+        self.tracks_reads |= call.tracks_reads;
     }
 
     /// Splits a batch into its calls.
     pub(super) fn into_calls(self) -> impl Iterator<Item = Self> {
-        let call = |(request, (_, script))| Self {
+        let tracks_reads = self.tracks_reads;
+        let call = move |(request, (_, script))| Self {
             requests: RequestList::from_iter([request]),
             scripts: [(0, script)].into(),
+            tracks_reads,
         };
         self.requests.into_iter().zip(self.scripts).map(call)
     }
@@ -288,6 +296,9 @@ impl ScriptCommands {
                 let mut environment =
                     CallEnvironment::new(view, &call, habits, script.flags, shards);
                 environment.sample(Sampled::CrossShardScripts);
+                if self.tracks_reads {
+                    environment.report_commands();
+                }
                 call.to_args_with(&environment.setting(user, &[]))
             };
             self.requests[*index] = request_to(None, call.with_context_of(args));

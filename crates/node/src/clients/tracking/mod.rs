@@ -10,6 +10,10 @@
 //! slips between the two. The leader's invalidation may then precede the read's reply; the
 //! [`outbox`] holds the message until the client has that reply.
 //!
+//! The node learns of a script's undeclared keys only with the reply, and a change may have slipped
+//! in by then. So an invalidation follows the reply that first names such a key. The key stays in
+//! the table, and the script's next reply needs none.
+//!
 //! Where an invalidation may be lost, all tracking clients get the null invalidation, and the node
 //! begins again with an empty table.
 //!
@@ -24,10 +28,10 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_kv::Args;
-use flotilla_kv::command::{Flag, Route, Spec, by_full_name};
+use flotilla_kv::command::{Flag, Route, Spec, by_full_name, entry_of};
 use flotilla_kv::keyspace::ChangeKind;
 use flotilla_kv::scripts::ScriptCalls;
+use flotilla_kv::{Args, ArgsBuf};
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId, SlotMap};
 
@@ -42,7 +46,7 @@ use crate::requests::ReplyTo;
 use crate::shards::Shards;
 use outbox::Outbox;
 use subscriptions::Subscriptions;
-use table::Table;
+use table::{Reader, Table};
 
 /// With more tracked keys, a move invalidates all of them: the search would stall the node.
 const COMPARED_KEYS_MAX: usize = 250_000;
@@ -130,9 +134,8 @@ impl Tracking {
             let args = client.args();
             // The command's own reply slot is the next one, and is not reserved yet.
             let behind = client.open_reply_slots().end + 1;
-            let may_cache = self.track(client, spec, args, behind);
-            if may_cache && let Some(tracker) = &mut client.tracker {
-                tracker.cached_until = behind;
+            if self.track(client, spec, args, behind) {
+                note_cached(client, spec, behind);
             }
         }
     }
@@ -140,9 +143,36 @@ impl Tracking {
     /// Tracks the keys of a command in a transaction, whose reply has the client's last reply slot.
     pub(crate) fn on_queued(&mut self, client: &mut Client, queued: &Queued) {
         let end = client.open_reply_slots().end;
-        let may_cache = self.track(client, queued.spec, queued.args.as_args(), end);
-        if may_cache && let Some(tracker) = &mut client.tracker {
-            tracker.cached_until = end;
+        if self.track(client, queued.spec, queued.args.as_args(), end) {
+            note_cached(client, queued.spec, end);
+        }
+    }
+
+    /// Tracks the keys that a client's scripts have read, before the client gets their replies.
+    pub(crate) fn on_script_calls(&mut self, client: &Client, calls: &ScriptCalls) {
+        let Some(tracker) = &client.tracker else { return };
+        let open = client.open_reply_slots();
+        if tracker.mode.is_broadcast() || tracker.scripts_until <= open.start {
+            return;
+        }
+        let Some(mut keys) = read_keys(calls) else {
+            return self.outbox.add_null(client, false);
+        };
+        let conn = ConnId(client.id());
+        keys.retain(|key| {
+            // The scripts are in the first open reply slot, or in a later one.
+            let is_covered = self.table.covers(key, conn, open.start);
+            if is_covered {
+                // The key's next invalidation must wait for their replies.
+                self.table.add(key, conn, open.end);
+            }
+            !is_covered
+        });
+        self.outbox.drop_waiting(client, &mut keys);
+        for key in keys {
+            self.outbox.add_key(client, key, outbox::BEHIND_OPEN_REPLIES);
+            // The registration is in time only for the client's next command.
+            self.table.add(key, conn, open.end + 1);
         }
     }
 
@@ -154,7 +184,7 @@ impl Tracking {
             |name: &str| by_full_name(name.as_bytes()).is_none_or(|it| it.has(Flag::ReadOnly));
         if !calls.counts.is_empty() && !calls.counts.iter().any(|count| is_read(count.name)) {
             for key in &keys {
-                self.table.retain(key, |(reader, _)| reader != conn);
+                self.table.retain(key, |reader| reader.conn != conn);
             }
         }
     }
@@ -175,7 +205,7 @@ impl Tracking {
             return self.invalidate_all(connections, writer);
         }
         let outbox = &mut self.outbox;
-        self.table.retain(key, |(conn, behind)| {
+        self.table.retain(key, |Reader { conn, behind, .. }| {
             let Some((caller, mode)) = tracker(connections, conn) else { return false };
             let is_writer = is_writer(caller, writer);
             // A writer with `NOLOOP` gets no message, and may have read the key again behind its
@@ -268,7 +298,7 @@ impl Tracking {
 
     /// Removes a key from the table, and tells its readers.
     fn invalidate(&mut self, clients: &Connections, key: &[u8]) {
-        self.table.retain(key, |(conn, behind)| {
+        self.table.retain(key, |Reader { conn, behind, .. }| {
             if let Some((caller, mode)) = tracker(clients, conn)
                 && !mode.is_broadcast()
             {
@@ -355,7 +385,7 @@ impl Tracking {
         let mut added: Vec<&[u8]> = Vec::new();
         if !tracker.mode.is_broadcast() {
             for (_, key) in spec.keys(args).into_iter().flatten() {
-                if self.table.add(key, (conn, behind)) {
+                if self.table.add(key, conn, behind) {
                     added.push(key);
                 }
             }
@@ -375,6 +405,31 @@ impl Tracking {
             self.outbox.add_null(&caller.client, is_writer(caller, writer));
         }
     }
+}
+
+/// Records that a client may cache the reply before the reply slot `behind`.
+fn note_cached(client: &mut Client, spec: &Spec, behind: u64) {
+    let Some(tracker) = &mut client.tracker else { return };
+    tracker.cached_until = behind;
+    if matches!(spec.route, Route::Script(_)) {
+        tracker.scripts_until = behind;
+    }
+}
+
+/// The keys that scripts have read; `None` if their report ends before the last read.
+fn read_keys(calls: &ScriptCalls) -> Option<BTreeSet<&[u8]>> {
+    let is_read = |spec: &Spec| spec.has(Flag::ReadOnly) && spec.has_keys();
+    let counts = calls.counts.iter();
+    let reads = counts.filter(|count| by_full_name(count.name.as_bytes()).is_some_and(is_read));
+    let mut missing: u64 = reads.map(|count| u64::from(count.calls)).sum();
+    let mut keys = BTreeSet::new();
+    for args in calls.shown.iter().map(ArgsBuf::as_args) {
+        if let Some(spec) = entry_of(args).filter(|spec| is_read(spec)) {
+            missing = missing.saturating_sub(1);
+            keys.extend(spec.keys(args).into_iter().flatten().map(|(_, key)| key));
+        }
+    }
+    (missing == 0).then_some(keys)
 }
 
 /// A client with its mode, if it is still there and tracks keys.

@@ -116,6 +116,17 @@ impl Outbox {
         }
     }
 
+    /// Removes those of `keys` whose message already waits for all open replies of a client.
+    pub(super) fn drop_waiting(&self, client: &Client, keys: &mut BTreeSet<&[u8]>) {
+        let Some(queue) = self.queues.get(&ConnId(client.id())) else { return };
+        let end = client.open_reply_slots().end;
+        let sealed = queue.batches.iter().map(|batch| (batch.behind, &batch.messages));
+        let batches = sealed.chain([(queue.behind, &queue.new)]);
+        let waiting: BTreeSet<&Keys> =
+            batches.filter(|(behind, _)| *behind == end).flat_map(|(_, keys)| keys).collect();
+        keys.retain(|key| !waiting.contains(&array([*key].into_iter())));
+    }
+
     /// Drops the messages of a client that no longer tracks keys.
     pub(super) fn remove(&mut self, conn: ConnId) {
         self.queues.remove(&conn);

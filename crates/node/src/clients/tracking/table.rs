@@ -30,8 +30,15 @@ const SWEPT_READERS: usize = 4_096;
 /// A key, and the message that tells its shard's leader to track it or to stop.
 pub(super) type TableChange = (Vec<u8>, TrackingMessage<'static>);
 
-/// A client that has read a key, and the reply slot behind the reply to its last such read.
-pub(super) type Reader = (ConnId, u64);
+/// A client that has read a key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reader {
+    pub(super) conn: ConnId,
+    /// The reply slot behind the client's first command that was sent with the key tracked.
+    since: u64,
+    /// The reply slot behind the reply to the client's last read of the key.
+    pub(super) behind: u64,
+}
 
 /// The readers of each key. A closed client stays among them until the next sweep.
 #[derive(Debug, Default)]
@@ -56,14 +63,16 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Adds a reader of a key. Returns whether the reader is new.
+    /// Adds a reader of a key, for its command before the reply slot `behind`. Returns whether the
+    /// reader is new. The command of a new reader must not be sent yet.
     #[expect(clippy::indexing_slicing, reason = "the search has found the position")]
-    pub(super) fn add(&mut self, key: &[u8], reader: Reader) -> bool {
+    pub(super) fn add(&mut self, key: &[u8], conn: ConnId, behind: u64) -> bool {
+        let reader = Reader { conn, since: behind, behind };
         if let Some(readers) = self.readers.get_mut(key) {
-            match readers.binary_search_by_key(&reader.0, |(conn, _)| *conn) {
+            match readers.binary_search_by_key(&conn, |it| it.conn) {
                 // An invalidation must wait for the reply to the client's latest read.
                 Ok(at) => {
-                    readers[at] = reader;
+                    readers[at].behind = behind;
                     return false;
                 }
                 Err(at) => readers.insert(at, reader),
@@ -74,7 +83,7 @@ impl Table {
             self.changes.push((key.to_vec(), TrackingMessage::Track(tracked_hash(key))));
         }
         self.items += 1;
-        *self.added.entry(reader.0).or_default() += 1;
+        *self.added.entry(conn).or_default() += 1;
         true
     }
 
@@ -105,7 +114,7 @@ impl Table {
             keys.push(key.clone());
         }
         for key in keys {
-            self.retain(&key, |(conn, _)| is_present(conn));
+            self.retain(&key, |reader| is_present(reader.conn));
         }
     }
 
@@ -140,6 +149,13 @@ impl Table {
         let later = self.readers.range::<[u8], _>((Excluded(&*self.last_dropped), Unbounded));
         self.last_dropped = later.chain(&self.readers).next()?.0.clone();
         Some(self.last_dropped.clone())
+    }
+
+    /// Whether a key has been tracked for a client since before its command in this reply slot.
+    pub(super) fn covers(&self, key: &[u8], conn: ConnId, slot: u64) -> bool {
+        let Some(readers) = self.readers.get(key) else { return false };
+        let at = readers.binary_search_by_key(&conn, |it| it.conn).ok();
+        at.and_then(|at| readers.get(at)).is_some_and(|reader| reader.since <= slot + 1)
     }
 
     /// Copies of the keys that match a filter.

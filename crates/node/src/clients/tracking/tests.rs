@@ -136,6 +136,61 @@ fn a_script_that_only_writes_leaves_the_keys_of_an_earlier_script_tracked() {
     assert!(host.node.clients.tracking_status().keys > 0);
 }
 
+/// A script that reads the key `k` without declaring it.
+const READ_K: &str = "return(redis.call([[get]],[[k]]))";
+
+#[test]
+fn undeclared_key_of_a_script_is_tracked() {
+    // One of the declared keys is in another shard than `k`.
+    for keys in ["0", "1 a", "1 b", "4 a b c d"] {
+        for (verb, is_queued) in [("EVAL", false), ("EVAL_RO", false), ("EVAL", true)] {
+            let mut host = tracking("");
+            let call = format!("{verb} {READ_K} {keys}");
+            let mut read = || {
+                if !is_queued {
+                    return ask(&mut host, &call);
+                }
+                host.ask("MULTI");
+                host.ask(&call);
+                ask(&mut host, "EXEC").replace("+OK\r\n+QUEUED\r\n*1\r\n", "")
+            };
+            // The key may have changed before the node could register it.
+            let first = read();
+            assert!(first.starts_with("_\r\n") && first.contains(&invalidation("k")), "{call}");
+            if keys == "0" {
+                assert_eq!(read(), "_\r\n", "{call}");
+            }
+            assert_eq!(after(&mut host, "SET k 1"), invalidation("k"), "{call}");
+        }
+    }
+}
+
+#[test]
+fn declared_key_of_a_script_gets_no_needless_invalidation() {
+    let mut host = tracking("");
+    assert_eq!(ask(&mut host, &format!("EVAL {READ_K} 1 k")), "_\r\n");
+    let updates = format!("EVAL redis.call([[incr]],[[k]]){READ_K} 1 k");
+    assert_eq!(ask(&mut host, &updates), format!("$1\r\n1\r\n{}", invalidation("k")));
+}
+
+#[test]
+fn optin_tracks_only_the_chosen_scripts() {
+    let mut host = tracking(" OPTIN");
+    assert_eq!(ask(&mut host, &format!("EVAL {READ_K} 0")), "_\r\n");
+    assert_eq!(after(&mut host, "SET k 1"), "");
+    ask(&mut host, "CLIENT CACHING YES");
+    ask(&mut host, &format!("EVAL {READ_K} 0"));
+    assert_eq!(after(&mut host, "SET k 2"), invalidation("k"));
+}
+
+#[test]
+fn script_with_too_many_commands_for_its_report_drops_the_cache() {
+    let mut host = tracking("");
+    let script = format!("redis.call([[echo]],string.rep([[x]],70000)){READ_K}");
+    let answer = ask(&mut host, &format!("EVAL {script} 0"));
+    assert_eq!(answer, "_\r\n>2\r\n$10\r\ninvalidate\r\n_\r\n");
+}
+
 #[test]
 fn move_invalidates_only_the_keys_that_it_takes() {
     let mut host = tracking("");
