@@ -319,6 +319,15 @@ impl Spec {
             && self.has(Flag::DenyOom)
     }
 
+    /// Whether the command may take or show an element that a worker is about to take. Plain pushes
+    /// can't, nor can writes such as `XACK`, which only concern the entries that a worker has.
+    #[doc(hidden)]
+    pub fn may_see_queue(&self) -> bool {
+        let is_bookkeeping =
+            self.family == Family::Stream && self.is_write() && matches!(self.events, Events::None);
+        self.pops() || !(self.may_feed_queue() || is_bookkeeping)
+    }
+
     /// Whether the command counts as a use of keys. As in Redis, a look from outside does not.
     #[doc(hidden)]
     pub fn uses_keys(&self) -> bool {

@@ -272,6 +272,21 @@ impl<'a> Chunk<'a> {
             .map(move |_| read_command(&mut reader).expect("a batch is validated when parsed"))
     }
 
+    /// Encodes the first `count` commands as one batch, and the others as the next one of the same
+    /// epoch. Panics if that parts two joined commands.
+    #[doc(hidden)]
+    pub fn split_at(&self, count: usize) -> [Vec<u8>; 2] {
+        let head = self.head();
+        let mut first = ChunkWriter::begin(&head);
+        let mut second = ChunkWriter::begin(&ChunkHead { unsettled: None, ..head });
+        for (command, sender) in self.commands_with_sender() {
+            let ChunkCommand { seq, slot, generation, joined, args } = command;
+            let writer = if first.count() < count { &mut first } else { &mut second };
+            writer.push_from_sender(sender, seq, slot, generation, joined, args);
+        }
+        [first.finish(), second.finish()]
+    }
+
     /// Number of commands.
     pub fn count(&self) -> usize {
         self.count as usize

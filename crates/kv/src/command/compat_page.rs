@@ -52,10 +52,11 @@ const DIFFERENCES: &[(&str, &str)] = &[
         "Blocking commands",
         "Blocked clients are woken in the order in which they blocked, one client per element. \
          Each woken client then pops its element in a separate step. If the client's keys are in \
-         one shard, that pop runs before any command sent after the reply to the push, unless the \
-         client's node is unresponsive for 100 ms. A command sent earlier, such as an `LPOP` \
-         pipelined after the `RPUSH`, may take the element; the woken client then keeps its \
-         position in the queue. When more than 32 elements are available, or while the shard \
+         one shard, that pop runs before the commands that follow the push, unless the client's \
+         node is unresponsive for 100 ms. Of the commands sent before the reply to the push, these \
+         may still go first: further pushes, a script that follows a script or does not declare \
+         the key, and any command that has waited for 32 such pushes. A woken client that finds \
+         nothing keeps its position in the queue. When more than 32 elements are available, or while the shard \
          changes its leader, clients of different nodes may receive them in a different order. A \
          timeout returns null only if the shards' leaders are reachable, and `CLUSTERDOWN` \
          otherwise.",

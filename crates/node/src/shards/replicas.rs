@@ -93,7 +93,7 @@ bitflags! {
         const TRANSACTIONS = 1 << 10;
         /// The leader has changed keys that blocked clients wait for.
         const WAKEUPS = 1 << 11;
-        /// The leader has reserved keys for woken clients.
+        /// The leader has reserved keys for woken clients, or has proposed a push that may wake one.
         const RESERVATIONS = 1 << 12;
         /// The replica leads, has applied its term's first entry, and has its table here.
         const LEADS = 1 << 13;
@@ -138,7 +138,8 @@ impl Summary {
             flags.set(Flags::STAGED, lead.has_staged());
             flags.set(Flags::EXPIRIES, machine.next_expiry_ms().is_some());
             flags.set(Flags::WAKEUPS, has_wakeups);
-            flags.set(Flags::RESERVATIONS, !lead.wakeups.reservations.is_empty());
+            let is_waking = !lead.wakeups.reservations.is_empty() || !lead.pushes.is_idle();
+            flags.set(Flags::RESERVATIONS, is_waking);
             wakeups_at = lead.wakeups.deadline();
         }
         let due = replica.raft.deadline().min(replica.deferred_until.unwrap_or(Time::NEVER));

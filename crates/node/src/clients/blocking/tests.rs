@@ -125,6 +125,84 @@ fn no_command_after_a_push_sees_the_element_of_a_blocked_client() {
     assert_eq!(right_after(&mut host, rpush, "LLEN a\n"), ":0\r\n", "b is in another shard");
 }
 
+/// Sends these commands in one piece, and returns their replies with spaces for line ends.
+fn pipeline(host: &mut Host, commands: &str) -> String {
+    host.take_answer();
+    let lines = format!("{}\n", commands.replace("; ", "\n"));
+    host.tell(Event::Received { conn: CLIENT, bytes: lines.as_bytes() });
+    host.wait(10_000);
+    host.take_answer().trim_end().replace("\r\n", " ")
+}
+
+#[test]
+fn no_command_in_the_pipeline_of_a_push_takes_the_element_of_a_blocked_client() {
+    let pop = "BLPOP a 0";
+    let group_read = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
+    for (waits, commands, replies) in [
+        (&[pop][..], "RPUSH a x; LPOP a", ":1 $-1"),
+        (&[pop], "RPUSH a x y; LPOP a; LPOP a", ":2 $1 y $-1"),
+        (&[pop], "RPUSH a x; LLEN a; DEL a", ":1 :0 :0"),
+        (&[pop], "RPUSH a x; LMOVE a b LEFT LEFT", ":1 $-1"),
+        (&[pop], "RPUSH b x; RENAME b a; LPOP a", ":1 +OK $-1"),
+        (&[pop, pop], "RPUSH a x; LPOP a; RPUSH a x; LPOP a", ":1 $-1 :1 $-1"),
+        (&["BLMOVE a b LEFT LEFT 0", "BLPOP b 0"], "RPUSH a x; LPOP b", ":1 $-1"),
+        (&[pop], "RPUSH a x; MULTI; SET k 1; LPOP a; EXEC", ":1 +OK +QUEUED +QUEUED *2 +OK $-1"),
+        (&[pop], "MULTI; RPUSH a x; EXEC; LPOP a", "+OK +QUEUED *1 :1 $-1"),
+        (&[pop], "RPUSH a x; EVAL return(redis.call([[lpop]],KEYS[1])) 1 a", ":1 $-1"),
+        (&[pop], "EVAL return(redis.call([[rpush]],[[a]],[[x]])) 0; LPOP a", ":1 $-1"),
+        (&["BZPOPMIN a 0"], "ZADD a 1 x; ZPOPMIN a", ":1 *0"),
+        (&[group_read], "XADD s 1 f x; XREADGROUP GROUP g d STREAMS s >", "$3 1-0 *-1"),
+    ] {
+        let mut host = host(1);
+        host.ask("XGROUP CREATE s g $ MKSTREAM");
+        OTHERS.into_iter().zip(waits).for_each(|(conn, wait)| host.ask_as(conn, wait));
+        assert_eq!(pipeline(&mut host, commands), replies, "{commands}");
+        for conn in &OTHERS[..waits.len()] {
+            assert!(host.take_answer_of(*conn).contains("\r\nx\r\n"), "{commands}");
+        }
+    }
+}
+
+#[test]
+fn a_pop_waits_for_a_push_that_is_proposed_and_not_applied() {
+    let mut host = host(1);
+    host.ask_as(OTHERS[0], "BLPOP a 0");
+    let mut turns = Vec::new();
+    for bytes in [&b"RPUSH a x\n"[..], b"LPOP a\n"] {
+        host.node.handle(host.now, Event::Received { conn: CLIENT, bytes });
+        let mut outputs = Vec::new();
+        let write = host.node.end_turn(host.now, &mut outputs);
+        turns.push((outputs, write));
+    }
+    for (outputs, write) in turns {
+        host.carry_out_all(outputs, write);
+    }
+    host.wait(10_000);
+    assert_eq!(host.take_answer(), ":1\r\n$-1\r\n");
+}
+
+#[test]
+fn a_transaction_takes_its_own_push_before_a_blocked_client() {
+    let mut host = host(1);
+    host.ask_as(OTHERS[0], "BLPOP a 0");
+    let replies = pipeline(&mut host, "MULTI; RPUSH a x; LPOP a; EXEC");
+    assert_eq!(replies, "+OK +QUEUED +QUEUED *2 :1 $1 x");
+}
+
+#[test]
+fn a_long_pipeline_of_pushes_and_pops_needs_few_entries() {
+    let mut host = host(1);
+    // No push serves this client, so every pop is a taker.
+    host.ask_as(OTHERS[0], "BZPOPMIN a 0");
+    // The node learns that its client's replies are short, and so pipelines deeply.
+    (0..40).for_each(|_| host.ask("SET k 0"));
+    let entries = |host: &Host| host.disk[&ShardId(1)].entries.len();
+    let before = entries(&host);
+    let replies = pipeline(&mut host, &["RPUSH a x; LPOP a"; 100].join("; "));
+    assert_eq!(replies, [":1 $1 x"; 100].join(" "));
+    assert!(entries(&host) - before < 50, "{} entries", entries(&host) - before);
+}
+
 /// Registers clients of a node that never answers.
 fn block_on_silent_peer(host: &mut Host, count: u64) {
     let args = ArgsBuf::from_slices(&[b"BLPOP", b"a", b"0"]);

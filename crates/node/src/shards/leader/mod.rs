@@ -8,8 +8,8 @@
 //!
 //! Invariants:
 //! - The batches of an epoch enter the log in order, and without gaps (P8). After one refusal,
-//!   [`epoch_gate`] refuses the rest of the epoch. Only within one entry may the pop of a woken
-//!   client, as in `BLPOP`, overtake earlier batches of its origin (`reservations.rs`).
+//!   [`epoch_gate`] refuses the rest of the epoch. Only the pop of a woken client, as in `BLPOP`,
+//!   may overtake earlier batches of its origin (`reservations.rs`, `pushes.rs`).
 //! - A staged batch is in no log. So a refusal proves that this attempt of its writes is not
 //!   applied, and the origin may say so to its client.
 
@@ -25,6 +25,7 @@ pub(crate) mod hot_keys;
 pub(crate) mod idle_entry;
 pub(crate) mod locked_reads;
 pub(crate) mod preferred;
+mod pushes;
 pub(crate) mod reads;
 pub(crate) mod reservations;
 pub(crate) mod trackers;
@@ -51,6 +52,7 @@ use crate::shards::leader::heavy_queue::HeavyQueue;
 use crate::shards::leader::heavy_reads::HeavyReads;
 use crate::shards::leader::hot_keys::HotKeys;
 use crate::shards::leader::locked_reads::LockedReads;
+use crate::shards::leader::pushes::Pushes;
 use crate::shards::leader::trackers::Trackers;
 use crate::shards::leader::trial::Trials;
 use crate::shards::leader::wakeups::WakeupRegistry;
@@ -77,6 +79,9 @@ struct Staged {
     begins: bool,
     /// The number of the first write in the origin's queue.
     first_seq: u64,
+    /// A refusal of this batch tells the origin that the writes from this number on are in no log.
+    /// That is `first_seq`, unless the pop of a woken client has overtaken the batch.
+    unlogged_from: u64,
     commands: usize,
     bytes: StagedBytes,
 }
@@ -148,6 +153,8 @@ pub(crate) struct LeaderState {
     pub(crate) heavy_reads: Option<HeavyReads>,
     /// The wakeup registrations of clients blocked on this shard's keys.
     pub(crate) wakeups: WakeupRegistry,
+    /// The unapplied pushes that may wake those clients.
+    pub(crate) pushes: Pushes,
     /// The nodes whose clients cache values of this shard.
     pub(crate) trackers: Trackers,
     pub(crate) eviction: Eviction,
@@ -199,6 +206,7 @@ impl LeaderState {
             heavy_queue: HeavyQueue::default(),
             heavy_reads: None,
             wakeups: WakeupRegistry::default(),
+            pushes: Pushes::default(),
             trackers: Trackers::default(),
             eviction: Eviction::default(),
             trials: Trials::default(),
@@ -240,9 +248,16 @@ impl LeaderState {
                 self.pending_reads.retain(|read| read.origin != origin || read.epoch >= epoch);
             }
             self.wakeups.reservations.on_staged(NodeId(origin.node), first_seq);
-            let number = self.next_batch;
-            let bytes = StagedBytes::Own(bytes);
-            self.staged.push(Staged { number, origin, epoch, begins, first_seq, commands, bytes });
+            self.staged.push(Staged {
+                number: self.next_batch,
+                origin,
+                epoch,
+                begins,
+                first_seq,
+                unlogged_from: first_seq,
+                commands,
+                bytes: StagedBytes::Own(bytes),
+            });
             self.next_batch += 1;
         } else {
             refuse(shard, origin, epoch, first_seq, replies);
@@ -282,7 +297,7 @@ impl LeaderState {
             replies.push(shard, origin, ShardAnswer::Refused { epoch, from_seq, reason });
         };
         for staged in self.staged.drain(..) {
-            refuse(staged.origin, staged.epoch, staged.first_seq);
+            refuse(staged.origin, staged.epoch, staged.unlogged_from);
         }
         let groups = self.ready.drain(..).flat_map(|group| group.reads);
         for read in self.pending_reads.drain(..).chain(groups).chain(set_aside) {
@@ -302,7 +317,8 @@ impl LeaderState {
     }
 
     /// Whether staged batches must wait: for the Raft core, a lagging replica, a snapshot, an
-    /// archiver, the verdict on a long script, an eviction, or the pop of a woken client.
+    /// archiver, the verdict on a long script, an eviction, a push that may wake a client, or that
+    /// client's pop.
     fn is_held(&self) -> bool {
         self.blocked
             || self.is_delayed
@@ -310,6 +326,7 @@ impl LeaderState {
             || self.awaits_archiver
             || self.trials.blocks_proposals()
             || self.eviction.holds_writes
+            || self.pushes.holds_writes()
             || self.wakeups.reservations.holds_writes()
     }
 
@@ -340,7 +357,11 @@ impl LeaderState {
         let mut bytes = 0;
         // A clock entry may be due while the batches wait for a woken client or an archiver.
         let must_stay = self.wakeups.reservations.holds_writes() || self.awaits_archiver;
-        let ready = if must_stay { 0 } else { self.staged.len() };
+        let mut ready = if must_stay { 0 } else { self.staged.len() };
+        let may_wake = ready > 0 && self.wakeups.has_clients();
+        if may_wake {
+            ready = self.stage_until_taker(machine);
+        }
         while count < ready && bytes < self.entry_bytes {
             let batch_bytes = self.staged[count].bytes.len();
             // A batch that fills an entry goes alone, and then needs no copy.
@@ -349,6 +370,9 @@ impl LeaderState {
             }
             bytes += batch_bytes;
             count += 1;
+        }
+        if may_wake {
+            self.note_pushes(machine, count, ready);
         }
         let (timestamp, ahead_ms) = self.clock.timestamp(clock, machine);
         // A replica whose state hash differs from this one halts (P12).
@@ -403,6 +427,7 @@ impl LeaderState {
     /// cluster map, hold no batches.
     pub(crate) fn on_proposed(&mut self, id: RequestId, index: Index, now: Time) {
         let Some((_, count)) = self.in_entry.take_if(|(own, _)| *own == id) else { return };
+        self.pushes.on_proposed(index);
         let proposed = self.staged.drain(..count);
         self.in_flight.add(index, proposed.map(|staged| staged.commands).sum(), now);
     }
@@ -441,7 +466,10 @@ impl LeaderState {
 
     /// Whether the leader has work to do now, apart from proposing staged batches.
     pub(crate) fn has_work(&self, applied: Index) -> bool {
-        self.has_reads_to_confirm() || self.wants_clock_entry() || self.has_servable(applied)
+        self.has_reads_to_confirm()
+            || self.wants_clock_entry()
+            || self.has_servable(applied)
+            || self.pushes.may_release(applied)
     }
 
     /// Records that an entry was appended at `index`. Every entry has a timestamp, so any entry
@@ -463,8 +491,8 @@ impl LeaderState {
     pub(crate) fn give_up(mut self, shard: ShardId, replies: &mut Replies) {
         let set_aside = self.take_set_aside_reads();
         for staged in self.staged {
-            let Staged { origin, epoch, first_seq, .. } = staged;
-            refuse(shard, origin, epoch, first_seq, replies);
+            let Staged { origin, epoch, unlogged_from, .. } = staged;
+            refuse(shard, origin, epoch, unlogged_from, replies);
         }
         let groups = self.rounds.into_values().chain(self.ready);
         let groups = groups.flat_map(|group| group.reads);

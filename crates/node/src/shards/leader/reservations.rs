@@ -13,7 +13,8 @@
 //! A move to a key of another shard is a transaction, and its reservation only delays reads.
 //!
 //! The push itself is answered at once, and an attempt is usually there before the pusher's next
-//! command. Reservations only order and delay commands; no result depends on them.
+//! command. `pushes.rs` covers the time until the push is applied. Reservations only order and
+//! delay commands; no result depends on them.
 //!
 //! A *staged* batch of writes waits at the leader for its entry. `wakeups.rs` adds the
 //! reservations, and removes each once its attempt is applied or its client is late. That timeout
@@ -196,6 +197,11 @@ impl Reservations {
         self.attempts.get(&(node, seq)).copied()
     }
 
+    /// Whether a batch is the attempt of a client with a reservation.
+    pub(super) fn is_attempt(&self, batch: &Staged) -> bool {
+        batch.commands == 1 && self.client_of(NodeId(batch.origin.node), batch.first_seq).is_some()
+    }
+
     /// Sorts batches, stably: first the attempts, in the order in which their clients blocked. No
     /// batch overtakes an earlier batch of its node for which `is_barrier` holds.
     fn attempts_first<S: Borrow<Staged>>(
@@ -322,7 +328,16 @@ mod tests {
             let origin = Origin { node, incarnation: 1, nonce: 1, lane: 0 };
             let begins = lead.staged.iter().all(|staged| staged.origin != origin);
             let (epoch, commands, bytes) = (1, 1, StagedBytes::Own(Vec::new()));
-            lead.staged.push(Staged { number, origin, epoch, begins, first_seq, commands, bytes });
+            lead.staged.push(Staged {
+                number,
+                origin,
+                epoch,
+                begins,
+                first_seq,
+                unlogged_from: first_seq,
+                commands,
+                bytes,
+            });
             if let Some(at_ms) = place {
                 let client = (BlockedId { at_ms, number }, NodeId(node));
                 let claim = Claim { keys: Vec::new(), is_cross_shard: false };

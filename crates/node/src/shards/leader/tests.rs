@@ -64,6 +64,39 @@ fn served(replies: &mut Replies) -> Vec<u64> {
 }
 
 #[test]
+fn a_refusal_does_not_deny_a_pop_that_has_overtaken_the_refused_batch() {
+    let mut machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
+    let mut lead = LeaderState::new(Term(1), usize::MAX);
+    let mut replies = Replies::default();
+    let client = |number| (BlockedId { at_ms: 0, number }, NodeId(ORIGIN.node));
+    let blocking = ArgsBuf::from_slices(&[b"BLPOP", b"k", b"0"]);
+    lead.wakeups.register(&mut machine, client(2), (blocking, true));
+    let claim = Claim { keys: Vec::new(), is_cross_shard: false };
+    lead.wakeups.reservations.add(client(1), claim, false);
+    lead.wakeups.reservations.announce(client(1), 3);
+    for (first_seq, lines) in [(1, &["RPUSH k x", "LPOP k"][..]), (3, &["BLPOP k 0"])] {
+        let head = ChunkHead { origin: ORIGIN, epoch: 1, acked: 0, floor: 0, unsettled: None };
+        let mut writer = ChunkWriter::begin(&head);
+        for (line, seq) in lines.iter().zip(first_seq..) {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            writer.push(seq, slot_of(b"k").0, 0, false, ArgsBuf::from_slices(&words).as_args());
+        }
+        let commands = lines.len();
+        let bytes = writer.finish();
+        let batch = EncodedBatch { first_seq, commands, bytes, ..batch(first_seq == 1) };
+        lead.stage_batch(SHARD, ORIGIN, batch, &mut replies);
+    }
+    let (id, entry) = lead.entry(None, &machine, 0, None);
+    let entry = flotilla_kv::entry::EntryView::parse(entry.bytes()).expect("a valid entry");
+    let logged: Vec<u64> = entry.chunks().flat_map(|it| it.commands()).map(|it| it.seq).collect();
+    assert_eq!(logged, [1, 3]);
+    lead.on_proposed(id, Index(1), Time(0));
+    assert!(!lead.has_staged(), "the `LPOP` waits");
+    lead.give_up(SHARD, &mut replies);
+    assert!(matches!(replies.items[..], [(.., ShardAnswer::Refused { from_seq: 4, .. })]));
+}
+
+#[test]
 fn a_batch_waits_for_a_busy_core_and_is_not_sent_again() {
     let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
     let mut lead = LeaderState::new(Term(1), usize::MAX);

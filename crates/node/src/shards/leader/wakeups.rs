@@ -161,6 +161,15 @@ impl WakeupRegistry {
         self.by_key.contains_key(&key) || self.consumers.contains_key(&key)
     }
 
+    /// Whether a push to this key may wake a client whose reservation holds back other writes.
+    pub(super) fn would_reserve(&self, key: AwaitedKey) -> bool {
+        let clients = self.by_key.get(&key).into_iter().flatten();
+        let mut registrations = clients.filter_map(|client| self.all.get(client));
+        registrations.any(|it| {
+            it.state == Wait::Blocked && it.claim.as_ref().is_some_and(|it| !it.is_cross_shard)
+        })
+    }
+
     /// Registers a blocked client. Returns true if a key has a wrong type. The caller then wakes
     /// the client out of turn: its attempt takes no element, and only fetches the error.
     ///
@@ -526,16 +535,18 @@ pub(in crate::shards) fn wake_clients(cx: &mut Context, replicas: &mut Replicas,
     }
 }
 
-/// Holds back the staged commands that would overtake the attempts of woken clients.
+/// Holds back the staged commands that would overtake the attempts of woken clients. Must follow
+/// [`wake_clients`], whose reservations take over from the applied pushes.
 #[inline]
 pub(in crate::shards) fn await_attempts(replicas: &mut Replicas) {
     if !replicas.summary().has(Flags::RESERVATIONS) {
         return;
     }
     for shard in replicas.shards_of(|it| it.has(Flags::RESERVATIONS)) {
-        if let Some(Replica { lead: Some(lead), state: State::Serving(machine), .. }) =
+        if let Some(Replica { lead: Some(lead), state: State::Serving(machine), applied, .. }) =
             replicas.get_mut(shard)
         {
+            lead.pushes.on_applied(*applied);
             lead.await_attempts(machine);
         }
     }
