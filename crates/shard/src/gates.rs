@@ -237,6 +237,8 @@ gates! {
     WallClockIds = 6,
     /// A logged command that reads or claims stream entries returns all of them, or fails.
     WholeStreamReplies = 6,
+    /// A change of a stream's consumer groups, producers or last id breaks no watch.
+    UnwatchedGroups = 6,
 }
 
 impl Gate {

@@ -12,7 +12,7 @@
 
 use flotilla_json::Stored;
 use flotilla_resp::encode;
-use flotilla_shard::{Slot, slot_of};
+use flotilla_shard::{Gate, Slot, slot_of};
 
 use super::ownership::WritableKeys;
 use super::random::Random;
@@ -271,6 +271,20 @@ impl<'a> WriteCall<'a> {
         // An edit that changes nothing is a use, too.
         self.state.keyspace.note_use(at, key);
         self.state.keyspace.edit(at, key, now_ms, edit).map_err(|_| Failure::WrongType)
+    }
+
+    /// Like `edit`, for a change of a stream that leaves its entries alone. As in Redis, that breaks
+    /// no watch, unless it creates the key.
+    pub(crate) fn edit_unwatched<T: Collection, R>(
+        &mut self,
+        key: &[u8],
+        edit: impl FnOnce(&mut T) -> R,
+    ) -> Result<R, Failure> {
+        let spares = Gate::UnwatchedGroups.is_open(self.level()) && self.stream(key)?.is_some();
+        self.state.keyspace.spare_watches(spares);
+        let edited = self.edit(key, edit);
+        self.state.keyspace.spare_watches(false);
+        edited
     }
 
     /// Edits a hash, after purging its expired fields.

@@ -34,6 +34,8 @@ use super::watches::{Watched, Watches};
 #[derive(Debug, Default)]
 pub(super) struct Observers {
     pub(super) watches: Watches,
+    /// Whether the running edit breaks no watch.
+    spares_watches: bool,
     /// The keys for which this replica's node has blocked clients, by table and hash.
     awaited: BTreeSet<Watched>,
     /// The changes of those keys that the node has yet to take.
@@ -57,6 +59,13 @@ pub(super) struct Observers {
     pub(super) feeds: Option<Box<Feeds>>,
     /// The changed keys, while the replica has search indexes.
     pub(super) dirty_keys: Option<Box<DirtyKeys>>,
+}
+
+/// A change of a key, for watches and blocked clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Touch {
+    pub(super) key: Watched,
+    breaks_watches: bool,
 }
 
 /// A key event, as in Redis's keyspace notifications.
@@ -114,12 +123,20 @@ impl Observers {
         if let Some(touched) = &mut self.touched {
             touched.push(key);
         }
+        self.tell(Touch { key, breaks_watches: !self.spares_watches });
+    }
+
+    /// Like `touch`, also for a change that an attempt has collected.
+    pub(super) fn tell(&mut self, touch: Touch) {
         // A rollback could not mend a broken watch. So the undo log collects the key, and calls
         // this function again if the attempt is kept.
         if let Some(undo) = &mut self.undo {
-            return undo.touch(key);
+            return undo.touch(touch);
         }
-        self.watches.touch(key);
+        let Touch { key, breaks_watches } = touch;
+        if breaks_watches {
+            self.watches.touch(key);
+        }
         if self.awaited.contains(&key) {
             self.changes.changed.insert(AwaitedKey(key.0, key.1));
         }
@@ -240,6 +257,13 @@ impl super::Keyspace {
     /// caller has checked `has_listeners`, and calls `take_touched` after the command.
     pub(crate) fn note_touched(&mut self) {
         self.observers.get_or_insert_default().touched = Some(Vec::new());
+    }
+
+    /// Lets the following changes break no watch, or ends that exception.
+    pub(crate) fn spare_watches(&mut self, spares: bool) {
+        if let Some(observers) = &mut self.observers {
+            observers.spares_watches = spares;
+        }
     }
 
     /// Takes the changed keys and stops recording.

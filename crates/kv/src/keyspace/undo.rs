@@ -30,7 +30,7 @@ use hashbrown::HashTable;
 
 use super::free_queue::FreeQueue;
 use super::item::{Flat, Item, ItemView};
-use super::observers::Observers;
+use super::observers::{Observers, Touch};
 use super::rollback_check::RollbackCheck;
 use super::slots::TableId;
 use super::watches::{Watched, Watches};
@@ -51,7 +51,7 @@ pub(super) struct Undo {
     /// The positions in `kept`, by the hash of the key.
     positions: HashTable<usize>,
     /// The changed keys of which watches and blocked clients have yet to learn.
-    touched: Vec<Watched>,
+    touched: Vec<Touch>,
     /// Number of pending keyspace events when the attempt began.
     events: usize,
     /// Number of recorded changes of keys when the attempt began.
@@ -225,9 +225,9 @@ impl Undo {
     }
 
     /// Records a key to report to the observers if the attempt succeeds.
-    pub(super) fn touch(&mut self, key: Watched) {
-        if self.touched.last() != Some(&key) {
-            self.touched.push(key);
+    pub(super) fn touch(&mut self, touch: Touch) {
+        if self.touched.last() != Some(&touch) {
+            self.touched.push(touch);
         }
     }
 
@@ -265,8 +265,8 @@ impl Keyspace {
     pub(crate) fn keep_attempt(&mut self) {
         let Some(observers) = &mut self.observers else { return };
         let Some(mut undo) = observers.undo.take() else { return };
-        for key in undo.touched.drain(..) {
-            observers.touch(key);
+        for touch in undo.touched.drain(..) {
+            observers.tell(touch);
         }
         undo.clear(&mut self.free_queue);
         if undo.kept.capacity().max(undo.touched.capacity()) <= REUSED_KEYS_MAX {
@@ -328,7 +328,7 @@ impl Keyspace {
     /// The keys that the current attempt has changed, some of them more than once.
     pub(crate) fn touched_by_attempt(&self) -> impl Iterator<Item = Watched> {
         let undo = self.observers.as_ref().and_then(|it| it.undo.as_ref());
-        undo.into_iter().flat_map(|undo| undo.touched.iter().copied())
+        undo.into_iter().flat_map(|undo| undo.touched.iter().map(|touch| touch.key))
     }
 
     /// Whether an attempt is in progress that also covers flushes and swaps of databases.
@@ -357,7 +357,7 @@ impl Keyspace {
         // The swap moves watches to other tables. So the attempt's earlier changes must reach the
         // watches first, while both still name the same tables.
         let observers = self.observers.get_or_insert_default();
-        undo.touched.drain(..).for_each(|key| observers.touch(key));
+        undo.touched.drain(..).for_each(|touch| observers.tell(touch));
         self.swap_databases(one, other);
         self.observers.get_or_insert_default().undo = Some(undo);
     }

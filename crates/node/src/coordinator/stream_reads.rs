@@ -186,6 +186,40 @@ mod tests {
         assert_eq!(entries_in(&mut host, &format!("XREADGROUP GROUP g x STREAMS {streams}")), 32);
     }
 
+    /// Whether a command breaks its own client's watch of the streams `a` and `new`.
+    fn breaks_watch(mut host: Host, line: &str) -> bool {
+        answer(&mut host, "XADD a 1 f v\nXADD a 2 f v\nXGROUP CREATE a g 0");
+        answer(&mut host, "XREADGROUP GROUP g x COUNT 1 STREAMS a >\nWATCH a new");
+        assert!(!answer(&mut host, line).starts_with('-'), "{line}");
+        answer(&mut host, "MULTI\nPING\nEXEC").ends_with("*-1\r\n")
+    }
+
+    #[test]
+    fn change_of_groups_or_producers_breaks_no_watch() {
+        for line in [
+            "XREADGROUP GROUP g y STREAMS a >",
+            "XACK a g 1",
+            "XNACK a g FAIL IDS 1 1",
+            "XCLAIM a g y 0 1",
+            "XAUTOCLAIM a g y 0 0",
+            "XGROUP CREATE a h 0",
+            "XGROUP DESTROY a g",
+            "XSETID a 99999999999999",
+            "XCFGSET a IDMP-DURATION 5",
+            "EVAL return(redis.call([[xack]],KEYS[1],[[g]],1)) 1 a",
+        ] {
+            assert!(!breaks_watch(host(1), line), "{line}");
+            assert!(breaks_watch(Host::knowing(5), line), "level 5: {line}");
+        }
+        for line in [
+            "XDEL a 1",
+            "XGROUP CREATE new g 0 MKSTREAM",
+            "EVAL redis.call([[xack]],KEYS[1],[[g]],1)redis.call([[xdel]],KEYS[1],1) 1 a",
+        ] {
+            assert!(breaks_watch(host(1), line), "{line}");
+        }
+    }
+
     #[test]
     fn a_read_does_not_move_whole_streams() {
         let mut host = host(2);

@@ -27,8 +27,8 @@ const TRIES_MAX: u64 = 20_000;
 /// One operation considers the expiry of at most so many keys and fields.
 const EXPIRIES_MAX: usize = 10;
 /// Commands that change a stream's groups or counters. In Redis, they break no watch.
-const UNWATCHED: &str = "xack xautoclaim xclaim xreadgroup xsetid xgroup|create \
-    xgroup|createconsumer xgroup|delconsumer xgroup|destroy xgroup|setid";
+const UNWATCHED: &str = "xack xautoclaim xcfgset xclaim xidmprecord xnack xreadgroup xsetid \
+    xgroup|create xgroup|createconsumer xgroup|delconsumer xgroup|destroy xgroup|setid";
 
 /// A call, or a part of a call, that takes effect at one moment.
 #[derive(Clone, Debug)]

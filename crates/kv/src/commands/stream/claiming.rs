@@ -176,7 +176,7 @@ pub(crate) fn xclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     let last_id = claim.parse_options(call, 5 + ids.len())?;
     claim.check_reply(found, &ids, ids.len())?;
     let mut list = List::new(delivered_bytes_max());
-    call.edit(key, |stream: &mut StreamEdit| {
+    call.edit_unwatched(key, |stream: &mut StreamEdit| {
         stream.change_group(name, |entries, group| {
             group.last_id = group.last_id.max(last_id);
             let number = claim.begin(group);
@@ -303,7 +303,7 @@ pub(crate) fn xautoclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
     let mut gone = List::new(usize::MAX);
     // The cursor for the next call; 0-0 means that all pending entries were examined.
     let mut next = StreamId::ZERO;
-    call.edit(key, |stream: &mut StreamEdit| {
+    call.edit_unwatched(key, |stream: &mut StreamEdit| {
         stream.change_group(name, |entries, group| {
             let number = claim.begin(group);
             let mut left = options.count;
@@ -349,7 +349,7 @@ pub(crate) fn xnack(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
         _ => return Err(Failure::Text(b"ERR mode must be SILENT, FAIL, or FATAL")),
     };
     let Release { ids, count, is_forced } = Release::parse(call)?;
-    let released = call.edit(key, |stream: &mut StreamEdit| {
+    let released = call.edit_unwatched(key, |stream: &mut StreamEdit| {
         stream.change_group(name, |entries, group| {
             let release = |id: &StreamId| {
                 let before = match group.delivery(*id) {

@@ -47,7 +47,7 @@ pub(crate) fn create(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
         return Err(Failure::Text(b"BUSYGROUP Consumer Group name already exists"));
     }
     let group = Group::new(last_id, within_added(call, stream, entries_read));
-    call.edit(key, |stream: &mut StreamEdit| stream.put_group(name, group))?;
+    call.edit_unwatched(key, |stream: &mut StreamEdit| stream.put_group(name, group))?;
     encode::ok(out);
     Ok(())
 }
@@ -64,7 +64,7 @@ pub(crate) fn setid(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
         id => any_id(id)?,
     };
     let entries_read = within_added(call, Some(stream), entries_read);
-    call.edit(key, |stream: &mut StreamEdit| {
+    call.edit_unwatched(key, |stream: &mut StreamEdit| {
         stream.change_group(name, |_, group| {
             group.last_id = last_id;
             group.entries_read = entries_read;
@@ -140,7 +140,8 @@ pub(crate) fn destroy(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
     let key = call.arg(2);
     let name = call.arg(3);
     call.stream(key)?.ok_or(NO_STREAM)?;
-    let was_there = call.edit(key, |stream: &mut StreamEdit| stream.remove_group(name))?;
+    let was_there =
+        call.edit_unwatched(key, |stream: &mut StreamEdit| stream.remove_group(name))?;
     encode::integer(out, i64::from(was_there));
     Ok(())
 }
@@ -154,7 +155,7 @@ pub(crate) fn createconsumer(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Res
     let is_new = stream.group(name).is_some_and(|group| group.consumer(consumer).is_none());
     if is_new {
         let now_ms = call.scope.now_ms;
-        call.edit(key, |stream: &mut StreamEdit| {
+        call.edit_unwatched(key, |stream: &mut StreamEdit| {
             stream.change_group(name, |_, group| group.note_consumer(consumer, now_ms, None));
         })?;
     }
@@ -173,7 +174,7 @@ pub(crate) fn delconsumer(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result
     if let Some((group, found)) = found {
         pending = group.owned_len(found.number);
         check_work(group.removal_work(pending))?;
-        call.edit(key, |stream: &mut StreamEdit| stream.remove_consumer(name, consumer))?;
+        call.edit_unwatched(key, |stream: &mut StreamEdit| stream.remove_consumer(name, consumer))?;
     }
     encode::integer(out, pending as i64);
     Ok(())
@@ -189,7 +190,7 @@ pub(crate) fn xack(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     }
     // All ids are parsed first, so that an invalid one acknowledges nothing.
     let ids: Vec<StreamId> = call.args.iter().skip(3).map(strict_id).collect::<Result<_, _>>()?;
-    let count = call.edit(key, |stream: &mut StreamEdit| {
+    let count = call.edit_unwatched(key, |stream: &mut StreamEdit| {
         stream.change_group(name, |_, group| {
             ids.into_iter().filter(|id| group.acknowledge(*id)).count()
         })

@@ -186,7 +186,7 @@ pub(crate) fn xcfgset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
     let window =
         Window { seconds: seconds.unwrap_or(old.seconds), records: records.unwrap_or(old.records) };
     if window != old {
-        call.edit(call.arg(1), |stream: &mut StreamEdit| stream.set_window(window))?;
+        call.edit_unwatched(call.arg(1), |stream: &mut StreamEdit| stream.set_window(window))?;
     }
     encode::ok(out);
     Ok(())
@@ -202,7 +202,9 @@ pub(crate) fn xidmprecord(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result
     match find(call, stream, message) {
         None => {
             let now_ms = clock_for(call, id);
-            call.edit(key, |stream: &mut StreamEdit| record(stream, message, id, now_ms))?;
+            call.edit_unwatched(key, |stream: &mut StreamEdit| {
+                record(stream, message, id, now_ms)
+            })?;
         }
         Some(known) if known == id => {}
         Some(_) => {

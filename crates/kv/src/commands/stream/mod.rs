@@ -240,7 +240,7 @@ pub(crate) fn xsetid(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
         max_deleted_id: if is_given { max_deleted_id } else { head.max_deleted_id },
         entries_added: entries_added.unwrap_or(head.entries_added),
     };
-    call.edit(key, |stream: &mut StreamEdit| stream.set_head(head))?;
+    call.edit_unwatched(key, |stream: &mut StreamEdit| stream.set_head(head))?;
     // Redis emits the event even if the metadata stays the same.
     call.report("xsetid");
     encode::ok(out);

@@ -557,7 +557,7 @@ pub(crate) fn xreadgroup(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
     let level = call.level();
     let mut reply = Reply::new(call.args, delivered_bytes_max());
     for ((key, ..), start) in parsed.streams().zip(starts) {
-        call.edit(key, |stream: &mut StreamEdit| {
+        call.edit_unwatched(key, |stream: &mut StreamEdit| {
             stream.change_group(group, |entries, group| {
                 let mut reader = Reader { entries, group, consumer, now_ms, level };
                 match start.next() {

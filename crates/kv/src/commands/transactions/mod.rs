@@ -72,8 +72,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of keys",
         difference: "Writes to the Raft log. `EXEC` fails as if a key had been modified once the \
                      watch is more than 50 minutes old. A shard watches at most 100,000 keys; \
-                     beyond that, the oldest watch fails in the same way. A change of a stream's \
-                     consumer groups or last ID also counts as a modification.",
+                     beyond that, the oldest watch fails in the same way. `XACKDEL`, and a \
+                     cross-shard script, also count as a modification if they change only a \
+                     stream's consumer groups.",
         level: 1,
         route: Route::Watch,
         ..TRANSACTION
