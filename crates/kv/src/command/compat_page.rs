@@ -56,10 +56,10 @@ const DIFFERENCES: &[(&str, &str)] = &[
          node is unresponsive for 100 ms. Of the commands sent before the reply to the push, these \
          may still go first: further pushes, a script that follows a script or does not declare \
          the key, and any command that has waited for 32 such pushes. A woken client that finds \
-         nothing keeps its position in the queue. When more than 32 elements are available, or while the shard \
-         changes its leader, clients of different nodes may receive them in a different order. A \
-         timeout returns null only if the shards' leaders are reachable, and `CLUSTERDOWN` \
-         otherwise.",
+         nothing keeps its position in the queue. When more than 32 elements are available, or \
+         while the shard changes its leader, clients of different nodes may receive them in a \
+         different order. A timeout returns null only if the shards' leaders are reachable, and \
+         `CLUSTERDOWN` otherwise.",
     ),
     (
         "SCAN",

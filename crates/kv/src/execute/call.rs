@@ -273,8 +273,8 @@ impl<'a> WriteCall<'a> {
         self.state.keyspace.edit(at, key, now_ms, edit).map_err(|_| Failure::WrongType)
     }
 
-    /// Like `edit`, for a change of a stream that leaves its entries alone. As in Redis, that breaks
-    /// no watch, unless it creates the key.
+    /// Like `edit`, for a change of a stream that leaves its entries alone. As in Redis, that
+    /// breaks no watch, unless it creates the key.
     pub(crate) fn edit_unwatched<T: Collection, R>(
         &mut self,
         key: &[u8],

@@ -93,7 +93,7 @@ bitflags! {
         const TRANSACTIONS = 1 << 10;
         /// The leader has changed keys that blocked clients wait for.
         const WAKEUPS = 1 << 11;
-        /// The leader has reserved keys for woken clients, or has proposed a push that may wake one.
+        /// The leader has reserved keys for woken clients, or a push in flight may wake one.
         const RESERVATIONS = 1 << 12;
         /// The replica leads, has applied its term's first entry, and has its table here.
         const LEADS = 1 << 13;
