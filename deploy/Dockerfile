@@ -27,8 +27,7 @@ COPY --from=build /LICENSE /NOTICES /usr/share/doc/flotilla/
 WORKDIR /data
 VOLUME /data
 EXPOSE 6379 7000
-# As in Redis's image: only published ports can be reached from outside.
-ENV FLOTILLA_DATA=/data/node FLOTILLA_PROTECTED_MODE=no
+ENV FLOTILLA_DATA=/data/node
 # /usr/local/bin/flotilla gives up root before the program starts.
 ENTRYPOINT ["docker-entrypoint.sh"]
 CMD ["redis-server"]

@@ -158,7 +158,7 @@ def cluster(
     ports = free_ports(len(machines))
     addresses = [f"{machine.ip}:{port}" for machine, port in zip(machines, ports)]
     serve = [session.flotilla, "serve", "--insecure", "--seeds", ",".join(addresses)]
-    serve += ["--founding-delay-ms", "100"]
+    serve += ["--founding-delay-ms", "100", "--protected-mode", "no"]
     with Servers(session, in_memory) as nodes:
         for number, (machine, address) in enumerate(zip(machines, addresses)):
             own: list[object] = ["--advertise", address, "--data", nodes.data / str(number)]

@@ -122,6 +122,8 @@ pub struct Options {
     pub link_secrets: LinkSecrets,
     /// Whether nodes may join from other machines: links are authenticated, or by `--insecure`.
     pub accepts_remote_joins: bool,
+    /// Whether the node listens on an address that other machines may reach.
+    pub is_on_network: bool,
     /// The site where this node runs.
     pub site: Site,
     /// Set for a node that finds its cluster by seeds.
@@ -255,6 +257,7 @@ impl Default for Options {
             known_level: flotilla_shard::FEATURE_LEVEL,
             link_secrets: LinkSecrets::default(),
             accepts_remote_joins: false,
+            is_on_network: false,
             site: Site::default(),
             serve: None,
             asked_shards: None,

@@ -87,6 +87,8 @@ impl Node {
         if let Some(record) = node.cluster.founding.record().cloned() {
             node.join(record, now);
         }
+        let users = node.cluster.founding.users();
+        node.clients.begin_protected_mode(&node.cx, users).map_err(BootError::Refused)?;
         node.dispatch_notifications(now);
         Ok(node)
     }

@@ -16,17 +16,18 @@
 //!
 //! Invariant: each handler but the health checks calls [`authorize`] before it does anything else.
 
-use std::net::TcpListener;
+use std::convert::Infallible;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::Router;
 use axum::body::Body;
-use axum::extract::{Path, Request, State};
+use axum::extract::{FromRequestParts, Path, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use flotilla_node::{Freshness, HttpDenial, HttpResource};
 use flotilla_raft::Index;
@@ -67,6 +68,9 @@ const USERS_POLL: Duration = Duration::from_millis(10);
 
 /// The body of a refusal while the lane has published nothing.
 const STARTING: &str = "the node is starting\n";
+/// The body of a refusal by protected mode.
+const PROTECTED: &str = "protected mode serves only the loopback interface: set a password with \
+    --password-file or, on a trusted network, set protected-mode to no\n";
 
 /// Starts the thread that serves the port until the process ends. `listener` must be non-blocking.
 pub(crate) fn start(
@@ -101,8 +105,8 @@ async fn serve(
     let mut status =
         Router::new().route("/status.json", get(status_json)).route("/page.json", get(page_json));
     for (path, kind, text) in page::FILES {
-        status = status
-            .route(path, get(move |State(shared), headers| page_file(shared, headers, kind, text)));
+        let file = move |State(shared), requester| page_file(shared, requester, kind, text);
+        status = status.route(path, get(file));
     }
     let status = status.with_state(Arc::clone(&shared));
     let figures = Router::new()
@@ -114,7 +118,6 @@ async fn serve(
         .route("/backup/cut/{shards}", post(cut))
         .with_state((Arc::clone(&shared), Arc::new(backups)));
     let routes = health.clone().merge(status).merge(figures).merge(copies);
-    let remote_routes = with_protected_mode(&routes, &shared);
     let health = health.fallback(needs_certificate);
     let permits = Arc::new(Semaphore::new(HTTP_CONNECTIONS_MAX));
     loop {
@@ -126,9 +129,7 @@ async fn serve(
             tokio::time::sleep(ACCEPT_RETRY).await;
             continue;
         };
-        let is_local = client.ip().to_canonical().is_loopback();
-        let routes = if is_local { &routes } else { &remote_routes };
-        let routes = http_log::logged(routes, &shared, client);
+        let routes = http_log::logged(&routes, &shared, client).layer(Extension(client));
         let health = health.clone();
         let tls = tls.clone();
         let mut http = http1::Builder::new();
@@ -187,26 +188,6 @@ async fn needs_certificate() -> impl IntoResponse {
     (StatusCode::FORBIDDEN, "a client certificate is required\n")
 }
 
-/// Returns the routes for the clients of other machines.
-fn with_protected_mode(routes: &Router, shared: &Arc<SharedState>) -> Router {
-    routes.clone().layer(from_fn_with_state(Arc::clone(shared), check_protected_mode))
-}
-
-/// Rejects all requests but the health checks while protected mode is on. Each request is checked,
-/// since a connection may be older than the mode: the port opens before the node knows its users.
-async fn check_protected_mode(
-    State(shared): State<Arc<SharedState>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let is_health_check = matches!(request.uri().path(), "/healthz" | "/readyz");
-    if shared.is_protected() && !is_health_check {
-        let text = "protected mode serves only this machine: set a password\n";
-        return (StatusCode::FORBIDDEN, text).into_response();
-    }
-    next.run(request).await
-}
-
 /// Responds with 200 while the lane runs turns.
 async fn healthz(State(shared): State<Arc<SharedState>>) -> impl IntoResponse {
     if shared.is_alive() {
@@ -244,8 +225,8 @@ async fn readyz(State(shared): State<Arc<SharedState>>) -> impl IntoResponse {
 }
 
 /// Responds with the node's status as JSON.
-async fn status_json(State(shared): State<Arc<SharedState>>, headers: HeaderMap) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, HttpResource::Status).await {
+async fn status_json(State(shared): State<Arc<SharedState>>, requester: Requester) -> Response {
+    if let Err(refusal) = authorize(&shared, &requester, HttpResource::Status).await {
         return refusal;
     }
     let body = serde_json::to_string(&shared.status().unwrap_or_default())
@@ -256,11 +237,11 @@ async fn status_json(State(shared): State<Arc<SharedState>>, headers: HeaderMap)
 /// Responds with a file of the status page.
 async fn page_file(
     shared: Arc<SharedState>,
-    headers: HeaderMap,
+    requester: Requester,
     kind: &'static str,
     text: &'static str,
 ) -> Result<Response, Response> {
-    authorize(&shared, &headers, HttpResource::Status).await?;
+    authorize(&shared, &requester, HttpResource::Status).await?;
     Ok((
         [(header::CONTENT_TYPE, kind), (header::CONTENT_SECURITY_POLICY, page::SECURITY_POLICY)],
         text,
@@ -271,17 +252,17 @@ async fn page_file(
 /// Responds with the data of the status page that the user may see.
 async fn page_json(
     State(shared): State<Arc<SharedState>>,
-    headers: HeaderMap,
+    requester: Requester,
 ) -> Result<Response, Response> {
-    authorize(&shared, &headers, HttpResource::Status).await?;
+    authorize(&shared, &requester, HttpResource::Status).await?;
     // Without a current status, the page shows the reason that `/readyz` gives.
     let Some(status) = shared.status().filter(|_| shared.is_responsive()) else {
         return Err(readyz(State(shared)).await.into_response());
     };
     // These two parts name keys, and need permissions of their own. A refusal only omits the part.
     let (groups, slow_log) = tokio::join!(
-        authorize(&shared, &headers, HttpResource::Groups),
-        authorize(&shared, &headers, HttpResource::SlowLog)
+        authorize(&shared, &requester, HttpResource::Groups),
+        authorize(&shared, &requester, HttpResource::SlowLog)
     );
     // The copy keeps the lock short, since the lane waits for it.
     let data = shared.page().clone();
@@ -297,9 +278,9 @@ async fn page_json(
 /// Responds with the node's metrics for Prometheus. Needs the same permission as the status.
 async fn metrics_text(
     State((shared, tls)): State<(Arc<SharedState>, Option<Arc<Tls>>)>,
-    headers: HeaderMap,
+    requester: Requester,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, HttpResource::Status).await {
+    if let Err(refusal) = authorize(&shared, &requester, HttpResource::Status).await {
         return refusal;
     }
     let Some(mut report) = shared.report() else {
@@ -315,9 +296,9 @@ async fn metrics_text(
 async fn backup(
     State((shared, backups)): State<(Arc<SharedState>, Arc<AdminEnd>)>,
     Path((shard, from, bytes_per_second)): Path<(u32, u64, u64)>,
-    headers: HeaderMap,
+    requester: Requester,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, HttpResource::Backup).await {
+    if let Err(refusal) = authorize(&shared, &requester, HttpResource::Backup).await {
         return refusal;
     }
     match backups.copy(ShardId(shard), Index(from), bytes_per_second).await {
@@ -336,9 +317,9 @@ async fn backup(
 async fn pause(
     State((shared, backups)): State<(Arc<SharedState>, Arc<AdminEnd>)>,
     Path(millis): Path<u64>,
-    headers: HeaderMap,
+    requester: Requester,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, HttpResource::Backup).await {
+    if let Err(refusal) = authorize(&shared, &requester, HttpResource::Backup).await {
         return refusal;
     }
     backups.pause(Duration::from_millis(millis)).map_err(|it| refused(&it)).into_response()
@@ -349,9 +330,9 @@ async fn pause(
 async fn cut(
     State((shared, backups)): State<(Arc<SharedState>, Arc<AdminEnd>)>,
     Path(shards): Path<String>,
-    headers: HeaderMap,
+    requester: Requester,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &headers, HttpResource::Backup).await {
+    if let Err(refusal) = authorize(&shared, &requester, HttpResource::Backup).await {
         return refusal;
     }
     let Ok(shards) = shards.split(',').map(|it| it.parse().map(ShardId)).collect() else {
@@ -360,7 +341,24 @@ async fn cut(
     backups.cut(shards).await.map(Body::new).map_err(|it| refused(&it)).into_response()
 }
 
-/// Checks a request's credentials and permissions. The error is the response for the client.
+/// The sender of a request.
+struct Requester {
+    /// Whether the request has come from a loopback address.
+    is_local: bool,
+    headers: HeaderMap,
+}
+
+impl<S: Sync> FromRequestParts<S> for Requester {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        let client = parts.extensions.get::<SocketAddr>();
+        let is_local = client.is_some_and(|client| client.ip().to_canonical().is_loopback());
+        Ok(Self { is_local, headers: parts.headers.clone() })
+    }
+}
+
+/// Checks a request's address, login and permissions. The error is the response for the client.
 ///
 /// The published users count only while the node's *metadata lease* holds, which promises that they
 /// include every acknowledged change (P19). Otherwise a revoked password could still fetch a
@@ -368,13 +366,14 @@ async fn cut(
 /// stuck. Such a node checks a request for its status against the last users that it knows.
 async fn authorize(
     shared: &SharedState,
-    headers: &HeaderMap,
+    requester: &Requester,
     resource: HttpResource,
 ) -> Result<(), Response> {
     let deadline = Instant::now() + USERS_WAIT;
     let unavailable = |text| (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
     let users = loop {
-        let Some(PublishedUsers { users, freshness, current_until }) = shared.users() else {
+        let Some(PublishedUsers { users, freshness, current_until, is_protected }) = shared.users()
+        else {
             // The lane publishes users before its first status, so the status is still empty.
             return if resource == HttpResource::Status {
                 Ok(())
@@ -382,6 +381,10 @@ async fn authorize(
                 Err(unavailable(STARTING))
             };
         };
+        // The mode belongs to these very users: the password may go while a request waits here.
+        if is_protected && !requester.is_local {
+            return Err((StatusCode::FORBIDDEN, PROTECTED).into_response());
+        }
         let now = Instant::now();
         // A node that is cut off can't renew its lease, so waiting would not help.
         let gives_up = freshness == Freshness::CutOff || now >= deadline;
@@ -394,7 +397,8 @@ async fn authorize(
         }
         tokio::time::sleep(USERS_POLL).await;
     };
-    let login = headers.get(header::AUTHORIZATION).and_then(|it| credentials(it.as_bytes()));
+    let login = requester.headers.get(header::AUTHORIZATION);
+    let login = login.and_then(|it| credentials(it.as_bytes()));
     let login = login.as_ref().map(|(name, password)| (&name[..], &password[..]));
     users.check_http(login, resource).map_err(|denial| match denial {
         HttpDenial::Unauthenticated => {
@@ -438,29 +442,6 @@ fn refused(refusal: &Refusal) -> (StatusCode, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    // Shuttle's atomics work only inside its own runs.
-    #[cfg(not(feature = "threads"))]
-    #[tokio::test]
-    async fn protected_mode_also_refuses_an_older_connection() {
-        use hyper::service::Service as _;
-
-        let shared = Arc::new(SharedState::default());
-        let routes: Router = Router::new().fallback(|| async { StatusCode::OK });
-        let connection = TowerToHyperService::new(with_protected_mode(&routes, &shared));
-        for (is_protected, path, expected) in [
-            (false, "/metrics", StatusCode::OK),
-            (true, "/metrics", StatusCode::FORBIDDEN),
-            (true, "/healthz", StatusCode::OK),
-            (true, "/readyz", StatusCode::OK),
-        ] {
-            shared.set_protected(is_protected);
-            let mut request: Request = Request::new(Body::empty());
-            *request.uri_mut() = axum::http::Uri::from_static(path);
-            let response = connection.call(request).await.expect("a router never fails");
-            assert_eq!(response.status(), expected, "{path}");
-        }
-    }
 
     #[test]
     fn a_header_names_user_and_password() {

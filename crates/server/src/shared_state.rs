@@ -57,6 +57,8 @@ pub(crate) struct PublishedUsers {
     /// The end of the node's metadata lease: the users have every acknowledged change until this
     /// time.
     pub(crate) current_until: Instant,
+    /// Whether protected mode refuses the clients of other machines under these users.
+    pub(crate) is_protected: bool,
 }
 
 /// The state shared by a lane and the threads that watch the lane.
@@ -68,7 +70,6 @@ pub(crate) struct SharedState {
     stopping: AtomicBool,
     stop_forced: AtomicBool,
     ended: AtomicBool,
-    protected: AtomicBool,
     /// The progress of log recovery at startup, percent.
     recovered: AtomicU8,
     /// `None` until the lane first publishes, and always without an HTTP port. Likewise `users`.
@@ -118,16 +119,6 @@ impl SharedState {
     /// Records that the lane has ended, so that the watchdog ends too.
     pub(crate) fn end(&self) {
         self.ended.store(true, Ordering::Relaxed);
-    }
-
-    /// Publishes whether protected mode refuses the clients of other machines.
-    pub(crate) fn set_protected(&self, is_protected: bool) {
-        self.protected.store(is_protected, Ordering::Relaxed);
-    }
-
-    /// Whether protected mode refuses the clients of other machines.
-    pub(crate) fn is_protected(&self) -> bool {
-        self.protected.load(Ordering::Relaxed)
     }
 
     /// Sets the progress of log recovery, percent.

@@ -12,7 +12,7 @@
 //!    of another cluster, stays as it is.
 //! 5. Only then does the log change files, and the lane accept clients.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -128,7 +128,7 @@ pub(crate) fn run_node(
     let (recovery, lane) = read.map_err(failed)?;
     report_recovery(&lane);
     // Create the node first, so that data which the node rejects stays unmodified.
-    let node = start_node(config, &ports, &probe, lane, clock)?;
+    let node = start_node(config, address, &ports, &probe, lane, clock)?;
     let log = recovery.begin(&mut disk.for_start()).map_err(failed)?;
     // Other versions, and copies of a data directory, leave files that everybody can read.
     if let Err(error) = for_own_files(&config.data, make_private) {
@@ -258,11 +258,18 @@ fn own_address(config: &Config) -> Result<SocketAddr, ServerError> {
     Ok(SocketAddr::new(ip, port.ok_or_else(wrong)?))
 }
 
+/// Returns an address that the node listens on and that is no loopback address, if there is one.
+fn network_ip(config: &Config, address: SocketAddr) -> Option<IpAddr> {
+    let more_ips = config.listening.more_ips.iter().map(|(ip, _)| *ip);
+    [address.ip()].into_iter().chain(more_ips).find(|ip| !ip.is_loopback())
+}
+
 /// Creates the node from the recovered log, with the random numbers that it can't draw itself.
 ///
 /// A node with seeds that has left its cluster loses its data here, and the process restarts.
 fn start_node(
     config: &Config,
+    address: SocketAddr,
     ports: &Ports,
     probe: &Probe,
     lane: RecoveredLane,
@@ -300,6 +307,7 @@ fn start_node(
         durable: probe.durability,
         options: NodeOptions {
             former_disk_is_lost: config.data.join(FORMER_DISK_IS_LOST).exists(),
+            is_on_network: network_ip(config, address).is_some(),
             job_threads: job_threads(),
             serve,
             startup: dump::with_dump_path(config),
@@ -463,17 +471,18 @@ fn log_startup(config: &Config, address: SocketAddr, ports: &Ports, probe: &Prob
         }
         _ => password.is_some(),
     };
-    let is_guarded = needs_login || startup.setting("protected-mode") == Some("yes");
-    let more_ips = config.listening.more_ips.iter().map(|(ip, _)| *ip);
-    let public = [address.ip()].into_iter().chain(more_ips).find(|ip| !ip.is_loopback());
-    if !is_guarded && let Some(ip) = public {
+    if !needs_login && let Some(ip) = network_ip(config, address) {
+        let effect = if startup.setting("protected-mode") == Some("no") {
+            "anyone who reaches the node can read and change everything, since protected mode is \
+             off"
+        } else {
+            "protected mode refuses the clients on other machines"
+        };
         log_line(
             Level::Warning,
             format_args!(
-                "{ip} is not a loopback address and no password is given: unless users have been \
-                 set up, anyone reaching port {} can read and change everything, since protected \
-                 mode is off; see --password-file",
-                address.port()
+                "{ip} is not a loopback address and no password is given: unless the cluster \
+                 stores one, {effect}; see --password-file"
             ),
         );
     }
@@ -490,7 +499,7 @@ fn lock_directory(path: &Path) -> Result<DirectoryLock, ServerError> {
 #[cfg(test)]
 mod tests {
     use std::io::{Read as _, Write as _};
-    use std::net::{IpAddr, Ipv4Addr, TcpStream};
+    use std::net::{Ipv4Addr, TcpStream};
     use std::os::unix::net::UnixStream;
 
     use super::*;

@@ -239,6 +239,8 @@ gates! {
     WholeStreamReplies = 6,
     /// A change of a stream's consumer groups, producers or last id breaks no watch.
     UnwatchedGroups = 6,
+    /// A node without a password starts even if its operator has not chosen a `protected-mode`.
+    ProtectedByDefault = 6,
 }
 
 impl Gate {

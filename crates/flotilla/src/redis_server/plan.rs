@@ -44,7 +44,7 @@ const WITH_OWN_FLAG: [&str; 5] =
 
 /// The variables of `serve` that have another default here. Redis opens one port, so 0 closes the
 /// three others. `,` is a list without seeds, for which [`Plan::config`] puts in the node's own
-/// address.
+/// address. Protected mode counts as chosen, so that an upgraded node need not ask for a choice.
 const DEFAULTS: [(&str, &str); 5] = [
     ("FLOTILLA_CLUSTER_PORT", "0"),
     ("FLOTILLA_HTTP_PORT", "0"),

@@ -36,6 +36,7 @@ mod mixed_releases;
 mod operating;
 mod passwords;
 mod placing;
+mod protected_mode;
 mod ranges;
 mod redis_server;
 mod released;

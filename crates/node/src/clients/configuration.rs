@@ -132,12 +132,6 @@ impl Clients {
         self.first_settings == FirstSettings::Done && self.acl.has_stored_first_users()
     }
 
-    /// Whether protected mode refuses the clients of other machines now.
-    pub(crate) fn is_protected(&self) -> bool {
-        self.acl.users().default_user().needs_no_password()
-            && self.settings.text("protected-mode") == "yes"
-    }
-
     /// Passes a file of `CONFIG REWRITE`, `ACL SAVE` or `ACL LOAD` to the driver. The client waits.
     pub(super) fn start_file_task(
         &mut self,

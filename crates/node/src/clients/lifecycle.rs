@@ -18,11 +18,6 @@ use crate::log_line::{LogLine, LogTopic};
 use crate::requests::{ReplyTo, Requests};
 use crate::shards::Shards;
 
-/// The reply to a client that protected mode refuses. Client libraries know its first words.
-const PROTECTED: &[u8] = b"-DENIED Redis is running in protected mode: the user 'default' has no \
-    password, so only clients on this machine are served. Set a password with requirepass or, on a \
-    trusted network, set protected-mode to no\r\n";
-
 /// A client that seems to have given up may only have stopped sending. So its reads still wait this
 /// long for a busy leader, microseconds.
 const ENDED_MICROS_MAX: u64 = 1_000_000;
@@ -36,10 +31,8 @@ impl Clients {
         connected: Connected,
         now: Now,
     ) {
-        let remote = connected.remote.parse::<core::net::SocketAddr>();
-        // The address of a Unix socket is a path.
-        if remote.is_ok_and(|remote| !remote.ip().is_loopback()) && self.is_protected() {
-            cx.outputs.push(Output::Send { conn, bytes: PROTECTED.to_vec() });
+        if let Some(error) = self.protected_mode_error(&connected.remote) {
+            cx.outputs.push(Output::Send { conn, bytes: error.to_vec() });
             cx.outputs.push(Output::Close { conn });
             return;
         }

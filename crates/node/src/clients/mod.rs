@@ -55,6 +55,7 @@ mod multi;
 mod node_view;
 mod permissions;
 pub(crate) mod plan;
+mod protected_mode;
 mod pubsub;
 mod redis_replicas;
 mod replication;
@@ -88,6 +89,7 @@ use crate::clients::config_rollback::ConfigRollback;
 use crate::clients::configuration::FirstSettings;
 use crate::clients::connection::Connections;
 use crate::clients::metadata::MetadataState;
+use crate::clients::protected_mode::ProtectedMode;
 use crate::clients::pubsub::PubSub;
 use crate::clients::redis_replicas::RedisReplicas;
 use crate::clients::scripts::{Kills, Scripts};
@@ -128,6 +130,7 @@ pub(crate) struct Clients {
     /// The calls that wait for their keys to meet in one shard.
     gatherings: Vec<restarts::Gathering>,
     acl: Acl,
+    protected_mode: ProtectedMode,
     /// This node's metadata lease: its proof that it has the current users, functions and scripts.
     metadata: MetadataState,
     /// The settings that clients have changed and that only the client side uses.
@@ -168,6 +171,7 @@ impl Clients {
             kills: Kills::default(),
             gatherings: Vec::new(),
             acl,
+            protected_mode: ProtectedMode::default(),
             metadata: MetadataState::new(cx),
             settings: Settings::new(cx.options.log_level),
             config_rollbacks: BTreeMap::new(),

@@ -166,8 +166,10 @@ impl Clients {
     /// Puts the stored users in force, and revokes what the connected clients have lost.
     fn apply_users(&mut self, cx: &mut Context, backend: &mut Backend<'_>, cluster: &mut Cluster) {
         let Some(metadata) = stored_metadata(backend.shards) else { return };
+        let was_protected = self.is_protected();
         let revocations = self.acl.apply(metadata, &mut self.connections);
         self.revoke(cx, backend, revocations);
+        self.update_protected_mode(cx, backend, was_protected);
         // The changes that a starting node loads are history.
         if !self.metadata.is_loaded() {
             self.acl.claim_all();

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_node::{Freshness, Node, Process, Users};
+use flotilla_node::{Node, Process};
 use flotilla_raft::Time;
 
 use crate::clock::Clock;
@@ -32,8 +32,8 @@ pub(super) struct Publisher {
     published: Option<Instant>,
     /// Whether the published status says that the node is not ready.
     is_published_unready: bool,
-    /// The users that the HTTP port has, with their lease.
-    published_users: Option<(Arc<Users>, (Freshness, Time))>,
+    /// The users that the HTTP port has, and the end of their lease by the node's clock.
+    published_users: Option<(PublishedUsers, Time)>,
 }
 
 impl Publisher {
@@ -48,20 +48,23 @@ impl Publisher {
         }
     }
 
-    /// Publishes the users for the HTTP port, if they or their lease have changed.
+    /// Publishes the users for the HTTP port, if they, their lease or protected mode have changed.
     #[inline]
     pub(super) fn publish_users(&mut self, node: &Node) {
         let users = node.users();
         let (freshness, until) = node.users_freshness();
-        let is_same = self.published_users.as_ref().is_some_and(|(known, lease)| {
-            Arc::ptr_eq(known, &users) && *lease == (freshness, until)
+        let is_protected = node.is_protected();
+        let is_same = self.published_users.as_ref().is_some_and(|(known, known_until)| {
+            Arc::ptr_eq(&known.users, &users)
+                && known.freshness == freshness
+                && *known_until == until
+                && known.is_protected == is_protected
         });
         if self.publishes && !is_same {
-            self.published_users = Some((Arc::clone(&users), (freshness, until)));
             let current_until = self.clock.instant(until);
-            // The mode comes first, or other machines could briefly use a user without a password.
-            self.shared.set_protected(node.is_protected());
-            self.shared.publish_users(PublishedUsers { users, freshness, current_until });
+            let published = PublishedUsers { users, freshness, current_until, is_protected };
+            self.published_users = Some((published.clone(), until));
+            self.shared.publish_users(published);
         }
     }
 
@@ -84,7 +87,6 @@ impl Publisher {
         node.note_process(Process { io: network.io_activity(), ..usage::process() });
         log::logger().flush();
         if self.publishes {
-            self.shared.set_protected(node.is_protected());
             let status = node.status(self.clock.now());
             self.is_published_unready = !status.ready;
             let report = Report {

@@ -97,8 +97,10 @@ impl Cluster {
         storage_id[..8].copy_from_slice(&self.random.word().to_le_bytes());
         storage_id[8..].copy_from_slice(&self.random.word().to_le_bytes());
         let known_level = self.machines[at].known_level;
-        let (layout, me, options) =
+        let (layout, me, mut options) =
             self.command_line(at, Options { known_level, ..self.config.node.clone() });
+        // The clients are on other machines, and most runs have no password.
+        options.startup.settings.entry("protected-mode".to_owned()).or_insert("no".to_owned());
         self.hosts.seeds.extend(options.serve.as_ref().map(|serve| (at, serve.seeds.clone())));
         Boot {
             layout,

@@ -306,7 +306,7 @@ impl World {
     }
 
     fn accept_client(&mut self, at: usize, client: usize) -> ConnId {
-        self.accept(at, Party::Client(client), format!("10.1.0.1:{client}"))
+        self.accept(at, Party::Client(client), format!("127.0.0.1:{client}"))
     }
 
     fn handle(&mut self, at: usize, event: Event<'_>) {

@@ -89,6 +89,7 @@ pub(crate) const MAX_MEMORY: &str = "maxmemory";
 pub(crate) const MIN_REPLICAS: &str = "min-replicas-to-write";
 pub(crate) const PASSWORD: &str = "requirepass";
 pub(crate) const POLICY: &str = "maxmemory-policy";
+pub(crate) const PROTECTED_MODE: &str = "protected-mode";
 pub(super) const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
 
 const COUNT: ValueType = Integer(0, i64::MAX);
@@ -171,10 +172,10 @@ pub static SETTINGS: &[Setting] = &[
         "Refuse writes unless each reaches this many more nodes: 1 of three replicas, 2 of five",
     ),
     node(
-        "protected-mode",
-        "no",
+        PROTECTED_MODE,
+        "yes",
         Flag,
-        "Refuse other machines while the user 'default' has no password; yes for redis-server",
+        "Refuse clients on other machines while the user 'default' has no password",
     ),
     node(
         "slowlog-log-slower-than",

@@ -41,7 +41,7 @@ fn every_command_of_the_node_is_answered_once() {
             [PortKind::Plain, PortKind::Cluster].into_iter().flat_map(|it| [(it, 2), (it, 3)])
         {
             let conn = conns.next().expect("the ids do not end");
-            let (remote, local) = ("10.9.9.9:40000".to_owned(), "10.0.0.1:7001".to_owned());
+            let (remote, local) = ("127.0.0.1:40000".to_owned(), "127.0.0.1:7001".to_owned());
             host.tell(Event::Accepted { conn, port_kind, remote, local });
             let name = spec.name.replace('|', " ");
             let given = name.split(' ').count();

@@ -211,6 +211,8 @@ fn protected_mode_refuses_other_machines_until_there_is_a_password() {
             host.closed.contains(&conn),
         )
     };
+    assert_eq!(ping_from(&mut host, "10.9.9.9:1"), ("-DENIED".to_owned(), true));
+    assert_eq!(answers(&mut host, "CONFIG SET protected-mode no"), "+OK ");
     assert_eq!(ping_from(&mut host, "10.9.9.9:1"), ("+PONG".to_owned(), false));
     assert_eq!(answers(&mut host, "CONFIG SET protected-mode yes"), "+OK ");
     assert_eq!(ping_from(&mut host, "10.9.9.9:1"), ("-DENIED".to_owned(), true));
