@@ -1,7 +1,7 @@
 //! Authorizes a node's HTTP requests; `server/admin.rs` is the caller.
 //!
-//! HTTP uses the same ACL users as the Redis protocol. Each resource stands for a command that
-//! reveals the same data, and a user gets the resource only if the user may run that command. A
+//! HTTP uses the same ACL users as the Redis protocol. Each resource stands for the commands that
+//! reveal or do the same, and a user gets the resource only if the user may run all of them. A
 //! request without credentials runs as `default`, if that user is on and needs no password.
 
 use std::sync::Arc;
@@ -17,12 +17,30 @@ use crate::users::Users;
 pub enum HttpResource {
     /// The output of `FLOTILLA STATUS`.
     Status,
-    /// A copy of all keys. Requires permission to run `DUMP` on every key.
-    Backup,
+    /// A snapshot of a data shard, with the names and values of its keys in all databases.
+    DataShard,
+    /// A snapshot of the meta shard, which also has the users with their password hashes.
+    MetaShard,
+    /// A pause of the node's clients, for a backup.
+    Pause,
     /// The output of `FLOTILLA SHARDING`.
     Groups,
     /// The output of `SLOWLOG GET`.
     SlowLog,
+}
+
+impl HttpResource {
+    /// The commands that a user must be allowed.
+    fn commands(self) -> &'static [&'static str] {
+        match self {
+            Self::Status => &["FLOTILLA STATUS"],
+            Self::Groups => &["FLOTILLA SHARDING"],
+            Self::SlowLog => &["SLOWLOG GET"],
+            Self::DataShard => &["DUMP key", "PSYNC ? -1"],
+            Self::MetaShard => &["DUMP key", "PSYNC ? -1", "ACL LIST"],
+            Self::Pause => &["DUMP key", "PSYNC ? -1", "CLIENT PAUSE 0"],
+        }
+    }
 }
 
 /// The reason why an HTTP request is denied.
@@ -46,31 +64,33 @@ impl Users {
             None => Some(self.default_user()).filter(|it| it.is_on() && it.needs_no_password()),
         };
         let user: &Arc<User> = user.ok_or(HttpDenial::Unauthenticated)?;
-        let words: [&[u8]; 2] = match resource {
-            HttpResource::Status => [b"FLOTILLA", b"STATUS"],
-            HttpResource::Groups => [b"FLOTILLA", b"SHARDING"],
-            HttpResource::SlowLog => [b"SLOWLOG", b"GET"],
-            HttpResource::Backup => [b"DUMP", b"*"],
-        };
-        let request = ArgsBuf::from_slices(&words);
-        let spec = resolve(request.as_args()).map_err(|_| HttpDenial::Forbidden)?;
-        let is_allowed = match resource {
-            HttpResource::Status | HttpResource::Groups | HttpResource::SlowLog => {
-                user.check(spec, request.as_args()).is_ok()
-            }
-            HttpResource::Backup => user.may_with_all_keys(spec, request.as_args()),
-        };
-        // An operator who has renamed or removed the command wants to hide its data.
-        if is_allowed && !self.renames.has_renamed(spec) {
+        if resource.commands().iter().all(|command| self.allows(user, command)) {
             Ok(())
         } else {
             Err(HttpDenial::Forbidden)
+        }
+    }
+
+    /// Whether a user may run a command. A key in the command stands for all keys.
+    fn allows(&self, user: &User, command: &str) -> bool {
+        let words: Vec<_> = command.split(' ').map(str::as_bytes).collect();
+        let request = ArgsBuf::from_slices(&words);
+        let Ok(spec) = resolve(request.as_args()) else { return false };
+        // An operator who has renamed or removed the command wants to hide its data.
+        if self.renames.has_renamed(spec) {
+            return false;
+        }
+        if spec.has_keys() {
+            user.may_with_all_keys(spec, request.as_args())
+        } else {
+            user.check(spec, request.as_args()).is_ok()
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::HttpResource::{DataShard, MetaShard, Pause, Status};
     use super::*;
     use crate::PasswordHash;
 
@@ -81,33 +101,36 @@ mod tests {
         let mut users = Users::default();
         users.set_renames(&renames);
         assert_eq!(users.check_http(None, HttpResource::SlowLog), Err(HttpDenial::Forbidden));
-        assert_eq!(users.check_http(None, HttpResource::Status), Ok(()));
+        assert_eq!(users.check_http(None, Status), Ok(()));
     }
 
     #[test]
     fn data_is_for_those_who_may_have_it() {
         let mut users = Users::default();
-        assert_eq!(users.check_http(None, HttpResource::Backup), Ok(()));
+        assert_eq!(users.check_http(None, MetaShard), Ok(()));
         users = Users::new(Some(PasswordHash::of(b"secret")));
-        assert_eq!(users.check_http(None, HttpResource::Status), Err(HttpDenial::Unauthenticated));
+        assert_eq!(users.check_http(None, Status), Err(HttpDenial::Unauthenticated));
         let check = |users: &Users, name: &str, password: &str, resource| {
             users.check_http(Some((name.as_bytes(), password.as_bytes())), resource)
         };
-        assert_eq!(
-            check(&users, "default", "guess", HttpResource::Status),
-            Err(HttpDenial::Unauthenticated)
-        );
-        assert_eq!(check(&users, "default", "secret", HttpResource::Backup), Ok(()));
-        for (rules, may_ask, may_copy) in [
-            ("on nopass +flotilla|status", true, false),
-            ("on nopass +dump ~a*", false, false),
-            ("on nopass +dump %R~*", false, true),
-            ("on nopass ~a* +flotilla (+@all ~*)", true, true),
+        assert_eq!(check(&users, "default", "guess", Status), Err(HttpDenial::Unauthenticated));
+        assert_eq!(check(&users, "default", "secret", MetaShard), Ok(()));
+        let all = [Status, DataShard, MetaShard, Pause];
+        for (rules, allowed) in [
+            ("+flotilla|status", &[Status][..]),
+            ("+@read ~*", &[]),
+            ("+@all ~a*", &[Status]),
+            ("+@all -@admin ~*", &[Status]),
+            ("+dump +psync %R~*", &[DataShard]),
+            ("+dump +psync +acl|list %R~*", &[DataShard, MetaShard]),
+            ("+dump +psync +client|pause %R~*", &[DataShard, Pause]),
+            ("~a* +flotilla (+@all ~*)", &all),
         ] {
-            users.set(User::from_rules(b"ann", rules.as_bytes()).expect("they are rules"));
-            let told = |may| if may { Ok(()) } else { Err(HttpDenial::Forbidden) };
-            assert_eq!(check(&users, "ann", "", HttpResource::Status), told(may_ask), "{rules}");
-            assert_eq!(check(&users, "ann", "", HttpResource::Backup), told(may_copy), "{rules}");
+            let user = User::from_rules(b"ann", format!("on nopass {rules}").as_bytes());
+            users.set(user.expect("they are rules"));
+            let got: Vec<_> =
+                all.into_iter().filter(|it| check(&users, "ann", "", *it).is_ok()).collect();
+            assert_eq!(got, allowed, "{rules}");
         }
     }
 }

@@ -232,13 +232,21 @@ impl User {
     /// Checks the command, keys and channels that a request names. To decide whether a request may
     /// run, use [`User::authorize`]. A denial carries the most specific reason.
     pub fn check(&self, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
-        if self.is_unrestricted { Ok(()) } else { self.permissions.check(spec, args) }
+        if self.is_unrestricted {
+            return Ok(());
+        }
+        check_write_of_nodes(spec)?;
+        self.permissions.check(spec, args)
     }
 
     /// Decides whether a request may run: like [`User::check`], and also rejects a `SORT` that
     /// would read forbidden keys by a pattern.
     pub fn authorize(&self, spec: &Spec, args: Args<'_>) -> Result<(), Refusal> {
-        if self.is_unrestricted { Ok(()) } else { self.permissions.authorize(spec, args) }
+        if self.is_unrestricted {
+            return Ok(());
+        }
+        check_write_of_nodes(spec).map_err(Refusal::Denied)?;
+        self.permissions.authorize(spec, args)
     }
 
     /// Whether the user may run the request and also read every key.
@@ -355,4 +363,10 @@ fn joined<'a>(rules: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<Vec<u8>>,
         Some(rule) => Err(RulesError::Unmatched(without_passwords(rule))),
         None => Ok(joined),
     }
+}
+
+/// Denies a user with any restriction the writes that nodes send to shards. These change users and
+/// run scripts unchecked, and so would lift the restriction.
+fn check_write_of_nodes(spec: &Spec) -> Result<(), Denied> {
+    if spec.is_between_nodes() && spec.is_write() { Err(Denied::Command) } else { Ok(()) }
 }

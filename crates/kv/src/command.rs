@@ -342,6 +342,12 @@ impl Spec {
         self.name.starts_with("flotilla|")
     }
 
+    /// Whether only nodes have a use for the command. Its row says so in its `difference`.
+    #[doc(hidden)]
+    pub fn is_between_nodes(&self) -> bool {
+        self.is_own() && self.difference.contains("Nodes ask")
+    }
+
     /// Whether the command has this flag.
     #[doc(hidden)]
     #[inline]

@@ -9,7 +9,9 @@
 //! |---|---|
 //! | `/healthz`, `/readyz` | nothing, so that an orchestrator needs no credentials |
 //! | `/status.json`, `/metrics`, the page | a user who may run `FLOTILLA STATUS` |
-//! | `/backup/…` | a user who may run `DUMP` on all keys |
+//! | `/backup/…` | a user who may run `PSYNC`, and `DUMP` on all keys |
+//! | `/backup/0/…`, the meta shard | also `ACL LIST` |
+//! | `/backup/pause/…` | also `CLIENT PAUSE` |
 //!
 //! A client gets only the health checks while protected mode refuses its address, or if it lacks a
 //! required client certificate.
@@ -24,14 +26,14 @@ use std::time::{Duration, Instant};
 use axum::body::Body;
 use axum::extract::{FromRequestParts, Path, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use flotilla_node::{Freshness, HttpDenial, HttpResource};
 use flotilla_raft::Index;
-use flotilla_shard::ShardId;
+use flotilla_shard::{META, ShardId};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -298,10 +300,12 @@ async fn backup(
     Path((shard, from, bytes_per_second)): Path<(u32, u64, u64)>,
     requester: Requester,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &requester, HttpResource::Backup).await {
+    let shard = ShardId(shard);
+    let resource = if shard == META { HttpResource::MetaShard } else { HttpResource::DataShard };
+    if let Err(refusal) = authorize(&shared, &requester, resource).await {
         return refusal;
     }
-    match backups.copy(ShardId(shard), Index(from), bytes_per_second).await {
+    match backups.copy(shard, Index(from), bytes_per_second).await {
         Ok(copy) => {
             let headers = [
                 (header::CONTENT_TYPE.as_str(), "application/octet-stream".to_owned()),
@@ -319,7 +323,7 @@ async fn pause(
     Path(millis): Path<u64>,
     requester: Requester,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &requester, HttpResource::Backup).await {
+    if let Err(refusal) = authorize(&shared, &requester, HttpResource::Pause).await {
         return refusal;
     }
     backups.pause(Duration::from_millis(millis)).map_err(|it| refused(&it)).into_response()
@@ -332,7 +336,7 @@ async fn cut(
     Path(shards): Path<String>,
     requester: Requester,
 ) -> Response {
-    if let Err(refusal) = authorize(&shared, &requester, HttpResource::Backup).await {
+    if let Err(refusal) = authorize(&shared, &requester, HttpResource::DataShard).await {
         return refusal;
     }
     let Ok(shards) = shards.split(',').map(|it| it.parse().map(ShardId)).collect() else {
@@ -345,6 +349,8 @@ async fn cut(
 struct Requester {
     /// Whether the request has come from a loopback address.
     is_local: bool,
+    /// Whether the method is `POST`, as for all routes of backups.
+    is_post: bool,
     headers: HeaderMap,
 }
 
@@ -354,7 +360,7 @@ impl<S: Sync> FromRequestParts<S> for Requester {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
         let client = parts.extensions.get::<SocketAddr>();
         let is_local = client.is_some_and(|client| client.ip().to_canonical().is_loopback());
-        Ok(Self { is_local, headers: parts.headers.clone() })
+        Ok(Self { is_local, is_post: parts.method == Method::POST, headers: parts.headers.clone() })
     }
 }
 
@@ -369,6 +375,11 @@ async fn authorize(
     requester: &Requester,
     resource: HttpResource,
 ) -> Result<(), Response> {
+    // A foreign web page can make a browser on this machine send a request, which would pass for
+    // the operator's. A browser names that page in each `POST`, and the tools name none.
+    if requester.headers.contains_key(header::ORIGIN) && requester.is_post {
+        return Err((StatusCode::FORBIDDEN, "a web page may not take backups\n").into_response());
+    }
     let deadline = Instant::now() + USERS_WAIT;
     let unavailable = |text| (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
     let users = loop {

@@ -12,8 +12,8 @@ use crate::support::{PortRange, Process, Wire, flotilla, wait_for};
 
 const PASSWORD: &str = "a long secret";
 /// The rules that a user needs for a backup.
-const BACKUP_RULES: [&str; 5] =
-    ["+flotilla|status", "+dump", "%R~*", "+function|list", "+function|dump"];
+const BACKUP_RULES: &str =
+    "+flotilla|status +dump %R~* +function|list +function|dump +psync +acl|list +client|pause";
 
 /// One node whose user `default` has a password.
 struct Locked {
@@ -55,9 +55,10 @@ impl Locked {
     }
 
     /// Creates a user who needs no password.
-    fn add_user(&self, name: &str, rules: &[&str]) {
+    fn add_user(&self, name: &str, rules: &str) {
+        let rules: Vec<_> = rules.split(' ').collect();
         let start = ["--password-file", "password", "--", "ACL", "SETUSER", name, "on", "nopass"];
-        let (code, text) = self.run("shell", &[&start, rules].concat());
+        let (code, text) = self.run("shell", &[&start[..], &rules].concat());
         assert!(code == Some(0) && text.contains("OK"), "{text}");
     }
 
@@ -136,23 +137,48 @@ fn verbs_give_a_password_and_a_user() {
 #[test]
 fn a_backup_without_the_permissions_stops_at_once() {
     let locked = Locked::start();
-    for (user, rules, refusal) in [
-        ("ann", ["+flotilla|status", "+dump", "%R~*"], "FUNCTION LIST: NOPERM"),
-        ("bob", ["+flotilla|status", "+function", "%R~*"], "(403)"),
+    for (user, rule, refusal) in [
+        ("ann", "-function", "FUNCTION LIST: NOPERM"),
+        ("bob", "-dump", "(403)"),
+        ("cem", "-acl", "ACL LIST: NOPERM"),
     ] {
-        locked.add_user(user, &rules);
+        locked.add_user(user, &format!("{BACKUP_RULES} {rule}"));
         let began = Instant::now();
         let (code, text) = locked.run("backup", &["--user", user, "--to", user]);
         assert!(code == Some(1) && text.contains(refusal), "{text}");
-        assert!(text.contains(&BACKUP_RULES.join(" ")) && !text.contains("keys at"), "{text}");
+        assert!(text.contains(BACKUP_RULES) && !text.contains("keys at"), "{text}");
         assert!(began.elapsed() < Duration::from_secs(30), "a refusal is not retried");
     }
-    locked.add_user("eve", &BACKUP_RULES);
+    locked.add_user("eve", BACKUP_RULES);
     let library = "#!lua name=a\nredis.register_function('f', function() return 1 end)";
     let load = ["--password-file", "password", "FUNCTION", "LOAD", library];
     assert_eq!(locked.run("shell", &load).0, Some(0));
     let (code, text) = locked.run("backup", &["--user", "eve", "--to", "eve"]);
     assert_eq!(code, Some(0), "{text}");
+}
+
+#[test]
+fn routes_of_backups_need_the_permissions_of_their_commands() {
+    const ANN: &str = "Authorization: Basic YW5uOng=\r\n";
+    let locked = Locked::start();
+    let codes = |header: &str| {
+        ["1/0/0", "0/0/0", "pause/1"].map(|path| {
+            wait_for("the former copy has ended", || {
+                let line = locked.http(&format!("POST /backup/{path}"), header);
+                line.split(' ').nth(1)?.parse::<u16>().ok().filter(|code| *code != 409)
+            })
+        })
+    };
+    for (added_rules, expected) in [
+        ("+@read ~*", [403, 403, 403]),
+        ("+psync", [200, 403, 403]),
+        ("+acl|list", [200, 200, 403]),
+        ("+client|pause", [200, 200, 200]),
+    ] {
+        locked.add_user("ann", added_rules);
+        assert_eq!(codes(ANN), expected, "{added_rules}");
+    }
+    assert_eq!(codes(&format!("{ANN}Origin: http://page.example\r\n")), [403; 3]);
 }
 
 #[test]
@@ -167,7 +193,7 @@ fn bench_logs_in_and_says_what_its_user_may_not_ask() {
     };
     let text = bench(&["--password-file", "password"]);
     assert!(text.contains(r#""system": "flotilla "#), "{text}");
-    locked.add_user("ann", &["~*", "+@all", "-@dangerous"]);
+    locked.add_user("ann", "~* +@all -@dangerous");
     let text = bench(&["--user", "ann"]);
     assert!(text.contains("refuses INFO") && !text.contains("does not log"), "{text}");
 }

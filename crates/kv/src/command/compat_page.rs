@@ -261,9 +261,8 @@ fn section(page: &mut String, heading: &str, specs: &[&Spec]) {
 
 /// Writes the commands that Redis lacks: those for users, then the internal ones.
 fn section_of_own(page: &mut String, specs: &[&Spec]) {
-    // The row of an internal command says "Nodes ask" in its `difference`.
     let (for_people, for_nodes): (Vec<&Spec>, Vec<&Spec>) =
-        specs.iter().partition(|spec| !spec.difference.contains("Nodes ask"));
+        specs.iter().partition(|spec| !spec.is_between_nodes());
     line(page, format_args!("| Flotilla command | purpose |\n|---|---|"));
     for spec in for_people {
         line(page, format_args!("| {} | {} |", names(&[spec]), spec.summary));

@@ -157,6 +157,7 @@ impl Task<'_> {
         let mut answer = post(&node.http_address(), &self.login, path, APPLIED_WITHIN)?;
         match answer.code {
             200 => Ok(answer),
+            403 => bail!("{} denied {path}; {}", node.address, super::REQUIRED_PERMISSIONS),
             code => Err(anyhow!("{}: {} ({code})", node.address, answer.line()?.trim())),
         }
     }

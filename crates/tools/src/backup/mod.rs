@@ -68,8 +68,8 @@ const ABORT_WITHIN: Duration = Duration::from_secs(5);
 const WARNINGS_SHOWN: usize = 300;
 /// The advice after a node has refused the user.
 const REQUIRED_PERMISSIONS: &str = "a backup needs a user (--user, --password-file) with these \
-                      ACL rules: \
-                      +flotilla|status +dump %R~* +function|list +function|dump";
+    ACL rules: +flotilla|status +dump %R~* +function|list +function|dump +psync +acl|list \
+    +client|pause";
 
 /// The prefix of the marker key that exists in a cluster during a restore. The backup's id follows
 /// the prefix. The hash tag keeps the key in a fixed slot, and a backup copies that slot's shard
@@ -171,7 +171,7 @@ pub(crate) fn take(
 /// Looks at a cluster, and fails if the user evidently may not copy it.
 pub(crate) fn check_permissions(at: &str, login: &Login) -> anyhow::Result<ClusterView> {
     let view = look_at_founded(at, login).map_err(with_advice)?;
-    check_function_permissions(&view, login).map(|()| view)
+    check_metadata_permissions(&view, login).map(|()| view)
 }
 
 /// Seals the manifest and writes it, which completes the backup.
@@ -518,13 +518,20 @@ fn read_back(
     Ok(read)
 }
 
-/// Fails before any shard is copied if the user lacks permission to copy the functions. Ignores
-/// other errors, which may clear up before the functions are copied.
-fn check_function_permissions(view: &ClusterView, login: &Login) -> anyhow::Result<()> {
+/// Fails before any shard is copied if the user lacks permission to copy the functions or the
+/// users. Ignores other errors, which may clear up before these are copied.
+fn check_metadata_permissions(view: &ClusterView, login: &Login) -> anyhow::Result<()> {
     let connect = |node: &NodeView| login.connect(&node.address, CHECK_TIMEOUT).ok();
     let Some(mut client) = view.nodes.iter().find_map(connect) else { return Ok(()) };
-    match functions(&mut |words| client.command(words)) {
-        Err(error) if error.is::<login::Refused>() => Err(with_advice(error)),
+    if let Err(error) = functions(&mut |words| client.command(words))
+        && error.is::<login::Refused>()
+    {
+        return Err(with_advice(error));
+    }
+    match client.command(&[b"ACL", b"LIST"]) {
+        Ok(Value::Error(text)) if text.starts_with("NOPERM ") => {
+            bail!("the cluster denied ACL LIST: {text}; {REQUIRED_PERMISSIONS}")
+        }
         _ => Ok(()),
     }
 }

@@ -75,8 +75,8 @@ impl Contents {
         if let Some(moment) = self.moment.as_mut().filter(|moment| moment.lacks_settings) {
             moment.warnings.insert(format!(
                 "users, passwords and settings are those of the base of {}: an archive of format \
-                 1, or of a cluster below feature level 4, lacks their later changes. Check ACL \
-                 LIST and `flotilla set`",
+                 1, of a cluster below feature level 4, or of a user without +acl|list, lacks \
+                 their later changes. Check ACL LIST and `flotilla set`",
                 self.manifest.began
             ));
         }

@@ -161,7 +161,7 @@ fn documents_users_and_settings_are_those_of_the_moment() {
     wire.say("ACL SETUSER ann on >old +@all");
     wire.say("ACL SETUSER bob on >old +@all");
     let rights = "+flotilla|status +dump %R~* +function|list +function|dump +psync +replconf";
-    wire.say(&format!("ACL SETUSER backup on >secret {rights}"));
+    wire.say(&format!("ACL SETUSER backup on >secret {rights} +acl|list +client|pause"));
     let backup = ["backup", "--to", &scene.archive, "--user", "backup", "--pass", "secret"];
     let _archiver = archiver(scene.nodes.verb(&backup), &scene.nodes.file(""));
     scene.write(&[]);

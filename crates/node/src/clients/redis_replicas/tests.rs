@@ -241,7 +241,7 @@ fn a_replica_is_closed_above_its_limit_or_without_its_right() {
 }
 
 #[test]
-fn reader_gets_no_users_after_it_has_lost_dump() {
+fn reader_gets_no_users_after_it_has_lost_acl_list() {
     let mut host = Host::start(None, BTreeMap::new());
     host.ask_as(REPLICA, "REPLCONF reader archive");
     host.ask_as(REPLICA, "PSYNC ? -1");
@@ -254,7 +254,7 @@ fn reader_gets_no_users_after_it_has_lost_dump() {
         host.take_answer_of(REPLICA)
     };
     assert!(stream_after("ACL SETUSER annabel").contains("annabel"));
-    stream_after("ACL SETUSER default -dump");
+    stream_after("ACL SETUSER default -acl|list");
     let stream = stream_after("ACL SETUSER barbara");
     assert!(stream.contains("counter") && !stream.contains("barbara"));
 }

@@ -440,10 +440,10 @@ impl Transfer {
             let step = match &mut self.effects {
                 Effects::Backlogs(Some(stream)) => {
                     assert!(self.copy.is_none(), "the stream follows the whole file");
-                    // A backup has the users too, and needs this permission. The reader may lose
-                    // the permission at any time.
+                    // The settings include the users with their password hashes. The reader may
+                    // lose the permission at any time.
                     stream.shows_settings =
-                        self.handshake.is_native && io.client.may_run(&[b"dump"]);
+                        self.handshake.is_native && io.client.may_run(&[b"acl", b"list"]);
                     let Ok(step) = stream.step() else {
                         self.phase = Phase::Lost(REPLACED.to_owned());
                         return;

@@ -278,13 +278,16 @@ fn a_script_without_declared_keys_runs_where_it_ran_last() {
 }
 
 #[test]
-fn the_right_to_write_includes_no_command_of_nodes() {
-    let mut host = Host::with_shards(1, None, BTreeMap::new());
-    let user = "ACL SETUSER ann on >p ~app:* +@read +@write +@scripting\nAUTH ann p";
-    assert_eq!(ask(&mut host, user), "+OK +OK ");
-    for line in ["FLOTILLA EVAL W 01234567890123456789 return '' 0", "FLOTILLA DOCUMENTS 2 * CLEAR"]
-    {
-        assert!(ask(&mut host, line).starts_with("-NOPERM "), "{line}");
+fn only_an_unrestricted_user_gets_the_writes_of_nodes() {
+    for rules in ["~app:* +@read +@write +@scripting", "~app:* &* +@all", "~* &* +@all -acl"] {
+        let mut host = Host::with_shards(1, None, BTreeMap::new());
+        let user = format!("ACL SETUSER ann on >p {rules}\nAUTH ann p");
+        assert_eq!(ask(&mut host, &user), "+OK +OK ");
+        for line in
+            ["FLOTILLA EVAL W 01234567890123456789 return '' 0", "FLOTILLA DOCUMENTS 2 * CLEAR"]
+        {
+            assert!(ask(&mut host, line).starts_with("-NOPERM "), "{rules}: {line}");
+        }
     }
 }
 
