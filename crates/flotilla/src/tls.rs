@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use flotilla_server::{Authority, TlsCiphers, TlsConfig};
+use flotilla_server::{Authority, PlainLinks, TlsCiphers, TlsConfig};
 
 /// The TLS flags of a node
 #[derive(Clone, Debug, Default, Args)]
@@ -23,9 +23,13 @@ pub(crate) struct TlsFlags {
     /// Enables mutual TLS between nodes: each node must present a certificate for its host
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
-    /// With --tls-ca, still link to nodes that have no TLS yet; for switching a running cluster
+    /// With --tls-ca, also link without TLS until all nodes have TLS; for switching a running
+    /// cluster to TLS
     #[arg(long)]
     allow_plain_links: bool,
+    /// With --tls-ca, also link without TLS even if all nodes have TLS; for turning TLS off
+    #[arg(long)]
+    keep_plain_links: bool,
     /// PEM file with CA certificates; TLS clients must present a certificate signed by one of them
     #[arg(long, value_name = "FILE")]
     tls_clients_ca: Option<PathBuf>,
@@ -50,7 +54,17 @@ pub(crate) struct TlsFlags {
 impl TlsFlags {
     /// Whether certificates authenticate the links between nodes.
     pub(crate) fn covers_links(&self) -> bool {
-        self.tls_ca.is_some() && !self.allow_plain_links
+        self.tls_ca.is_some() && self.plain_links() == PlainLinks::Never
+    }
+
+    fn plain_links(&self) -> PlainLinks {
+        if self.keep_plain_links {
+            PlainLinks::Always
+        } else if self.allow_plain_links {
+            PlainLinks::DuringSwitch
+        } else {
+            PlainLinks::Never
+        }
     }
 
     /// The TLS configuration of the node that is `lane` ports after its process's first node;
@@ -84,13 +98,13 @@ impl TlsFlags {
             ));
         }
         ensure!(
-            !(self.allow_plain_links && self.tls_only),
-            "--tls-only rejects the links that --allow-plain-links allows: add --tls-only in a \
-             later restart, once all nodes have TLS"
+            self.plain_links() == PlainLinks::Never || !self.tls_only,
+            "--tls-only rejects the links that --allow-plain-links and --keep-plain-links allow: \
+             add --tls-only in a later restart, once all nodes have TLS"
         );
-        if self.allow_plain_links && self.tls_ca.is_some() && lane == 0 {
+        if self.keep_plain_links && self.tls_ca.is_some() && lane == 0 {
             flotilla_server::warn(format_args!(
-                "links without TLS are accepted: remove --allow-plain-links once all nodes have TLS"
+                "links without TLS are accepted: remove --keep-plain-links, unless you turn TLS off"
             ));
         }
         let port = self
@@ -100,7 +114,7 @@ impl TlsFlags {
             certificate: certificate.clone(),
             key: key.clone(),
             nodes_ca: self.tls_ca.clone(),
-            allows_plain_links: self.allow_plain_links,
+            plain_links: self.plain_links(),
             clients_ca: self.tls_clients_ca.clone(),
             port: port.transpose()?,
             only: self.tls_only,
@@ -134,7 +148,7 @@ impl TestCertificates {
             certificate: directory.join("node.pem"),
             key: directory.join("node-key.pem"),
             nodes_ca: Some(directory.join("ca.pem")),
-            allows_plain_links: false,
+            plain_links: PlainLinks::Never,
             clients_ca: None,
             port: None,
             only: false,

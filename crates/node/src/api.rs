@@ -49,6 +49,12 @@ impl Node {
         self.clients.is_protected()
     }
 
+    /// Whether the node is a member, and has a link with TLS to each other member.
+    pub fn has_tls_links_to_all(&self) -> bool {
+        let mut others = self.cx.members.node_ids().filter(|node| *node != self.cx.me);
+        self.is_founded() && others.all(|node| self.cx.has_tls_link(node) == Some(true))
+    }
+
     /// Takes the outcome of the oldest [`Notice::WriteFile`](crate::Notice::WriteFile).
     pub fn finish_file_task(&mut self, outcome: Result<crate::FileOutcome, String>) {
         self.with_clients(|clients, cx, backend| clients.finish_file_task(cx, backend, outcome));

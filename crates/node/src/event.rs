@@ -85,6 +85,12 @@ pub enum Event<'a> {
         /// Whether the connection was established.
         connected: bool,
     },
+    /// A link uses TLS, with a node's certificate at both ends. Reported once: for a dial before
+    /// its success, and for an accepted link after its preface.
+    Encrypted {
+        /// The connection.
+        conn: ConnId,
+    },
     /// The kernel's view of a link or a dial, by which the node tells a dead machine from a hung
     /// process. Reported about twice a second, and before a dial fails.
     Tcp {

@@ -278,7 +278,7 @@ impl Node {
                 let admitted = ReplicaAssignment::decode(body).map_err(to_text)?;
                 cluster.on_replica_assignment(cx, shards, admitted, now);
             }
-            PacketKind::Options => cluster.on_options(cx, node, body).map_err(to_text)?,
+            PacketKind::Options => cluster.on_options(cx, node, body)?,
             PacketKind::Wakeups => shards.on_wakeup_packet(cx, node, body).map_err(to_text)?,
             PacketKind::Channels => clients.on_channels(cx, node, body).map_err(to_text)?,
             PacketKind::Tracking => {

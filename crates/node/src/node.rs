@@ -64,6 +64,7 @@ impl Node {
                 self.on_accepted(Connected { id: conn.0, port_kind, remote, local }, now);
             }
             Event::Dialed { conn, connected } => self.on_dialed(conn, connected, now),
+            Event::Encrypted { conn } => cx.links.note_tls(conn),
             Event::Tcp { conn, state } => cx.on_tcp(conn, state, now.time),
             Event::Received { conn, bytes } => {
                 // `charge` adds to this thread's estimate of its work, which needs no clock.

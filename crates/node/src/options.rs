@@ -124,6 +124,8 @@ pub struct Options {
     pub accepts_remote_joins: bool,
     /// Whether the node listens on an address that other machines may reach.
     pub is_on_network: bool,
+    /// Whether the driver tries TLS on links, and falls back to plain ones.
+    pub prefers_tls_links: bool,
     /// The site where this node runs.
     pub site: Site,
     /// Set for a node that finds its cluster by seeds.
@@ -258,6 +260,7 @@ impl Default for Options {
             link_secrets: LinkSecrets::default(),
             accepts_remote_joins: false,
             is_on_network: false,
+            prefers_tls_links: false,
             site: Site::default(),
             serve: None,
             asked_shards: None,

@@ -49,6 +49,7 @@ use crate::network::Network;
 use crate::opening::Opening;
 use crate::shared_state::SharedState;
 use crate::text_log::{Level, TextLog, log_line};
+use crate::tls_switch::TlsSwitch;
 use crate::worker::Worker;
 
 pub(crate) use parts::Parts;
@@ -99,6 +100,7 @@ pub(crate) struct Lane {
     file_writer: Option<FileWriter>,
     dump_writer: DumpWriter,
     opening: Option<Opening>,
+    tls_switch: Option<TlsSwitch>,
 }
 
 impl Lane {

@@ -76,6 +76,7 @@ mod sync;
 mod text_log;
 mod timestamp;
 mod tls;
+mod tls_switch;
 mod unix_socket;
 mod usage;
 mod worker;
@@ -108,5 +109,5 @@ pub use process_setup::{create_private_files, ignore_stray_signals, make_private
 pub use text_log::{LogFormat, LogTarget, log_line, log_to, start_log, warn};
 pub use timestamp::utc;
 pub use tls::{
-    Authority, TlsCiphers, TlsClient, TlsConfig, TlsStream, Trust, install_tls_provider,
+    Authority, PlainLinks, TlsCiphers, TlsClient, TlsConfig, TlsStream, Trust, install_tls_provider,
 };

@@ -42,6 +42,7 @@ use crate::shared_state::{SharedState, start_watchdog};
 use crate::space::{Space, total_bytes};
 use crate::text_log::{Level, log_line};
 use crate::tls::{Tls, TlsConfig};
+use crate::tls_switch::TlsSwitch;
 use crate::unix_socket::UnixSocket;
 use crate::worker::Worker;
 use crate::{admin, backup, dump, helper};
@@ -186,6 +187,7 @@ pub(crate) fn run_node(
         file_writer,
         dump_writer,
         opening,
+        tls_switch: TlsSwitch::begin(config, tls.as_ref()),
     };
     Lane::new(parts).run(config.stop_wait)
 }
@@ -308,6 +310,7 @@ fn start_node(
         options: NodeOptions {
             former_disk_is_lost: config.data.join(FORMER_DISK_IS_LOST).exists(),
             is_on_network: network_ip(config, address).is_some(),
+            prefers_tls_links: config.tls.as_ref().is_some_and(TlsConfig::prefers_tls_links),
             job_threads: job_threads(),
             serve,
             startup: dump::with_dump_path(config),

@@ -19,8 +19,8 @@
 //! | later | with TLS | both kinds |
 //! | absent | with TLS | only links with a node's certificate |
 //!
-//! With `--allow-plain-links` the node accepts both kinds without that line, and dials once without
-//! TLS after a failed handshake (`network/plain_fallback.rs`).
+//! [`PlainLinks`] lets the node accept both kinds without that line. A node that accepts both kinds
+//! dials once without TLS after a failed handshake (`network/plain_fallback.rs`).
 
 mod advice;
 mod certificates;
@@ -38,6 +38,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use crate::config::ServerError;
+use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{Mutex, thread};
 use crate::text_log::{Level, log_line};
 use crate::worker::spawn;
@@ -64,8 +65,8 @@ pub struct TlsConfig {
     pub key: PathBuf,
     /// The certificate authorities for nodes. If set, links between nodes use mutual TLS.
     pub nodes_ca: Option<PathBuf>,
-    /// Whether links without TLS are allowed too, as while a cluster switches to TLS.
-    pub allows_plain_links: bool,
+    /// For how long links without TLS are allowed too.
+    pub plain_links: PlainLinks,
     /// The certificate authorities for clients. If set, clients without a certificate are refused.
     pub clients_ca: Option<PathBuf>,
     /// An additional client port that accepts only TLS.
@@ -76,7 +77,23 @@ pub struct TlsConfig {
     pub ciphers: TlsCiphers,
 }
 
+/// For how long a node with the nodes' authorities also has links without TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PlainLinks {
+    /// All links need TLS.
+    Never,
+    /// Until all nodes have TLS, while a cluster switches to TLS (`tls_switch.rs`).
+    DuringSwitch,
+    /// As long as the node runs, so that the other nodes can turn TLS off.
+    Always,
+}
+
 impl TlsConfig {
+    /// Whether the node tries TLS on links, and may fall back to plain ones.
+    pub(crate) fn prefers_tls_links(&self) -> bool {
+        self.nodes_ca.is_some() && self.plain_links != PlainLinks::Never
+    }
+
     /// Returns all configured files.
     fn files(&self) -> impl Iterator<Item = &PathBuf> {
         let authorities = self.nodes_ca.iter().chain(&self.clients_ca);
@@ -126,6 +143,8 @@ pub(crate) struct Tls {
     /// The state of the files when they were first read.
     first: Option<FileVersions>,
     current: Mutex<Arc<Certificates>>,
+    /// Whether the switch of [`PlainLinks::DuringSwitch`] has ended.
+    has_switched: AtomicBool,
 }
 
 impl Tls {
@@ -134,7 +153,8 @@ impl Tls {
         // The versions come first, so that a change during the read causes a reload.
         let first = config.versions();
         let current = Certificates::read(&config).map_err(ServerError::Tls)?;
-        Ok(Self { config, first, current: Mutex::new(Arc::new(current)) })
+        let current = Mutex::new(Arc::new(current));
+        Ok(Self { config, first, current, has_switched: AtomicBool::new(false) })
     }
 
     /// Returns the certificates for a new connection.
@@ -195,9 +215,23 @@ impl Tls {
 
     /// Whether this node refuses a link without a node's certificate.
     pub(crate) fn requires_certified_links(&self) -> bool {
-        self.config.nodes_ca.is_some()
-            && !self.config.allows_plain_links
-            && self.current().plain_line.is_none()
+        self.plain_links() == PlainLinks::Never && self.current().plain_line.is_none()
+    }
+
+    /// For how long the flags still allow links without TLS.
+    pub(crate) fn plain_links(&self) -> PlainLinks {
+        if self.config.nodes_ca.is_none() {
+            PlainLinks::Always
+        } else if self.has_switched.load(Ordering::Relaxed) {
+            PlainLinks::Never
+        } else {
+            self.config.plain_links
+        }
+    }
+
+    /// Ends the switch to TLS.
+    pub(crate) fn end_switch(&self) {
+        self.has_switched.store(true, Ordering::Relaxed);
     }
 
     /// Whether plain connections are refused.

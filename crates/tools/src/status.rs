@@ -412,6 +412,7 @@ fn nodes(view: &ClusterView) -> Table {
         "clients",
         "starts",
         "process",
+        "links",
     ]);
     for node in &view.nodes {
         let finding = view.health.findings_of(node.id).next();
@@ -440,9 +441,23 @@ fn nodes(view: &ClusterView) -> Table {
             known(node.up, node.clients),
             starts(node),
             known(node.up, node.process.into()),
+            links(node),
         ]);
     }
     table
+}
+
+/// The encryption of a node's links. Names the other nodes only if the links differ.
+fn links(node: &NodeView) -> String {
+    let to = |tls| joined(node.links.iter().filter(|it| it.tls == tls).map(|it| it.node));
+    let with_tls = node.links.iter().filter(|link| link.tls).count();
+    match (with_tls, node.links.len() - with_tls) {
+        _ if !node.up => "?".to_owned(),
+        (0, 0) => "-".to_owned(),
+        (_, 0) => "TLS".to_owned(),
+        (0, _) => "plain".to_owned(),
+        _ => format!("TLS to {}; plain to {}", to(true), to(false)),
+    }
 }
 
 fn shards(view: &ClusterView) -> Table {

@@ -114,6 +114,17 @@ pub(crate) struct NodeView {
     pub(crate) commands: u64,
     /// The shards that the node leads.
     pub(crate) leads: Vec<u32>,
+    /// The node's links to other nodes; empty if the node has not told them.
+    pub(crate) links: Vec<LinkView>,
+}
+
+/// A node's link to another node.
+#[derive(Debug, Serialize)]
+pub(crate) struct LinkView {
+    /// The other node.
+    pub(crate) node: u32,
+    /// Whether the link uses TLS.
+    pub(crate) tls: bool,
 }
 
 /// One shard.
@@ -337,6 +348,7 @@ impl NodeView {
             .and_then(|status| status.nodes.iter().find(|other| other.id == node.id))
             .unwrap_or(node);
         let leads = shards.iter().filter(|shard| shard.leader == Some(node.id));
+        let link = |other: &NodeStatus| Some(LinkView { node: other.id, tls: other.tls? });
         Self {
             id: node.id,
             name: node.name.clone(),
@@ -368,6 +380,7 @@ impl NodeView {
             clients: own.map_or(0, |status| status.clients),
             commands: own.map_or(0, |status| status.commands),
             leads: leads.map(|shard| shard.id).collect(),
+            links: own.iter().flat_map(|status| &status.nodes).filter_map(link).collect(),
         }
     }
 }

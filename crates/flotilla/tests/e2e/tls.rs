@@ -1,12 +1,14 @@
-//! A cluster that speaks TLS only, and who is refused there.
+//! A cluster that speaks TLS only, and who is refused there; the switch to TLS, and back.
 
+use std::io::{Read as _, Write as _};
 use std::path::PathBuf;
 use std::process::Output;
+use std::time::Duration;
 
 use flotilla_server::Authority;
 use tempfile::TempDir;
 
-use crate::support::{PortRange, Process, Wire, flotilla, wait_for};
+use crate::support::{Cluster, PREFACE, PortRange, Process, Wire, flotilla, socket, wait_for};
 
 const NODES: usize = 3;
 
@@ -102,4 +104,60 @@ fn nodes_and_clients_need_certificates_where_that_is_asked() {
     assert_eq!(code, Some(0), "by HTTP too: {text}");
     let mut plain = Wire::connect(covered.ports.first()).expect("it listens");
     assert!(plain.ask(&[b"GET", b"a"]).is_ok_and(|it| it.as_error().is_some()));
+}
+
+/// Whether a node answers the start of a link without TLS with a refusal.
+fn refuses_plain_links(nodes: &Cluster, place: usize) -> bool {
+    wait_for("the node answers", || nodes.report(place));
+    let mut link = socket(nodes.port(place));
+    link.set_read_timeout(Some(Duration::from_millis(500))).expect("it is a timeout");
+    link.write_all(PREFACE).expect("the socket is open");
+    let mut reply = String::new();
+    // A node that accepts the link waits for more.
+    let _ = link.read_to_string(&mut reply);
+    reply.contains("need TLS")
+}
+
+/// Waits until the rows of the nodes in `status` end with these texts.
+fn wait_for_links(nodes: &Cluster, links: [&str; NODES]) {
+    wait_for(&format!("the links are {links:?}"), || {
+        let (_, text) = nodes.run(&["status"]);
+        let rows = text.lines().skip_while(|line| !line.starts_with(" node ")).skip(1);
+        let ends = rows.take(NODES).map(|row| row.trim_end().rsplit("  ").next());
+        ends.eq(links.map(Some)).then_some(())
+    });
+}
+
+#[test]
+fn plain_links_end_once_all_nodes_have_tls_and_return_only_on_request() {
+    let mut nodes = Cluster::of_serve();
+    nodes.set_flag("--shards", 1);
+    nodes.start_all();
+    let authority = Authority::create(&nodes.file("ca.pem")).expect("there is room");
+    authority.issue(&nodes.file("node.pem"), &nodes.file("key.pem")).expect("there is room");
+    let tls = [("ca", "ca.pem"), ("cert", "node.pem"), ("key", "key.pem")]
+        .map(|(flag, name)| &*format!("--tls-{flag}={}", nodes.file(name).display()).leak());
+    let restart = |nodes: &mut Cluster, place, flag| {
+        nodes.kill(place);
+        nodes.start_node_with(place, &[&tls[..], &[flag]].concat());
+    };
+
+    restart(&mut nodes, 1, "--allow-plain-links");
+    restart(&mut nodes, 2, "--allow-plain-links");
+    nodes.wait_until_well();
+    assert!(!refuses_plain_links(&nodes, 1));
+    restart(&mut nodes, 3, "--allow-plain-links");
+    for place in 1..=NODES {
+        wait_for("plain links end", || refuses_plain_links(&nodes, place).then_some(()));
+    }
+    wait_for_links(&nodes, ["TLS"; NODES]);
+
+    nodes.kill(3);
+    restart(&mut nodes, 1, "--allow-plain-links");
+    assert!(refuses_plain_links(&nodes, 1), "a restart opens nothing, even while a node is down");
+
+    restart(&mut nodes, 1, "--keep-plain-links");
+    restart(&mut nodes, 2, "--keep-plain-links");
+    nodes.start_node(3);
+    wait_for_links(&nodes, ["TLS to 2; plain to 3", "TLS to 1; plain to 3", "plain"]);
 }

@@ -99,6 +99,8 @@ pub(crate) struct Cluster {
     stopping: Option<Stopping>,
     /// The link on which each peer was told the options of this node.
     told_options: SmallMap<NodeId, ConnId>,
+    /// The plain links that this node has closed in order to get one with TLS.
+    tls_attempts: SmallMap<NodeId, start_options::TlsAttempts>,
 }
 
 impl Cluster {
@@ -133,6 +135,7 @@ impl Cluster {
             planning: Planning::default(),
             stopping: None,
             told_options: SmallMap::default(),
+            tls_attempts: SmallMap::default(),
         }
     }
 

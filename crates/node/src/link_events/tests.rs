@@ -195,3 +195,17 @@ fn with_leader() -> (Host, ConnId) {
     }
     (host, conn)
 }
+
+#[test]
+fn plain_link_between_nodes_with_tls_is_closed_a_few_times() {
+    let (mut host, conn) = with_leader();
+    let options =
+        br#"{"election_timeout_ms":400,"request_timeout_ms":4500,"prefers_tls_links":true}"#;
+    let node = &mut host.node;
+    let own = node.cluster.hello(&node.cx, (PEER, Purpose::Main), host.now);
+    node.cx.links.get_mut(conn).expect("the link is up").hello = Some(own);
+    let closes = |node: &mut Node| node.cluster.on_options(&mut node.cx, PEER, options).is_err();
+    assert!(!closes(node), "this node has no TLS");
+    node.cx.options.prefers_tls_links = true;
+    assert_eq!([(); 4].map(|()| closes(node)), [true, true, true, false]);
+}

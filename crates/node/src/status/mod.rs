@@ -309,6 +309,9 @@ pub struct NodeStatus {
     pub http_port: u16,
     /// Whether the node answers on a link (true for the reporting node).
     pub linked: bool,
+    /// Whether the reporting node's link to the node uses TLS; `None` without a link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<bool>,
     /// Whether the node is active, is leaving or has left.
     #[serde(default)]
     pub state: MemberState,

@@ -397,11 +397,17 @@ impl Context {
                 cluster_port,
                 http_port,
                 linked: self.hears(node, self.last_now.time),
+                tls: self.has_tls_link(node),
                 state: member.map(|member| member.state).unwrap_or_default(),
                 zone: member.map(|member| member.site.zone.clone()).unwrap_or_default(),
             }
         };
         self.node_ids().map(status).collect()
+    }
+
+    /// Whether the main link to a node uses TLS; `None` without a link.
+    pub(crate) fn has_tls_link(&self, node: NodeId) -> Option<bool> {
+        Some(self.links.get(self.peers.link(node)?)?.has_tls)
     }
 
     /// Returns 40 hex digits: from a member's first storage id; before the founding, from the

@@ -51,6 +51,8 @@ pub(crate) struct Link {
     pub(crate) dialed: bool,
     /// Whether the other side has dialled from a loopback address.
     pub(crate) is_local: bool,
+    /// Whether the link uses TLS.
+    pub(crate) has_tls: bool,
     /// The nonces that authenticate the link.
     pub(crate) nonces: Nonces,
     /// The directory that a founded node has sent to this blank one, ahead of the record.
@@ -71,6 +73,7 @@ impl Link {
             bytes_before_hello: 0,
             dialed: node.is_some() || purpose == Purpose::Introduction,
             is_local: false,
+            has_tls: false,
             nonces: Nonces::default(),
             directory: Directory::default(),
         }
@@ -103,6 +106,13 @@ impl Links {
     /// Removes a link or a new connection. Returns whether there was one.
     pub(crate) fn forget(&mut self, id: ConnId) -> bool {
         self.remove(id).is_some() || self.new_connections.remove(&id).is_some()
+    }
+
+    /// Records that a link uses TLS.
+    pub(crate) fn note_tls(&mut self, id: ConnId) {
+        if let Some(link) = self.get_mut(id) {
+            link.has_tls = true;
+        }
     }
 
     /// The bytes of the packets that are still arriving.

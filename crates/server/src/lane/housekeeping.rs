@@ -26,6 +26,7 @@ impl Lane {
         }
         self.housekept_at = now;
         self.frames.check_directory()?;
+        self.tls_switch.take_if(|switch| switch.advance(&self.node, &mut self.network));
         self.report_damage();
         self.feed_meters()?;
         self.measure(now);

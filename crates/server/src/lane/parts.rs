@@ -23,6 +23,7 @@ use crate::opening::Opening;
 use crate::shared_state::SharedState;
 use crate::space::Space;
 use crate::text_log::TextLog;
+use crate::tls_switch::TlsSwitch;
 use crate::worker::Worker;
 
 /// The components of a lane.
@@ -68,6 +69,8 @@ pub(crate) struct Parts {
     pub(crate) dump_writer: DumpWriter,
     /// The work that waits for the node's start.
     pub(crate) opening: Option<Opening>,
+    /// The switch to TLS, until all nodes have TLS.
+    pub(crate) tls_switch: Option<TlsSwitch>,
 }
 
 impl Lane {
@@ -94,6 +97,7 @@ impl Lane {
             file_writer,
             dump_writer,
             opening,
+            tls_switch,
         } = parts;
         Self {
             text_log: TextLog::new(node.is_founded()),
@@ -118,6 +122,7 @@ impl Lane {
             file_writer,
             dump_writer,
             opening,
+            tls_switch,
         }
     }
 }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use flotilla_node::{ConnId, Event};
 
 use super::Network;
-use crate::connection::{Connection, Encryption, LINGER_TIMEOUT, Phase};
+use crate::connection::{Connection, Encryption, Kind, LINGER_TIMEOUT, Phase};
 use crate::text_log::{Level, log_line};
 use crate::tls::{Session, Stage, server_name};
 
@@ -150,6 +150,7 @@ impl Network {
             if is_open && connection.phase == Phase::Handshake {
                 connection.phase = Phase::Open;
                 self.plain_fallback.on_handshake_done(connection.id);
+                sink(Event::Encrypted { conn: connection.id });
                 sink(Event::Dialed { conn: connection.id, connected: true });
             }
         }
@@ -165,6 +166,21 @@ impl Network {
             self.on_end(at);
         }
         stage != Stage::Ended
+    }
+
+    /// Closes the open links that this node would refuse now.
+    pub(crate) fn close_plain_links(&mut self) {
+        if !self.tls.as_ref().is_some_and(|tls| tls.requires_certified_links()) {
+            return;
+        }
+        let is_plain_link = |it: &Connection| {
+            it.kind == Kind::Peer && it.phase == Phase::Open && !it.is_certified_node()
+        };
+        for at in 0..self.connections.len() {
+            if self.connections[at].as_ref().is_some_and(is_plain_link) {
+                self.on_broken(at);
+            }
+        }
     }
 
     /// Refuses a link without a node's certificate, and tells a node without TLS why.

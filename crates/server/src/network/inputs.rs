@@ -160,6 +160,10 @@ impl Network {
                     self.refuse_uncertified_node(at);
                     return false;
                 }
+                if connection.is_certified_node() {
+                    // The event follows these bytes, by which the node recognises the link.
+                    self.pending_events.push_back(Event::Encrypted { conn: connection.id });
+                }
                 // The limit of clients does not apply to a node, so its deadline ends.
                 if std::mem::take(&mut connection.over_limit) {
                     connection.deadline = None;

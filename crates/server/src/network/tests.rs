@@ -34,7 +34,7 @@ impl Delivered {
             Event::Congested { conn: FIRST, congested } => self.congested.push(congested),
             Event::Unsent { bytes, .. } => self.unsent.push(bytes),
             Event::Dialed { conn, connected } => self.dialed.push((conn, connected)),
-            Event::Tcp { .. } => {}
+            Event::Tcp { .. } | Event::Encrypted { .. } => {}
             other => panic!("unexpected event {other:?}"),
         }
     }

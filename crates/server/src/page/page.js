@@ -9,7 +9,7 @@
 
 /**
  * @typedef {[number, number]} Slots
- * @typedef {{id: number, ip: string, port: number, linked: boolean, state: string, zone: string}} Member
+ * @typedef {{id: number, ip: string, port: number, linked: boolean, tls?: boolean, state: string, zone: string}} Member
  * @typedef {{id: number, ranges: Slots[], voters: number[], leader: ?number}} Shard
  * @typedef {{node: number, cause: string, peer: ?number, text: string}} Finding
  * @typedef {{id: number, round_trip_micros: ?number, sync_micros: number, pause_micros: number, lag_entries: number,
@@ -155,11 +155,12 @@ function showNodes({ nodes, shards, health }) {
       String(node.id),
       dot(stateColor(health, node), causesOf(health, node).join(", ") || node.state.toLowerCase()),
       `${node.ip}:${node.port}${node.zone && ` (${node.zone})`}`,
+      node.tls === undefined ? "–" : node.tls ? "TLS" : "plain",
       shards.flatMap((shard) => (shard.id > 0 && shard.leader === node.id ? shard.id : [])).join(", ") || "–",
       ...(known ? figures(known) : ["unknown", "", "", "", ""]),
     ];
   });
-  show("nodes", table(["node", "state", "address", "leads shards", "round trip", "sync", "wait for CPU", "lag, entries", "memory"], rows));
+  show("nodes", table(["node", "state", "address", "link", "leads shards", "round trip", "sync", "wait for CPU", "lag, entries", "memory"], rows));
 }
 
 /** @param {Status} status */

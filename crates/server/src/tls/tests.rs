@@ -40,7 +40,7 @@ impl Files {
             certificate: self.path("node"),
             key: self.key("node"),
             nodes_ca: None,
-            allows_plain_links: false,
+            plain_links: PlainLinks::Never,
             clients_ca: None,
             port: None,
             only: false,

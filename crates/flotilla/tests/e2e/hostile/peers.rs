@@ -7,10 +7,8 @@ use flotilla_resp::Value;
 use flotilla_sim::Random;
 
 use super::scene::Scene;
-use crate::support::{PATIENCE, Wire};
+use crate::support::{PATIENCE, PREFACE, Wire};
 
-/// The first bytes that a node sends on a link.
-const PREFACE: &[u8] = b"\xF1flotlnk";
 /// The version of the link's format.
 const FORMAT: u16 = 4;
 /// The longest body of a frame, bytes.

@@ -13,6 +13,9 @@ pub(crate) use counter::Counter;
 pub(crate) use flotilla_testkit::*;
 pub(crate) use network::Network;
 
+/// The first bytes of a link between nodes.
+pub(crate) const PREFACE: &[u8] = b"\xF1flotlnk";
+
 /// The methods of a [`Cluster`] that need the server's crate. The kit lacks that dependency, which
 /// would lengthen each build of the simulator.
 pub(crate) trait ClusterExt {

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use super::super::encryption::ONLY_TLS;
 use super::*;
 use crate::tls::tests::Files;
-use crate::tls::{Tls, TlsClient, TlsConfig, TlsStream};
+use crate::tls::{PlainLinks, Tls, TlsClient, TlsConfig, TlsStream};
 
 impl World {
     /// Creates a network that accepts or requires TLS.
@@ -224,13 +224,13 @@ fn dials_with_tls(world: &mut World, peer: &std::net::TcpListener, number: u64) 
 #[test]
 fn a_failed_handshake_is_followed_by_one_plain_link_only_if_that_is_allowed() {
     let files = Files::new();
-    for allows_plain_links in [true, false] {
+    for plain_links in [PlainLinks::DuringSwitch, PlainLinks::Never] {
         let nodes_ca = Some(files.path("ca"));
-        let config = TlsConfig { nodes_ca, allows_plain_links, ..files.config() };
+        let config = TlsConfig { nodes_ca, plain_links, ..files.config() };
         let mut world = World::with_tls(config);
         let peer = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let with_tls = [0, 1, 2].map(|number| dials_with_tls(&mut world, &peer, number));
-        assert_eq!(with_tls, [true, !allows_plain_links, true]);
+        assert_eq!(with_tls, [true, plain_links == PlainLinks::Never, true]);
     }
 }
 
