@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from release import CHART, Release, attempt, run, step, wait_until
+from release import CHART, ONE_MACHINE, Release, attempt, run, step, wait_until
 from writers import Connection, ErrorReply, Login, count_missing, writing
 
 MINUTE_S = 60
@@ -41,6 +41,15 @@ def expect_members(release: Release, count: int) -> None:
     wait_until(has_them, f"the cluster has {count} nodes")
 
 
+def wait_for_phases(release: Release, phases: list[str]) -> None:
+    """Wait until the pods have these phases, which are sorted."""
+
+    def has_them() -> bool:
+        return sorted(pod["status"]["phase"] for pod in release.pods()) == phases
+
+    wait_until(has_them, f"the pods are {phases}")
+
+
 def resize(release: Release, count: int) -> None:
     """Change the number of nodes, which restarts no pod that stays."""
     before = release.node_ids()
@@ -68,6 +77,12 @@ def turn_on_tls(release: Release, plain: Login) -> Login:
     with step("turn on TLS"), writing(plain):
         release.upgrade("tlsSecretName=tls")
     Connection(encrypted).close()
+
+    def has_no_plain_links() -> bool:
+        logs = (release.kubectl("logs", pod) for pod in release.node_ids())
+        return all("links without TLS are refused" in log for log in logs)
+
+    wait_until(has_no_plain_links, "the nodes refuse plain links")
     return encrypted
 
 
@@ -99,9 +114,15 @@ def routine(release: Release) -> None:
 
 
 def defaults(release: Release) -> None:
-    """Install without any value, and restart or lose pods."""
-    with step("install with the defaults"):
-        assert release.host in release.helm("install", CHART, "--wait")
+    """Install with the defaults, and restart or lose pods."""
+    with step("keep the pods apart by default"):
+        release.helm("install", CHART)
+        wait_for_phases(release, ["Pending", "Pending", "Running"])
+    with step("let the pods share the machine"):
+        said = release.upgrade("requireMachineSpread=false")
+        assert release.host in said
+        assert "may share a machine" in said
+        release.expect_refusal("requireMachineSpread=true", "several nodes run on one machine")
     release.helm("test")
     assert release.kubectl("exec", "db-0", "--", "redis-cli", "DBSIZE") == "0\n"
     login = release.login()
@@ -130,7 +151,7 @@ def defaults(release: Release) -> None:
 def secrets(release: Release) -> None:
     """Edit an operator's own Secret in safe and unsafe ways."""
     with step("refuse an install without the Secret"):
-        flags = ("--namespace", release.namespace, "--set", "secretName=db")
+        flags = ("--namespace", release.namespace, *ONE_MACHINE, "--set", "secretName=db")
         assert "Secret db is missing" in attempt("helm", "install", "db", CHART, *flags).stdout
     first, second = "open-sesame-open-sesame", "another-secret-of-the-nodes"
     release.put_secret("db", secret=first, password="old\n")
@@ -189,9 +210,9 @@ def tls(release: Release) -> None:
         release.put_secret("copy", **release.secret("tls"))
         release.upgrade("tlsSecretName=copy")
     with step("allow plain links"), writing(encrypted):
-        release.upgrade("tlsOnly=false,allowPlainLinks=true")
+        release.upgrade("tlsOnly=false,keepPlainLinks=true")
     with step("turn off TLS"), writing(plain):
-        release.upgrade("tlsSecretName=")
+        release.upgrade("tlsSecretName=,keepPlainLinks=false")
 
 
 def failed_install(release: Release) -> None:
@@ -199,9 +220,9 @@ def failed_install(release: Release) -> None:
     cores = int(release.get("node", "machine")["status"]["allocatable"]["cpu"])
 
     def install_too_large() -> None:
-        release.helm("install", CHART, "--set", f"resources.requests.cpu={cores * 400}m")
-        phases = ["Pending", "Running", "Running"]
-        wait_until(lambda: sorted(it["status"]["phase"] for it in release.pods()) == phases, "2 run")
+        requests = f"resources.requests.cpu={cores * 400}m"
+        release.helm("install", CHART, *ONE_MACHINE, "--set", requests)
+        wait_for_phases(release, ["Pending", "Running", "Running"])
 
     install_too_large()
     with step("remove a failed install", within_s=MINUTE_S):

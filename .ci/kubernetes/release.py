@@ -13,6 +13,8 @@ from writers import Login
 
 CHART = "deploy/chart"
 PATIENCE_S = 240
+# The cluster has one machine.
+ONE_MACHINE = ("--set", "requireMachineSpread=false")
 
 
 def attempt(*words: str, text: str | None = None) -> subprocess.CompletedProcess[str]:
@@ -75,7 +77,7 @@ class Release:
 
     def install(self, values: str = "", chart: str = CHART) -> str:
         """Install the chart, and wait for the nodes."""
-        said = self.helm("install", chart, "--set", values)
+        said = self.helm("install", chart, *ONE_MACHINE, "--set", values)
         self.wait_for_nodes()
         return said
 

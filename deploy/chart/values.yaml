@@ -34,9 +34,11 @@ passwordKeys: [password]
 tlsSecretName: ""
 # Reject clients that don't use TLS.
 tlsOnly: false
-# Let nodes with and without TLS link. `helm upgrade` does this by itself when it turns TLS on. Set
-# it for one upgrade before you turn TLS off, or to turn TLS on with Argo CD.
+# Let nodes link without TLS until all of them have TLS. `helm upgrade` does this by itself when it
+# turns TLS on. Set it to turn TLS on with Argo CD.
 allowPlainLinks: false
+# Let nodes link without TLS even then. Set it for one upgrade before you turn TLS off.
+keepPlainLinks: false
 
 # The requests fit a laptop. In production, request one CPU and as much memory as the limit. A node
 # takes 80 % of the memory limit as its --max-memory.
@@ -65,11 +67,13 @@ priorityClassName: ""
 serviceAccountName: ""
 # Pods prefer an even spread over zones. With true, a pod waits until it can keep that spread.
 requireZoneSpread: false
-# Pods prefer a machine each. With true, a pod waits until it gets one.
-requireMachineSpread: false
-# Each of these four replaces the chart's own value. On OpenShift, which assigns the user itself:
-# podSecurityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
+# A pod waits until it gets a machine of its own. With false, as for a trial on one machine, pods
+# only prefer that, and the loss of one machine may take all replicas of a key.
+requireMachineSpread: true
+# The chart adds its rule for machines to this affinity.
 affinity: {}
+# Each of these three replaces the chart's own value. On OpenShift, which assigns the user itself:
+# podSecurityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
 topologySpreadConstraints: []
 podSecurityContext: {}
 securityContext: {}

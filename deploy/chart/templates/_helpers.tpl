@@ -156,12 +156,13 @@ securityContext:
 
 {{- /*
 Not empty if nodes with TLS must still link to nodes without: during the upgrade that turns TLS on,
-and during each upgrade that interrupts that one. The upgrade after these requires TLS on links.
+during each upgrade that interrupts that one, and before TLS is turned off. Unless keepPlainLinks is
+set, the nodes themselves end plain links once all of them have TLS.
 */}}
 {{- define "flotilla.plainLinks" -}}
 {{- if and .Values.tlsSecretName (not .Values.tlsOnly) }}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "flotilla.name" .) }}
-{{- if .Values.allowPlainLinks }}true
+{{- if or .Values.allowPlainLinks .Values.keepPlainLinks }}true
 {{- else if dig "status" "readyReplicas" 0 $live }}
 {{- $args := (first $live.spec.template.spec.containers).args }}
 {{- $isRolling := ne $live.status.currentRevision $live.status.updateRevision }}
@@ -169,6 +170,26 @@ and during each upgrade that interrupts that one. The upgrade after these requir
 {{- if or $lacksTls (and $isRolling (has "--allow-plain-links" $args)) }}true{{ end }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{- /* Not empty if each node needs a machine of its own. */}}
+{{- define "flotilla.spreads" -}}
+{{- if ne (toString .Values.requireMachineSpread) "false" }}true{{ end }}
+{{- end }}
+
+{{- /* The operator's affinity, with the rule that keeps the nodes on different machines. */}}
+{{- define "flotilla.affinity" -}}
+{{- $selector := dict "matchLabels" (dict "app" (include "flotilla.name" .)) }}
+{{- $rule := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
+{{- $kind := "requiredDuringSchedulingIgnoredDuringExecution" }}
+{{- if not (include "flotilla.spreads" .) }}
+{{- $rule = dict "weight" 100 "podAffinityTerm" $rule }}
+{{- $kind = "preferredDuringSchedulingIgnoredDuringExecution" }}
+{{- end }}
+{{- $affinity := .Values.affinity | default dict | deepCopy }}
+{{- $apart := $affinity.podAntiAffinity | default dict }}
+{{- $_ := set $apart $kind (append (get $apart $kind | default list) $rule) }}
+{{- set $affinity "podAntiAffinity" $apart | toJson }}
 {{- end }}
 
 {{- /* Not empty if finishUpgrade names the nodes' image. An older name must finish nothing. */}}

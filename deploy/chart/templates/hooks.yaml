@@ -80,6 +80,8 @@ data:
   "PASSWORD_KEYS" (include "flotilla.passwordKeys" .)
   "TLS_SECRET" .Values.tlsSecretName
   "PLAIN_LINKS" $plainLinks
+  "KEEPS_PLAIN_LINKS" .Values.keepPlainLinks
+  "SPREADS" (include "flotilla.spreads" .)
   "FINISHES" (include "flotilla.finishes" .)
   "STORAGE_SIZE" .Values.storage.size
   "STORAGE_CLASS" .Values.storage.className

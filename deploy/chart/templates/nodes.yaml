@@ -10,8 +10,8 @@
 {{- if and .Values.tlsOnly (not .Values.tlsSecretName) }}
 {{- fail "tlsOnly needs a certificate: set tlsSecretName" }}
 {{- end }}
-{{- if and .Values.tlsOnly .Values.allowPlainLinks }}
-{{- fail "tlsOnly rejects the links that allowPlainLinks allows: set only one of them" }}
+{{- if and .Values.tlsOnly (or .Values.allowPlainLinks .Values.keepPlainLinks) }}
+{{- fail "tlsOnly rejects the links that allowPlainLinks and keepPlainLinks allow: set only one of them" }}
 {{- end }}
 apiVersion: v1
 kind: ConfigMap
@@ -74,18 +74,7 @@ spec:
           labelSelector:
             matchLabels: {app: "{{ $name }}"}
       {{- end }}
-      {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "app" $name)) }}
-      {{- if .Values.affinity }}
-      affinity: {{ toJson .Values.affinity }}
-      {{- else }}
-      affinity:
-        podAntiAffinity:
-          {{- if .Values.requireMachineSpread }}
-          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $apart }}]
-          {{- else }}
-          preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $apart }}}]
-          {{- end }}
-      {{- end }}
+      affinity: {{ include "flotilla.affinity" . }}
       {{- with .Values.initContainers }}
       initContainers: {{ toJson . }}
       {{- end }}
@@ -106,7 +95,7 @@ spec:
             - --tls-ca=/tls/ca.crt
             {{- end }}
             {{- if include "flotilla.plainLinks" . }}
-            - --allow-plain-links
+            - --{{ .Values.keepPlainLinks | default false | ternary "keep" "allow" }}-plain-links
             {{- end }}
             {{- if .Values.tlsOnly }}
             - --tls-only

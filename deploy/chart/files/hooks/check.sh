@@ -98,6 +98,23 @@ check_image() {
             'To go back, install a new release of that image with restore.from, from a backup of before the upgrade.'
 }
 
+# A replaced pod that finds no machine of its own would stay down.
+check_machines() {
+    local shared
+    [[ -n $SPREADS ]] && ((NODES > 1)) || return 0
+    shared=$(grep --only-matching '"nodeName":"[^"]*' <<<"$pods" | cut -d '"' -f 4 | sort | uniq --repeated) || true
+    [[ -z $shared ]] || refuse "several nodes run on one machine (${shared//$'\n'/, }), whose loss may take all their replicas." \
+        'Add machines, and replace those pods one by one, with their volumes if these are local: docs/kubernetes.md.' \
+        'Or accept that risk, as for a trial, with requireMachineSpread=false.'
+}
+
+# Helm would only wait, and Kubernetes shows the reason only among a pod's events.
+announce_machines() {
+    [[ -n $SPREADS ]] && ((NODES > 1 && NODES > ready_count)) || return 0
+    echo "each of the $NODES pods stays Pending until it gets a machine of its own."
+    echo '  For a trial on fewer machines, set nodes=1 or requireMachineSpread=false.'
+}
+
 # Sets `leaving` to the addresses of the members whose pods will go.
 check_shrinking() {
     local pod replicas members said
@@ -152,9 +169,11 @@ is_running=false
 [[ -z $TLS_SECRET ]] || check_certificate
 read_wanted_secret
 check_restore
+announce_machines
 if $is_running; then
     [[ -z $login_error ]] || log_in "${passwords[@]}"
     check_storage
+    check_machines
     check_tls_change
     check_secret_change
     check_password_change

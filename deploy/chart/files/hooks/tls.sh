@@ -26,17 +26,21 @@ count_tls_pods() {
     local with_tls
     with_tls=$(count_pods '"--tls-cert=/tls/tls.crt"')
     plain_pods=$((pod_count - with_tls))
-    strict_pods=$((with_tls - $(count_pods '"--allow-plain-links"')))
+    strict_pods=$((with_tls - $(count_pods '"--keep-plain-links"')))
+    # This flag has an effect only until all nodes have TLS.
+    ((plain_pods == 0)) || strict_pods=$((strict_pods - $(count_pods '"--allow-plain-links"')))
 }
 
 # Each restarted node must be able to link to the nodes that have not restarted yet.
 check_tls_change() {
     if [[ -z $TLS_SECRET ]]; then
         ((strict_pods == 0)) || refuse 'a node without TLS could not link to the others. Turn TLS off in two steps:' \
-            '  1. Keep tlsSecretName, and run helm upgrade --wait with tlsOnly=false and allowPlainLinks=true.' \
-            '  2. Move the clients off TLS, and remove tlsSecretName.'
+            '  1. Keep tlsSecretName, and run helm upgrade --wait with tlsOnly=false and keepPlainLinks=true.' \
+            '  2. Move the clients off TLS, and remove tlsSecretName and keepPlainLinks.'
     elif [[ -n $PLAIN_LINKS ]]; then
-        [[ $(flotilla serve --help) == *--allow-plain-links* ]] ||
+        local flag=--allow-plain-links
+        [[ -z $KEEPS_PLAIN_LINKS ]] || flag=--keep-plain-links
+        [[ $(flotilla serve --help) == *$flag* ]] ||
             refuse "the image $IMAGE can't switch a running cluster to or from TLS. Upgrade the image first."
     elif ((plain_pods > 0)); then
         refuse 'a node that requires TLS could not link to the others. Turn TLS on in two steps:' \
