@@ -3,6 +3,13 @@
 {{- $name := include "flotilla.name" . }}
 {{- $url := required "archive.url must be s3://BUCKET/PATH" $archive.url }}
 {{- $isDirectory := not (hasPrefix "s3://" $url) }}
+{{- $hasVolume := $archive.spoolClaim }}
+{{- range (.Values.tools | default dict).extraVolumeMounts }}
+{{- $hasVolume = or $hasVolume (hasPrefix .mountPath $url) }}
+{{- end }}
+{{- if and $isDirectory (not $hasVolume) }}
+{{- fail "an archive in a directory would be lost with the archiver's pod: set archive.spoolClaim, or use s3://" }}
+{{- end }}
 {{- $image := include "flotilla.archiverImage" . }}
 {{- $spool := include "flotilla.claimOrEmpty" $archive.spoolClaim | fromYaml }}
 
