@@ -42,8 +42,14 @@ pub const LEASE_MS: u64 = 30_000;
 pub const SAVE_ID_PREFIX: &str = "save";
 
 /// The servers by their numbers in a request.
-pub(crate) const SERVERS: [Server; 5] =
-    [Server::Redis7, Server::Redis8, Server::Valkey9, Server::Redis74, Server::Valkey90];
+pub(crate) const SERVERS: [Server; 6] = [
+    Server::Redis7,
+    Server::Redis8,
+    Server::Valkey9,
+    Server::Redis74,
+    Server::Valkey90,
+    Server::Redis88,
+];
 
 /// The kind of an item. A *unit* is a sequence of effects that the shard applied atomically.
 /// Snapshots store the variants' numbers, and `ends_unit` relies on their order.
@@ -57,7 +63,8 @@ pub enum Tag {
     FieldExpiry,
     /// A command on whole databases. Every shard of a transaction has the same ones.
     Databases,
-    /// A key, and the description of something that the key loses.
+    /// A key, and the description of something that the key loses. A copy for
+    /// [`Server::Redis88`] loses nothing, and names a loss that the next older format would have.
     Loss,
     /// A change of a value that [moves](crate::moves) to another shard. No feed has such items.
     Replay,

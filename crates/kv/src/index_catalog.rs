@@ -163,8 +163,16 @@ impl Metadata {
         self.version_of(Kind::INDEXES)
     }
 
+    /// All records of indexes, encoded as for [`Metadata::replace`]; `None` without an index.
+    #[doc(hidden)]
+    pub fn encoded_indexes(&self) -> Option<Vec<u8>> {
+        self.indexes().next()?;
+        Some(ArgsBuf::from_slices(&self.words_of(Kind::INDEXES)).as_args().bytes().to_vec())
+    }
+
     /// The name and the stored bytes of each index.
-    pub(crate) fn indexes(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+    #[doc(hidden)]
+    pub fn indexes(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.tagged(INDEX)
     }
 

@@ -23,6 +23,9 @@ use crate::{
     opcode, write,
 };
 
+/// The name of the property with Flotilla's search indexes. Other servers ignore such a property.
+pub const INDEXES_PROPERTY: &str = "flotilla-indexes";
+
 /// Whether a file with these first bytes begins with a snapshot.
 pub fn is_snapshot(start: &[u8]) -> bool {
     start.starts_with(b"REDIS") || start.starts_with(b"VALKEY")
@@ -48,7 +51,8 @@ pub enum Record {
     Key(Key),
     /// The code of a function library.
     Functions(Vec<u8>),
-    /// Data of the named module type outside the keys; see [`Reader::module_contents`].
+    /// Data of the named module type outside the keys; see [`Reader::module_contents`]. Flotilla's
+    /// search indexes come as one text under the name [`INDEXES_PROPERTY`].
     ModuleData(String),
 }
 
@@ -143,7 +147,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads up to the next record that concerns the caller. An expiry and metadata precede their
-    /// key. Sizes, properties and access statistics are skipped.
+    /// key. Sizes, other properties and access statistics are skipped.
     fn record(&mut self) -> Result<Option<Record>, Problem> {
         let mut expires_at_ms = None;
         self.has_metadata = false;
@@ -161,7 +165,15 @@ impl<'a> Reader<'a> {
                 opcode::SLOT_SIZES => input.skip_lengths(3)?,
                 opcode::IDLE_TIME => input.skip_lengths(1)?,
                 opcode::FREQUENCY => _ = input.byte()?,
-                opcode::PROPERTY => (0..2).try_for_each(|_| self.parser.text().map(drop))?,
+                opcode::PROPERTY => {
+                    if self.parser.text()? == INDEXES_PROPERTY.as_bytes() {
+                        let texts = vec![self.whole_text()?];
+                        self.module_contents =
+                            ModuleContents { has_data: true, texts, is_cut: false };
+                        return Ok(Some(Record::ModuleData(INDEXES_PROPERTY.to_owned())));
+                    }
+                    self.parser.text()?;
+                }
                 opcode::MODULE_DATA => {
                     let (name, contents) = self.parser.module_data()?;
                     self.module_contents = contents;
@@ -247,6 +259,13 @@ impl<W: Write> Writer<W> {
     /// Adds a function library, which needs version 10.
     pub fn functions(&mut self, code: &[u8]) {
         write::functions(code, &mut self.buffer);
+    }
+
+    /// Adds the encoded definitions of search indexes.
+    pub fn indexes(&mut self, definitions: &[u8]) {
+        self.buffer.push(opcode::PROPERTY);
+        write::text(INDEXES_PROPERTY.as_bytes(), &mut self.buffer);
+        write::text(definitions, &mut self.buffer);
     }
 
     /// Adds a key. `body` has a type and a value, as the body of a payload does.

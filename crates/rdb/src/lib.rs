@@ -47,7 +47,7 @@ mod value;
 
 pub use compact::Element;
 pub use error::{Error, Problem, shown};
-pub use file::{Key, Reader, Record, Writer, is_snapshot};
+pub use file::{INDEXES_PROPERTY, Key, Reader, Record, Writer, is_snapshot};
 pub use input::TEXT_BYTES_MAX;
 pub use json::JSON_TYPE;
 pub use module_data::ModuleContents;

@@ -29,8 +29,8 @@ use crate::worker::Worker;
 const LAST_SAVE: &str = "last-save";
 
 /// The most copies of one save that are repeated after the node has ended them. The node ends a
-/// copy when a value needs a newer RDB format, and there are two newer formats.
-const CUT_COPIES_MAX: u32 = 2;
+/// copy when a value needs a newer RDB format, and there are four newer formats.
+const CUT_COPIES_MAX: u32 = 4;
 /// The shards refuse a copy during a failover, and while keys change their owner. A save then tries
 /// again for this long.
 const SHARDS_WAIT_MAX: Duration = Duration::from_secs(8);

@@ -241,6 +241,9 @@ gates! {
     UnwatchedGroups = 6,
     /// A node without a password starts even if its operator has not chosen a `protected-mode`.
     ProtectedByDefault = 6,
+    /// A shard's copy for an RDB file may have the state of `XADD IDMP` and `XNACK`, and names the
+    /// format versions that its values need.
+    LosslessCopies = 6,
 }
 
 impl Gate {

@@ -41,6 +41,8 @@ pub enum Server {
     Redis74,
     /// Valkey 9; such texts have the older form.
     Valkey90,
+    /// Redis 8.8, whose format holds every value. Each value still gets its oldest type.
+    Redis88,
 }
 
 impl Server {
@@ -49,6 +51,7 @@ impl Server {
         match self {
             Self::Redis7 => 10,
             Self::Redis74 | Self::Redis8 => 12,
+            Self::Redis88 => 14,
             Self::Valkey90 | Self::Valkey9 => VALKEY_VERSION,
         }
     }
@@ -72,6 +75,28 @@ pub enum Loss {
     Producers,
     /// The state of entries that `XNACK` has released: they become pending for an extra consumer.
     Releases,
+}
+
+impl Loss {
+    /// All losses, in the order of their [versions](Loss::version).
+    pub const ALL: [Self; 5] =
+        [Self::ActiveTimes, Self::FieldExpiry, Self::Producers, Self::Releases, Self::Portability];
+
+    /// The oldest format version of Redis that avoids the loss.
+    pub fn version(self) -> u16 {
+        match self {
+            Self::ActiveTimes => 11,
+            Self::FieldExpiry => 12,
+            Self::Producers => 13,
+            Self::Releases | Self::Portability => 14,
+        }
+    }
+
+    /// Whether commands give other results after the loss. The other losses concern a statistic,
+    /// and the choice of servers.
+    pub fn changes_data(self) -> bool {
+        matches!(self, Self::FieldExpiry | Self::Producers | Self::Releases)
+    }
 }
 
 /// The limit that a value has exceeded.
@@ -112,7 +137,7 @@ impl<'a> Serializer<'a> {
     ) -> Self {
         let elements_max = usize::MAX;
         let bytes_max = usize::MAX;
-        let has_latest_streams = server == Server::Redis8;
+        let has_latest_streams = matches!(server, Server::Redis8 | Server::Redis88);
         let losses = Vec::new();
         Self {
             server,
@@ -192,7 +217,7 @@ impl<'a> Serializer<'a> {
                 self.each(hash.len(), hash.entries(), out, pair)?;
                 return Ok(VERSION);
             }
-            (Some(first_ms), Server::Redis74 | Server::Redis8) => {
+            (Some(first_ms), Server::Redis74 | Server::Redis8 | Server::Redis88) => {
                 out.push(Type::ExpiringHash as u8);
                 out.extend_from_slice(&(self.wall_ms)(first_ms).to_le_bytes());
                 self.each(hash.len(), hash.entries(), out, |entry, out| {
@@ -201,6 +226,7 @@ impl<'a> Serializer<'a> {
                     write::length(expiry(entry[0]).map_or(0, |at_ms| at_ms - first_ms + 1), out);
                     pair(entry, out);
                 })?;
+                return Ok(Loss::FieldExpiry.version());
             }
             (Some(_), Server::Valkey90 | Server::Valkey9) => {
                 out.push(Type::ValkeyExpiringHash as u8);

@@ -94,7 +94,17 @@ impl Clients {
             let current =
                 self.metadata.is_current().then(|| stored_metadata(shards).unwrap_or(&none));
             let failed = self.redis_replicas.advance(cx, queues, connections, shards, current);
-            self.close_all(cx, shards, queues, failed, Closing::Abort("its replication has ended"));
+            for conn in failed {
+                // An abort logs a warning, but a save that begins again is no news.
+                let is_save =
+                    self.connections.get(conn).is_some_and(|it| it.client.is_dump_writer());
+                let closing = if is_save {
+                    Closing::Orderly
+                } else {
+                    Closing::Abort("its replication has ended")
+                };
+                self.close(cx, shards, queues, conn, closing);
+            }
         }
     }
 

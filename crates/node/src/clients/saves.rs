@@ -43,7 +43,6 @@ impl Clients {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         cx.log(audit::local(&caller.client, spec, None));
         cx.notice(Notice::Save);
-        self.redis_replicas.dump_needs_redis_8 = false;
         self.saves.status.is_running = true;
         if reply == SaveReply::AtStart {
             return self.reply_locally(conn, b"+Background saving started\r\n");

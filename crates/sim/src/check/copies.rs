@@ -50,8 +50,15 @@ pub(crate) fn file_of(write: impl FnOnce(&mut Writer<Vec<u8>>) -> std::io::Resul
     write(&mut file).and_then(|()| file.finish()).expect(VALID)
 }
 
+/// The contents that the commands for a Redis replica keep current. Only a copy has the state of
+/// `XADD IDMP` and `XNACK`.
 pub(crate) fn contents(keys: &Replay) -> Contents {
-    contents_of_file(&file_of(|file| keys.write_to(file)), |_| true)
+    contents_of_file(&file_of(|file| keys.write_to(file)), |part| {
+        !matches!(
+            part,
+            Part::Released(_) | Part::Window { .. } | Part::Record(..) | Part::Messages { .. }
+        )
+    })
 }
 
 /// The texts leave out times: a wall clock that is set changes the time of day of every expiry.

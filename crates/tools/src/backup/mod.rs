@@ -53,7 +53,7 @@ use crate::view::{ClusterView, NodeView, ReplicaView, ShardView};
 pub(crate) use self::check::{check, read_through};
 pub(crate) use self::effects::last_effects;
 pub(crate) use self::manifest::{FILE as MANIFEST, Manifest, ShardCopy};
-pub(crate) use self::users::{RestoredMetadata, User, read_metadata};
+pub(crate) use self::users::{RestoredMetadata, User, read_meta, read_metadata};
 
 /// The maximum number of *cuts* per backup: snapshots that all shards begin during one pause of the
 /// clients. A cut is lost if any of its nodes fails, and the backup then makes another.

@@ -76,7 +76,7 @@ pub(crate) fn read_metadata(
 }
 
 /// Loads the snapshot of the meta shard; `None` if the backup has none, or one without metadata.
-fn read_meta(
+pub(crate) fn read_meta(
     directory: &Path,
     manifest: &Manifest,
 ) -> anyhow::Result<Option<flotilla_kv::Metadata>> {

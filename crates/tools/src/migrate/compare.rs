@@ -81,7 +81,7 @@ pub fn run(compare: &Compare) -> anyhow::Result<ExitCode> {
     let file = temporary_file()?;
     let directory = std::env::temp_dir();
     // This format loses nothing.
-    compare.cluster.write(&login, Format::Redis88, &file, &directory, &mut progress)?;
+    compare.cluster.write(&login, Format::Redis88, false, &file, &directory, &mut progress)?;
     let now_ms = wall_ms();
     let bytes = file.metadata()?.len();
     // Warnings are about an import, and are not printed here.

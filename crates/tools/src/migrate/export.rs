@@ -1,10 +1,11 @@
 //! `flotilla export`: takes a backup into a temporary directory, and converts it into an RDB file.
 //!
 //! The file is therefore as consistent as a backup: each transaction is whole, and the cluster
-//! keeps serving. An older format can't hold everything, so a warning names each key that loses
-//! something. The file has neither users nor search indexes, and the summary says how to create
-//! them. An existing file is replaced only by a complete one. `compare` reads a cluster through
-//! `Cluster::write` too.
+//! keeps serving. A first pass over the backup finds the oldest version that loses nothing. If the
+//! user names an older format, the export fails before it writes a byte, unless losses are allowed.
+//! The file has no users, and only Flotilla reads its search indexes; the summary says how to
+//! create both. An existing file is replaced only by a complete one. `compare` reads a cluster
+//! through `Cluster::write` too.
 
 use std::fs::File;
 use std::io::{IsTerminal as _, Write};
@@ -24,7 +25,9 @@ use tempfile::Builder;
 use super::findings::Findings;
 use super::follow::marker::MARKER;
 use crate::arguments::Contact;
-use crate::backup::{RestoredMetadata, copy_data, read_metadata, read_through};
+use crate::backup::{
+    Manifest, RestoredMetadata, copy_data, read_meta, read_metadata, read_through,
+};
 
 /// The start of the names of temporary files and directories.
 const PREFIX: &str = ".flotilla-export-";
@@ -40,9 +43,12 @@ pub struct Export {
     /// is complete
     #[arg(id = "rdb_file", value_name = "FILE")]
     file: PathBuf,
-    /// Oldest server that must load the file
-    #[arg(long = "for", value_enum, default_value = "redis-7", value_name = "SERVER")]
+    /// Oldest server that must load the file; the export fails if that server can't hold the data
+    #[arg(long = "for", value_enum, default_value = "auto", value_name = "SERVER")]
     format: Format,
+    /// With --for: write the file although keys lose what that server can't hold, and name them
+    #[arg(long)]
+    allow_loss: bool,
     #[command(flatten)]
     cluster: Cluster,
     /// Print JSON
@@ -66,10 +72,12 @@ pub(crate) struct Cluster {
 /// The servers that must load a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
-    /// Redis 7.0 and later, and Valkey; hash fields lose their expiry
+    /// The oldest version of Redis's format that loses nothing
+    Auto,
+    /// Redis 7.0 and later, and Valkey; lacks the expiry of hash fields
     #[value(name = "redis-7")]
     Redis7,
-    /// Redis 7.4 to 8.6; streams lose the state of XADD IDMP and XNACK
+    /// Redis 7.4 to 8.6; lacks the state of XADD IDMP and XNACK
     #[value(name = "redis-7.4")]
     Redis74,
     /// Redis 7.4 and 8; loses nothing, and names the streams that need a later version than 7.4
@@ -92,9 +100,18 @@ impl Format {
         match self {
             Self::Redis7 => Server::Redis7,
             Self::Redis74 => Server::Redis74,
-            Self::Redis8 | Self::Redis88 => Server::Redis8,
+            Self::Auto | Self::Redis8 | Self::Redis88 => Server::Redis8,
             Self::Valkey90 => Server::Valkey90,
             Self::Valkey9 => Server::Valkey9,
+        }
+    }
+
+    /// The version in the file's header, if Redis's format needs the version `needed`.
+    fn version(self, needed: u16) -> u16 {
+        match self {
+            Self::Auto => needed,
+            Self::Redis8 | Self::Redis88 => needed.max(self.server().version()),
+            _ => self.server().version(),
         }
     }
 
@@ -134,13 +151,15 @@ impl Format {
 
 /// The contents of a file that was written.
 pub(super) struct Written {
+    /// The version in the file's header.
+    version: u16,
     keys: u64,
     /// The JSON documents among the keys.
     documents: u64,
     libraries: usize,
-    /// The commands that create the search indexes, which the file lacks.
+    /// The commands that create the search indexes in another server.
     index_commands: Vec<String>,
-    /// The names of the ACL users, which the file lacks too.
+    /// The names of the ACL users, which the file lacks.
     users: Vec<String>,
     bytes: u64,
     warnings: Findings,
@@ -153,19 +172,17 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
     let login = export.cluster.login.read()?;
     let mut progress = Progress::new();
     let mut write = |file: &File, at: &Path| {
-        export.cluster.write(&login, export.format, file, at, &mut progress)
+        export.cluster.write(&login, export.format, export.allow_loss, file, at, &mut progress)
     };
-    let Written { keys, documents, libraries, index_commands, users, bytes, mut warnings } =
-        if is_piped {
-            let out = std::io::stdout();
-            ensure!(
-                !out.is_terminal(),
-                "standard output is a terminal: redirect it, or name a file"
-            );
-            write(&out.as_fd().try_clone_to_owned()?.into(), &std::env::temp_dir())?
-        } else {
-            replace(&export.file, &mut write)?
-        };
+    let written = if is_piped {
+        let out = std::io::stdout();
+        ensure!(!out.is_terminal(), "standard output is a terminal: redirect it, or name a file");
+        write(&out.as_fd().try_clone_to_owned()?.into(), &std::env::temp_dir())?
+    } else {
+        replace(&export.file, &mut write)?
+    };
+    let Written { version, keys, documents, libraries, index_commands, users, bytes, .. } = written;
+    let mut warnings = written.warnings;
     progress.clear();
     if documents > 0 {
         let reason = "only a server with a JSON module loads the file";
@@ -173,6 +190,7 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
     }
     let summary = if export.json {
         serde_json::to_string_pretty(&json!({
+            "rdb_version": version,
             "keys": keys,
             "function_libraries": libraries,
             "index_commands": index_commands,
@@ -186,7 +204,8 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
         format!(
             "exported {keys} keys and {libraries} function libraries to {shown}, {size}; \
              {warnings} warnings"
-        ) + &advice_on_users(&users)
+        ) + &advice_on_version(version)
+            + &advice_on_users(&users)
             + &advice_on_indexes(&index_commands)
     };
     // Standard output has the file itself.
@@ -196,6 +215,17 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
         writeln!(std::io::stdout().lock(), "{summary}")?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn advice_on_version(version: u16) -> String {
+    let servers = match version {
+        11 => "Redis 7.2 or later, or Valkey",
+        12 => "Redis 7.4 or later",
+        13 => "Redis 8.6 or later",
+        14 => "Redis 8.8 or later",
+        _ => return String::new(),
+    };
+    format!("\nthe file needs {servers}; --for chooses another server")
 }
 
 fn advice_on_users(users: &[String]) -> String {
@@ -210,7 +240,7 @@ fn advice_on_indexes(commands: &[String]) -> String {
         return String::new();
     }
     format!(
-        "\nthe file has no search indexes; these commands create them:\n{}",
+        "\nonly Flotilla reads the file's search indexes; these commands create them:\n{}",
         commands.join("\n")
     )
 }
@@ -248,12 +278,52 @@ impl Write for Counted<'_> {
     }
 }
 
+/// The oldest version of Redis's format that holds all keys of a backup. Fails if `format` would
+/// lose data, and that is not allowed.
+fn needed_version(
+    backup: &Path,
+    manifest: &Manifest,
+    format: Format,
+    allows_loss: bool,
+) -> anyhow::Result<u16> {
+    let mut needed = Server::Redis7.version();
+    let mut refused = Findings::new(Some("can't export"));
+    let mut body = Vec::new();
+    for shard in &manifest.shards {
+        read_through(backup, &shard.file, &mut |_, _| (), &mut |item| {
+            let mut losses_for = |server| {
+                body.clear();
+                item.serialize(server, &mut body).unwrap_or_default()
+            };
+            // A key that suits the oldest format suits all.
+            let Some(version) = losses_for(Server::Redis7).into_iter().map(Loss::version).max()
+            else {
+                return Ok(());
+            };
+            needed = needed.max(version);
+            for loss in losses_for(format.server()) {
+                if loss.changes_data() && !allows_loss {
+                    refused.add(Some((item.database().into(), item.key())), &format.reason(loss));
+                }
+            }
+            Ok(())
+        })?;
+    }
+    ensure!(
+        refused.count == 0,
+        "nothing was exported: that server can't hold the keys named above. Leave out --for, or \
+         pass --allow-loss"
+    );
+    Ok(needed)
+}
+
 impl Cluster {
     /// Writes the cluster's keys and functions to a file. The backup lies in `directory` meanwhile.
     pub(super) fn write(
         &self,
         login: &Login,
         format: Format,
+        allows_loss: bool,
         file: &File,
         directory: &Path,
         progress: &mut Progress,
@@ -268,7 +338,15 @@ impl Cluster {
             None => Vec::new(),
         };
         let server = format.server();
-        let mut writer = Writer::new(Counted(file, 0), server.version());
+        progress.begin("choosing the format");
+        let version =
+            format.version(needed_version(backup.path(), &manifest, format, allows_loss)?);
+        let mut writer = Writer::new(Counted(file, 0), version);
+        if let Some(definitions) =
+            read_meta(backup.path(), &manifest)?.and_then(|it| it.encoded_indexes())
+        {
+            writer.indexes(&definitions);
+        }
         for code in &codes {
             writer.functions(code);
         }
@@ -302,6 +380,7 @@ impl Cluster {
         let index_commands = indexes.command_lines();
         let users = users.iter().map(|user| user.name.escape_ascii().to_string()).collect();
         Ok(Written {
+            version,
             keys,
             documents,
             libraries: codes.len(),

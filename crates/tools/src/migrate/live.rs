@@ -64,6 +64,9 @@ const ONLY_FILE: [&str; 2] = ["rdb-only", "1"];
 /// With this one, a server names its new replication id after a failover.
 const NEW_IDS: [&str; 2] = ["capa", "psync2"];
 const ALL_SLOTS: [&str; 2] = ["capa", "all-slots"];
+/// Valkey 9 sends its own types only to its own version, and Flotilla needs the last option.
+const FORMATS: [[&str; 2]; 3] =
+    [["capa", "eof"], ["version", "9.1.0"], ["capa", "any-rdb-version"]];
 
 /// The login and TLS flags for a source
 #[derive(Debug, Args)]
@@ -470,8 +473,7 @@ impl Server<'_> {
         let attempts = Attempts::within(PATIENCE);
         loop {
             let mut client = self.connect(PATIENCE)?;
-            // Valkey 9 sends its own types only to its own version.
-            for [name, value] in [["capa", "eof"], ["version", "9.1.0"]].iter().chain(options) {
+            for [name, value] in FORMATS.iter().chain(options) {
                 client.command(&[b"REPLCONF", name.as_bytes(), value.as_bytes()])?;
             }
             client.send(&[b"PSYNC", id.as_bytes(), next.to_string().as_bytes()])?;

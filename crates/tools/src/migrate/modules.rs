@@ -1,5 +1,5 @@
 //! The data that Redis's modules keep beside the keys. Of that, an import takes only the indexes
-//! and aliases of a running server; all else is unsupported.
+//! and aliases of a running server, and those in Flotilla's own files; all else is unsupported.
 //!
 //! The first pass over the sources (`dataset.rs`) notes each module's record here. The search
 //! module's record is opaque: it only shows that there are indexes, and which texts may be aliases.
@@ -9,7 +9,8 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_rdb::{ModuleContents, shown};
+use flotilla_kv::{Args, Metadata};
+use flotilla_rdb::{INDEXES_PROPERTY, ModuleContents, shown};
 
 use super::findings::Findings;
 use super::source::SourceFile;
@@ -47,6 +48,14 @@ impl Modules {
         let mut texts = contents.texts.iter().map(|it| it.strip_suffix(b"\0").unwrap_or(it));
         let first = shown(texts.next().unwrap_or_default());
         let loss = match name {
+            // The server is asked after its snapshot.
+            INDEXES_PROPERTY if file.is_of_server => return,
+            INDEXES_PROPERTY => {
+                match contents.texts.first().and_then(|text| decode_indexes(text)) {
+                    Some(indexes) => return self.indexes.extend(indexes),
+                    None => "search indexes that this version of Flotilla can't read".to_owned(),
+                }
+            }
             INDEXES_TYPE if file.is_of_server => {
                 self.has_served_indexes = true;
                 self.candidates.extend(texts.map(<[u8]>::to_vec));
@@ -106,4 +115,12 @@ impl Modules {
 /// The sentence on a server that answers `FT._LIST` with this error.
 pub(super) fn unlisted_indexes(error: &str) -> String {
     format!("no indexes are copied, since FT._LIST fails: {error}")
+}
+
+/// The indexes in a file that Flotilla has written; `None` unless all are understood.
+fn decode_indexes(bytes: &[u8]) -> Option<Indexes> {
+    let mut metadata = Metadata::default();
+    metadata.replace(Args::parse(bytes).ok()?).ok()?;
+    let indexes = Indexes::of(&metadata);
+    (indexes.definitions.len() == metadata.indexes().count()).then_some(indexes)
 }

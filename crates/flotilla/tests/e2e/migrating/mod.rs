@@ -124,7 +124,10 @@ fn a_file_comes_in_whole_or_not_at_all_and_goes_out_again() {
     }
     assert_eq!(scene.ask(3, "GET d"), "3");
     assert!(scene.ask(3, "XINFO STREAM t").contains("iids-added 1"));
-    scene.run("export valkey.rdb --for valkey-9", true, &["XADD IDMP", "XNACK has released"]);
+    let losses = ["XADD IDMP", "XNACK has released"];
+    scene.run("export valkey.rdb --for valkey-9", false, &losses);
+    assert!(!scene.directory.path().join("valkey.rdb").exists());
+    scene.run("export valkey.rdb --for valkey-9 --allow-loss", true, &losses);
     scene.run("compare valkey.rdb", false, &["11 keys are equal; 1 differences"]);
 
     let mut gzip = GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -138,7 +141,11 @@ fn a_file_comes_in_whole_or_not_at_all_and_goes_out_again() {
     let extra = "key 't' in database 3: the source lacks the key";
     scene.run("compare valkey.gz", false, &[extra, "11 keys are equal; 1 differences"]);
 
-    scene.run("export old.rdb", true, &["'h2' in database 0: fields lose their expiry"]);
+    scene.run("export auto.rdb", true, &["the file needs Redis 8.6", " 0 warnings"]);
+    scene.run("compare auto.rdb", true, &["12 keys are equal"]);
+    let loss = ["'h2' in database 0: fields lose their expiry"];
+    scene.run("export old.rdb --for redis-7", false, &loss);
+    scene.run("export old.rdb --for redis-7 --allow-loss", true, &loss);
     scene.run("compare old.rdb", false, &["'h2' in database 0: the fields' expiry times differ"]);
     scene.run("export new.rdb --for redis-8", true, &["servers before Redis 8.6 refuse the file"]);
     scene.run("export new.rdb --for redis-8.8", true, &["exported 12 keys and 1", " 0 warnings"]);

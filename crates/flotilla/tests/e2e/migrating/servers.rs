@@ -79,6 +79,12 @@ fn round_trip(program: &str, format: &str) {
     drop(target);
 
     scene.ask(0, "DEL odd");
+    // Valkey loads no version of Redis's format that has expiring fields.
+    if format == "valkey-9" {
+        let persist = "redis.call('HPERSIST', 'large hash', 'FIELDS', 2, 7, 2400)
+            return redis.call('HPERSIST', 'hash', 'FIELDS', 1, 'a')";
+        ours.ask(&[b"EVAL", persist.as_bytes(), b"2", b"hash", b"large hash"]).expect("it answers");
+    }
     scene.run("export out.rdb", true, &[]);
     let mut target =
         RedisServer::start(program, ports.first() + 1, directory, "--dbfilename out.rdb");

@@ -135,7 +135,7 @@ fn every_kind_survives_every_way_in_and_out() {
     source.nodes.wait_until_ready();
     check(&source, &expected, "a snapshot");
 
-    source.run("export out.rdb --for redis-8", true, &[]);
+    source.run("export out.rdb", true, &[]);
     for line in
         [format!("restore --from {directory}/backup"), format!("import {directory}/out.rdb")]
     {
@@ -155,13 +155,12 @@ fn every_kind_survives_every_way_in_and_out() {
     target.ask(0, "FLUSHALL");
 
     let _importer = target.follow(&format!("redis://{}", source.address()));
-    let copied = contents(&target);
+    check(&target, &expected, "a feed's copy");
     samples().for_each(|(key, ..)| _ = run(from, &key, "RENAME key away:key;RENAME away:key key"));
     check(&source, &expected, "a loan to another shard");
 
-    // A feed suits Redis 7.0, which lacks the state of `XNACK` and `XADD IDMP`.
+    // The commands of a feed suit Redis 7.0, which lacks the state of `XNACK` and `XADD IDMP`.
     expected.retain(|read, _| !read.starts_with("XINFO"));
-    assert!(expected.iter().all(|(read, reply)| copied[read] == *reply), "a feed's copy differs");
     ask(from, "SET v:last 1");
     target.await_reply("GET v:last", "1");
     check(&target, &expected, "a feed");

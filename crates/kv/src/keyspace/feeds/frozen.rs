@@ -32,7 +32,7 @@ use crate::keyspace::item::{Item, ItemView};
 use crate::keyspace::slot_table::SlotTable;
 use crate::keyspace::{DATABASES, Entry, Keyspace, TableId, Watched};
 use crate::scope::SlotSet;
-use crate::values::serialize::{Serializer, Server};
+use crate::values::serialize::{Loss, Serializer, Server};
 use crate::values::{Hash, Owned, Value};
 
 /// The bytes of a saved key besides its name and value.
@@ -141,8 +141,8 @@ impl FrozenKeys {
     ) -> Result<Run, CopyError> {
         let wall_ms = |at_ms: u64| at_ms.saturating_sub(self.ahead_ms);
         let mut serializer = Serializer::unlimited(server, &keyspace.hasher, self.now_ms, &wall_ms);
-        serializer.has_latest_streams = false;
-        serializer.guards_lengths = server == Server::Redis8;
+        serializer.has_latest_streams = server == Server::Redis88;
+        serializer.guards_lengths = matches!(server, Server::Redis8 | Server::Redis88);
         let mut items = Vec::new();
         let mut file = Vec::new();
         let mut body = Vec::new();
@@ -163,7 +163,12 @@ impl FrozenKeys {
                     return Err(CopyError::Heavy);
                 }
                 body.clear();
-                serializer.write(entry.value, &mut body).expect("there is no limit");
+                let version = serializer.write(entry.value, &mut body).expect("there is no limit");
+                // The node derives the file's version from these items.
+                if server == Server::Redis88 {
+                    let avoided = Loss::ALL.into_iter().find(|loss| loss.version() == version);
+                    serializer.losses.extend(avoided);
+                }
                 for loss in serializer.losses.drain(..) {
                     push_item(
                         Tag::Loss,

@@ -4,13 +4,15 @@
 //! keys. So the file shows one point in time, although the node reads the shards in turn. A shard
 //! ends a feed that the node does not acknowledge.
 //!
-//! A replica without `capa eof` needs the file's size first. A feed's keys never change, so the
-//! node then reads them twice, and never holds the whole file.
+//! A replica without `capa eof` needs the file's size first, and some readers need its version
+//! (`format.rs`). A feed's keys never change, so the node then reads them twice, and never holds
+//! the whole file.
 //!
 //! A *page* is the reply to one read, and has *items*: bytes of the file, and *losses*, which name
 //! what the replica's format can't hold. A *pass* is one reading of all feeds. An acknowledgement
 //! renews a feed, and lets the shard free the old values that were read. The functions come from
-//! this node's replica of the meta shard, and stand first in the file.
+//! this node's replica of the meta shard, and stand first in the file. So do the search indexes,
+//! for a reader that wants only the file.
 //!
 //! `transfer.rs` calls [`RdbCopy::request_pages`], [`RdbCopy::on_page`] and [`RdbCopy::step`] until
 //! the step is complete.
@@ -25,13 +27,14 @@ use std::collections::BTreeMap;
 use flotilla_kv::feed::{Cursor, FeedRequests, Page, Tag, take_item};
 use flotilla_kv::functions::library_codes;
 use flotilla_kv::rare::Limit;
-use flotilla_kv::{Loss, Metadata, Server};
+use flotilla_kv::{Loss, Metadata};
 use flotilla_raft::Time;
-use flotilla_rdb::{Problem, Writer};
+use flotilla_rdb::{Problem, Writer, shown};
 use flotilla_shard::ShardId;
 
 use super::TransferIo;
 use super::copy_filter::CopyFilter;
+use super::format::Format;
 use super::handshake::{Extent, Handshake};
 use super::output::Output;
 use super::pager::Pager;
@@ -44,11 +47,7 @@ const ACK_BYTES: u64 = 4 << 20;
 /// A shard ends a feed at its byte limit, so the node acknowledges several times within that limit.
 const ACKS_PER_LIMIT: u64 = 4;
 const IN_MEMORY: &str = "a vector takes all bytes";
-/// Redis 8.0 to 8.6 refuse a file of this version, which is that of Redis 8.8.
-const VERSION_OF_8_8: u16 = 14;
-const NEEDS_8_8: &str = "a stream has a text at which Redis before 8.8 would crash; the next copy \
-                         has the format of 8.8. An older server needs 'repl-rdb-channel no'";
-const SIZE_CHANGED: &str = "the functions have changed during the copy";
+const SIZE_CHANGED: &str = "the functions or indexes have changed during the copy";
 
 /// The open feeds of one replica.
 #[derive(Debug)]
@@ -61,10 +60,9 @@ pub(super) struct RdbCopy {
     /// Set from the start of the file to its end.
     file: Option<Box<Writer<Vec<u8>>>>,
     framing: Framing,
-    /// Whether the file has the version of Redis 8.8.
-    is_for_8_8: bool,
-    /// Whether a value so far needs that version.
-    needs_8_8: bool,
+    format: Format,
+    /// Whether the file has the search indexes. The stream would not keep them current.
+    has_indexes: bool,
     /// The bytes of the items that are not handled yet.
     unread: Vec<u8>,
     ack_at: Time,
@@ -96,7 +94,13 @@ enum Framing {
 
 impl RdbCopy {
     /// A copy of the keys that a replica has asked for, from all data shards.
-    pub(super) fn new(cx: &Context, feed: &FeedRequests, handshake: &Handshake) -> Self {
+    pub(super) fn new(
+        cx: &Context,
+        feed: &FeedRequests,
+        handshake: &Handshake,
+        format: Format,
+    ) -> Self {
+        let has_marker = handshake.supports_eof && !format.needs_first_pass;
         let slots = handshake.filter();
         let from = match &slots {
             _ if handshake.extent == Extent::Functions => Cursor::END,
@@ -108,9 +112,9 @@ impl RdbCopy {
             pagers: cx.data_shards.iter().map(|shard| (*shard, Pager::new(from))).collect(),
             filter: slots.map(|slots| Box::new(CopyFilter::new(slots, feed))),
             file: None,
-            framing: if handshake.supports_eof { Framing::Marker } else { Framing::Counting(0) },
-            is_for_8_8: false,
-            needs_8_8: false,
+            framing: if has_marker { Framing::Marker } else { Framing::Counting(0) },
+            format,
+            has_indexes: handshake.extent == Extent::File,
             unread: Vec::new(),
             ack_at: cx.last_now.time + ACK_EVERY_MICROS,
             unacknowledged: 0,
@@ -151,31 +155,20 @@ impl RdbCopy {
         io: &mut TransferIo<'_>,
         feed: &FeedRequests,
         metadata: &Metadata,
-    ) -> Result<(Output, Progress), &'static str> {
+    ) -> Result<(Output, Progress), String> {
         let mut out = Output::new(Some(feed.server));
         let is_first = self.is_at_start();
         if is_first {
-            self.is_for_8_8 = feed.server == Server::Redis8 && *io.needs_redis_8_8;
-            let version = if self.is_for_8_8 { VERSION_OF_8_8 } else { feed.server.version() };
-            let file = self.file.insert(Box::new(Writer::new(Vec::new(), version)));
+            let file = self.file.insert(Box::new(Writer::new(Vec::new(), self.format.version)));
             library_codes(metadata).for_each(|code| file.functions(code));
+            if self.has_indexes
+                && let Some(definitions) = metadata.encoded_indexes()
+            {
+                file.indexes(&definitions);
+            }
         }
-        let is_copied = self.encode(feed.server, &mut out);
-        // The version stands at the file's start, before any value is known. So this copy fails,
-        // and the node remembers the version for the replica's next attempt.
-        if feed.server == Server::Redis8 && (self.needs_8_8 || is_copied) {
-            *io.needs_redis_8_8 = self.needs_8_8;
-        }
-        if self.needs_8_8 && !self.is_for_8_8 {
-            return Err(NEEDS_8_8);
-        }
-        // A dump has the format that most servers load, unless that loses more than a statistic.
-        let statistic = Loss::ActiveTimes.description().as_bytes();
-        let loses_data = out.losses.iter().any(|loss| loss.description != statistic);
-        if loses_data && feed.server == Server::Redis7 && io.client.is_dump_writer() {
-            *io.dump_needs_redis_8 = true;
-            return Err("a value needs the format of Redis 8, in which the dump begins again");
-        }
+        let is_copied = self.encode(io.cx, &mut out)?;
+        self.format.check(io.needed_versions)?;
         let len = out.bytes.len() as u64;
         let progress = if len > 0 { Progress::Advanced } else { Progress::Waiting };
         match &mut self.framing {
@@ -194,6 +187,7 @@ impl RdbCopy {
                 if is_copied {
                     out.bytes = format!("${size}\r\n").into_bytes();
                     self.framing = Framing::Sized(*size);
+                    self.format.end_first_pass();
                     self.pagers.values_mut().for_each(|pager| *pager = Pager::new(self.from));
                 }
                 return Ok((out, progress));
@@ -202,7 +196,7 @@ impl RdbCopy {
                 // With a wrong size, the replica would mix up the file and the stream.
                 let is_size_right = if is_copied { len == *left } else { len < *left };
                 if !is_size_right {
-                    return Err(SIZE_CHANGED);
+                    return Err(SIZE_CHANGED.to_owned());
                 }
                 *left -= len;
             }
@@ -211,17 +205,27 @@ impl RdbCopy {
     }
 
     /// Appends the file's bytes for the items that have arrived. Returns whether the file ends.
+    /// Fails at a key that would lose data.
     #[expect(clippy::expect_used, reason = "only writing could fail, and the file is in memory")]
-    fn encode(&mut self, server: Server, out: &mut Output) -> bool {
+    fn encode(&mut self, cx: &Context, out: &mut Output) -> Result<bool, String> {
         let mut rest = &self.unread[..];
         while let Some((tag, words)) = take_item(&mut rest)
             && let Some(file) = &mut self.file
         {
-            let is_unportable = words.get(1) == Some(Loss::Portability.description().as_bytes());
-            if tag == Tag::Loss && is_unportable && server == Server::Redis8 {
-                self.needs_8_8 = true;
-            } else if !out.note_loss(tag, words) && tag == Tag::File {
-                out.bytes.append(file.encoded(words.name().unwrap_or_default()).expect(IN_MEMORY));
+            let first = words.name().unwrap_or_default();
+            if tag == Tag::File {
+                out.bytes.append(file.encoded(first).expect(IN_MEMORY));
+                continue;
+            }
+            let is_named = |loss: &Loss| words.get(1) == Some(loss.description().as_bytes());
+            let loss = Loss::ALL.into_iter().find(is_named).ok_or("a page has an unknown item")?;
+            let is_lost = self.format.on_loss(cx, loss).map_err(|advice| {
+                let key = shown(first);
+                let database = words.database();
+                format!("key {key} in database {database}: {}; {advice}", loss.description())
+            })?;
+            if is_lost {
+                out.note_loss(tag, words);
             }
         }
         self.unread = rest.to_vec();
@@ -229,7 +233,7 @@ impl RdbCopy {
         if is_copied && let Some(file) = self.file.take() {
             out.bytes.extend(file.finish().expect(IN_MEMORY));
         }
-        is_copied
+        Ok(is_copied)
     }
 
     /// Sends the next read of the first unfinished shard if that is due. Returns the time of the

@@ -39,6 +39,8 @@ pub(super) struct Handshake {
     pub(super) port: u16,
     /// The newest format that the replica is known to read.
     pub(super) server: Server,
+    /// Whether the replica is Flotilla's importer, which reads a file of any version.
+    pub(super) takes_any_version: bool,
     /// Whether the replica takes a file that ends with a marker.
     pub(super) supports_eof: bool,
     pub(super) extent: Extent,
@@ -192,6 +194,7 @@ impl Default for Handshake {
         Self {
             port: 0,
             server: Server::Redis7,
+            takes_any_version: false,
             supports_eof: false,
             extent: Extent::Stream,
             wants_all_slots: false,
@@ -252,6 +255,7 @@ impl Handshake {
                 }
                 ("listening-port", _) => self.port = value.parse().map_err(|_| NO_NUMBER)?,
                 ("capa", "all-slots") => self.wants_all_slots = true,
+                ("capa", "any-rdb-version") => self.takes_any_version = true,
                 ("capa", "eof") => self.supports_eof = true,
                 // Redis names no version, but only Redis 8 has this ability.
                 ("capa", "rdb-channel-repl") => self.server = Server::Redis8,

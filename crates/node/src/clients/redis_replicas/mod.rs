@@ -31,6 +31,7 @@
 mod compat;
 mod copy;
 mod copy_filter;
+mod format;
 mod handshake;
 mod losses;
 mod merge;
@@ -50,6 +51,7 @@ use flotilla_kv::{ArgsBuf, Metadata, Server, WHOLE_SHARD};
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, META, ShardId};
 
+use self::format::{Format, NEWER_VERSION, NeededVersions};
 use self::handshake::{Configured, Handshake, Resume};
 use self::slots::AnnouncedSlots;
 use self::transfer::Transfer;
@@ -78,10 +80,7 @@ pub(crate) struct RedisReplicas {
     announced: AnnouncedSlots,
     /// The time of the next `advance`; 0 for at once.
     due_at: Time,
-    /// Whether the last copy for a Redis 8 had a value that only Redis 8.8 can load.
-    needs_redis_8_8: bool,
-    /// Whether the running `SAVE` has met a value that the format of Redis 7.0 would change.
-    pub(crate) dump_needs_redis_8: bool,
+    needed_versions: NeededVersions,
 }
 
 /// The parts of the node that a transfer uses.
@@ -91,8 +90,7 @@ struct TransferIo<'a> {
     announced: &'a AnnouncedSlots,
     requests: &'a mut Requests,
     client: &'a mut Client,
-    needs_redis_8_8: &'a mut bool,
-    dump_needs_redis_8: &'a mut bool,
+    needed_versions: &'a mut NeededVersions,
 }
 
 impl TransferIo<'_> {
@@ -137,8 +135,7 @@ impl RedisReplicas {
             transfers: BTreeMap::new(),
             announced: AnnouncedSlots::default(),
             due_at: Time::NEVER,
-            needs_redis_8_8: false,
-            dump_needs_redis_8: false,
+            needed_versions: NeededVersions::default(),
         }
     }
 
@@ -188,9 +185,6 @@ impl RedisReplicas {
         let conn = ConnId(client.id());
         let told = self.handshakes.get(&conn).cloned().unwrap_or_default();
         let mut handshake = Handshake { uses_psync, ..told };
-        if client.is_dump_writer() && self.dump_needs_redis_8 {
-            handshake.server = Server::Redis8;
-        }
         // A node of an earlier level does not know that format.
         if handshake.server == Server::Valkey90 && !cx.has(Gate::GuardedDumps) {
             handshake.server = Server::Valkey9;
@@ -224,8 +218,12 @@ impl RedisReplicas {
         // `client-output-buffer-limit` applies only to Redis replicas.
         let is_redis = !handshake.is_native && !client.is_dump_writer();
         let bytes_max = if is_redis { bytes_max } else { u64::MAX };
-        let feed = FeedRequests { id, bytes_max, page_bytes, server: handshake.server };
-        let transfer = Transfer::new(cx, feed, handshake, resume);
+        let format = (resume.is_none() && !handshake.is_native).then(|| {
+            Format::new(cx, &handshake, client.is_dump_writer(), &mut self.needed_versions)
+        });
+        let server = format.as_ref().map_or(handshake.server, |format| format.server);
+        let feed = FeedRequests { id, bytes_max, page_bytes, server };
+        let transfer = Transfer::new(cx, feed, handshake, resume, format);
         self.due_at = Time(0);
         Ok(self.transfers.entry(conn).or_insert(transfer).open_requests(cx))
     }
@@ -281,14 +279,15 @@ impl RedisReplicas {
                 announced: &self.announced,
                 requests,
                 client,
-                needs_redis_8_8: &mut self.needs_redis_8_8,
-                dump_needs_redis_8: &mut self.dump_needs_redis_8,
+                needed_versions: &mut self.needed_versions,
             };
             match transfer.advance(io, metadata) {
                 Ok(due_at) => self.due_at = self.due_at.min(due_at),
                 Err(why) if client.is_dump_writer() => {
-                    let warning = format!("ending an attempt of SAVE or BGSAVE: {why}");
-                    cx.notice(Notice::Warning(warning));
+                    // With such a value, every save takes a second attempt.
+                    if !why.starts_with(NEWER_VERSION) {
+                        cx.notice(Notice::Warning(format!("ending an attempt to save: {why}")));
+                    }
                     failed.push(*conn);
                 }
                 Err(why) => {

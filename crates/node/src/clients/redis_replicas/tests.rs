@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use flotilla_kv::Server;
 use flotilla_kv::changes::{ShardPosition, numbers_item};
 use flotilla_kv::feed::{Tag, push_item};
-use flotilla_shard::ShardId;
+use flotilla_shard::{FEATURE_LEVEL, Gate, ShardId};
 
 use super::merge::{Merge, ReaderStart};
 use super::output::Output;
@@ -189,23 +189,75 @@ fn a_replica_without_markers_gets_the_size_of_the_file_and_then_the_stream() {
     assert_eq!(words(&host.take_answer_of(REPLICA)), "SET after 2");
 }
 
-#[test]
-fn a_text_at_which_older_servers_crash_is_sent_only_in_the_format_of_redis_8_8() {
-    let mut host = Host::start(None, BTreeMap::new());
-    host.may_warn = true;
-    host.ask(&format!("XADD s 1 f {}", "x".repeat(16_378)));
-    let mut conn = REPLICA;
-    let mut copy = |host: &mut Host| {
-        conn.0 += 1;
-        host.ask_as(conn, "REPLCONF capa eof capa rdb-channel-repl");
-        host.ask_as(conn, "PSYNC ? -1");
+/// Asks for copies with these options until one is complete. Returns the start of its file, and the
+/// number of attempts; `None` if all fail.
+fn complete_copy(host: &mut Host, options: &str) -> Option<(String, usize)> {
+    (1..=4).find_map(|attempts| {
+        let conn = ConnId(host.closed.len() as u64 + 10);
+        host.ask_as(conn, &format!("REPLCONF capa eof {options}"));
+        host.ask_as(conn, "SYNC");
         host.wait(200_000);
+        if !host.closed.contains(&conn) {
+            host.tell(Event::Closed { conn });
+            host.closed.push(conn);
+        }
         let answer = host.take_answer_of(conn);
-        [host.closed.contains(&conn), answer.contains("REDIS0014"), answer.contains("xxxx")]
-    };
-    assert_eq!([copy(&mut host), copy(&mut host)], [[true, false, false], [false, true, true]]);
-    host.ask("DEL s");
-    assert_eq!([copy(&mut host), copy(&mut host)], [[false, true, false], [false; 3]]);
+        let start = answer.find("REDIS").or(answer.find("VALKEY"))?;
+        answer.contains("needle").then(|| (answer[start..start + 9].to_owned(), attempts))
+    })
+}
+
+/// A node whose key `k` has the text `needle`, after commands that semicolons separate.
+fn with_value(level: u8, commands: &str) -> Host {
+    let mut host = Host::knowing(level);
+    host.may_warn = true;
+    commands.split("; ").for_each(|command| host.ask(command));
+    host
+}
+
+const EXPIRING: &str = "HSETEX k EX 900 FIELDS 1 f needle";
+const IDEMPOTENT: &str = "XADD k IDMP p m * f needle";
+const RELEASED: &str = "XADD k 1 f needle; XGROUP CREATE k g 0; XREADGROUP GROUP g c STREAMS k >; \
+                        XNACK k g FAIL IDS 1 1";
+
+#[test]
+fn copy_has_the_oldest_version_that_loses_nothing() {
+    let idle = "XADD k 1 f needle; XGROUP CREATE k g 0; XGROUP CREATECONSUMER k g c";
+    let disputed = format!("XADD k 1 needle {}", "x".repeat(16_378));
+    // The versions for `redis-cli --rdb`, a replica of unknown version, and a Redis 8.
+    for (commands, versions) in [
+        ("HSET k f needle", [10, 10, 12]),
+        (idle, [11, 10, 12]),
+        (EXPIRING, [12, 12, 12]),
+        (IDEMPOTENT, [13, 13, 13]),
+        (RELEASED, [14, 14, 14]),
+        (disputed.as_str(), [14, 10, 14]),
+    ] {
+        let host = &mut with_value(FEATURE_LEVEL, commands);
+        let readers = ["rdb-only 1", "capa psync2", "capa rdb-channel-repl"];
+        let copies = readers.map(|options| complete_copy(host, options).expect("a copy ends"));
+        assert_eq!(copies[0].1, 1, "redis-cli does not try again");
+        let expected = versions.map(|version| format!("REDIS00{version}"));
+        assert_eq!(copies.map(|(header, _)| header), expected, "{commands:.60}");
+        host.ask("SET k needle");
+        assert_eq!(complete_copy(host, "capa psync2"), Some(("REDIS0010".to_owned(), 1)));
+    }
+}
+
+#[test]
+fn copy_fails_if_no_format_holds_a_stream() {
+    for commands in [IDEMPOTENT, RELEASED] {
+        for (level, options, advice) in [
+            (FEATURE_LEVEL, "version 9.1.0", "use Redis 8.8"),
+            (Gate::LosslessCopies.level() - 1, "rdb-only 1", "upgrade --finish"),
+        ] {
+            let host = &mut with_value(level, commands);
+            assert_eq!(complete_copy(host, options), None, "{commands}");
+            assert!(host.warnings.iter().any(|it| it.contains("key 'k'") && it.contains(advice)));
+        }
+    }
+    let host = &mut with_value(Gate::LosslessCopies.level() - 1, EXPIRING);
+    assert_eq!(complete_copy(host, "rdb-only 1"), Some(("REDIS0012".to_owned(), 2)));
 }
 
 /// Regression: the reader and its copy stayed until their leases ended.

@@ -35,6 +35,7 @@ use flotilla_shard::{Gate, META};
 
 use super::compat::FeedStream;
 use super::copy::{Progress, RdbCopy};
+use super::format::Format;
 use super::handshake::{Ack, Extent, Handshake, Resume};
 use super::losses::Losses;
 use super::output::{Output, Step};
@@ -116,11 +117,13 @@ enum Effects {
 }
 
 impl Transfer {
+    /// A transfer that begins with a copy if it has a `format`.
     pub(super) fn new(
         cx: &Context,
         feed: FeedRequests,
         handshake: Handshake,
         resume: Option<Resume>,
+        format: Option<Format>,
     ) -> Self {
         let effects = match handshake.extent {
             Extent::Stream if cx.has(Gate::Backlogs) => Effects::Backlogs(None),
@@ -132,8 +135,7 @@ impl Transfer {
         Self {
             name: handshake.name.as_ref().unwrap_or(unnamed).clone(),
             phase: if resume.is_some() { Phase::Opened } else { Phase::Opening },
-            copy: (resume.is_none() && !handshake.is_native)
-                .then(|| RdbCopy::new(cx, &feed, &handshake)),
+            copy: format.map(|format| RdbCopy::new(cx, &feed, &handshake, format)),
             feed,
             handshake,
             resume,
@@ -450,7 +452,9 @@ impl Transfer {
                     };
                     step
                 }
-                Effects::Feeds(stream) => Some(stream.step(self.feed.server, metadata, io.now())),
+                Effects::Feeds(stream) => {
+                    Some(stream.step(self.handshake.server, metadata, io.now()))
+                }
                 _ => None,
             };
             let Some(Step { out, has_advanced }) = step else { break };
@@ -491,7 +495,7 @@ impl Transfer {
         let (mut out, progress) = match copy.step(io, &self.feed, metadata) {
             Ok(step) => step,
             Err(why) => {
-                self.phase = Phase::Lost(why.to_owned());
+                self.phase = Phase::Lost(why);
                 return;
             }
         };

@@ -1,0 +1,121 @@
+//! Chooses the RDB version of a copy: the oldest one that loses nothing.
+//!
+//! The version stands at the file's start, before any value is known. A shard names each key that
+//! needs more than the format of Redis 7.0, and the node then acts by the kind of reader:
+//!
+//! | reader | action at a key that needs a newer version |
+//! |---|---|
+//! | only for the file, as `redis-cli --rdb` | a first pass sends nothing, and finds the version |
+//! | a Redis replica, or `SAVE` | the copy ends, and the reader's next copy has that version |
+//! | Valkey 9, which has no newer version | the copy fails |
+//! | Flotilla's importer | none, since the importer takes the newest version from the start |
+//!
+//! A first pass keeps the old values of all changed keys until the second one, so readers that try
+//! again by themselves get none. A server that is too old for a version refuses the file.
+
+use std::collections::BTreeMap;
+
+use flotilla_kv::{Loss, Server};
+use flotilla_shard::Gate;
+
+use super::handshake::{Extent, Handshake};
+use crate::context::Context;
+
+/// The version at which the last copy has ended, for each kind of reader. The next copy takes the
+/// entry, so a need that has passed affects at most one copy.
+#[derive(Debug, Default)]
+pub(super) struct NeededVersions(BTreeMap<ReaderKind, u16>);
+
+/// The data that a reader wants, and the number of the server as which it has introduced itself.
+type ReaderKind = (Extent, u8);
+
+/// The format of one copy.
+#[derive(Debug)]
+pub(super) struct Format {
+    /// The format in which the shards serialize the values.
+    pub(super) server: Server,
+    /// The version in the file's header.
+    pub(super) version: u16,
+    /// Whether a first pass finds the version.
+    pub(super) needs_first_pass: bool,
+    /// The oldest version that holds the values so far.
+    needed: u16,
+    reader: ReaderKind,
+}
+
+impl Format {
+    /// The format with which a reader's copy begins.
+    pub(super) fn new(
+        cx: &Context,
+        handshake: &Handshake,
+        is_save: bool,
+        earlier: &mut NeededVersions,
+    ) -> Self {
+        let reader = (handshake.extent, handshake.server as u8);
+        let newest = if cx.has(Gate::LosslessCopies) { Server::Redis88 } else { Server::Redis8 };
+        let begin = |server: Server, version: u16| Self {
+            server,
+            version,
+            needs_first_pass: false,
+            needed: version,
+            reader,
+        };
+        if handshake.takes_any_version {
+            return begin(newest, Server::Redis88.version());
+        }
+        let oldest = handshake.server.version();
+        if matches!(handshake.server, Server::Valkey9 | Server::Valkey90) {
+            return begin(handshake.server, oldest);
+        }
+        if handshake.extent == Extent::File && !is_save && newest == Server::Redis88 {
+            return Self { needs_first_pass: true, ..begin(newest, oldest) };
+        }
+        let version = earlier.0.remove(&reader).unwrap_or(oldest);
+        begin(if version == Server::Redis7.version() { Server::Redis7 } else { newest }, version)
+    }
+
+    /// Handles a loss that a shard has named. Returns whether the file has that loss, which is then
+    /// harmless. An `Err` says why no version that the reader may get avoids the loss.
+    pub(super) fn on_loss(&mut self, cx: &Context, loss: Loss) -> Result<bool, &'static str> {
+        let is_replica = self.reader.0 == Extent::Stream;
+        let is_avoidable = match (self.server, loss) {
+            (Server::Valkey9 | Server::Valkey90, _) if loss.changes_data() => {
+                return Err("Valkey has no format for that: use Redis 8.8, or delete the key");
+            }
+            (Server::Valkey9 | Server::Valkey90, _) => false,
+            (_, Loss::Producers | Loss::Releases) if !cx.has(Gate::LosslessCopies) => {
+                return Err("run `flotilla upgrade --finish`, or use `flotilla export`");
+            }
+            // The commands after the copy lack these times too. Below that level, the next version
+            // would be one that Valkey refuses.
+            (Server::Redis7, Loss::ActiveTimes) => !is_replica && cx.has(Gate::LosslessCopies),
+            // A replica that has introduced itself as Redis 7 reads the older form.
+            (Server::Redis7, Loss::Portability) => !is_replica,
+            _ => true,
+        };
+        if is_avoidable {
+            self.needed = self.needed.max(loss.version());
+        }
+        Ok(!is_avoidable)
+    }
+
+    /// Takes the version that the first pass has found.
+    pub(super) fn end_first_pass(&mut self) {
+        if std::mem::take(&mut self.needs_first_pass) {
+            self.version = self.needed;
+        }
+    }
+
+    /// Fails if a value needs a newer version than the header has, and notes that version for the
+    /// reader's next copy.
+    pub(super) fn check(&self, next: &mut NeededVersions) -> Result<(), String> {
+        if self.needs_first_pass || self.needed <= self.version {
+            return Ok(());
+        }
+        next.0.insert(self.reader, self.needed);
+        Err(format!("{NEWER_VERSION} {}, which the next copy gets", self.needed))
+    }
+}
+
+/// The start of the reason for which a copy ends in order to begin again.
+pub(super) const NEWER_VERSION: &str = "a value needs the RDB version";
