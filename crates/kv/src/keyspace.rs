@@ -136,7 +136,7 @@ pub struct Keyspace {
     pub(crate) expired: u64,
     /// Number of evicted keys. Not replicated state.
     pub(crate) evicted: u64,
-    /// Number of changes to keys since this replica began its last snapshot.
+    /// Number of changes to keys, for the save points. Not replicated state.
     pub(crate) changes: u64,
     /// Whether a key has ever held a tree, a JSON document or a long string. Until then no command
     /// scans much.

@@ -317,9 +317,9 @@ impl Machine {
         self.state.keyspace.lookups()
     }
 
-    /// Number of changes to keys since this replica began its last snapshot. Not replicated state.
+    /// Number of changes to keys that this replica has applied. Not replicated state.
     #[doc(hidden)]
-    pub fn changes_since_snapshot(&self) -> u64 {
+    pub fn key_changes(&self) -> u64 {
         self.state.keyspace.changes
     }
 

@@ -214,7 +214,6 @@ impl Machine {
     pub fn start_snapshot_in_parts(&mut self, part_min: usize) -> u64 {
         assert!(self.writer.is_none(), "one snapshot is written at a time");
         self.state.keyspace.begin_view();
-        self.state.keyspace.changes = 0;
         let keys = self.state.keyspace.len();
         let end = [keys, self.snapshot_hash(self.state.keyspace.digest(), keys)];
         let end = piece(END, &[&end[0].to_le_bytes(), &end[1].to_le_bytes()]);

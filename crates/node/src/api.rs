@@ -70,6 +70,17 @@ impl Node {
         self.with_clients(|clients, cx, backend| clients.finish_save(cx, backend, outcome));
     }
 
+    /// Begins the dump that a stop by a signal needs. `setting` is `shutdown-on-sigterm` or
+    /// `shutdown-on-sigint`. Returns whether the driver must wait until no save runs.
+    pub fn save_for_signal(&mut self, setting: &str) -> bool {
+        self.clients.save_for_signal(&mut self.cx, &self.shards, setting)
+    }
+
+    /// Closes the clients of a stopping node whose writes have come too late for the final dump.
+    pub fn close_held_writers(&mut self) {
+        self.with_clients(|clients, cx, backend| clients.close_held_writers(cx, backend));
+    }
+
     /// The users and their permissions.
     pub fn users(&self) -> Arc<Users> {
         Arc::clone(self.clients.users())

@@ -538,7 +538,7 @@ pub enum Notice {
     /// The node must not run, for example on another cluster's data: the driver prints this and
     /// exits with an error.
     Fatal(String),
-    /// A client has sent `SHUTDOWN`: the driver stops the process as after a signal.
+    /// A `SHUTDOWN` or a signal needs no further dump: the driver stops the process.
     Stop {
         /// Whether the node stops without waiting for other nodes.
         is_forced: bool,

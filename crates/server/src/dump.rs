@@ -1,4 +1,4 @@
-//! Writes the *dump*: the RDB file of `SAVE` and `BGSAVE`. Recovery never needs this file.
+//! Writes the *dump*: the RDB file of a save. Recovery never needs this file.
 //!
 //! When the node asks for a save, the event loop calls [`DumpWriter::begin`], and then
 //! [`DumpWriter::poll`] in each turn. A thread connects to its own node as a client, and asks for a
@@ -9,6 +9,7 @@
 //! - Only a complete and synced file replaces the old one.
 //! - A file that this node has not written is renamed to `….old`, and not overwritten. If that
 //!   name is taken, the file becomes `….old.2`, and replaces an earlier file of that name.
+//! - At any crash, the [record](crate::known_files) knows the file that the node has written.
 //! - The node hears one outcome for each save.
 
 use std::fs::{self, File};
@@ -21,12 +22,10 @@ use std::time::{Duration, Instant};
 use flotilla_node::{Node, Startup};
 
 use crate::config::{Config, ServerError};
+use crate::known_files::{self, LAST_SAVE, is_own_dump};
 use crate::network::Network;
 use crate::text_log::{Level, log_line};
 use crate::worker::Worker;
-
-/// An empty file in the data directory, with the modification time of the node's last dump.
-const LAST_SAVE: &str = "last-save";
 
 /// The most copies of one save that are repeated after the node has ended them. The node ends a
 /// copy when a value needs a newer RDB format, and there are four newer formats.
@@ -41,13 +40,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// The Raft log may share the disk, so a dump leaves this much free, or a tenth of a small disk.
 const FREE_BYTES_MIN: u64 = 256 << 20;
-
-/// Whether a file is the last dump of the node with this data directory. The test compares
-/// modification times, so a file that another program has changed or replaced does not count.
-pub fn is_own_dump(path: &Path, data: &Path) -> bool {
-    let modified = |file: &Path| file.metadata().and_then(|it| it.modified()).ok();
-    modified(path).is_some_and(|time| modified(&data.join(LAST_SAVE)) == Some(time))
-}
 
 /// Returns the settings of a start, with defaults for the path of dumps: `dump.rdb` in the data
 /// directory.
@@ -69,6 +61,7 @@ pub(crate) struct DumpWriter {
     began: Option<Instant>,
     /// The copies of that save that the node has ended.
     cut_copies: u32,
+    has_failed: bool,
 }
 
 impl DumpWriter {
@@ -92,7 +85,7 @@ impl DumpWriter {
             Some(outcome)
         };
         let thread = Worker::start("dump writer", network.waker(), write)?;
-        Ok(Self { path, thread, began: None, cut_copies: 0 })
+        Ok(Self { path, thread, began: None, cut_copies: 0, has_failed: false })
     }
 
     /// Begins an attempt to save.
@@ -133,10 +126,21 @@ impl DumpWriter {
         Ok(())
     }
 
+    /// Whether a save runs.
+    pub(crate) fn is_running(&self) -> bool {
+        self.began.is_some()
+    }
+
+    /// Whether the last save that has ended has failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
     /// Ends the save, and tells the node. An error becomes the text of the client's reply.
     fn finish(&mut self, node: &mut Node, outcome: io::Result<()>) {
         self.began = None;
         self.cut_copies = 0;
+        self.has_failed = outcome.is_err();
         let path = self.path.display();
         let outcome = outcome.map_err(|error| {
             // A refusal keeps its code, by which clients know that they may try again.
@@ -164,10 +168,12 @@ fn save(mut node: UnixStream, partial: &Path, path: &Path, data: &Path) -> io::R
         receive(BufReader::with_capacity(1 << 16, &node), |bytes| append(&mut file, bytes))?;
         file.sync_all()?;
         keep_foreign_dump(path, data)?;
+        known_files::announce_dump(data, partial, path)?;
         fs::rename(partial, path)?;
         File::create(data.join(LAST_SAVE))?.set_modified(file.metadata()?.modified()?)?;
         // Syncing the directory makes the rename durable.
-        File::open(path.with_file_name("."))?.sync_all()
+        File::open(path.with_file_name("."))?.sync_all()?;
+        known_files::confirm_dump(data, path)
     };
     write().inspect_err(|_| _ = fs::remove_file(partial))
 }

@@ -16,7 +16,7 @@
 //! | [`job_threads`] | the threads for the node's heavy work |
 //! | [`housekeeping`] | the measurements and the log's chores, between turns |
 //! | [`publisher`] | the status and the users for the HTTP port |
-//! | [`shutdown`] | the last turns: transfers of leadership, and the pending replies |
+//! | [`shutdown`] | the last turns: the final dump, transfers of leadership, the pending replies |
 
 mod files;
 mod housekeeping;
@@ -118,8 +118,13 @@ impl Lane {
             self.turn()?;
         }
         log_line(Level::Info, "stopping");
+        let is_saved = self.save_for_signal()?;
         self.transfer_leaderships(stop_wait)?;
-        self.stop()
+        self.stop()?;
+        if !is_saved {
+            return Err(ServerError::Node(shutdown::NOT_SAVED.to_owned()));
+        }
+        Ok(())
     }
 
     /// Waits for work, hands all events to the node, and executes its outputs.

@@ -25,7 +25,7 @@
 //! | script | scripts that may run until a client kills them |
 //! | search (up to one for each core) | scans of vectors and merges of long results, for which no shard waits |
 //! | settings writer | the files of `CONFIG REWRITE` and `ACL SAVE`, if the node has such files |
-//! | dump writer | the RDB file of `SAVE` and `BGSAVE` |
+//! | dump writer | the RDB file of a save |
 //! | relay (two for each) | copying bytes between a tool and another node |
 //! | admin | health checks, status, metrics and the page; copies of shards for backups |
 //! | disk probe | a sync now and then while the log is idle, which shows a slow or hung disk |
@@ -54,6 +54,7 @@ mod helper;
 mod http_log;
 mod io_threads;
 mod job_pool;
+mod known_files;
 mod lane;
 mod limits;
 mod memory;
@@ -88,7 +89,6 @@ mod threads;
 
 pub use clock::wall_ms;
 pub use config::{Config, ConfigFiles, Listening, PortSetting, ServerError};
-pub use dump::is_own_dump;
 pub use flotilla_disk::create_durably;
 pub use flotilla_node::{
     Cause, FileOutcome, FileTask, FirstUsers, Health, HealthState, LinkSecrets, LogLevel,
@@ -98,6 +98,7 @@ pub use flotilla_node::{
 };
 pub use flotilla_storage::Options as StorageOptions;
 pub use io_threads::IoThreads;
+pub use known_files::{is_known, is_known_nearby, record_files};
 pub use limits::IO_THREADS_MAX;
 pub use memory::default_limit as default_memory_limit;
 pub use own_address::{is_local, resolve};

@@ -172,13 +172,17 @@ impl Drop for EndAll<'_> {
     }
 }
 
-/// Turns a stop signal into a clean shutdown. A second signal skips waiting for other nodes.
+/// Turns a stop signal into a clean shutdown. A second signal skips waiting for the final dump and
+/// for other nodes.
 fn start_signals(lanes: &Arc<Lanes>) -> Result<(), ServerError> {
     let mut signals = Signals::new([SIGINT, SIGQUIT, SIGTERM])
         .map_err(ServerError::system("can't listen to signals"))?;
     let lanes = Arc::clone(lanes);
     spawn("signals", move || {
-        for _ in signals.forever() {
+        for signal in signals.forever() {
+            if signal == SIGINT {
+                lanes.all.iter().for_each(|(shared, _)| shared.note_interrupt());
+            }
             if lanes.stop_requested.swap(true, Ordering::Relaxed) {
                 lanes.force_stop();
             }

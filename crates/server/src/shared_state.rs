@@ -69,6 +69,7 @@ pub(crate) struct SharedState {
     idle_checks: AtomicU64,
     stopping: AtomicBool,
     stop_forced: AtomicBool,
+    interrupted: AtomicBool,
     ended: AtomicBool,
     /// The progress of log recovery at startup, percent.
     recovered: AtomicU8,
@@ -104,6 +105,16 @@ impl SharedState {
     /// Whether a stop has been requested.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Relaxed)
+    }
+
+    /// Records that the signal for the stop is `SIGINT`.
+    pub(crate) fn note_interrupt(&self) {
+        self.interrupted.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the signal for the stop is `SIGINT`.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.interrupted.load(Ordering::Relaxed)
     }
 
     /// Makes a stop skip its wait for other nodes. Requests no stop by itself.

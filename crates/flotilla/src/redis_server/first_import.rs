@@ -10,6 +10,7 @@
 //!   node's files and begin anew.
 //! - Without a marker, a directory that has a log or a snapshot is left alone.
 //! - Redis's files are only read.
+//! - A node never starts beside a file that Redis would load, and that the node has not seen.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -19,16 +20,18 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Parser as _;
 use flotilla_cli::login::Login;
 use flotilla_server::{
-    Config, LinkSecrets, Listening, LogLevel, PasswordHash, PortSetting, Serve, Startup, log_line,
+    Config, LinkSecrets, Listening, LogLevel, PasswordHash, PortSetting, Serve, Startup,
+    is_known_nearby, log_line, record_files,
 };
 use rustix::fs::{FlockOperation, flock};
 
+use super::data_files::DataFiles;
 use super::plan::Plan;
 use super::random_secret;
 use crate::arguments::{Arguments, Verb};
@@ -40,100 +43,62 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The error of a start that another start of the same directory has overtaken.
 const OVERTAKEN: &str = "another process has just begun to use it: stop that process";
 
-/// Imports Redis's files, if there are any and the node has no data yet.
+/// Imports Redis's files, if there are any and the node has no data yet. Fails if a node with data
+/// finds a file that was put there since.
 pub(super) fn run(plan: &Plan, config: &Config) -> anyhow::Result<()> {
     let data = &config.data;
     let marker = data.join(MARKER);
-    let source = source(plan)?;
+    let files = DataFiles::find(plan)?;
+    let source = files.source();
+    let shown = |path: &Path| path.display().to_string();
+    let unusable = || format!("the data directory {}", shown(data));
+    let record = || record_files(data, &files.all()).with_context(unusable);
     let has_marker = marker.exists();
-    let is_due = has_marker || (source.is_some() && own_files(data).is_empty());
-    if !is_due {
-        if let Some(source) = source.filter(|source| is_newer(source, data)) {
-            flotilla_server::warn(format_args!(
-                "{} is newer than {}, and is not loaded: move that directory away to start from \
-                 the file, or add its keys with `flotilla import`",
-                source.display(),
-                data.display()
-            ));
-        }
-        return Ok(());
+    if !has_marker && !own_files(data).is_empty() {
+        files.check_known(data)?;
+        return record();
+    }
+    if !has_marker && source.is_none() {
+        return record();
     }
     // A node with other seeds may join an existing cluster, whose data must not mix with the
     // file's.
     let seeds = config.options.serve.as_ref().map(|serve| serve.seeds.as_slice());
     let is_sole_seed = config.layout.nodes.len() == 1 && seeds == Some(&config.layout.nodes);
-    let shown = |path: &Path| path.display().to_string();
-    if !is_sole_seed && let Some(source) = &source {
-        let text = "is not imported, since this node has other seeds: run `flotilla import`";
-        flotilla_server::warn(format_args!("{} {text}", shown(source)));
+    if !is_sole_seed && let Some(source) = source {
+        ensure!(
+            is_known_nearby(source),
+            "{} can't be loaded, since this node has other seeds. Move the file away and start \
+             again; `flotilla import` then copies it into the cluster",
+            shown(source)
+        );
     }
-    let _lock = lock_marker(data, &marker, has_marker)
-        .with_context(|| format!("the data directory {}", shown(data)))?;
+    let _lock = lock_marker(data, &marker, has_marker).with_context(unusable)?;
     // Any files here are those of an import that has not ended.
     let clear = || own_files(data).iter().try_for_each(fs::remove_file);
     clear()?;
     let outcome = if is_sole_seed && let Some(source) = source {
-        log_line(LogLevel::Info, format_args!("importing {} into {}", shown(&source), shown(data)));
-        // A node writes dumps, but never continues the append-only files.
-        if modified(&plan.rdb_file()) > modified(&source) {
-            flotilla_server::warn(format_args!(
-                "{} is passed over. If Flotilla has saved it, the append-only files are stale: \
-                 move them and the data directory away, and start again",
-                shown(&plan.rdb_file())
-            ));
-        }
-        import(&source, config).with_context(|| {
+        log_line(LogLevel::Info, format_args!("importing {} into {}", shown(source), shown(data)));
+        import(source, config).with_context(|| {
             format!(
                 "can't import {}. To start without it, move it away; `flotilla import` can then \
                  copy it, with the flags named here",
-                shown(&source)
+                shown(source)
             )
         })
     } else {
         Ok(())
     };
-    // The partial data must be gone, durably, before the marker goes.
-    if outcome.is_err() {
+    if outcome.is_ok() {
+        record()?;
+    } else {
+        // The partial data must be gone, durably, before the marker goes.
         clear()?;
         File::open(data)?.sync_all()?;
     }
     fs::remove_file(&marker)?;
     File::open(data)?.sync_all()?;
     outcome
-}
-
-/// The file that Redis would load: with `appendonly yes` the append-only files, otherwise the RDB
-/// file. The other kind counts if that one is missing.
-fn source(plan: &Plan) -> anyhow::Result<Option<PathBuf>> {
-    let name = plan.text("appendfilename").unwrap_or_else(|| "appendonly.aof".to_owned());
-    // Since Redis 7, the append-only files lie in a directory with a manifest. `log` is the single
-    // file of older versions.
-    let parts = plan.path("appenddirname").unwrap_or_else(|| plan.directory.join("appendonlydir"));
-    let log = plan.directory.join(&name);
-    let mut files = [plan.rdb_file(), parts.join(format!("{name}.manifest")), log.clone()];
-    if plan.is_on("appendonly")? {
-        // The order becomes: the manifest, the single log, the RDB file.
-        files.rotate_left(1);
-    }
-    // An empty append-only file is a log without writes, but an empty RDB file is damaged.
-    let is_empty_log =
-        |file: &PathBuf| *file == log && file.metadata().is_ok_and(|it| it.len() == 0);
-    // A file that can't be examined must fail the import, and not count as missing.
-    Ok(files.into_iter().find(|file| file.try_exists().unwrap_or(true) && !is_empty_log(file)))
-}
-
-/// Whether a file has changed since the creation of a data directory, other than by the node's own
-/// `SAVE`. Where the file system lacks that time, the directory's oldest file stands in.
-fn is_newer(source: &Path, data: &Path) -> bool {
-    if flotilla_server::is_own_dump(source, data) {
-        return false;
-    }
-    let created = data.metadata().and_then(|it| it.created()).ok();
-    modified(source) > own_files(data).iter().filter_map(|it| modified(it)).chain(created).min()
-}
-
-fn modified(file: &Path) -> Option<SystemTime> {
-    file.metadata().and_then(|it| it.modified()).ok()
 }
 
 /// The node's log files and snapshots in a directory; none if the directory can't be read.
@@ -177,7 +142,7 @@ fn import(source: &Path, config: &Config) -> anyhow::Result<()> {
     let (started, has_started) = channel();
     let (ended, outcome) = channel();
     let node = Config { started: Some(started), ..private(config, &address, &password)? };
-    let flags = ["--warn-of-modules", "--no-auth-warning", "--at", &address, "--pass", &password];
+    let flags = ["--no-auth-warning", "--at", &address, "--pass", &password];
     let words = ["flotilla", "import"].into_iter().chain(flags).map(OsString::from);
     let words: Vec<OsString> = words.chain([source.into()]).collect();
     let login = Login::of_server("", &password, None)?;

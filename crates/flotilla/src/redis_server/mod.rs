@@ -11,9 +11,10 @@
 //! 2. [`plan`] checks each directive ([`shapes`], [`foreign`]), and derives the flags of `serve`.
 //! 3. [`supervision`] may start the same command in the background instead.
 //! 4. [`neighbours`] chooses the data directory, and [`first_import`] fills a new one from Redis's
-//!    files.
+//!    [`data_files`].
 //! 5. The node runs, and [`rewrite`] handles its `CONFIG REWRITE`.
 
+mod data_files;
 mod first_import;
 mod foreign;
 mod neighbours;

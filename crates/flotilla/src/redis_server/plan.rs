@@ -33,6 +33,8 @@ use crate::settings::{self, ServeFlags, absolute, items, most_alike};
 const DEFAULT_PORT: u16 = 6379;
 /// Redis's default: all IPv4 addresses, and all IPv6 addresses if the machine has any.
 const DEFAULT_BIND: &str = "* -::*";
+/// Redis's default save points.
+const DEFAULT_SAVE: &str = "3600 1 300 100 60 10000";
 /// Redis's limit.
 const BIND_ADDRESSES_MAX: usize = 16;
 /// The size of the log's first files. A short log and its spare files then take 11 MiB at most.
@@ -445,6 +447,7 @@ impl Plan {
         // A later value of a name replaces an earlier one.
         let values = of_start.chain(derived).chain(self.changeable.clone());
         startup.settings.extend(values.map(|(name, value)| (name.to_owned(), value)));
+        startup.settings.entry("save".to_owned()).or_insert_with(|| DEFAULT_SAVE.to_owned());
         let limit = startup.setting("maxmemory").and_then(|bytes| bytes.parse().ok());
         config.max_memory = limit.filter(|bytes| *bytes > 0);
         if evicts(config)

@@ -53,7 +53,7 @@ fn a_file_means_the_same_as_windows_saves_it() {
         assert_eq!(config.layout.nodes, ["127.0.0.1:7000"]);
         assert_eq!((config.max_memory, config.http_port), (Some(100 << 20), PortSetting::Off));
         assert_eq!(config.options.password, Some(flotilla_server::PasswordHash::of(b"a b")));
-        assert_eq!(ignored, "appendfsync log-format save tcp-backlog");
+        assert_eq!(ignored, "appendfsync log-format tcp-backlog");
         let limits = "normal 1048576 0 0 slave 268435456 67108864 60 pubsub 0 0 0";
         for (name, value) in [
             ("save", "900 1 60 9"),

@@ -237,13 +237,12 @@ fn a_failed_import_leaves_no_data_and_is_repeated() {
 }
 
 #[test]
-fn the_log_names_stored_settings_and_a_newer_dump() {
+fn the_log_names_stored_settings() {
     let machine = Machine::new();
-    let warnings = ["stay in force: ann.", "allkeys-lru stays in force", "dump.rdb is newer"];
+    let warnings = ["stay in force: ann.", "allkeys-lru stays in force"];
     let first = machine.start("--user ann on >hers --maxmemory-policy allkeys-lru");
     assert!(!warnings.iter().any(|it| first.0.printed().contains(it)));
     shut_down(first);
-    machine.write("dump.rdb", "REDIS0011");
     let (node, _) = machine.start("");
     for warning in warnings {
         wait_for(warning, || node.printed().contains(warning).then_some(()));

@@ -162,9 +162,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         categories: &[Category::Admin, Category::Fast, Category::Dangerous],
         tips: &["nondeterministic_output"],
         summary: "Returns the time of this node's last successful save.",
-        difference: "0 until the first save after a start, like `rdb_last_save_time` in `INFO`. \
-                     `rdb_changes_since_last_save` counts the changes since the node's own \
-                     snapshots, which are no RDB files.",
+        difference: "Each node has its own dump. After a start, `rdb_changes_since_last_save` in \
+                     `INFO` also counts the changes that the node has recovered.",
         route: Route::Local(Local::LastSave),
         ..ADMIN
     },
@@ -226,9 +225,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
         summary: "Stops this node's process.",
         syntax: "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
-        difference: "Acts like `SIGTERM`; `NOW` and `FORCE` skip the wait for other nodes. The \
-                     data stays, also with `NOSAVE`, and `SHUTDOWN SAVE` writes no dump. `ABORT` \
-                     always fails.",
+        difference: "Stops one node; `NOW` and `FORCE` skip the wait for other nodes. The data \
+                     stays, also with `NOSAVE`. `ABORT` always fails.",
         level: 3,
         route: Route::Local(Local::Shutdown),
         ..ADMIN

@@ -93,6 +93,7 @@ impl Keyspace {
         if database >= self.slots.databases() {
             return;
         }
+        self.changes += self.database_len(self.database_of(database)).0;
         // Watches and the copies of feeds look at the keys, so these steps precede the removal.
         self.touch_all_in(|at| at.database() == database, &[]);
         self.save_for_copies(database);
@@ -131,6 +132,7 @@ impl Keyspace {
         if self.undoes_flushes() {
             return self.swap_undoably(one, other);
         }
+        self.changes += 1;
         let tables = [one, other].map(|database| self.databases[usize::from(database)]);
         // A watched key changes if either database has that key.
         self.touch_all_in(|at| tables.contains(&at.database()), &tables);

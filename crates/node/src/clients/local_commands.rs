@@ -26,7 +26,7 @@ use crate::clients::{Backend, Clients};
 use crate::cluster::Cluster;
 use crate::cluster::requests::change_request;
 use crate::context::Context;
-use crate::event::{ConnId, Notice, Now, Output};
+use crate::event::{ConnId, Now, Output};
 use crate::requests::errors::NOT_FOUNDED;
 use crate::shards::Shards;
 use crate::status::report::Overview;
@@ -63,11 +63,10 @@ impl Clients {
             return Start::Done;
         }
         if let Some(reply) = change.save {
-            return self.start_save(cx, conn, spec, reply);
+            return self.start_save(cx, backend.shards, conn, spec, reply);
         }
-        // As in Redis, a successful `SHUTDOWN` has no reply.
         if reply.is_empty() && spec.route == Route::Local(Local::Shutdown) {
-            self.disconnect(cx, backend, conn);
+            self.await_stop(cx, backend, conn);
             return Start::Done;
         }
         self.complete_local(conn, change.client, &reply);
@@ -208,7 +207,7 @@ impl Clients {
             NodeAction::Relay(address) => cx.outputs.push(Output::Relay { conn, address }),
             NodeAction::RequestNextLevel => cluster.request_next_level(cx, now),
             NodeAction::Reconfigure(changes) => self.reconfigure(cx, backend.shards, changes, now),
-            NodeAction::Stop { is_forced } => cx.notice(Notice::Stop { is_forced }),
+            NodeAction::Stop(shutdown) => self.shut_down(cx, backend.shards, shutdown),
             NodeAction::Unblock { id, is_error } => self.unblock(cx, backend, ConnId(id), is_error),
             NodeAction::Close(conns) => {
                 self.close_all(cx, backend.shards, backend.requests, conns, Closing::Orderly);
@@ -258,6 +257,7 @@ impl Clients {
             self.stats.timing.configure(&self.settings);
             self.check_min_replicas(cx);
             self.tracking.configure(&self.settings);
+            self.saves.configure(cx, &self.settings);
             self.connections.watch_timeouts(now.time);
             self.pubsub.share_event_classes(cx, &self.settings);
             cx.options.stream_block_entries = self.settings.stream_block_entries();

@@ -177,7 +177,7 @@ impl Clients {
             config_rollbacks: BTreeMap::new(),
             first_settings: FirstSettings::DueAt(Time(0)),
             file_writers: VecDeque::new(),
-            saves: saves::Saves::default(),
+            saves: saves::Saves::new(cx.started),
             write_limits: write_limits::WriteLimits::default(),
             stats: Stats::new(&Settings::default()),
             last_map: None,

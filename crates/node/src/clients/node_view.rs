@@ -151,8 +151,8 @@ impl View for Overview<'_> {
         self.clients.saves.status
     }
 
-    fn changes_since_snapshots(&self) -> u64 {
-        self.shards.replicas.values().map(|replica| replica.table_figures().changes).sum()
+    fn unsaved_changes(&self) -> u64 {
+        self.clients.saves.unsaved_changes(self.shards)
     }
 
     fn script_counts(&self) -> [usize; 3] {

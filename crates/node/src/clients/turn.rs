@@ -152,6 +152,7 @@ impl Clients {
             .min(self.metadata.deadline())
             .min(self.tracking.deadline())
             .min(self.redis_replicas.deadline())
+            .min(self.saves.deadline())
     }
 
     /// Runs the timers of searches, cursors and blocked commands that are due.
@@ -166,7 +167,8 @@ impl Clients {
         self.expire_blocked(cx, backend, now.time);
     }
 
-    /// Runs the timers of Redis replicas, idle clients and `CLIENT PAUSE` that are due.
+    /// Runs the timers of Redis replicas, save points, idle clients and `CLIENT PAUSE` that are
+    /// due.
     pub(crate) fn run_connection_timers(
         &mut self,
         cx: &mut Context,
@@ -175,6 +177,7 @@ impl Clients {
         now: Time,
     ) {
         self.serve_redis_replicas(cx, shards, queues, now);
+        self.check_save_points(cx, shards, now);
         self.close_timed_out(cx, shards, queues, now);
         self.connections.expire_pause(now);
     }

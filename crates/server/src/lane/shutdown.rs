@@ -1,8 +1,9 @@
 //! The last turns of a lane, after a stop was requested.
 //!
-//! First the node hands its leaderships over and keeps serving, so that no shard waits for an
-//! election. Then it takes no further requests, answers the pending ones, and seals the log. Each
-//! phase has a time limit, since the other nodes may be stopping too.
+//! First the node writes its final dump, if it needs one. Next it hands its leaderships over and
+//! keeps serving, so that no shard waits for an election. Then it takes no further requests,
+//! answers the pending ones, and seals the log. Each wait for other nodes has a time limit, since
+//! they may be stopping too.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,30 @@ const DRAIN_SLACK: Duration = Duration::from_millis(500);
 /// The time allowed for those replies while a shard has no leader, as when the whole cluster stops.
 const LEADERLESS_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The error of a process that has stopped without its final dump.
+pub(super) const NOT_SAVED: &str = "the node has stopped without its final dump, so the dump is \
+    stale. The data directory has all writes: start the node again, and send SAVE";
+
 impl Lane {
+    /// Keeps serving until the final dump is written. Returns false if that dump is needed, and has
+    /// failed or was given up.
+    pub(super) fn save_for_signal(&mut self) -> Result<bool, ServerError> {
+        let is_interrupted = self.shared.is_interrupted();
+        let setting = if is_interrupted { "shutdown-on-sigint" } else { "shutdown-on-sigterm" };
+        // As in Redis, a node that is still loading stops at once.
+        if self.opening.is_some() || !self.node.save_for_signal(setting) {
+            return Ok(true);
+        }
+        self.finish_turn(self.clock.now())?;
+        while self.dump_writer.is_running() {
+            if self.shared.is_stop_forced() {
+                return Ok(false);
+            }
+            self.turn()?;
+        }
+        Ok(!self.dump_writer.has_failed())
+    }
+
     /// Keeps serving until leadership is transferred, and for at most `timeout` while a shard
     /// needs this node.
     pub(super) fn transfer_leaderships(&mut self, timeout: Duration) -> Result<(), ServerError> {
@@ -70,6 +94,11 @@ impl Lane {
                 || lane.node.has_pending_requests()
         };
         while owes(&self) && has_time(&self) {
+            self.node.close_held_writers();
+            self.finish_turn(self.clock.now())?;
+            if !owes(&self) {
+                break;
+            }
             self.turn()?;
         }
         self.frames.finish()

@@ -61,9 +61,6 @@ pub struct Import {
     /// of importing nothing. With --cut-over: exit with 0 although writes were skipped
     #[arg(long)]
     pub(super) skip_unsupported: bool,
-    /// Only warn of search indexes and other data of modules, as `flotilla redis-server` does
-    #[arg(long, hide = true)]
-    warn_of_modules: bool,
     /// After the copy of a running server, apply its later writes until --cut-over. Meanwhile the
     /// cluster refuses other writes. An interrupted import resumes when it is started again
     #[arg(long, conflicts_with = "check")]
@@ -154,13 +151,8 @@ impl Import {
         let mut dataset = Dataset::verify(sources, Findings::new(Some("warning")), progress)?;
         let answers = ask_servers(&dataset.modules.candidates)?;
         dataset.modules.add_answers(answers, &mut dataset.warnings);
-        let findings = if self.warn_of_modules {
-            &mut dataset.warnings
-        } else {
-            &mut dataset.unsupported.findings
-        };
         for loss in &dataset.modules.unsupported {
-            findings.add(None, loss);
+            dataset.unsupported.findings.add(None, loss);
         }
         ensure!(
             dataset.shared_keys == 0 || self.replace,

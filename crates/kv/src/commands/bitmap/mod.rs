@@ -425,8 +425,8 @@ pub(crate) fn bitfield(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
             None => encode::null(out),
         }
     }
-    // This corrects only the statistic of changes since the last snapshot. The growth counts as a
-    // change only if no field has changed.
+    // This corrects only the statistic of changes. The growth counts as a change only if no field
+    // has changed.
     let changes = &mut call.state.keyspace.changes;
     if end > bytes && *changes > grown_changes {
         *changes -= 1;

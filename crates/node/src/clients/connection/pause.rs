@@ -51,6 +51,10 @@ impl Pause {
 
     /// Whether a client's command must wait. The caller has checked [`Pause::is_on`].
     pub(super) fn delays(&self, client: &Client, spec: &Spec) -> bool {
+        // A pause must not hold up the final dump of a node that stops.
+        if client.is_dump_writer() {
+            return false;
+        }
         match self.paused {
             Paused::Writes => may_write(client, spec),
             Paused::Data => may_write(client, spec) || spec.has_keys() || spec.route == Route::Exec,

@@ -12,7 +12,7 @@ use flotilla_kv::cache_settings::Policy;
 use flotilla_kv::command::ScriptVerb;
 use flotilla_raft::Time;
 
-use super::{Reconfigured, SaveReply};
+use super::{Reconfigured, SaveReply, Shutdown};
 use crate::ConnId;
 use crate::clients::connection::{ClientChange, Paused, Session, TrackingMode};
 use crate::clients::users::UserChange;
@@ -130,10 +130,7 @@ pub(crate) enum NodeAction {
     /// `CONFIG SET`.
     Reconfigure(Reconfigured),
     /// `SHUTDOWN`.
-    Stop {
-        /// Whether the node stops without waiting for other nodes.
-        is_forced: bool,
-    },
+    Stop(Shutdown),
     /// `FLOTILLA RELAY` to this address.
     Relay(String),
     /// `FLOTILLA UPGRADE`.
@@ -154,7 +151,7 @@ impl NodeAction {
             Self::ChangeCluster
                 | Self::RequestNextLevel
                 | Self::Reconfigure(_)
-                | Self::Stop { .. }
+                | Self::Stop(_)
                 | Self::Close(_)
                 | Self::Pause { .. }
                 | Self::EndPause

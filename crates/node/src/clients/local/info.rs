@@ -201,14 +201,11 @@ fn persistence(inputs: &Inputs<'_>, lines: &mut Lines) {
         lines.field("loading_loaded_perc", percent);
     }
     lines.field("async_loading", 0);
-    // A snapshot stands for a save. The log has these changes on disk as well.
-    lines.field("rdb_changes_since_last_save", inputs.view.changes_since_snapshots());
+    lines.field("rdb_changes_since_last_save", inputs.view.unsaved_changes());
     let saves = inputs.view.save_status();
     lines.field("rdb_bgsave_in_progress", u8::from(saves.is_running));
     lines.field("rdb_last_save_time", saves.last_success_seconds);
-    if let Some(has_succeeded) = saves.has_last_succeeded {
-        lines.field("rdb_last_bgsave_status", if has_succeeded { "ok" } else { "err" });
-    }
+    lines.field("rdb_last_bgsave_status", if saves.has_last_failed { "err" } else { "ok" });
     lines.field("rdb_saves", saves.successes);
     lines.field("aof_enabled", 1);
     lines.field("aof_rewrite_in_progress", 0);

@@ -44,6 +44,7 @@ use crate::clients::connection::{Client, ClientChange};
 pub(crate) use change::{Change, NodeAction};
 pub(crate) use config::Reconfigured;
 pub(crate) use saving::{SaveReply, SaveStatus};
+pub(crate) use shutdown::Shutdown;
 pub(crate) use view::View;
 
 const PREVIOUS_ERRORS: &[u8] = b"EXECABORT Transaction discarded because of previous errors.";

@@ -1,7 +1,7 @@
 //! `SAVE` and `BGSAVE`, and the state that `LASTSAVE` and `INFO` report.
 //!
 //! A backup script asks for a dump, waits for its completion, and copies the file. So a node
-//! reports only saves of its own process that are on disk, and the time 0 before the first one.
+//! reports only saves of its own process that are on disk.
 //!
 //! This file only checks the command. `clients/saves.rs` runs the save, which writes an RDB file of
 //! the whole cluster. The log has every acknowledged write anyway, so no start needs that file.
@@ -16,11 +16,11 @@ use crate::clients::connection::Client;
 pub(crate) struct SaveStatus {
     /// Whether a save runs. A node runs at most one.
     pub(crate) is_running: bool,
-    /// `None` before the first save has ended.
-    pub(crate) has_last_succeeded: Option<bool>,
+    /// Whether the last save that has ended has failed.
+    pub(crate) has_last_failed: bool,
     /// The number of saves that have succeeded.
     pub(crate) successes: u64,
-    /// The Unix time of the last success; 0 before the first one.
+    /// The Unix time of the last success; as in Redis, that of the start before the first one.
     pub(crate) last_success_seconds: u64,
 }
 

@@ -1,4 +1,4 @@
-//! `SHUTDOWN`. The log has every acknowledged write, so the options for saving change nothing.
+//! `SHUTDOWN`. This file only reads the options; `clients/saves.rs` writes the final dump.
 //!
 //! The command stops only this node. `NOW` and `FORCE` make the node stop without waiting for other
 //! nodes. A stop can't be taken back, so `ABORT` always fails.
@@ -7,6 +7,17 @@ use flotilla_resp::encode;
 
 use super::{Change, NodeAction, syntax_error};
 use crate::clients::connection::Client;
+
+/// The options of a `SHUTDOWN`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Shutdown {
+    /// Whether the node writes a dump first; `None` leaves that to the setting `save`.
+    pub(crate) saves: Option<bool>,
+    /// Whether the node stops without waiting for other nodes.
+    pub(crate) is_forced: bool,
+    /// Whether the node stops even if the dump fails.
+    pub(crate) ignores_failure: bool,
+}
 
 const OPTIONS: [&str; 5] = ["save", "nosave", "now", "force", "abort"];
 
@@ -21,7 +32,9 @@ pub(super) fn reply(client: &Client, out: &mut Vec<u8>) -> Change {
     } else if abort {
         encode::error(out, "ERR No shutdown in progress.");
     } else {
-        return NodeAction::Stop { is_forced: now || force }.into();
+        let saves = (save || no_save).then_some(save);
+        let shutdown = Shutdown { saves, is_forced: now || force, ignores_failure: force };
+        return NodeAction::Stop(shutdown).into();
     }
     Change::default()
 }

@@ -101,8 +101,8 @@ pub(crate) trait View {
     /// The outcome of `SAVE` and `BGSAVE` on this node.
     fn save_status(&self) -> super::SaveStatus;
 
-    /// The changes to keys in this node's replicas since their last snapshots.
-    fn changes_since_snapshots(&self) -> u64;
+    /// The number of changes that this node has applied since its last dump.
+    fn unsaved_changes(&self) -> u64;
 
     /// The numbers of scripts, functions and libraries that this node knows, in this order.
     fn script_counts(&self) -> [usize; 3];

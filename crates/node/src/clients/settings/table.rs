@@ -90,6 +90,7 @@ pub(crate) const MIN_REPLICAS: &str = "min-replicas-to-write";
 pub(crate) const PASSWORD: &str = "requirepass";
 pub(crate) const POLICY: &str = "maxmemory-policy";
 pub(crate) const PROTECTED_MODE: &str = "protected-mode";
+pub(crate) const SAVE: &str = "save";
 pub(super) const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
 
 const COUNT: ValueType = Integer(0, i64::MAX);
@@ -178,6 +179,12 @@ pub static SETTINGS: &[Setting] = &[
         "Refuse clients on other machines while the user 'default' has no password",
     ),
     node(
+        SAVE,
+        "",
+        ValueType::SavePoints,
+        "Pairs of seconds and changes that cause a dump; redis-server has Redis's defaults",
+    ),
+    node(
         "slowlog-log-slower-than",
         "10000",
         Integer(-1, i64::MAX),
@@ -207,6 +214,8 @@ pub static SETTINGS: &[Setting] = &[
     start("maxclients", "Most connected clients [as many as file descriptors allow]"),
     start("pidfile", "File for the process id"),
     start("port", "Port for clients; with 0, only tls-port or unixsocket is open [6379]"),
+    start("shutdown-on-sigint", "Whether SIGINT writes a dump: save, nosave [as the save points]"),
+    start("shutdown-on-sigterm", "The same for SIGTERM"),
     start("supervised", "With systemd, or auto under systemd, the node does not daemonize [no]"),
     start("tls-auth-clients", "Whether TLS clients need a certificate: yes, no, optional [yes]"),
     start("tls-ca-cert-file", "CA certificates for clients").with_flag("tls-clients-ca"),
@@ -248,7 +257,6 @@ pub static SETTINGS: &[Setting] = &[
     stored("rdb-save-incremental-fsync", "yes", Flag),
     stored("rdbcompression", "yes", Flag),
     stored("sanitize-dump-payload", "yes", Choice(&["no", "yes", "clients"])),
-    stored("save", "", ValueType::SavePoints),
     stored("set-max-intset-entries", "512", COUNT),
     stored("set-max-listpack-entries", "128", COUNT),
     stored("set-max-listpack-value", "64", Bytes(0)),

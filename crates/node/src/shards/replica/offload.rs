@@ -199,7 +199,7 @@ impl Replica {
                 index_bytes: machine.index_bytes(),
                 index_builds: machine.index_builds(),
                 lookups: machine.lookups(),
-                changes: machine.changes_since_snapshot(),
+                changes: machine.key_changes(),
                 ahead_ms: machine.ahead_ms(),
             },
             State::Offloaded(away) => away.figures.clone(),

@@ -387,7 +387,8 @@ fn info_has_redis_sections() {
         PortKind::Plain,
         "INFO persistence keyspace",
         "# Persistence\r\nloading:0\r\nasync_loading:0\r\nrdb_changes_since_last_save:0\r\n\
-         rdb_bgsave_in_progress:0\r\nrdb_last_save_time:0\r\nrdb_saves:0\r\n\
+         rdb_bgsave_in_progress:0\r\nrdb_last_save_time:0\r\n\
+         rdb_last_bgsave_status:ok\r\nrdb_saves:0\r\n\
          aof_enabled:1\r\naof_rewrite_in_progress:0\r\n\
          aof_last_write_status:ok\r\ndisk_full:no\r\ndurable:yes\r\n\r\n\
          # Keyspace\r\ndb0:keys=11,expires=2,avg_ttl=0\r\n",

@@ -152,7 +152,7 @@ impl View for World {
         super::SaveStatus::default()
     }
 
-    fn changes_since_snapshots(&self) -> u64 {
+    fn unsaved_changes(&self) -> u64 {
         0
     }
 
