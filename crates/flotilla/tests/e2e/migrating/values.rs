@@ -159,12 +159,12 @@ fn every_kind_survives_every_way_in_and_out() {
     samples().for_each(|(key, ..)| _ = run(from, &key, "RENAME key away:key;RENAME away:key key"));
     check(&source, &expected, "a loan to another shard");
 
-    // The commands of a feed suit Redis 7.0, which lacks the state of `XNACK` and `XADD IDMP`.
+    // The commands of a feed lack the times of consumers.
     expected.retain(|read, _| !read.starts_with("XINFO"));
     ask(from, "SET v:last 1");
     target.await_reply("GET v:last", "1");
     check(&target, &expected, "a feed");
-    assert_eq!(target.ask(0, "XPENDING v:Stream:1100 g"), "4 1001-0 1004-0 busy 3 released 1");
+    assert_eq!(target.ask(0, "XPENDING v:Stream:1100 g"), "4 1001-0 1004-0 busy 3");
 }
 
 #[test]

@@ -189,6 +189,10 @@ impl RedisReplicas {
         if handshake.server == Server::Valkey90 && !cx.has(Gate::GuardedDumps) {
             handshake.server = Server::Valkey9;
         }
+        // Flotilla's importer takes the commands on the state of streams too.
+        if handshake.takes_any_version && cx.has(Gate::ExactStreamEffects) {
+            handshake.server = Server::Redis88;
+        }
         if self.transfers.contains_key(&conn) {
             return Err("ERR the connection is a replica already");
         }

@@ -103,19 +103,23 @@ impl Output {
         }
     }
 
-    /// Writes the substitute for a command that Redis 7.0 lacks; returns the number of commands.
+    /// Writes a command that Redis 7.0 lacks, or its substitute. Returns the number of commands.
     fn stream_state(&mut self, words: Args<'_>) -> usize {
-        let mut count = 0;
-        let loss = substitute_stream_state(&words.iter().collect::<Vec<_>>(), &mut |substitute| {
-            let mut command = ArgsBuf::from_slices(substitute);
-            command.set_database(words.database());
-            count += self.filtered_command(command.as_args());
+        let mut substitute = None;
+        let loss = substitute_stream_state(&words.iter().collect::<Vec<_>>(), &mut |command| {
+            substitute = Some(ArgsBuf::from_slices(command));
         });
-        if let Some(loss) = loss {
-            let key = words.first().unwrap_or_default();
-            self.add_loss(words.database(), key, loss.description().as_bytes());
+        // No replica gets the consumers' times, so an empty read is no write for a cut-over.
+        let Some(loss) = loss else { return 0 };
+        // Only Flotilla's importer has this format.
+        if self.server == Some(Server::Redis88) {
+            return self.filtered_command(words);
         }
-        count
+        let key = words.first().unwrap_or_default();
+        self.add_loss(words.database(), key, loss.description().as_bytes());
+        let Some(mut command) = substitute else { return 0 };
+        command.set_database(words.database());
+        self.filtered_command(command.as_args())
     }
 
     /// Writes the replica's part of an effect, and returns the number of commands, without

@@ -175,6 +175,24 @@ fn a_replica_gets_effects_and_no_replies() {
 }
 
 #[test]
+fn flotillas_importer_gets_releases_and_producers() {
+    let mut host = Host::start(None, BTreeMap::new());
+    host.ask("XADD x 9999999999999-0 f v");
+    host.ask("XGROUP CREATE x g 0");
+    for command in ["REPLCONF capa eof capa any-rdb-version", "PSYNC ? -1", "REPLCONF ACK 0"] {
+        host.ask_as(REPLICA, command);
+        host.wait(200_000);
+    }
+    host.ask("XNACK x g FAIL IDS 1 9999999999999-0 FORCE");
+    host.ask("XIDMPRECORD x p m 9999999999999-0");
+    host.wait(200_000);
+    assert_eq!(
+        words(&host.take_answer_of(REPLICA)),
+        "XSETSTATE x RELEASED g 9999999999999-0 0 XIDMPRECORD x p m 9999999999999-0"
+    );
+}
+
+#[test]
 fn a_replica_without_markers_gets_the_size_of_the_file_and_then_the_stream() {
     let mut host = Host::start(None, BTreeMap::new());
     host.ask("SET before 1");
