@@ -244,6 +244,8 @@ gates! {
     /// A shard's copy for an RDB file may have the state of `XADD IDMP` and `XNACK`, and names the
     /// format versions that its values need.
     LosslessCopies = 6,
+    /// A search index holds documents of any cost, and those with an invalid shape or vector.
+    CompleteIndexes = 6,
 }
 
 impl Gate {

@@ -37,10 +37,9 @@ causes! {
         "`É` equals `é`, and `ς` equals `σ`, in words and tags. RediSearch 2.10 folds only ASCII \
          there, and finds no `ß` by a suffix.";
     odd_values: "odd values",
-        "A number may have spaces around it, a geo point needs two numbers, and a `SORTABLE` field \
-         may have an empty array. In Redis, the reverse holds for each. An invalid shape fails its \
-         document; Redis counts that failure, but keeps the document. A `NOINDEX` field may hold \
-         any value; Redis checks its type.";
+        "A number may have spaces around it, a geo point needs two numbers, a shape may stand in \
+         an array, and a `SORTABLE` field may have an empty array. In Redis, the reverse holds for \
+         each. A `NOINDEX` field may hold any value; Redis checks its type.";
     suffix_tries: "`WITHSUFFIXTRIE`",
         "The option changes no result. With it, Redis misses the words of other fields, and the \
          matches of some wildcards.";
@@ -231,12 +230,11 @@ fn odd_values(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
 pub(super) fn has_odd_value(query: &Query<'_>, written: &[&str]) -> bool {
     let is_odd = |value: &&str| {
         let has_empty_array = value.contains(":[]") || value.contains(":[null]");
-        [" ", " 5", "5 "].contains(value) || (has_empty_array && query.index_has("SORTABLE"))
-    };
-    // The field `s` holds the shapes, and each valid one is a `POINT` or a `POLYGON`.
-    let is_invalid_shape = |pair: &[&str]| {
-        let is_in_json = pair[1].contains("\"s\":") && !pair[1].contains("\"s\":\"PO");
-        is_in_json || (pair[0] == "s" && !pair[1].starts_with("PO"))
+        // The field `s` holds the shapes.
+        let has_array_of_shapes = value.contains("\"s\":[");
+        [" ", " 5", "5 "].contains(value)
+            || has_array_of_shapes
+            || (has_empty_array && query.index_has("SORTABLE"))
     };
     let has_unchecked_value = |name: &str| {
         let is_in_json =
@@ -246,7 +244,6 @@ pub(super) fn has_odd_value(query: &Query<'_>, written: &[&str]) -> bool {
             && (written.iter().any(is_in_json) || written.windows(2).any(is_in_hash))
     };
     written.iter().any(is_odd)
-        || written.windows(2).any(is_invalid_shape)
         || ["t", "g", "n", "u", "h", "m", "p"].into_iter().any(has_unchecked_value)
 }
 

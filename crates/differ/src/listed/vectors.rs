@@ -58,8 +58,8 @@ pub(super) const RULES: &[Rule] = &[
     ),
     Rule::excusing(
         "vectors without a distance",
-        "A vector with NaN or infinity fails its query or its document, and a zero vector has the \
-         cosine 0. Redis ranks by distances that are NaN or infinite.",
+        "A vector with NaN or infinity fails its query, and in a document is never a neighbour. A \
+         zero vector has the cosine 0. Redis ranks by distances that are NaN or infinite.",
         |exchange| text(&exchange.ours).contains("NaN, infinite or too large"),
     ),
 ];

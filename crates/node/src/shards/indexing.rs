@@ -21,7 +21,7 @@ use flotilla_kv::indexes::{Allowance, IndexingCost, Upkeep, WORK_PER_ELEMENT};
 use flotilla_kv::rare::Limit;
 use flotilla_kv::{Machine, Metadata, PrefixSet};
 use flotilla_search::{Definition, Rules};
-use flotilla_shard::{META, ShardId};
+use flotilla_shard::{Gate, META, ShardId};
 
 use crate::context::Context;
 use crate::shards::growth::Growth;
@@ -128,7 +128,7 @@ impl Indexing {
         growth: &Growth,
         evicts: bool,
     ) -> Option<u64> {
-        self.rules = if cx.level >= 6 { Rules::Current } else { Rules::Level5 };
+        self.rules = if cx.has(Gate::CompleteIndexes) { Rules::Current } else { Rules::Level5 };
         let shards = self.shards_that_need_upkeep(replicas);
         self.has_work = false;
         let Some(first) = shards.first() else {
