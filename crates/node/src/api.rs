@@ -15,6 +15,7 @@ use flotilla_raft::{Index, Time};
 use flotilla_shard::sharding::Edit;
 use flotilla_shard::{NodeId, Request, ShardId, Slot, SlotMap};
 
+use crate::clients::Clients;
 use crate::clients::connection::Paused;
 use crate::clients::metadata::Freshness;
 use crate::event::Now;
@@ -78,7 +79,7 @@ impl Node {
 
     /// Closes the clients of a stopping node whose writes have come too late for the final dump.
     pub fn close_held_writers(&mut self) {
-        self.with_clients(|clients, cx, backend| clients.close_held_writers(cx, backend));
+        self.with_clients(Clients::close_held_writers);
     }
 
     /// The users and their permissions.

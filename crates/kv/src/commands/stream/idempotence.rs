@@ -203,7 +203,7 @@ pub(crate) fn xidmprecord(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result
         None => {
             let now_ms = clock_for(call, id);
             call.edit_unwatched(key, |stream: &mut StreamEdit| {
-                record(stream, message, id, now_ms)
+                record(stream, message, id, now_ms);
             })?;
         }
         Some(known) if known == id => {}

@@ -220,7 +220,8 @@ impl LeaderState {
     /// Moves the staged attempts ahead of the batch at position `end`, since the batches before it
     /// may use their reserved keys. Returns that batch's new position.
     fn move_attempts_before(&mut self, mut end: usize) -> usize {
-        for position in end..self.staged.len() {
+        let behind = end..self.staged.len();
+        for position in behind {
             let (earlier, [attempt, ..]) = self.staged.split_at_mut(position) else { break };
             if !self.wakeups.reservations.is_attempt(attempt) {
                 continue;
