@@ -13,6 +13,11 @@ fn every() -> impl Iterator<Item = &'static Spec> {
     all.filter(|spec| spec.subcommands.is_empty())
 }
 
+/// The commands that a user with a restriction can get at all.
+fn grantable() -> impl Iterator<Item = &'static Spec> {
+    every().filter(|spec| !(spec.is_between_nodes() && spec.is_write()))
+}
+
 /// The shortest request of a command, in which each key is [`WORD`].
 fn request(spec: &Spec) -> ArgsBuf {
     let mut words: Vec<&[u8]> = spec.name.split('|').map(str::as_bytes).collect();
@@ -52,7 +57,7 @@ fn each_has_categories() {
 #[test]
 fn each_needs_the_right_to_its_keys() {
     let (other, own) = (user("on nopass ~other &* +@all"), user("on nopass ~1 &* +@all"));
-    for spec in every() {
+    for spec in grantable() {
         let request = request(spec);
         let first = spec.key_uses(request.as_args()).next().map(|(at, ..)| at);
         assert_eq!(first.is_some(), spec.has_keys(), "{}", spec.name);
@@ -65,9 +70,26 @@ fn each_needs_the_right_to_its_keys() {
 #[test]
 fn each_that_names_channels_needs_the_right_to_them() {
     let other = user("on nopass ~* &other +@all");
-    for spec in every() {
+    for spec in grantable() {
         let names = ["publish", "spublish", "subscribe", "ssubscribe", "psubscribe"];
         let expected = if names.contains(&spec.name) { Err(Denied::Channel(1)) } else { Ok(()) };
         assert_eq!(other.check(spec, request(spec).as_args()), expected, "{}", spec.name);
     }
+}
+
+#[test]
+fn only_an_unrestricted_user_may_send_the_writes_of_nodes() {
+    let unrestricted = user("on nopass ~* &* +@all");
+    let restricted = user("on nopass ~* &other +@all");
+    let mut granted = Vec::new();
+    for spec in every().filter(|spec| spec.is_own() && spec.is_write()) {
+        let request = request(spec);
+        assert_eq!(unrestricted.check(spec, request.as_args()), Ok(()), "{}", spec.name);
+        match restricted.check(spec, request.as_args()) {
+            Ok(()) => granted.push(spec.name),
+            Err(denied) => assert_eq!(denied, Denied::Command, "{}", spec.name),
+        }
+    }
+    // These are for operators, and change no user.
+    assert_eq!(granted, ["flotilla|cache", "flotilla|expiry", "flotilla|reserve"]);
 }
