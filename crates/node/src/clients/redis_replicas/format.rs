@@ -5,7 +5,7 @@
 //!
 //! | reader | action at a key that needs a newer version |
 //! |---|---|
-//! | only for the file, as `redis-cli --rdb` | a first pass sends nothing, and finds the version |
+//! | only for the file, as `redis-cli --rdb` and `--cluster backup` | a first pass finds the version |
 //! | a Redis replica, or `SAVE` | the copy ends, and the reader's next copy has that version |
 //! | Valkey 9, which has no newer version | the copy fails |
 //! | Flotilla's importer | none, since the importer takes the newest version from the start |
@@ -67,7 +67,10 @@ impl Format {
         if matches!(handshake.server, Server::Valkey9 | Server::Valkey90) {
             return begin(handshake.server, oldest);
         }
-        if handshake.extent == Extent::File && !is_save && newest == Server::Redis88 {
+        // `redis-cli --cluster backup` sends only `SYNC`, and leaves after the file.
+        let is_bare = !handshake.uses_psync && !handshake.supports_eof;
+        let tries_once = !is_save && (handshake.extent == Extent::File || is_bare);
+        if tries_once && newest == Server::Redis88 {
             return Self { needs_first_pass: true, ..begin(newest, oldest) };
         }
         let version = earlier.0.remove(&reader).unwrap_or(oldest);
