@@ -42,6 +42,13 @@ impl Remote {
         let _ = sent.and_then(|()| self.0.read_line(&mut line));
         line.trim_end().to_owned()
     }
+
+    /// The status line for `/metrics`. The connection can take another request afterwards.
+    fn ask_for_metrics(&mut self) -> String {
+        let status = self.ask("HEAD /metrics HTTP/1.1\r\nHost: a\r\n");
+        (&mut self.0).lines().map_while(Result::ok).find(String::is_empty);
+        status
+    }
 }
 
 fn ping(node: &Cluster) -> String {
@@ -78,8 +85,10 @@ fn in_namespaces_other_machines_are_refused_whenever_there_is_no_password() {
         let mut local = node.wire(1);
         assert_eq!(local.say("CONFIG SET protected-mode no"), "OK");
         assert_eq!(ping(&node), "+PONG");
-        assert_eq!(http_code(&node, "GET /metrics"), "200");
+        let mut scraper = Remote::new(&node, HTTP);
+        assert_eq!(scraper.ask_for_metrics(), "HTTP/1.1 200 OK");
         assert_eq!(local.say("CONFIG SET protected-mode yes"), "OK");
+        assert_eq!(scraper.ask_for_metrics(), "HTTP/1.1 403 Forbidden");
         assert_protected(&node);
 
         assert_eq!(local.say("CONFIG SET requirepass hush"), "OK");
