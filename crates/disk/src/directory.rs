@@ -2,7 +2,7 @@
 //!
 //! Two processes on one directory would overwrite each other's log, and vote twice under one id.
 //! The lock is an `flock` on the directory itself, so the kernel releases it when the process dies.
-//! That lock may not reach other machines, so the process also claims the directory (`claim.rs`).
+//! An `flock` may not reach other machines, so the process also claims the directory (`claim.rs`).
 
 use std::fs::File;
 use std::io;

@@ -82,7 +82,7 @@ pub enum Tag {
     Tick,
     /// Stands before the units of an entry, with two [numbers](crate::changes::numbers_item).
     Entry,
-    /// A command on state of a stream that Redis 7.0 lacks. Only Flotilla's tools get it.
+    /// A command on state of a stream that Redis 7.0 lacks.
     StreamState,
     /// The name of a part of the users and settings, and its whole content. Only archivers use it.
     Settings,

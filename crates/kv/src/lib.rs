@@ -128,7 +128,7 @@ pub use transactions::{OpenTransaction, TransactionId, TransactionRole};
 #[doc(hidden)]
 pub use values::serialize::{Loss, Server};
 #[doc(hidden)]
-pub use values::{VALUE_KINDS, encode::Encoder, stream::substitute_stream_state};
+pub use values::{VALUE_KINDS, encode::Encoder, stream::StreamStateEffect};
 
 // The released names of the same items. A re-export can't be deprecated.
 pub use metadata::{

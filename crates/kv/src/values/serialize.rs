@@ -82,6 +82,11 @@ impl Loss {
     pub const ALL: [Self; 5] =
         [Self::ActiveTimes, Self::FieldExpiry, Self::Producers, Self::Releases, Self::Portability];
 
+    /// The loss with this [description](Loss::description).
+    pub fn described(description: &[u8]) -> Option<Self> {
+        Self::ALL.into_iter().find(|loss| loss.description().as_bytes() == description)
+    }
+
     /// The oldest format version of Redis that avoids the loss.
     pub fn version(self) -> u16 {
         match self {

@@ -60,7 +60,7 @@ pub(crate) use idempotence::{Idempotence, Message, Window};
 pub(crate) use progress::Progress;
 pub(crate) use reads::ReadCounter;
 pub(crate) use record::Fields;
-pub use state::substitute_stream_state;
+pub use state::StreamStateEffect;
 pub(crate) use state::{set_messages, set_record};
 
 use super::element::Element;

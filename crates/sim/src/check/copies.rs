@@ -9,7 +9,7 @@ use flotilla_rdb::{Kind, Piece as Part, Reader, Record, Writer};
 /// A time of day after all others in a run.
 pub(crate) const LATE_MS: u64 = 1 << 41;
 const VALID: &str = "the file is in memory, and valid";
-/// The consumer that stands in for `XNACK`, which the stream does not use.
+/// The consumer that stands in for `XNACK` in an archive from below feature level 6.
 const RELEASED: &str = "consumer released";
 
 /// The parts of each key and library, as text, and the key's expiry.
@@ -50,14 +50,11 @@ pub(crate) fn file_of(write: impl FnOnce(&mut Writer<Vec<u8>>) -> std::io::Resul
     write(&mut file).and_then(|()| file.finish()).expect(VALID)
 }
 
-/// The contents that the commands for a Redis replica keep current. Only a copy has the state of
-/// `XADD IDMP` and `XNACK`.
+/// The contents that the commands for a Redis replica keep current. A replica frees the records of
+/// `XADD IDMP` by its own clock, and counts no duplicates.
 pub(crate) fn contents(keys: &Replay) -> Contents {
     contents_of_file(&file_of(|file| keys.write_to(file)), |part| {
-        !matches!(
-            part,
-            Part::Released(_) | Part::Window { .. } | Part::Record(..) | Part::Messages { .. }
-        )
+        !matches!(part, Part::Window { .. } | Part::Record(..) | Part::Messages { .. })
     })
 }
 
@@ -113,7 +110,7 @@ pub(crate) fn difference(old: &Contents, new: &Contents, time_error_ms: u64) -> 
             return Some(format!("{key} expires at {old}, and not at {new}"));
         }
         let mut sides = [old, new].map(|side| Some(side.get(key)?.0.clone()));
-        // The node has named this loss.
+        // The restore has named this loss.
         if sides.iter().flatten().flatten().any(|part| part == RELEASED) {
             for parts in sides.iter_mut().flatten() {
                 parts.retain(|part| !part.starts_with("consumer"));

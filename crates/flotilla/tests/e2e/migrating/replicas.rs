@@ -15,6 +15,10 @@ const ROUND: usize = 100;
 /// The beginnings of the commands of a round, so that these meet each other's values.
 const THEMES: [&str; 7] = ["", "H", "L R B", "S", "Z BZ GEO", "X", "SET GET INCR PF BIT MSET"];
 const IN_EVERY_THEME: &str = "PEXPIRE PERSIST RENAME COPY MULTI EXEC";
+/// Words of the commands that give a hash field an expiry.
+const FIELD_EXPIRIES: [&str; 4] = ["HEXPIREAT", "HPEXPIRE ", "HSETEX", "HGETEX"];
+/// Words of the commands on the state of streams that only Redis 8.8 has.
+const STREAM_STATE: [&str; 2] = ["IDMP", "XNACK"];
 /// Commands whose results depend on time or chance.
 const UNREPEATABLE: [&str; 11] = [
     "SPOP key [count]",
@@ -126,17 +130,21 @@ fn replicate(scene: &Scene, program: &str, port: u16, master: u16) -> RedisServe
     replica
 }
 
-fn a_server_follows(program: &str, has_field_expiry: bool) {
+/// The server follows all commands but those with one of the `unknown` words.
+fn a_server_follows(program: &str, unknown: &[&str]) {
     for shards in [1, 3] {
-        let (scene, ports) = (Scene::new(1, shards), PortRange::claim(1));
+        let (mut scene, ports) = (Scene::new(1, shards), PortRange::claim(1));
         let node = scene.nodes.port(1);
         let mut replica = replicate(&scene, program, ports.first(), node);
         let mut lines = all_lines();
-        // The node names the keys of this command, and the simulator checks them.
-        lines.retain(|line| !line.starts_with("XNACK"));
+        lines.retain(|line| !unknown.iter().any(|word| line.contains(word)));
+        let has_field_expiry = !unknown.contains(&FIELD_EXPIRIES[0]);
         follow_rounds([node, node, replica.port], &lines, has_field_expiry);
         assert!(ask(&mut replica.wire, "INFO stats").contains("unexpected_error_replies:0\r"));
-        assert_eq!(replica.process.printed().matches("Full resync").count(), 1);
+        let copies = replica.process.printed().matches("Full resync").count();
+        assert_eq!(copies > 1, unknown.is_empty());
+        // A replica that is back before the shard knows of the end gets to the same write again.
+        assert!(copies <= 1 + scene.nodes.process(1).printed().matches("needs a new copy").count());
     }
 }
 
@@ -160,19 +168,50 @@ fn a_cluster_follows(program: &str, has_field_expiry: bool) {
 #[test]
 #[ignore = "needs redis-server"]
 fn redis_7_follows() {
-    a_server_follows("redis-server", false);
+    a_server_follows("redis-server", &[&FIELD_EXPIRIES[..], &STREAM_STATE].concat());
 }
 
 #[test]
 #[ignore = "needs Redis 8.8 in FLOTILLA_REDIS_8"]
 fn redis_8_follows() {
-    a_server_follows(&named("FLOTILLA_REDIS_8"), true);
+    a_server_follows(&named("FLOTILLA_REDIS_8"), &[]);
 }
 
 #[test]
 #[ignore = "needs Valkey 9 in FLOTILLA_VALKEY_9"]
 fn valkey_9_follows() {
-    a_server_follows(&named("FLOTILLA_VALKEY_9"), true);
+    a_server_follows(&named("FLOTILLA_VALKEY_9"), &STREAM_STATE);
+}
+
+#[test]
+#[ignore = "needs Redis 8.8 in FLOTILLA_REDIS_8"]
+fn redis_8_gets_releases_and_producers_after_its_copy() {
+    let (scene, ports) = (Scene::new(1, 3), PortRange::claim(1));
+    let program = named("FLOTILLA_REDIS_8");
+    let mut replica = replicate(&scene, &program, ports.first(), scene.nodes.port(1));
+    let mut answers = Vec::new();
+    // The first key comes with a new copy, and the second one with commands.
+    for key in ["first", "second"] {
+        for command in [
+            "XADD key 1 f v",
+            "XGROUP CREATE key g 0",
+            "XREADGROUP GROUP g c STREAMS key >",
+            "XNACK key g FAIL IDS 1 1",
+            "XCFGSET key IDMP-DURATION 9000",
+        ] {
+            scene.ask(0, &command.replace("key", key));
+        }
+        let reads = [format!("XADD {key} IDMP p m * f v"), format!("XPENDING {key} g - + 9")];
+        answers.extend(reads.map(|command| (scene.ask(0, &command), command)));
+        scene.ask(0, &format!("SET {{{key}}}done 1"));
+        let is_done = format!("GET {{{key}}}done");
+        wait_for(&is_done, || (ask(&mut replica.wire, &is_done) == "1").then_some(()));
+    }
+    assert_eq!(replica.process.printed().matches("Full resync").count(), 2);
+    assert_eq!(ask(&mut replica.wire, "REPLICAOF NO ONE"), "OK");
+    for (answer, command) in answers {
+        assert_eq!(ask(&mut replica.wire, &command), answer, "{command}");
+    }
 }
 
 #[test]

@@ -123,21 +123,12 @@ pub(super) fn claim(
 ) {
     let id = id.to_string();
     let [at_ms, count] = delivery.map(|it| it.to_string());
-    claim_texts([key, group, consumer], [&id, &at_ms, &count].map(String::as_bytes), emit);
-}
-
-/// Like [`claim`], with the id, the time and the count as texts.
-pub(super) fn claim_texts(
-    [key, group, consumer]: [&[u8]; 3],
-    [id, at_ms, count]: [&[u8]; 3],
-    emit: Emit<'_>,
-) {
-    let claim = [b"XCLAIM", key, group, consumer, b"0", id, b"TIME", at_ms];
-    emit(&[&claim[..], &[b"RETRYCOUNT", count, b"FORCE", b"JUSTID"]].concat());
+    let claim = [b"XCLAIM", key, group, consumer, b"0", id.as_bytes(), b"TIME", at_ms.as_bytes()];
+    emit(&[&claim[..], &[b"RETRYCOUNT", count.as_bytes(), b"FORCE", b"JUSTID"]].concat());
 }
 
 /// Makes an entry pending without a consumer.
-fn release([key, group]: [&[u8]; 2], id: StreamId, count: u64, emit: Emit<'_>) {
+pub(super) fn release([key, group]: [&[u8]; 2], id: StreamId, count: u64, emit: Emit<'_>) {
     let id = id.to_string();
     let count = count.to_string();
     let release = [&b"XNACK"[..], key, group, b"FAIL", b"IDS", b"1", id.as_bytes()];
@@ -153,6 +144,6 @@ pub(super) fn set_window(key: &[u8], window: Window, emit: Emit<'_>) {
 }
 
 /// Records a producer's message for an entry, which must exist.
-fn record([key, producer, name]: [&[u8]; 3], id: StreamId, emit: Emit<'_>) {
+pub(super) fn record([key, producer, name]: [&[u8]; 3], id: StreamId, emit: Emit<'_>) {
     emit(&[b"XIDMPRECORD", key, producer, name, id.to_string().as_bytes()]);
 }

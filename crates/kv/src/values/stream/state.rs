@@ -9,15 +9,17 @@
 //! | `MESSAGES added duplicates` | the counters of `XADD IDMP` |
 //!
 //! Times are Unix milliseconds. Each form changes nothing else, and may be repeated. The effects of
-//! a write (P30) end with these commands, and so does a stream that is too large for `RESTORE`
-//! (`encode.rs`). `commands/stream/state.rs` executes them.
+//! a write (P30) end with these commands, unless a command of Redis 8.8 sets the same state. So
+//! does a stream that is too large for `RESTORE` (`encode.rs`). `commands/stream/state.rs` executes
+//! them.
 
 use std::collections::BTreeSet;
 
 use super::changes::id_of;
-use super::commands::{claim_texts, set_window};
+use super::commands::{record, release, set_window};
 use super::summed::text;
-use super::{Group, Idempotence, Message, OWNER_OF_RELEASED, StreamEdit, StreamId, StreamTree};
+use super::{Entries, Group, Idempotence, Message, StreamEdit, StreamId, StreamTree};
+use crate::args::Args;
 use crate::values::encode::Emit;
 use crate::values::serialize::Loss;
 
@@ -42,7 +44,8 @@ impl StreamTree {
             }
         }
         if let Some(new) = self.idempotence() {
-            new.changes_since(old.idempotence().unwrap_or(&Idempotence::default()), key, emit);
+            let unused = Idempotence::default();
+            new.changes_since(old.idempotence().unwrap_or(&unused), &self.entries, key, emit);
         }
     }
 
@@ -92,7 +95,13 @@ impl StreamTree {
         // A released entry has its rank in place of a time.
         released.sort_unstable_by_key(|(_, delivery)| delivery.at_ms);
         for (id, delivery) in released {
-            set_released([key, name], id, delivery.count, emit);
+            // `XNACK` skips a deleted entry that is not pending, and takes a signed count.
+            let is_known = old.delivery(id).is_some() || self.entries.get(id).is_some();
+            if is_known && i64::try_from(delivery.count).is_ok() {
+                release([key, name], id, delivery.count, emit);
+            } else {
+                set_released([key, name], id, delivery.count, emit);
+            }
         }
         for consumer in consumers.into_iter().filter_map(|number| new.consumer_at(number)) {
             let active_ms = consumer.active_ms.map(wall_ms);
@@ -104,35 +113,54 @@ impl StreamTree {
 impl Idempotence {
     /// Emits the window, the new records and the counters, as far as they differ from `old`. The
     /// receiver removes expired and displaced records by itself.
-    fn changes_since(&self, old: &Self, key: &[u8], emit: Emit<'_>) {
+    fn changes_since(&self, old: &Self, entries: &Entries, key: &[u8], emit: Emit<'_>) {
         if self.window != old.window {
             set_window(key, self.window, emit);
         }
-        self.records.tree().differences(old.records.tree(), &mut |_, record, _| {
-            if let Some(message) = Message::of(text(record))
-                && let Some(id) = self.stored(message)
-            {
+        // The receiver's counters after the commands so far.
+        let mut received = [old.added, old.duplicates];
+        self.records.tree().differences(old.records.tree(), &mut |_, stored, _| {
+            let Some(message) = Message::of(text(stored)) else { return };
+            let Some(id) = self.stored(message) else { return };
+            if entries.get(id).is_some() {
+                record([key, message.producer, message.name], id, emit);
+                received[0] = received[0].wrapping_add(1);
+            } else {
                 set_record(key, message, id, emit);
             }
         });
         let counters = [self.added, self.duplicates];
-        if counters != [old.added, old.duplicates] {
+        if counters != received {
             set_messages(key, counters, emit);
         }
     }
 }
 
-/// Emits the substitute that a Redis replica gets for a command on state that Redis 7.0 lacks, if
-/// there is one. Returns the loss of which the node must warn.
-pub fn substitute_stream_state(words: &[&[u8]], emit: &mut dyn FnMut(&[&[u8]])) -> Option<Loss> {
-    match *words {
-        [NAME, key, b"RELEASED", group, id, count] => {
-            claim_texts([key, group, OWNER_OF_RELEASED], [id, b"0", count], emit);
-            Some(Loss::Releases)
+/// An effect on the state of a stream that Redis 7.0 lacks, as a Redis replica sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StreamStateEffect {
+    /// A command of Redis 8.8, with the loss of an older server.
+    Command(Loss),
+    /// A form of `XSETSTATE` whose state only an RDB file can bring to Redis.
+    Inexpressible(Loss),
+    /// The counters of `XADD IDMP`. A replica of Redis itself counts no duplicates.
+    Counters,
+    /// The times of a consumer, or of a deleted entry. A replica of Redis itself has its own times,
+    /// and no deleted entry becomes pending there.
+    Times,
+}
+
+impl StreamStateEffect {
+    /// The kind of an item with [`Tag::StreamState`](crate::feed::Tag::StreamState).
+    pub fn of(words: Args<'_>) -> Self {
+        match (words.name(), words.get(2)) {
+            (Some(NAME), Some(b"RELEASED")) => Self::Inexpressible(Loss::Releases),
+            (Some(NAME), Some(b"RECORD")) => Self::Inexpressible(Loss::Producers),
+            (Some(NAME), Some(b"MESSAGES")) => Self::Counters,
+            (Some(NAME), _) => Self::Times,
+            (Some(b"XNACK"), _) => Self::Command(Loss::Releases),
+            _ => Self::Command(Loss::Producers),
         }
-        // A replica of Redis itself has its own times, and no deleted entry becomes pending there.
-        [NAME, _, b"CONSUMER" | b"PENDING", ..] => None,
-        _ => Some(Loss::Producers),
     }
 }
 

@@ -13,12 +13,13 @@ use std::collections::BTreeMap;
 use flotilla_kv::changes::ShardPosition;
 use flotilla_kv::feed::{Cursor, FeedRequests, Page};
 use flotilla_kv::functions::library_codes;
-use flotilla_kv::{Metadata, MetadataKind, Server};
+use flotilla_kv::{Metadata, MetadataKind};
 use flotilla_raft::Time;
 use flotilla_resp::encode_command;
 use flotilla_shard::ShardId;
 
 use super::TransferIo;
+use super::format::CommandSet;
 use super::merge::{Merge, ReaderStart};
 use super::output::{Output, Step};
 use super::pager::Pager;
@@ -80,8 +81,13 @@ impl FeedStream {
     }
 
     /// Returns the commands for all units that have arrived and wait for no other shard.
-    pub(super) fn step(&mut self, server: Server, metadata: &Metadata, now: Time) -> Step {
-        let mut out = Output::new(Some(server));
+    pub(super) fn step(
+        &mut self,
+        commands: Option<CommandSet>,
+        metadata: &Metadata,
+        now: Time,
+    ) -> Step {
+        let mut out = Output::new(commands);
         out.filter.clone_from(&self.filter);
         let functions = metadata.version(MetadataKind::Functions);
         // The meta shard has no feed, so the functions come from this node's replica.

@@ -24,18 +24,19 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_kv::Metadata;
 use flotilla_kv::feed::{Cursor, FeedRequests, Page, Tag, take_item};
 use flotilla_kv::functions::library_codes;
 use flotilla_kv::rare::Limit;
-use flotilla_kv::{Loss, Metadata};
 use flotilla_raft::Time;
-use flotilla_rdb::{Problem, Writer, shown};
+use flotilla_rdb::{Problem, Writer};
 use flotilla_shard::ShardId;
 
 use super::TransferIo;
 use super::copy_filter::CopyFilter;
 use super::format::Format;
 use super::handshake::{Extent, Handshake};
+use super::losses::KeyLoss;
 use super::output::Output;
 use super::pager::Pager;
 use crate::context::Context;
@@ -156,7 +157,7 @@ impl RdbCopy {
         feed: &FeedRequests,
         metadata: &Metadata,
     ) -> Result<(Output, Progress), String> {
-        let mut out = Output::new(Some(feed.server));
+        let mut out = Output::default();
         let is_first = self.is_at_start();
         if is_first {
             let file = self.file.insert(Box::new(Writer::new(Vec::new(), self.format.version)));
@@ -212,20 +213,14 @@ impl RdbCopy {
         while let Some((tag, words)) = take_item(&mut rest)
             && let Some(file) = &mut self.file
         {
-            let first = words.name().unwrap_or_default();
             if tag == Tag::File {
-                out.bytes.append(file.encoded(first).expect(IN_MEMORY));
+                let bytes = words.name().unwrap_or_default();
+                out.bytes.append(file.encoded(bytes).expect(IN_MEMORY));
                 continue;
             }
-            let is_named = |loss: &Loss| words.get(1) == Some(loss.description().as_bytes());
-            let loss = Loss::ALL.into_iter().find(is_named).ok_or("a page has an unknown item")?;
-            let is_lost = self.format.on_loss(cx, loss).map_err(|advice| {
-                let key = shown(first);
-                let database = words.database();
-                format!("key {key} in database {database}: {}; {advice}", loss.description())
-            })?;
-            if is_lost {
-                out.note_loss(tag, words);
+            let lost = KeyLoss::of_item(words).ok_or("a page has an unknown item")?;
+            if self.format.on_loss(cx, lost.loss).map_err(|advice| format!("{lost}; {advice}"))? {
+                out.losses.push(lost);
             }
         }
         self.unread = rest.to_vec();

@@ -12,6 +12,10 @@
 //!
 //! A first pass keeps the old values of all changed keys until the second one, so readers that try
 //! again by themselves get none. A server that is too old for a version refuses the file.
+//!
+//! Redis does not tell its version, and skips a command that it does not know. So only a loaded
+//! file proves that a replica has the [commands](CommandSet) of that version. At a write that needs
+//! more, the stream ends, and the replica's next copy has the newer version.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +25,45 @@ use flotilla_shard::Gate;
 use super::handshake::{Extent, Handshake};
 use crate::context::Context;
 
-/// The version at which the last copy has ended, for each kind of reader. The next copy takes the
-/// entry, so a need that has passed affects at most one copy.
+/// The version for want of which the last transfer has ended, for each kind of reader. The next
+/// copy takes the entry, so a need that has passed affects at most one copy.
 #[derive(Debug, Default)]
 pub(super) struct NeededVersions(BTreeMap<ReaderKind, u16>);
 
 /// The data that a reader wants, and the number of the server as which it has introduced itself.
 type ReaderKind = (Extent, u8);
+
+impl NeededVersions {
+    /// Notes that a replica needs commands which avoid this loss. Returns their version.
+    pub(super) fn note(&mut self, handshake: &Handshake, loss: Loss) -> u16 {
+        let server = if loss == Loss::FieldExpiry { Server::Redis74 } else { Server::Redis88 };
+        self.0.insert(kind_of(handshake), server.version());
+        server.version()
+    }
+}
+
+/// The commands that a Redis replica can apply. Each set includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum CommandSet {
+    Redis7,
+    /// With the expiries of hash fields.
+    Redis74,
+    /// With `XNACK`, `XIDMPRECORD` and `XCFGSET`.
+    Redis88,
+    /// With `XSETSTATE`. Only Flotilla's importer has that command.
+    Flotilla,
+}
+
+impl CommandSet {
+    /// The commands of a server that has loaded a file of this version.
+    pub(super) fn of_version(version: u16) -> Self {
+        match version {
+            12 | 13 => Self::Redis74,
+            14 => Self::Redis88,
+            _ => Self::Redis7,
+        }
+    }
+}
 
 /// The format of one copy.
 #[derive(Debug)]
@@ -51,7 +87,7 @@ impl Format {
         is_save: bool,
         earlier: &mut NeededVersions,
     ) -> Self {
-        let reader = (handshake.extent, handshake.server as u8);
+        let reader = kind_of(handshake);
         let newest = if cx.has(Gate::LosslessCopies) { Server::Redis88 } else { Server::Redis8 };
         let begin = |server: Server, version: u16| Self {
             server,
@@ -118,6 +154,10 @@ impl Format {
         next.0.insert(self.reader, self.needed);
         Err(format!("{NEWER_VERSION} {}, which the next copy gets", self.needed))
     }
+}
+
+fn kind_of(handshake: &Handshake) -> ReaderKind {
+    (handshake.extent, handshake.server as u8)
 }
 
 /// The start of the reason for which a copy ends in order to begin again.

@@ -12,6 +12,7 @@
 use flotilla_kv::changes::{ArchiveState, Reader};
 use flotilla_kv::{Args, Server};
 
+use super::format::CommandSet;
 use super::slots::ReplicaSlots;
 use super::stream::progress_of;
 
@@ -27,6 +28,9 @@ const ID_MAX: u64 = 9_000_000_000_000;
 /// Marks the stored format of a replica that gets only some slots. No node continues such a stream
 /// with all slots, since the numbers differ.
 const SOME_SLOTS: u8 = 0x80;
+/// The bits of the stored format for a replica whose file has proved more commands than its
+/// handshake.
+const LOADED: [(u8, CommandSet); 2] = [(0x10, CommandSet::Redis74), (0x20, CommandSet::Redis88)];
 const WRONG_NAME: &str = "ERR a reader's name has 1 to 32 letters, digits, '.', '_' or '-'";
 const NO_READER: &str = "NOREADER the cluster has no such reader of changes";
 const LOST: &str = "LOST the cluster no longer has the changes that follow";
@@ -39,6 +43,8 @@ pub(super) struct Handshake {
     pub(super) port: u16,
     /// The newest format that the replica is known to read.
     pub(super) server: Server,
+    /// The commands that the version of the replica's file proves.
+    pub(super) loaded: CommandSet,
     /// Whether the replica is Flotilla's importer, which reads a file of any version.
     pub(super) takes_any_version: bool,
     /// Whether the replica takes a file that ends with a marker.
@@ -97,7 +103,7 @@ impl Resume {
     ) -> Result<u64, &'static str> {
         let reader = reader.ok_or(NO_READER)?;
         // Another format has other bytes, so the stored offset would be wrong.
-        if reader.server != handshake.server_number() {
+        if reader.server != handshake.continuing(reader).server_number() {
             return Err(NO_READER);
         }
         // A stream for other slots has other bytes too.
@@ -194,6 +200,7 @@ impl Default for Handshake {
         Self {
             port: 0,
             server: Server::Redis7,
+            loaded: CommandSet::Redis7,
             takes_any_version: false,
             supports_eof: false,
             extent: Extent::Stream,
@@ -209,15 +216,37 @@ impl Default for Handshake {
 }
 
 impl Handshake {
-    /// The format of a Redis replica; `None` for a native reader.
-    pub(super) fn redis(&self) -> Option<Server> {
-        (!self.is_native).then_some(self.server)
+    /// The commands of a Redis replica; `None` for a native reader.
+    pub(super) fn redis(&self) -> Option<CommandSet> {
+        (!self.is_native).then_some(self.announced().max(self.loaded))
+    }
+
+    /// The commands that the replica's options prove.
+    fn announced(&self) -> CommandSet {
+        match self.server {
+            Server::Redis7 => CommandSet::Redis7,
+            Server::Redis88 => CommandSet::Flotilla,
+            _ => CommandSet::Redis74,
+        }
     }
 
     /// The number under which the meta shard stores a Redis replica's format.
     pub(super) fn server_number(&self) -> Option<u8> {
-        let flag = if self.filter().is_some() { SOME_SLOTS } else { 0 };
-        self.redis().map(|server| server as u8 | flag)
+        let commands = self.redis()?;
+        let mut number = self.server as u8;
+        if commands > self.announced() {
+            number |= LOADED.iter().find(|(_, set)| *set == commands).map_or(0, |(bit, _)| *bit);
+        }
+        if self.filter().is_some() {
+            number |= SOME_SLOTS;
+        }
+        Some(number)
+    }
+
+    /// This handshake for a replica that has loaded the file with which a stored stream began.
+    pub(super) fn continuing(&self, reader: &Reader) -> Self {
+        let stored = LOADED.iter().find(|(bit, _)| reader.server.unwrap_or(0) & bit != 0);
+        Self { loaded: stored.map_or(CommandSet::Redis7, |(_, set)| *set), ..self.clone() }
     }
 
     /// The replica's slots, unless it gets all.

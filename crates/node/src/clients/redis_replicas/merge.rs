@@ -311,7 +311,7 @@ mod tests {
 
     /// The keys of the units that enter the stream.
     fn drained(merge: &mut Merge) -> String {
-        let mut out = Output::new(Some(flotilla_kv::Server::Redis8));
+        let mut out = Output::new(Some(super::super::format::CommandSet::Redis74));
         merge.drain(&mut out);
         out.bytes.into_iter().filter(u8::is_ascii_lowercase).map(char::from).collect()
     }

@@ -51,7 +51,7 @@ use flotilla_kv::{ArgsBuf, Metadata, Server, WHOLE_SHARD};
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, META, ShardId};
 
-use self::format::{Format, NEWER_VERSION, NeededVersions};
+use self::format::{CommandSet, Format, NEWER_VERSION, NeededVersions};
 use self::handshake::{Configured, Handshake, Resume};
 use self::slots::AnnouncedSlots;
 use self::transfer::Transfer;
@@ -225,6 +225,9 @@ impl RedisReplicas {
         let format = (resume.is_none() && !handshake.is_native).then(|| {
             Format::new(cx, &handshake, client.is_dump_writer(), &mut self.needed_versions)
         });
+        if let Some(format) = &format {
+            handshake.loaded = CommandSet::of_version(format.version);
+        }
         let server = format.as_ref().map_or(handshake.server, |format| format.server);
         let feed = FeedRequests { id, bytes_max, page_bytes, server };
         let transfer = Transfer::new(cx, feed, handshake, resume, format);

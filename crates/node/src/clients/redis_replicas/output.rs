@@ -11,21 +11,15 @@
 
 use flotilla_kv::changes::numbers_item;
 use flotilla_kv::feed::{Tag, push_args, push_item, take_item};
-use flotilla_kv::{Args, ArgsBuf, Loss, Server, substitute_stream_state};
+use flotilla_kv::{Args, Loss, StreamStateEffect};
 use flotilla_rdb::shown;
 use flotilla_resp::{encode, encode_command};
 use flotilla_shard::ShardId;
 use smallvec::SmallVec;
 
+use super::format::CommandSet;
+use super::losses::KeyLoss;
 use super::slots::{Part, ReplicaSlots};
-
-/// A property of a key that a Redis replica can't hold, such as the expiry of a hash field.
-#[derive(Debug)]
-pub(super) struct KeyLoss {
-    pub(super) database: u8,
-    pub(super) key: Vec<u8>,
-    pub(super) description: Vec<u8>,
-}
 
 /// The result of one step of a stream.
 #[derive(Debug)]
@@ -38,8 +32,8 @@ pub(super) struct Step {
 /// The bytes of one step of a stream. They depend on no earlier step.
 #[derive(Debug, Default)]
 pub(super) struct Output {
-    /// The format of a Redis replica; `None` for Flotilla's readers.
-    server: Option<Server>,
+    /// The commands of a Redis replica; `None` for Flotilla's readers.
+    commands: Option<CommandSet>,
     /// Whether the reader may see the users, with their password hashes.
     pub(super) shows_settings: bool,
     /// The slots of a Redis replica that does not get all.
@@ -48,7 +42,7 @@ pub(super) struct Output {
     /// sent.
     pub(super) untold_change: Option<String>,
     pub(super) bytes: Vec<u8>,
-    /// The properties that the step has left out, for the node's log.
+    /// The properties that the step has left out. If one changes data, the step must not be sent.
     pub(super) losses: Vec<KeyLoss>,
     /// The database of the last `SELECT` in this step.
     database: Option<u8>,
@@ -57,14 +51,14 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn new(server: Option<Server>) -> Self {
-        Self { server, ..Self::default() }
+    pub(super) fn new(commands: Option<CommandSet>) -> Self {
+        Self { commands, ..Self::default() }
     }
 
     /// Writes a unit, given as its part in each shard. The entry `index` of `shard` committed it.
     pub(super) fn unit(&mut self, shard: ShardId, index: u64, parts: &[&[u8]]) {
-        if self.server.is_some() {
-            return self.commands(parts);
+        if let Some(known) = self.commands {
+            return self.commands(parts, known);
         }
         // A restore needs the origin in order to skip the changes that its base backup has.
         if self.origin != Some((shard, index)) {
@@ -85,41 +79,43 @@ impl Output {
     }
 
     /// Writes a unit for a Redis replica. `MULTI` keeps several commands atomic.
-    fn commands(&mut self, parts: &[&[u8]]) {
+    fn commands(&mut self, parts: &[&[u8]], known: CommandSet) {
         let start = self.bytes.len();
         let mut count = 0;
-        each_item(parts, |tag, words| {
-            count += match tag {
-                // A Redis replica gets no users and settings.
-                Tag::Settings => 0,
-                Tag::StreamState => self.stream_state(words),
-                _ if self.note_loss(tag, words) => 0,
-                _ => self.filtered_command(words),
-            };
-        });
+        each_item(parts, |tag, words| count += self.effect(tag, words, known));
         if count > 1 {
             self.bytes.splice(start..start, *b"*1\r\n$5\r\nMULTI\r\n");
             encode_command(&[b"EXEC"], &mut self.bytes);
         }
     }
 
-    /// Writes a command that Redis 7.0 lacks, or its substitute. Returns the number of commands.
-    fn stream_state(&mut self, words: Args<'_>) -> usize {
-        let mut substitute = None;
-        let loss = substitute_stream_state(&words.iter().collect::<Vec<_>>(), &mut |command| {
-            substitute = Some(ArgsBuf::from_slices(command));
-        });
-        // No replica gets the consumers' times, so an empty read is no write for a cut-over.
-        let Some(loss) = loss else { return 0 };
-        // Only Flotilla's importer has this format.
-        if self.server == Some(Server::Redis88) {
+    /// Writes an effect, or notes its loss. Returns the number of commands.
+    fn effect(&mut self, tag: Tag, words: Args<'_>, known: CommandSet) -> usize {
+        let (needed, loss) = match tag {
+            // A Redis replica gets no users and settings.
+            Tag::Settings => return 0,
+            Tag::Loss => {
+                self.losses.extend(KeyLoss::of_item(words).filter(|it| self.has_key(&it.key)));
+                return 0;
+            }
+            Tag::FieldExpiry => (CommandSet::Redis74, Some(Loss::FieldExpiry)),
+            Tag::StreamState => match StreamStateEffect::of(words) {
+                StreamStateEffect::Command(loss) => (CommandSet::Redis88, Some(loss)),
+                StreamStateEffect::Inexpressible(loss) => (CommandSet::Flotilla, Some(loss)),
+                StreamStateEffect::Counters => (CommandSet::Flotilla, None),
+                // No replica gets these, so an empty read is no write for a cut-over.
+                StreamStateEffect::Times => return 0,
+            },
+            _ => (CommandSet::Redis7, None),
+        };
+        if known >= needed {
             return self.filtered_command(words);
         }
         let key = words.first().unwrap_or_default();
-        self.add_loss(words.database(), key, loss.description().as_bytes());
-        let Some(mut command) = substitute else { return 0 };
-        command.set_database(words.database());
-        self.filtered_command(command.as_args())
+        if let Some(loss) = loss.filter(|_| self.has_key(key)) {
+            self.losses.push(KeyLoss { database: words.database(), key: key.into(), loss });
+        }
+        0
     }
 
     /// Writes the replica's part of an effect, and returns the number of commands, without
@@ -160,29 +156,9 @@ impl Output {
         words.iter().for_each(|word| encode::bulk(out, word));
     }
 
-    /// Notes an item that the replica can't apply. Returns whether the item is such a loss.
-    pub(super) fn note_loss(&mut self, tag: Tag, words: Args<'_>) -> bool {
-        let word = |at| words.get(at).unwrap_or_default();
-        let (key, loss) = match tag {
-            Tag::Loss => (word(0), word(1)),
-            Tag::FieldExpiry if self.server == Some(Server::Redis7) => {
-                (word(1), Loss::FieldExpiry.description().as_bytes())
-            }
-            _ => return false,
-        };
-        self.add_loss(words.database(), key, loss);
-        true
-    }
-
-    /// Notes a loss, if the replica gets the key.
-    fn add_loss(&mut self, database: u8, key: &[u8], description: &[u8]) {
-        if self.filter.as_ref().is_none_or(|slots| slots.has_key(key)) {
-            self.losses.push(KeyLoss {
-                database,
-                key: key.into(),
-                description: description.into(),
-            });
-        }
+    /// Whether the replica gets this key.
+    fn has_key(&self, key: &[u8]) -> bool {
+        self.filter.as_ref().is_none_or(|slots| slots.has_key(key))
     }
 }
 

@@ -11,7 +11,7 @@
 //!
 //! A reader counts its *progress* in bytes if it is a Redis replica, and otherwise in tick ids. A
 //! tick's id is the time of day in milliseconds, or the last id plus one if that is more. The other
-//! readers are Flotilla's own, such as the archiver, and have `None` as their `server`.
+//! readers are Flotilla's own, such as the archiver, and have `None` as their `commands`.
 //! `transfer.rs` drives the stream, and sends its bytes.
 //!
 //! # Invariants
@@ -23,7 +23,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use flotilla_kv::Server;
 use flotilla_kv::changes::{
     self, ArchiveState, FOREIGN_TICK, Indexes, KNOWN_TICK, Position, Reader, Report, Tick,
 };
@@ -34,6 +33,7 @@ use flotilla_shard::sharding::to_json;
 use flotilla_shard::{Gate, META, ShardId};
 
 use super::TransferIo;
+use super::format::CommandSet;
 use super::handshake::Ack;
 use super::merge::{Merge, ReaderStart};
 use super::output::{Output, Step};
@@ -59,8 +59,8 @@ pub(super) struct Stream {
     name: String,
     /// The word of the reader's start point, which tells this reader from others that had the name.
     mark: String,
-    /// The format of a Redis replica; `None` for Flotilla's own readers.
-    server: Option<Server>,
+    /// The commands of a Redis replica; `None` for Flotilla's own readers.
+    commands: Option<CommandSet>,
     merge: Merge,
     /// The progress of reading each backlog, that of the meta shard too.
     pagers: BTreeMap<ShardId, Pager>,
@@ -102,7 +102,12 @@ pub(super) struct BacklogReplaced;
 
 impl Stream {
     /// Continues at a reader's position, and sends only what follows `after`.
-    pub(super) fn new(name: &str, reader: Reader, server: Option<Server>, after: u64) -> Self {
+    pub(super) fn new(
+        name: &str,
+        reader: Reader,
+        commands: Option<CommandSet>,
+        after: u64,
+    ) -> Self {
         let Reader { mark, epoch, position, stored, spooled, .. } = reader;
         // The shards may have dropped the effects before an archiver's spooled position.
         let spooled = spooled.filter(|spooled| spooled.tick <= after);
@@ -115,12 +120,12 @@ impl Stream {
             merge: Merge::new(ReaderStart { mark: mark.clone(), epoch }, places.clone()),
             pagers: places.map(|(shard, place)| (shard, pager(place))).collect(),
             mark,
-            server,
+            commands,
             next: None,
             tick: start.tick,
             offset: start.offset,
             resume_after: after,
-            owes_proof: server.is_none(),
+            owes_proof: commands.is_none(),
             shows_settings: false,
             filter: None,
             unacknowledged: VecDeque::new(),
@@ -152,7 +157,8 @@ impl Stream {
         let Ack { progress, stored, last_change, spooled, archive, failure } = ack;
         self.failure = failure;
         let received = progress.max(spooled.unwrap_or(0));
-        let is_received = |position: &mut Position| progress_of(self.server, position) <= received;
+        let is_received =
+            |position: &mut Position| progress_of(self.commands, position) <= received;
         while let Some(position) = self.unacknowledged.pop_front_if(is_received) {
             self.spooled.truncate(POSITIONS_MAX - 1);
             self.spooled.push_back(position);
@@ -162,7 +168,7 @@ impl Stream {
         self.archive = archive;
 
         // Shards drop the effects before the acknowledged position, so only the reader moves it.
-        let is_passed = |position: &mut Position| progress_of(self.server, position) <= progress;
+        let is_passed = |position: &mut Position| progress_of(self.commands, position) <= progress;
         while let Some(position) = self.spooled.pop_front_if(is_passed) {
             let last_change = last_change.clone().or(self.acknowledged.last_change.take());
             self.acknowledged = Position { last_change, ..position };
@@ -184,12 +190,12 @@ impl Stream {
         for (shard, end) in &tick.ends {
             self.merge.admit(ShardId(*shard), *end);
         }
-        let mut out = Output::new(self.server);
+        let mut out = Output::new(self.commands);
         out.shows_settings = self.shows_settings;
         out.filter.clone_from(&self.filter);
         let has_advanced = self.merge.drain(&mut out);
         let places = self.merge.shard_positions(&tick.ends);
-        if self.server.is_none() {
+        if self.commands.is_none() {
             // A unit that waits for another shard comes with a later tick. A restore must know
             // that, so the tick also names each shard's first entry that is not sent whole.
             let passed: Indexes =
@@ -203,7 +209,7 @@ impl Stream {
         let step_bytes = out.bytes.len() as u64;
         // The bytes of this step that the reader has already. A Redis replica may have stopped
         // within a step, and the other readers resume only after a whole one.
-        let known_bytes = match self.server {
+        let known_bytes = match self.commands {
             Some(_) => self.resume_after.saturating_sub(self.offset).min(step_bytes),
             None if tick.id <= self.resume_after => step_bytes,
             None => 0,
@@ -290,7 +296,7 @@ impl Stream {
         self.is_dirty = false;
         let report = Report { spooled: self.spooled.back().cloned(), archive: self.archive };
         // A replica of an earlier feature level does not know reports.
-        let is_reported = self.server.is_none() && io.cx.has(Gate::CheckedArchives);
+        let is_reported = self.commands.is_none() && io.cx.has(Gate::CheckedArchives);
         let report = is_reported.then_some(&report);
         let ack = changes::acknowledge(
             &self.name,
@@ -320,8 +326,8 @@ impl Stream {
 }
 
 /// The number by which a reader acknowledges a position, and continues after it.
-pub(super) fn progress_of(server: Option<Server>, position: &Position) -> u64 {
-    if server.is_some() { position.offset } else { position.tick }
+pub(super) fn progress_of(commands: Option<CommandSet>, position: &Position) -> u64 {
+    if commands.is_some() { position.offset } else { position.tick }
 }
 
 #[cfg(test)]

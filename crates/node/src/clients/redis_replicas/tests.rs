@@ -1,10 +1,10 @@
 use std::collections::BTreeMap;
 
-use flotilla_kv::Server;
 use flotilla_kv::changes::{ShardPosition, numbers_item};
 use flotilla_kv::feed::{Tag, push_item};
 use flotilla_shard::{FEATURE_LEVEL, Gate, ShardId};
 
+use super::format::CommandSet;
 use super::merge::{Merge, ReaderStart};
 use super::output::Output;
 use crate::event::{ConnId, Event};
@@ -51,7 +51,7 @@ fn items(shard: u32, items: &str) -> Vec<u8> {
 
 /// Admits both shards up to an entry, and returns the stream that this releases.
 fn drained(merge: &mut Merge, end: u64) -> String {
-    let mut out = Output::new(Some(Server::Redis8));
+    let mut out = Output::new(Some(CommandSet::Redis74));
     (1..=2).for_each(|shard| _ = merge.admit(ShardId(shard), end));
     merge.drain(&mut out);
     words(&String::from_utf8_lossy(&out.bytes))
@@ -149,14 +149,10 @@ fn a_replica_gets_effects_and_no_replies() {
         ("INCRBYFLOAT k 1.5", "SET k 1.5"),
         ("RPUSH left a b c", "RPUSH left a b c"),
         ("LMPOP 1 left RIGHT COUNT 2", "rpop left 2"),
-        ("HSETEX h EX 100 FIELDS 1 f v", "MULTI DEL h HSET h f v EXEC"),
+        ("HSETEX h FIELDS 1 f v", "MULTI DEL h HSET h f v EXEC"),
         (
             "XREADGROUP GROUP g c NOACK STREAMS x >",
             "MULTI XGROUP CREATECONSUMER x g c XGROUP SETID x g 1-0 ENTRIESREAD 1 EXEC",
-        ),
-        (
-            "XNACK x g FAIL IDS 1 1 RETRYCOUNT 7 FORCE",
-            "XCLAIM x g released 0 1-0 TIME 0 RETRYCOUNT 7 FORCE JUSTID",
         ),
         ("XREADGROUP GROUP g c STREAMS x >", ""),
         ("XADD x MAXLEN 1 1-* f w", "XADD x MAXLEN 1 1-1 f w"),
@@ -171,7 +167,56 @@ fn a_replica_gets_effects_and_no_replies() {
     }
     host.ask("INFO replication");
     let info = host.take_answer();
-    assert!(info.contains(",port=6380,state=online,offset=0,") && info.contains("losses=2\r"));
+    assert!(info.contains(",port=6380,state=online,offset=0,") && info.contains("losses=0\r"));
+}
+
+/// Connects a replica of unknown version, and returns its first answer.
+fn sync(host: &mut Host, conn: ConnId, psync: &str) -> String {
+    host.ask_as(conn, "REPLCONF capa eof");
+    host.ask_as(conn, psync);
+    host.wait(200_000);
+    let answer = host.take_answer_of(conn);
+    host.ask_as(conn, "REPLCONF ACK 0");
+    answer
+}
+
+#[test]
+fn write_that_a_replica_may_not_know_ends_its_stream_until_it_has_loaded_a_newer_file() {
+    let id = "9999999999999-0";
+    for (write, undo, header, effect) in [
+        ("HPEXPIREAT h 9999999999999 FIELDS 1 f", "HSET h f v", "REDIS0012", "HPEXPIREAT h"),
+        (
+            &format!("XNACK x g FAIL IDS 1 {id} RETRYCOUNT 7 FORCE"),
+            &format!("XACK x g {id}"),
+            "REDIS0014",
+            &format!("XNACK x g FAIL IDS 1 {id} RETRYCOUNT 7 FORCE"),
+        ),
+        ("XADD y IDMP p m * f v", "DEL y", "REDIS0014", "XIDMPRECORD y p m"),
+        ("XADD y MAXLEN 9 ACKED IDMP p m * f v", "DEL y", "REDIS0014", "XIDMPRECORD y p m"),
+    ] {
+        let mut host = with_replica(&["HSET h f v", &format!("XADD x {id} f v")]);
+        host.ask("XGROUP CREATE x g 0");
+        host.wait(200_000);
+        host.take_answer_of(REPLICA);
+        host.ask(write);
+        host.wait(200_000);
+        assert_eq!(words(&host.take_answer_of(REPLICA)), "", "{write}");
+        assert_eq!(host.closed, [REPLICA], "{write}");
+        assert!(host.warnings.iter().any(|it| it.contains("needs a new copy")), "{write}");
+
+        // The file has the newer version even if no key needs that version any more.
+        host.ask(undo);
+        let answer = sync(&mut host, ConnId(3), "PSYNC ? -1");
+        assert!(answer.contains(header), "{write}: {answer}");
+        host.tell(Event::Closed { conn: ConnId(3) });
+        let replication_id = answer.split(' ').nth(1).expect("the answer has an id");
+        let answer = sync(&mut host, ConnId(4), &format!("PSYNC {replication_id} 1"));
+        assert!(answer.starts_with("+CONTINUE"), "{write}: {answer}");
+        host.ask(write);
+        host.wait(200_000);
+        let stream = words(&host.take_answer_of(ConnId(4)));
+        assert!(stream.contains(effect) && !stream.contains("XSETSTATE"), "{write}: {stream}");
+    }
 }
 
 #[test]
@@ -188,8 +233,11 @@ fn flotillas_importer_gets_releases_and_producers() {
     host.wait(200_000);
     assert_eq!(
         words(&host.take_answer_of(REPLICA)),
-        "XSETSTATE x RELEASED g 9999999999999-0 0 XIDMPRECORD x p m 9999999999999-0"
+        "XNACK x g FAIL IDS 1 9999999999999-0 RETRYCOUNT 0 FORCE XIDMPRECORD x p m 9999999999999-0"
     );
+    host.ask("XADD x MAXLEN 0 IDMP p trimmed * f v");
+    host.wait(200_000);
+    assert!(words(&host.take_answer_of(REPLICA)).contains("XSETSTATE x RECORD p trimmed"));
 }
 
 #[test]

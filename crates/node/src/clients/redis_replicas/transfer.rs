@@ -350,7 +350,8 @@ impl Transfer {
             (false, Some(_)) => self.announce_copy(),
         };
         client.push_lines(answer.as_bytes());
-        let mut stream = Stream::new(&self.name, reader, self.handshake.redis(), after);
+        let commands = self.handshake.continuing(&reader).redis();
+        let mut stream = Stream::new(&self.name, reader, commands, after);
         stream.filter = self.handshake.filter();
         client.push_lines(&stream.take_proof());
         self.effects = Effects::Backlogs(Some(Box::new(stream)));
@@ -453,7 +454,7 @@ impl Transfer {
                     step
                 }
                 Effects::Feeds(stream) => {
-                    Some(stream.step(self.handshake.server, metadata, io.now()))
+                    Some(stream.step(self.handshake.redis(), metadata, io.now()))
                 }
                 _ => None,
             };
@@ -467,6 +468,14 @@ impl Transfer {
                 self.phase = Phase::Lost(format!(
                     "a command {change}, so the replica needs a new copy; one plain port sends \
                      all keys, and such commands too"
+                ));
+                return;
+            }
+            if let Some(lost) = out.losses.iter().find(|it| it.loss.changes_data()) {
+                let version = io.needed_versions.note(&self.handshake, lost.loss);
+                self.phase = Phase::Lost(format!(
+                    "{lost}, so the replica needs a new copy of RDB version {version}, which an \
+                     older server refuses"
                 ));
                 return;
             }

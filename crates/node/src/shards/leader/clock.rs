@@ -475,7 +475,7 @@ mod tests {
         }
     }
 
-    /// How far the id that `XADD` gives a new stream is ahead of the wall clock, milliseconds.
+    /// The milliseconds by which the id that `XADD` gives a new stream is ahead of the wall clock.
     fn id_error_ms(host: &mut Host, key: &str) -> i64 {
         let reply = answer(host, &format!("XADD {key} * f v"));
         let ms = reply.split(['\n', '-']).nth(1).and_then(|ms| ms.parse::<i64>().ok());

@@ -80,7 +80,7 @@ struct Staged {
     /// The number of the first write in the origin's queue.
     first_seq: u64,
     /// A refusal of this batch tells the origin that the writes from this number on are in no log.
-    /// That is `first_seq`, unless the pop of a woken client has overtaken the batch.
+    /// The number is `first_seq`, unless the pop of a woken client has overtaken the batch.
     unlogged_from: u64,
     commands: usize,
     bytes: StagedBytes,
