@@ -89,7 +89,6 @@ fn is_current_limit(item: &str) -> bool {
 
 /// Converts a constant with its comment to a row of the table.
 fn row(item: &str) -> String {
-    let item = item.replace("#[doc(hidden)]\n", "");
     let (comment, constant) = item.trim_end().rsplit_once('\n').expect("a comment, a constant");
     let text = comment.replace("\n///\n///", "\n").replace("\n///", "").replace("/// ", "");
     let (subject, reason) = text.split_once(".\n ").expect("a limit's comment has two paragraphs");

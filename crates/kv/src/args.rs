@@ -268,7 +268,6 @@ impl ArgsBuf {
 
     /// A command of the arguments at these ascending ranges of `bytes`, in the same allocation.
     /// Panics unless four bytes precede each argument, and four more the first one.
-    #[doc(hidden)]
     pub fn in_place(
         mut bytes: Vec<u8>,
         ranges: impl ExactSizeIterator<Item = Range<usize>>,
@@ -299,7 +298,6 @@ impl ArgsBuf {
 
     /// Turns off the command's keyspace events, because its sender publishes others instead. Needs
     /// feature level 2.
-    #[doc(hidden)]
     pub fn set_quiet(&mut self) {
         self.set_bits(QUIET, QUIET);
     }

@@ -37,10 +37,8 @@ mod compat_page;
 mod describe;
 mod effect;
 mod events;
-#[doc(hidden)]
 mod flags;
 mod keys;
-#[doc(hidden)]
 mod local;
 mod missing_search;
 mod passwords;
@@ -50,11 +48,9 @@ mod route;
 mod shipping;
 mod split;
 mod stream_reads;
-#[doc(hidden)]
 pub mod syntax;
 mod table;
 
-pub use crate::compat::Reach;
 pub use crate::parse::until_nul;
 pub use access::{ChannelUse, KeyUse};
 pub use blocking::{
@@ -66,22 +62,17 @@ pub use describe::{by_full_name, command_reply, help_reply};
 pub(crate) use effect::Effect;
 pub(crate) use events::{Event, Events};
 pub(crate) use flags::KeyFlag;
-#[doc(hidden)]
 pub use flags::{Category, Family, Flag};
 pub use keys::KeysError;
-#[doc(hidden)]
 pub use local::{
     AclVerb, ClientVerb, ClusterVerb, CommandVerb, ConfigVerb, DebugVerb, FlotillaVerb,
     LatencyVerb, Local, MemoryVerb, PubSubVerb, ScriptVerb, SlowLogVerb,
 };
-#[doc(hidden)]
 pub use missing_search::missing_search_error;
-#[doc(hidden)]
 pub use passwords::Passwords;
 pub use readiness::{Readiness, awaited_keys};
 pub use resolve::{Rejected, resolve};
 pub use route::SubscriptionKind;
-#[doc(hidden)]
 pub use route::{CursorVerb, IndexChange, ReplicaVerb, Role, Route, ScriptSource};
 pub(crate) use shipping::{Shipping, id_position};
 pub use split::{Part, split, split_by, split_read};
@@ -117,15 +108,12 @@ pub struct Spec {
     /// Number of arguments with the name; `-n` means at least `n`.
     pub arity: i32,
     /// The command's path from the client's node to its reply.
-    #[doc(hidden)]
     pub route: Route,
     /// The command's special treatment, if a shard executes the command.
-    #[doc(hidden)]
     pub role: Role,
     /// The arguments that logs must not show.
     pub(crate) passwords: Passwords,
     /// The command's family.
-    #[doc(hidden)]
     pub family: Family,
     /// The command's flags, in the order in which Redis lists them.
     pub(crate) flag_list: &'static [Flag],
@@ -144,7 +132,6 @@ pub struct Spec {
     /// Computes the flags of the first key, if they depend on the arguments.
     pub(crate) key_flags_by_options: Option<KeyFlagsFn>,
     /// The command's ACL categories.
-    #[doc(hidden)]
     pub categories: &'static [Category],
     /// Hints for cluster clients, such as `request_policy:multi_shard`.
     pub tips: &'static [&'static str],
@@ -196,18 +183,6 @@ pub struct Spec {
     pub(crate) argument_error: Option<ArgumentErrorFn>,
     /// The function that executes the command on a replica.
     pub(crate) run: Run,
-    /// Redis's flags, such as `write`, `denyoom` and `fast`.
-    pub flags: &'static [&'static str],
-    /// The command's access to its keys, as flags of Redis's key specifications, such as `RW`.
-    pub key_flags: &'static [&'static str],
-    /// The flags of the keys after the first, if the command accesses them differently.
-    pub other_key_flags: &'static [&'static str],
-    /// Redis's ACL categories, such as `@write`.
-    pub acl_categories: &'static [&'static str],
-    /// The command's routing: the node or the shards that execute the command.
-    pub reach: Reach,
-    /// Redis's command group, such as `string`, `sorted-set` or `server`.
-    pub group: &'static str,
 }
 
 /// The quantity to which the work of a command is at most proportional (P15).
@@ -312,7 +287,6 @@ impl Spec {
     }
 
     /// Whether the command may add an element that a worker takes from a collection.
-    #[doc(hidden)]
     #[inline]
     pub fn may_feed_queue(&self) -> bool {
         matches!(self.family, Family::List | Family::Set | Family::SortedSet | Family::Stream)
@@ -321,7 +295,6 @@ impl Spec {
 
     /// Whether the command may take or show an element that a worker is about to take. Plain pushes
     /// can't, nor can writes such as `XACK`, which only concern the entries that a worker has.
-    #[doc(hidden)]
     pub fn may_see_queue(&self) -> bool {
         let is_bookkeeping =
             self.family == Family::Stream && self.is_write() && matches!(self.events, Events::None);
@@ -329,7 +302,6 @@ impl Spec {
     }
 
     /// Whether the command counts as a use of keys. As in Redis, a look from outside does not.
-    #[doc(hidden)]
     pub fn uses_keys(&self) -> bool {
         let looks =
             matches!(self.role, Role::Inspect | Role::Object | Role::Frequency | Role::IdleTime);
@@ -337,26 +309,22 @@ impl Spec {
     }
 
     /// Whether the command is a subcommand of `FLOTILLA`, which Redis lacks.
-    #[doc(hidden)]
     pub fn is_own(&self) -> bool {
         self.name.starts_with("flotilla|")
     }
 
     /// Whether only nodes have a use for the command. Its row says so in its `difference`.
-    #[doc(hidden)]
     pub fn is_between_nodes(&self) -> bool {
         self.is_own() && self.difference.contains("Nodes ask")
     }
 
     /// Whether the command has this flag.
-    #[doc(hidden)]
     #[inline]
     pub fn has(&self, flag: Flag) -> bool {
         self.flag_list.contains(&flag)
     }
 
     /// The container of a subcommand: `client` for `client|id`.
-    #[doc(hidden)]
     pub fn container(&self) -> Option<&'static Spec> {
         find(self.name.split_once('|')?.0.as_bytes())
     }
@@ -418,7 +386,6 @@ impl Spec {
 /// The table entry of a request, or of its subcommand. Checks nothing else, and also finds the
 /// internal commands that only nodes send.
 #[inline]
-#[doc(hidden)]
 pub fn entry_of(args: Args<'_>) -> Option<&'static Spec> {
     let spec = args.name().and_then(find)?;
     if spec.subcommands.is_empty() { Some(spec) } else { subcommand_of(spec, args) }

@@ -57,7 +57,6 @@ const CHECK_AT: usize = 11;
 const COUNT_AT: usize = 27;
 /// Offset of the first batch in an entry. A batch with this much spare capacity can become an entry
 /// within its buffer.
-#[doc(hidden)]
 pub const LONE_BATCH_AT: usize = COUNT_AT + 2 * size_of::<u32>();
 /// Offset of the number of pending positions in a batch: after the origin (22 bytes), the epoch,
 /// the acked position and the low-water mark.
@@ -274,7 +273,6 @@ impl<'a> Chunk<'a> {
 
     /// Encodes the first `count` commands as one batch, and the others as the next one of the same
     /// epoch. Panics if that parts two joined commands.
-    #[doc(hidden)]
     pub fn split_at(&self, count: usize) -> [Vec<u8>; 2] {
         let head = self.head();
         let mut first = ChunkWriter::begin(&head);
@@ -302,7 +300,6 @@ impl<'a> Chunk<'a> {
 ///
 /// The byte of an entry has the binary logarithm of the bytes in bits 0 to 5, a one in bit 6, and
 /// `is_full` in bit 7.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
     /// The bytes by which a batch may grow the table beyond its own payload. An entry rounds them
@@ -372,7 +369,6 @@ impl EntryWriter {
     }
 
     /// Limits the growth that each batch may cause. Only entries from level 5 on may have a limit.
-    #[doc(hidden)]
     pub fn set_room(&mut self, room: Room) {
         self.bytes[ROOM_AT] = room.encode();
     }
@@ -386,7 +382,6 @@ impl EntryWriter {
 
     /// Returns the payload with this one batch, in the batch's own buffer: each fresh page of a
     /// long copy would cost a fault. Panics if the entry has a batch already.
-    #[doc(hidden)]
     pub fn finish_around(mut self, mut chunk: Vec<u8>) -> Vec<u8> {
         assert!(self.is_empty(), "the batch is the only one of its entry");
         self.bytes.extend_from_slice(&length(chunk.len()).to_le_bytes());

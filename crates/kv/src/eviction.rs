@@ -124,7 +124,6 @@ pub fn is_eviction(entry: &[u8]) -> bool {
 }
 
 /// The [hashes](Machine::key_hash) of the keys that an eviction entry may remove.
-#[doc(hidden)]
 pub fn evicted_hashes(entry: &[u8]) -> impl Iterator<Item = u64> {
     let victims = entry.get(HEADER_BYTES..).unwrap_or_default().chunks(VICTIM_BYTES);
     victims.filter_map(read_victim).map(|victim| victim.key.1)
@@ -140,7 +139,6 @@ fn read_victim(bytes: &[u8]) -> Option<Victim> {
 
 impl CacheSettings {
     /// Whether eviction ranks the keys of a database by their uses.
-    #[doc(hidden)]
     pub fn counts_uses_in(&self, database: u8) -> bool {
         matches!(self.policy.0, Some((_, Order::Frequency | Order::Recency)))
             || self.budgets.contains_key(&database)
@@ -185,20 +183,17 @@ impl Machine {
     }
 
     /// The hash by which all replicas of this shard know a key.
-    #[doc(hidden)]
     pub fn key_hash(&self, key: &[u8]) -> u64 {
         self.state.keyspace.hasher().hash(key)
     }
 
     /// Whether a key exists, by the applied clock.
-    #[doc(hidden)]
     pub fn contains_key(&self, database: u8, key: &[u8]) -> bool {
         let keyspace = &self.state.keyspace;
         keyspace.find(keyspace.table(slot_of(key), database), key, self.clock_ms()).is_some()
     }
 
     /// Records that another replica has read the keys with these hashes, if uses are recorded.
-    #[doc(hidden)]
     pub fn note_uses(&self, database: u8, hashes: &[u64]) {
         self.state.keyspace.note_uses(database, hashes);
     }

@@ -25,20 +25,15 @@
 //!   passes that time in the `Scope`.
 //! - While an import has paused expiry, writes still find expired keys (`write_observed`).
 
-#[doc(hidden)]
 pub mod compound;
-#[doc(hidden)]
 pub mod home_call;
-#[doc(hidden)]
 pub mod lending;
 pub(crate) mod number;
 pub(crate) mod options;
 pub(crate) mod pages;
 pub(crate) mod random;
-#[doc(hidden)]
 pub mod read_batch;
 pub(crate) mod timeout;
-#[doc(hidden)]
 pub mod transaction_commands;
 
 mod call;
@@ -48,16 +43,12 @@ mod failure;
 mod ownership;
 mod work;
 
-#[doc(hidden)]
 pub use crate::commands::generic::sort::may_leave_slot;
 pub use crate::commands::generic::whole::cursor;
 pub use crate::commands::stream::with_trimming_block;
 pub use crate::commands::string::range::padding;
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::compat::commands::{read, write};
 pub use crate::limits::{MAX_REPLY_BYTES, MAX_VALUE_BYTES};
 pub use crate::parse::Glob;
-#[doc(hidden)]
 pub use work::{WORK_PER_BYTE, charge, charged, reply_too_long, take_work, with_reply_limit};
 pub(crate) use work::{full_reply_max, json_bytes_max, value_max};
 
@@ -74,7 +65,6 @@ pub(crate) use failure::Failure;
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
 use ownership::WritableKeys;
-#[doc(hidden)]
 pub use work::ELEMENT_BYTES;
 pub(crate) use work::{
     BYTES_PER_ELEMENT, check_geo_work, check_lowered_limit, check_scan, check_work,
@@ -86,7 +76,6 @@ pub const REPLY_TOO_LONG: &[u8] =
     b"-ERR the reply would be longer than 64 MiB: ask for fewer keys at once\r\n";
 
 /// The text of the error for a command that needs memory at the memory limit.
-#[doc(hidden)]
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 /// A function that answers without changing anything.
@@ -99,6 +88,11 @@ impl ShardState {
     /// Executes a command from the log and appends its reply to `out`.
     pub fn write(&mut self, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
         self.write_hashed(scope, args, None, out);
+    }
+
+    /// Executes a read at its read index and appends its reply to `out`; a write is refused.
+    pub fn read(&self, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
+        self.view().read(scope, args, out);
     }
 
     /// Executes a command like `write`, with the hash of the first argument if that hash is known.

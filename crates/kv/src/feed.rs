@@ -38,7 +38,6 @@ use crate::values::serialize::{Loss, Server};
 pub const LEASE_MS: u64 = 30_000;
 
 /// The start of the id of a feed for `SAVE` or `BGSAVE`. All other ids are hexadecimal.
-#[doc(hidden)]
 pub const SAVE_ID_PREFIX: &str = "save";
 
 /// The servers by their numbers in a request.

@@ -16,7 +16,6 @@ pub(crate) const IMPORTER: &[u8] = b"importer";
 pub(crate) const PAUSED: &[u8] = b"paused";
 
 /// The key in database 0 in which the importer stores its progress.
-#[doc(hidden)]
 pub const MARKER: &[u8] = b"{flotilla.import}";
 
 /// The error for the writes of all other clients.
@@ -25,7 +24,6 @@ pub const READ_ONLY: &str = "READONLY You can't write against a read only replic
 
 impl Metadata {
     /// The token of the importer for which writes are reserved, or 0.
-    #[doc(hidden)]
     pub fn importer(&self) -> u64 {
         self.setting(IMPORTER).and_then(number_in).unwrap_or(0)
     }

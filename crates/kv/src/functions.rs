@@ -78,7 +78,6 @@ impl Functions {
     }
 
     /// The number of functions.
-    #[doc(hidden)]
     pub fn count(&self) -> usize {
         self.by_name.len()
     }
@@ -102,7 +101,6 @@ pub fn loaded_script<'a>(metadata: &'a Metadata, name: &str) -> Option<&'a [u8]>
 }
 
 /// Like [`loaded_script`]. Returns a shared buffer, and the offset of the text at its end.
-#[doc(hidden)]
 pub fn shared_script<'a>(metadata: &'a Metadata, name: &[u8]) -> Option<(&'a Arc<[u8]>, usize)> {
     // This record lies among the scripts, but is none.
     if name == FLUSHED {
@@ -121,7 +119,6 @@ pub fn script_flushes(metadata: &Metadata) -> u64 {
 }
 
 /// The metadata that a command of the meta shard would leave at this feature level.
-#[doc(hidden)]
 pub fn metadata_after(metadata: Metadata, args: Args<'_>, level: u8) -> Metadata {
     let mut state = ShardState::new(0);
     state.set_level(level);
@@ -131,26 +128,17 @@ pub fn metadata_after(metadata: Metadata, args: Args<'_>, level: u8) -> Metadata
     *state.metadata.take().unwrap_or_default()
 }
 
-/// The released name of [`metadata_after`].
-#[deprecated = "use `metadata_after`"]
-pub fn documents_after(metadata: Metadata, args: Args<'_>, level: u8) -> Metadata {
-    metadata_after(metadata, args, level)
-}
-
 /// The code of all libraries.
-#[doc(hidden)]
 pub fn library_codes(metadata: &Metadata) -> impl Iterator<Item = &[u8]> {
     libraries(metadata).map(|(_, (_, _, code))| code)
 }
 
 /// The name of each library, and the SHA-1 of its code.
-#[doc(hidden)]
 pub fn library_hashes(metadata: &Metadata) -> impl Iterator<Item = (String, [u8; 20])> {
     libraries(metadata).map(|(name, (sha1, ..))| (name, sha1))
 }
 
 /// The code of the libraries in a payload of `FUNCTION DUMP`, if this feature level reads it.
-#[doc(hidden)]
 pub fn libraries_in_dump(payload: &[u8], level: u8) -> Option<Vec<Vec<u8>>> {
     read_functions(payload, level).ok()
 }

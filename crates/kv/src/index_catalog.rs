@@ -158,20 +158,17 @@ impl NamedIndex {
 
 impl Metadata {
     /// The number of changes to indexes and aliases so far.
-    #[doc(hidden)]
     pub fn indexes_version(&self) -> u64 {
         self.version_of(Kind::INDEXES)
     }
 
     /// All records of indexes, encoded as for [`Metadata::replace`]; `None` without an index.
-    #[doc(hidden)]
     pub fn encoded_indexes(&self) -> Option<Vec<u8>> {
         self.indexes().next()?;
         Some(ArgsBuf::from_slices(&self.words_of(Kind::INDEXES)).as_args().bytes().to_vec())
     }
 
     /// The name and the stored bytes of each index.
-    #[doc(hidden)]
     pub fn indexes(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.tagged(INDEX)
     }

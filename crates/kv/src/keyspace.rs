@@ -56,22 +56,18 @@ mod usage;
 mod victims;
 mod watches;
 
-use std::any::Any;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use flotilla_shard::{SLOTS, Slot};
 
-#[doc(hidden)]
 pub use self::changed_keys::{ChangeKind, ChangedKey, ChangedKeys, Writer};
 pub(crate) use self::databases::DatabaseSet;
 pub use self::digest::ItemDigest;
 pub use self::prefetch::LOOKED_AT;
 pub(crate) use self::scan::KeyPage;
 pub use self::scan::{COUNT_MAX, ScanPosition, cursor_at, cursor_slot};
-#[doc(hidden)]
 pub use relocation::Relocation;
 
 pub(crate) use self::dirty_keys::{BuildCursor, DirtyKeys};
@@ -149,12 +145,7 @@ pub struct Keyspace {
     /// Milliseconds by which the shard's clock is ahead of the wall clock (P9). Expiries are stored
     /// in the shard's time.
     pub(crate) ahead_ms: u64,
-    /// Only for a keyspace outside a machine: the state that commands keep between calls.
-    pub(crate) attachment: Option<Box<dyn Attachment>>,
 }
-
-/// A value of a higher layer that a keyspace carries and never reads.
-pub(crate) trait Attachment: Any + Debug + Send + Sync + UnwindSafe + RefUnwindSafe {}
 
 /// A statistic that reads update through a shared reference. Threads that share a keyspace may lose
 /// each other's updates, which saves a locked instruction per read.
@@ -266,7 +257,6 @@ impl Keyspace {
             all_changed_at: 0,
             all_replies_changed_at: 0,
             ahead_ms: 0,
-            attachment: None,
         }
     }
 

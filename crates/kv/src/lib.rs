@@ -52,39 +52,26 @@
 //!   1,000 keys, and a slot with more keys has several.
 
 pub mod args;
-#[doc(hidden)]
 pub mod cache_settings;
-#[doc(hidden)]
 pub mod changes;
 pub mod cluster;
 pub mod command;
 pub mod entry;
-#[doc(hidden)]
 pub mod eviction;
-#[doc(hidden)]
 pub mod exclusive;
 pub mod execute;
-#[doc(hidden)]
 pub mod feed;
-#[doc(hidden)]
 pub mod following;
 pub mod functions;
-#[doc(hidden)]
 pub mod index_catalog;
-#[doc(hidden)]
 pub mod indexes;
-#[doc(hidden)]
 pub mod internal;
 pub mod keyspace;
-#[doc(hidden)]
 pub mod limits;
 pub mod machine;
 pub mod metadata;
-#[doc(hidden)]
 pub mod moves;
-#[doc(hidden)]
 pub mod permissions;
-#[doc(hidden)]
 pub mod rare;
 pub mod scope;
 pub mod scripts;
@@ -92,7 +79,6 @@ pub mod session;
 pub mod snapshot;
 
 mod commands;
-mod compat;
 mod hashing;
 mod level;
 mod parse;
@@ -109,36 +95,16 @@ pub use entry::{
     Chunk, ChunkCommand, ChunkHead, ChunkWriter, EntryView, EntryWriter, Origin, WHOLE_SHARD,
 };
 pub use flotilla_shard::Slot;
-#[doc(hidden)]
 pub use keyspace::Relocation;
 pub use keyspace::{AwaitedChanges, AwaitedKey, Found, ItemDigest, KeyEvent, Keyspace};
 pub use machine::{Answer, Answers, Diverged, Expiring, LOOKED_AT, Machine, Outcome, ReadOutcome};
 pub use metadata::{Metadata, MetadataChange, MetadataKind, change_metadata};
-#[doc(hidden)]
 pub use prefix_set::PrefixSet;
-#[doc(hidden)]
 pub use replay::Replay;
 pub use scope::{Scope, SlotSet};
 pub use snapshot::{Audit, Audited, KeySums, Part, Restorer, SnapshotItem, SnapshotKey, Walked};
-#[doc(hidden)]
 pub use state::ShardState;
-#[doc(hidden)]
 pub use transactions::WatchCheck;
 pub use transactions::{OpenTransaction, TransactionId, TransactionRole};
-#[doc(hidden)]
 pub use values::serialize::{Loss, Server};
-#[doc(hidden)]
 pub use values::{VALUE_KINDS, encode::Encoder, stream::StreamStateEffect};
-
-// The released names of the same items. A re-export can't be deprecated.
-pub use metadata::{
-    Metadata as Documents, MetadataChange as DocumentChange, MetadataKind as DocumentKind,
-    change_metadata as change_documents,
-};
-
-/// The released name of [`metadata`], with the released names of its items.
-#[deprecated = "use `metadata`"]
-pub mod documents {
-    pub use super::{DocumentChange, DocumentKind, Documents, change_documents};
-    pub use crate::metadata::*;
-}

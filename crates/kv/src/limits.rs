@@ -136,14 +136,12 @@ pub const WATCH_LIFETIME_MS: u64 = 60 * 60 * 1_000;
 ///
 /// The script fails and changes nothing. An empty loop takes 40 s to get there: four to a hundred
 /// times the work after which Redis calls a script busy.
-#[doc(hidden)]
 pub const LONG_INSTRUCTIONS_MAX: u64 = 10_000_000_000;
 
 /// Lua instructions of a script before it can be killed.
 ///
 /// The leader alone starts the script again, and all replicas repeat a script that ends there. An
 /// empty loop takes 0.4 s to get here. A lower `busy-reply-threshold` lowers this limit.
-#[doc(hidden)]
 pub const UNTRIED_INSTRUCTIONS_MAX: u64 = 100_000_000;
 
 /// Lua instructions of `FUNCTION LOAD`.
@@ -158,7 +156,6 @@ pub const INSTRUCTIONS_MAX: u64 = 20_000_000;
 ///
 /// The script starts again on the job thread. The limit takes 4 ms in an empty loop, and up to 100
 /// ms in a script that makes many strings.
-#[doc(hidden)]
 pub const SHORT_INSTRUCTIONS_MAX: u64 = 1_000_000;
 
 /// Size of a value that travels to another shard in any case.

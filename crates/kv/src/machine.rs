@@ -75,11 +75,9 @@ use crate::state::ShardState;
 pub use crate::keyspace::LOOKED_AT;
 pub use answers::{Answer, Answers, Outcome};
 pub use expiring::Expiring;
-#[doc(hidden)]
 pub use history::{Commit, Participation, Prepare, TransactionHistory};
 pub use reads::ReadOutcome;
 pub use state_hash::{CHECKPOINT_INTERVAL, Diverged};
-#[doc(hidden)]
 pub use trial::{LongScript, TrialVerdict};
 
 /// Maximum number of expired keys that one entry purges, plus two per command of the entry.
@@ -271,7 +269,6 @@ impl Machine {
 
     /// Returns and resets the work of scripts and of the elements that this thread has examined, in
     /// bytes of payload that take as long. [`Machine::take_padded`] then has only copied bytes.
-    #[doc(hidden)]
     #[inline]
     pub fn take_computed(&mut self) -> usize {
         // The flag makes `is_heavy` estimate all further entries.
@@ -318,7 +315,6 @@ impl Machine {
     }
 
     /// Number of changes to keys that this replica has applied. Not replicated state.
-    #[doc(hidden)]
     pub fn key_changes(&self) -> u64 {
         self.state.keyspace.changes
     }
@@ -347,21 +343,18 @@ impl Machine {
     }
 
     /// Each database that has keys, with its numbers of keys and of expiring keys in some slots.
-    #[doc(hidden)]
     pub fn key_counts_in(&self, slots: &SlotSet) -> Vec<(u8, (u64, u64))> {
         let keyspace = &self.state.keyspace;
         keyspace.used_databases().map(|it| (it, keyspace.len_in(it, slots))).collect()
     }
 
     /// Appends the reply of `CLUSTER GETKEYSINSLOT`.
-    #[doc(hidden)]
     pub fn list_slot_keys(&self, slot: Slot, count: usize, out: &mut Vec<u8>) {
         crate::level::set_level(self.state.context.level);
         whole::keys_in_slot(&self.state.keyspace, (slot, count), self.clock_ms, out);
     }
 
     /// The value of an importer's [`MARKER`], if this shard has that key.
-    #[doc(hidden)]
     pub fn import_marker(&self) -> Option<&[u8]> {
         Some(self.state.keyspace.get(slot_of(MARKER), MARKER, self.clock_ms)?.value)
     }
@@ -375,12 +368,6 @@ impl Machine {
     /// shard's and has ever had any. A data shard has only the record that pauses expiry.
     pub fn metadata(&self) -> Option<&Metadata> {
         self.state.metadata.as_deref()
-    }
-
-    /// The released name of [`Self::metadata`].
-    #[deprecated = "use `metadata`"]
-    pub fn documents(&self) -> Option<&Metadata> {
-        self.metadata()
     }
 
     /// Whether the slot is this shard's.

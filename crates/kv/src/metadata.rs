@@ -173,7 +173,6 @@ impl Metadata {
     }
 
     /// The number of changes to all kinds.
-    #[doc(hidden)]
     pub fn total_version(&self) -> u64 {
         self.kinds.values().map(|store| store.version).sum()
     }
@@ -188,7 +187,6 @@ impl Metadata {
     }
 
     /// The shared buffer that ends with a record's bytes.
-    #[doc(hidden)]
     pub fn buffer(&self, kind: MetadataKind, name: &[u8]) -> Option<&Arc<[u8]>> {
         self.kinds.get(&kind.into())?.records.get(name)
     }
@@ -200,7 +198,6 @@ impl Metadata {
 
     /// The names of the records that were set or deleted after a version, some perhaps twice.
     /// `None` if this replica does not remember all those changes.
-    #[doc(hidden)]
     pub fn changed_since(
         &self,
         kind: MetadataKind,
@@ -277,7 +274,6 @@ impl Metadata {
     }
 
     /// Replaces all records of a kind with those of an item of the stream of changes.
-    #[doc(hidden)]
     pub fn replace(&mut self, item: Args<'_>) -> Result<(), String> {
         let position = KINDS.iter().position(|(name, _)| item.name() == Some(name.as_bytes()));
         let kind = Kind(position.ok_or("unknown kind of documents")? as u8 + 1);

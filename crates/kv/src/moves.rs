@@ -142,7 +142,6 @@ pub(crate) fn from_word(word: &[u8]) -> Option<[u64; 4]> {
 
 impl Metadata {
     /// The version of the settings, and the encoded [`Sharding`] if there is one.
-    #[doc(hidden)]
     #[must_use]
     pub fn sharding(&self) -> (u64, Option<&[u8]>) {
         (self.version_of(Kind::SETTINGS), self.setting(SHARDING))

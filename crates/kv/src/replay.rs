@@ -88,7 +88,6 @@ impl Replay {
 
 impl Machine {
     /// Like [`Replay::write_to`], for a comparison of the table with a replay of its effects.
-    #[doc(hidden)]
     pub fn write_to(&self, file: &mut Writer<impl Write>) -> io::Result<()> {
         write_state(&self.state, &|at_ms| at_ms.saturating_sub(self.ahead_ms()).max(1), file)
     }

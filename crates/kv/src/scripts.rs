@@ -31,8 +31,6 @@ mod notes;
 mod run;
 mod setting;
 
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::compat::scripts::{ScriptContext, run_script};
 pub use crate::limits::{
     INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX, UNTRIED_INSTRUCTIONS_MAX,
 };
@@ -48,7 +46,6 @@ pub use node_commands::{is_question, receivers_question};
 pub use notes::ScriptNotes;
 pub(crate) use run::{ELEMENT_WORK, TOO_MANY_PATTERN_KEYS, key_in_other_database_at};
 pub use run::{ScriptAccess, ScriptRun, Stop, key_in_other_database, with_engine};
-#[doc(hidden)]
 pub use run::{ScriptHost, all_pattern_keys, pattern_keys, run_script_with};
 pub use setting::{Named, ScriptSetting, Subscription, SubscriptionKind};
 pub(crate) use setting::{is_long, is_suspended, level_of_call};

@@ -78,7 +78,6 @@ mod restore;
 mod trees;
 
 pub use audit::{Audit, Audited, KeySums};
-#[doc(hidden)]
 pub use effects::EffectFilter;
 pub use item::SnapshotItem;
 pub use misplaced::MisplacedKeys;

@@ -7,29 +7,27 @@
 //! `UPDATE_SCRIPTS=1` writes the replies that were given. Those of scripts without `now` are what
 //! Redis 7.0 answers, byte for byte, unless the script's first line says otherwise.
 
-#![expect(deprecated, reason = "runs commands on a bare keyspace")]
-
 mod lines;
 
-use flotilla_kv::command::{self, Combine, Flag, Merge, Part, PartReply, Reach, Spec};
-use flotilla_kv::{Args, ArgsBuf, Keyspace, Scope, ShardState, Slot, SlotSet, execute};
+use flotilla_kv::command::{self, Combine, Flag, Merge, Part, PartReply, Route, Spec};
+use flotilla_kv::{Args, ArgsBuf, Scope, ShardState, Slot, SlotSet, execute};
 use flotilla_shard::{SLOTS, slot_of};
 use lines::request;
 use std::path::Path;
 
 /// A shard of all slots, and its clock.
 struct Shard {
-    keyspace: Keyspace,
+    state: ShardState,
     owned: SlotSet,
     now_ms: u64,
-    /// The state that replaces the bare keyspace in a script with a feature level.
-    state: Option<ShardState>,
+    /// Whether reads go through the log too, as they do in a script with a feature level.
+    logs_reads: bool,
 }
 
 impl Shard {
     fn new() -> Self {
         let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
-        Self { keyspace: Keyspace::new(7), owned, now_ms: 1_000_000, state: None }
+        Self { state: ShardState::new(7), owned, now_ms: 1_000_000, logs_reads: false }
     }
 
     /// The reply of a whole request, answered as a node answers it.
@@ -79,12 +77,10 @@ impl Shard {
     fn execute(&mut self, spec: &Spec, slot: Option<Slot>, args: Args<'_>, out: &mut Vec<u8>) {
         let scope =
             Scope { slot, now_ms: self.now_ms, ttl_clock_ms: self.now_ms, owned: &self.owned };
-        if let Some(state) = &mut self.state {
-            state.write(&scope, args, out);
-        } else if spec.is_write() {
-            execute::write(&mut self.keyspace, &scope, args, out);
+        if spec.is_write() || self.logs_reads {
+            self.state.write(&scope, args, out);
         } else {
-            execute::read(&self.keyspace, &scope, args, out);
+            self.state.read(&scope, args, out);
         }
     }
 }
@@ -116,7 +112,9 @@ fn replayed(script: &str) -> String {
             shard.now_ms = now_ms.parse().expect("now and milliseconds");
             given.push(line.to_owned());
         } else if let Some(level) = line.strip_prefix("level ") {
-            shard.state.insert(ShardState::new(7)).set_level(level.parse().expect("a level"));
+            shard.state = ShardState::new(7);
+            shard.state.set_level(level.parse().expect("a level"));
+            shard.logs_reads = true;
             given.push(line.to_owned());
         } else if line.is_empty() || line.starts_with('#') {
             given.push(line.to_owned());
@@ -201,11 +199,11 @@ fn find_finds_every_command_in_any_case_and_nothing_else() {
 }
 
 #[test]
-fn flags_reach_and_keys_agree() {
+fn flags_route_and_keys_agree() {
     for spec in command::all() {
         let is_script = spec.name.starts_with("eval") || spec.name.starts_with("fcall");
         // The node asks the shards of these keys, in words of its own.
-        let goes_to_one_shard = matches!(spec.reach, Reach::Read | Reach::Write);
+        let goes_to_one_shard = matches!(spec.route, Route::Keyed | Route::Meta);
         let is_shared = ["function|", "script|", "flotilla|versions", "ft."]
             .map(|it| spec.name.starts_with(it));
         assert_eq!(
@@ -217,10 +215,10 @@ fn flags_reach_and_keys_agree() {
         let keyed = (goes_to_one_shard && !spec.is_of_meta()) || spec.name == "watch" || is_script;
         assert_eq!(spec.has_keys(), keyed, "{}", spec.name);
         assert_eq!(spec.has(Flag::Write), spec.is_write(), "{}", spec.name);
-        let reads = matches!(spec.reach, Reach::Read | Reach::EveryShardRead(_) | Reach::Scan)
-            && !spec.is_of_meta();
+        let reads = matches!(spec.route, Route::Keyed | Route::EveryShard(_) | Route::Scan)
+            && !spec.is_write();
         // A script or a search reads no key by itself, and LOLWUT reads nothing.
-        let is_search = matches!(spec.route, command::Route::Search(_) | command::Route::Cursor(_));
+        let is_search = matches!(spec.route, Route::Search(_) | Route::Cursor(_));
         let is_free = is_script || is_search || spec.name == "lolwut";
         assert!(is_free || spec.has(Flag::ReadOnly) == reads, "{}", spec.name);
         if spec.combine.is_some() {
@@ -229,12 +227,12 @@ fn flags_reach_and_keys_agree() {
         // Newer commands of several keys need them in one shard.
         let has_several = spec.last_key != spec.first_key;
         assert_eq!(spec.combine.is_some(), has_several && spec.level == 0, "{}", spec.name);
-        assert!(!spec.summary.is_empty() && !spec.group.is_empty(), "{}", spec.name);
+        assert!(!spec.summary.is_empty(), "{}", spec.name);
         for sub in spec.subcommands {
             assert_eq!(sub.name, format!("{}|{}", spec.name, sub.verb()));
             assert!(!sub.is_of_node() || !sub.has_keys(), "{}", sub.name);
             assert!(!sub.summary.is_empty(), "{}", sub.name);
-            assert_eq!(sub.group, spec.group, "{}", sub.name);
+            assert_eq!(sub.family, spec.family, "{}", sub.name);
         }
         assert_eq!(
             spec.subcommands.is_empty(),
@@ -380,9 +378,9 @@ fn a_failed_command_leaves_what_was_there_before_it() {
         Scope { slot: Some(slot_of(b"k")), now_ms: 5, ttl_clock_ms: 5, owned: &shard.owned };
     let mut out = b"earlier".to_vec();
     let args = request("SET k v EX 0");
-    execute::write(&mut shard.keyspace, &scope, args.as_args(), &mut out);
+    shard.state.write(&scope, args.as_args(), &mut out);
     assert_eq!(out, b"earlier-ERR invalid expire time in 'set' command\r\n");
-    assert!(shard.keyspace.is_empty());
+    assert!(shard.state.keyspace.is_empty());
 }
 
 #[test]
@@ -435,7 +433,7 @@ fn keys_of_a_shard_that_is_too_large_to_be_walked_at_once_are_not_listed() {
     let mut keys = |numbers: std::ops::Range<u32>| {
         for number in numbers {
             let slot = Slot((number % u32::from(SLOTS)) as u16);
-            shard.keyspace.set(slot, &number.to_le_bytes(), b"", None);
+            shard.state.keyspace.set(slot, &number.to_le_bytes(), b"", None);
         }
         let reply = shard.answer(request("KEYS nothing").as_args());
         String::from_utf8(reply).expect("no key is listed")
@@ -469,7 +467,7 @@ fn ttl_is_counted_from_the_later_clock() {
     for (clock_ms, left) in [(1_004_000, ":6000"), (1_010_000, ":0"), (2_000_000, ":0")] {
         let mut out = Vec::new();
         let args = request("PTTL k");
-        execute::read(&shard.keyspace, &scope(clock_ms), args.as_args(), &mut out);
+        shard.state.read(&scope(clock_ms), args.as_args(), &mut out);
         assert_eq!(shown(&out), left);
     }
 }

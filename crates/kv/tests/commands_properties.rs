@@ -1,12 +1,10 @@
 //! Properties of every request: no input panics, every reply is one RESP3 value, parts add up to
 //! the whole, and patterns match as a slow twin says.
 
-#![expect(deprecated, reason = "runs commands on a bare keyspace")]
-
 mod laws;
 
 use flotilla_kv::command::{self, PartReply};
-use flotilla_kv::{Args, ArgsBuf, Keyspace, Scope, Slot, SlotSet, execute};
+use flotilla_kv::{Args, ArgsBuf, Scope, ShardState, Slot, SlotSet, execute};
 use flotilla_shard::{SLOTS, slot_of};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -65,17 +63,17 @@ fn any_request() -> impl Strategy<Value = ArgsBuf> {
 }
 
 /// Executes what may be nonsense, for the slot of its first key if it has one.
-fn execute_any(keyspace: &mut Keyspace, args: Args<'_>, now_ms: u64, owned: &SlotSet) -> Vec<u8> {
+fn execute_any(state: &mut ShardState, args: Args<'_>, now_ms: u64, owned: &SlotSet) -> Vec<u8> {
     let name = args.get(0).expect("every request has a name");
     let spec = command::find(name).expect("the name is from the table");
     let slot = spec.has_keys().then(|| slot_of(args.get(1).unwrap_or_default()));
     let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned };
     let mut out = Vec::new();
-    execute::write(keyspace, &scope, args, &mut out);
+    state.write(&scope, args, &mut out);
     // What is chosen at random is chosen anew.
     if !spec.is_write() && !spec.name.contains("rand") {
         let mut read = Vec::new();
-        execute::read(keyspace, &scope, args, &mut read);
+        state.read(&scope, args, &mut read);
         assert_eq!(read, out, "a read is the same from the log and at a read index");
     }
     out
@@ -86,14 +84,14 @@ fn is_one_value(reply: &[u8]) -> bool {
 }
 
 /// Executes a command of several keys by slot and combines the replies.
-fn by_slot(keyspace: &mut Keyspace, args: Args<'_>, owned: &SlotSet) -> Vec<u8> {
+fn by_slot(state: &mut ShardState, args: Args<'_>, owned: &SlotSet) -> Vec<u8> {
     let spec = command::resolve(args).expect("a known command with enough arguments");
     let parts = command::split(spec, args).expect("the command has keys");
     let mut replies = Vec::new();
     for part in &parts {
         let scope = Scope { slot: Some(part.slot), now_ms: 1, ttl_clock_ms: 1, owned };
         let mut reply = Vec::new();
-        execute::write(keyspace, &scope, part.args.as_args(), &mut reply);
+        state.write(&scope, part.args.as_args(), &mut reply);
         replies.push(reply);
     }
     let answered: Vec<PartReply<'_>> = parts
@@ -181,10 +179,10 @@ proptest! {
         start_ms in prop_oneof![Just(0), Just(1_700_000_000_000), Just(u64::MAX - 100)],
     ) {
         let owned = every_slot();
-        let (mut keyspace, mut twin) = (Keyspace::new(7), Keyspace::new(7));
+        let (mut state, mut twin) = (ShardState::new(7), ShardState::new(7));
         for (turn, request) in requests.iter().enumerate() {
             let now_ms = start_ms + turn as u64;
-            let reply = execute_any(&mut keyspace, request.as_args(), now_ms, &owned);
+            let reply = execute_any(&mut state, request.as_args(), now_ms, &owned);
             prop_assert!(is_one_value(&reply), "{}", reply.escape_ascii());
             let again = execute_any(&mut twin, request.as_args(), now_ms, &owned);
             prop_assert_eq!(reply, again);
@@ -211,11 +209,11 @@ proptest! {
     #[test]
     fn parts_by_slot_add_up_to_the_whole(requests in prop::collection::vec(any_many(), 1..30)) {
         let owned = every_slot();
-        let (mut keyspace, mut model) = (Keyspace::new(7), BTreeMap::new());
+        let (mut state, mut model) = (ShardState::new(7), BTreeMap::new());
         for words in &requests {
             let words_as_slices: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
             let args = ArgsBuf::from_slices(&words_as_slices);
-            let reply = by_slot(&mut keyspace, args.as_args(), &owned);
+            let reply = by_slot(&mut state, args.as_args(), &owned);
             prop_assert_eq!(reply, by_model(&mut model, words));
         }
     }

@@ -1,15 +1,13 @@
 //! A snapshot written while the machine goes on is the machine at the cut, and what is restored
 //! from it goes on like the machine itself.
 
-#![expect(deprecated, reason = "runs commands on a bare keyspace")]
-
 use std::io::Write;
 use std::time::{Duration, Instant};
 
 use flotilla_kv::{
-    Answers, ArgsBuf, Audit, Audited, ChunkHead, ChunkWriter, EntryWriter, KeySums, Keyspace,
-    Machine, Origin, Part, Restorer, Scope, Slot, SlotSet, SnapshotItem, TABLE_VERSION,
-    WHOLE_SHARD, execute, snapshot,
+    Answers, ArgsBuf, Audit, Audited, ChunkHead, ChunkWriter, EntryWriter, KeySums, Machine,
+    Origin, Part, Restorer, Scope, ShardState, Slot, SlotSet, SnapshotItem, TABLE_VERSION,
+    WHOLE_SHARD, snapshot,
 };
 use flotilla_shard::slot_of;
 
@@ -437,7 +435,7 @@ fn the_commands_of_an_item_make_it_again() {
         let (index, entry) = load.entry();
         apply(&mut original, index, &entry);
     }
-    let (owned, mut again, mut kinds) = (original.owned().clone(), Keyspace::new(99), Vec::new());
+    let (owned, mut again, mut kinds) = (original.owned().clone(), ShardState::new(99), Vec::new());
     let mut audit = Audit::new();
     for chunk in snapshot_of(&mut original) {
         let mut see = |item: &SnapshotItem<'_>| {
@@ -446,7 +444,7 @@ fn the_commands_of_an_item_make_it_again() {
             let mut run = |words: &[&[u8]]| {
                 let (mut args, mut reply) = (ArgsBuf::from_slices(words), Vec::new());
                 args.set_database(item.database());
-                execute::write(&mut again, &scope, args.as_args(), &mut reply);
+                again.write(&scope, args.as_args(), &mut reply);
                 reply
             };
             item.commands(&mut |words| assert!(!run(words).starts_with(b"-"), "{words:?}"));

@@ -113,25 +113,13 @@ impl Engine {
     }
 
     /// Compiles a script without running it. Fails with the error reply of `SCRIPT LOAD`.
-    pub fn check_at(&mut self, script: &[u8], level: u8) -> Result<(), String> {
+    pub fn check(&mut self, script: &[u8], level: u8) -> Result<(), String> {
         self.with_interpreter(level, None, |interpreter| interpreter.compile(script).map(|_| ()))
     }
 
     /// Loads a function library without keeping it. Fails with the error reply of `FUNCTION LOAD`.
-    pub fn library_at(&mut self, code: &[u8], level: u8) -> Result<Library, String> {
+    pub fn library(&mut self, code: &[u8], level: u8) -> Result<Library, String> {
         self.with_interpreter(level, None, |interpreter| interpreter.load_library(code))
-    }
-
-    /// [`Engine::check_at`] at feature level 1.
-    #[deprecated = "use `check_at`"]
-    pub fn check(&mut self, script: &[u8]) -> Result<(), String> {
-        self.check_at(script, 1)
-    }
-
-    /// [`Engine::library_at`] at feature level 1.
-    #[deprecated = "use `library_at`"]
-    pub fn library(&mut self, code: &[u8]) -> Result<Library, String> {
-        self.library_at(code, 1)
     }
 
     /// Runs a script and returns its reply. `call` executes the script's commands.

@@ -249,7 +249,7 @@ fn a_function_runs_as_if_its_library_were_just_loaded() {
     let code =
         b"#!lua name=mine\nlocal n = 0 redis.register_function('count', function(keys, args) \
                  n = n + 1 return n .. keys[1] .. args[1] .. math.random(1000) end)";
-    let library = engine.library_at(code, 1).expect("it is valid");
+    let library = engine.library(code, 1).expect("it is valid");
     assert_eq!((library.name.as_str(), library.functions[0].name.as_str()), ("mine", "count"));
     let (keys, args): ([&[u8]; 1], [&[u8]; 1]) = ([b"k"], [b"a"]);
     let run =
@@ -282,8 +282,8 @@ fn an_engine_can_move_to_another_thread() {
 #[test]
 fn a_script_is_checked_without_running() {
     let mut engine = engine();
-    assert_eq!(engine.check_at(b"while true do end", 1), Ok(()));
-    let error = engine.check_at(b"return }", 1).expect_err("not valid");
+    assert_eq!(engine.check(b"while true do end", 1), Ok(()));
+    let error = engine.check(b"return }", 1).expect_err("not valid");
     let text =
         "ERR Error compiling script (new function): user_script:1: unexpected symbol near '}'";
     assert_eq!(error, text);

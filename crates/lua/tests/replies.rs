@@ -77,7 +77,7 @@ fn reply(engine: &mut Engine, line: &str, level: u8) -> String {
         Run { script: script.as_bytes(), level, ..Run::default() }
     };
     let loaded =
-        if is_library { engine.library_at(run.script, run.level).map(|_| ()) } else { Ok(()) };
+        if is_library { engine.library(run.script, run.level).map(|_| ()) } else { Ok(()) };
     let value = match loaded {
         Ok(()) => engine.run(&run, &mut |command| {
             if command.is_question { Value::Boolean(true) } else { store.execute(command.args) }

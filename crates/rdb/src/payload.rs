@@ -56,7 +56,6 @@ impl<'a> Payload<'a> {
     }
 
     /// Like [`Payload::with_json`], but omits a document whose compact text exceeds `bytes_max`.
-    #[doc(hidden)]
     pub fn with_json_within(self, bytes_max: usize) -> Self {
         Self { json_bytes_max: Some(bytes_max), ..self }
     }

@@ -51,7 +51,6 @@ pub fn bulk(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
 }
 
 /// Appends a bulk string of `len` bytes, which `write` appends.
-#[doc(hidden)]
 pub fn bulk_with(out: &mut Vec<u8>, len: usize, write: impl FnOnce(&mut Vec<u8>)) {
     header(out, b'$', len);
     out.reserve(len + HEADER_AND_END);

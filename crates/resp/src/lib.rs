@@ -32,7 +32,6 @@
 extern crate alloc;
 
 pub mod encode;
-#[doc(hidden)]
 pub mod limits;
 
 mod downgrade;
@@ -44,7 +43,6 @@ mod value;
 
 pub use downgrade::downgrade;
 pub use error::ProtocolError;
-#[doc(hidden)]
 pub use number::parse_i64;
 pub use request::{Limits, Request, RequestDecoder};
 pub use value::{MAX_DEPTH, Value, encode_command, parse_value};

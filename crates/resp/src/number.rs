@@ -94,7 +94,6 @@ fn rare_header(buffer: &[u8], start: usize) -> Header {
 /// Parses an integer as Redis does: only the shortest decimal form of an `i64` is valid.
 ///
 /// A `+`, a leading zero, a space and `-0` are invalid, so texts and numbers map one to one.
-#[doc(hidden)]
 #[inline]
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {

@@ -175,7 +175,6 @@ impl RequestDecoder {
 
     /// The length that the buffer needs for the argument being read, as its header declares; 0
     /// outside an argument.
-    #[doc(hidden)]
     pub fn declared_bytes(&self) -> usize {
         match self.state {
             State::Body { length, .. } => self.position + length as usize + 2,
@@ -357,7 +356,6 @@ pub struct Request<'a> {
 impl<'a> Request<'a> {
     /// The positions of the arguments in the buffer; `None` for an inline command, whose arguments
     /// are unquoted elsewhere.
-    #[doc(hidden)]
     pub fn ranges_in(&self, buffer: &[u8]) -> Option<&'a [Range<u32>]> {
         core::ptr::eq(self.bytes, buffer).then_some(self.args)
     }

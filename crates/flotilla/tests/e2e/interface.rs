@@ -86,28 +86,3 @@ fn released_commands_fields_and_routes_are_served() {
         wait_for(route, || http(port, route).starts_with("HTTP/1.1 200").then_some(()));
     }
 }
-
-/// Programs may match these enums exhaustively, construct the record, and share these types among
-/// threads. This compiles only while they can; `cargo semver-checks` checks the rest.
-const _: () = {
-    use flotilla_kv::command::{Combine, Reach};
-    use flotilla_kv::{Audit, Expiring, Keyspace, Machine, Restorer};
-    use flotilla_shard::FoundingRecord;
-
-    const fn is_shareable<T: Send + Sync + std::panic::RefUnwindSafe>() {}
-    is_shareable::<(Audit, Expiring<'_>, Keyspace, Machine, Restorer)>();
-
-    let _ = |(Combine::Sum | Combine::AllOk | Combine::Interleave | Combine::Concat)| ();
-    let _ = |reach| match reach {
-        Reach::Node | Reach::Read | Reach::Write | Reach::Scan => (),
-        Reach::EveryShardRead(_) | Reach::EveryShardWrite(_) => unreachable!(),
-    };
-    let _ = |format_version, layout, storage_ids, map, hash_seed, replicas| FoundingRecord {
-        format_version,
-        layout,
-        storage_ids,
-        map,
-        hash_seed,
-        replicas,
-    };
-};

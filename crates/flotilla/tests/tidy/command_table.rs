@@ -6,8 +6,7 @@ use super::{at, code_lines, none, root, rust_files, shown};
 const CRATES: [&str; 6] = ["kv", "access", "node", "server", "cli", "flotilla"];
 
 /// The files that find a row by its name, or derive the released fields.
-const TABLE: [&str; 3] =
-    ["crates/kv/src/command.rs", "crates/kv/src/command/table.rs", "crates/kv/src/compat.rs"];
+const TABLE: [&str; 2] = ["crates/kv/src/command.rs", "crates/kv/src/command/table.rs"];
 
 /// The expressions for a command's name.
 const NAMES: [&str; 5] = ["spec.name", "sub.name", "container.name", ".verb()", "args.name()"];
@@ -26,17 +25,6 @@ const COMPARISONS: [&str; 10] = [
     ".is_some_and(|it| it.eq",
 ];
 
-/// The released columns, which typed columns replace.
-const RELEASED: [&str; 7] = [
-    "has_flag(",
-    "spec.flags.",
-    "spec.key_flags",
-    ".acl_categories",
-    "spec.group",
-    "spec.reach",
-    "== Reach::",
-];
-
 /// A list of names outside the table would silently lack the next new command.
 #[test]
 fn only_the_table_compares_names_of_commands() {
@@ -52,7 +40,7 @@ fn only_the_table_compares_names_of_commands() {
         let tests =
             lines.windows(2).position(|it| it[0].1 == "#[cfg(test)]" && it[1].1.ends_with('{'));
         for (number, line) in &lines[..tests.unwrap_or(lines.len())] {
-            if compares_name(line) || RELEASED.iter().any(|column| line.contains(column)) {
+            if compares_name(line) {
                 wrong.push(format!(
                     "{}: use the row's route, role, family or flag",
                     at(&file, *number)

@@ -9,7 +9,7 @@ const KV: [&str; 7] = [
     "args hashing internal level limits parse prefix_set rare scope",
     "values",
     "keyspace metadata cache_settings changes feed following index_catalog moves",
-    "command commands compat entry exclusive execute functions permissions scripts state \
+    "command commands entry exclusive execute functions permissions scripts state \
      transactions",
     "session",
     "cluster eviction indexes machine replay snapshot",
@@ -30,8 +30,6 @@ pub(crate) fn upward_uses(source: &Path, layers: &[&str]) -> Vec<String> {
     for file in rust_files(source).iter().filter(|file| !file.ends_with("tests.rs")) {
         let path = file.strip_prefix(source).expect("the file is in the crate").to_string_lossy();
         let module = path.split(['/', '.']).next().unwrap_or_default();
-        // This part of `compat` only adds methods to the types of `snapshot`.
-        let module = if path == "compat/snapshot.rs" { "snapshot" } else { module };
         let Some(own) = layer_of(module) else {
             wrong.push(format!("{path}: a new module; add {module} to its layer"));
             continue;

@@ -35,7 +35,6 @@ pub fn found_nothing(spec: &Spec, reply: &[u8]) -> bool {
 }
 
 /// Whether a reply is null, in RESP3 or as RESP2's null array, as that of a pop from empty keys is.
-#[doc(hidden)]
 pub fn is_null(reply: &[u8]) -> bool {
     matches!(reply, b"_\r\n" | b"*-1\r\n")
 }

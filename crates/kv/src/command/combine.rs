@@ -38,7 +38,6 @@ pub enum Merge {
     /// The parts may also be in RESP2.
     Streams,
     /// The pages that several shards gave for one cursor, as one page: `SCAN`.
-    #[doc(hidden)]
     Pages {
         /// The number of keys after which the page ends with the slot.
         count: u32,

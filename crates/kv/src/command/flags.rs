@@ -110,6 +110,7 @@ impl KeyFlag {
 
 /// An ACL category: a set of commands that a rule such as `+@read` names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "each variant is a name of Redis")]
 pub enum Category {
     Keyspace,
     Read,
@@ -206,6 +207,7 @@ impl Category {
 
 /// A family of commands, which Redis calls a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "each variant is a name of Redis")]
 pub enum Family {
     String,
     Bitmap,

@@ -5,6 +5,8 @@
 //! finds a command without a handler. *Local* says only that no shard gets the command as it is. A
 //! handler may still ask other nodes, or change the whole cluster, as that of `ACL SETUSER` does.
 
+#![expect(missing_docs, reason = "each variant is the name of a command")]
+
 /// A command that the client's node answers without a shard's log or read index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Local {

@@ -95,7 +95,6 @@ pub enum ScriptSource {
 
 /// The kind of a subscription, or of the channel of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum SubscriptionKind {
     /// `SUBSCRIBE`.
     Channel,

@@ -39,7 +39,6 @@ pub fn split(spec: &Spec, args: Args<'_>) -> Result<Vec<Part>, KeysError> {
 
 /// Like [`split`], and also parts the keys of one slot for which `owner` differs. A pinned prefix
 /// can give a key another shard than the rest of its slot.
-#[doc(hidden)]
 pub fn split_by<T: Ord>(
     spec: &Spec,
     args: Args<'_>,
@@ -50,7 +49,6 @@ pub fn split_by<T: Ord>(
 
 /// The parts of a read, by ascending `owner`. Such a part has keys of several slots, and
 /// [`Part::slot`] is that of its first key.
-#[doc(hidden)]
 pub fn split_read<T: Ord>(
     spec: &Spec,
     args: Args<'_>,

@@ -55,7 +55,6 @@ pub fn stream_reads(args: Args<'_>) -> Option<StreamReads> {
 }
 
 /// Whether time alone can bring a blocked command data: `XREADGROUP` with `CLAIM`.
-#[doc(hidden)]
 pub fn awaits_idle_entries(args: Args<'_>) -> bool {
     entry_of(args).is_some_and(|spec| spec.role == Role::GroupRead) && has_claim(args)
 }

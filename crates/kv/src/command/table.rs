@@ -12,7 +12,6 @@
 
 use super::{Role, Spec};
 use crate::commands::{FAMILIES, NODE};
-use crate::compat::{Names, with_released_fields};
 use crate::hashing::{MIX_CONSTANTS, ends};
 
 /// The number of commands, and the number of subcommands. Subcommands are numbered after all
@@ -59,31 +58,20 @@ static ROWS: [&Spec; COMMAND_COUNT] = {
     rows
 };
 
-/// The names of each row's flags and categories.
-static NAMES: [Names; COMMAND_COUNT] = {
-    let mut names = [Names::NONE; COMMAND_COUNT];
-    let mut number = 0;
-    while number < COMMAND_COUNT {
-        names[number] = Names::of(ROWS[number]);
-        number += 1;
-    }
-    names
-};
-
-/// The row of this number, with its derived fields.
-const fn completed(number: usize) -> Spec {
-    Spec { number: number as u16, ..with_released_fields(ROWS[number], &NAMES[number]) }
+/// The row of this number, with that number.
+const fn numbered(number: usize) -> Spec {
+    Spec { number: number as u16, ..*ROWS[number] }
 }
 
 /// Every command of every family.
 pub(super) static COMMANDS: [Spec; COUNTS.0] = {
     let mut commands = [NODE; COUNTS.0];
     let mut number = 0;
-    // A container's subcommands are the next ones in that list, already completed.
+    // A container's subcommands are the next ones in that list, already numbered.
     let mut rest = SUBCOMMANDS.as_slice();
     while number < COUNTS.0 {
         let (subcommands, later) = rest.split_at(ROWS[number].subcommands.len());
-        commands[number] = Spec { subcommands, ..completed(number) };
+        commands[number] = Spec { subcommands, ..numbered(number) };
         number += 1;
         rest = later;
     }
@@ -95,7 +83,7 @@ static SUBCOMMANDS: [Spec; COUNTS.1] = {
     let mut subcommands = [NODE; COUNTS.1];
     let mut at = 0;
     while at < COUNTS.1 {
-        subcommands[at] = completed(COUNTS.0 + at);
+        subcommands[at] = numbered(COUNTS.0 + at);
         at += 1;
     }
     subcommands

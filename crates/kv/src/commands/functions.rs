@@ -40,7 +40,7 @@ fn check_library(
     if !may_replace && metadata.get(LIBRARIES, name.as_bytes()).is_some() {
         return Err(format!("ERR Library '{name}' already exists"));
     }
-    let library = with_engine(|engine| engine.library_at(code, level))?;
+    let library = with_engine(|engine| engine.library(code, level))?;
     // The library that is replaced gives up its functions, so only the others count.
     // `libraries` gives each name with the library's SHA-1, functions and code.
     for (_, (_, functions, _)) in libraries(metadata).filter(|(other, _)| *other != name) {
@@ -300,7 +300,7 @@ pub(crate) fn versions(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 pub(crate) fn load_script(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let text = call.args().get(2).unwrap_or_default();
     let level = call.level();
-    if let Err(error) = with_engine(|engine| engine.check_at(text, level)) {
+    if let Err(error) = with_engine(|engine| engine.check(text, level)) {
         return refuse(&error, out);
     }
     let name = flotilla_lua::sha1_hex(text);

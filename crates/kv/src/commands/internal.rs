@@ -29,7 +29,6 @@ use super::transactions::two_phase;
 use super::{NODE, backlog, feeds, metadata, search};
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Combine, Cost, Merge, Role, Route, Run, Spec, find};
-use crate::compat::{Names, with_released_fields};
 use crate::execute::{Failure, compound, home_call, lending, read_batch};
 use crate::internal::Internal;
 use crate::scope::SlotSet;
@@ -206,7 +205,7 @@ const KEYS_IN: Spec = Spec {
 
 /// Builds a row of the stream of changes. With the route of `FEED_OPEN`, a request waits for locks.
 const fn of_backlog(name: &'static str, route: Route, run: Run) -> Spec {
-    with_released_fields(&Spec { name, arity: -2, level: 3, route, run, ..NODE }, &Names::NONE)
+    Spec { name, arity: -2, level: 3, route, run, ..NODE }
 }
 
 /// The machine itself answers from its indexes, and only outside the log. By its route, the read
@@ -246,13 +245,12 @@ const CHANGE_INDEX: Spec = Spec {
     ..DROP_INDEX
 };
 
-/// All rows of this file. The command table derives the released fields only for the rows of
-/// families, so these rows do that themselves.
+/// All rows of this file.
 static HIDDEN: [Spec; 34] = [
-    with_released_fields(&SEARCH, &Names::NONE),
-    with_released_fields(&DROP_INDEXES, &Names::NONE),
-    with_released_fields(&DROP_INDEX, &Names::NONE),
-    with_released_fields(&CHANGE_INDEX, &Names::NONE),
+    SEARCH,
+    DROP_INDEXES,
+    DROP_INDEX,
+    CHANGE_INDEX,
     of_backlog("flotilla|backlog_open", FEED_OPEN.route, Run::Write(backlog::open)),
     of_backlog("flotilla|backlog_tick", FEED_OPEN.route, Run::Write(backlog::tick)),
     of_backlog("flotilla|reader_get", FEED_OPEN.route, Run::Read(backlog::reader)),
@@ -262,33 +260,27 @@ static HIDDEN: [Spec; 34] = [
     of_backlog("flotilla|backlog_stop", Route::Meta, Run::Write(backlog::stop)),
     of_backlog("flotilla|reader_ack", Route::Meta, Run::Write(backlog::acknowledge)),
     of_backlog("flotilla|reader_drop", Route::Meta, Run::Write(backlog::drop_reader)),
-    with_released_fields(&READ_LOCKED, &Names::NONE),
-    with_released_fields(&READ_BATCH, &Names::NONE),
-    with_released_fields(&PEEK, &Names::NONE),
-    with_released_fields(&LEND, &Names::NONE),
-    with_released_fields(&COMPUTE_READ_ONLY, &Names::NONE),
-    with_released_fields(&COMPUTE, &Names::NONE),
-    with_released_fields(&DELIVER, &Names::NONE),
-    with_released_fields(&FEED_OPEN, &Names::NONE),
-    with_released_fields(&FEED_COPY, &Names::NONE),
-    with_released_fields(&FEED_EFFECTS, &Names::NONE),
-    with_released_fields(&FEED_ACK, &Names::NONE),
-    with_released_fields(&FEED_CLOSE, &Names::NONE),
-    with_released_fields(
-        &Spec { name: "flotilla|pack", run: Run::Write(compound::write), ..COMPOUND },
-        &Names::NONE,
-    ),
-    with_released_fields(
-        &Spec { name: "flotilla|pack_ro", run: Run::Read(compound::read), ..COMPOUND },
-        &Names::NONE,
-    ),
-    with_released_fields(&DBSIZE_IN, &Names::NONE),
-    with_released_fields(&KEYS_IN, &Names::NONE),
-    with_released_fields(&RANDOMKEY_IN, &Names::NONE),
-    with_released_fields(&MOVE, &Names::NONE),
-    with_released_fields(&MOVE_READ, &Names::NONE),
-    with_released_fields(&MOVE_LOCK, &Names::NONE),
-    with_released_fields(&STORE_SHARDING, &Names::NONE),
+    READ_LOCKED,
+    READ_BATCH,
+    PEEK,
+    LEND,
+    COMPUTE_READ_ONLY,
+    COMPUTE,
+    DELIVER,
+    FEED_OPEN,
+    FEED_COPY,
+    FEED_EFFECTS,
+    FEED_ACK,
+    FEED_CLOSE,
+    Spec { name: "flotilla|pack", run: Run::Write(compound::write), ..COMPOUND },
+    Spec { name: "flotilla|pack_ro", run: Run::Read(compound::read), ..COMPOUND },
+    DBSIZE_IN,
+    KEYS_IN,
+    RANDOMKEY_IN,
+    MOVE,
+    MOVE_READ,
+    MOVE_LOCK,
+    STORE_SHARDING,
 ];
 
 impl Internal {
@@ -309,7 +301,6 @@ impl Spec {
     /// Rewrites `DBSIZE`, `KEYS`, `RANDOMKEY` or `SCAN` to cover only `slots`, which must not be
     /// empty. A node needs that for a cluster client, to which it announces only some slots of a
     /// shard. Returns `None` for any other command. The result needs feature level 4.
-    #[doc(hidden)]
     pub fn within_slots(&self, args: Args<'_>, slots: &SlotSet) -> Option<ArgsBuf> {
         let slots = slots.to_text();
         if self.route == Route::Scan {

@@ -66,8 +66,8 @@ mod sorted_set;
 
 use crate::args::Args;
 use crate::command::{
-    Combine, Cost, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Passwords, Reach,
-    Role, Route, Run, Shipping, Spec, Timeout,
+    Combine, Cost, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Passwords, Role,
+    Route, Run, Shipping, Spec, Timeout,
 };
 use crate::parse::parse_i64;
 use crate::values::Value;
@@ -138,13 +138,6 @@ pub(crate) const NODE: Spec = Spec {
     subcommands: &[],
     argument_error: None,
     run: Run::Node,
-    // The table derives these fields.
-    flags: &[],
-    key_flags: &[],
-    other_key_flags: &[],
-    acl_categories: &[],
-    group: "",
-    reach: Reach::Node,
 };
 
 /// A read of the key that is the first argument.

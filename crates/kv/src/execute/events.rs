@@ -139,16 +139,14 @@ fn events_of(
 }
 
 #[cfg(test)]
-#[expect(deprecated, reason = "runs commands on a bare keyspace")]
 mod tests {
     use flotilla_shard::{FEATURE_LEVEL, SLOTS, Slot};
 
     use super::*;
     use crate::args::ArgsBuf;
     use crate::command::{all, split};
-    use crate::compat::commands::with_state;
-    use crate::keyspace::Keyspace;
     use crate::scope::SlotSet;
+    use crate::state::ShardState;
 
     /// Commands and the events that Redis emits for them.
     const EVENTS: &str = include_str!("../../tests/events");
@@ -166,10 +164,10 @@ mod tests {
 
     #[test]
     fn events_are_those_of_redis() {
-        let mut keyspace = Keyspace::new(1);
+        let mut state = ShardState::new(1);
         let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
-        keyspace.set_listeners(true);
-        with_state(&mut keyspace, |state| state.set_level(FEATURE_LEVEL));
+        state.keyspace.set_listeners(true);
+        state.set_level(FEATURE_LEVEL);
         let mut wrong = Vec::new();
         for (number, line) in EVENTS.lines().enumerate() {
             let (command, expected) = line.split_once(" =").expect("a command and its events");
@@ -189,11 +187,11 @@ mod tests {
             for (slot, args) in parts {
                 let scope = Scope { slot: Some(slot), now_ms, ttl_clock_ms: now_ms, owned: &owned };
                 let mut reply = Vec::new();
-                crate::execute::write(&mut keyspace, &scope, args.as_args(), &mut reply);
+                state.write(&scope, args.as_args(), &mut reply);
                 assert_ne!(reply.first(), Some(&b'-'), "{command}: {}", reply.escape_ascii());
             }
-            keyspace.purge(now_ms + 500, 9);
-            let emitted = keyspace.take_events().into_iter().map(|it| {
+            state.keyspace.purge(now_ms + 500, 9);
+            let emitted = state.keyspace.take_events().into_iter().map(|it| {
                 let database =
                     if it.database > 0 { format!("{}:", it.database) } else { String::new() };
                 format!("{} {database}{}", it.event, it.key.escape_ascii())

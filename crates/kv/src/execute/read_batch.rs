@@ -51,10 +51,6 @@ const FURTHER_KEYS: &[u8] = b"+";
 /// A value that changes whenever one of its keys does.
 pub type ReadVersion = [u8; 8];
 
-/// The released name of [`ReadVersion`].
-#[deprecated = "use `ReadVersion`"]
-pub type Mark = ReadVersion;
-
 /// A key of a read batch, with the word that follows the key.
 struct ListedKey<'a> {
     slot: Slot,

@@ -30,14 +30,12 @@ use crate::limits::{
 pub(crate) const BYTES_PER_ELEMENT: usize = 1_024;
 
 /// An argument or a serialized element takes at least about this many bytes of an entry.
-#[doc(hidden)]
 pub const ELEMENT_BYTES: usize = 5;
 
 /// Under a lowered limit, a reply may have this many bytes for each element allowed.
 const REPLY_BYTES_PER_ELEMENT: usize = 100;
 
 /// The work of one byte of an entry or of a reply, in the units of [`charge`].
-#[doc(hidden)]
 pub const WORK_PER_BYTE: u64 = 8;
 
 thread_local! {
@@ -110,7 +108,6 @@ pub(crate) fn json_bytes_max() -> usize {
 
 /// Runs a read outside the log with another limit on its reply. No logged command may run
 /// meanwhile, since replicas would differ in its limit.
-#[doc(hidden)]
 pub fn with_reply_limit<T>(bytes: usize, read: impl FnOnce() -> T) -> T {
     REPLY_LIMIT.set(bytes);
     let done = read();
@@ -119,7 +116,6 @@ pub fn with_reply_limit<T>(bytes: usize, read: impl FnOnce() -> T) -> T {
 }
 
 /// The error for a reply above this limit.
-#[doc(hidden)]
 pub fn reply_too_long(bytes_max: usize) -> Vec<u8> {
     let mib = bytes_max >> 20;
     format!("-ERR the reply would be longer than {mib} MiB: ask for fewer keys at once\r\n").into()
@@ -145,14 +141,12 @@ pub(crate) fn record_scan(elements: usize) {
 }
 
 /// Returns and resets the number of elements that commands have examined on this thread.
-#[doc(hidden)]
 #[inline]
 pub fn take_work() -> u64 {
     WORK.take()
 }
 
 /// Adds finished work to this thread's sum, in units of about a nanosecond of an optimized build.
-#[doc(hidden)]
 #[inline]
 pub fn charge(work: u64) {
     CHARGED.set(CHARGED.get().wrapping_add(work));
@@ -160,7 +154,6 @@ pub fn charge(work: u64) {
 
 /// The sum of all work on this thread. A driver takes the difference around a turn or a job: the
 /// simulator lets that much time pass, and the cost sweep compares the work with the CPU time.
-#[doc(hidden)]
 pub fn charged() -> u64 {
     CHARGED.get()
 }

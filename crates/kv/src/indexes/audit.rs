@@ -47,7 +47,6 @@ impl Keyspace {
 impl Machine {
     /// Compares this machine's reply to a batch of queries with searches without the index. The
     /// machine must be in the state that gave the reply. The error describes a difference.
-    #[doc(hidden)]
     pub fn audit_search(&self, args: Args<'_>, reply: &[u8]) -> Result<(), String> {
         // An error or a request to ask again has no parts to compare.
         let Ok(Some((Value::Bulk(bulk), _))) = parse_value(reply) else { return Ok(()) };

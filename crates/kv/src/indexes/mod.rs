@@ -86,7 +86,6 @@ pub struct BuildProgress {
 }
 
 /// The work that indexes have spent on changed documents.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IndexingCost {
     /// The work in all indexes.
@@ -140,7 +139,6 @@ pub(crate) struct Indexes {
 impl Machine {
     /// Creates and drops indexes until the replica has those of the catalog, under these rules.
     /// Builds pause unless the node `has_room`.
-    #[doc(hidden)]
     pub fn follow_catalog(&mut self, catalog: &Catalog, rules: Rules, has_room: bool) {
         let indexes = self.indexes.get_or_insert_default();
         indexes.room.may_build = has_room;
@@ -154,7 +152,6 @@ impl Machine {
 
     /// Lets the indexes grow by at most `bytes`. A replica that `is_recovering` builds its oldest
     /// index first, so that a new index which never fitted takes no room from the older ones.
-    #[doc(hidden)]
     pub fn limit_indexes(&mut self, bytes: u64, is_recovering: bool) {
         if let Some(indexes) = &mut self.indexes {
             indexes.room.bytes = bytes;
@@ -163,14 +160,12 @@ impl Machine {
     }
 
     /// The cost of the dirty keys that were read since the last call.
-    #[doc(hidden)]
     pub fn take_indexing_cost(&mut self) -> IndexingCost {
         self.indexes.as_mut().map(|it| std::mem::take(&mut it.cost)).unwrap_or_default()
     }
 
     /// Tells the reads that follow since which version of the catalog this replica has led its
     /// shard. No other replica has answered from an index of a later version.
-    #[doc(hidden)]
     #[inline]
     pub fn set_led_since(&mut self, catalog_version: Option<u64>) {
         if let Some(indexes) = &mut self.indexes {
@@ -179,7 +174,6 @@ impl Machine {
     }
 
     /// Reads dirty keys, frees dropped indexes and builds new ones, in this order.
-    #[doc(hidden)]
     pub fn update_indexes(&mut self, allowance: &mut Allowance) -> Upkeep {
         self.contain_panic(|machine| machine.do_upkeep(allowance)).unwrap_or(Upkeep::Done)
     }
@@ -222,19 +216,16 @@ impl Machine {
     }
 
     /// Whether the replica has the indexes of this catalog, built or not.
-    #[doc(hidden)]
     pub fn has_catalog(&self, catalog: &Catalog) -> bool {
         self.indexes.as_ref().is_some_and(|it| it.catalog_version == catalog.version())
     }
 
     /// Whether the replica has indexes under other rules than these.
-    #[doc(hidden)]
     pub fn has_other_index_rules(&self, rules: Rules) -> bool {
         self.indexes.as_ref().is_some_and(|it| it.rules != rules)
     }
 
     /// Whether the indexes lag behind the catalog or the keys, or have memory to free.
-    #[doc(hidden)]
     pub fn needs_upkeep(&self, catalog: &Catalog) -> bool {
         let Some(indexes) = &self.indexes else { return !catalog.is_empty() };
         indexes.catalog_version != catalog.version()
@@ -244,13 +235,11 @@ impl Machine {
     }
 
     /// Whether so many keys are dirty that the next entry should wait for the indexes.
-    #[doc(hidden)]
     pub fn has_index_backlog(&self) -> bool {
         self.state.keyspace.dirty_keys().is_some_and(DirtyKeys::has_backlog)
     }
 
     /// The unfinished builds.
-    #[doc(hidden)]
     pub fn index_builds(&self) -> Vec<BuildProgress> {
         let Some(indexes) = &self.indexes else { return Vec::new() };
         let progress = |(id, local): (&IndexId, &LocalIndex)| {
@@ -262,7 +251,6 @@ impl Machine {
     }
 
     /// The memory of the indexes, bytes.
-    #[doc(hidden)]
     pub fn index_bytes(&self) -> u64 {
         let Some(indexes) = &self.indexes else { return 0 };
         let present = indexes.all.values().map(LocalIndex::bytes);
@@ -508,7 +496,6 @@ impl Allowance {
     }
 
     /// Counts work that the builds must do without.
-    #[doc(hidden)]
     pub fn spend_on_builds(&mut self, work: u64) {
         charge(work);
         self.for_builds = self.for_builds.saturating_sub(work);

@@ -87,7 +87,6 @@ impl Machine {
     /// bytes. Without `distances`, hands out a scan of vectors with more than `scan_work_max` work.
     ///
     /// The host must first check [`Machine::is_outdated_read`] in this state.
-    #[doc(hidden)]
     pub fn search(
         &mut self,
         args: Args<'_>,

@@ -157,13 +157,11 @@ impl Observers {
 
 impl super::Keyspace {
     /// The identifier of a key for which a blocked client waits.
-    #[doc(hidden)]
     pub fn awaited_key(&self, slot: Slot, database: u8, key: &[u8]) -> AwaitedKey {
         AwaitedKey(self.table(slot, database), self.hasher.hash(key))
     }
 
     /// Starts or stops reporting changes of a key.
-    #[doc(hidden)]
     pub fn set_awaited(&mut self, key: AwaitedKey, is_awaited: bool) {
         let AwaitedKey(at, hash) = key;
         if is_awaited {
@@ -175,7 +173,6 @@ impl super::Keyspace {
     }
 
     /// Takes the changes to awaited keys since the last call; `None` if there are none.
-    #[doc(hidden)]
     pub fn take_awaited_changes(&mut self) -> Option<AwaitedChanges> {
         let changes = std::mem::take(&mut self.observers.as_mut()?.changes);
         self.drop_idle_observers();
@@ -220,7 +217,6 @@ impl super::Keyspace {
     }
 
     /// Starts recording keyspace events, `new` among them.
-    #[doc(hidden)]
     pub fn record_events(&mut self) {
         self.set_listeners(true);
         self.set_new_key_events(true);
@@ -239,7 +235,6 @@ impl super::Keyspace {
     }
 
     /// Takes the keyspace events since the last call.
-    #[doc(hidden)]
     pub fn take_events(&mut self) -> Vec<KeyEvent> {
         let events = self.observers.as_mut().and_then(|observers| observers.events.as_mut());
         events.map(std::mem::take).unwrap_or_default()

@@ -49,7 +49,6 @@ pub fn cursor_at(slot: Slot) -> u64 {
 
 /// The position in the order of keys at which a scan continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[doc(hidden)]
 pub struct ScanPosition {
     slot: Slot,
     hash: u64,

@@ -508,10 +508,11 @@ mod tests {
         let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
         let scope = Scope { slot: Some(slot_of(b"k")), now_ms: 1, ttl_clock_ms: 1, owned: &owned };
         let mut reply = Vec::new();
-        crate::compat::commands::with_state(keyspace, |state| {
-            state.set_level(FEATURE_LEVEL);
-            state.write(&scope, ArgsBuf::from_slices(&words).as_args(), &mut reply);
-        });
+        let mut state = crate::ShardState::new(0);
+        state.set_level(FEATURE_LEVEL);
+        std::mem::swap(keyspace, &mut state.keyspace);
+        state.write(&scope, ArgsBuf::from_slices(&words).as_args(), &mut reply);
+        *keyspace = state.keyspace;
         assert!(!reply.starts_with(b"-"), "{line}: {}", reply.escape_ascii());
         reply
     }

@@ -52,13 +52,11 @@ impl Machine {
     }
 
     /// Whether the recorded events include `new`, for each key that a command creates.
-    #[doc(hidden)]
     pub fn has_new_key_events(&self) -> bool {
         self.state.keyspace.has_new_key_events()
     }
 
     /// Adds `new` to the events that are being recorded, or leaves that event out.
-    #[doc(hidden)]
     pub fn set_new_key_events(&mut self, are_wanted: bool) {
         self.state.keyspace.set_new_key_events(are_wanted);
     }
@@ -69,13 +67,11 @@ impl Machine {
     }
 
     /// Starts recording the names of the keys that entries change.
-    #[doc(hidden)]
     pub fn record_changed_keys(&mut self) {
         self.state.keyspace.record_changed_keys();
     }
 
     /// Takes the changed keys, and stops recording.
-    #[doc(hidden)]
     pub fn take_changed_keys(&mut self) -> ChangedKeys {
         self.state.keyspace.take_changed_keys()
     }
@@ -86,7 +82,6 @@ impl Machine {
     }
 
     /// Like `readiness`, at this time of the wall clock or else at the time of the last entry.
-    #[doc(hidden)]
     pub fn readiness_at(&self, args: Args<'_>, key: &[u8], wall_ms: u64) -> Readiness {
         let Some(spec) = entry_of(args) else { return Readiness::Nothing };
         let at = self.state.keyspace.table(slot_of(key), args.database());

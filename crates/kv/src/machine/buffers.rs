@@ -11,7 +11,6 @@ use crate::changes::{Readers, Span};
 use crate::feed::Cursor;
 use crate::keyspace::{Backlog, Relocation};
 
-#[doc(hidden)]
 impl Machine {
     /// The copies and effects that wait for readers, bytes.
     pub fn feed_bytes(&self) -> u64 {

@@ -213,7 +213,6 @@ impl Machine {
     /// Ends all transactions outside the log: commits those of `commits`, each with the shard's
     /// changed lent values, and aborts the others. Commands that wait for locks are dropped, since
     /// no client has had their replies.
-    #[doc(hidden)]
     pub fn end_transactions(&mut self, commits: &BTreeMap<TransactionId, Option<Vec<u8>>>) {
         // A commit records no reply, so any session will do.
         let session = &mut Session::default();

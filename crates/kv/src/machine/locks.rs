@@ -73,7 +73,6 @@ impl Machine {
     /// must not show a later state without its changes. The danger exists if the transaction holds
     /// one of the keys, and since its prepare that key has expired, or one of several keys has
     /// changed.
-    #[doc(hidden)]
     pub fn may_miss_transaction<'a>(&self, reads: impl Iterator<Item = Args<'a>>) -> bool {
         let keyspace = &self.state.keyspace;
         let Some(lock_queue) = self.state.lock_queue() else { return false };
@@ -113,7 +112,6 @@ impl Machine {
 
     /// Whether a queued command other than a read-only script may lock a key of this read. Only the
     /// simulator's checker of reads asks.
-    #[doc(hidden)]
     pub fn is_locked_for_change(&self, read: Args<'_>) -> bool {
         let Some(lock_queue) = self.state.lock_queue() else { return false };
         let Some(spec) = entry_of(read) else { return false };
@@ -156,14 +154,12 @@ impl Machine {
     }
 
     /// The transactions that hold locks in this shard, or wait for them.
-    #[doc(hidden)]
     pub fn queued_transactions(&self) -> impl Iterator<Item = TransactionId> {
         self.state.lock_queue().into_iter().flat_map(LockQueue::transactions)
     }
 
     /// The values of other shards that a committed call has changed here, in its home. Empty if the
     /// call has changed none, or the shard has forgotten the commit.
-    #[doc(hidden)]
     pub fn results_of(&self, id: TransactionId) -> ShardDumps {
         self.state.transactions.outcomes.results(id).cloned().unwrap_or_default()
     }

@@ -138,7 +138,6 @@ impl Machine {
     }
 
     /// The last move that this shard has committed.
-    #[doc(hidden)]
     #[must_use]
     pub fn last_move(&self) -> Option<&Move> {
         self.moves.committed.as_ref()

@@ -29,7 +29,6 @@ pub enum ReadOutcome {
 impl Machine {
     /// Sets the feature level for the reads that follow. Each entry names its own level, and an
     /// idle shard has no entry of the cluster's present level.
-    #[doc(hidden)]
     pub fn set_read_level(&mut self, level: u8) {
         self.state.set_level(level);
     }

@@ -57,7 +57,6 @@ impl Machine {
 
     /// Panics if the sessions or the lock queue break an invariant. All replicas would break it
     /// alike, so the state hash can't show that.
-    #[doc(hidden)]
     pub fn check_invariants(&self) {
         self.sessions.check_invariants();
         if let Some(lock_queue) = self.state.lock_queue() {

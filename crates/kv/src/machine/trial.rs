@@ -120,14 +120,12 @@ impl VerdictEntry {
 
 impl Machine {
     /// Whether scripts, or commands queued after them, wait for the next entry.
-    #[doc(hidden)]
     #[inline]
     pub fn has_deferred(&self) -> bool {
         self.state.lock_queue().is_some_and(LockQueue::has_deferred)
     }
 
     /// The first suspended script, or else the long script that the next entry runs.
-    #[doc(hidden)]
     pub fn long_script(&self) -> Option<LongScript> {
         let scripts = self.state.lock_queue()?.deferred().filter_map(|(place, waiting)| {
             let chunk = Chunk::validated(&waiting.group);
@@ -153,7 +151,6 @@ impl Machine {
 
     /// Runs the group at `place` for at most `instructions`, or until `interrupt`, and undoes the
     /// run. Panics if the replicated state has changed all the same.
-    #[doc(hidden)]
     pub fn try_script(
         &mut self,
         place: u64,

@@ -49,7 +49,6 @@ pub struct ScriptCall<'a> {
 
 /// A [`ScriptCall`] that borrows its lists of keys and arguments.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct CallView<'a> {
     /// The SHA-1 of the text.
     pub sha1: [u8; 20],
@@ -66,7 +65,6 @@ pub struct CallView<'a> {
 }
 
 /// The keys and then the arguments of a call. Most calls need no allocation for them.
-#[doc(hidden)]
 pub type CallWords<'a> = SmallVec<[&'a [u8]; 8]>;
 
 impl<'a> ScriptCall<'a> {
@@ -81,7 +79,6 @@ impl<'a> ScriptCall<'a> {
     }
 
     /// Encodes the call with its setting, which needs feature level 2.
-    #[doc(hidden)]
     pub fn to_args_with(&self, setting: &ScriptSetting<'_>) -> ArgsBuf {
         self.view().to_args_with(setting)
     }
@@ -99,7 +96,6 @@ impl<'a> ScriptCall<'a> {
     }
 
     /// Whether a command is a call of a script that may not write.
-    #[doc(hidden)]
     pub fn forbids_writes(args: Args<'a>) -> bool {
         Self::head_of(args).is_some_and(|(call, ..)| call.is_read_only)
     }
@@ -179,7 +175,6 @@ impl<'a> CallView<'a> {
 }
 
 /// The keys of a command, or the declared keys of a call of a script.
-#[doc(hidden)]
 pub fn declared_keys(args: Args<'_>) -> Vec<&[u8]> {
     declared_keys_at(args, FEATURE_LEVEL)
 }

@@ -24,7 +24,6 @@ const CODE_BYTES_MAX: usize = 32;
 
 /// The notes that a node wants about a script's commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum CallReport {
     /// No notes.
     #[default]
@@ -38,7 +37,6 @@ pub enum CallReport {
 /// The commands that scripts have called.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct ScriptCalls {
     /// The counts of each command.
     pub counts: SmallVec<[CallCount; 2]>,
@@ -53,7 +51,6 @@ pub struct ScriptCalls {
 /// The counts of one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct CallCount {
     /// The command's full name.
     pub name: &'static str,

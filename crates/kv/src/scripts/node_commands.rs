@@ -90,7 +90,6 @@ impl Runner<'_, '_> {
 }
 
 /// Whether a script that calls this command needs the reply of its client's node.
-#[doc(hidden)]
 pub fn is_question(spec: &Spec) -> bool {
     let is_own = matches!(
         spec.route,
@@ -110,7 +109,6 @@ pub(super) fn is_allowed(spec: &Spec, level: u8) -> bool {
 }
 
 /// The question for the receivers of a message: its command without the message.
-#[doc(hidden)]
 pub fn receivers_question(channel: &[u8], is_sharded: bool) -> ArgsBuf {
     ArgsBuf::from_slices(&[if is_sharded { b"SPUBLISH" } else { b"PUBLISH" }, channel])
 }

@@ -31,7 +31,6 @@ const DENIALS: [(Denied, &[u8]); 3] =
 /// The notes of one run of a script.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct ScriptNotes {
     /// The node-local commands whose replies the script lacks. With any, the run does not count.
     pub questions: Vec<ArgsBuf>,
@@ -67,7 +66,6 @@ impl ScriptNotes {
     }
 
     /// Adds the notes in a shard's answer to these, and decodes the rest of the answer.
-    #[doc(hidden)]
     pub fn take_from(&mut self, answer: &[u8]) -> ScriptReply {
         let Some((notes, rest)) = Self::split(answer) else { return ScriptReply::read(answer) };
         if self.count() == 0 {

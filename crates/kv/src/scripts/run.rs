@@ -125,7 +125,6 @@ pub trait ScriptAccess {
     fn admits(&mut self, keyspace: &Keyspace, database: u8, key: &[u8]) -> bool;
 
     /// Whether [`ScriptAccess::admits`] has to be asked about each key.
-    #[doc(hidden)]
     fn checks_keys(&self) -> bool {
         true
     }
@@ -135,7 +134,6 @@ pub trait ScriptAccess {
     fn admits_all(&mut self, keyspace: &mut Keyspace) -> bool;
 
     /// Whether a flush may empty this keyspace, although it does not hold all keys.
-    #[doc(hidden)]
     fn admits_flush(&mut self) -> bool {
         true
     }
@@ -171,7 +169,6 @@ pub struct ScriptHost<'a> {
 /// The results of one run of a script.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct ScriptRun {
     /// The script's reply in RESP3.
     pub reply: Vec<u8>,
@@ -185,7 +182,6 @@ pub struct ScriptRun {
 
 /// The reason why a script did not run to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Stop {
     /// The script is long, and must run again with [`ScriptSetting::is_long`].
     IsLong,
@@ -670,7 +666,6 @@ pub fn pattern_keys(
 /// # Errors
 /// The keys are too many to list. The command must then get this error and not run, since it would
 /// take the keys of other shards for absent.
-#[doc(hidden)]
 pub fn all_pattern_keys(
     state: &ShardState,
     args: Args<'_>,

@@ -48,7 +48,6 @@ const ALLOWS_OOM: u8 = 128;
 /// The setting of one call of a script.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct ScriptSetting<'a> {
     /// Whether the script runs off the event loop, under its full limit.
     pub is_long: bool,
@@ -77,7 +76,6 @@ pub struct ScriptSetting<'a> {
 
 /// A text that shards cache by its SHA-1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Named<'a> {
     /// The SHA-1 of the text.
     pub sha1: [u8; 20],
@@ -87,7 +85,6 @@ pub struct Named<'a> {
 
 /// A channel or pattern with subscribers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Subscription<'a> {
     /// The kind of name.
     pub kind: SubscriptionKind,

@@ -101,7 +101,6 @@ impl<'a> SnapshotItem<'a> {
 
     /// Appends the type and the value in the format of `server`, and returns what that format can't
     /// hold. Returns `None` for a hash whose fields have all expired.
-    #[doc(hidden)]
     pub fn serialize(&self, server: Server, out: &mut Vec<u8>) -> Option<Vec<Loss>> {
         self.write(server, true, out).map(|(_, losses)| losses)
     }

@@ -34,7 +34,6 @@ pub struct Restorer {
 
 /// A part with whole keys, whose tables another thread can build.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct DetachedPart {
     bytes: Vec<u8>,
     keys: Keyspace,
@@ -78,7 +77,6 @@ impl Restorer {
 
     /// Takes the next part, which has keys, in place of [`Self::chunk`]. Returns `None` if the part
     /// may begin or end within a key.
-    #[doc(hidden)]
     pub fn detach(&self, bytes: &mut Vec<u8>) -> Option<DetachedPart> {
         // The writer ends a part between two slots, unless the part has reached `PART_MAX`. So a
         // shorter part ends with a whole key.
@@ -91,7 +89,6 @@ impl Restorer {
     }
 
     /// Adds the keys of a part that was built. Ignores the parts of other restorers.
-    #[doc(hidden)]
     pub fn attach(&mut self, part: DetachedPart) -> Result<(), Malformed> {
         if Arc::ptr_eq(&part.token, &self.token) {
             part.outcome?;
@@ -101,7 +98,6 @@ impl Restorer {
     }
 
     /// The number of parts that are detached.
-    #[doc(hidden)]
     pub fn detached(&self) -> usize {
         Arc::strong_count(&self.token) - 1
     }

@@ -112,7 +112,6 @@ struct Plan {
 impl Index {
     /// Lets a few short vectors take all the paths of a million: blocks of four, codes at any
     /// dimension, and an assertion for each bound. For tests of an index that is still empty.
-    #[doc(hidden)]
     pub fn use_tiny_vector_blocks(&mut self) {
         for column in &mut self.columns {
             if let Column::Vectors(vectors) = column {

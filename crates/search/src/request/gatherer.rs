@@ -192,7 +192,6 @@ impl Gatherer {
 
     /// Returns the reply in RESP2 as if the shard of this part were the only one, for the
     /// simulator's check of each part. `None` if the part alone can't give all rows of that reply.
-    #[doc(hidden)]
     pub fn audit(request: &Request, fetch: &Fetch, part: &[u8]) -> Result<Option<Vec<u8>>> {
         let gatherer = Self::new(request.clone(), 1, 0);
         if !fetch.evaluates_query() || gatherer.cursor_options().is_some() {

@@ -135,7 +135,7 @@ impl Worker {
         let actors = Actors::among(&[(Feature::Queues, true), (Feature::Blocking, blocks)]);
         let keys = keys_in(ArgsBuf::from_slices(&words).as_args());
         cluster.record_on_keys(
-            actors.and(actors_of_group(spec.group)),
+            actors.and(actors_of_group(spec.family.name())),
             keys,
             self.home,
             self.since,

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::syntax::is_keyword;
-use flotilla_kv::command::{Flag, Spec, resolve};
+use flotilla_kv::command::{Family, Flag, Spec, resolve};
 use flotilla_kv::limits::SMALL_VALUE_BYTES_MAX;
 use flotilla_shard::Gate;
 
@@ -50,7 +50,7 @@ static PAYLOADS: LazyLock<[(&str, Vec<u8>); 7]> = LazyLock::new(|| {
     ];
     lines.map(|line| {
         let step = Step::new(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-        (step.spec.group, Model::last_reply(&[&step.words(), &[b"DUMP", b"k"]]))
+        (step.spec.family.name(), Model::last_reply(&[&step.words(), &[b"DUMP", b"k"]]))
     })
 });
 
@@ -134,7 +134,7 @@ impl Arguments {
             _ if self.is_racing => preferred.len() as u64,
             "hset" | "rpush" | "sadd" | "zadd" if self.random.chance(3) => TREE_ELEMENTS,
             // `UNSUBSCRIBE` replies once per channel.
-            _ if spec.group == "pubsub" => 1,
+            _ if spec.family == Family::PubSub => 1,
             _ => *self.random.pick(&[1, 1, 2, 2, 3]),
         };
         let words = entry.syntax.expand(width, &mut self.random);
@@ -174,8 +174,15 @@ impl Arguments {
         width: u64,
     ) -> Vec<Vec<u8>> {
         let keys = &Keys::new(0, false);
-        let mut draft =
-            Draft { spec, words, keys, group: spec.group, width, is_large: false, lives_ms: None };
+        let mut draft = Draft {
+            spec,
+            words,
+            keys,
+            group: spec.family.name(),
+            width,
+            is_large: false,
+            lives_ms: None,
+        };
         (0..words.len()).map(|at| self.argument(&mut draft, at)).collect()
     }
 
@@ -194,7 +201,7 @@ impl Arguments {
         let (word, before) = (draft.words[at], draft.words[at.saturating_sub(1)]);
         let text = match word {
             _ if is_keyword(word) => word.to_owned(),
-            _ if draft.spec.group == "json" => self.of_json(draft, word),
+            _ if draft.spec.family == Family::Json => self.of_json(draft, word),
             "serialized-value" => {
                 let fitting = PAYLOADS.iter().find(|(group, _)| *group == draft.group);
                 return fitting.unwrap_or(&PAYLOADS[0]).1.clone();
@@ -210,7 +217,7 @@ impl Arguments {
             "numkeys" | "numids" => draft.width.to_string(),
             "count" if before == "FIELDS" => draft.width.to_string(),
             "member" | "field" | "element" if draft.width == TREE_ELEMENTS => format!("m{at}"),
-            "value" if draft.spec.group == "bitmap" => self.pick(&["0", "1"]),
+            "value" if draft.spec.family == Family::Bitmap => self.pick(&["0", "1"]),
             "value" | "element" if draft.width == TREE_ELEMENTS => self.pick(&MEMBERS),
             "value" | "element" | "member" if draft.is_large => {
                 self.pick(&MEMBERS) + &"x".repeat(SMALL_VALUE_BYTES_MAX as usize)
@@ -222,7 +229,7 @@ impl Arguments {
             "pattern" if is_among(draft.spec, "sort sort_ro") => {
                 format!("{}{}", draft.keys.prefix, self.random.pick(&["*", "*", "*->1"]))
             }
-            _ if draft.spec.group == "stream" => self.of_stream(draft, word),
+            _ if draft.spec.family == Family::Stream => self.of_stream(draft, word),
             _ => self.pick(choices(draft, word)),
         };
         text.into_bytes()

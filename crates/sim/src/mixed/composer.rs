@@ -212,7 +212,7 @@ impl Composer {
         let mut commands = Vec::new();
         for entry in DRAWN.iter().filter(|entry| is_enabled(entry.spec, features)) {
             let spec = entry.spec;
-            let is_typed = TYPES.iter().any(|(group, ..)| *group == spec.group);
+            let is_typed = TYPES.iter().any(|(group, ..)| *group == spec.family.name());
             let (percent, weight) = match spec.name {
                 "set" if is_narrow && first.0 == "string" => (100, 4),
                 "append" | "mget" if is_narrow && first.0 == "string" => (100, 8),
@@ -223,13 +223,14 @@ impl Composer {
                     (5, 1)
                 }
                 _ if is_narrow
-                    && (!is_among(spec, TELLING) || (is_typed && spec.group != first.0)) =>
+                    && (!is_among(spec, TELLING)
+                        || (is_typed && spec.family.name() != first.0)) =>
                 {
                     (u64::from(spec.has_keys()), 2)
                 }
                 // Level 1 must go on losing a borrowed stream without entries and groups.
                 "xgroup|destroy" if !Gate::ExactCopies.is_open(level) => (0, 0),
-                _ if is_typed && !types.contains(&spec.group) => (2, 1),
+                _ if is_typed && !types.contains(&spec.family.name()) => (2, 1),
                 _ if spec.level > level => (5, 1),
                 "del" | "pexpire" | "publish" | "xidmprecord" => (100, 4),
                 _ if spec.has(Flag::Blocking) => (70, 4),
@@ -533,8 +534,9 @@ impl Composer {
             let entry = *self.random().pick(&theme.commands);
             // Every theme has a write; `TYPE` stands in if a theme has no read.
             let entry = if self.random().chance(1) { entry_named("type") } else { entry };
-            let is_typed = theme.types.contains(&entry.spec.group);
-            let group = if is_typed { entry.spec.group } else { *self.random().pick(&theme.types) };
+            let is_typed = theme.types.contains(&entry.spec.family.name());
+            let group =
+                if is_typed { entry.spec.family.name() } else { *self.random().pick(&theme.types) };
             let fits = |at: &usize| theme.types[*at] == group && key.is_none_or(|key| key == *at);
             let preferred: &Vec<usize> = &(0..theme.used_keys).filter(fits).collect();
             let target = Target { keys, preferred, group, level: *level, large_percent };

@@ -16,7 +16,7 @@
 //! | tip `nondeterministic_output_order` | equal in any order |
 //! | others with the tip `nondeterministic_output`, and sizes | both are null, or neither is |
 
-use flotilla_kv::command::with_args_replaced;
+use flotilla_kv::command::{Family, with_args_replaced};
 use flotilla_resp::{Value, downgrade, parse_value};
 
 use super::arguments::{IDEMPOTENCE_MS, LONG_LIFE_MS};
@@ -96,7 +96,7 @@ impl Model {
             (name, ..) if has_tip("nondeterministic_output_order") => {
                 is_permutation(reply, &expected, if name == "hgetall" { 2 } else { 1 })
             }
-            _ if spec.group == "geo" => {
+            _ if spec.family == Family::Geo => {
                 with_shortest_digits(reply) == with_shortest_digits(&expected)
             }
             _ if has_tip("nondeterministic_output") && !spec.is_write() => is_alike,

@@ -76,7 +76,7 @@ fn batch_of(spec: &Spec, depth: Depth) -> &'static str {
     match (Exception::of(spec), depth) {
         (Some(Exception::Stops | Exception::Closes | Exception::Pauses), _) => spec.name,
         (_, Depth::Full) if spec.has(Flag::Admin) => spec.name,
-        (_, Depth::Full) => spec.group,
+        (_, Depth::Full) => spec.family.name(),
         (_, Depth::Quick) if spec.has(Flag::Admin) => "admin",
         (_, Depth::Quick) => "others",
     }
@@ -110,7 +110,7 @@ impl Part {
     fn may_share_round(&self, one: &Spec, other: &Spec) -> bool {
         let is_harmless = |spec: &Spec| spec.has_keys() || !spec.is_write();
         self.depth == Depth::Quick
-            && one.group == other.group
+            && one.family == other.family
             && is_harmless(one)
             && is_harmless(other)
     }

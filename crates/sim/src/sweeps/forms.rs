@@ -163,7 +163,7 @@ impl Form {
 
     /// The commands that give a key a value on which the request works.
     pub(super) fn key_setup(&self, key: &[u8]) -> Vec<Words> {
-        let lines: &[&str] = match self.spec.group {
+        let lines: &[&str] = match self.spec.family.name() {
             "string" | "bitmap" => &["SET @ 1"],
             "hash" => &["HSET @ 1 1 2 2 a 3"],
             "set" => &["SADD @ 1 2 a"],

@@ -48,13 +48,11 @@ pub(crate) fn dump(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
 }
 
 /// Whether a payload that `DUMP` has written is a hash of which a field has an expiry.
-#[doc(hidden)]
 pub fn has_expiring_fields(payload: &[u8]) -> bool {
     payload.first() == Some(&(Type::ExpiringHash as u8))
 }
 
 /// Whether a payload that `DUMP` has written is a JSON document.
-#[doc(hidden)]
 pub fn is_json_dump(payload: &[u8]) -> bool {
     payload.first() == Some(&write::MODULE_TYPE)
 }

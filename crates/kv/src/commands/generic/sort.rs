@@ -378,15 +378,15 @@ impl SortItem {
 }
 
 #[cfg(test)]
-#[expect(deprecated, reason = "runs commands on a bare keyspace")]
 mod tests {
     use super::*;
     use crate::values::SetEdit;
-    use crate::{ArgsBuf, Slot, SlotSet, execute};
+    use crate::{ArgsBuf, ShardState, Slot, SlotSet};
 
     /// Runs a command on a small keyspace; its collections are built through `Keyspace::edit`.
     fn answer(owned: &SlotSet, line: &str) -> String {
-        let mut keyspace = Keyspace::new(7);
+        let mut state = ShardState::new(7);
+        let keyspace = &mut state.keyspace;
         for (key, value) in [("w_1", "30"), ("w_2", "x"), ("w_3", "7")] {
             keyspace.set(slot_of(key.as_bytes()), key.as_bytes(), value.as_bytes(), None);
         }
@@ -408,7 +408,7 @@ mod tests {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let (args, mut out) = (ArgsBuf::from_slices(&words), Vec::new());
         let scope = Scope { slot: Some(slot_of(words[1])), now_ms: 1, ttl_clock_ms: 1, owned };
-        execute::write(&mut keyspace, &scope, args.as_args(), &mut out);
+        state.write(&scope, args.as_args(), &mut out);
         String::from_utf8(out).expect("the reply is UTF-8").replace("\r\n", " ")
     }
 

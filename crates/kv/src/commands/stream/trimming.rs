@@ -397,7 +397,6 @@ fn block_of(word: &[u8], level: u8) -> Option<usize> {
 
 /// Rewrites an `XADD` or `XTRIM` that has `~` to trim blocks of this many entries. Returns `None`
 /// if the command trims exactly, or not at all.
-#[doc(hidden)]
 pub fn with_trimming_block(args: Args<'_>, entries: u64) -> Option<ArgsBuf> {
     let is = |word: &[u8], names: &[&str]| {
         names.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()))

@@ -127,7 +127,6 @@ pub fn padding(args: Args<'_>) -> usize {
 
 impl Spec {
     /// Like [`padding`], without an upper bound.
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn padding_of(&self, args: Args<'_>) -> usize {

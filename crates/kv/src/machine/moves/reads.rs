@@ -18,7 +18,6 @@ use crate::transactions::number;
 
 impl Machine {
     /// Whether a read without keys was routed before the shard's last move, and must be refused.
-    #[doc(hidden)]
     pub fn is_outdated_read(&self, args: Args<'_>, generation: u32) -> bool {
         generation < self.ownership.generation && depends_on_map(args)
     }

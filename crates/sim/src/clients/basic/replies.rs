@@ -256,7 +256,8 @@ impl BasicClients {
 /// Records the features of a command that a machine has answered with a result.
 fn record_act(cluster: &mut Cluster, machine: usize, pending: &Pending) {
     let command = &pending.command;
-    let of_type = find(&command.words[0]).map_or(Actors::NONE, |it| actors_of_group(it.group));
+    let of_type =
+        find(&command.words[0]).map_or(Actors::NONE, |it| actors_of_group(it.family.name()));
     let actors = of_type.and(Actors::among(&[
         (Feature::Expiry, command.lives_ms.is_some()),
         (Feature::Transactions, command.transaction.is_some()),

@@ -74,7 +74,7 @@ fn actors_by_key(
             (Feature::Flushes, step.is_flush()),
             (Feature::Search, step.is_search()),
         ]);
-        let of_type = actors_of_group(step.spec.group);
+        let of_type = actors_of_group(step.spec.family.name());
         let actors = of_call.and(of_step).and(of_type).and(script_of(call, step));
         for database in (0..DATABASES as u8).filter(|it| crosses || *it == own) {
             for position in members(step.keys) {

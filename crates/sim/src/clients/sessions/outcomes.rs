@@ -1,5 +1,6 @@
 //! Records the outcome of each call: its commands, its watch, its messages, or its change.
 
+use flotilla_kv::command::Family;
 use flotilla_resp::Value;
 use flotilla_shard::Gate;
 
@@ -37,7 +38,7 @@ impl Sessions {
         let steps: Vec<_> = ran
             .into_iter()
             .map(|(step, reply, in_script)| {
-                let has_counts = in_script && step.spec.group == "stream";
+                let has_counts = in_script && step.spec.family == Family::Stream;
                 let reply = reply.map(if has_counts { before_lua } else { Value::clone });
                 (self.in_context(at, step, in_script), reply)
             })

@@ -2,7 +2,7 @@
 
 use std::iter;
 
-use flotilla_kv::command::Spec;
+use flotilla_kv::command::{Family, Spec};
 
 use super::requests::{line, numbered, series};
 use crate::random::Random;
@@ -35,7 +35,8 @@ pub(super) struct Scene {
 
 impl Scene {
     pub(super) fn meets(&self, spec: &Spec) -> bool {
-        is_listed(self.groups, spec.group) || self.has_value && spec.group == "generic"
+        is_listed(self.groups, spec.family.name())
+            || self.has_value && spec.family == Family::Generic
     }
 
     pub(super) fn may_grow(&self, command: &str, request: &Words) -> bool {
