@@ -3,6 +3,7 @@
 import argparse
 import os
 import signal
+import traceback
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -308,17 +309,19 @@ def main() -> None:
         "restore": restore,
         "upgrade": lambda release: upgrade(release, arguments.released_chart),
     }
+    failed = []
     for name in plans if arguments.plans == ["all"] else arguments.plans:
         print(f"== {name}", flush=True)
         release = Release(f"{name}-{os.getpid()}")
         try:
             plans[name](release)
-        except BaseException:
-            print(release.describe(), flush=True)
-            raise
+        except Exception:  # noqa: BLE001 - a failed plan must not hide the others
+            print(release.describe(), traceback.format_exc(), flush=True)
+            failed.append(name)
         finally:
             # The next plan needs the machine's CPU.
             attempt("helm", "uninstall", "db", "--namespace", release.namespace, "--wait")
+    assert not failed, f"these plans have failed: {failed}"
 
 
 if __name__ == "__main__":

@@ -31,6 +31,17 @@ runs() {
     return 1
 }
 
+# A DNS server may remember for 30 s that a new pod had no name.
+await_names() {
+    local address deadline=$((SECONDS + 40))
+    while ((SECONDS < deadline)); do
+        for address in ${FLOTILLA_AT//,/ }; do
+            ! getent hosts "${address%:*}" >/dev/null || return 0
+        done
+        sleep 1
+    done
+}
+
 # Chooses the connection and the password that the running nodes accept. The operator may have
 # changed the user `default` with ACL SETUSER, so only a step that needs the login fails without it.
 log_in() {
@@ -162,6 +173,7 @@ pod_count=$(count_pods '"--data=/data/node"')
 ready_count=$(grep -oE '"type":"Ready",("observedGeneration":[0-9]+,)?"status":"True"' <<<"$pods" | wc -l) || true
 count_tls_pods
 read_former_secret
+((ready_count == 0)) || await_names
 ((pod_count == 0)) || log_in "$former_password"
 is_running=false
 ! runs || is_running=true
