@@ -37,7 +37,7 @@ pub const DIMENSIONS_MAX: usize = 32_768;
 
 /// The arguments of a search, and its query with the parameters filled in, without polygons.
 ///
-/// The search fails. The origin and every shard parse the query.
+/// The search fails. The client's node and every shard parse the query.
 pub const QUERY_BYTES_MAX: usize = 1 << 20;
 
 /// Clauses of a query; a list of tags is one clause.
@@ -52,7 +52,7 @@ pub const PROBES_MAX: usize = 32;
 
 /// The polygons of a search: enough for 200,000 vertices with all their digits.
 ///
-/// The search fails. The origin sends them to every shard.
+/// The search fails. The client's node sends them to every shard.
 pub const POLYGON_BYTES_MAX: usize = 8 << 20;
 
 /// Nesting of a query or an expression.
@@ -62,7 +62,7 @@ pub const QUERY_DEPTH_MAX: usize = 128;
 
 /// Offset plus count of a search, nearest neighbours, and rows or groups of an aggregation.
 ///
-/// The search fails. The origin holds all these rows at once.
+/// The search fails. The client's node holds all these rows at once.
 pub const ROWS_MAX: usize = 1_000_000;
 
 /// The groups and rows that an aggregation holds on one node.
