@@ -207,11 +207,11 @@ fn redis_8_gets_releases_and_producers_after_its_copy() {
         let is_done = format!("GET {{{key}}}done");
         wait_for(&is_done, || (ask(&mut replica.wire, &is_done) == "1").then_some(()));
     }
-    assert_eq!(replica.process.printed().matches("Full resync").count(), 2);
     assert_eq!(ask(&mut replica.wire, "REPLICAOF NO ONE"), "OK");
     for (answer, command) in answers {
         assert_eq!(ask(&mut replica.wire, &command), answer, "{command}");
     }
+    assert_eq!(replica.process.printed().matches("Full resync").count(), 2);
 }
 
 #[test]

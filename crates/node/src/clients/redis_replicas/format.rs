@@ -20,15 +20,23 @@
 use std::collections::BTreeMap;
 
 use flotilla_kv::{Loss, Server};
+use flotilla_raft::Time;
 use flotilla_shard::Gate;
 
 use super::handshake::{Extent, Handshake};
 use crate::context::Context;
 
+/// A server that is too old for a version asks again at once, and would keep the shards busy.
+const PAUSE_MICROS: u64 = 1_000_000;
+
 /// The version for want of which the last transfer has ended, for each kind of reader. The next
 /// copy takes the entry, so a need that has passed affects at most one copy.
 #[derive(Debug, Default)]
-pub(super) struct NeededVersions(BTreeMap<ReaderKind, u16>);
+pub(super) struct NeededVersions {
+    versions: BTreeMap<ReaderKind, u16>,
+    /// No replica begins a copy with such a version before this time.
+    paused_until: Time,
+}
 
 /// The data that a reader wants, and the number of the server as which it has introduced itself.
 type ReaderKind = (Extent, u8);
@@ -37,8 +45,21 @@ impl NeededVersions {
     /// Notes that a replica needs commands which avoid this loss. Returns their version.
     pub(super) fn note(&mut self, handshake: &Handshake, loss: Loss) -> u16 {
         let server = if loss == Loss::FieldExpiry { Server::Redis74 } else { Server::Redis88 };
-        self.0.insert(kind_of(handshake), server.version());
+        self.versions.insert(kind_of(handshake), server.version());
         server.version()
+    }
+
+    /// Fails if a replica must wait for its copy. One that follows a failed copy begins a pause.
+    pub(super) fn admit(&mut self, handshake: &Handshake, now: Time) -> Result<(), &'static str> {
+        if !handshake.uses_psync || !self.versions.contains_key(&kind_of(handshake)) {
+            return Ok(());
+        }
+        if now < self.paused_until {
+            // After this code, Redis tries again within a second.
+            return Err("NOMASTERLINK the last copy has needed a newer RDB version; try again");
+        }
+        self.paused_until = now + PAUSE_MICROS;
+        Ok(())
     }
 }
 
@@ -109,7 +130,7 @@ impl Format {
         if tries_once && newest == Server::Redis88 {
             return Self { needs_first_pass: true, ..begin(newest, oldest) };
         }
-        let version = earlier.0.remove(&reader).unwrap_or(oldest);
+        let version = earlier.versions.remove(&reader).unwrap_or(oldest);
         begin(if version == Server::Redis7.version() { Server::Redis7 } else { newest }, version)
     }
 
@@ -151,7 +172,7 @@ impl Format {
         if self.needs_first_pass || self.needed <= self.version {
             return Ok(());
         }
-        next.0.insert(self.reader, self.needed);
+        next.versions.insert(self.reader, self.needed);
         Err(format!("{NEWER_VERSION} {}, which the next copy gets", self.needed))
     }
 }

@@ -222,11 +222,12 @@ impl RedisReplicas {
         // `client-output-buffer-limit` applies only to Redis replicas.
         let is_redis = !handshake.is_native && !client.is_dump_writer();
         let bytes_max = if is_redis { bytes_max } else { u64::MAX };
-        let format = (resume.is_none() && !handshake.is_native).then(|| {
-            Format::new(cx, &handshake, client.is_dump_writer(), &mut self.needed_versions)
-        });
-        if let Some(format) = &format {
-            handshake.loaded = CommandSet::of_version(format.version);
+        let mut format = None;
+        if resume.is_none() && !handshake.is_native {
+            let needed = &mut self.needed_versions;
+            needed.admit(&handshake, cx.last_now.time)?;
+            let begun = format.insert(Format::new(cx, &handshake, client.is_dump_writer(), needed));
+            handshake.loaded = CommandSet::of_version(begun.version);
         }
         let server = format.as_ref().map_or(handshake.server, |format| format.server);
         let feed = FeedRequests { id, bytes_max, page_bytes, server };

@@ -220,6 +220,20 @@ fn write_that_a_replica_may_not_know_ends_its_stream_until_it_has_loaded_a_newer
 }
 
 #[test]
+fn server_that_refuses_the_needed_version_gets_it_once_a_second() {
+    let mut host = with_value(FEATURE_LEVEL, EXPIRING);
+    let mut files = 0;
+    // Each attempt takes a fifth of a second.
+    for conn in (10..30).map(ConnId) {
+        files += sync(&mut host, conn, "PSYNC ? -1").matches("REDIS0012").count();
+        if !host.closed.contains(&conn) {
+            host.tell(Event::Closed { conn });
+        }
+    }
+    assert_eq!(files, 4);
+}
+
+#[test]
 fn flotillas_importer_gets_releases_and_producers() {
     let mut host = Host::start(None, BTreeMap::new());
     host.ask("XADD x 9999999999999-0 f v");
