@@ -34,8 +34,9 @@ const PAUSE_MICROS: u64 = 1_000_000;
 #[derive(Debug, Default)]
 pub(super) struct NeededVersions {
     versions: BTreeMap<ReaderKind, u16>,
-    /// No replica begins a copy with such a version before this time.
-    paused_until: Time,
+    /// The time before which a replica begins no further copy with such a version, by the replica's
+    /// host and listening port.
+    pauses: BTreeMap<(String, u16), Time>,
 }
 
 /// The data that a reader wants, and the number of the server as which it has introduced itself.
@@ -50,15 +51,23 @@ impl NeededVersions {
     }
 
     /// Fails if a replica must wait for its copy. One that follows a failed copy begins a pause.
-    pub(super) fn admit(&mut self, handshake: &Handshake, now: Time) -> Result<(), &'static str> {
+    pub(super) fn admit(
+        &mut self,
+        handshake: &Handshake,
+        remote: &str,
+        now: Time,
+    ) -> Result<(), &'static str> {
         if !handshake.uses_psync || !self.versions.contains_key(&kind_of(handshake)) {
             return Ok(());
         }
-        if now < self.paused_until {
+        self.pauses.retain(|_, until| now < *until);
+        let host = remote.rsplit_once(':').map_or(remote, |(host, _)| host);
+        let replica = (host.to_owned(), handshake.port);
+        if self.pauses.contains_key(&replica) {
             // After this code, Redis tries again within a second.
             return Err("NOMASTERLINK the last copy has needed a newer RDB version; try again");
         }
-        self.paused_until = now + PAUSE_MICROS;
+        self.pauses.insert(replica, now + PAUSE_MICROS);
         Ok(())
     }
 }

@@ -225,7 +225,7 @@ impl RedisReplicas {
         let mut format = None;
         if resume.is_none() && !handshake.is_native {
             let needed = &mut self.needed_versions;
-            needed.admit(&handshake, cx.last_now.time)?;
+            needed.admit(&handshake, client.remote(), cx.last_now.time)?;
             let begun = format.insert(Format::new(cx, &handshake, client.is_dump_writer(), needed));
             handshake.loaded = CommandSet::of_version(begun.version);
         }

@@ -231,6 +231,10 @@ fn server_that_refuses_the_needed_version_gets_it_once_a_second() {
         }
     }
     assert_eq!(files, 4);
+
+    // That server's pause holds up no other replica.
+    host.ask_as(ConnId(30), "REPLCONF listening-port 6381");
+    assert!(sync(&mut host, ConnId(30), "PSYNC ? -1").contains("REDIS0012"));
 }
 
 #[test]
