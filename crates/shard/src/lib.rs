@@ -33,6 +33,8 @@ mod ring;
 mod slot;
 
 pub use cluster_map::{ClusterMap, ClusterMapError, FEATURE_LEVEL};
+#[expect(deprecated)]
+pub use compat::LEVEL_2;
 pub use founding::{
     FOUNDING_FORMAT_VERSION, FoundingError, FoundingRecord, FoundingReplica, META_VOTERS,
 };
