@@ -73,6 +73,12 @@ fn no_write_counts_twice_when_the_importer_and_leaders_die() {
         scene.nodes.start_node(leader);
         scene.nodes.wait_until_ready();
     }
+    // Only some kills fall into a commit of writes.
+    for _ in 0..10 {
+        scene.await_more_writes();
+        importer.kill();
+        importer = scene.follow(&source.url());
+    }
     ask(&mut source.wire, "PFCOUNT sketch");
     ask(&mut source.wire, "XREADGROUP GROUP g c STREAMS stream 0");
     let mut last = scene.follow(&source.url());
