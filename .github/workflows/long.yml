@@ -23,7 +23,6 @@ jobs:
           - kubernetes
           - other_soaks
           - upgrades
-          - old_upgrades
           - floors
           - sweeps
           - optimized

@@ -41,7 +41,7 @@ enum Plan {
     SeveralShards,
     /// Nodes fail one at a time under full load, and clients of the others must notice nothing
     Chaos,
-    /// A rolling upgrade from the release in FLOTILLA_LEVEL_5, and the way back
+    /// A rolling upgrade from the release in FLOTILLA_LAST_RELEASE, and the way back
     Upgrade,
 }
 

@@ -11,14 +11,12 @@
 //! 3. A stored segment is *restorable* if a base backup precedes it without a gap. The caller
 //!    checks that in the store from time to time.
 //!
-//! A cluster's *feature level* names the formats that all its nodes know. From level 4 on, a
-//! cluster stores two positions for an archiver: the stored end and the head.
+//! A cluster stores two positions for an archiver: the stored end and the head.
 //!
 //! # Invariants
 //! - Within the head's chain: restorable ≤ stored ≤ head.
 //! - The store gets the segments in their order.
-//! - The cluster may forget only stored changes. Below feature level 4, it may also forget those
-//!   that have waited in the spool for three seconds.
+//! - The cluster may forget only stored changes.
 
 use std::collections::VecDeque;
 
@@ -26,13 +24,10 @@ use crate::catalog::Restorable;
 use crate::segment::{Cutter, Point, Segment};
 use crate::stream::{Ack, Start};
 
-/// Below feature level 4, a cluster keeps only one position. A segment that has waited this long is
-/// then acknowledged, so that the shards need not keep it.
-const TRUSTED_AFTER_MS: u64 = 3_000;
 /// The size of one upload, unless a single segment is larger.
 const UPLOAD_BYTES_MAX: u64 = 64 << 20;
 
-/// The state of one process of the archiver. Times are of any monotonic clock.
+/// The state of one process of the archiver.
 #[derive(Debug)]
 pub struct Archiver {
     /// The last tick in a segment; `None` before a new chain.
@@ -53,15 +48,13 @@ pub struct Archiver {
 struct Spooled {
     segment: Segment,
     bytes: u64,
-    /// The time at which this process has spooled or found the segment.
-    since_ms: u64,
 }
 
 impl Archiver {
     /// Takes over the segments that an earlier process has left in the spool, with their sizes.
-    pub fn new(mut spooled: Vec<(Segment, u64)>, now_ms: u64) -> Self {
+    pub fn new(mut spooled: Vec<(Segment, u64)>) -> Self {
         spooled.sort_unstable();
-        let waiting = |(segment, bytes)| Spooled { segment, bytes, since_ms: now_ms };
+        let waiting = |(segment, bytes)| Spooled { segment, bytes };
         Self {
             head: spooled.last().map(|(last, _)| last.finish()),
             spooled_bytes: spooled.iter().map(|(_, bytes)| bytes).sum(),
@@ -113,10 +106,10 @@ impl Archiver {
     ///
     /// # Panics
     /// Unless the segment follows the head.
-    pub fn on_spooled(&mut self, segment: Segment, bytes: u64, now_ms: u64) {
+    pub fn on_spooled(&mut self, segment: Segment, bytes: u64) {
         assert_eq!(self.head, Some(segment.start()), "no tick before the head is missing");
         self.head = Some(segment.finish());
-        self.waiting.push_back(Spooled { segment, bytes, since_ms: now_ms });
+        self.waiting.push_back(Spooled { segment, bytes });
         self.spooled_bytes += bytes;
     }
 
@@ -235,16 +228,12 @@ impl Archiver {
     /// The progress in the head's chain, to be reported to the cluster. Without a head, the result
     /// acknowledges nothing.
     ///
-    /// `keeps_spooled` says whether the cluster can keep a second position, that of the spool
-    /// (feature level 4). The cluster may then forget only stored changes, since the spool can
-    /// vanish with its pod.
-    pub fn ack(&self, now_ms: u64, keeps_spooled: bool) -> Ack {
+    /// The cluster may forget only stored changes, since the spool can vanish with its pod.
+    pub fn ack(&self) -> Ack {
         let Some((head, stored)) = self.head.zip(self.base_start()) else { return Ack::default() };
         assert!(stored <= head, "the stream continues after all that is stored");
-        let is_late =
-            self.waiting.front().is_some_and(|oldest| oldest.since_ms + TRUSTED_AFTER_MS <= now_ms);
         Ack {
-            safe: if is_late && !keeps_spooled { head.tick } else { stored.tick },
+            safe: stored.tick,
             // Segments without a base must not show as a working archive in the cluster's status.
             stored: if self.is_whole() { stored.tick } else { 0 },
             spooled: Some(head.tick),
@@ -260,7 +249,7 @@ mod tests {
 
     fn with_spool(starts: &[u64]) -> Archiver {
         let spooled = starts.iter().map(|after| (Segment::between(1, *after, after + 1), 9));
-        Archiver::new(spooled.collect(), 0)
+        Archiver::new(spooled.collect())
     }
 
     fn one_base() -> Restorable {
@@ -271,13 +260,12 @@ mod tests {
     #[test]
     fn a_segment_is_acknowledged_once_it_is_stored() {
         let mut archiver = with_spool(&[2, 1, 3]);
-        assert_eq!(archiver.ack(0, true).safe, 1);
+        assert_eq!(archiver.ack().safe, 1);
         archiver.on_stored(&archiver.next_upload()[..1]);
-        assert_eq!(archiver.ack(0, true).stored, 0, "nothing can be restored without a base");
+        assert_eq!(archiver.ack().stored, 0, "nothing can be restored without a base");
         archiver.on_checked(&one_base());
-        let ack = archiver.ack(60_000, true);
+        let ack = archiver.ack();
         assert_eq!((ack.safe, ack.stored, ack.spooled), (2, 2, Some(4)));
-        assert_eq!([2_999, 3_000].map(|ms| archiver.ack(ms, false).safe), [2, 4]);
     }
 
     #[test]

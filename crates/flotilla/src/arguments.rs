@@ -321,7 +321,7 @@ pub(crate) struct Sizes {
     #[arg(long, hide = true)]
     pub(crate) snapshot_log_bytes: Option<u64>,
     /// Highest feature level that the node supports, to imitate an older version in tests
-    #[arg(long, hide = true)]
+    #[arg(long, hide = true, value_parser = clap::value_parser!(u8).range(i64::from(flotilla_shard::OLDEST_SERVED_LEVEL)..))]
     pub(crate) known_level: Option<u8>,
 }
 

@@ -22,12 +22,13 @@ mod hand;
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::{Gate, slot_of};
+use flotilla_shard::slot_of;
 
 use crate::args::Reader;
 use crate::cache_settings::{CacheSettings, Order};
 use crate::command::{TABLE_VERSION, table_version};
 use crate::keyspace::{Aging, DatabaseSet, LockedKey, Victim};
+use crate::level::Gate;
 use crate::machine::{FREED_PER_ENTRY, Machine};
 use hand::{Hand, Selection};
 

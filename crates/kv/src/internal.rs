@@ -86,8 +86,6 @@ commands! {
     CompoundReadOnly = b"pack_ro",
     /// Reads with their keys: answers the reads, with the versions of their keys.
     ReadBatch = b"reads",
-    /// The same below feature level 4, for reads of one key, with hashes as versions.
-    Peek = b"peek",
     /// Limit, keys: reports the values for a call in another shard.
     Lend = b"lend",
     /// A call with lent values: executes the call, and commits.

@@ -5,9 +5,11 @@
 //! So `execute` sets the level here before each command. Each thread has its own, since reads share
 //! a machine between threads.
 
+mod gates;
+
 use std::cell::Cell;
 
-use flotilla_shard::Gate;
+pub(crate) use gates::Gate;
 
 thread_local! {
     static LEVEL: Cell<u8> = const { Cell::new(0) };

@@ -10,7 +10,7 @@ use flotilla_kv::{
     Answers, ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, LOOKED_AT, Machine, Origin, Outcome,
     ReadOutcome, Readiness, Slot, TABLE_VERSION, WHOLE_SHARD,
 };
-use flotilla_shard::{Gate, slot_of};
+use flotilla_shard::slot_of;
 
 mod schedule;
 
@@ -606,7 +606,7 @@ fn only_commands_with_long_replies_are_refused_for_those_that_are_not_taken() {
         (9, &[b"SET", b"key", b"3", b"GET"]),
     ];
     // Later levels postpone these commands instead.
-    let mut entry = EntryWriter::new(table_version(Gate::PostponedWrites.level() - 1), 1_000, None);
+    let mut entry = EntryWriter::new(table_version(3), 1_000, None);
     entry.push_chunk(&chunk_of(&head(1, 1, 0), &commands));
     let mut answers = Answers::default();
     machine.apply(1, &entry.finish(), &mut answers).expect("no checkpoint is named");

@@ -15,7 +15,7 @@ use flotilla_kv::{
     Answers, ArgsBuf, Audit, ChunkHead, ChunkWriter, EntryWriter, KeySums, Machine, Origin,
     Restorer, TABLE_VERSION, TransactionId, WHOLE_SHARD, WatchCheck,
 };
-use flotilla_shard::{FEATURE_LEVEL, Gate, SLOTS, Slot, slot_of};
+use flotilla_shard::{FEATURE_LEVEL, SLOTS, Slot, slot_of};
 use lines::request;
 
 const SEED: u64 = 7;
@@ -456,7 +456,7 @@ fn write_of_an_equal_value_breaks_a_watch_from_its_level_on() {
         ("HSET a f 1", "HINCRBYFLOAT a f 0"),
         ("RPUSH a x", "LTRIM a 0 -1"),
     ];
-    let level = Gate::EqualWrites.level();
+    let level = 5;
     for (first, second) in writes {
         assert!(breaks_watch(level, first, second), "{second}");
         assert!(!breaks_watch(level - 1, first, second), "{second}");
@@ -555,7 +555,7 @@ fn a_prepared_write_commits_on_the_value_that_it_has_seen_although_that_has_expi
 
 #[test]
 fn prepared_delete_counts_an_expired_key_while_expiry_is_paused() {
-    let level = Gate::PausedDeletes.level();
+    let level = 5;
     for (level, count) in [(level - 1, ":0 "), (level, ":1 ")] {
         let mut shard = Shard { version: table_version(level), ..Shard::new() };
         shard.apply(1, &["SET a 1 PX 5"]);
@@ -643,24 +643,21 @@ fn version_of_a_part_passes_the_known_index_with_any_change_of_its_keys() {
 /// Between the two swaps, the read may have got its part of another shard.
 #[test]
 fn read_versions_change_when_databases_are_swapped_and_swapped_back() {
-    let mut old_batch = read_batch::compat::begin(0);
-    read_batch::add(&mut old_batch, [&b"a"[..]].into_iter(), None);
-    for read in [request("FLOTILLA MARK a"), old_batch] {
-        let version = |shard: &Shard| {
-            let mut reply = Vec::new();
-            shard.machine.read(read.as_args(), slot_of(b"a").0, 0, shard.now_ms, &mut reply);
-            reply
-        };
-        let mut shard = Shard::new();
-        shard.apply(1, &["SET a 1"]);
-        let first = version(&shard);
-        shard.apply(1, &["SET c 1"]);
-        assert_eq!(version(&shard), first);
+    let read = request("FLOTILLA MARK a");
+    let version = |shard: &Shard| {
+        let mut reply = Vec::new();
+        shard.machine.read(read.as_args(), slot_of(b"a").0, 0, shard.now_ms, &mut reply);
+        reply
+    };
+    let mut shard = Shard::new();
+    shard.apply(1, &["SET a 1"]);
+    let first = version(&shard);
+    shard.apply(1, &["SET c 1"]);
+    assert_eq!(version(&shard), first);
 
-        shard.apply(1, &["SWAPDB 0 1"]);
-        shard.apply(1, &["SWAPDB 0 1"]);
-        assert_ne!(version(&shard), first);
-    }
+    shard.apply(1, &["SWAPDB 0 1"]);
+    shard.apply(1, &["SWAPDB 0 1"]);
+    assert_ne!(version(&shard), first);
 }
 
 #[test]
@@ -693,9 +690,9 @@ fn new_clock_offset_changes_read_versions() {
 #[test]
 fn short_read_runs_at_the_read_level_after_an_older_entry() {
     let mut shard = Shard::new();
-    shard.version = table_version(Gate::TinyLimits.level() - 1);
+    shard.version = table_version(4);
     assert_eq!(shard.replies(1, &["ZADD a 1 one"]), [":1 "]);
-    shard.machine.set_read_level(Gate::TinyLimits.level());
+    shard.machine.set_read_level(5);
 
     let count = request("ZCOUNT a 0 0x1p-99999999999999999999");
     let place = (slot_of(b"a").0, 0);

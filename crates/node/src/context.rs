@@ -23,12 +23,11 @@ use std::collections::VecDeque;
 use flotilla_access::Secrets;
 use flotilla_kv::KeyEvent;
 use flotilla_kv::entry::Origin;
-use flotilla_kv::limits::MAX_REPLY_BYTES;
 use flotilla_raft::{SplitMix64, Time};
 use flotilla_search::limits::WORK_PER_MS;
 use flotilla_shard::sharding::SEARCH_TIMEOUT_MS_MAX;
 use flotilla_shard::{
-    ClusterMap, FoundingRecord, Gate, Layout, Membership, NodeId, ShardId, SlotMap,
+    ClusterMap, FoundingRecord, Layout, Membership, NodeId, OLDEST_SERVED_LEVEL, ShardId, SlotMap,
 };
 
 use self::grace_period::GracePeriod;
@@ -39,6 +38,7 @@ use crate::boot::{Boot, Durability};
 use crate::budget::Budget;
 use crate::buffer_pool::BufferPool;
 use crate::event::{ConnId, Notice, Now, Output};
+use crate::gate::Gate;
 use crate::health::monitor::Monitor;
 use crate::log_line::{LogLevel, LogLine};
 use crate::log_writes::LogWrites;
@@ -300,10 +300,34 @@ impl Context {
         gate.is_open(self.level)
     }
 
-    /// The feature level for client commands. Before the founding it is the highest known level, so
-    /// that the error names the missing founding and not the level.
+    /// Whether the node knows its cluster.
+    pub(crate) fn is_founded(&self) -> bool {
+        self.cluster_map.is_some()
+    }
+
+    /// Whether the cluster is founded, and has a feature level that this binary serves.
+    pub(crate) fn may_serve(&self) -> bool {
+        self.level >= OLDEST_SERVED_LEVEL
+    }
+
+    /// Whether the cluster must first rise to such a level (`cluster/migration.rs`).
+    pub(crate) fn is_migrating(&self) -> bool {
+        self.is_founded() && !self.may_serve()
+    }
+
+    /// Tells operators and clients what a migrating cluster waits for.
+    pub(crate) fn migration_notice(&self) -> String {
+        format!(
+            "the data has feature level {}, and is migrated to level {OLDEST_SERVED_LEVEL} once a \
+             majority of each shard runs this version: stop all older nodes, and start them with it",
+            self.level
+        )
+    }
+
+    /// The feature level for client commands. Until the node may serve, it is the highest known
+    /// level, so that the error names the real obstacle.
     pub(crate) fn level_for_clients(&self) -> u8 {
-        if self.cluster_map.is_some() { self.level } else { self.options.known_level }
+        if self.may_serve() { self.level } else { self.options.known_level }
     }
 
     /// The version of the newest cluster map; 0 before the founding.
@@ -351,7 +375,7 @@ impl Context {
 
     /// The longest reply to a read.
     pub(crate) fn reply_max(&self) -> usize {
-        if self.has(Gate::LargeValues) { self.budget.reply_max() } else { MAX_REPLY_BYTES }
+        self.budget.reply_max()
     }
 
     /// The time at which a request that arrives now times out.

@@ -10,15 +10,13 @@
 //! peers take turns for one probe a tick, and a regular report shares the next packet of the
 //! metadata lease.
 //!
-//! The messages begin at feature level 3. Below that level a node sees only who is silent.
-//!
 //! A node acts only on itself: it transfers its leaderships if it is slow, and closes its clients
 //! if it is cut off. Neither affects safety. [`crate::health`] has the state and the pure
 //! functions.
 
 use std::sync::Arc;
 
-use flotilla_shard::{Gate, NodeId};
+use flotilla_shard::NodeId;
 
 use crate::clients::metadata::Freshness;
 use crate::event::Now;
@@ -137,16 +135,11 @@ impl Node {
 
     fn audience(&self) -> Audience {
         let cx = &self.cx;
-        // A node of an older release does not know these messages.
-        if !cx.has(Gate::HealthReports) {
+        if !cx.is_founded() {
             return Audience::default();
         }
         // Messages to a silent peer would only pile up.
         let heard = cx.peers.map.keys().copied().filter(|node| cx.hears(*node, cx.last_now.time));
-        // A node of level 3 takes a link that a report leaves out for dead.
-        if !cx.has(Gate::Pulses) {
-            return Audience { neighbours: heard.collect(), others: Vec::new() };
-        }
         let chosen = neighbours(&cx.members, cx.me);
         let (neighbours, others) = heard.partition(|node| chosen.contains(node));
         Audience { neighbours, others }

@@ -49,6 +49,7 @@ mod context;
 mod coordination;
 mod coordinator;
 mod event;
+mod gate;
 mod health;
 mod health_checks;
 mod id_map;
@@ -103,7 +104,7 @@ pub use clients::settings::table::{SETTINGS, Setting, SettingScope};
 pub use clients::stats::activity::Traffic;
 pub use clients::stats::command_counts::CommandCount;
 pub use cluster::settings::{
-    ClusterSetting, SettingBackup, SettingGate, SettingRisk, SettingStore, SettingUnit,
+    ClusterSetting, SettingBackup, SettingRisk, SettingStore, SettingUnit,
 };
 pub use event::*;
 pub use flotilla_access::{

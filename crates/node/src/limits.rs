@@ -97,14 +97,7 @@ pub(crate) const BORROWED_BYTES_MAX: usize = 64 << 20;
 /// Restarts of a script for replies of its node, such as `INFO`.
 ///
 /// The script fails and changes nothing. Each restart runs the whole script again.
-///
-/// Below feature level 3, restarts for undeclared keys count too.
 pub(crate) const RESTARTS_MAX: u32 = 16;
-
-/// Restarts of a script for commands such as `KEYS` below feature level 3.
-///
-/// The script fails and changes nothing. Each restart asks all shards.
-pub(crate) const QUERIES_MAX: u32 = 32;
 
 /// Scripts from `EVAL` that a node remembers for `EVALSHA`.
 ///
@@ -120,11 +113,8 @@ const _: () = assert!(LONG_REPLY_BYTES_MAX <= FORWARDED_REPLY_BYTES_MAX);
 // Every request and every reply fits into a packet.
 const _: () = assert!(LARGE_WRITE_BYTES_MAX < MAX_PACKET && FORWARDED_REPLY_BYTES_MAX < MAX_PACKET);
 
-// A cross-shard command can copy the longest string of feature level 2.
+// A cross-shard command can copy a string that needs no free memory.
 const _: () = assert!(VALUE_BYTES_MAX < BORROWED_BYTES_MAX);
 
 // No shard has dropped a watch that the node still trusts.
 const _: () = assert!(WATCH_AGE_MAX_MICROS < WATCH_LIFETIME_MS * 1_000);
-
-// `FLUSHALL` in a script asks for the keys of each database.
-const _: () = assert!(QUERIES_MAX > flotilla_kv::keyspace::DATABASES as u32);

@@ -349,7 +349,6 @@ impl Node {
                 cx.queue_control(node, &Control::StopSeen);
             }
             (Control::LongTurns(micros), Some(_)) => cx.grace_period.extend(micros, now.time),
-            (Control::Waking(shard), Some(_)) => shards.on_waking(|it| it == shard, now.time),
             (Control::WakingKeys(shard, buckets), Some(_)) => {
                 shards.on_waking_keys(shard, &buckets, now.time);
             }

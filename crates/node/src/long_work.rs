@@ -21,7 +21,7 @@
 )]
 
 use flotilla_raft::{Term, Time};
-use flotilla_shard::{Gate, META, NodeId, ShardId};
+use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::event::Now;
 use crate::node::Node;
@@ -121,11 +121,8 @@ impl Node {
     /// Passes a report to this node's own requests, and to all linked peers.
     fn broadcast(&mut self, report: BusyReport) {
         self.on_long_work(Reply::Busy(report), self.cx.last_now.time);
-        // A node of an older release could not decode the report.
-        if self.cx.has(Gate::KillableScripts) {
-            for peer in self.cx.peers.map.values_mut().filter(|peer| peer.link.is_some()) {
-                ReplyEncoder::new(&mut peer.outbox.replies).push(Reply::Busy(report));
-            }
+        for peer in self.cx.peers.map.values_mut().filter(|peer| peer.link.is_some()) {
+            ReplyEncoder::new(&mut peer.outbox.replies).push(Reply::Busy(report));
         }
     }
 
@@ -159,10 +156,10 @@ impl Node {
             Some((_, leader)) if leader == self.cx.me => {
                 self.shards.abandon_reads(shard, self.cx.origin, &ids);
             }
-            Some((_, leader)) if self.cx.has(Gate::SlowWork) => {
+            Some((_, leader)) => {
                 self.cx.queue_control(leader, &Control::Abandoned(shard, ids));
             }
-            _ => {}
+            None => {}
         }
     }
 }

@@ -19,7 +19,6 @@
 use flotilla_kv::execute::{WORK_PER_BYTE, charge};
 use flotilla_kv::rare::Branch;
 use flotilla_raft::Input;
-use flotilla_shard::Gate;
 
 use crate::Connected;
 use crate::clients::{Backend, Clients};
@@ -123,7 +122,7 @@ impl Node {
     pub fn end_turn(&mut self, now: Now, outputs: &mut Vec<Output>) -> Option<WriteBatch> {
         let mut write = None;
         self.cx.last_now = now;
-        self.shards.clock.end_turn(now, self.cx.has(Gate::HealthReports));
+        self.shards.clock.end_turn(now);
         // Before a long value blocks the event loop, the node asks its peers to tolerate its
         // silence (`long_turns.rs`). That turn does nothing else, so that the request leaves before
         // the long work begins.

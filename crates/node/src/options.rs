@@ -12,7 +12,7 @@ use flotilla_access::{LinkSecrets, PasswordHash, Renames, Users};
 use flotilla_kv::limits::{LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX};
 use flotilla_resp::limits::{REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
 use flotilla_shard::sharding::ShardCount;
-use flotilla_shard::{Gate, META, ShardId, Site};
+use flotilla_shard::{META, ShardId, Site};
 
 use crate::log_line::LogLevel;
 
@@ -193,10 +193,10 @@ pub struct Serve {
 }
 
 impl Options {
-    /// The longest argument and the longest request at present, bytes. Beyond the fixed limits of
-    /// the lower feature levels, a request must fit into the free memory.
-    pub(crate) fn size_limits(&self, level: u8) -> (usize, usize) {
-        let room = if Gate::LargeValues.is_open(level) { self.affordable_request_bytes } else { 0 };
+    /// The longest argument and the longest request at present, bytes. Beyond two fixed sizes, a
+    /// request must fit into the free memory.
+    pub(crate) fn size_limits(&self) -> (usize, usize) {
+        let room = self.affordable_request_bytes;
         (
             self.max_value_bytes.min(room.max(VALUE_BYTES_MAX)),
             self.max_request_bytes.min(room.max(REQUEST_BYTES_MAX)),

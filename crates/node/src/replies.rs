@@ -183,8 +183,7 @@ impl Node {
                         return;
                     }
                 }
-                let completed =
-                    self.requests.complete_read(&self.cx, shard, (*id, *epoch), reply, now.time);
+                let completed = self.requests.complete_read(shard, (*id, *epoch), reply, now.time);
                 let Some((read, joined)) = completed else { return };
                 if !is_refused {
                     show_delivery(&self.cx, shard, read.reply_to, RequestId::Read(*id));

@@ -32,7 +32,7 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::{Machine, MetadataKind};
 use flotilla_raft::Time;
 use flotilla_shard::sharding::from_json;
-use flotilla_shard::{Gate, META, Settings, ShardId};
+use flotilla_shard::{META, Settings, ShardId};
 
 use crate::context::Context;
 use crate::requests::queue::Submission;
@@ -96,6 +96,9 @@ impl Ticker {
     pub(crate) fn advance(&mut self, cx: &Context, shards: &Shards, requests: &mut Requests) {
         let Some((meta, readers)) = led_readers(shards) else { return };
         let now = cx.last_now.time;
+        if cx.is_migrating() {
+            self.due_at = now + ROUND_EVERY_MICROS;
+        }
         if now < self.due_at {
             return;
         }
@@ -238,7 +241,7 @@ impl Ticker {
 /// The cluster's settings, if the stream must still get them.
 fn unrecorded_settings(cx: &Context, readers: &Readers) -> Option<Settings> {
     let recorded = readers.recorded.and_then(|recorded| recorded.settings);
-    if !cx.has(Gate::CheckedArchives) || recorded == Some(cx.members.settings) {
+    if recorded == Some(cx.members.settings) {
         return None;
     }
     Some(cx.members.settings)

@@ -54,7 +54,7 @@ impl Node {
             .min(shards.next_clock_entry_at(cx))
             .min(cluster.next_waiting_notice_at(cx))
             .min(cluster.upgrade.deadline(cx))
-            .min(cluster.votes_allowed_at.unwrap_or(Time::NEVER))
+            .min(cluster.next_start_at())
             .min(cluster.next_request_at(cx))
             .min(cluster.next_introduction_at(cx))
             .min(cluster.next_joining_at())

@@ -148,7 +148,6 @@ fn groups(documents: usize, pipelines: &[&str], random: &mut Rng) {
         let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
         let mut request =
             Request::parse(Verb::Aggregate, index.definition(), &words).expect("valid");
-        request.set_released(false);
         request.allow_work(u64::MAX);
         let rounds = 1_000_000_usize.div_ceil(documents) as u32;
         compare(stages, rounds, || {

@@ -13,7 +13,7 @@
 //! | value | 0 for null; 1 and a number; 2 and a text; 3, a text and one of the former; or 4, a size and that many values |
 //! | optional value | 5 for none, or a value |
 //! | row | key, score, distance, the value to sort by, a count, and that many names with values |
-//! | part of a search, or of an aggregation at level 4 | the count of matches, then rows |
+//! | part of a search | the count of matches, then rows |
 //! | part of an aggregation | see `aggregate/collector.rs` |
 //! | part with rows of only some hits | see `request/found_page.rs` and `request/aggregated_page.rs` |
 //! | part of `FT.HYBRID` | see `request/hybrid` |

@@ -241,11 +241,6 @@ impl Properties {
             None => self.0.push((name.to_vec(), value)),
         }
     }
-
-    /// The value of a property.
-    pub(crate) fn get(&self, name: &[u8]) -> Option<&Value> {
-        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value)
-    }
 }
 
 /// Whether the usual 12 digits of a reply lose nothing of a stored number. Otherwise only the

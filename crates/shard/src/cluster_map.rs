@@ -14,17 +14,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{FoundingRecord, Membership};
 
-/// The highest feature level that this code knows. The code also knows all lower levels.
-///
-/// | level | adds |
-/// |--:|---|
-/// | 0 | the base feature set |
-/// | 1 | collections, databases, the cluster map itself, and nodes that join and leave |
-/// | 2 | scripts that carry their user's rules, run as jobs and are undone at a limit |
-/// | 3 | scripts that can be killed |
-/// | 4 | shards that refuse to write a key of another shard, and archives with users and settings |
-/// | 5, 6 | the [gates](crate::Gate) of these levels |
+/// The highest feature level that this code knows.
 pub const FEATURE_LEVEL: u8 = 6;
+
+/// The lowest feature level at which a cluster serves clients: that of the previous release. A
+/// cluster of a lower level first migrates to this one.
+pub const OLDEST_SERVED_LEVEL: u8 = 5;
+
+/// Feature level 2. A cluster that was founded below it keeps its first number of shards.
+pub const LEVEL_2: u8 = 2;
 
 /// The state that all nodes of a cluster agree on. A new field requires a higher feature level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

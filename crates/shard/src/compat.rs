@@ -6,11 +6,6 @@
 
 use crate::FoundingRecord;
 
-/// Feature level 2.
-#[doc(hidden)]
-#[deprecated(note = "ask a `Gate`")]
-pub const LEVEL_2: u8 = 2;
-
 /// The position of the feature level in [`FoundingRecord::format_version`].
 const LEVEL_SHIFT: u32 = 24;
 

@@ -21,7 +21,6 @@ pub mod sharding;
 mod cluster_map;
 mod compat;
 mod founding;
-mod gates;
 mod ids;
 mod layout;
 mod limits;
@@ -32,14 +31,10 @@ mod planner;
 mod ring;
 mod slot;
 
-pub use cluster_map::{ClusterMap, ClusterMapError, FEATURE_LEVEL};
-#[expect(deprecated)]
-pub use compat::LEVEL_2;
+pub use cluster_map::{ClusterMap, ClusterMapError, FEATURE_LEVEL, LEVEL_2, OLDEST_SERVED_LEVEL};
 pub use founding::{
     FOUNDING_FORMAT_VERSION, FoundingError, FoundingRecord, FoundingReplica, META_VOTERS,
 };
-#[doc(hidden)]
-pub use gates::Gate;
 pub use ids::{ClusterId, IdError, META, NodeId, ShardId, StorageId};
 pub use layout::{Layout, LayoutError, MAX_SHARDS};
 pub use limits::MAX_NODES;

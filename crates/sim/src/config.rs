@@ -51,10 +51,8 @@ pub struct Config {
     pub split_percent: u64,
     /// The extra delay of the last machine's first boot, microseconds.
     pub last_boot_delay: Micros,
-    /// The share of machines that start with a program of an earlier feature level, percent.
+    /// The share of machines that start with a program of the previous feature level, percent.
     pub old_percent: u64,
-    /// The highest feature level that such a program knows.
-    pub old_level: u8,
     /// The number of further machines that may join. If there are any, all machines start as
     /// `serve` does, from a list of seeds.
     pub joiners: usize,

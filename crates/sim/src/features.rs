@@ -4,7 +4,6 @@ use std::fmt;
 use std::str::FromStr;
 
 use flotilla_node::{LinkSecrets, PasswordHash};
-use flotilla_shard::FEATURE_LEVEL;
 
 use crate::clock::MILLI;
 use crate::config::Config;
@@ -236,10 +235,7 @@ impl Features {
         }
         self.add_faults(config, random);
         self.configure_nodes(config, seed, random);
-        // These clients know nothing of feature levels, so only the last two levels serve them.
-        if config.old_percent == 0 || config.old_level == FEATURE_LEVEL - 1 {
-            self.widen_workload(config);
-        }
+        self.widen_workload(config);
         if self.has(Feature::Commands) {
             config.workload.plain_clients = config.workload.plain_clients.div_ceil(2);
         }

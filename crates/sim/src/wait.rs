@@ -93,10 +93,6 @@ pub(crate) fn await_balance(world: &mut World) -> Result<(), String> {
     world.cluster.hosts.spare.clear();
     let mut calm_since = world.now();
     loop {
-        // No node can join a cluster at level 0.
-        if world.cluster.level() == Some(0) {
-            world.cluster.raise_level(0, 0);
-        }
         let cluster = &world.cluster;
         if let Some(at) = member_that_needs_new_seeds(cluster)
             .or_else(|| stranded_member(cluster))

@@ -45,13 +45,13 @@ pub fn output_of(args: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// The path of the released program of a feature level, from `FLOTILLA_LEVEL_<level>`.
+/// The path of the last release's program, from `FLOTILLA_LAST_RELEASE`.
 ///
 /// Panics if there is none, or if the binary under test stands in for that program.
-pub fn released_program(level: u8) -> String {
-    let name = format!("FLOTILLA_LEVEL_{level}");
-    let Ok(path) = std::env::var(&name) else {
-        panic!("{name} must name the release of level {level}: `.ci/released {level}` builds it")
+pub fn released_program() -> String {
+    let name = "FLOTILLA_LAST_RELEASE";
+    let Ok(path) = std::env::var(name) else {
+        panic!("{name} must name the last release: `.ci/released` builds it")
     };
     let read = |path| std::fs::read(path).unwrap_or_else(|error| panic!("{path}: {error}"));
     assert!(read(path.as_str()) != read(program()), "{name} names the binary under test");

@@ -69,7 +69,7 @@ impl Known {
             (ShardId(shard.id), shard.replicas.iter().map(|replica| replica.node).collect())
         });
         let map = view.slot_map()?;
-        // A cluster of an early level has no groups, and some users may not read them.
+        // Some users may not read the groups.
         let sharding = match crate::sharding::report(&view, login) {
             Ok(report) => Sharding { map, ..report.sharding },
             Err(_) => Sharding::founded(map),

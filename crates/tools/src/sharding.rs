@@ -14,7 +14,7 @@ use anyhow::{Context as _, bail, ensure};
 use flotilla_cli::login::{Login, Refused, first_answer};
 use flotilla_node::ShardingReport;
 use flotilla_shard::sharding::{MoveReason, Sharding};
-use flotilla_shard::{Gate, ShardId, Slot};
+use flotilla_shard::{ShardId, Slot};
 use serde::Serialize;
 
 use crate::arguments::Set;
@@ -110,7 +110,6 @@ pub(crate) fn request(words: &[impl AsRef<[u8]>]) -> Request {
 
 /// Repeats requests until the cluster has stored them all.
 pub(crate) fn store(cluster: &mut Cluster, mut requests: Vec<Request>) -> anyhow::Result<()> {
-    check_level(&cluster.view)?;
     let mut until = Instant::now() + PATIENCE;
     loop {
         for request in std::mem::take(&mut requests) {
@@ -178,7 +177,6 @@ pub(crate) fn settle(
 
 /// Fetches the placement of keys from the meta shard's leader, or else from any node.
 pub(crate) fn report(view: &ClusterView, login: &Login) -> anyhow::Result<ShardingReport> {
-    check_level(view)?;
     let mut nodes: Vec<_> = view.nodes.iter().filter(|node| node.up).collect();
     nodes.sort_by_key(|node| Some(node.id) != view.meta_leader());
     first_answer(nodes.iter().map(|node| ask(&node.address, login)))
@@ -195,17 +193,6 @@ fn ask(address: &str, login: &Login) -> anyhow::Result<ShardingReport> {
         None => serde_json::from_slice(reply.as_bytes().unwrap_or_default())
             .with_context(|| format!("invalid reply to FLOTILLA SHARDING from {address}")),
     }
-}
-
-fn check_level(view: &ClusterView) -> anyhow::Result<()> {
-    ensure!(
-        Gate::KeyMoves.is_open(view.level),
-        "moves of keys and groups need feature level {} and this cluster is at {}: upgrade \
-         all nodes, and run `flotilla upgrade --finish`",
-        Gate::KeyMoves.level(),
-        view.level
-    );
-    Ok(())
 }
 
 /// Waits until each *spare*, a shard without slots, has its replicas on the nodes of shard 1. Gives

@@ -326,11 +326,18 @@ fn is_same(one: &str, other: &str) -> bool {
     one == other || one.is_empty() || other.is_empty()
 }
 
-/// Like `look`, but fails if the cluster is not founded yet.
+/// Like `look`, but fails if the cluster is not founded yet, or needs a migration.
 pub(crate) fn look_at_founded(first: &str, login: &Login) -> anyhow::Result<ClusterView> {
     let view = look(first, login)?;
     if view.cluster.is_empty() {
         bail!("the cluster at {first} is not founded yet; `flotilla status` shows why");
+    }
+    if view.level < flotilla_shard::OLDEST_SERVED_LEVEL {
+        bail!(
+            "the cluster at {first} is at feature level {}, which this version does not serve: use \
+             the cluster's own version, or stop all its nodes and start them with this one",
+            view.level
+        );
     }
     Ok(view)
 }

@@ -224,7 +224,7 @@ impl ClusterView {
 
     /// The failures that the cluster would survive; `None` if that is unknown.
     ///
-    /// If no node can tell, as below feature level 3, this function works it out from the replies.
+    /// If no node can tell, this function works it out from the replies.
     /// That is impossible if a running node has not answered. While a node is cut off from the
     /// others, only a result with stopped shards is certain.
     pub(crate) fn tolerance(&self) -> Option<Tolerance> {

@@ -51,7 +51,7 @@ const RECORD: &str = "
     return redis.call('RPUSH', KEYS[1], table.concat(record, ' | '))";
 
 #[test]
-#[ignore = "needs the last release in FLOTILLA_LEVEL_5"]
+#[ignore = "needs the last release in FLOTILLA_LAST_RELEASE"]
 fn follower_applies_commands_like_the_release_of_level_5() {
     let mut nodes = start_released();
     replace_follower(&mut nodes, program());
@@ -59,19 +59,19 @@ fn follower_applies_commands_like_the_release_of_level_5() {
 }
 
 #[test]
-#[ignore = "needs the last release in FLOTILLA_LEVEL_5"]
+#[ignore = "needs the last release in FLOTILLA_LAST_RELEASE"]
 fn leader_applies_commands_like_the_release_of_level_5() {
     let mut nodes = start_released();
     for place in NODES {
         replace(&mut nodes, place, program());
     }
-    replace_follower(&mut nodes, &released_program(5));
+    replace_follower(&mut nodes, &released_program());
     compare_replicas(&nodes, 2);
 }
 
 fn start_released() -> Cluster {
     let mut nodes = Cluster::of_shards(NODES.len(), 1);
-    nodes.program = released_program(5);
+    nodes.program = released_program();
     nodes.start_all();
     // With a read lease, each node answers reads from its own replica.
     verb(nodes.port(1), "set reads lease");

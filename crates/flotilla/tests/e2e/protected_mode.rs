@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
-use flotilla_shard::Gate;
+use flotilla_shard::OLDEST_SERVED_LEVEL;
 
 use crate::support::{Cluster, Network, PATIENCE, wait_for};
 
@@ -109,7 +109,7 @@ fn in_namespaces_other_machines_are_refused_whenever_there_is_no_password() {
 
 /// Starts the node as a release that served all machines, runs a command, and stops the node.
 fn run_earlier_release(node: &mut Cluster, command: &str) {
-    let level = format!("--known-level={}", Gate::ProtectedByDefault.level() - 1);
+    let level = format!("--known-level={OLDEST_SERVED_LEVEL}");
     node.start_node_with(1, &[level.leak(), "--protected-mode=no"]);
     node.wait_until_ready();
     assert_eq!(node.wire(1).say(command), "OK");

@@ -11,7 +11,9 @@
 use crate::hashing::hash_words;
 use crate::keyspace::ScanPosition;
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::{Gate, slot_of};
+use flotilla_shard::slot_of;
+
+use crate::level::Gate;
 
 /// The rule for merging the replies of a command's parts into one reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,7 +14,9 @@ use super::{FurtherKeys, Role, Spec};
 use crate::args::Args;
 use crate::commands::stream::reading::XreadArgs;
 use crate::parse::parse_i64;
-use flotilla_shard::{FEATURE_LEVEL, Gate, Slot, slot_of};
+use flotilla_shard::{FEATURE_LEVEL, Slot, slot_of};
+
+use crate::level::Gate;
 use thiserror::Error;
 
 /// The options of `SORT` whose operand is a pattern of keys.

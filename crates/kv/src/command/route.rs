@@ -177,7 +177,7 @@ pub enum Role {
     /// validated.
     Mark,
     /// Between nodes: carries parts of many cross-shard reads, and never waits for a lock.
-    Peek,
+    ReadBatch,
     /// Between nodes: asks for the outcome of a cross-shard transaction.
     Resolve,
     /// Between nodes: begins, extends or ends a client's watch.

@@ -13,14 +13,15 @@
 //! short of memory drops old effects on its own, so only the readers are the same on all replicas.
 
 use flotilla_resp::encode;
+use flotilla_shard::META;
 use flotilla_shard::sharding::{from_json, to_json};
-use flotilla_shard::{Gate, META};
 
 use crate::args::{Args, ArgsBuf};
 use crate::changes::{CLUSTER_SETTINGS, Poll, Readers, Times};
 use crate::execute::{Failure, ReadCall, WriteCall};
 use crate::feed::{Cursor, Tag};
 use crate::keyspace::{Backlog, FeedTerms};
+use crate::level::Gate;
 use crate::metadata::{Kind, MetadataKind};
 use crate::transactions::number;
 

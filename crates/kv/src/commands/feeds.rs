@@ -94,11 +94,12 @@ fn numbers<const N: usize>(args: Args<'_>) -> Result<[u64; N], Failure> {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_shard::{Gate, slot_of};
+    use flotilla_shard::slot_of;
 
     use crate::execute::lending::LentValue;
     use crate::feed::Cursor;
     use crate::keyspace::{DatabaseSet, Position};
+    use crate::level::Gate;
     use crate::limits::FEEDS_MAX;
     use crate::{ArgsBuf, Scope, ShardState, SlotSet};
 

@@ -50,18 +50,10 @@ const COMPOUND: Spec = Spec {
 const READ_BATCH: Spec = Spec {
     name: "flotilla|reads",
     level: 4,
-    role: Role::Peek,
+    role: Role::ReadBatch,
     has_long_reply: Some(|_| true),
     run: Run::Read(read_batch::serve),
     ..COMPOUND
-};
-
-/// The read batch below feature level 4.
-const PEEK: Spec = Spec {
-    name: "flotilla|peek",
-    level: 2,
-    run: Run::Read(read_batch::compat::serve),
-    ..READ_BATCH
 };
 
 const LEND: Spec = Spec {
@@ -246,7 +238,7 @@ const CHANGE_INDEX: Spec = Spec {
 };
 
 /// All rows of this file.
-static HIDDEN: [Spec; 34] = [
+static HIDDEN: [Spec; 33] = [
     SEARCH,
     DROP_INDEXES,
     DROP_INDEX,
@@ -262,7 +254,6 @@ static HIDDEN: [Spec; 34] = [
     of_backlog("flotilla|reader_drop", Route::Meta, Run::Write(backlog::drop_reader)),
     READ_LOCKED,
     READ_BATCH,
-    PEEK,
     LEND,
     COMPUTE_READ_ONLY,
     COMPUTE,

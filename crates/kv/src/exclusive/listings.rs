@@ -9,7 +9,7 @@
 //! Invariant: only the temporary keyspace decides whether a local key is listed.
 
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::{Gate, SLOTS, Slot};
+use flotilla_shard::{SLOTS, Slot};
 
 use super::database::Key;
 use super::error::CallError;
@@ -18,6 +18,7 @@ use super::{Handling, LockedKeys};
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Combine, Merge, PartReply, Route, Spec};
 use crate::keyspace::ScanPosition;
+use crate::level::Gate;
 use crate::parse::parse_i64;
 use crate::scripts::option;
 use crate::state::ShardState;

@@ -12,7 +12,7 @@
 
 use flotilla_json::Stored;
 use flotilla_resp::encode;
-use flotilla_shard::{Gate, Slot, slot_of};
+use flotilla_shard::{Slot, slot_of};
 
 use super::ownership::WritableKeys;
 use super::random::Random;
@@ -21,6 +21,7 @@ use super::{Failure, record_work, reply_max};
 use crate::args::Args;
 use crate::command::Spec;
 use crate::keyspace::{Entry, Flat, Found, Keyspace, TableId};
+use crate::level::Gate;
 use crate::metadata::Metadata;
 use crate::rare::Branch;
 use crate::scope::Scope;

@@ -24,7 +24,7 @@
 
 use flotilla_rdb::append_footer;
 use flotilla_resp::{Value as Reply, parse_value};
-use flotilla_shard::{Gate, slot_of};
+use flotilla_shard::slot_of;
 use smallvec::SmallVec;
 
 use crate::args::Args;
@@ -33,6 +33,7 @@ use crate::commands::stream::trims_oldest_only;
 use crate::feed::Tag;
 use crate::functions::library_codes;
 use crate::keyspace::{BEFORE_ANY_EXPIRY_MS, Entry, Feeds, Keyspace, TableId};
+use crate::level::Gate;
 use crate::metadata::MetadataKind;
 use crate::scripts::key_in_other_database_at;
 use crate::state::ShardState;

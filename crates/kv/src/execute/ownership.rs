@@ -6,11 +6,12 @@
 //! declared. Scripts and cross-shard calls run on keys of any shard, which they have borrowed by
 //! the same declarations, so the second check covers them too.
 
-use flotilla_shard::{Gate, slot_of};
+use flotilla_shard::slot_of;
 
 use super::Failure;
 use crate::args::Args;
 use crate::command::Spec;
+use crate::level::Gate;
 use crate::scope::Scope;
 
 const FOREIGN_KEY: Failure = Failure::Text(

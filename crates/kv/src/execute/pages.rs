@@ -16,7 +16,8 @@ use crate::commands::generic::whole::cursor;
 use crate::keyspace::COUNT_MAX;
 use crate::parse::{Glob, parse_i64, until_nul};
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
+
+use crate::level::Gate;
 
 /// The number of hash bits in the two forms of a cursor.
 const SHORT_BITS: u32 = 31;

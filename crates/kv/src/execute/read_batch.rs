@@ -24,15 +24,13 @@
 //! The parts belong to different clients, so a read batch never waits for a lock or a job. A part
 //! that would have to wait gets an empty string, and its read is repeated alone.
 
-pub mod compat;
-
 use flotilla_resp::encode;
 use flotilla_shard::{Slot, slot_of};
 
 use super::{Failure, ReadCall, compound};
 use crate::args::{Args, ArgsBuf};
 use crate::internal::Internal;
-use crate::keyspace::{Keyspace, LOOKED_AT, TableId};
+use crate::keyspace::LOOKED_AT;
 use crate::scope::Scope;
 use crate::state::ShardView;
 use crate::transactions::LockQueue;
@@ -101,19 +99,10 @@ pub fn is_unchanged_since(version: ReadVersion, index: u64) -> bool {
 /// `FLOTILLA reads key word [key word ...]`
 pub(crate) fn serve(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     encode::bulk(out, call.keyspace.index().to_le_bytes());
-    serve_parts(call, Keyspace::version_of, out)
-}
-
-/// Appends the string of each part. A part's version is the highest `read_version_of` its keys.
-fn serve_parts(
-    call: &ReadCall<'_>,
-    read_version_of: impl Fn(&Keyspace, TableId, &[u8], u64) -> u64,
-    out: &mut Vec<u8>,
-) -> Result<(), Failure> {
     let ReadCall { keyspace, lock_queue, .. } = *call;
     let read_version_of = |key: &ListedKey<'_>| {
         let at = keyspace.table(key.slot, call.args.database());
-        read_version_of(keyspace, at, key.name, call.scope.now_ms)
+        keyspace.version_of(at, key.name, call.scope.now_ms)
     };
     let keys = listed_keys(call.args);
     let end = out.len() + BYTES_MAX;

@@ -18,10 +18,9 @@
 use std::cell::Cell;
 
 use flotilla_json::{BYTES_MAX, FLAT_BYTES_MAX};
-use flotilla_shard::Gate;
 
 use super::{Failure, MAX_REPLY_BYTES};
-use crate::level::is_gate_open;
+use crate::level::{Gate, is_gate_open};
 use crate::limits::{
     LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX, MAX_VALUE_BYTES, SMALL_WORK_MAX, WORK_MAX,
 };

@@ -51,8 +51,7 @@ impl Machine {
         // An error or a request to ask again has no parts to compare.
         let Ok(Some((Value::Bulk(bulk), _))) = parse_value(reply) else { return Ok(()) };
         let Ok(batch) = self.open_batch(args) else { return Ok(()) };
-        let answers =
-            Batch::answers_in(&bulk, batch.is_released).ok_or("the reply is malformed")?;
+        let answers = Batch::answers_in(&bulk).ok_or("the reply is malformed")?;
         for (opened, answer) in batch.queries.iter().zip(answers) {
             if let (Opened::Query(open), Ok(part)) = (opened, answer) {
                 self.audit_part(open, part)?;

@@ -15,7 +15,6 @@
 //! new one's place.
 
 mod audit;
-mod compat;
 mod live_documents;
 mod local_index;
 mod query;

@@ -2,7 +2,7 @@
 //!
 //! The client's node asks every shard, and merges their *parts*. The read is in no log. The shard
 //! answers all queries of one read from one state (`searching.rs`). Nodes of different releases
-//! exchange these bytes; `compat.rs` has the form of feature level 4.
+//! exchange these bytes.
 //!
 //! | argument after `FLOTILLA search` | content |
 //! |---|---|
@@ -26,7 +26,6 @@
 
 use flotilla_search::{Fetch, Verb};
 
-use super::compat;
 use crate::args::{Args, ArgsBuf};
 use crate::index_catalog::IndexId;
 use crate::internal::Internal;
@@ -44,8 +43,6 @@ pub struct Batch<'a> {
     pub queries: Vec<Query<'a>>,
     /// The most work that a `TIMEOUT` may allow.
     pub work_max: u64,
-    /// Whether the read and its reply have the formats of feature level 4.
-    pub is_released: bool,
 }
 
 /// A request for a shard's part of a search.
@@ -78,9 +75,6 @@ pub enum NotReady {
 impl<'a> Batch<'a> {
     /// Builds the read.
     pub fn encode(&self) -> ArgsBuf {
-        if self.is_released {
-            return compat::encode(self);
-        }
         let work_max = self.work_max.to_string();
         let mut read = Internal::Search.encode([BATCH, work_max.as_bytes()]);
         for query in &self.queries {
@@ -96,11 +90,10 @@ impl<'a> Batch<'a> {
         read
     }
 
-    /// Parses a read of either feature level; `None` if it is malformed.
+    /// Parses a read; `None` if it is malformed.
     pub(super) fn decode(args: Args<'a>) -> Option<Self> {
-        // A read of level 4 has the index's number here.
         if args.get(2) != Some(BATCH) {
-            return compat::decode(args);
+            return None;
         }
         let mut rest = args.iter().skip(3);
         let work_max = decimal(rest.next()?)?;
@@ -114,14 +107,11 @@ impl<'a> Batch<'a> {
             let words = (0..word_count).map(|_| rest.next()).collect::<Option<_>>()?;
             queries.push(Query { index, verb, fetch, statistics, words });
         }
-        Some(Self { queries, work_max, is_released: false })
+        Some(Self { queries, work_max })
     }
 
     /// Splits the bulk string of a shard's reply. Returns `None` if that string is malformed.
-    pub fn answers_in(mut bulk: &[u8], is_released: bool) -> Option<Vec<QueryResult<&[u8]>>> {
-        if is_released {
-            return Some(vec![Ok(bulk)]);
-        }
+    pub fn answers_in(mut bulk: &[u8]) -> Option<Vec<QueryResult<&[u8]>>> {
         let mut answers = Vec::new();
         while let Some((&kind, rest)) = bulk.split_first() {
             let (length, rest) = rest.split_first_chunk()?;
@@ -156,10 +146,7 @@ impl NotReady {
 }
 
 /// A shard's reply with these answers.
-pub(super) fn reply_with(answers: Vec<QueryResult<Vec<u8>>>, is_released: bool) -> Vec<u8> {
-    if is_released {
-        return compat::reply_with(answers);
-    }
+pub(super) fn reply_with(answers: Vec<QueryResult<Vec<u8>>>) -> Vec<u8> {
     let lengths = answers.iter().map(|(Ok(content) | Err(content))| content.len());
     let length = lengths.sum::<usize>() + answers.len() * ANSWER_HEADER_BYTES;
     let mut reply = format!("${length}\r\n").into_bytes();
@@ -174,7 +161,7 @@ pub(super) fn reply_with(answers: Vec<QueryResult<Vec<u8>>>, is_released: bool) 
     reply
 }
 
-pub(super) fn name_of(verb: Verb) -> &'static [u8] {
+fn name_of(verb: Verb) -> &'static [u8] {
     match verb {
         Verb::Search => b"search",
         Verb::Aggregate => b"aggregate",
@@ -184,11 +171,11 @@ pub(super) fn name_of(verb: Verb) -> &'static [u8] {
     }
 }
 
-pub(super) fn verb_named(name: &[u8]) -> Option<Verb> {
+fn verb_named(name: &[u8]) -> Option<Verb> {
     let verbs = [Verb::Search, Verb::Aggregate, Verb::Hybrid, Verb::TagValues, Verb::Info];
     verbs.into_iter().find(|verb| name_of(*verb) == name)
 }
 
-pub(super) fn decimal(word: &[u8]) -> Option<u64> {
+fn decimal(word: &[u8]) -> Option<u64> {
     str::from_utf8(word).ok()?.parse().ok()
 }

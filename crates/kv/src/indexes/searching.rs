@@ -53,8 +53,6 @@ pub enum Searched {
 /// The queries of a batch, after the search for their indexes.
 pub(super) struct OpenBatch<'a> {
     pub(super) queries: Vec<Opened<'a>>,
-    /// Whether the reply must have the format of feature level 4.
-    pub(super) is_released: bool,
 }
 
 /// A query that its index can answer, or the answer to any other query.
@@ -113,7 +111,7 @@ impl Machine {
             }
             let documents = LiveDocuments::new(&self.state.keyspace, self.clock_ms);
             let answers = batch.answers(&documents, distances, u64::MAX, bytes_max);
-            Searched::Reply(reply_with(answers, batch.is_released))
+            Searched::Reply(reply_with(answers))
         });
         searched.unwrap_or_else(|error| Searched::Reply(error_reply(&error)))
     }
@@ -160,22 +158,21 @@ impl Machine {
         if batch.queries.iter().zip(&answers).any(has_failed) || documents.has_exceeded_limit() {
             return None;
         }
-        Some(reply_with(answers, batch.is_released))
+        Some(reply_with(answers))
     }
 
     /// Parses the queries of a read, and finds their indexes. Fails with the shard's reply.
     pub(super) fn open_batch<'a>(&'a self, args: Args<'a>) -> Result<OpenBatch<'a>, &'static [u8]> {
-        let Batch { queries, work_max, is_released } = Batch::decode(args).ok_or(MALFORMED)?;
+        let Batch { queries, work_max } = Batch::decode(args).ok_or(MALFORMED)?;
         let mut opened = Vec::new();
         for query in queries {
             let mut next = self.open_query(query).map_err(NotReady::reply)?;
             if let Opened::Query(open) = &mut next {
                 open.request.allow_work(work_max);
-                open.request.set_released(is_released);
             }
             opened.push(next);
         }
-        Ok(OpenBatch { queries: opened, is_released })
+        Ok(OpenBatch { queries: opened })
     }
 
     /// Parses a query for its index, if that is built, or for a predecessor that can answer.

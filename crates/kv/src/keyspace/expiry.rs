@@ -18,12 +18,10 @@
 //! - Each removal becomes a `DEL` or `HDEL` for the *feeds*, the readers of the shard's changes
 //!   (`feeds.rs`). A Redis replica removes no expired key by itself.
 
-use flotilla_shard::Gate;
-
 use super::item::ItemView;
 use super::{BEFORE_ANY_EXPIRY_MS, Keyspace, LockedKey, TableId};
 use crate::hashing::KeyHasher;
-use crate::level::is_gate_open;
+use crate::level::{Gate, is_gate_open};
 use crate::values::{Hash, HashEdit, Kind, Value};
 
 /// Maximum number of expired fields that one purge step removes from a hash. The limit bounds the

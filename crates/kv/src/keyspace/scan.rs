@@ -20,7 +20,7 @@
 //! Cursor 0 starts a scan, and a returned 0 means that the last slot is done. The slot is in the
 //! high bits so that a cursor may also name the first slot that this shard does not own.
 
-use flotilla_shard::{Gate, SLOTS, Slot};
+use flotilla_shard::{SLOTS, Slot};
 
 use super::Keyspace;
 use super::expiry::is_absent;
@@ -28,6 +28,7 @@ use super::item::ItemView;
 use super::slot_table::{PREFIX_BITS, PREFIX_TAIL, SlotTable};
 use super::sub_table::SubTable;
 use crate::hashing::KeyHasher;
+use crate::level::Gate;
 use crate::scope::SlotSet;
 use crate::values::Value;
 

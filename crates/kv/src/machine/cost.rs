@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::{Gate, slot_of};
+use flotilla_shard::slot_of;
 
 use super::Machine;
 use super::trial::runs_script;
@@ -25,6 +25,7 @@ use crate::entry::{Chunk, EntryView};
 use crate::execute::home_call::{commands_of, is_long_call};
 use crate::execute::options::Comparison;
 use crate::execute::{BYTES_PER_ELEMENT, ELEMENT_BYTES, MAX_VALUE_BYTES, compound};
+use crate::level::Gate;
 use crate::parse::parse_i64;
 use crate::scripts::{ScriptCall, is_long, level_of_call};
 use crate::transactions::LockQueue;

@@ -34,7 +34,6 @@
 //!   continues the earlier place.
 
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
 use smallvec::{SmallVec, smallvec};
 
 use super::Machine;
@@ -48,6 +47,7 @@ use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin};
 use crate::execute::home_call::{HomeCall, HomeReply, RESULT_NOT_STORED, is_home_call, may_wait};
 use crate::execute::transaction_commands::{Finish, Hold, Locking, begun_by};
 use crate::keyspace::{Keyspace, LOOKED_AT};
+use crate::level::Gate;
 use crate::session::Position;
 use crate::transactions::{LockSet, QueuedGroup, State};
 

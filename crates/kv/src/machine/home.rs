@@ -40,7 +40,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_resp::encode;
-use flotilla_shard::{Gate, slot_of};
+use flotilla_shard::slot_of;
 
 use super::answers::AnswerSink;
 use super::batch::{Execution, REPLY_CACHE_FULL};
@@ -55,6 +55,7 @@ use crate::execute::transaction_commands::watcher_in;
 use crate::execute::{MAX_REPLY_BYTES, take_work};
 use crate::feed::Tag;
 use crate::keyspace::{BEFORE_ANY_EXPIRY_MS, TableId};
+use crate::level::Gate;
 use crate::limits::SHORT_ELEMENTS_MAX;
 use crate::scope::Scope;
 use crate::scripts::{

@@ -20,7 +20,7 @@
 //!
 //! A collision of two such hashes only causes a needless wait.
 
-use flotilla_shard::{Gate, slot_of};
+use flotilla_shard::slot_of;
 use smallvec::smallvec;
 
 use super::Machine;
@@ -31,6 +31,7 @@ use crate::entry::{Chunk, ChunkCommand, WHOLE_SHARD};
 use crate::execute::home_call::{ShardDumps, commands_of};
 use crate::execute::transaction_commands::{attempted_watch, begun_by, watcher_in};
 use crate::keyspace::Watcher;
+use crate::level::Gate;
 use crate::scope::SlotSet;
 use crate::scripts::{ScriptCall, declared_keys_at, is_script};
 use crate::state::ShardState;

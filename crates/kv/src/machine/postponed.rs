@@ -10,14 +10,13 @@
 //!
 //! Invariant: no later command of the origin overtakes a skipped one.
 
-use flotilla_shard::Gate;
-
 use super::answers::{AnswerSink, Outcome};
 use super::batch::Execution;
 use super::groups::{Group, group_of};
 use super::trial::awaits_verdict;
 use crate::entry::{Chunk, ChunkCommand};
 use crate::execute::may_have_long_reply;
+use crate::level::Gate;
 use crate::limits::UNSETTLED_REPLY_BYTES_MAX;
 use crate::rare::{Branch, Limit};
 use crate::transactions::{QueuedGroup, State};

@@ -27,7 +27,6 @@
 //! deferred or waiting group has none, and so can run again.
 
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
 use smallvec::SmallVec;
 
 use super::answers::{AnswerSink, Outcome};
@@ -36,6 +35,7 @@ use super::groups::{Group, LockRequest, NO_SENDER, bytes_of};
 use crate::args::{Args, ArgsBuf};
 use crate::entry::ChunkCommand;
 use crate::execute::home_call::is_home_call;
+use crate::level::Gate;
 use crate::limits::SHORT_ELEMENTS_MAX;
 use crate::scripts::{
     Attempt, INSTRUCTIONS_MAX, Named, SHORT_INSTRUCTIONS_MAX, ScriptCall, ScriptSetting, Stop,

@@ -23,7 +23,6 @@
 //! takes another path all the same, and spends the granted instructions, is suspended again.
 
 use flotilla_lua::Interrupt;
-use flotilla_shard::Gate;
 
 use super::Machine;
 use super::answers::{AnswerSink, Answers};
@@ -34,6 +33,7 @@ use crate::command::{TABLE_VERSION, table_version};
 use crate::entry::{Chunk, Origin};
 use crate::execute::home_call::{HomeCall, HomeReply, commands_of, is_home_call, is_long_call};
 use crate::execute::{WORK_PER_BYTE, charge};
+use crate::level::Gate;
 use crate::scripts::{
     Attempt, Budget, SHORT_INSTRUCTIONS_MAX, ScriptCall, is_long, is_script, is_suspended,
 };

@@ -43,7 +43,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_resp::encode;
-use flotilla_shard::{Gate, META, Slot};
+use flotilla_shard::{META, Slot};
 
 use super::answers::AnswerSink;
 use super::batch::{Execution, scope_of};
@@ -57,6 +57,7 @@ use crate::execute::home_call::{HomeReply, is_home_call};
 use crate::execute::lending::is_too_large;
 use crate::execute::transaction_commands::{Finish, Hold};
 use crate::feed::Tag;
+use crate::level::Gate;
 use crate::limits::DRY_RUN_BYTES_MAX;
 use crate::transactions::{Prepared, QueuedGroup, State};
 

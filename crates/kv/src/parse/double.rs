@@ -5,10 +5,8 @@
 //! error, always for NaN. The texts come from clients, and are parsed in the log. So the code calls
 //! no C library, whose results could differ between replicas.
 
-use flotilla_shard::Gate;
-
 use super::{parse_i64, until_nul};
-use crate::level::is_gate_open;
+use crate::level::{Gate, is_gate_open};
 
 /// Above this value, doubles can't represent every integer.
 const EXACT_MAX: u64 = 1 << 53;

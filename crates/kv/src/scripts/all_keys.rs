@@ -8,12 +8,13 @@
 //! reply is missing. The access has then noted that, and the run does not count.
 
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::{Gate, slot_of};
+use flotilla_shard::slot_of;
 
 use super::run::Runner;
 use crate::args::{Args, ArgsBuf};
 use crate::command::{PartReply, Role, Route, Spec, find};
 use crate::keyspace::DATABASES;
+use crate::level::Gate;
 use crate::scope::Scope;
 use crate::state::ShardState;
 

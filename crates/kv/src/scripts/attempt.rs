@@ -19,7 +19,7 @@
 use std::collections::BTreeSet;
 use std::mem;
 
-use flotilla_shard::{Gate, slot_of};
+use flotilla_shard::slot_of;
 
 use super::run::run_call;
 use super::{
@@ -30,6 +30,7 @@ use crate::args::{Args, ArgsBuf};
 use crate::command::Spec;
 use crate::execute::{Failure, WriteCall};
 use crate::keyspace::Keyspace;
+use crate::level::Gate;
 use crate::scope::SlotSet;
 use crate::state::ShardState;
 use crate::transactions::{LockQueue, LockSet};

@@ -8,13 +8,13 @@
 
 use flotilla_lua::Command;
 use flotilla_resp::{Value, parse_value};
-use flotilla_shard::Gate;
 
 use super::Message;
 use super::run::Runner;
 use crate::args::ArgsBuf;
 use crate::command::{Flag, Local, Route, Spec, SubscriptionKind};
 use crate::keyspace::DATABASES;
+use crate::level::Gate;
 use crate::parse::parse_i64;
 
 const NOT_POSSIBLE: &str =

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use flotilla_lua::{Command, Engine, Limit, Limits, Run};
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::{FEATURE_LEVEL, Gate, Slot, slot_of};
+use flotilla_shard::{FEATURE_LEVEL, Slot, slot_of};
 
 use super::all_keys::Listing;
 use super::node_commands::is_allowed;
@@ -36,6 +36,7 @@ use crate::command::{
 use crate::commands::generic::sort;
 use crate::execute::{OUT_OF_MEMORY, take_work, with_limit};
 use crate::keyspace::{DATABASES, Keyspace};
+use crate::level::Gate;
 use crate::level::set_level;
 use crate::limits::{GROWTH_BYTES_MAX, PUBLISHED_BYTES_MAX, SHORT_ELEMENTS_MAX};
 use crate::permissions::{Permissions, Refusal};

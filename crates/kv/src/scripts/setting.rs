@@ -28,12 +28,12 @@
 //! encoding must not change.
 
 use flotilla_lua::sha1;
-use flotilla_shard::Gate;
 
 use super::call::HOW_AT;
 use super::{CallReport, UNTRIED_INSTRUCTIONS_MAX};
 use crate::args::{Args, ArgsBuf};
 pub use crate::command::SubscriptionKind;
+use crate::level::Gate;
 use crate::parse::Glob;
 
 const IS_LONG: u8 = 1;

@@ -46,10 +46,10 @@ pub(super) fn may_be_misplaced_in(slot: Slot, value: Value<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_shard::Gate;
 
     use super::*;
     use crate::feed::Cursor;
+    use crate::level::Gate;
     use crate::{ArgsBuf, Audit, Machine, Restorer, Scope, Server};
 
     const OLD_LEVEL: u8 = Gate::OwnedWrites.level() - 1;

@@ -22,15 +22,13 @@
 //! - A stored hash has the sorted set only if some field has an expiry.
 //! - Fields and expiries are stored in the same form: both packed, or both trees.
 
-use flotilla_shard::Gate;
-
 use super::element::Element;
 use super::keyed::{Keyed, KeyedEdit, KeyedTree};
 use super::rows::Rows;
 use super::sorted_set::{ScoredTree, SortedSet, SortedSetEdit, score_of, score_of_word};
 use super::{Collection, Form, Kind, Large, Sums, Value, packed};
 use crate::hashing::KeyHasher;
-use crate::level::is_gate_open;
+use crate::level::{Gate, is_gate_open};
 
 /// Bytes of the header before the two inner packed strings.
 const HEADER: usize = 3;

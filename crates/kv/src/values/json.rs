@@ -10,9 +10,9 @@
 //! until its next write at that level. Each JSON write stores its result through [`value_of`].
 
 use flotilla_json::{DEPTH_MAX, FLAT_BYTES_MAX, Json, PIECE_BYTES, Pieces, Stored};
-use flotilla_shard::Gate;
 
 use super::{Kind, Large, Owned, Value};
+use crate::level::Gate;
 use crate::rare::Limit;
 
 /// Reading this many bytes of a document costs as much as one element of a collection.

@@ -5,7 +5,7 @@ use flotilla_kv::machine::TrialVerdict;
 use flotilla_kv::scripts::{ScriptCall, ScriptSetting};
 use flotilla_kv::{ArgsBuf, Restorer, TransactionId, WatchCheck};
 use flotilla_lua::Interrupt;
-use flotilla_shard::{Gate, SLOTS};
+use flotilla_shard::SLOTS;
 
 use super::{SEED, Shard, UPPER, request, text};
 
@@ -31,19 +31,11 @@ impl Shard {
     }
 
     fn trial(&mut self, place: u64) -> TrialVerdict {
-        self.machines[0].try_script(
-            place,
-            Gate::KillableScripts.level(),
-            TRIED,
-            Interrupt::default(),
-        )
+        self.machines[0].try_script(place, 3, TRIED, Interrupt::default())
     }
 
     fn decide(&mut self, place: u64, verdict: &TrialVerdict) -> String {
-        self.commit(&verdict.to_entry(place, Gate::KillableScripts.level()))
-            .iter()
-            .map(text)
-            .collect()
+        self.commit(&verdict.to_entry(place, 3)).iter().map(text).collect()
     }
 }
 

@@ -147,7 +147,7 @@ impl Clients {
             }
             ReplyTo::Metadata { number, purpose } => {
                 let reply = ShardReply::parse(shard, reply);
-                self.metadata.on_reply(cx, &mut self.connections, number, purpose, reply);
+                self.metadata.on_reply(&mut self.connections, number, purpose, reply);
             }
             ReplyTo::Users { number } => {
                 self.on_users_reply(cx, backend, number, ShardReply::parse(shard, reply));

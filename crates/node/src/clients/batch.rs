@@ -11,7 +11,6 @@
 use flotilla_kv::Args;
 use flotilla_kv::command::{Flag, Merge, Route, Spec};
 use flotilla_kv::rare::Limit;
-use flotilla_shard::Gate;
 
 use crate::clients::connection::Client;
 use crate::context::Context;
@@ -106,9 +105,9 @@ impl Batch {
     }
 }
 
-/// Whether the requests span several shards and the feature level can run them atomically.
-pub(crate) fn are_cross_shard(cx: &Context, requests: &[Request]) -> bool {
+/// Whether the requests span several shards.
+pub(crate) fn are_cross_shard(requests: &[Request]) -> bool {
     let Some(first) = requests.first() else { return false };
     let is_other = |request: &Request| request.spans_shards || request.shard != first.shard;
-    cx.has(Gate::Transactions) && requests.iter().any(is_other)
+    requests.iter().any(is_other)
 }

@@ -13,7 +13,6 @@ use flotilla_kv::command::Spec;
 use flotilla_kv::internal::set_eviction_policy;
 use flotilla_raft::Time;
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
 
 use crate::clients::local::Reconfigured;
 use crate::clients::settings::table::{EVENTS, POLICY};
@@ -82,10 +81,6 @@ impl Clients {
         let Some(policy) = cx.options.startup.setting(POLICY).filter(|it| *it != stored) else {
             return;
         };
-        if !cx.has(Gate::Eviction) {
-            let text = "maxmemory-policy has no effect: run `flotilla upgrade --finish` first";
-            return cx.log(LogLine::warning(LogTopic::Node, text));
-        }
         let args = set_eviction_policy(policy);
         let number = queues.next_number();
         // The reply goes to all writers of metadata, and the number picks `on_first_policy_reply`.

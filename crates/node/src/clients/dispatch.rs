@@ -47,7 +47,7 @@ use flotilla_kv::command::{AclVerb, ConfigVerb, Family, Local, Role, Route, Scri
 use flotilla_kv::following::READ_ONLY;
 use flotilla_kv::rare::Branch;
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, slot_of};
+use flotilla_shard::slot_of;
 
 use crate::clients::connection::{Caller, Connection, Start, Wait};
 use crate::clients::leaving::{redirection, turns_away};
@@ -326,9 +326,7 @@ impl Clients {
             }
             Route::Replica(verb) => self.start_for_replica(cx, backend, conn, verb),
             // The other subcommands are the kills, which must reach the leaders on all nodes.
-            Route::Local(Local::Script(verb))
-                if verb != ScriptVerb::Exists && cx.has(Gate::KillableScripts) =>
-            {
+            Route::Local(Local::Script(verb)) if verb != ScriptVerb::Exists => {
                 self.start_kill(cx, backend.shards, conn, spec)
             }
             // An `EXEC` without `MULTI`, or after a rejected command, only gets its error.
@@ -555,7 +553,6 @@ fn is_read_in_one_shard(cx: &Context, spec: &Spec, args: Args<'_>) -> bool {
     let has_one_owner = |map| shard_of(spec, args, map).is_some_and(|(.., is_common)| is_common);
     spec.combine.is_some()
         && !spec.is_write()
-        && cx.has(Gate::FollowerReads)
         && args.len() <= WORDS_MAX
         && (cx.data_shards.len() == 1 || cx.map.as_ref().is_some_and(has_one_owner))
 }

@@ -16,8 +16,8 @@ use flotilla_kv::scripts::ScriptNotes;
 
 use crate::clients::connection::{Next, Queued, Start, Wait};
 use crate::clients::scripts::{
-    Env, Finished, Job, NodeCalls, NodeView, Outcome, Pipelining, ScriptCommands, ScriptError,
-    Scripts, Suspended, is_script,
+    Env, Finished, Job, NodeCalls, NodeView, Outcome, Pipelining, ScriptCommands, Scripts,
+    Suspended, is_script,
 };
 use crate::clients::users::audit;
 use crate::clients::{Backend, Clients};
@@ -48,24 +48,16 @@ impl Clients {
         spec: &'static Spec,
         was_pipelined: bool,
     ) -> Start {
-        let Self { scripts, metadata, connections, pubsub, stats, .. } = self;
+        let Self { scripts, connections, pubsub, stats, .. } = self;
         let Some(client) = connections.get(conn).map(|it| &it.client) else { return Start::Done };
         let view = NodeView::new(cx, backend.shards, pubsub, connections, stats);
         let (call, pipelining) = match scripts.plan(&view, client, spec) {
             Ok(planned) => planned,
-            // Another node may just have loaded the script. Below the feature level with metadata
-            // leases, this node must ask the meta shard before it can say so.
-            Err(ScriptError::Unknown(_))
-                if metadata.look_up(cx, backend.shards, backend.requests, conn) =>
-            {
-                return Start::Wait(Wait::Metadata);
-            }
             Err(error) => {
                 connections.reply(conn, &error.into_reply());
                 return Start::Done;
             }
         };
-        metadata.end_lookup(conn);
         // A script that may add to a queue is a push, and follows its client's writes in other
         // shards.
         let must_be_idle = match pipelining {

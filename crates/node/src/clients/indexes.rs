@@ -162,7 +162,7 @@ impl Clients {
         if let Plan::Reply(refusal) = plan_command(cx, shards, &caller.client, spec) {
             return self.reply_locally(conn, &refusal);
         }
-        let request = request_for_change(cx, shards.indexing.catalog(), &caller.client, change);
+        let request = request_for_change(&caller.client, change);
         let requests: RequestList = smallvec![Request::whole(META, WHOLE_SHARD, request)];
         if let Some(why) =
             self.prepare_to_submit(cx, shards, queues, conn, spec.is_write(), &requests)

@@ -27,10 +27,6 @@ impl View for Overview<'_> {
         self.now
     }
 
-    fn level(&self) -> u8 {
-        self.cx.level
-    }
-
     fn level_waits_for(&self) -> String {
         self.cluster.level_waits_for(self.cx)
     }

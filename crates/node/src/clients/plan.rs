@@ -1,7 +1,7 @@
 //! Plans a command: turns it into requests to shards, by this node's slot map.
 //!
 //! A command with one key becomes one request. A command such as `MSET` over several slots is split
-//! by slot, and its replies are combined. From feature level 4 on, a read is split only by shard. A
+//! by slot, and its replies are combined. A read is split only by shard. A
 //! command such as `RENAME` can't be split: its one request is marked `spans_shards` if the
 //! coordinator must run it. `requests/plan.rs` plans the commands without keys.
 //!
@@ -20,7 +20,7 @@ use flotilla_kv::args::{Args, ArgsBuf};
 use flotilla_kv::command::{Merge, Part, Route, Spec, split_by, split_read};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::may_leave_slot;
-use flotilla_shard::{Gate, META, ShardId, Slot, SlotMap, slot_of};
+use flotilla_shard::{META, ShardId, Slot, SlotMap, slot_of};
 use smallvec::smallvec;
 
 use crate::buffer_pool::BufferPool;
@@ -32,15 +32,6 @@ use crate::requests::plan::{Plan, Planner, ScanScope};
 use crate::requests::{Request, RequestList};
 use crate::shards::Shards;
 use crate::shards::cache::tiny_sizes::refusal_of_change;
-
-/// The error for a cross-shard command that cannot be split.
-const SEVERAL_SHARDS: &[u8] = b"-CROSSSLOT the keys are in several shards, and this command needs \
-    them in one: use the same {tag} in all keys\r\n";
-
-/// The error for a `SORT` that has `BY` or `GET` patterns and keys in several shards, below
-/// feature level 2.
-const PATTERNS: &[u8] = b"-CROSSSLOT BY or GET of SORT may name keys of any shard, so this \
-    command needs all its keys in one shard: use the same {tag} in all keys\r\n";
 
 /// Plans a client's current command, which stands outside a transaction. Refuses a command that may
 /// grow a shard without space.
@@ -145,7 +136,7 @@ impl Planner<'_> {
             return Plan::Reply(SEVERAL_SLOTS.to_vec());
         }
         match spec.combine {
-            Some(combine) => plan_split(self.cx, spec, args, map, Merge::Combine(combine)),
+            Some(combine) => plan_split(spec, args, map, Merge::Combine(combine)),
             None => self.plan_whole(spec, args, map, pool),
         }
     }
@@ -155,12 +146,6 @@ impl Planner<'_> {
         let Some((shard, slot, is_common)) = shard_of(spec, args, map) else {
             return Plan::Reply(NOT_SERVED.to_vec());
         };
-        if !is_common && !self.cx.has(Gate::Transactions) {
-            return Plan::Reply(SEVERAL_SHARDS.to_vec());
-        }
-        if !is_common && !self.cx.has(Gate::SortOverShards) && spec.reads_pattern_keys(args) {
-            return Plan::Reply(PATTERNS.to_vec());
-        }
         let mut request = Request::whole(shard, slot.0, pool.copy(args));
         request.spans_shards = !is_common || self.may_sort_over_shards(spec, args);
         Plan::Requests(smallvec![request], None)
@@ -168,10 +153,7 @@ impl Planner<'_> {
 
     /// Whether a command is a `SORT` whose patterns may name keys of other shards.
     fn may_sort_over_shards(self, spec: &Spec, args: Args<'_>) -> bool {
-        spec.reads_pattern_keys(args)
-            && self.cx.has(Gate::SortOverShards)
-            && self.cx.data_shards.len() > 1
-            && may_leave_slot(args)
+        spec.reads_pattern_keys(args) && self.cx.data_shards.len() > 1 && may_leave_slot(args)
     }
 
     /// Whether a command reads, after `READONLY`, a shard or a primary that this node replicates.
@@ -230,19 +212,10 @@ impl Planner<'_> {
 
 /// Splits a command over several slots into one request per slot, or a read into one per shard. The
 /// requests are grouped by shard, and keep their order within a shard.
-fn plan_split(
-    cx: &Context,
-    spec: &'static Spec,
-    args: Args<'_>,
-    map: &SlotMap,
-    combine: Merge,
-) -> Plan {
+fn plan_split(spec: &'static Spec, args: Args<'_>, map: &SlotMap, combine: Merge) -> Plan {
     let owner = |slot, key: &[u8]| map.owner_in(slot, key);
-    let parts = if !spec.is_write() && cx.has(Gate::VersionedReads) {
-        split_read(spec, args, owner)
-    } else {
-        split_by(spec, args, owner)
-    };
+    let parts =
+        if spec.is_write() { split_by(spec, args, owner) } else { split_read(spec, args, owner) };
     let parts = parts.unwrap_or_default();
     let request = |part: Part| {
         let shard = map.owner_in(part.slot, part.args.as_args().get(spec.first_key as usize)?)?;

@@ -13,12 +13,11 @@
 
 use core::net::SocketAddr;
 
-use flotilla_shard::Gate;
-
 use crate::clients::settings::table::PROTECTED_MODE;
 use crate::clients::{Backend, Clients};
 use crate::context::Context;
 use crate::event::Notice;
+use crate::gate::Gate;
 
 /// The reply to a client that protected mode refuses. Client libraries know its first words.
 const DENIED: &[u8] = b"-DENIED Redis is running in protected mode: the user 'default' has no \

@@ -41,7 +41,7 @@ impl Clients {
             return Start::Done;
         };
         let requests = if verb == ReplicaVerb::Configure {
-            self.redis_replicas.configure(cx, conn, client)
+            self.redis_replicas.configure(conn, client)
         } else if client.pending() > 0 {
             return Start::Wait(Wait::Replies);
         } else {

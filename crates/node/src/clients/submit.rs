@@ -23,12 +23,11 @@
 //! - A read never waits here. The request queue tells the leader of the client's last open write.
 //! - A *push*, which may add to a list, set, sorted set or stream, also waits for its client's
 //!   writes in other shards ([`order_push`]). After `HSET job:17 …` and `LPUSH jobs 17`, a worker
-//!   that pops 17 must find the hash. Feature level 0 lacks this rule.
+//!   that pops 17 must find the hash.
 //! - A command for the blocked clients or the coordinator waits there for all earlier replies,
 //!   which keeps the rules above too.
 
 use flotilla_kv::command::{Combine, Merge, Route, Spec, blocking_timeout};
-use flotilla_shard::Gate;
 
 use crate::clients::batch::are_cross_shard;
 use crate::clients::connection::{Caller, Start, Wait};
@@ -92,16 +91,15 @@ impl Clients {
                 used_by_scripts,
             );
         }
-        if cx.has(Gate::Blocking) && blocking_timeout(first.args()).is_some() {
+        if blocking_timeout(first.args()).is_some() {
             return self.start_blocking(cx, backend, conn, spec, now);
         }
         // These commands are atomic over their shards. The others list or count all keys, and may
         // see each shard at a different moment.
-        if (spec.is_write() || spec.has_keys()) && are_cross_shard(cx, &requests) {
+        if (spec.is_write() || spec.has_keys()) && are_cross_shard(&requests) {
             return self.start_cross_shard(cx, backend, conn, spec, requests, merge);
         }
         if spec.may_feed_queue()
-            && cx.has(Gate::Transactions)
             && let Some(caller) = self.connections.get_mut(conn)
         {
             match order_push(caller, spec, first) {
@@ -113,10 +111,10 @@ impl Clients {
             }
         }
         // One shard may have too few keys for a page, so the coordinator goes on to others.
-        if spec.route == Route::Scan && cx.has(Gate::Transactions) && cx.data_shards.len() > 1 {
+        if spec.route == Route::Scan && cx.data_shards.len() > 1 {
             return self.start_scan(cx, backend, conn, requests, merge);
         }
-        if cx.has(Gate::KeyMoves) && are_cross_shard(cx, &requests) {
+        if are_cross_shard(&requests) {
             // Only a read of all keys is left here. If one shard refuses it after a move of keys,
             // all shards repeat it (P14). The repeated read must not see the client's later writes.
             self.connections.await_open_commands(conn);

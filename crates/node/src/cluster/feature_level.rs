@@ -6,6 +6,7 @@
 //! node needs no meta quorum to learn it. Level updates go ahead of requests on the same link, so
 //! that no node is forwarded a command that it has to refuse.
 //!
+//! This binary serves the previous release's level and its own; `migration.rs` raises a lower one.
 //! An operator requests the next level at any node, and repeats the request. While a request is
 //! active, the meta shard's leader drives the upgrade:
 //!
@@ -69,6 +70,9 @@ impl Cluster {
         cx.divide_slots();
         cx.run_state.is_draining = cx.has_no_voters_left();
         cx.notifications.map_may_change = true;
+        if cx.is_migrating() {
+            cx.notice(Notice::Info(cx.migration_notice()));
+        }
     }
 
     /// Records an operator's request for the next level. The request lasts two seconds, and must be
@@ -86,7 +90,7 @@ impl Cluster {
             self.upgrade.requested_until.take_if(|until| *until <= now.time).is_some();
         let may_change = std::mem::take(&mut cx.notifications.map_may_change);
         // The peers must also hear that a request has ended.
-        if !may_change && !has_expired {
+        if !may_change && !has_expired && !cx.is_migrating() {
             return;
         }
         let meta = shards.replicas.get(META).and_then(Replica::machine);
@@ -103,15 +107,20 @@ impl Cluster {
         // Only the meta shard's leader drives the upgrade. Any other node requires no level, which
         // is 0 on the wire.
         let leads = shards.replicas.get(META).is_some_and(Replica::is_open);
-        let (required, waits_for) = if leads && is_requested {
+        let (required, waits_for) = if leads && is_requested && !cx.is_migrating() {
             self.drive_upgrade(cx, shards, &next, now)
         } else {
             (0, None)
         };
+        let requested = if cx.is_migrating() {
+            self.migrate(cx, shards, now)
+        } else {
+            is_requested_here.then_some(next.level)
+        };
         let news = MapUpdate {
             version,
             least: self.founding.levels().least,
-            requested: if is_requested_here { next.level } else { 0 },
+            requested: requested.unwrap_or(0),
             required,
             waits_for: waits_for.map_or(0, |node| node.0),
             map: None,
@@ -197,7 +206,7 @@ impl Cluster {
 
     /// Makes this disk reject binaries below `level` from now on, and closes links with such
     /// binaries.
-    fn require_level(&mut self, cx: &mut Context, level: u8) {
+    pub(super) fn require_level(&mut self, cx: &mut Context, level: u8) {
         if self.founding.least_level() >= level {
             return;
         }
@@ -318,21 +327,20 @@ mod tests {
 
     #[test]
     fn the_level_rises_only_when_an_operator_wants_it() {
-        let host = Host::knowing(0);
-        assert_eq!(host.node.level(), 0);
-        let mut host = host.restart_knowing(1);
+        let host = Host::knowing(5);
+        assert_eq!(host.node.level(), 5);
+        let mut host = host.restart_knowing(6);
         host.wait(10 * REQUEST_MICROS);
         let (state, forms) = written(&host);
-        assert!(state.starts_with(r#"{"format":2,"#) && !state.contains("level"), "{state}");
-        assert!(host.node.level() == 0 && !forms.contains(&2));
+        assert!(state.ends_with(r#""least_level":5}"#), "{state}");
+        assert!(host.node.level() == 5 && !forms.contains(&2));
 
         host.take_answer();
         host.ask("FLOTILLA UPGRADE");
         assert_eq!(host.take_answer(), "$0\r\n\r\n", "nothing blocks the upgrade");
-        assert_eq!((host.node.level(), host.status().level), (1, 1));
+        assert_eq!((host.node.level(), host.status().level), (6, 6));
         let (state, forms) = written(&host);
-        assert!(state.starts_with(r#"{"format":3,"#), "{state}");
-        assert!(state.ends_with(r#""least_level":1,"map":{"version":2,"level":1}}"#), "{state}");
+        assert!(state.contains(r#""least_level":6,"map":{"version":2,"level":6}"#), "{state}");
         assert_eq!(forms.into_iter().filter(|form| *form == 2).count(), 1);
 
         host.ask("FLOTILLA UPGRADE");
@@ -342,20 +350,20 @@ mod tests {
             Some(2),
             "the last one"
         );
-        assert_eq!(host.restart_knowing(2).node.level(), 1, "the next program goes on");
+        assert_eq!(host.restart_knowing(7).node.level(), 6, "the next program goes on");
     }
 
     #[test]
     fn a_new_cluster_begins_at_the_highest_level_of_its_programs() {
-        let host = Host::knowing(1);
-        assert_eq!(host.node.level(), 1);
+        let host = Host::knowing(6);
+        assert_eq!(host.node.level(), 6);
         let (state, forms) = written(&host);
-        assert!(state.contains(r#""least_level":1"#) && !forms.contains(&2), "{state}");
+        assert!(state.contains(r#""least_level":6"#) && !forms.contains(&2), "{state}");
     }
 
     #[test]
     fn nothing_rises_while_a_node_is_down() {
-        let mut host = Host::knowing(0).restart_knowing(1);
+        let mut host = Host::knowing(5).restart_knowing(6);
         host.may_warn = true;
         host.node.cx.peers.map.insert(PEER, Peer::new("127.0.0.1:7002".to_owned(), true));
         host.take_answer();
@@ -366,20 +374,20 @@ mod tests {
         let answer = host.take_answer();
         assert!(answer.contains("node 2 (127.0.0.1:7002) is down: start it"), "{answer}");
         let (state, forms) = written(&host);
-        assert!(host.node.level() == 0 && !forms.contains(&2));
-        assert!(!state.contains("level"), "a downgrade is still possible: {state}");
+        assert!(host.node.level() == 5 && !forms.contains(&2));
+        assert!(state.ends_with(r#""least_level":5}"#), "a downgrade is still possible: {state}");
     }
 
     #[test]
     fn an_older_map_does_not_replace_a_newer_one() {
-        let Host { mut node, now, .. } = Host::knowing(0).restart_knowing(1);
+        let Host { mut node, now, .. } = Host::knowing(5).restart_knowing(6);
         let older = node.cx.cluster_map.clone().expect("the cluster is founded");
         let newer = older.raised();
         for map in [newer.clone(), older] {
             let update = MapUpdate { version: map.version, map: Some(map), ..MapUpdate::default() };
             node.cluster.on_map_update(&mut node.cx, PEER, update, now);
         }
-        assert_eq!(node.level(), 1);
+        assert_eq!(node.level(), 6);
         assert_eq!(node.cluster.founding.cluster_map(), Some(newer));
     }
 }

@@ -12,7 +12,7 @@
 
 use flotilla_raft::Time;
 use flotilla_shard::{
-    Applicant, Gate, Life, META, MemberState, Membership, NodeFacts, NodeId, Request, Survey, grant,
+    Applicant, Life, META, MemberState, Membership, NodeFacts, NodeId, Request, Survey, grant,
 };
 
 use crate::cluster::{Cluster, move_log};
@@ -83,8 +83,8 @@ impl Cluster {
         let request = Request::Join(applicant.clone());
         let refusal = if !link.is_local && !cx.options.accepts_remote_joins {
             Some("without a secret or TLS, only nodes on this machine can join".to_owned())
-        } else if !cx.has(Gate::Membership) {
-            Some("the cluster is at feature level 0: run `flotilla upgrade --finish`".to_owned())
+        } else if cx.is_migrating() {
+            Some(cx.migration_notice())
         } else {
             grant(&cx.members, &cx.own_survey(now.time), &request).err()
         };

@@ -12,7 +12,7 @@
 //! | finds its peers, and checks who they are | `addresses`, `hello`, `start_options` |
 //! | founds a cluster, or joins one | `founding`, `founding_gossip`, `joining`, `objections` |
 //! | checks that its disk has forgotten nothing | `rollback_detection`, `founding/disks.rs` |
-//! | follows the cluster map | `feature_level`, `added_shards`, `move_log` |
+//! | follows the cluster map | `feature_level`, `migration`, `added_shards`, `move_log` |
 //! | gets and loses replicas | `replace_replica`, `move_replica` |
 //! | plans, as the meta shard's leader | `planning`, `requests`, `settings` |
 //! | stops | `stopping` |
@@ -27,6 +27,7 @@ pub(crate) mod founding;
 pub(crate) mod founding_gossip;
 pub(crate) mod hello;
 pub(crate) mod joining;
+mod migration;
 mod move_log;
 mod move_replica;
 pub(crate) mod objections;

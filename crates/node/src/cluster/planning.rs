@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 
 use flotilla_raft::{Term, Time};
 use flotilla_shard::{
-    Balancing, Gate, Life, META, MemberState, Membership, NodeFacts, NodeId, Request, ShardFacts,
+    Balancing, Life, META, MemberState, Membership, NodeFacts, NodeId, Request, ShardFacts,
     ShardId, Site, Survey, Wishes, grant, is_outage, next_steps_with,
 };
 
@@ -200,7 +200,7 @@ impl Cluster {
     fn is_planned(&self, cx: &Context) -> bool {
         let has_members = cx.cluster_map.as_ref().is_some_and(|map| map.membership.is_some());
         let is_wanted = cx.options.serve.is_some() || !self.planning.requests.is_empty();
-        has_members || (cx.has(Gate::Membership) && is_wanted)
+        cx.may_serve() && (has_members || is_wanted)
     }
 
     /// Returns the time of the next report.
@@ -313,11 +313,6 @@ impl Cluster {
         (request, is_dry_run): (Request, bool),
         now: Time,
     ) -> Result<Vec<String>, String> {
-        if !cx.has(Gate::Membership) {
-            return Err(
-                "ERR the cluster is at feature level 0: run `flotilla upgrade --finish`".into()
-            );
-        }
         if !shards.replicas.get(META).is_some_and(Replica::is_open) {
             return Err(NOT_META_LEADER.into());
         }

@@ -34,7 +34,7 @@
 //! replica, against the table: no other replica relies on its promises, or could replace it.
 
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, NodeId, ShardId};
+use flotilla_shard::{NodeId, ShardId};
 
 use crate::cluster::Cluster;
 use crate::cluster::founding::{DiskStatus, Founding};
@@ -96,6 +96,11 @@ impl Cluster {
         refused
     }
 
+    /// The time at which the replicas start without the reports of all peers.
+    pub(crate) fn next_start_at(&self) -> Time {
+        self.votes_allowed_at.filter(|_| !self.accepts_older_programs()).unwrap_or(Time::NEVER)
+    }
+
     /// Whether this node's replicas have started.
     pub(crate) fn has_started(&self) -> bool {
         self.started_at.is_some()
@@ -105,6 +110,9 @@ impl Cluster {
     /// The caller has judged the reports before, by [`Cluster::check_own_disk`].
     pub(crate) fn start_if_confirmed(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         if cx.record.is_none() || self.founding.awaits_restart() || !shards.replicas.is_empty() {
+            return;
+        }
+        if self.accepts_older_programs() {
             return;
         }
         let may_start = match self.votes_allowed_at {
@@ -273,7 +281,7 @@ impl Cluster {
     /// in this disk's place, and the shards have proven that they need nothing from here.
     fn may_join_anew(&self, cx: &Context, known: &KnownDisk) -> bool {
         let is_replaced = known.number > self.founding.own_disk().0 && known.alive && !known.needed;
-        let may_join = cx.options.serve.is_some() && cx.has(Gate::Membership);
+        let may_join = cx.options.serve.is_some() && cx.may_serve();
         is_replaced && may_join && self.founding.sole_replicas().is_empty()
     }
 

@@ -1,18 +1,16 @@
 //! The table of the cluster settings, which `flotilla set` changes.
 //!
-//! A row yields the node's parser and check of the feature level, the tool's help, listing and
+//! A row yields the node's parser, the tool's help, listing and
 //! confirmation, and the setting's part in a backup. `flotilla set cache` has no row: it takes a
 //! database and a size, and is no request to the planner.
 //!
 //! A value lives in the meta shard: in the cluster map, or in the stored placement of keys
-//! ([`SettingStore`]). A *gate* is the feature level from which all nodes can read a value. For the
-//! optional values, a parser maps the default to `None`, which needs no gate. Names, values and
-//! error texts are released, and must not change.
+//! ([`SettingStore`]). Names, values and error texts are released, and must not change.
 
 use std::ops::RangeInclusive;
 
 use flotilla_shard::sharding::{Edit, SEARCH_TIMEOUT_MS_MAX, ShardCount, Sharding};
-use flotilla_shard::{Gate, Setting, Settings};
+use flotilla_shard::{Setting, Settings};
 
 use crate::options::SENTINEL_MASTER_NAME;
 use crate::shards::max_memory::size_bytes;
@@ -80,21 +78,9 @@ pub enum SettingStore {
         parse: fn(&str) -> Option<Edit>,
         /// Formats the value.
         show: fn(&Sharding) -> String,
-        /// The feature level that some values need.
-        gate: Option<SettingGate>,
         /// The way in which the value returns from a backup.
         backup: SettingBackup,
     },
-}
-
-/// Keeps a value out of the meta shard until all nodes know the setting.
-#[derive(Clone, Copy, Debug)]
-pub struct SettingGate {
-    pub(crate) gate: Gate,
-    /// The subject of the error.
-    pub(crate) feature: &'static str,
-    /// Whether an edit needs the gate. The default value never does.
-    pub(crate) applies_to: fn(&Edit) -> bool,
 }
 
 /// The way in which a restore sets a value that differs from the default.
@@ -121,7 +107,6 @@ static TABLE: &[ClusterSetting] = &[
         store: SettingStore::Sharding {
             parse: parse_shards,
             show: show_shards,
-            gate: None,
             backup: SettingBackup::Omitted,
         },
     },
@@ -134,7 +119,6 @@ static TABLE: &[ClusterSetting] = &[
         store: SettingStore::Sharding {
             parse: |value| millis(value).map(Edit::SplitAfter),
             show: |sharding| (sharding.split_after_ms / 1_000).to_string(),
-            gate: None,
             backup: SettingBackup::WithGroups,
         },
     },
@@ -216,11 +200,6 @@ static TABLE: &[ClusterSetting] = &[
                 Some(Edit::LeaderZone(is_zone.then(|| value.to_owned())))
             },
             show: |sharding| sharding.leader_zone.as_deref().unwrap_or("off").to_owned(),
-            gate: Some(SettingGate {
-                gate: Gate::LeaderZone,
-                feature: "leader-zone",
-                applies_to: |edit| matches!(edit, Edit::LeaderZone(Some(_))),
-            }),
             backup: SettingBackup::Alone,
         },
     },
@@ -233,11 +212,6 @@ static TABLE: &[ClusterSetting] = &[
         store: SettingStore::Sharding {
             parse: |value| parse_switch(value, "lease", "quorum").map(Edit::ReadLeases),
             show: |sharding| show_switch(sharding.has_read_leases, "lease", "quorum"),
-            gate: Some(SettingGate {
-                gate: Gate::Signals,
-                feature: "reads lease",
-                applies_to: |edit| matches!(edit, Edit::ReadLeases(true)),
-            }),
             backup: SettingBackup::Alone,
         },
     },
@@ -252,11 +226,6 @@ static TABLE: &[ClusterSetting] = &[
             show: |sharding| {
                 sharding.sentinel_name.as_deref().unwrap_or(SENTINEL_MASTER_NAME).to_owned()
             },
-            gate: Some(SettingGate {
-                gate: Gate::SentinelName,
-                feature: "sentinel-name",
-                applies_to: |edit| matches!(edit, Edit::SentinelName(Some(_))),
-            }),
             backup: SettingBackup::Alone,
         },
     },
@@ -272,11 +241,6 @@ static TABLE: &[ClusterSetting] = &[
                 let timeout_ms = sharding.search_timeout_ms_max.unwrap_or(SEARCH_TIMEOUT_MS_MAX);
                 (timeout_ms / 1_000).to_string()
             },
-            gate: Some(SettingGate {
-                gate: Gate::SearchRounds,
-                feature: "max-search-timeout",
-                applies_to: |edit| matches!(edit, Edit::SearchTimeoutMax(Some(_))),
-            }),
             backup: SettingBackup::Alone,
         },
     },

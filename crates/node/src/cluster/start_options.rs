@@ -2,7 +2,7 @@
 //! timeouts.
 //!
 //! These options are not replicated, and a difference only causes a line in the operator's log.
-//! From feature level 3 on, a node with a password or an operator's timeouts sends its options once
+//! A node with a password or an operator's timeouts sends its options once
 //! on each link. The receiver answers with its own, so that both nodes warn.
 //!
 //! The options also say whether a node prefers TLS on links. Two such nodes get a plain link if one
@@ -10,7 +10,7 @@
 //! link, or their cluster's switch to TLS would never end.
 
 use flotilla_access::LinkSecrets;
-use flotilla_shard::{Gate, NodeId};
+use flotilla_shard::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
@@ -73,7 +73,7 @@ impl Cluster {
         let are_given = cx.options.password.is_some()
             || cx.options.lease_tick_ms.is_some()
             || cx.options.prefers_tls_links;
-        if are_given && cx.has(Gate::HealthReports) {
+        if are_given && cx.is_founded() {
             self.tell_options(cx, node);
         }
     }

@@ -12,7 +12,7 @@
 
 use flotilla_kv::rare::Limit;
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, NodeId};
+use flotilla_shard::NodeId;
 
 use crate::context::Context;
 use crate::transport::codec::Control;
@@ -75,10 +75,6 @@ impl Context {
 
     #[cold]
     fn request_grace_period(&mut self, micros: u64, now: Time) {
-        // A node of an older release does not know the message.
-        if !self.has(Gate::LargeValues) {
-            return;
-        }
         let sufficient_micros = micros / RENEWAL_PARTS * (RENEWAL_PARTS - 1);
         if self.grace_period.until >= now + sufficient_micros {
             return;

@@ -4,13 +4,13 @@
 //! proves nothing, since the kernel keeps it open for a hung process. All answers here are hints
 //! from timeouts and reports: they may be stale, and no rule of safety may depend on them.
 //!
-//! From feature level 3 on, each node sends its peers a *report* of its measurements twice a second
+//! Each node sends its peers a *report* of its measurements twice a second
 //! (`health_checks.rs` in the crate's root). A *finding* names a node that the reports show to be
 //! slow, or to have a slow or dead link; such a node is *sick*. A leader that has transferred its
 //! shard for slowness is in *cooldown* for a while.
 
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, META, NodeId, ShardId};
+use flotilla_shard::{META, NodeId, ShardId};
 
 use super::Context;
 use crate::event::ConnId;
@@ -57,7 +57,7 @@ impl Context {
     /// The peers that other nodes hear, but that have had no link to this node since its start.
     /// There are none once this node has stopped waiting for such links.
     pub(crate) fn missing_first_links(&self) -> Vec<NodeId> {
-        if self.health.has_first_links || !self.has(Gate::HealthReports) {
+        if self.health.has_first_links || !self.is_founded() {
             return Vec::new();
         }
         let peers = &self.peers.map;
@@ -69,10 +69,8 @@ impl Context {
     /// Whether a node is this one, or has a link on which it has spoken lately.
     pub(crate) fn hears(&self, node: NodeId, now: Time) -> bool {
         let Some(peer) = self.peers.map.get(&node) else { return node == self.me };
-        // Without metadata leases, two followers have nothing to say to each other, so silence is
-        // normal.
-        let speaks =
-            !self.has(Gate::DocumentLeases) || now.since(peer.heard_at) < self.silence_micros_max();
+        // Before the founding, nodes have nothing to say to each other, so silence is normal.
+        let speaks = !self.is_founded() || now.since(peer.heard_at) < self.silence_micros_max();
         peer.link.is_some() && speaks
     }
 
@@ -100,7 +98,7 @@ impl Context {
 
     /// The links on which this node hears a peer, but the peer does not hear this node.
     pub(crate) fn one_way_links(&self, now: Time) -> Vec<Finding> {
-        if !self.has(Gate::HealthReports) {
+        if !self.is_founded() {
             return Vec::new();
         }
         let dead = self.peers.map.iter().filter(|(node, peer)| {

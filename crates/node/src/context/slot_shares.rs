@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::{Gate, MemberState, Membership, NodeId, ShardId, Slot, SlotMap};
+use flotilla_shard::{MemberState, Membership, NodeId, ShardId, Slot, SlotMap};
 
 use super::Context;
 
@@ -23,11 +23,9 @@ pub(crate) struct Share {
 }
 
 impl Context {
-    /// Computes the shares again, after a change of a map, the level or the leader zone.
+    /// Computes the shares again, after a change of a map or the leader zone.
     pub(crate) fn divide_slots(&mut self) {
-        if let Some(map) = &self.map
-            && self.has(Gate::SlotShares)
-        {
+        if let Some(map) = &self.map {
             self.slot_shares =
                 divide(map, &self.members, self.cluster_settings.leader_zone.as_deref());
         }

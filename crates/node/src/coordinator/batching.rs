@@ -42,7 +42,7 @@ pub(crate) enum BatchKey {
 
 impl BatchKey {
     /// Returns `None` for commands that run alone.
-    fn of(commands: &Commands, level: u8) -> Option<Self> {
+    fn of(commands: &Commands) -> Option<Self> {
         // A broken watch aborts the whole transaction, and the shards check only one client's
         // watch.
         if !commands.client.watch.is_empty() {
@@ -56,7 +56,7 @@ impl BatchKey {
         }
         if !commands.is_computation() {
             Self::of_split(commands)
-        } else if commands.runs_at_home(level) {
+        } else if commands.runs_at_home() {
             Self::of_call(commands)
         } else {
             Self::of_pop(commands)
@@ -154,7 +154,7 @@ impl Coordinator {
         // A blocked client's commit has no deadline, so no client with a deadline may depend on it.
         // Hence only blocked clients batch their pops, and they batch nothing else.
         let is_blocked = io.callers.is_blocked(commands.client.conn);
-        if let Some(batch_key) = BatchKey::of(&commands, io.cx.level)
+        if let Some(batch_key) = BatchKey::of(&commands)
             && batch_key.is_pop() == is_blocked
         {
             if let Some(waiting) = self.waiting.get_mut(&batch_key) {

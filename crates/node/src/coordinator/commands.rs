@@ -54,12 +54,10 @@ pub(crate) struct Commands {
 pub(super) struct ScriptInput {
     /// Undeclared keys, with their databases.
     pub(super) extra_keys: Keys,
-    /// The results of whole-keyspace queries and of questions to this node.
+    /// The replies to questions to this node.
     pub(super) answers: FetchedReplies,
     /// The number of restarts for undeclared keys or for questions.
     pub(super) restarts: u32,
-    /// The number of restarts for whole-keyspace queries.
-    pub(super) queries: u32,
 }
 
 impl Commands {

@@ -30,15 +30,14 @@ use flotilla_kv::execute::home_call::{HomeCall, HomeReply, Keys, TOO_MUCH};
 use flotilla_kv::rare::Branch;
 use flotilla_kv::scripts::{ScriptCall, ScriptNotes, ScriptReply, ScriptSetting};
 use flotilla_kv::{Args, ArgsBuf};
-use flotilla_shard::{Gate, ShardId};
+use flotilla_shard::ShardId;
 
-use super::compat::KeyspaceQuery;
 use super::first_phase::{FirstPhase, Step};
 use super::loans::{KeyGroup, LoanError, Loans};
-use super::restart::{EXTENSIONS_MAX, MissingInput, RESTARTS_FOR_RECEIVERS, TOO_MANY_KEYS};
+use super::restart::{EXTENSIONS_MAX, MissingInput, RESTARTS_FOR_RECEIVERS};
 use super::validated_read::{ReadPath, is_optimistic};
 use super::{Commands, Coordinator, CoordinatorIo, Effect, Outgoing};
-use crate::limits::{BORROWED_BYTES_MAX, RESTARTS_MAX};
+use crate::limits::BORROWED_BYTES_MAX;
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply, errors};
 
 /// The home *refuses* a call that finds its keys locked there and may not wait. After this many
@@ -328,8 +327,7 @@ impl Coordinator {
             }
             HomeReply::Failed(error) => self.fail_call(io, number, &error),
             HomeReply::NeedsAllKeys => {
-                call.commands.is_exclusive = io.cx.has(Gate::ExclusiveCalls);
-                call.commands.home.runs_on_node = true;
+                call.commands.is_exclusive = true;
                 self.retry_call(io, number);
             }
         }
@@ -357,13 +355,9 @@ impl Coordinator {
             return self.delay(io, shard, commands, Self::begin_computation);
         }
         // A script that follows a chain of keys would run again for each key.
-        if call.extensions > EXTENSIONS_MAX && io.cx.has(Gate::ExclusiveCalls) {
+        if call.extensions > EXTENSIONS_MAX {
             call.commands.is_exclusive = true;
             return self.retry_call(io, number);
-        }
-        // At a feature level without exclusive calls, only this limit ends such a script.
-        if call.extensions > RESTARTS_MAX {
-            return self.fail_call(io, number, TOO_MANY_KEYS);
         }
         let step = call.attempt.extend(shards);
         self.take_home_step(io, number, step);
@@ -429,9 +423,10 @@ impl Coordinator {
 fn missing_replies(questions: Vec<ArgsBuf>) -> MissingInput {
     let mut missing = MissingInput::default();
     for args in questions {
-        match entry_of(args.as_args()).and_then(Spec::merge_of_shards) {
-            Some(combine) => missing.query = Some(KeyspaceQuery { args, combine }),
-            None => missing.notes.questions.push(args),
+        if entry_of(args.as_args()).and_then(Spec::merge_of_shards).is_some() {
+            missing.needs_all_keys = true;
+        } else {
+            missing.notes.questions.push(args);
         }
     }
     missing

@@ -35,7 +35,6 @@
 mod batching;
 mod borrow;
 mod commands;
-mod compat;
 mod first_phase;
 pub(crate) mod gather;
 mod home;
@@ -202,7 +201,6 @@ impl Coordinator {
             Purpose::ReadBatch => self.on_read_batch_reply(io, number, reply),
             Purpose::LockedRead => self.on_locked_read(number, reply),
             Purpose::ScanPage => self.on_scan_reply(io, shards, number, reply),
-            Purpose::Query(part) => self.on_query_reply(io, number, part, reply),
             Purpose::Transfer => self.on_transfer_reply(io, number, reply),
             Purpose::Ignored => {}
         }

@@ -18,10 +18,9 @@ use flotilla_kv::command::entry_of;
 use flotilla_kv::execute::{compound, read_batch};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, ShardId};
+use flotilla_shard::ShardId;
 
 use super::{Commands, CoordinatorIo, Outgoing};
-use crate::context::Context;
 use crate::requests::{CoordinatorRequest, Request, RequestKind};
 use crate::small_map::SmallMap;
 
@@ -35,8 +34,8 @@ const INITIAL_PARTS: usize = 16;
 pub(super) struct ReadBatches {
     /// The unsent read batches of each shard.
     unsent: SmallMap<ShardId, Vec<ReadBatch>>,
-    /// The read batches that wait for their replies, by shard and number.
-    sent: BTreeMap<(ShardId, u64), SentBatch>,
+    /// The parts of the read batches that wait for their replies, by shard and number.
+    sent: BTreeMap<(ShardId, u64), Vec<BatchedPart>>,
     /// The index in each shard's latest reply.
     known_indexes: SmallMap<ShardId, u64>,
     /// Whether an unsent read batch may have become ready since the last `send`.
@@ -52,39 +51,27 @@ struct ReadBatch {
     parts: Vec<BatchedPart>,
     /// The number of keys in all parts.
     keys: usize,
-    /// Whether the read versions are log indexes, as from feature level 4 on.
-    has_versions: bool,
     /// The earliest deadline of the reads.
     deadline: Time,
 }
 
 impl ReadBatch {
     /// Begins an empty batch for the shard and the database of a request.
-    fn new(first: &Request, has_versions: bool) -> Self {
-        let begin = if has_versions { read_batch::begin } else { read_batch::compat::begin };
+    fn new(first: &Request) -> Self {
         Self {
             slot: first.slot,
-            args: begin(first.args().database()),
+            args: read_batch::begin(first.args().database()),
             parts: Vec::with_capacity(INITIAL_PARTS),
             keys: 0,
-            has_versions,
             deadline: Time::NEVER,
         }
     }
 
-    /// Whether a request of so many keys may join. A batch has one database, and one format.
-    fn accepts(&self, request: &Request, keys: usize, has_versions: bool) -> bool {
+    /// Whether a request of so many keys may join. A batch has one database.
+    fn accepts(&self, request: &Request, keys: usize) -> bool {
         self.args.as_args().database() == request.args().database()
             && self.keys + keys <= read_batch::PARTS_MAX
-            && self.has_versions == has_versions
     }
-}
-
-/// A batch that waits for its reply.
-#[derive(Debug)]
-struct SentBatch {
-    parts: Vec<BatchedPart>,
-    has_versions: bool,
 }
 
 /// One request of a read, as a member of a batch.
@@ -101,22 +88,15 @@ pub(super) struct BatchedPart {
 impl ReadBatches {
     /// Adds the parts of the read `number` to the batches that are not sent yet. `is_validating`
     /// marks the read's second round.
-    pub(super) fn add(
-        &mut self,
-        cx: &Context,
-        number: u64,
-        commands: &Commands,
-        is_validating: bool,
-    ) {
+    pub(super) fn add(&mut self, number: u64, commands: &Commands, is_validating: bool) {
         self.is_due = true;
-        let has_versions = cx.has(Gate::VersionedReads);
         for (index, request) in commands.requests.iter().enumerate() {
             let args = request.args();
             let keys = keys_of(args).count();
             let known_index = self.known_indexes.get(&request.shard).copied();
             // The second round needs only the read version.
             let command = if is_validating { None } else { Some(args) };
-            let batch = self.batch_for(request, keys, has_versions);
+            let batch = self.batch_for(request, keys);
             read_batch::add(&mut batch.args, keys_of(args), command);
             batch.keys += keys;
             batch.parts.push(BatchedPart { number, index, known_index });
@@ -125,11 +105,11 @@ impl ReadBatches {
     }
 
     /// The newest unsent batch that accepts a request of so many keys, or else a new batch.
-    fn batch_for(&mut self, request: &Request, keys: usize, has_versions: bool) -> &mut ReadBatch {
+    fn batch_for(&mut self, request: &Request, keys: usize) -> &mut ReadBatch {
         let batches = self.unsent.get_or_default(request.shard);
-        let accepting = batches.iter().rposition(|it| it.accepts(request, keys, has_versions));
+        let accepting = batches.iter().rposition(|it| it.accepts(request, keys));
         let at = accepting.unwrap_or_else(|| {
-            batches.push(ReadBatch::new(request, has_versions));
+            batches.push(ReadBatch::new(request));
             batches.len() - 1
         });
         &mut batches[at]
@@ -148,11 +128,11 @@ impl ReadBatches {
             if is_busy && self.sent.range((shard, 0)..=(shard, u64::MAX)).next().is_some() {
                 continue;
             }
-            for ReadBatch { slot, args, parts, has_versions, deadline, .. } in batches.drain(..) {
+            for ReadBatch { slot, args, parts, deadline, .. } in batches.drain(..) {
                 let number = io.requests.next_number();
                 let read = Outgoing { purpose: CoordinatorRequest::ReadBatch, slot, args };
                 io.submit(RequestKind::Read, shard, number, [read], deadline);
-                self.sent.insert((shard, number), SentBatch { parts, has_versions });
+                self.sent.insert((shard, number), parts);
             }
         }
     }
@@ -166,13 +146,11 @@ impl ReadBatches {
         reply: &mut &[u8],
     ) -> Vec<BatchedPart> {
         self.is_due = true;
-        let Some(batch) = self.sent.remove(&(shard, number)) else { return Vec::new() };
-        if batch.has_versions
-            && let Some(index) = read_batch::take_index(reply)
-        {
+        let Some(parts) = self.sent.remove(&(shard, number)) else { return Vec::new() };
+        if let Some(index) = read_batch::take_index(reply) {
             self.known_indexes.insert(shard, index);
         }
-        batch.parts
+        parts
     }
 
     pub(super) fn is_due(&self) -> bool {
@@ -181,12 +159,11 @@ impl ReadBatches {
 }
 
 /// Whether a read's requests are short, have few keys, and use only the keys that they name.
-pub(super) fn may_batch(cx: &Context, requests: &[Request]) -> bool {
+pub(super) fn may_batch(requests: &[Request]) -> bool {
     let mut all_keys = 0;
     for args in requests.iter().map(Request::args) {
         let Some(spec) = entry_of(args) else { return false };
-        // Below feature level 4, a part has exactly one key.
-        let keys = if spec.combine.is_some() && cx.has(Gate::VersionedReads) {
+        let keys = if spec.combine.is_some() {
             keys_of(args).count()
         } else {
             usize::from(compound::key_of(spec, args).is_some())

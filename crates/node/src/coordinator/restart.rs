@@ -13,12 +13,10 @@
 use std::collections::BTreeSet;
 
 use flotilla_kv::scripts::{ScriptNotes, Stop};
-use flotilla_shard::Gate;
 
 use super::commands::ScriptInput;
-use super::compat::KeyspaceQuery;
 use super::{Commands, Coordinator, CoordinatorIo, Effect};
-use crate::limits::{QUERIES_MAX, RESTARTS_MAX};
+use crate::limits::RESTARTS_MAX;
 
 /// A script that has lacked keys this often locks all shards.
 pub(super) const EXTENSIONS_MAX: u32 = 6;
@@ -32,22 +30,12 @@ pub(crate) const TOO_MANY_QUESTIONS: &[u8] = b"-ERR the script was not executed:
     many different commands such as INFO, which only a node can answer; pass their results as \
     arguments\r\n";
 
-/// The errors of the feature levels without exclusive calls.
-const ALL_KEYS: &[u8] =
-    b"-ERR the script was not executed: it swaps databases, which a script can \
-    do only if one shard has all keys\r\n";
-pub(super) const TOO_MANY_KEYS: &[u8] =
-    b"-ERR the script was not executed: it uses too many keys that KEYS does \
-    not name\r\n";
-
 /// Input that scripts need and do not have yet, and the other findings of a run.
 #[derive(Debug, Default)]
 pub(super) struct MissingInput {
     /// Keys that were not borrowed, with their databases.
     pub(super) keys: BTreeSet<(u8, Vec<u8>)>,
-    /// The first whole-keyspace query without a result.
-    pub(super) query: Option<KeyspaceQuery>,
-    /// Whether a script used a whole-keyspace command that cannot run here, such as `SWAPDB`.
+    /// Whether a script used a whole-keyspace command, such as `KEYS`.
     pub(super) needs_all_keys: bool,
     /// The limit that has stopped a script, with the error.
     pub(super) stop: Option<(Stop, Vec<u8>)>,
@@ -59,7 +47,6 @@ impl MissingInput {
     /// Whether the run has lacked nothing and has reached no limit, so that its results are valid.
     pub(super) fn is_empty(&self) -> bool {
         self.keys.is_empty()
-            && self.query.is_none()
             && !self.needs_all_keys
             && self.stop.is_none()
             && self.notes.questions.is_empty()
@@ -69,27 +56,17 @@ impl MissingInput {
     fn needs_all_shards(&self, restarts: u32) -> bool {
         // A script that follows a chain of keys would restart for each key.
         let keeps_finding_keys = !self.keys.is_empty() && restarts >= EXTENSIONS_MAX;
-        self.needs_all_keys || self.query.is_some() || keeps_finding_keys
+        self.needs_all_keys || keeps_finding_keys
     }
 
     /// The client's error, if another run would not help or is not allowed.
     fn final_error(&self, input: &ScriptInput) -> Option<&[u8]> {
-        if self.needs_all_keys {
-            return Some(ALL_KEYS);
-        }
         // A run on invented replies may reach a limit that the real run would not reach.
-        let lacks_input =
-            !self.keys.is_empty() || self.query.is_some() || !self.notes.questions.is_empty();
+        let lacks_input = !self.keys.is_empty() || !self.notes.questions.is_empty();
         if !lacks_input && let Some((_, error)) = &self.stop {
             return Some(error);
         }
-        if input.restarts > RESTARTS_MAX {
-            return Some(if self.keys.is_empty() { TOO_MANY_QUESTIONS } else { TOO_MANY_KEYS });
-        }
-        if input.queries > QUERIES_MAX {
-            return Some(TOO_MANY_KEYS);
-        }
-        None
+        (input.restarts > RESTARTS_MAX).then_some(TOO_MANY_QUESTIONS)
     }
 }
 
@@ -104,19 +81,12 @@ impl Coordinator {
     ) {
         let input = &mut commands.scripts;
         input.extra_keys.extend(missing.keys.iter().cloned());
-        if missing.needs_all_shards(input.restarts) && io.cx.has(Gate::ExclusiveCalls) {
+        if missing.needs_all_shards(input.restarts) {
             return self.begin_computation(io, Commands { is_exclusive: true, ..commands });
         }
-        if missing.query.is_some() {
-            input.queries += 1;
-        } else {
-            input.restarts += 1;
-        }
+        input.restarts += 1;
         if let Some(error) = missing.final_error(input) {
             return io.fail(commands, error);
-        }
-        if let Some(query) = missing.query {
-            return self.query_all_shards(io, query, commands);
         }
         let questions = missing.notes.questions;
         if questions.is_empty() {

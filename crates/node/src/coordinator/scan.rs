@@ -16,7 +16,7 @@ use flotilla_kv::execute::cursor as parse_cursor;
 use flotilla_kv::keyspace::ScanPosition;
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::{Gate, ShardId};
+use flotilla_shard::ShardId;
 
 use super::{Coordinator, CoordinatorIo, Effect, Outgoing};
 use crate::context::Context;
@@ -114,7 +114,7 @@ impl Scan {
         // On the cluster port, the pinned keys of a node's slots may be in any shard.
         let follows_slots = self.scope != ScanScope::All && map.has_pins();
         // Each of these keeps to one slot range at a time.
-        if are_ranges_dense || follows_slots || !cx.has(Gate::WideScans) {
+        if are_ranges_dense || follows_slots {
             return Some(planner.plan_scan(args, self.scope, map));
         }
         let share = self.share.max(missing.div_ceil(cx.data_shards.len()));

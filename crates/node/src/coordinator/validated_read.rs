@@ -11,7 +11,7 @@
 //!
 //! # One round
 //!
-//! From feature level 4 on, the read version of a [batched](super::read_batches) part is a log
+//! The read version of a [batched](super::read_batches) part is a log
 //! index: no later entry has changed the part's keys. Earlier replies, to any client, have told the
 //! node an index that each shard had applied. If no read version exceeds that *known index*, the
 //! read ends after its first round, and takes effect at the moment *t* at which it began:
@@ -38,7 +38,7 @@ use flotilla_kv::command::entry_of;
 use flotilla_kv::execute::lending::read_at_home;
 use flotilla_kv::execute::read_batch;
 use flotilla_kv::rare::{Branch, Limit};
-use flotilla_shard::{Gate, ShardId};
+use flotilla_shard::ShardId;
 use smallvec::SmallVec;
 
 use super::loans::Loans;
@@ -100,7 +100,7 @@ impl ValidatedRead {
         assert_eq!(self.missing, 0, "the marks are fetched again only after all parts");
         let (ReadPath::Parts(loans) | ReadPath::Home(loans)) = &self.path else {
             self.missing = self.commands.requests.len();
-            return batches.add(io.cx, number, &self.commands, self.is_validating);
+            return batches.add(number, &self.commands, self.is_validating);
         };
         let mut reads = if self.is_validating { Vec::new() } else { self.reads_of_values() };
         for (index, group) in loans.lent() {
@@ -201,7 +201,7 @@ impl Coordinator {
         // After a move of keys, the requests may address the former owners.
         if commands.are_outdated(io.cx) {
             io.fail(commands, KEYS_MOVED);
-        } else if io.cx.has(Gate::SharedReads) && may_batch(io.cx, &commands.requests) {
+        } else if may_batch(&commands.requests) {
             self.attempt_read(io, commands, ReadPath::Batched);
         } else {
             self.begin_read_alone(io, commands);

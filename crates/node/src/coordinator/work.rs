@@ -20,7 +20,6 @@
 use std::collections::BTreeSet;
 
 use super::borrow::{Computation, Offloaded};
-use super::compat::PendingQuery;
 use super::home::CallAtHome;
 use super::reachability::Delayed;
 use super::scan::Scan;
@@ -172,6 +171,5 @@ stages! {
     SecondPhase: Class::SecondPhase,
     ValidatedRead: Class::ValidatedRead,
     Scan: Class::PlainRead,
-    PendingQuery: Class::PlainRead,
     Delayed: Class::PlainRead,
 }

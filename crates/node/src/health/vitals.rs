@@ -1,8 +1,7 @@
 //! The report in which a node tells its peers what it has measured.
 //!
-//! At feature level 3 reports travel as JSON, also between releases. So the names on the wire are
-//! fixed, and a missing field has its default. From level 4 on a report is binary, and its size
-//! does not grow with the cluster. [`super::meters`] says how the times are measured and smoothed.
+//! A report travels in a binary form (`transport/codec/pulse.rs`), and its size does not grow with
+//! the cluster. [`super::meters`] says how the times are measured and smoothed.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +47,7 @@ pub(crate) struct Vitals {
     /// Whether a cluster client has lately sent `SCAN` to the node.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_scanned: bool,
-    /// The node itself and the peers that it hears; empty in a report of level 3.
+    /// The node itself and the peers that it hears.
     #[serde(skip)]
     pub(crate) heard: NodeSet,
     /// The links to those peers. Other nodes get only the links to the [`super::neighbours`].

@@ -8,9 +8,8 @@
 //! `UNCERTAIN`, and only at its timeout. Every other error says that the write was not applied and
 //! never will be, so a client may repeat the write.
 
-use flotilla_kv::execute::MAX_REPLY_BYTES;
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, ShardId};
+use flotilla_shard::ShardId;
 
 use super::queue::{FailedRequest, Read, RequestQueue, Write};
 use super::window::LONG_BYTES;
@@ -67,7 +66,6 @@ impl Requests {
     #[inline(always)]
     pub(crate) fn complete_read(
         &mut self,
-        cx: &Context,
         shard: ShardId,
         (id, epoch): (u64, u64),
         reply: &[u8],
@@ -81,10 +79,7 @@ impl Requests {
         };
         queue.note_reply(reply.len());
         if read.joined {
-            // Below this feature level, a leader serves the rest of a longer command from another
-            // state. The parts would not fit together, so such a command gets an error.
-            let bytes_max = if cx.has(Gate::LargeValues) { usize::MAX } else { MAX_REPLY_BYTES };
-            queue.keep(id, read, reply, bytes_max);
+            queue.keep(id, read, reply);
             return None;
         }
         Some((read, queue.take_buffered(id)))

@@ -15,7 +15,7 @@
 
 use flotilla_kv::rare::Branch;
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, NodeId, ShardId};
+use flotilla_shard::{NodeId, ShardId};
 
 use super::Requests;
 use super::queue::RequestQueue;
@@ -104,14 +104,13 @@ impl Requests {
         now: Time,
     ) {
         let origin = cx.origin;
-        let names_senders = cx.has(Gate::Transactions);
         let Some(queue) = self.queues.get_mut(shard) else { return };
         // Without a leader here the requests stay unsent, and the next pass finds the new target.
         let Some(lead) = shards.replicas.get_mut(shard).and_then(|replica| replica.lead.as_mut())
         else {
             return;
         };
-        while let Some(chunk) = queue.next_batch(origin, low_water_mark, names_senders, now) {
+        while let Some(chunk) = queue.next_batch(origin, low_water_mark, now) {
             lead.stage_batch(shard, origin, chunk, &mut shards.replies);
         }
         let replies = &mut shards.replies;
@@ -146,8 +145,6 @@ impl Requests {
         now: Time,
     ) {
         let origin = cx.origin;
-        let names_senders = cx.has(Gate::Transactions);
-        let marks_lone_reads = cx.has(Gate::SlowWork);
         // The local replica's term can save the leader a round of heartbeats (P6). That term must
         // be read after the reads have arrived, which holds here.
         let confirming_term = shards.confirming_term_of(shard);
@@ -168,7 +165,7 @@ impl Requests {
         let Some(outbox) = queue.target().and_then(|(_, node)| cx.peers.outbox(node)) else {
             return;
         };
-        while let Some(chunk) = queue.next_batch(origin, low_water_mark, names_senders, now) {
+        while let Some(chunk) = queue.next_batch(origin, low_water_mark, now) {
             RequestEncoder::new(&mut outbox.requests)
                 .push(Request::Writes { shard, chunk: &chunk.bytes });
             outbox.close_full_bodies(false);
@@ -187,9 +184,9 @@ impl Requests {
                 slot: read.slot,
                 generation: read.generation,
                 after_writes: read.after_writes,
-                is_alone: read.is_alone && marks_lone_reads,
+                is_alone: read.is_alone,
                 joined: read.joined,
-                sender: if names_senders { read.sender } else { 0 },
+                sender: read.sender,
                 command: read.args.bytes(),
             });
             // Joined reads should arrive in one packet, since the leader serves them from one

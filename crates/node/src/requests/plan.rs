@@ -17,7 +17,7 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::cursor as parse_cursor;
 use flotilla_kv::keyspace::ScanPosition;
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, SLOTS, ShardId, Slot, SlotMap};
+use flotilla_shard::{SLOTS, ShardId, Slot, SlotMap};
 use smallvec::smallvec;
 
 use super::{Request, RequestList};
@@ -69,10 +69,9 @@ impl<'a> Planner<'a> {
         self.shards.counted_slots(self.cx).into_iter().map(request).collect()
     }
 
-    /// Limits a read of all keys to some slots. Below feature level 4, shards are read whole.
+    /// Limits a read of all keys to some slots.
     fn limited(self, args: Args<'_>, slots: &SlotSet) -> ArgsBuf {
         if slots.len() < usize::from(SLOTS)
-            && self.cx.has(Gate::SlotShares)
             && let Some(limited) = entry_of(args).and_then(|spec| spec.within_slots(args, slots))
         {
             return limited;
@@ -89,7 +88,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Plans a `SCAN` that asks all shards in scope for `share` keys each, for a page of `count`
-    /// keys. Needs feature level 2.
+    /// keys.
     pub(crate) fn plan_wide_scan(
         self,
         args: Args<'_>,

@@ -94,14 +94,6 @@ const RESEND_MAX_MICROS: u64 = 4_000_000;
 /// writes do not hold up reads.
 const DISK_FULL_MICROS: u64 = 200_000;
 
-/// The buffered reply of a read that is joined to the next, still unanswered read.
-#[derive(Debug)]
-struct BufferedReply {
-    bytes: Vec<u8>,
-    /// Bytes of this reply plus the replies of the earlier reads joined to it.
-    total: usize,
-}
-
 /// The requests of this node to one shard.
 #[derive(Debug)]
 pub(crate) struct RequestQueue {
@@ -157,7 +149,7 @@ pub(crate) struct RequestQueue {
     reads: ReadTable,
     /// Buffered replies of joined reads. A restart drops them and resends all the joined reads,
     /// because the parts of a command must see the same state.
-    buffered: IdMap<u64, BufferedReply>,
+    buffered: IdMap<u64, Vec<u8>>,
     /// The ids of the reads to send, in order. An id may outlive its read.
     unsent_reads: VecDeque<u64>,
     /// Reads behind writes that wait for disk space at the target; sent after those writes.

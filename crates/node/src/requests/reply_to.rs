@@ -81,8 +81,6 @@ pub(crate) enum CoordinatorRequest {
     ScanPage,
     /// A read of an exclusive computation.
     LockedRead,
-    /// A script's whole-keyspace query, sent to the data shard with this index.
-    Query(u32),
     /// A step of a move of keys.
     Transfer,
     /// A request whose reply nobody needs.
@@ -120,8 +118,6 @@ pub(crate) enum VersionRead {
     Change,
     /// A client loads a script or library that the node already has.
     Reload,
-    /// A client calls a script or function that the node lacks.
-    Lookup,
     /// The read carries the commit index to the followers before the next heartbeat.
     Commit,
 }

@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_kv::Machine;
 use flotilla_raft::{Index, Recovered, ReplicaId, SnapshotMeta};
 use flotilla_shard::{
-    ClusterId, ClusterMap, FEATURE_LEVEL, FoundingRecord, Gate, META, Membership, Settings, ShardId,
+    ClusterId, ClusterMap, FEATURE_LEVEL, FoundingRecord, META, Membership, Settings, ShardId,
 };
 
 use self::choice::{ReplicaLog, Route};
@@ -195,7 +195,7 @@ impl Salvage {
     pub fn settings(&self) -> Option<Settings> {
         let changed = self.map.membership.as_ref().map(|members| members.settings);
         let settings = changed.unwrap_or_else(|| Membership::founded(&self.record).settings);
-        Gate::Membership.is_open(self.map.level).then_some(settings)
+        (self.map.level > 0).then_some(settings)
     }
 
     /// All shards of the cluster.

@@ -15,13 +15,12 @@
 
 use flotilla_kv::Args;
 use flotilla_shard::sharding::{Edit, Group, GroupReason, Members, from_json};
-use flotilla_shard::{Gate, ShardId, hashed_part};
+use flotilla_shard::{ShardId, hashed_part};
 
 use super::{ShardingState, leads_meta, today};
 use crate::cluster::requests::NOT_META_LEADER;
 use crate::cluster::settings::{ClusterSetting, SettingStore};
 use crate::context::Context;
-use crate::requests::errors::needs_level;
 use crate::shards::Shards;
 
 const USAGE: &str = "ERR usage: FLOTILLA CHANGE [DRYRUN] GROUP ADD name [PREFIX prefix]… \
@@ -55,14 +54,10 @@ impl ShardingState {
         edit: Edit,
         is_dry_run: bool,
     ) -> Result<bool, String> {
-        if !cx.has(Gate::KeyMoves) {
-            return Err(needs_level("moving keys", Gate::KeyMoves.level(), cx.level));
-        }
         if !leads_meta(shards) {
             return Err(NOT_META_LEADER.to_owned());
         }
         let stored = self.stored.as_ref().ok_or(NOT_META_LEADER)?;
-        check_gates(cx, &edit)?;
         if let Edit::LeaderZone(Some(zone)) = &edit {
             check_leader_zone(cx, zone)?;
         }
@@ -101,19 +96,6 @@ pub fn sharding_edit(words: &[&[u8]], today: u32) -> Option<Result<Edit, String>
         _ => return None,
     };
     Some(edit.ok_or_else(|| USAGE.to_owned()))
-}
-
-/// Refuses a setting that some node may not know yet.
-fn check_gates(cx: &Context, edit: &Edit) -> Result<(), String> {
-    for row in ClusterSetting::all() {
-        if let SettingStore::Sharding { gate: Some(needed), .. } = row.store
-            && (needed.applies_to)(edit)
-            && !cx.has(needed.gate)
-        {
-            return Err(needs_level(needed.feature, needed.gate.level(), cx.level));
-        }
-    }
-    Ok(())
 }
 
 /// Refuses a zone without a node, and says how to get one.

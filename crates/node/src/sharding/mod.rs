@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_kv::{Metadata, WHOLE_SHARD, moves};
 use flotilla_raft::Time;
 use flotilla_shard::sharding::{Sharding, from_json};
-use flotilla_shard::{Gate, META, ShardId, SlotMap};
+use flotilla_shard::{META, ShardId, SlotMap};
 use serde::{Deserialize, Serialize};
 
 use self::planner::Planner;
@@ -129,7 +129,7 @@ impl ShardingState {
             self.poll_at = now + tick_micros(env.cx);
             self.read_map(env.cx, env.requests, moving.to);
         }
-        if !leads_meta(env.shards) || !env.cx.has(Gate::KeyMoves) {
+        if !leads_meta(env.shards) || env.cx.is_migrating() {
             self.planner.resign();
             env.cx.heavy_shard = None;
             return None;

@@ -25,7 +25,7 @@ use flotilla_raft::Time;
 use flotilla_shard::sharding::{
     Edit, Group, GroupReason, Move, MoveReason, ShardCount, Sharding, from_json,
 };
-use flotilla_shard::{Gate, Life, META, NodeId, ShardId, Slot};
+use flotilla_shard::{LEVEL_2, Life, META, NodeId, ShardId, Slot};
 
 use self::measuring::Measuring;
 use self::splitting::Splitting;
@@ -161,7 +161,7 @@ impl Planner {
         let mut next = stored.sharding.clone();
         // The option for the first number of shards counts only for a cluster that has never stored
         // a placement, and was founded at a level with moves.
-        let is_new = !stored.is_written && Gate::KeyMoves.is_open(env.cx.record.as_ref()?.level());
+        let is_new = !stored.is_written && env.cx.record.as_ref()?.level() >= LEVEL_2;
         let first = env.cx.options.first_shards.filter(|_| is_new);
         next.is_auto |= first == Some(ShardCount::Auto);
         for group in self.candidates.admit(&next, self.measuring.sizes(), second(env.cx)) {
@@ -333,7 +333,7 @@ impl Planner {
                 next.moving = None;
                 if result.is_committed {
                     next.map = moving.next;
-                    keep_goal(env.cx, next);
+                    next.keep_goal();
                 }
                 (Stage::Ended(result), None)
             }
@@ -425,18 +425,10 @@ impl Planner {
         // The reason for a failure stays visible during the next attempt.
         self.obstacle.take_if(|_| self.failures == 0);
         self.begun_at = now;
-        keep_goal(env.cx, next);
+        next.keep_goal();
         next.moves = planned.number;
         next.moving = Some(planned.clone());
         Stage::Recording(planned, bytes)
-    }
-}
-
-/// Stores the *goal*: the owners of all slots at the end of a split or merge, which the later moves
-/// then follow. At an earlier feature level, each move follows a new plan.
-fn keep_goal(cx: &Context, sharding: &mut Sharding) {
-    if cx.has(Gate::KeptGoals) {
-        sharding.keep_goal();
     }
 }
 

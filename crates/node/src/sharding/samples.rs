@@ -8,7 +8,6 @@
 use std::cell::Cell;
 
 use flotilla_raft::Time;
-use flotilla_shard::Gate;
 
 use crate::context::Context;
 
@@ -47,7 +46,7 @@ impl Samples {
         let used = &self.used[kind as usize];
         let now = cx.last_now.time;
         let interval = cx.options.recurrence_ms * 1_000 / SAMPLES_MAX;
-        let finds_groups = interval > 0 && cx.has(Gate::KeyMoves);
+        let finds_groups = interval > 0;
         let is_due = finds_groups && used.get() < now + BURST_SAMPLES * interval;
         let skipped = &self.skipped[kind as usize];
         skipped.set(skipped.get() + 1);

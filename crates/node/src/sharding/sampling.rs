@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_kv::command::{Route, entry_of};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_shard::sharding::{Call, Edit, Finder, Group, GroupReason, Members, NAME_BYTES_MAX};
-use flotilla_shard::{Gate, META, NodeId, hashed_part};
+use flotilla_shard::{META, NodeId, hashed_part};
 
 use super::second;
 use super::{Env, ShardingState, today};
@@ -168,9 +168,7 @@ impl ShardingState {
     pub(super) fn report_calls(&mut self, env: &mut Env<'_>) {
         let sampler = &mut self.sampler;
         let second = second(env.cx);
-        if std::mem::replace(&mut sampler.reported_at, second) == second
-            || !env.cx.has(Gate::GroupLoads)
-        {
+        if std::mem::replace(&mut sampler.reported_at, second) == second {
             return;
         }
         for group in self.stored.iter().flat_map(|it| &it.sharding.groups) {
@@ -198,7 +196,6 @@ impl ShardingState {
         };
         let group = Group::new(members, GroupReason::LargeValues, 0);
         let may_form = cx.options.recurrence_ms > 0
-            && cx.has(Gate::KeyMoves)
             && self
                 .stored
                 .as_ref()
@@ -215,9 +212,7 @@ impl ShardingState {
         let group = Group { used_on: today(cx), ..group };
         let is_news = self.stored.as_ref().is_some_and(|stored| stored.sharding.lacks(&group));
         if is_news && self.sampler.found.len() < REPORTED_MAX {
-            if cx.has(Gate::GroupLoads) {
-                self.sampler.count_for(&group.members, second(cx));
-            }
+            self.sampler.count_for(&group.members, second(cx));
             self.sampler.found.push(group);
             self.due_at.get_or_insert(cx.last_now.time);
         }

@@ -12,7 +12,7 @@ use flotilla_kv::args::Args;
 use flotilla_kv::command::{Role, resolve};
 use flotilla_kv::entry::{Chunk, LONE_BATCH_AT, Origin};
 use flotilla_kv::rare::Branch;
-use flotilla_shard::{FEATURE_LEVEL, Gate, NodeId, ShardId};
+use flotilla_shard::{FEATURE_LEVEL, NodeId, ShardId};
 
 use crate::context::Context;
 use crate::limits::FORWARDED_REPLY_BYTES_MAX;
@@ -24,9 +24,6 @@ use crate::transport::codec::{
     LinkError, ReadOutcome, Reply, ReplyEncoder, Request, Requests, WriteOutcome,
 };
 use crate::transport::peers::Peer;
-
-/// The longest reply that a node below feature level 3 takes from a link.
-const SMALL_REPLY_BYTES_MAX: usize = 96 << 20;
 
 /// An encoded batch of writes.
 #[derive(Debug)]
@@ -184,13 +181,11 @@ pub(super) fn send_answer(
     let is_long = |reply: &std::ops::Range<usize>| is_long_or_postponed(reply.len());
     let is_postponed =
         is_saturated && matches!(answer, ShardAnswer::Read { reply: Some(it), .. } if is_long(it));
-    let bytes_max =
-        if cx.has(Gate::LargeValues) { FORWARDED_REPLY_BYTES_MAX } else { SMALL_REPLY_BYTES_MAX };
     let Some(outbox) = cx.peers.outbox(node) else { return };
     let reply_bytes = |range: &std::ops::Range<usize>| -> &[u8] {
         if is_postponed {
             b""
-        } else if range.len() > bytes_max {
+        } else if range.len() > FORWARDED_REPLY_BYTES_MAX {
             b"-ERR the reply is too long to be sent between nodes: ask in smaller parts\r\n"
         } else {
             &bytes[range.clone()]
@@ -250,8 +245,7 @@ impl Context {
     /// Whether the link to a node has no room for a long reply.
     pub(super) fn is_saturated(&self, node: NodeId) -> bool {
         let bytes = self.peers.map.get(&node).map_or(0, |peer| peer.unsent + peer.outbox.bytes());
-        self.has(Gate::PostponedReplies)
-            && Branch::LinkSaturated.or(bytes as u64 > 2 * self.budget.in_flight())
+        Branch::LinkSaturated.or(bytes as u64 > 2 * self.budget.in_flight())
     }
 }
 
@@ -282,7 +276,7 @@ mod tests {
         let hello = Hello {
             format: FORMAT,
             oldest_format: OLDEST_FORMAT,
-            levels: Levels { known: 1, least: 0 },
+            levels: Levels { known: 6, least: 5 },
             map_version: 1,
             purpose: Purpose::Main,
             layout_digest: [0; 32],
@@ -325,13 +319,14 @@ mod tests {
 
     #[test]
     fn what_others_forward_of_a_later_level_is_not_proposed() {
-        let mut host = Host::knowing(0).restart_knowing(1);
+        const LATER: &[&[u8]] = &[b"XSETSTATE", b"k", b"MESSAGES", b"1", b"0"];
+        let mut host = Host::knowing(5).restart_knowing(6);
         host.may_warn = true;
         host.node.cx.peers.map.insert(PEER, peer());
         let first = forward(&mut host, 1, &[b"SET", b"k", b"v"]);
-        assert_eq!(forward(&mut host, 2, &[b"HSET", b"k", b"f", b"v"]), first);
+        assert_eq!(forward(&mut host, 2, LATER), first);
         assert_eq!(forward(&mut host, 3, &[b"SET", b"k", b"v"]), first + 1);
-        host.node.cx.level = 1;
-        assert_eq!(forward(&mut host, 4, &[b"HSET", b"k", b"f", b"v"]), first + 2);
+        host.node.cx.level = 6;
+        assert_eq!(forward(&mut host, 4, LATER), first + 2);
     }
 }

@@ -40,7 +40,7 @@ use flotilla_kv::entry::Room;
 use flotilla_kv::execute::OUT_OF_MEMORY;
 use flotilla_kv::rare::Limit;
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, META, NodeId, ShardId};
+use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::budget::overhead::Overhead;
 use crate::context::Context;
@@ -322,9 +322,8 @@ impl Growth {
 
     /// The memory that each batch of a shard's next entry may take; `None` for no limit.
     #[inline]
-    pub(super) fn room_of_batches(&self, cx: &Context, shard: ShardId) -> Option<Room> {
-        // Entries of earlier feature levels have no field for the room.
-        if !cx.has(Gate::BatchRooms) || shard == META {
+    pub(super) fn room_of_batches(&self, shard: ShardId) -> Option<Room> {
+        if shard == META {
             return None;
         }
         // A simulation with a tiny budget gives each batch a room of one byte.
@@ -529,15 +528,9 @@ impl Peer {
         if is_from_former_link && self.capacities.has_full() {
             return None;
         }
-        // A full peer that hangs with its link open must not block writes for ever. But a program
-        // of an earlier feature level does not repeat its report, so its silence proves nothing,
-        // and its report holds as long as its link.
-        let repeats = self
-            .hello
-            .as_ref()
-            .is_some_and(|hello| Gate::RepeatedFullness.is_open(hello.levels.known));
+        // A full peer that hangs with its link open must not block writes for ever.
         let is_silent = now.since(self.heard_at) >= SILENT_MICROS;
-        let is_stale = repeats && is_silent && self.capacities.has_full();
+        let is_stale = is_silent && self.capacities.has_full();
         (self.link.is_some() && !is_stale).then_some(self.capacities)
     }
 }

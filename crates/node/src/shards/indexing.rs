@@ -21,9 +21,10 @@ use flotilla_kv::indexes::{Allowance, IndexingCost, Upkeep, WORK_PER_ELEMENT};
 use flotilla_kv::rare::Limit;
 use flotilla_kv::{Machine, Metadata, PrefixSet};
 use flotilla_search::{Definition, Rules};
-use flotilla_shard::{Gate, META, ShardId};
+use flotilla_shard::{META, ShardId};
 
 use crate::context::Context;
+use crate::gate::Gate;
 use crate::shards::growth::Growth;
 use crate::shards::replica::Replica;
 use crate::shards::replica::offload::ENTRY_PER_READ;

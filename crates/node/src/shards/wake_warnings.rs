@@ -120,7 +120,7 @@ pub(super) struct PeerWarnings {
 }
 
 impl PeerWarnings {
-    /// Records a warning about all keys of these shards: one of feature level 3, or a lost one.
+    /// Records that a warning about any key of these shards may be lost.
     pub(super) fn on_waking(
         &mut self,
         replicas: &mut Replicas,

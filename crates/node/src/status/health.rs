@@ -6,7 +6,7 @@
 //! the inputs from all parts of the node, and changes nothing. The pure functions of
 //! [`crate::health`] judge them. No rule of safety depends on the results.
 
-use flotilla_shard::{Gate, META, NodeId, ShardId};
+use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::clients::metadata::Freshness;
 use crate::health::Health;
@@ -96,7 +96,7 @@ impl Overview<'_> {
             is_in_cooldown: cx.health.handover.is_in_cooldown(now),
             heard: NodeSet::of(cx.node_ids().filter(|node| cx.hears(*node, now))),
             links: heard.map(|(node, peer)| (*node, peer.meter.vitals())).collect(),
-            is_scanned: Gate::ScanReports.is_open(cx.level) && cx.led_slots.is_scanned(now),
+            is_scanned: cx.led_slots.is_scanned(now),
             ..Vitals::default()
         };
         if let Some(max) = cx.health.reached_clients_max {

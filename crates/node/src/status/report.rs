@@ -198,6 +198,9 @@ impl Overview<'_> {
             }
             return self.cluster.unfounded_for(self.cx, now);
         }
+        if self.cx.is_migrating() {
+            return vec![self.cx.migration_notice()];
+        }
         let mut reasons = Vec::new();
         if self.cx.run_state.is_stopping {
             reasons.push("stopping".to_owned());

@@ -5,7 +5,7 @@
 //!
 //! | command | meaning |
 //! |---|---|
-//! | `start [shards=3] [level=N] [OPTION=N]` | begins with a new node |
+//! | `start [shards=3] [OPTION=N]` | begins with a new node |
 //! | `7 WORDS` | client 7 sends commands, which `;` separates |
 //! | `2..9 WORDS` | these clients send in one turn; `%` stands for each one's number |
 //! | `wait MS` | time passes, and the node wakes only at its deadlines |
@@ -53,10 +53,14 @@ impl Dialogue {
         let number = |name| command.named(name).map(|text| text.parse().expect("a number"));
         FORCED.take();
         simulate(Some(choose), &[]);
-        let level = number("level").map_or(FEATURE_LEVEL, |level: usize| level as u8);
         let now = Now { time: Time(1), wall_ms: WALL_MS };
-        let mut host =
-            Host::start_at(now, level, number("shards").unwrap_or(3), None, BTreeMap::new());
+        let mut host = Host::start_at(
+            now,
+            FEATURE_LEVEL,
+            number("shards").unwrap_or(3),
+            None,
+            BTreeMap::new(),
+        );
         host.may_warn = true;
         let options = &mut host.node.cx.options;
         // No keys move unless a script asks for that, and a trial begins after a short run.

@@ -14,7 +14,7 @@ pub(crate) mod links;
 pub(crate) mod peers;
 
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, NodeId};
+use flotilla_shard::NodeId;
 
 use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
@@ -117,8 +117,8 @@ impl Context {
 
     /// Sends a control message to a peer at the end of the turn, if its link is up.
     pub(crate) fn queue_control(&mut self, node: NodeId, message: &Control) {
-        // The frequent messages have a binary form, which nodes of lower levels can't read.
-        let item = if self.has(Gate::Pulses) { pulse::encode(message) } else { None };
+        // The frequent messages have a binary form.
+        let item = pulse::encode(message);
         let Some(outbox) = self.peers.outbox(node) else { return };
         if let Some(item) = item {
             outbox.add(PacketKind::Pulse, |out| out.extend(item));

@@ -27,9 +27,6 @@ use crate::work::{BYTE, LOOKUP, Work};
 #[derive(Debug)]
 pub(crate) struct Input {
     pub(crate) slot: usize,
-    /// The name of the first property with this value, by which feature level 4 sends the value
-    /// (`compat.rs`). Empty for an input without a name, such as the list of `LOAD *`.
-    pub(super) name: Vec<u8>,
     pub(crate) source: Source,
     /// Whether the value may reach the reply, so that its spelling matters.
     pub(crate) is_shown: bool,

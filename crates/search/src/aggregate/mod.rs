@@ -31,7 +31,6 @@ mod accumulator;
 mod arrange;
 mod budget;
 mod collector;
-mod compat;
 mod exact_sum;
 mod expression;
 mod function;

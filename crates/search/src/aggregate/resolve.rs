@@ -55,8 +55,7 @@ impl Stages<'_> {
         // `KNN` becomes the first step: each shard keeps its nearest rows, and the merge keeps the
         // nearest of those.
         if let Some(nearest) = query.nearest {
-            let name = query.probes[nearest.probe].name.as_deref().unwrap_or_default();
-            let slot = resolver.input(name, Source::Distance(nearest.probe), Usage::Shown);
+            let slot = resolver.input(Source::Distance(nearest.probe), Usage::Shown);
             resolver.steps.push(Step::Arrange(Arrange::nearest(slot, nearest.count)));
         }
         resolver.resolve()
@@ -222,7 +221,7 @@ impl<'a> Resolver<'a> {
                 // A group has no terms, so the slot stays empty.
                 Reference::MatchedTerms if self.is_grouped => self.new_slot(),
                 Reference::MatchedTerms => {
-                    self.input(b"", Source::Stored(Stored::MatchedTerms), Usage::Shown)
+                    self.input(Source::Stored(Stored::MatchedTerms), Usage::Shown)
                 }
             });
         }
@@ -327,7 +326,7 @@ impl<'a> Resolver<'a> {
         }
         let mut whole_hash = None;
         if self.has_loaded_all && !self.is_grouped && self.schema.key_type == KeyType::Hash {
-            whole_hash = Some(self.input(b"", Source::Stored(Stored::Hash), Usage::Shown));
+            whole_hash = Some(self.input(Source::Stored(Stored::Hash), Usage::Shown));
         }
         note_needs(&mut self.inputs, &self.steps);
         let Self { inputs, steps, .. } = self;
@@ -344,9 +343,9 @@ impl<'a> Resolver<'a> {
         Ok(match self.binding(name).expect("the name is bound").clone() {
             Binding::Sortable(field) => {
                 let stored = Stored::SortValue { field, as_array: self.as_arrays };
-                self.input(name, Source::Stored(stored), usage)
+                self.input(Source::Stored(stored), usage)
             }
-            Binding::Loaded(source) => self.input(name, source, usage),
+            Binding::Loaded(source) => self.input(source, usage),
             Binding::Applied(slot) | Binding::Grouped(slot) => slot,
         })
     }
@@ -425,7 +424,7 @@ impl<'a> Resolver<'a> {
 
     /// Returns the slot of an input, and adds the input if it is new. Readers that need the same
     /// facts share one input.
-    fn input(&mut self, name: &[u8], source: Source, usage: Usage) -> usize {
+    fn input(&mut self, source: Source, usage: Usage) -> usize {
         // The usage only matters for a value that the index has too.
         let mut source = source;
         let mut is_shown = true;
@@ -448,7 +447,7 @@ impl<'a> Resolver<'a> {
         // A shard scores its matches in batches, before the collector sees them. For other inputs,
         // `note_needs` finds the first reader.
         let need = if source == Source::Score { Need::Collector } else { Need::Reply };
-        self.inputs.push(Input { slot, name: name.to_vec(), source, is_shown, need });
+        self.inputs.push(Input { slot, source, is_shown, need });
         slot
     }
 

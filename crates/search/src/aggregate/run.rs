@@ -4,7 +4,7 @@
 //! steps, and has sent a *part* with its partial groups or its top rows (`collector.rs`).
 //! [`Pipeline::merge`] joins these parts, and runs the remaining steps.
 //!
-//! [`Pipeline::run`] instead takes all rows through all steps. `FT.HYBRID`, feature level 4 and the
+//! [`Pipeline::run`] instead takes all rows through all steps. `FT.HYBRID` and the
 //! reference search (`matcher.rs`) use that way. Invariant: both ways give the same output.
 
 use std::mem;
@@ -180,9 +180,11 @@ mod tests {
         let schema = ["SCHEMA", "n", "NUMERIC"].map(str::as_bytes);
         let definition = Definition::parse(&schema).expect("the definition is valid");
         let words = ["i", "*"].map(str::as_bytes);
-        let mut request = Request::parse(Verb::Aggregate, &definition, &words).expect("valid");
-        request.set_released(false);
-        let pipeline = request.streamed_pipeline().expect("an aggregation has a pipeline");
+        let request = Request::parse(Verb::Aggregate, &definition, &words).expect("valid");
+        let pipeline = request
+            .search()
+            .and_then(|it| it.pipeline.as_ref())
+            .expect("an aggregation has a pipeline");
 
         let mut part = Writer::default();
         part.size(PAGE_LEN);

@@ -17,7 +17,6 @@
 //! | load only some rows | `late.rs` |
 //!
 //! A *hit* is one of the shard's best matches, and its *row* has the values that the reply shows.
-//! *Released* means the format of feature level 4.
 
 use roaring::RoaringBitmap;
 
@@ -80,7 +79,7 @@ impl Index {
             Action::Search(search) => {
                 let mut evaluation = QueryEvaluation::new(self, &search.query, &mut work)?;
                 let question = Question { search, fetch, documents, inputs };
-                match request.streamed_pipeline() {
+                match &search.pipeline {
                     Some(pipeline) => {
                         evaluation.write_aggregated(question, pipeline, &mut writer)?;
                     }
@@ -101,7 +100,6 @@ impl Index {
                     writer.check_size(inputs.bytes_max)?;
                 }
             }
-            Action::Info { .. } if request.is_released() => self.summary().write(&mut writer),
             Action::Info { .. } => self.summary().write_detailed(&mut writer),
         }
         Ok(Part { bytes: writer.0, work: work.done() })
@@ -118,11 +116,10 @@ impl Index {
 }
 
 impl<'a> QueryEvaluation<'a> {
-    /// Appends the part of `FT.SEARCH`, or that of an aggregation at feature level 4.
+    /// Appends the part of `FT.SEARCH`.
     fn write_found(&mut self, question: Question<'a>, writer: &mut Writer) -> Result<()> {
         let Question { search, fetch, documents, inputs } = question;
         let matches = self.matches(inputs)?;
-        search.check_total(matches.len() as usize)?;
         writer.count(matches.len());
         let statistics = self.statistics_for(search, inputs)?;
         let hits = self.best(search, matches, statistics.as_ref(), documents)?;

@@ -1,15 +1,13 @@
 //! The figures of an index for `FT.INFO`: their encoding by each shard, and their sum at the node
 //! of the client.
 //!
-//! A *part* is one shard's share of the reply. The *released* part is the format of feature level
-//! 4, and the detailed part puts further figures in front of it. A reader accepts both.
+//! A *part* is one shard's share of the reply. A shard that still builds the index sends the short
+//! part. The detailed part puts further figures in front of that.
 //!
 //! | part | items, as `part.rs` encodes them |
 //! |---|---|
-//! | released | the counts of documents, failures, bytes and vector bytes; the unread share; the key and the error of a failure, if there is one |
-//! | detailed | the count [`DETAILED`]; the counts of [`Sizes`]; a count, and for so many fields the position, the failures, and a key with its error; a released part |
-//!
-//! Nodes of feature level 4 write and read only the released part.
+//! | short | the counts of documents, failures, bytes and vector bytes; the unread share; the key and the error of a failure, if there is one |
+//! | detailed | the count [`DETAILED`]; the counts of [`Sizes`]; a count, and for so many fields the position, the failures, and a key with its error; a short part |
 
 use std::collections::BTreeMap;
 
@@ -130,7 +128,7 @@ impl<'a> Summary<'a> {
         self.write(writer);
     }
 
-    /// Writes a released part.
+    /// Writes a short part.
     pub(crate) fn write(&self, writer: &mut Writer) {
         for count in [self.documents, self.failures, self.bytes, self.vector_bytes] {
             writer.count(count);
@@ -187,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn released_and_detailed_parts_add_up() {
+    fn short_and_detailed_parts_add_up() {
         let mut writers = [(); 3].map(|()| Writer::default());
         with_failure(b"c").write_detailed(&mut writers[0]);
         with_failure(b"b").write_detailed(&mut writers[1]);
@@ -201,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn released_part_has_the_bytes_of_level_4() {
+    fn short_part_keeps_its_bytes() {
         let mut writer = Writer::default();
         Summary { failure: None, ..with_failure(b"a") }.write(&mut writer);
         assert_eq!(writer.0, [2_u64, 1, 0, 0, 0].map(u64::to_le_bytes).as_flattened());

@@ -89,8 +89,6 @@ pub(super) fn aggregate(schema: &Schema, words: &mut Words<'_>) -> Result<Search
     search.query = Query::parse(text, schema, &options)?;
     let query = &search.query;
     search.pipeline = Some(stages.resolve(schema, query, options.dialect, search.with_scores)?);
-    // Only the parts of feature level 4 use these, but the level is chosen after parsing.
-    search.loads = stages.released_loads(schema, query, options.dialect, search.with_scores)?;
     Ok(search)
 }
 

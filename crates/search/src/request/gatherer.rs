@@ -167,11 +167,11 @@ impl Gatherer {
             return Fetch::Keys(keys.to_vec());
         }
         match &self.request.action {
-            Action::Search(search) if !self.request.is_released => match &search.pipeline {
+            Action::Search(search) => match &search.pipeline {
                 Some(pipeline) => self.fetch_aggregated(search, pipeline, shard),
                 None => self.fetch_found(search, shard),
             },
-            // Feature level 4 and the other commands load all rows at once.
+            // The other commands load all rows at once.
             _ => Fetch::All,
         }
     }
@@ -206,9 +206,7 @@ impl Gatherer {
     /// Looks for the page in the parts that the shards have sent for such a `fetch`.
     fn page(&self, fetch: &Fetch, parts: &[&[u8]], format: Format, work_max: u64) -> Result<Page> {
         let request = self.request.limited_to(work_max);
-        if let Action::Search(search) = &request.action
-            && !request.is_released
-        {
+        if let Action::Search(search) = &request.action {
             if let Some(pipeline) = &search.pipeline {
                 let work = &mut Work::up_to(request.work_max());
                 return self.aggregated_page(search, pipeline, fetch, parts, format, work);

@@ -4,8 +4,6 @@
 //! A shard loads each row that it sends (`index/search.rs`), and the reference search
 //! (`matcher.rs`) uses the same code. Values come from the document, not from the index, so they
 //! have the client's own case and digits. A property that the document lacks is left out.
-//!
-//! At feature level 4, an aggregation loads its rows here too (`aggregate/compat.rs`).
 
 use super::Search;
 use crate::definition::{KeyType, Kind, Schema};
@@ -33,7 +31,6 @@ pub(crate) struct Loads {
 #[derive(Debug)]
 pub(crate) enum Load {
     Key,
-    Score,
     /// The distance from the query's vector at this position.
     Distance(usize),
     /// The field at this position in the schema.
@@ -117,7 +114,6 @@ impl Loads {
                 work.spend(found.key.len(), BYTE)?;
                 Some(Value::Text(found.key.to_vec()))
             }
-            Load::Score => Some(Value::Number(found.score)),
             Load::Distance(probe) => found.distances[*probe].map(Value::Number),
             Load::Source(source) => source.load(document, self.as_arrays, work)?,
             Load::Field(field) => {

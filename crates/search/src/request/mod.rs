@@ -2,9 +2,7 @@
 //!
 //! The *origin*, the node of the client, parses the command, and sends its words to every shard.
 //! Each shard parses the words again, and answers with a *part* (`index/search.rs`). Both sides
-//! must therefore get the same [`Request`]: from the same words and definition, and with the same
-//! choice of [`Request::set_released`]. *Released* in a name means the format of feature level 4,
-//! which nodes of the older release read and write.
+//! must therefore get the same [`Request`], from the same words and definition.
 //!
 //! [`Request::merge`] makes a reply from parts that have all their rows. [`Gatherer`] adds the
 //! rounds in which shards load only the rows of the page.
@@ -38,7 +36,7 @@ use crate::definition::{Definition, Kind, Schema};
 use crate::error::{Error, Result, shown};
 use crate::highlight::Highlights;
 use crate::info::Summary;
-use crate::limits::{POLYGON_BYTES_MAX, QUERY_BYTES_MAX, ROWS_MAX, WORK_MAX, WORK_PER_MS};
+use crate::limits::{POLYGON_BYTES_MAX, QUERY_BYTES_MAX, WORK_MAX, WORK_PER_MS};
 use crate::part::Reader;
 use crate::query::Query;
 use crate::score::Scorer;
@@ -72,8 +70,6 @@ pub struct Request {
     work_max: u64,
     /// The most work that a `TIMEOUT` may allow.
     timeout_work_max: u64,
-    /// Whether the parts have the format of feature level 4.
-    is_released: bool,
 }
 
 /// The command that a request asks each shard to run.
@@ -110,7 +106,6 @@ impl Request {
                 action,
                 work_max: u64::MAX,
                 timeout_work_max: WORK_MAX,
-                is_released: true,
             }),
         }
     }
@@ -150,12 +145,6 @@ impl Request {
         Self { work_max: self.work_max.min(work_max), ..self.clone() }
     }
 
-    /// Chooses between the parts of feature level 4, which are the default, and those of level 5.
-    /// At level 4, the shards send every match of an aggregation.
-    pub fn set_released(&mut self, is_released: bool) {
-        self.is_released = is_released;
-    }
-
     /// Lets a `TIMEOUT` raise the limit on work up to `work_max`. `TIMEOUT 0` asks for that much.
     pub fn allow_work(&mut self, work_max: u64) {
         self.timeout_work_max = work_max;
@@ -185,29 +174,22 @@ impl Request {
         let readers = parts.iter().map(|part| Reader(part));
         match &self.action {
             Action::Search(search) => {
-                if let Some(pipeline) = self.streamed_pipeline() {
+                if let Some(pipeline) = &search.pipeline {
                     let page_len = None;
                     let output = pipeline.merge(parts, page_len, work)?;
                     search.reply_aggregated(pipeline, output, resp3, out);
                     return Ok(());
                 }
-                // `FT.SEARCH`, or an aggregation at feature level 4: each part has a total, and
-                // then rows.
+                // Each part has a total, and then rows.
                 let mut total: usize = 0;
                 let mut rows = Vec::new();
                 for mut reader in readers {
                     total = total.saturating_add(reader.count()? as usize);
-                    search.check_total(total)?;
                     while !reader.is_empty() {
                         rows.push(reader.row()?);
                     }
                 }
-                if let Some(pipeline) = &search.pipeline {
-                    let output = pipeline.run_released(&self.definition.schema, rows, work)?;
-                    search.reply_aggregated(pipeline, output, resp3, out);
-                } else {
-                    search.reply(total, rows, resp3, out);
-                }
+                search.reply(total, rows, resp3, out);
             }
             Action::Hybrid(hybrid) => hybrid.merge(parts, work, format, out)?,
             Action::TagValues { .. } => {
@@ -239,20 +221,6 @@ impl Request {
     pub(crate) fn search(&self) -> Option<&Search> {
         self.searches().first()
     }
-
-    /// Whether the parts have the format of feature level 4.
-    pub(crate) fn is_released(&self) -> bool {
-        self.is_released
-    }
-
-    /// Returns the pipeline of an aggregation whose first steps the shards run, as they do from
-    /// feature level 5 on.
-    pub(crate) fn streamed_pipeline(&self) -> Option<&Pipeline> {
-        if self.is_released {
-            return None;
-        }
-        self.search()?.pipeline.as_ref()
-    }
 }
 
 /// A parsed `FT.SEARCH`, or one list of `FT.HYBRID`. `FT.AGGREGATE` is a search for all rows in the
@@ -264,10 +232,10 @@ pub(crate) struct Search {
     pub(crate) scorer: Scorer,
     /// Whether the greatest value comes first. Always true in the order of scores.
     pub(crate) descending: bool,
-    /// The properties of each row. An aggregation uses these only at feature level 4.
+    /// The properties of each row of `FT.SEARCH`.
     pub(crate) loads: Loads,
     highlights: Highlights,
-    /// The rows before the page. With `count`, at most [`ROWS_MAX`].
+    /// The rows before the page. With `count`, at most [`ROWS_MAX`](crate::limits::ROWS_MAX).
     offset: usize,
     /// The rows of the page.
     count: usize,
@@ -321,14 +289,6 @@ impl Search {
             // Only the origin knows which rows are the nearest of all shards.
             Some(nearest) => nearest.count,
         }
-    }
-
-    /// Refuses an aggregation of more matches than the shards may send at feature level 4.
-    pub(crate) fn check_total(&self, total: usize) -> Result<()> {
-        if self.pipeline.is_some() && self.query.nearest.is_none() && total > ROWS_MAX {
-            return Err(Error::too_many("documents match the aggregation", ROWS_MAX));
-        }
-        Ok(())
     }
 }
 

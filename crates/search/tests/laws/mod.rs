@@ -81,9 +81,7 @@ impl Cluster {
     }
 
     pub(crate) fn request(&self, verb: Verb, words: &[Vec<u8>]) -> Result<Request, Error> {
-        let mut request = Request::parse(verb, self.shards[0].definition(), &slices(words))?;
-        request.set_released(false);
-        Ok(request)
+        Request::parse(verb, self.shards[0].definition(), &slices(words))
     }
 
     /// The reply, in which a cursor with further pages has the id 1.

@@ -66,25 +66,6 @@ fn groups_from_columns_are_those_of_the_matcher() {
 }
 
 #[test]
-fn hashes_aggregate_alike_at_level_4() {
-    for seed in seeds(4) {
-        let mut generator = Generator::new(2 * seed);
-        let cluster = generator.cluster(3);
-        for _ in 0..100 {
-            let text = Pipeline::generate(&mut generator.random);
-            if text.contains("matched_terms") {
-                continue;
-            }
-            let mut request = cluster.request(Verb::Aggregate, &words(&text)).expect(&text);
-            let streamed = shown(&cluster.reply(&request, true).expect(&text));
-            request.set_released(true);
-            let released = shown(&cluster.reply(&request, true).expect(&text));
-            assert_eq!(released, streamed, "seed {seed}: {text}");
-        }
-    }
-}
-
-#[test]
 fn sum_is_exact_on_any_number_of_shards() {
     let mut cluster = Cluster::new(&definition(HASHES), 1);
     for (key, number) in ["1e100", "0.25", "-1e100", "1e-3", "3e40", "-3e40"].iter().enumerate() {

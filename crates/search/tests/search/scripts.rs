@@ -122,14 +122,3 @@ fn drawn(value: &Value) -> String {
         },
     }
 }
-
-/// A node of feature level 4 reads the first count of a part as the number of documents.
-#[test]
-fn info_has_the_released_part_at_level_4() {
-    let mut cluster = Cluster::new(&definition(HASHES), 1);
-    cluster.put(b"a:1", Stored::Hash(words("n 1")));
-    let mut request = cluster.request(Verb::Info, &words("i")).expect("the request is valid");
-    request.set_released(true);
-    let parts = cluster.parts(&cluster.gatherer(&request)).expect("the shard answers");
-    assert!(parts[0].starts_with(&1_u64.to_le_bytes()));
-}

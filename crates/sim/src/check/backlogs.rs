@@ -12,7 +12,7 @@ use flotilla_kv::command::table_version;
 use flotilla_kv::feed::{Cursor, Tag, take_item};
 use flotilla_kv::{EntryView, Machine, Replay, TransactionId};
 use flotilla_rdb::Piece;
-use flotilla_shard::{Gate, Slot};
+use flotilla_shard::Slot;
 
 use super::copies::{apply, contents_of_file, difference, file_of, load};
 use crate::trace::digest_of;
@@ -64,7 +64,7 @@ impl BacklogCheck {
         let index = table.applied_index();
         let is_new = index > self.applied;
         self.applied = self.applied.max(index);
-        let exact_version = table_version(Gate::ExactStreamEffects.level());
+        let exact_version = table_version(flotilla_shard::FEATURE_LEVEL);
         self.has_inexact_entry |=
             EntryView::parse(entry).is_ok_and(|it| it.version < exact_version);
         let Some(span) = table.backlog_span() else {

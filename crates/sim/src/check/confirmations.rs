@@ -123,8 +123,7 @@ fn check_metadata_lease(
 ) -> Result<bool, String> {
     let clocks = view.machines[at].clocks;
     let (_, until) = process.node.users_freshness();
-    // Below feature level 2, a node gives itself the lease.
-    if until <= clocks.read(view.now).time || view.config.old_percent > 0 {
+    if until <= clocks.read(view.now).time {
         return Ok(false);
     }
     let options = process.node.options();

@@ -6,7 +6,7 @@ use flotilla_kv::cluster::map_in;
 use flotilla_kv::command::{entry_of, table_version};
 use flotilla_node::WriteBatch;
 use flotilla_raft::EntryKind;
-use flotilla_shard::{ClusterMap, Gate, MemberState, NodeId};
+use flotilla_shard::{ClusterMap, MemberState, NodeId};
 use flotilla_storage::{MemoryDisk, examine};
 
 use super::View;
@@ -23,10 +23,8 @@ pub(crate) fn check(batch: &WriteBatch, known: u8) -> Result<(), String> {
             if map.level > known {
                 return Err(of(format!("a cluster map of level {}", map.level)));
             }
-        } else if let Some(&[low, high]) = payload.get(1..3) {
-            // A program that knows no rooms takes that byte for a part of the version.
-            let high = if Gate::SlowWork.is_open(known) { 0 } else { high };
-            let version = u16::from_le_bytes([low, high]);
+        } else if let Some(&version) = payload.get(1) {
+            let version = u16::from(version);
             if version > table_version(known) {
                 return Err(of(format!("an entry of version {version}")));
             }
@@ -58,7 +56,7 @@ pub(crate) fn check_disks(view: View<'_>, at: usize, level: u8) -> Result<(), St
         let is_as_it_was =
             !machine.ever_damaged && !machine.damaged && !machine.lying && machine.away.is_none();
         let has_left = process.node.members().state_of(NodeId(number)) == MemberState::Left;
-        level > 0 && is_as_it_was && !has_left && !refuses_older(&machine.disk, level)
+        is_as_it_was && !has_left && !refuses_older(&machine.disk, level)
     };
     let founders = &view.machines[..view.config.layout.nodes.len()];
     if let Some(other) = founders.iter().zip(1..).position(takes_older) {

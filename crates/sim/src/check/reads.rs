@@ -155,8 +155,9 @@ impl Reads {
             return failure(reply, "the key has expired, and the read awaits no clock entry");
         }
         // A read batch skips locked keys by itself, and a move reads under its own lock.
-        let ignores_locks =
-            || entry_of(args).is_none_or(|spec| matches!(spec.role, Role::Peek | Role::Transfer));
+        let ignores_locks = || {
+            entry_of(args).is_none_or(|spec| matches!(spec.role, Role::ReadBatch | Role::Transfer))
+        };
         if table.lock_queue_end().is_some()
             && !ignores_locks()
             && let Some(end) = self.lock_queue_ends.get(&self.committed_before(read).0)

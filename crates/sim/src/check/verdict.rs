@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_node::{Cause, Health, HealthState};
-use flotilla_shard::{Gate, MemberState, NodeId};
+use flotilla_shard::{MemberState, NodeId};
 
 use super::View;
 
@@ -60,7 +60,7 @@ pub(crate) fn notices(view: View<'_>, out: &[usize]) -> Result<(), String> {
 /// The verdicts of the running members that exchange reports.
 fn verdicts(view: View<'_>) -> impl Iterator<Item = (usize, Health)> {
     (0..view.machines.len()).filter_map(move |at| {
-        let status = view.status_of(at).filter(|it| Gate::HealthReports.is_open(it.level))?;
+        let status = view.status_of(at).filter(|it| !it.cluster.is_empty())?;
         let is_member = view.members_of(at)?.state_of(NodeId(status.me)) != MemberState::Left;
         is_member.then_some((at, status.health))
     })

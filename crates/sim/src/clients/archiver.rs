@@ -23,8 +23,8 @@ use crate::network::{Party, Piece};
 const PACE: Micros = 100 * MILLI;
 /// The archiver leaves a node that has been silent for this long.
 const SILENCE_MAX: Micros = 2 * SECOND;
-/// Below feature level 4, spooled segments are acknowledged after this time at the earliest.
-const TRUSTED_AFTER: Micros = 3 * SECOND - MILLI;
+/// A careless archiver acknowledges its spool once a segment has waited there this long.
+const TRUSTED_AFTER: Micros = 3 * SECOND;
 
 /// The archiver of a run.
 #[derive(Debug)]
@@ -43,7 +43,8 @@ pub(crate) struct ArchiverClient {
     open_starts: u64,
     /// Whether a spool was lost with an old segment in it.
     may_have_hole: bool,
-    /// Whether the archiver counts on the cluster to keep the changes that are only spooled.
+    /// Whether the cluster is told to keep the changes that are only spooled. The real archiver
+    /// always does that; a careless one loses changes, and so tests the beginning of a new chain.
     keeps_spooled: bool,
 }
 
@@ -56,7 +57,7 @@ impl ArchiverClient {
         poller.wake_after(cluster, PACE);
         Some(Self {
             poller,
-            archiver: Archiver::new(Vec::new(), 0),
+            archiver: Archiver::new(Vec::new()),
             stream: None,
             heard_at: 0,
             spool: BTreeMap::new(),
@@ -85,7 +86,10 @@ impl ArchiverClient {
         let machine = cluster.random.position(cluster.machines.len());
         self.poller.connect(cluster, machine, PortKind::Plain);
         if self.stream.is_some() {
-            let ack = self.archiver.ack(cluster.now / MILLI, self.keeps_spooled);
+            let mut ack = self.archiver.ack();
+            if !self.keeps_spooled && self.has_old_segment(cluster) {
+                ack.safe = ack.spooled.unwrap_or(ack.safe);
+            }
             let is_stored = |head| self.archive.has(Point { tick: ack.stored, ..head });
             if !self.archiver.head().is_none_or(is_stored) {
                 cluster.fail(format!("the archiver sends {ack}, but has not stored that tick"));
@@ -122,8 +126,12 @@ impl ArchiverClient {
         self.poller.hang_up(cluster);
     }
 
+    fn has_old_segment(&self, cluster: &Cluster) -> bool {
+        self.spool.values().any(|(_, since)| since + TRUSTED_AFTER <= cluster.now)
+    }
+
     fn strike(&mut self, cluster: &mut Cluster) {
-        let is_trusted = self.spool.values().any(|(_, since)| since + TRUSTED_AFTER <= cluster.now);
+        let is_trusted = self.has_old_segment(cluster);
         if cluster.random.chance(if is_trusted { 10 } else { 1 }) {
             self.spool.clear();
             self.may_have_hole |= is_trusted && !self.keeps_spooled;
@@ -144,8 +152,7 @@ impl ArchiverClient {
     fn restart(&mut self, cluster: &mut Cluster) {
         self.poller.hang_up(cluster);
         let spooled = self.spool.iter().map(|(segment, (file, _))| (*segment, file.len() as u64));
-        (self.stream, self.archiver) =
-            (None, Archiver::new(spooled.collect(), cluster.now / MILLI));
+        (self.stream, self.archiver) = (None, Archiver::new(spooled.collect()));
         if let Some(last) = self.archive.last_segment() {
             self.archiver.continue_after(last);
         }
@@ -188,7 +195,7 @@ impl ArchiverClient {
         while let Some(tick) = incoming.next_tick().map_err(|it| it.to_string())? {
             if let Some((segment, ticks)) = cutter.push(&tick) {
                 let file = segment.encode(&ticks);
-                self.archiver.on_spooled(segment, file.len() as u64, cluster.now / MILLI);
+                self.archiver.on_spooled(segment, file.len() as u64);
                 self.spool.insert(segment, (file, cluster.now));
             }
         }

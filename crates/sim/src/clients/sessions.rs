@@ -77,8 +77,6 @@ struct Connection {
     watch: Option<u64>,
     /// The lowest clock of a shard when that watch began, milliseconds.
     watch_clock_ms: u64,
-    /// Whether the watch began below feature level 2, and so cannot follow a key that moves.
-    is_watch_old: bool,
     /// Whether a failed command has left unknown which keys are watched.
     is_watch_unknown: bool,
 }
@@ -169,7 +167,7 @@ impl Sessions {
     /// Adds sessions that read every key of every generation.
     pub(crate) fn begin_audit(&mut self, cluster: &mut Cluster) {
         let has_databases =
-            cluster.config.features.has(Feature::Databases) && cluster.level() > Some(0);
+            cluster.config.features.has(Feature::Databases) && cluster.level().is_some();
         for database in 0..=u8::from(has_databases) {
             let audit = self.audit_calls();
             if !audit.is_empty() {
@@ -265,7 +263,7 @@ impl Sessions {
                 None
             };
         let may_select = cluster.config.features.has(Feature::Databases)
-            && cluster.level() > Some(0)
+            && cluster.level().is_some()
             && cluster_client.is_none();
         let is_of_cache =
             cluster.config.is_short() && cluster.config.features.has(Feature::Eviction);

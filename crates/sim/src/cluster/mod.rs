@@ -290,7 +290,8 @@ impl Cluster {
         let mut random = Random::new(seed ^ 0x01d_ba5e);
         for machine in &mut self.machines {
             let is_old = self.config.old_percent > 0 && random.chance(self.config.old_percent);
-            machine.known_level = if is_old { self.config.old_level } else { FEATURE_LEVEL };
+            machine.known_level =
+                if is_old { flotilla_shard::OLDEST_SERVED_LEVEL } else { FEATURE_LEVEL };
         }
     }
 }

@@ -66,7 +66,6 @@ pub(super) fn usual(random: &mut Random) -> (Config, FaultMix) {
         split_percent: *random.pick(&[0, 2, 15]),
         last_boot_delay: 0,
         old_percent: 0,
-        old_level: 0,
         joiners: 0,
         scenario: None,
         replica_counts: &[3],

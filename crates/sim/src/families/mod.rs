@@ -13,8 +13,6 @@ mod snapshots;
 mod swarm;
 mod transactions;
 
-use flotilla_shard::FEATURE_LEVEL;
-
 use crate::config::Config;
 use crate::family::{
     CALM, COPIES, GROUPS, HURT_GROUPS, IDLE, LANES, LATE, LOCKS, LOST_SEED, ORDERLY, PACKETS,
@@ -149,7 +147,6 @@ impl Family {
         let (mut config, mut mix) = defaults::usual(random);
         let features = (self.limit)(features);
         (config.family, config.seed, config.features) = (self.name, seed, features);
-        config.old_level = Random::new(seed ^ 0x01d_1e7e1).below(FEATURE_LEVEL.into()) as u8;
         config.forcing = Forcing::of_long_run(seed);
         config.scenario =
             (seed as usize).checked_rem(self.scenarios.len()).map(|at| self.scenarios[at]);

@@ -4,8 +4,6 @@
 //! Here the seeds take turns at the [`AIMS`], which together with the [`MILD`] faults have every
 //! fault. So one run covers the pairs of several faults with most features.
 
-use flotilla_shard::FEATURE_LEVEL;
-
 use super::sessions::calm;
 use super::{PAIRS_EVERY, config_of};
 use crate::clock::{MILLI, Micros};
@@ -275,10 +273,8 @@ fn spread(
     (0..attempts).map(plan).collect()
 }
 
-/// Only at the previous level do all features work before the upgrade.
 fn begin_at_previous_level(config: &mut Config) {
     config.old_percent = 100;
-    config.old_level = FEATURE_LEVEL - 1;
 }
 
 fn take_many_snapshots(config: &mut Config) {

@@ -1,7 +1,7 @@
-//! Programs of all feature levels: machines get a later program, or an earlier one again, while an
+//! Programs of two feature levels: machines get a later program, or an earlier one again, while an
 //! operator raises the level of the cluster.
 
-use flotilla_shard::FEATURE_LEVEL;
+use flotilla_shard::{FEATURE_LEVEL, OLDEST_SERVED_LEVEL};
 
 use super::processes;
 use crate::cluster::Cluster;
@@ -23,11 +23,7 @@ pub(super) fn inject(cluster: &mut Cluster, fault: Fault, at: usize, random: &mu
         let process = cluster.machines[at].process.as_ref();
         return process.is_some_and(|process| process.node.level() < FEATURE_LEVEL);
     }
-    let known = match (fault, cluster.machines[at].known_level) {
-        (Fault::Downgrade, known) => known.saturating_sub(1),
-        (_, known) if random.chance(30) => FEATURE_LEVEL.min(known + 1),
-        _ => FEATURE_LEVEL,
-    };
+    let known = if fault == Fault::Downgrade { OLDEST_SERVED_LEVEL } else { FEATURE_LEVEL };
     let changes = std::mem::replace(&mut cluster.machines[at].known_level, known) != known;
     if changes {
         cluster.trace_line(|| format!("node {} gets a program that knows level {known}", at + 1));

@@ -11,7 +11,6 @@ use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::syntax::is_keyword;
 use flotilla_kv::command::{Family, Flag, Spec, resolve};
 use flotilla_kv::limits::SMALL_VALUE_BYTES_MAX;
-use flotilla_shard::Gate;
 
 use super::model::Model;
 use super::vocabulary::{Entry, is_among, is_excluded_option};
@@ -82,8 +81,6 @@ pub(super) struct Target<'a> {
     pub(super) preferred: &'a [usize],
     /// The type of value that these keys usually have.
     pub(super) group: &'a str,
-    /// The feature level of the cluster.
-    pub(super) level: u8,
     /// The chance of large values and members, percent.
     pub(super) large_percent: u64,
 }
@@ -126,7 +123,7 @@ impl Arguments {
     /// Draws one form of a command. Returns `None` if the form is excluded or a node would reject
     /// it unread.
     pub(super) fn fill(&mut self, entry: &Entry, target: &Target<'_>) -> Option<Step> {
-        let Target { keys, preferred, group, level, large_percent } = *target;
+        let Target { keys, preferred, group, large_percent } = *target;
         let spec = entry.spec;
         let width = match spec.name {
             _ if self.is_racing && spec.has_one_key() => 1,
@@ -142,11 +139,7 @@ impl Arguments {
         if has_other_database || words.iter().any(|word| is_excluded_option(spec, word)) {
             return None;
         }
-        // Below level 2, the patterns of `SORT` reach only the shard of the sorted key.
         let has_key_patterns = is_among(spec, "sort sort_ro") && words.contains(&"pattern");
-        if has_key_patterns && !Gate::SortOverShards.is_open(level) {
-            return None;
-        }
         let is_large = width < TREE_ELEMENTS && self.random.chance(large_percent);
         let mut draft = Draft { spec, words: &words, keys, group, width, is_large, lives_ms: None };
         let mut filled: Vec<Vec<u8>> = spec.name.split('|').map(Vec::from).collect();

@@ -100,7 +100,7 @@ pub(crate) enum Ending {
     Long,
     /// With a Lua error. The script's writes stay.
     Error,
-    /// At the memory limit. From feature level 2 on, the script leaves nothing.
+    /// At the memory limit. The script leaves nothing.
     Limit,
     /// By a kill or at the limit of its trial; without a trial, like `Limit`.
     Runaway,

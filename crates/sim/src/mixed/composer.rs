@@ -5,7 +5,6 @@ mod chains;
 use std::collections::VecDeque;
 
 use flotilla_kv::command::{Flag, Spec, blocking_timeout};
-use flotilla_shard::Gate;
 
 use super::arguments::{Arguments, Target};
 use super::call::{Call, Closing, Ending, Item, Script, Source, library, loaded_text};
@@ -178,13 +177,11 @@ impl Composer {
         let enabled = TYPES.iter().filter(|(_, it, _)| it.is_none_or(|it| features.has(it)));
         let weight = |group| match group {
             "bitmap" | "hyperloglog" | "geo" => 1,
-            "json" if Gate::Json.is_open(level) => 2,
-            "json" => 0,
+            "json" => 2,
             _ => 4,
         };
         let enabled = enabled.flat_map(|it| std::iter::repeat_n(it, weight(it.0)));
-        // Level 0 has strings alone.
-        let enabled: Vec<_> = enabled.filter(|it| level > 0 || it.0 == "string").collect();
+        let enabled: Vec<_> = enabled.collect();
         let Arguments { is_short, is_racing, has_long_values, .. } = self.arguments;
         let random = self.random();
         let foci = if is_short { Foci::draw_dense } else { Foci::draw }(features, random);
@@ -228,8 +225,6 @@ impl Composer {
                 {
                     (u64::from(spec.has_keys()), 2)
                 }
-                // Level 1 must go on losing a borrowed stream without entries and groups.
-                "xgroup|destroy" if !Gate::ExactCopies.is_open(level) => (0, 0),
                 _ if is_typed && !types.contains(&spec.family.name()) => (2, 1),
                 _ if spec.level > level => (5, 1),
                 "del" | "pexpire" | "publish" | "xidmprecord" => (100, 4),
@@ -355,14 +350,7 @@ impl Composer {
         let most = if theme.foci.has(Focus::Watches) || is_racing { 2 } else { 4 };
         let least = u64::from(is_racing) + u64::from(!caller.is_watching);
         let count = self.random().between(least, most);
-        let mut items: Vec<Item> = (0..count).map(|_| self.item(caller, theme, true)).collect();
-        // Level 1 must go on missing the watches that `SWAPDB` breaks beside a script.
-        if !Gate::HomeCalls.is_open(theme.level)
-            && items.iter().any(|it| matches!(it, Item::Script(_)))
-        {
-            items.retain(|it| it.steps().iter().all(|step| step.spec.name != "swapdb"));
-        }
-        items
+        (0..count).map(|_| self.item(caller, theme, true)).collect()
     }
 
     /// Now and then, a pipeline of writes with long replies on one key. If these writes wait for a
@@ -386,11 +374,7 @@ impl Composer {
     /// batches once 16 of them have stayed in their shard.
     pub(crate) fn batch(&mut self, role: Role, theme: &Theme) -> Option<Vec<Call>> {
         let is_wanted = role == Role::Default && theme.foci.has(Focus::Scripts);
-        if !is_wanted
-            || self.has_one_shard
-            || !Gate::ScriptBatches.is_open(theme.level)
-            || !self.random().chance(1)
-        {
+        if !is_wanted || self.has_one_shard || !self.random().chance(1) {
             return None;
         }
         let key = self.random().position(theme.used_keys);
@@ -457,9 +441,7 @@ impl Composer {
 
     fn script(&mut self, caller: Caller, theme: &Theme, source: Source) -> Item {
         let role = caller.role;
-        let sees_all_keys = role == Role::Default
-            && if self.has_one_shard { Gate::WideScans } else { Gate::ExclusiveCalls }
-                .is_open(theme.level);
+        let sees_all_keys = role == Role::Default;
         let is_read_only = self.random().chance(15);
         let may_write = !is_read_only || self.random().chance(20);
         let is_allowed = |spec: &Spec| {
@@ -487,11 +469,10 @@ impl Composer {
         let needs_trial = self.uses(Feature::Kills, theme.foci.percent(Focus::Trials, 7));
         // `LCS` of two long values takes more work than a long script leaves of the limit.
         let compares_texts = steps.iter().any(|step| step.spec.name == "lcs");
-        // Level 1 has no long scripts, and its estimate of their work exceeds its limit.
-        let may_be_long = Gate::ScriptBudgets.is_open(theme.level) && !compares_texts;
+        let may_be_long = !compares_texts;
         let ending = match self.random().below(100) {
             99 if self.uses(Feature::Jobs, 50) && may_be_long => Ending::Long,
-            0..30 if needs_trial && Gate::KillableScripts.is_open(theme.level) => Ending::Runaway,
+            0..30 if needs_trial => Ending::Runaway,
             _ if needs_trial && may_be_long => Ending::Long,
             _ if role != Role::Default || steps.iter().any(Step::has_random_effect) => {
                 Ending::Return
@@ -523,10 +504,9 @@ impl Composer {
         key: Option<usize>,
         is_allowed: impl Fn(&Spec) -> bool,
     ) -> Step {
-        let Theme { keys, level, .. } = theme;
+        let keys = &theme.keys;
         // With low limits, a node refuses large values.
         let has_large_values = theme.foci.has(Focus::LargeValues)
-            && Gate::HomeCalls.is_open(*level)
             && !self.has_one_shard
             && !self.features.has(Feature::Limits);
         let large_percent = if has_large_values { LARGE_PERCENT } else { 0 };
@@ -539,7 +519,7 @@ impl Composer {
                 if is_typed { entry.spec.family.name() } else { *self.random().pick(&theme.types) };
             let fits = |at: &usize| theme.types[*at] == group && key.is_none_or(|key| key == *at);
             let preferred: &Vec<usize> = &(0..theme.used_keys).filter(fits).collect();
-            let target = Target { keys, preferred, group, level: *level, large_percent };
+            let target = Target { keys, preferred, group, large_percent };
             if is_allowed(entry.spec)
                 && !preferred.is_empty()
                 && let Some(step) = self.arguments.fill(entry, &target)
@@ -555,7 +535,6 @@ impl Composer {
             keys: &theme.keys,
             preferred: &[key],
             group: theme.types[key],
-            level: theme.level,
             large_percent: if is_large { 100 } else { 0 },
         };
         loop {

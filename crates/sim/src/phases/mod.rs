@@ -15,7 +15,7 @@ mod workers;
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::{Gate, ShardId};
+use flotilla_shard::ShardId;
 
 use crate::check::{bounds, budget, histories, liveness, verdict};
 use crate::clients::{eviction, moves};
@@ -180,11 +180,6 @@ fn check_quorum(world: &mut World, word: u64) -> Result<(), String> {
     out.extend(world.cluster.lost_machines());
     let (repair, reached) = (world.now(), liveness::reached(world.view()));
     world.run_until(repair + GRACE)?;
-    if world.cluster.level() < Some(Gate::RepeatedFullness.level()) {
-        // An earlier program does not repeat that it is full, so its report lasts as its link does.
-        world.cluster.time_out_dead_links();
-        world.run_for(SECOND / 10)?;
-    }
     wait_for_stragglers(world, &reached, &out)?;
     await_all(world, |it| liveness::are_ready(it.view(), &out))?;
     let first = world.clients.basic.len();

@@ -39,8 +39,8 @@ pub(crate) fn failure(readers: &[ReaderStatus], age_seconds_max: Option<u32>) ->
     })
 }
 
-/// The readers that are archivers, which report a hash of their URL. Below feature level 4, only
-/// the default name tells an archiver from other readers.
+/// The readers that are archivers, which report a hash of their URL. One from before feature level
+/// 4 has only the default name to tell it from other readers.
 fn archives(readers: &[ReaderStatus]) -> impl Iterator<Item = &ReaderStatus> {
     readers.iter().filter(|reader| reader.place.is_some() || reader.name == DEFAULT_NAME)
 }

@@ -25,7 +25,7 @@ use flotilla_cli::login::{Login, Refused, first_answer};
 use flotilla_cli::progress::Progress;
 use flotilla_node::ReaderStatus;
 use flotilla_resp::encode_command;
-use flotilla_shard::{Gate, MemberState};
+use flotilla_shard::MemberState;
 
 use super::host::{Failures, Host};
 use crate::backup::{self, Manifest, Purpose};
@@ -80,9 +80,6 @@ pub(super) struct Members {
     pub(super) addresses: BTreeSet<String>,
     /// The highest number that a node has had.
     pub(super) last_node: u32,
-    /// Whether the cluster has feature level 4. Such a cluster keeps an archiver's reports, among
-    /// them the end of its *spool*, the local files that the store has yet to get.
-    pub(super) keeps_spooled: bool,
     /// The cluster's record of the reader with this process's name, if there is one.
     pub(super) reader: Option<ReaderStatus>,
 }
@@ -167,7 +164,6 @@ impl Source {
             id: status.cluster,
             addresses,
             last_node: status.nodes.iter().map(|node| node.id).max().unwrap_or(0),
-            keeps_spooled: Gate::CheckedArchives.is_open(status.level),
             reader: status.readers.into_iter().find(|it| Some(&it.name) == self.name.as_ref()),
         })
     }
@@ -179,13 +175,11 @@ impl Source {
         start: Start,
         new_chain: Option<NewChain>,
     ) -> anyhow::Result<Link> {
-        let members = self.look_at(address)?;
+        // This fails for a node of another cluster, and for one that is loading.
+        self.look_at(address)?;
         let mut options = vec![("capa", "flotilla-changes".to_owned())];
         options.extend(self.name.clone().map(|name| ("reader", name)));
-        // A cluster below feature level 4 stores neither option.
-        if let Some(NewChain { place, above }) = new_chain
-            && members.keeps_spooled
-        {
+        if let Some(NewChain { place, above }) = new_chain {
             options.extend([("place", place.to_string()), ("above", above.to_string())]);
         }
         let mut client = self.login.connect(address, SILENCE_MAX)?;

@@ -36,7 +36,7 @@ use flotilla_cli::login::{self, Login};
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_resp::Value;
 use flotilla_server::{utc, wall_ms};
-use flotilla_shard::{Gate, META};
+use flotilla_shard::META;
 
 use self::check::Verified;
 use self::consistent::{Cut, Indexes};
@@ -156,15 +156,12 @@ pub(crate) fn take(
     let task = Task::new(&view, at, login, &folder, mib_per_second);
     let mut manifest = task.copy_consistently(&view, progress)?;
     task.copy_functions(&mut manifest)?;
-    // Below this feature level, the meta shard has no users.
-    if Gate::Documents.is_open(view.level) {
-        let (meta, _) = task.copy(META.0, &Cut::default(), progress)?;
-        match purpose {
-            Purpose::Single => users::keep_if_any(&folder, meta, &mut manifest)?,
-            Purpose::Base => manifest.users = Some(meta),
-        }
-        manifest.settings = Some(view.settings);
+    let (meta, _) = task.copy(META.0, &Cut::default(), progress)?;
+    match purpose {
+        Purpose::Single => users::keep_if_any(&folder, meta, &mut manifest)?,
+        Purpose::Base => manifest.users = Some(meta),
     }
+    manifest.settings = Some(view.settings);
     finish(folder, manifest)
 }
 
@@ -195,9 +192,7 @@ pub(crate) fn copy_data(
     let mut manifest = task.copy_consistently(&view, progress)?;
     task.copy_functions(&mut manifest)?;
     // The definitions of search indexes are in the meta shard.
-    if Gate::Modules.is_open(view.level) {
-        manifest.users = Some(task.copy(META.0, &Cut::default(), progress)?.0);
-    }
+    manifest.users = Some(task.copy(META.0, &Cut::default(), progress)?.0);
     Ok(manifest)
 }
 
@@ -273,8 +268,8 @@ impl<'a> Task<'a> {
         let mut manifest = Manifest::new(&view.cluster, &random_id()?, 0, began_ms);
         let mut seeds = Vec::new();
         let shards = self.shards_to_copy(view, cut);
-        // Feature level 0 has no transactions, and a single shard is always consistent.
-        let may_split = Gate::Transactions.is_open(view.level) && shards.len() > 1;
+        // A single shard is always consistent.
+        let may_split = shards.len() > 1;
         let mut indexes = Indexes::new();
         for shard in shards {
             let (copy, verified) = self.copy(shard, cut, progress)?;
@@ -301,10 +296,7 @@ impl<'a> Task<'a> {
             manifest.shards.push(copy);
         }
         // Keys may have moved to a shard that was added after the listing.
-        if Gate::Transactions.is_open(view.level)
-            && indexes != cut.indexes
-            && !self.has_all_shards(&indexes).unwrap_or(false)
-        {
+        if indexes != cut.indexes && !self.has_all_shards(&indexes).unwrap_or(false) {
             return Ok(None);
         }
         let seed = *seeds.first().context("the cluster has no shard with keys")?;

@@ -191,7 +191,7 @@ impl fmt::Display for Item {
     }
 }
 
-/// The aliases of all indexes of a cluster. Below feature level 5, a cluster lists none.
+/// The aliases of all indexes of a cluster.
 pub(crate) fn aliases(pipe: &mut Pipe) -> anyhow::Result<Names> {
     let mut aliases = Names::new();
     for name in index_names(pipe)? {
@@ -284,7 +284,7 @@ fn aliases_of(name: &[u8], pipe: &mut Pipe) -> anyhow::Result<Names> {
     Ok(names_in(&pipe.ask(&[b"FT.ALIASLIST", name])?))
 }
 
-/// The synonyms of an index. Below feature level 5, a cluster has none.
+/// The synonyms of an index.
 fn synonyms_of(name: &[u8], pipe: &mut Pipe) -> anyhow::Result<Synonyms> {
     Ok(Synonyms::from_dump(&pipe.ask(&[b"FT.SYNDUMP", name])?).unwrap_or_default())
 }

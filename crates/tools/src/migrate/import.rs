@@ -16,7 +16,6 @@ use flotilla_cli::login::NodeLogin;
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_rdb::{Key, Kind, Piece, Reader, Record};
 use flotilla_server::wall_ms;
-use flotilla_shard::Gate;
 use serde_json::json;
 
 use super::dataset::Dataset;
@@ -178,10 +177,6 @@ impl Import {
         );
         if !self.check {
             let totals = copy(&dataset, None, wall_ms(), progress)?;
-            // JSON is the only type of a module that is supported.
-            if totals.kinds.contains_key(&Kind::Other) {
-                self.check_level_for_json()?;
-            }
             // The estimate may be a quarter too high, and must not refuse data that fits. So the
             // check takes four fifths.
             let bytes = totals.memory_bytes / 5 * 4;
@@ -221,17 +216,6 @@ impl Import {
         Ok(Live::with_login(node.context("no node is ready")?.address.clone(), login))
     }
 
-    fn check_level_for_json(&self) -> anyhow::Result<()> {
-        let view = look_at_founded(&self.contact.at, &self.login.read()?)?;
-        ensure!(
-            Gate::Json.is_open(view.level),
-            "nothing was imported: JSON documents need feature level {}. Run `flotilla upgrade \
-             --finish` first",
-            Gate::Json.level()
-        );
-        Ok(())
-    }
-
     /// Whether the user wants the import with what the dataset leaves out.
     fn accepts(&self, dataset: &Dataset) -> bool {
         dataset.unsupported.findings.count == 0 || self.skip_unsupported
@@ -245,11 +229,6 @@ impl Target {
     pub(super) fn reserved(import: &Import, token: u64, is_empty: bool) -> anyhow::Result<Self> {
         let login = import.login.read()?;
         let view = look_at_founded(&import.contact.at, &login)?;
-        ensure!(
-            Gate::Feeds.is_open(view.level),
-            "an import needs feature level {}: run `flotilla upgrade --finish` first",
-            Gate::Feeds.level()
-        );
         let addresses = view.nodes.iter().map(|node| node.address.clone()).collect();
         let first = view.nodes.iter().position(|node| node.up).unwrap_or(0);
         let pipe = Pipe::new(addresses, login.clone(), first).with_token(token);

@@ -167,7 +167,7 @@ fn sum_of_counts(replies: &[Value]) -> anyhow::Result<u64> {
             bail!("can't count the cluster's keys: {error}");
         }
         match pair {
-            // Below feature level 1 there is only one database.
+            // The cluster port has only one database.
             [Value::Error(_), _] => {}
             [_, Value::Integer(count)] => sum += u64::try_from(*count)?,
             [_, other] => {

@@ -1,7 +1,7 @@
 //! The definitions of search indexes go through every way in and out.
 
 use super::{Scene, check};
-use crate::support::{Cluster, flotilla, released_program};
+use crate::support::{Cluster, flotilla};
 
 const CREATE: &str = "FT.CREATE boats PREFIX 1 boat: SCHEMA name TEXT WEIGHT 2 color TAG";
 const FOUND: &str = "1 boat:1";
@@ -47,21 +47,6 @@ fn standby_follows_the_indexes_and_aliases_of_a_cluster() {
     standby.run("import --cut-over", true, &[]);
     assert_eq!(search(&standby, "any"), FOUND);
     assert_eq!(search(&standby, "fleet"), "-ERR fleet: no such index");
-}
-
-/// That release tells no version of its indexes.
-#[test]
-#[ignore = "needs version 0.4.0 in FLOTILLA_LEVEL_4"]
-fn standby_follows_the_indexes_of_the_release_of_level_4() {
-    let mut nodes = Cluster::of_shards(1, 1);
-    nodes.program = released_program(4);
-    let directory = tempfile::tempdir().expect("a directory for the test");
-    let source = with_boats(Scene { nodes: nodes.start(), directory });
-    let standby = Scene::new(1, 1);
-    let _importer = standby.follow(&format!("redis://{}", source.address()));
-    assert_eq!(source.ask(0, "FT.CREATE all SCHEMA name TEXT"), "OK");
-    standby.run("import --cut-over", true, &[]);
-    assert_eq!(search(&standby, "all"), FOUND);
 }
 
 #[test]

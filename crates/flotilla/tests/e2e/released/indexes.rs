@@ -1,13 +1,11 @@
 //! The search indexes in the data of 0.4.0 and 0.5.0, as `tests/fixtures/README.md` describes them.
 
-use flotilla_shard::Gate;
-
 use crate::support::Network;
 
 /// Asserts that a cluster has the indexes and aliases of exactly these ages, the oldest first, from
 /// the fixture of this feature level.
 pub(super) fn assert_ages(network: &Network, port: u16, level: u8, ages: &[&str]) {
-    let has_plots = Gate::ShapesAndPhonetics.is_open(level);
+    let has_plots = level >= 5;
     let indexes_per_age = if has_plots { 3 } else { 2 };
     let listed = network.redis(port, &["FT._LIST"]);
     assert_eq!(listed.lines().count(), indexes_per_age * ages.len(), "{listed}");

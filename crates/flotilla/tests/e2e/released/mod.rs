@@ -4,12 +4,13 @@
 
 mod indexes;
 mod level_5;
+mod migration;
 
 use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 
-use flotilla_shard::{FEATURE_LEVEL, Gate};
+use flotilla_shard::{FEATURE_LEVEL, OLDEST_SERVED_LEVEL};
 use tempfile::TempDir;
 
 use crate::archive::wait_until_printed;
@@ -106,7 +107,7 @@ impl Network {
 
     /// Starts three nodes with the data of commit `5df4f5c`.
     fn start(&mut self, data: &Path) {
-        self.start_nodes(data, 5951, |port| format!("run 127.0.0.1 {port} {ADDRESSES}"));
+        self.start_nodes(data, &run_lines());
         self.wait_for_key(5951, "key:1", "value 1 ");
     }
 
@@ -117,21 +118,20 @@ impl Network {
 
     /// Starts three seeds from this port on, each with further flags.
     fn serve_from(&mut self, data: &Path, first: u16, flags: [&str; 3]) {
-        let addresses = [0, 1, 2].map(|at| format!("127.0.0.1:{}", first + at));
-        self.start_nodes(data, first, |port| {
-            let (seeds, flags) = (addresses.join(","), flags[usize::from(port - first)]);
-            format!("serve --seeds {seeds} --advertise 127.0.0.1:{port} --insecure{flags}")
-        });
+        self.start_nodes(data, &serve_lines(first, flags));
         self.wait_for_key(first, "absent", "\n");
-        self.ask(program(), &["status", "--wait", "--at", &addresses[0]]);
+        self.ask(program(), &["status", "--wait", "--at", &format!("127.0.0.1:{first}")]);
     }
 
-    fn start_nodes(&mut self, data: &Path, first_port: u16, line: impl Fn(u16) -> String) {
-        for node in 1..=3 {
+    /// Starts a node for each command line, from node 1 on.
+    fn start_nodes(&mut self, data: &Path, lines: &[String]) {
+        for (node, line) in (1..).zip(lines) {
             let mut command = self.command(program());
-            command.args(line(first_port + node - 1).split(' '));
-            command.arg("--data").arg(data.join(format!("n{node}")));
-            self.nodes.push(Process::start(command, &data.join(format!("n{node}.log"))));
+            command.args(line.split(' ')).arg("--data").arg(data.join(format!("n{node}")));
+            let log = data.join(format!("n{node}.log"));
+            // Tests wait for the lines of this start.
+            std::fs::write(&log, "").expect("the directory is there");
+            self.nodes.push(Process::start(command, &log));
         }
     }
 
@@ -169,6 +169,20 @@ impl Network {
     }
 }
 
+/// The command lines of the nodes of commit `5df4f5c`.
+fn run_lines() -> [String; 3] {
+    [5951, 5952, 5953].map(|port| format!("run 127.0.0.1 {port} {ADDRESSES}"))
+}
+
+/// The command lines of three seeds from this port on, each with further flags.
+fn serve_lines(first: u16, flags: [&str; 3]) -> [String; 3] {
+    let addresses = [0, 1, 2].map(|at| format!("127.0.0.1:{}", first + at));
+    let seeds = addresses.join(",");
+    [0, 1, 2].map(|at| {
+        format!("serve --seeds {seeds} --advertise {} --insecure{}", addresses[at], flags[at])
+    })
+}
+
 fn unpack(archive: &str) -> TempDir {
     let directory = tempfile::tempdir().expect("a directory for the test");
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
@@ -196,6 +210,7 @@ fn data_of_the_first_release_opens_in_namespaces_and_is_upgraded() {
     {
         let data = unpack(archive);
         let mut network = Network::new("released");
+        network.migrate_with_kills(data.path(), &run_lines(), 5951);
         network.start(data.path());
         let ask = |words: &[&str]| network.redis(5952, words);
         assert_eq!(ask(&["DBSIZE"]), keys.to_string());
@@ -211,7 +226,6 @@ fn data_of_the_first_release_opens_in_namespaces_and_is_upgraded() {
         assert_eq!(ask(&["STRLEN", "large"]), "300000");
         assert_eq!(ask(&["EXPIRETIME", "expires-2100"]), "4102444800");
 
-        assert!(ask(&["HSET", "hash", "field", "1"]).contains("needs feature level 1"));
         let finish = ["upgrade", "--finish", "--at", "127.0.0.1:5951"];
         network.ask(program(), &finish);
         assert_eq!(ask(&["HSET", "hash", "field", "1"]), "1");
@@ -228,7 +242,8 @@ fn data_of_the_first_release_opens_in_namespaces_and_is_upgraded() {
 fn data_of_level_1_opens_in_namespaces_and_is_upgraded() {
     let data = unpack("written-by-708b51f.tar.xz");
     let mut network = Network::new("level-1");
-    for level in [1, FEATURE_LEVEL] {
+    network.migrate_with_kills(data.path(), &serve_lines(5961, [""; 3]), 5961);
+    for level in [OLDEST_SERVED_LEVEL, FEATURE_LEVEL] {
         network.serve(data.path());
         let said = network.ask(program(), &["upgrade", "--at", "127.0.0.1:5961"]);
         assert!(said.starts_with(&format!("feature level {level}")), "{said}");
@@ -305,7 +320,10 @@ fn data_of_level_5_opens_in_namespaces_and_is_upgraded() {
 fn open_and_upgrade(release: &Release) {
     let data = unpack(&format!("written-by-{}.tar.xz", release.commit));
     let mut network = Network::new(&format!("level-{}", release.level));
-    for level in [release.level, FEATURE_LEVEL] {
+    if release.level < OLDEST_SERVED_LEVEL {
+        network.migrate_with_kills(data.path(), &serve_lines(5971, ZONES), 5971);
+    }
+    for level in [OLDEST_SERVED_LEVEL, FEATURE_LEVEL] {
         network.serve_from(data.path(), 5971, ZONES);
         let said = network.ask(program(), &["upgrade", "--at", "127.0.0.1:5971"]);
         assert!(said.starts_with(&format!("feature level {level}")), "{said}");
@@ -422,7 +440,7 @@ fn assert_contents(release: &Release, network: &Network, port: u16) {
 }
 
 fn assert_all_but_keys(release: &Release, network: &Network, port: u16) {
-    if Gate::Modules.is_open(release.level) {
+    if release.level >= VERSION_0_4.level {
         indexes::assert_ages(network, port, release.level, &["old", "new"]);
     }
     let settings = network.ask(program(), &["set", "-p", &port.to_string()]);

@@ -61,7 +61,7 @@ impl Deployment {
                 cluster.nodes.spread_over_zones();
             }
             Plan::Chaos => {}
-            Plan::Upgrade { .. } => cluster.old_places.extend(&cluster.nodes.seeds),
+            Plan::Upgrade => cluster.old_places.extend(&cluster.nodes.seeds),
         }
         cluster.start_seeds()
     }
@@ -114,7 +114,7 @@ impl Deployment {
 
     fn with_program<T>(&mut self, is_old: bool, act: impl FnOnce(&mut Cluster) -> T) -> T {
         if is_old {
-            self.nodes.program = released_program(self.plan.first_level());
+            self.nodes.program = released_program();
         }
         let result = act(&mut self.nodes);
         program().clone_into(&mut self.nodes.program);

@@ -86,7 +86,7 @@ pub(super) fn strike_until(
         let shards = cluster.shards;
         let mut operator = Operator { cluster, ledger, random, scope, added: 0, shards };
         let plan = operator.cluster.plan;
-        let is_upgrade = matches!(plan, Plan::Upgrade { .. });
+        let is_upgrade = plan == Plan::Upgrade;
         if is_upgrade {
             operator.check_stage();
         }
@@ -305,9 +305,7 @@ impl Operator<'_, '_> {
             let (code, said) = self.cluster.nodes.run(&["upgrade", "--finish"]);
             assert!(code == Some(1) && said.contains("install this version on"), "{said}");
         }
-        if self.cluster.plan.begins_with_leases_and_archives() {
-            self.session_at(place).insist("the node reads by its lease", workloads::reads_by_lease);
-        }
+        self.session_at(place).insist("the node reads by its lease", workloads::reads_by_lease);
     }
 
     /// Closes the way back: the old program then refuses the disk at a place, and spoils nothing.

@@ -27,7 +27,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use flotilla_shard::Gate;
 use flotilla_sim::Random;
 
 use self::deployment::Deployment;
@@ -62,27 +61,9 @@ fn chaos() {
 }
 
 #[test]
-#[ignore = "needs the last release in FLOTILLA_LEVEL_5"]
+#[ignore = "needs the last release in FLOTILLA_LAST_RELEASE"]
 fn upgrade() {
-    soak(Plan::Upgrade { from_level: 5 }, setting("SHARDS", 3));
-}
-
-#[test]
-#[ignore = "needs version 0.4.0 in FLOTILLA_LEVEL_4"]
-fn old_upgrade_from_level_4() {
-    soak(Plan::Upgrade { from_level: 4 }, setting("SHARDS", 3));
-}
-
-#[test]
-#[ignore = "needs version 0.3.0 in FLOTILLA_LEVEL_3"]
-fn old_upgrade_from_level_3() {
-    soak(Plan::Upgrade { from_level: 3 }, setting("SHARDS", 3));
-}
-
-#[test]
-#[ignore = "needs version 0.2.0 in FLOTILLA_LEVEL_2"]
-fn old_upgrade_from_level_2() {
-    soak(Plan::Upgrade { from_level: 2 }, setting("SHARDS", 3));
+    soak(Plan::Upgrade, setting("SHARDS", 3));
 }
 
 fn setting(name: &str, default: u64) -> u64 {
@@ -103,9 +84,7 @@ fn soak(plan: Plan, shards: u64) {
         session.insist("the ballast is written", workloads::fill);
     }
     session.insist("the first keys are written", workloads::prepare);
-    if Gate::SearchRounds.is_open(plan.first_level()) {
-        session.insist("the library is written", workloads::prepare_library);
-    }
+    session.insist("the library is written", workloads::prepare_library);
     if plan.has_reports() {
         session.insist("the reports are written", workloads::reports::prepare);
     }
@@ -114,9 +93,7 @@ fn soak(plan: Plan, shards: u64) {
         cluster.operate(cluster.nodes.verb(&["groups", "forbid", prefix]));
     }
 
-    if plan.begins_with_leases_and_archives() {
-        cluster.start_archiver();
-    }
+    cluster.start_archiver();
 
     cluster.wait_until_serving();
     let workloads = plan.workloads();

@@ -1,6 +1,6 @@
 //! The plans of the soak: their clients, and one round of their faults.
 
-use flotilla_shard::{FEATURE_LEVEL, Gate};
+use flotilla_shard::{FEATURE_LEVEL, OLDEST_SERVED_LEVEL};
 use flotilla_sim::Random;
 
 use super::faults::Fault;
@@ -26,25 +26,19 @@ pub(super) enum Plan {
     Everything,
     /// Leaders are killed, and nodes restart, join, move and leave, under full load.
     Chaos,
-    /// Nodes of the release with this feature level are upgraded one by one, go back, and are
-    /// upgraded for good.
-    Upgrade { from_level: u8 },
+    /// Nodes of the last release are upgraded one by one, go back, and are upgraded for good.
+    Upgrade,
 }
 
 impl Plan {
     /// The feature level at the founding.
     pub(super) fn first_level(self) -> u8 {
-        if let Self::Upgrade { from_level } = self { from_level } else { FEATURE_LEVEL }
-    }
-
-    /// Whether that level has read leases and archives.
-    pub(super) fn begins_with_leases_and_archives(self) -> bool {
-        self.first_level() >= 3
+        if self == Self::Upgrade { OLDEST_SERVED_LEVEL } else { FEATURE_LEVEL }
     }
 
     /// Whether the workloads edit and search large JSON documents.
     pub(super) fn has_reports(self) -> bool {
-        self != Self::Chaos && Gate::Json.is_open(self.first_level())
+        self != Self::Chaos
     }
 
     /// Whether one node fails at a time, so that the clients of the others must notice nothing.
@@ -56,7 +50,7 @@ impl Plan {
         let lists = match self {
             Self::Everything => vec![workloads::all(), strangers::all(), recorders(2, 1)],
             Self::Chaos => vec![workloads::never_refused(), recorders(6, 0)],
-            Self::Upgrade { from_level } => vec![workloads::light(from_level), recorders(4, 1)],
+            Self::Upgrade => vec![workloads::light(), recorders(4, 1)],
         };
         lists.into_iter().flatten().collect()
     }
@@ -81,7 +75,7 @@ impl Plan {
                 let shards = (0..=shards as u32).cycle().take(KILLS_PER_ROUND);
                 others.extend(shards.map(Fault::KillLeader));
             }
-            Self::Upgrade { .. } => return upgrade(self),
+            Self::Upgrade => return upgrade(),
         }
         // A node is added before that node is wiped and before any is removed.
         let mut faults = vec![Fault::Add, Fault::WipeAdded, Fault::Remove];
@@ -96,20 +90,15 @@ impl Plan {
     }
 }
 
-fn upgrade(plan: Plan) -> Vec<Fault> {
-    let mut steps = Vec::from([1, 2, 3].map(Fault::Upgrade));
+fn upgrade() -> Vec<Fault> {
+    let mut steps = vec![Fault::SwitchReads];
+    steps.extend([1, 2, 3].map(Fault::Upgrade));
     // The old program must also read the disk that a new one has filled.
     steps.push(Fault::Wipe);
     steps.extend([1, 2, 3].map(Fault::Downgrade));
     steps.extend([Fault::Upgrade(3), Fault::KillLeader(1), Fault::Upgrade(2), Fault::Upgrade(1)]);
-    if plan.begins_with_leases_and_archives() {
-        steps.insert(0, Fault::SwitchReads);
-        // The new archiver continues the archive of the old one.
-        steps.extend([Fault::Archive, Fault::FinishUpgrade]);
-    } else {
-        steps.extend([Fault::FinishUpgrade, Fault::SwitchReads]);
-    }
-    steps.extend([Fault::Restart, Fault::Archive]);
+    // The new archiver continues the archive of the old one.
+    steps.extend([Fault::Archive, Fault::FinishUpgrade, Fault::Restart, Fault::Archive]);
     steps
 }
 

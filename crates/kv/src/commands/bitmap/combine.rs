@@ -6,11 +6,11 @@
 //! [`SOURCE_BYTES_MAX`] bounds the work.
 
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
 
 use crate::args::Args;
 use crate::execute::options::Keyword;
 use crate::execute::{BYTES_PER_ELEMENT, Failure, Lookup, WriteCall, record_work};
+use crate::level::Gate;
 use crate::limits::SOURCE_BYTES_MAX;
 
 const NOT_OF_SEVERAL: Failure =

@@ -26,7 +26,8 @@ use content::Content;
 use flotilla_rdb::write::{self, Type};
 use flotilla_rdb::{Payload, Problem, append_footer};
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
+
+use crate::level::Gate;
 
 /// The format version of Redis 7.0.
 const VERSION_OF_FUNCTIONS: u16 = 10;

@@ -19,14 +19,14 @@ use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work, reply_max, work_max};
 use crate::keyspace::{Entry, Keyspace};
-use crate::level::is_gate_open;
+use crate::level::{Gate, is_gate_open};
 use crate::limits::{PATTERN_KEYS_BYTES_MAX, SMALL_WORK_MAX};
 use crate::parse::double::parse_weight;
 use crate::parse::until_nul;
 use crate::scope::{Scope, SlotSet};
 use crate::values::{Hash, Kind, ListEdit, Set, SortedSet, Value, list};
 use flotilla_resp::encode;
-use flotilla_shard::{Gate, slot_of};
+use flotilla_shard::slot_of;
 
 const NOT_NUMBERS: Failure =
     Failure::Text(b"ERR One or more scores can't be converted into double");

@@ -23,7 +23,9 @@ use crate::limits::LISTED_KEYS_MAX;
 use crate::parse::{Glob, until_nul};
 use crate::scope::SlotSet;
 use flotilla_resp::encode;
-use flotilla_shard::{Gate, Slot};
+use flotilla_shard::Slot;
+
+use crate::level::Gate;
 
 /// The default number of keys that a SCAN page examines.
 const SCAN_COUNT_DEFAULT: usize = 10;

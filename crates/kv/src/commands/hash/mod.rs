@@ -27,7 +27,8 @@ use crate::execute::{Failure, Lookup, ReadCall, WriteCall, reply_max};
 use crate::parse::parse_i64;
 use crate::values::{Element, Hash, HashEdit};
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
+
+use crate::level::Gate;
 
 /// `HSET key field value [field value ...]`
 pub(crate) fn hset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {

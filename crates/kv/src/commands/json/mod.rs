@@ -31,10 +31,10 @@ mod work;
 
 use flotilla_json::{Error, Json, Kind, Node, PATH_BYTES_MAX, Path, is_legacy};
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
 
 use crate::args::Args;
 use crate::execute::{Failure, reply_max};
+use crate::level::Gate;
 
 const NO_KEY: Failure =
     Failure::Text(b"ERR could not perform this operation on a key that doesn't exist");

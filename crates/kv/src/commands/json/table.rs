@@ -9,13 +9,12 @@
 //! match many values. `effect` says how a Redis replica repeats a write. By default the replica
 //! gets the command itself. With `Effect::JsonSets` it gets `JSON.SET` commands.
 
-use flotilla_shard::Gate;
-
 use super::{arrays, estimate, get, inspect, may_match_many, scalars, set, work};
 use crate::command::{
     Category, Cost, Effect, Event, Events, Family, Flag, KeyFlag, Local, Route, Run, Spec,
 };
 use crate::commands::{NODE, READ};
+use crate::level::Gate;
 
 const READ_JSON: Spec = Spec {
     arity: -2,

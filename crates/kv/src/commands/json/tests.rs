@@ -3,13 +3,14 @@
 mod pieces;
 
 use flotilla_json::{DEPTH_MAX, FLAT_BYTES_MAX};
-use flotilla_shard::{Gate, SLOTS, Slot, slot_of};
+use flotilla_shard::{SLOTS, Slot, slot_of};
 
 use crate::command::table_version;
 use crate::execute::lending::LentValue;
 use crate::execute::{compound, padding, take_work};
 use crate::feed::{Cursor, Page, Tag, take_item};
 use crate::keyspace::FeedTerms;
+use crate::level::Gate;
 use crate::values::json::ELEMENT_BYTES;
 use crate::{
     ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Restorer, Scope, SlotSet,

@@ -24,7 +24,8 @@ use crate::execute::{
 };
 use crate::values::{Element, ListEdit, Rows, removal_work};
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
+
+use crate::level::Gate;
 
 /// An end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,7 +17,6 @@ pub(super) mod table;
 use flotilla_resp::encode;
 use flotilla_search::limits::INDEXES_MAX;
 use flotilla_search::{Definition, Grammar};
-use flotilla_shard::Gate;
 
 use crate::args::Args;
 use crate::command::{IndexChange, KeyUse, Role, Run, resolve};
@@ -26,6 +25,7 @@ use crate::index_catalog::{
     IndexId, NamedIndex, UNKNOWN_ALIAS, UNKNOWN_ALIASED_INDEX, UNKNOWN_DROPPED_INDEX,
     UNKNOWN_INDEX, encode_synonyms, record_of_alias, record_of_index, record_of_synonyms,
 };
+use crate::level::Gate;
 use crate::limits::INDEX_NAME_BYTES_MAX;
 use crate::metadata::{Kind, Metadata, MetadataChange};
 use crate::permissions::Permissions;

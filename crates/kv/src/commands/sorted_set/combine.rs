@@ -23,7 +23,8 @@ use crate::keyspace::Entry;
 use crate::parse::double::parse_double;
 use crate::values::{Element, ScoredMember, Set, SortedSet, SortedSetEdit, sort_by_score};
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
+
+use crate::level::Gate;
 
 /// The operation on the sources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

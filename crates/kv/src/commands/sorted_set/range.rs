@@ -26,7 +26,8 @@ use crate::parse::until_nul;
 use crate::values::packed::ELEMENTS_MAX;
 use crate::values::{SortedSet, SortedSetEdit};
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
+
+use crate::level::Gate;
 
 /// The most members of a *packed* sorted set, the small form that is stored as one string.
 const SCANNED_MAX: usize = ELEMENTS_MAX / 2;

@@ -15,12 +15,11 @@ use crate::args::Args;
 use crate::execute::number::{at_least, integer};
 use crate::execute::options::Keyword;
 use crate::execute::{Failure, Lookup, WriteCall, check_scan, record_scan};
-use crate::level::is_gate_open;
+use crate::level::{Gate, is_gate_open};
 use crate::parse::{parse_i64, until_nul};
 use crate::values::stream::{Delivery, Entries, Group, StreamId};
 use crate::values::{StreamEdit, StreamTree};
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
 
 /// Number of pending entries that `XAUTOCLAIM` examines per entry that it may claim.
 const TRIES_PER_ENTRY: usize = 10;

@@ -22,7 +22,8 @@ use crate::parse::until_nul;
 use crate::values::StreamEdit;
 use crate::values::stream::{Group, StreamId, StreamTree};
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
+
+use crate::level::Gate;
 
 const NO_STREAM: Failure = Failure::Text(
     b"ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to \

@@ -10,7 +10,6 @@
 //! day of the log entries, and the hash of the fields must never change.
 
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::NO_SUCH_KEY;
@@ -19,6 +18,7 @@ use crate::args::ArgsIter;
 use crate::execute::number::integer;
 use crate::execute::{Failure, Lookup, WriteCall};
 use crate::feed::Tag;
+use crate::level::Gate;
 use crate::values::serialize::Loss;
 use crate::values::stream::{Message, StreamId, Window, set_messages, set_record};
 use crate::values::{StreamEdit, StreamTree};

@@ -7,10 +7,8 @@
 //!
 //! Invariant: a new id is above the stream's last id, even if the clock is behind that id.
 
-use flotilla_shard::Gate;
-
 use crate::execute::{Failure, Lookup};
-use crate::level::is_gate_open;
+use crate::level::{Gate, is_gate_open};
 use crate::parse::{parse_i64, until_nul};
 use crate::values::stream::StreamId;
 

@@ -36,7 +36,9 @@ use crate::values::stream::{Head, Message, StreamId};
 use crate::values::{StreamEdit, StreamTree};
 use deleting::References;
 use flotilla_resp::encode;
-use flotilla_shard::{FEATURE_LEVEL, Gate};
+use flotilla_shard::FEATURE_LEVEL;
+
+use crate::level::Gate;
 use ids::{NewId, id_time_ms, strict_id};
 use trimming::AddOrTrimOptions;
 pub use trimming::with_trimming_block;

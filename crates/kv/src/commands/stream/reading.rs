@@ -24,12 +24,11 @@ use crate::execute::{
     Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, check_lowered_limit, check_scan,
     check_work, full_reply_max, null_array, record_scan, record_work, reply_max, timeout,
 };
-use crate::level::is_gate_open;
+use crate::level::{Gate, is_gate_open};
 use crate::parse::parse_i64;
 use crate::values::stream::{Delivery, Entries, Fields, Group, ReadCounter, StreamId, stream_of};
 use crate::values::{StreamEdit, StreamTree, Value};
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
 
 /// Below feature level 6, a logged reply with entries ends at this size.
 const CUT_REPLY_BYTES: usize = MAX_REPLY_BYTES / 2;

@@ -18,8 +18,6 @@
 //!
 //! A *replay* applies the commands that a Redis has logged.
 
-use flotilla_shard::Gate;
-
 use super::count_of;
 use super::deleting::References;
 use super::idempotence::Producer;
@@ -27,6 +25,7 @@ use super::ids::{NewId, strict_id};
 use crate::args::{Args, ArgsBuf, ArgsIter};
 use crate::execute::Failure;
 use crate::execute::number::integer;
+use crate::level::Gate;
 use crate::parse::parse_i64;
 use crate::values::stream::{Entries, Fields, Measured, StreamId};
 use crate::values::{BUILT_PER_CHANGE, StreamEdit, StreamTree};

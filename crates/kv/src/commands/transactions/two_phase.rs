@@ -20,7 +20,8 @@ use crate::feed::Tag;
 use crate::hashing::hash_words;
 use crate::keyspace::Keyspace;
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
+
+use crate::level::Gate;
 
 /// The reply to a request of a transaction that was aborted.
 pub(crate) const ABORTED: &[u8] = b"ABORTED the transaction was taken for dead";

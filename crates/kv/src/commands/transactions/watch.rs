@@ -12,7 +12,8 @@ use crate::execute::transaction_commands::{check_in, watched_keys};
 use crate::execute::{Failure, Lookup, WriteCall};
 use crate::keyspace::Watcher;
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
+
+use crate::level::Gate;
 
 /// `FLOTILLA WATCH node incarnation client key [key ...]`: begins a watch, or adds keys to it.
 pub(crate) fn watch(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {

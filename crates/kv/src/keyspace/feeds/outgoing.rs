@@ -28,12 +28,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, PoisonError};
 
-use flotilla_shard::Gate;
-
 use super::Feeds;
 use crate::args::Args;
 use crate::feed::{Tag, push_args, push_item, take_item};
 use crate::keyspace::{DATABASES, Keyspace, MovingKeys, OldItem, TableId, Watched, Written};
+use crate::level::Gate;
 use crate::moves::{Progress, to_word};
 use crate::rare::Limit;
 use crate::scope::SlotSet;

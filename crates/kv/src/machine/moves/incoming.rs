@@ -15,12 +15,13 @@ use std::sync::Arc;
 
 use flotilla_resp::parse_value;
 use flotilla_shard::sharding::from_json;
-use flotilla_shard::{Gate, SLOTS, slot_of};
+use flotilla_shard::{SLOTS, slot_of};
 
 use crate::args::{Args, ArgsBuf};
 use crate::feed::{Tag, take_item};
 use crate::hashing::chain;
 use crate::keyspace::{BEFORE_ANY_EXPIRY_MS, DATABASES, Keyspace, MovingWatch};
+use crate::level::Gate;
 use crate::machine::FREED_PER_ENTRY;
 use crate::moves::from_word;
 use crate::scope::{Scope, SlotSet};

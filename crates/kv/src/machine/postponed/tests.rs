@@ -1,7 +1,8 @@
 //! Closed epochs in a machine of its own.
 
-use flotilla_shard::{Gate, SLOTS, Slot, slot_of};
+use flotilla_shard::{SLOTS, Slot, slot_of};
 
+use crate::level::Gate;
 use crate::rare::{Limit, simulate};
 use crate::{Answers, ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Restorer};
 

@@ -9,12 +9,11 @@
 //! The comparison relies on there being just one command between the two states. For example, a new
 //! group has no consumers yet, and a command that removes a consumer changes no other delivery.
 
-use flotilla_shard::Gate;
-
 use super::commands::{add_entry, claim, set_group, set_head};
 use super::id::read;
 use super::summed::text;
 use super::{Entries, Group, Head, Idempotence, StreamId, StreamTree};
+use crate::level::Gate;
 use crate::values::Element;
 use crate::values::encode::Emit;
 use crate::values::serialize::Loss;

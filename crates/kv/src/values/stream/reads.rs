@@ -9,9 +9,8 @@
 //! counter is replicated state, so an old entry must replay by its own rules: those of Redis 7.0
 //! below feature level 3, and those of Redis 8 from then on.
 
-use flotilla_shard::Gate;
-
 use super::{Entries, Group, Head, StreamId};
+use crate::level::Gate;
 
 /// The inputs for computing the number of entries that were added up to a given id.
 #[derive(Clone, Copy, Debug)]

@@ -10,7 +10,7 @@
 use flotilla_kv::command::{Family, Spec, found_nothing};
 use flotilla_kv::{ArgsBuf, awaited_keys};
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, ShardId, slot_of};
+use flotilla_shard::{ShardId, slot_of};
 use smallvec::SmallVec;
 
 use super::progress::{Finding, Progress};
@@ -106,8 +106,8 @@ impl BlockedClient {
         let args = request.into_args();
         let submission = Submission::single(slot, args, reply_to, deadline);
         let is_sent = requests.submit_own(shard, kind, submission);
-        // Only a write has such a number, and leaders of earlier feature levels reserve nothing.
-        if !is_sent || !is_write || !cx.has(Gate::Reservations) {
+        // Only a write has such a number.
+        if !is_sent || !is_write {
             return None;
         }
         Some(requests.note_attempt(shard))

@@ -25,7 +25,7 @@ use flotilla_kv::limits::LARGE_VALUE_BYTES_MAX;
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::encode;
 use flotilla_resp::limits::VALUE_BYTES_MAX;
-use flotilla_shard::{FEATURE_LEVEL, Gate};
+use flotilla_shard::FEATURE_LEVEL;
 
 use super::identity::Occasion;
 use super::{Client, Protocol};
@@ -47,7 +47,7 @@ impl Client {
         let args = self.args.as_args();
         // If the total is within the limit, so is each argument.
         let is_long = args.bytes().len() > options.max_value_bytes.min(VALUE_BYTES_MAX)
-            && size_refusal(args, options, level).is_some();
+            && size_refusal(args, options).is_some();
         let renames = &options.startup.renames;
         match resolve(args) {
             Ok(spec)
@@ -61,21 +61,18 @@ impl Client {
                     && spec.argument_error(args).is_none()
                     && self.session.identity.may(spec, args) =>
             {
-                self.add_context(spec, options, level);
+                self.add_context(spec, options);
                 Some(spec)
             }
-            _ => self
-                .admit_slowly(options, level)
-                .inspect(|spec| self.add_context(spec, options, level)),
+            _ => self.admit_slowly(options, level).inspect(|spec| self.add_context(spec, options)),
         }
     }
 
     /// Adds the client's context for the shard to the arguments: the database, the protocol if
     /// the reply depends on it, and the block size for trimming a stream.
     #[inline]
-    fn add_context(&mut self, spec: &Spec, options: &Options, level: u8) {
+    fn add_context(&mut self, spec: &Spec, options: &Options) {
         if let Some(entries) = options.stream_block_entries
-            && Gate::ApproximateTrims.is_open(level)
             && spec.role == Role::StreamTrim
             && let Some(args) = with_trimming_block(self.args(), entries)
         {
@@ -102,7 +99,7 @@ impl Client {
         let mut out = std::mem::take(&mut self.scratch);
         out.clear();
         let admitted = self
-            .look_up(options, level, &mut out)
+            .look_up(options, &mut out)
             .filter(|spec| self.check(spec, options, level, &mut out));
         if admitted.is_none() {
             self.reply(&out);
@@ -113,15 +110,10 @@ impl Client {
 
     /// Finds the request's command. Returns `None` after writing the error to `out`, if the request
     /// is too long, unknown or of the wrong arity.
-    fn look_up(
-        &mut self,
-        options: &Options,
-        level: u8,
-        out: &mut Vec<u8>,
-    ) -> Option<&'static Spec> {
+    fn look_up(&mut self, options: &Options, out: &mut Vec<u8>) -> Option<&'static Spec> {
         let is_known = self.restore_name(&options.startup.renames);
         let args = self.args.as_args();
-        if let Some(text) = size_refusal(args, options, level) {
+        if let Some(text) = size_refusal(args, options) {
             encode::error(out, text);
             self.transaction.on_refused(None);
             return None;
@@ -184,10 +176,10 @@ impl Client {
             self.transaction.on_refused(None);
         } else if self.is_resp2_subscriber() && !is_allowed_for_subscribers(spec) {
             encode::error(out, subscriber_error(spec));
-        } else if self.transaction.rejects_in_multi(spec, level, out) {
+        } else if self.transaction.rejects_in_multi(spec, out) {
             return false;
         } else if self.transaction.should_queue(spec) {
-            self.queue(spec, options, level, out);
+            self.queue(spec, options, out);
         } else if let Some(error) = spec.argument_error(self.args()) {
             encode::error(out, error);
         } else {
@@ -197,8 +189,8 @@ impl Client {
     }
 
     /// Queues the current command until `EXEC`.
-    fn queue(&mut self, spec: &'static Spec, options: &Options, level: u8, out: &mut Vec<u8>) {
-        self.add_context(spec, options, level);
+    fn queue(&mut self, spec: &'static Spec, options: &Options, out: &mut Vec<u8>) {
+        self.add_context(spec, options);
         // A queued `SELECT` changes the session only at `EXEC`, but counts for the commands behind
         // it.
         if let Some(database) = self.transaction.database() {
@@ -206,11 +198,11 @@ impl Client {
         }
         // The cluster port has only database 0, as Redis Cluster does.
         let databases = match self.connected.port_kind {
-            PortKind::Plain if Gate::Databases.is_open(level) => DATABASES,
+            PortKind::Plain => DATABASES,
             _ => 1,
         };
         // A whole transaction may be as long as one request.
-        let (_, request_bytes_max) = options.size_limits(level);
+        let (_, request_bytes_max) = options.size_limits();
         self.transaction.queue(spec, self.args.as_args(), request_bytes_max, databases, out);
     }
 
@@ -262,22 +254,21 @@ impl Client {
 }
 
 /// The error for a request that exceeds a limit on sizes, or the node's free memory.
-fn size_refusal(args: Args<'_>, options: &Options, level: u8) -> Option<String> {
-    let (value_max, request_max) = options.size_limits(level);
+fn size_refusal(args: Args<'_>, options: &Options) -> Option<String> {
+    let (value_max, request_max) = options.size_limits();
     let longest = args.iter().map(<[u8]>::len).max().unwrap_or_default();
     let bytes = args.bytes().len();
     if longest <= value_max && bytes <= request_max {
         // A short command such as `SETRANGE` may create a long string: its padding. Padding beyond
         // the fixed limit passes here, since the shard refuses that with another error.
         let padding = resolve(args).map_or(0, |spec| spec.padding_of(args));
-        let lacks_room = padding > options.affordable_padding_bytes
-            && padding < LARGE_VALUE_BYTES_MAX
-            && Gate::LargeValues.is_open(level);
+        let lacks_room =
+            padding > options.affordable_padding_bytes && padding < LARGE_VALUE_BYTES_MAX;
         return lacks_room.then(|| no_room(padding));
     }
-    // With large values, the present limits shrink with the free memory. A value within the
+    // The present limits shrink with the free memory. A value within the
     // configured limit then lacks only memory.
-    Some(if longest > options.max_value_bytes || !Gate::LargeValues.is_open(level) {
+    Some(if longest > options.max_value_bytes {
         let (size, most) =
             if longest > value_max { (longest, value_max) } else { (bytes, request_max) };
         format!(

@@ -13,7 +13,6 @@
 
 use flotilla_kv::command::Spec;
 use flotilla_kv::{Args, ArgsBuf};
-use flotilla_shard::FEATURE_LEVEL;
 
 use super::admission::no_room;
 use super::{Client, Queued};
@@ -110,9 +109,8 @@ impl Client {
                         return Next::Command(spec);
                     }
                 }
-                // An incomplete request is already longer than the node could take at any feature
-                // level.
-                Ok(false) if self.unread() > options.size_limits(FEATURE_LEVEL).1 => {
+                // An incomplete request is already longer than the node could take.
+                Ok(false) if self.unread() > options.size_limits().1 => {
                     self.close_with_error(&no_room(self.unread()));
                 }
                 Ok(false) => return Next::Idle,

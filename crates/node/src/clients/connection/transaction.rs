@@ -15,11 +15,9 @@ use flotilla_access::DenialContext;
 use flotilla_kv::command::{AclVerb, Family, FlotillaVerb, Local, Route, Spec};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{encode, parse_i64};
-use flotilla_shard::Gate;
 
 use super::Client;
 use crate::limits::{SEARCHES_BYTES_MAX, SEARCHES_MAX};
-use crate::requests::errors::needs_level;
 
 /// The overhead of a queued command beyond its arguments, bytes.
 const COMMAND_BYTES: usize = 128;
@@ -147,7 +145,7 @@ impl Transaction {
 
     /// Rejects a command that is not allowed inside `MULTI`: writes its error to `out`, and returns
     /// true. `RESET` and `QUIT` end the transaction, and then run at once.
-    pub(super) fn rejects_in_multi(&mut self, spec: &Spec, level: u8, out: &mut Vec<u8>) -> bool {
+    pub(super) fn rejects_in_multi(&mut self, spec: &Spec, out: &mut Vec<u8>) -> bool {
         let Self::Open(queue) = self else { return false };
         match spec.route {
             Route::Subscribe(_) | Route::Unsubscribe(_) => {
@@ -171,7 +169,7 @@ impl Transaction {
             }
             Route::Exec | Route::Local(Local::Discard) => return false,
             _ => {
-                let Some(error) = queue.conflict_with_searches(spec, level) else { return false };
+                let Some(error) = queue.conflict_with_searches(spec) else { return false };
                 queue.refused = true;
                 encode::error(out, error);
             }
@@ -218,12 +216,9 @@ impl Transaction {
 
 impl Queue {
     /// The error for a command that would break the rule that searches stand only beside searches.
-    fn conflict_with_searches(&self, spec: &Spec, level: u8) -> Option<String> {
+    fn conflict_with_searches(&self, spec: &Spec) -> Option<String> {
         if spec.family == Family::Search && !is_search(spec) {
             return Some(INDEXES_IN_TRANSACTION.to_owned());
-        }
-        if is_search(spec) && !Gate::SearchRounds.is_open(level) {
-            return Some(needs_level("a search inside MULTI", Gate::SearchRounds.level(), level));
         }
         // The first command decides the kind of the transaction, and so can't conflict.
         if is_search(self.commands.first()?.spec) != is_search(spec) {

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use flotilla_kv::{Args, WatchCheck};
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, slot_of};
+use flotilla_shard::slot_of;
 
 use crate::context::Context;
 use crate::limits::{WATCH_AGE_MAX_MICROS, WATCHED_BYTES_MAX};
@@ -105,9 +105,7 @@ impl Watch {
             self.keys.keys().filter_map(|(_, key)| cx.map.as_ref()?.owner_in(slot_of(key), key))
         {
             let check = checks.get_or_insert(shard, || WatchCheck { number: self.number, keys: 0 });
-            // Below the feature level at which keys can move, a check has no count, and `keys`
-            // stays 0.
-            check.keys += usize::from(cx.has(Gate::KeyMoves));
+            check.keys += 1;
         }
         checks
     }

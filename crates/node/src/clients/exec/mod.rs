@@ -28,7 +28,7 @@ use flotilla_kv::command::{Route, Spec};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::rare::Limit;
 use flotilla_resp::encode;
-use flotilla_shard::{Gate, META, ShardId};
+use flotilla_shard::{META, ShardId};
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::connection::{Client, Queued};
@@ -46,14 +46,6 @@ use crate::shards::Shards;
 
 pub(super) use watch::plan_watch;
 
-/// The error for a cross-shard transaction at feature level 0.
-const SEVERAL_SHARDS: &[u8] =
-    b"-CROSSSLOT the keys of this transaction are in several shards, which needs feature level 1, \
-    so it was not applied: run \"flotilla upgrade --finish\" when all nodes run this version\r\n";
-/// The error for a cross-shard transaction with a `SORT` that a shard can't undo below level 2.
-const STORING_SORT: &[u8] =
-    b"-CROSSSLOT STORE with BY or GET of SORT in a transaction over several shards needs feature \
-    level 2, so the transaction was not applied: use the same {tag} in all its keys\r\n";
 /// The error for a cross-shard transaction that flushes, and has a `SORT` with patterns.
 const SORT_BESIDE_FLUSH: &[u8] =
     b"-EXECABORT Transaction discarded because of: a cross-shard transaction can do only one of \
@@ -98,9 +90,8 @@ impl ExecPlan {
     /// Whether the client's earlier commands must have their replies first.
     pub(super) fn needs_idle_client(&self, cx: &Context) -> bool {
         // A `WATCH` may still wait for the locks of a transaction over several shards, or behind a
-        // script. Below level 2, a shard does not keep the check of the watch behind that `WATCH`.
-        let may_overtake =
-            self.is_watched() && (cx.data_shards.len() > 1 || !cx.has(Gate::OrderedLocks));
+        // script.
+        let may_overtake = self.is_watched() && cx.data_shards.len() > 1;
         // The other paths take several steps, so the order of a shard's queue can't keep them
         // behind the earlier commands.
         may_overtake || !matches!(self.path, ExecPath::Node | ExecPath::Shard)
@@ -165,8 +156,7 @@ impl ExecPlanner<'_> {
         let mut rest = client.queued().unwrap_or_default();
         // A large transaction sends its *runs* of single-key commands as one request for each shard
         // (`packing.rs`). The simulator may lower the threshold to two commands.
-        let is_large = cx.has(Gate::Packs)
-            && !draft.is_exclusive
+        let is_large = !draft.is_exclusive
             && rest.len() >= Limit::PackedCommands.of(packing::TRANSACTION_MIN, 2);
         // The cluster port must look at each command's slot, which a packed run hides.
         let may_pack = is_large && client.port_kind() == PortKind::Plain;
@@ -199,7 +189,6 @@ impl ExecPlanner<'_> {
         let Self { cx, client, .. } = *self;
         let mut queued = client.queued().unwrap_or_default().iter();
         (*lists || *flushes)
-            && cx.has(Gate::ExclusiveCalls)
             && client.port_kind() == PortKind::Plain
             && (cx.data_shards.len() > 1 || requests.iter().any(|it| it.shard == META))
             && (*has_scripts
@@ -305,9 +294,6 @@ impl ExecPlanner<'_> {
         let is_write = is_watched || has_scripts || queued.iter().any(|it| it.spec.is_write());
         let spans_shards = requests.iter().any(|request| request.spans_shards);
         let path = if spans_shards || shards_of(&requests, &watch).len() > 1 {
-            if !cx.has(Gate::Transactions) {
-                return Err(SEVERAL_SHARDS.to_vec());
-            }
             // A script, or a command that can't be split, runs on copies of its keys that other
             // shards lend. A command on all keys would see only those copies.
             let is_borrowing = spans_shards || has_scripts;
@@ -315,7 +301,7 @@ impl ExecPlanner<'_> {
                 return Err(MIXED_KEYSPACE_COMMANDS.to_vec());
             }
             if !is_borrowing && cx.data_shards.len() > 1 {
-                may_prepare_sorts(queued, flushes, cx.level)?;
+                may_prepare_sorts(queued, flushes)?;
             }
             let commands = scripts.into_commands(requests);
             requests = self.scripts.for_node(&self.view, client.user(), commands);
@@ -344,19 +330,10 @@ impl ExecPlanner<'_> {
 
 /// Rejects a transaction with a `SORT` whose patterns a secondary shard can't prepare. A prepare
 /// computes the replies in a *dry run*, which it undoes. Beside a flush, the dry run has only the
-/// named keys. Below level 2, the dry run does not undo `STORE`.
-fn may_prepare_sorts(queued: &[Queued], flushes: bool, level: u8) -> Result<(), Vec<u8>> {
-    let commands = queued.iter().map(|it| (it.spec, it.args.as_args()));
-    for (spec, args) in commands.filter(|(spec, args)| spec.reads_pattern_keys(*args)) {
-        if flushes {
-            return Err(SORT_BESIDE_FLUSH.to_vec());
-        }
-        // The second key of a `SORT` is that of `STORE`.
-        if !Gate::SortOverShards.is_open(level)
-            && spec.keys(args).is_ok_and(|keys| keys.count() > 1)
-        {
-            return Err(STORING_SORT.to_vec());
-        }
+/// named keys.
+fn may_prepare_sorts(queued: &[Queued], flushes: bool) -> Result<(), Vec<u8>> {
+    if flushes && queued.iter().any(|it| it.spec.reads_pattern_keys(it.args.as_args())) {
+        return Err(SORT_BESIDE_FLUSH.to_vec());
     }
     Ok(())
 }
@@ -369,8 +346,7 @@ fn may_scan_all_shards(cx: &Context, client: &Client) -> bool {
         !is_script(spec)
             && (is_listing || spec.has_one_key() || spec.combine.is_some() && spec.has_keys())
     };
-    cx.has(Gate::WideScans)
-        && cx.data_shards.len() > 1
+    cx.data_shards.len() > 1
         && client.port_kind() == PortKind::Plain
         && client.queued().unwrap_or_default().iter().all(fits)
 }

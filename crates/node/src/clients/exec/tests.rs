@@ -163,14 +163,6 @@ fn a_hash_whose_fields_expire_before_the_commit_breaks_a_watch() {
 }
 
 #[test]
-fn the_first_feature_level_has_no_transactions_over_several_shards() {
-    let mut host = Host::knowing(0);
-    let sets: Vec<String> = ('a'..'e').map(|key| format!("SET {key} 1")).collect();
-    let answer = answers(&mut host, &format!("MULTI\n{}\nEXEC\nDBSIZE", sets.join("\n")));
-    assert!(answer.contains(" -CROSSSLOT ") && answer.ends_with(" :0 "), "{answer}");
-}
-
-#[test]
 fn a_transaction_can_list_keys_or_remove_all() {
     for mut host in hosts() {
         let counted = "SET a 1\nMULTI\nSET b 1\nSET c 1\nDBSIZE\nDEL b\nDBSIZE\nEXEC\nDBSIZE";
@@ -180,15 +172,6 @@ fn a_transaction_can_list_keys_or_remove_all() {
         let answer = answers(&mut host, emptied);
         assert!(answer.ends_with("*4 $1 1 +OK $-1 +OK *1 $1 b "), "{answer}");
     }
-}
-
-#[test]
-fn below_level_3_a_scan_does_not_follow_a_script_to_borrowed_values() {
-    let mut host = Host::knowing(2);
-    // The scan begins in the shard of `b`, which lacks some of the other keys.
-    let script = "EVAL \"redis.call('MSET', 'a', 1, 'c', 1, 'd', 1)\" 1 b";
-    let answer = answers(&mut host, &format!("MULTI\n{script}\nSCAN 0\nEXEC\nEXISTS a"));
-    assert!(answer.contains(" -EXECABORT ") && answer.ends_with(" :0 "), "{answer}");
 }
 
 #[test]

@@ -10,7 +10,6 @@ use flotilla_access::DEFAULT;
 use flotilla_kv::cache_settings::Policy;
 use flotilla_kv::execute::Glob;
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
 
 use super::{Change, NodeAction, View, error_about, ok};
 use crate::PortKind;
@@ -20,7 +19,6 @@ use crate::clients::settings::table::{MAX_MEMORY, PASSWORD, POLICY};
 use crate::clients::users::UserChange;
 use crate::event::FileTask;
 use crate::limits::CONFIG_PATTERNS_MAX;
-use crate::requests::errors::needs_level;
 use crate::shards::cache::tiny_sizes::refusal_of_limit;
 use crate::shards::max_memory::size_bytes;
 
@@ -94,7 +92,7 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change
             size_bytes(&String::from_utf8_lossy(value))
                 .map(|bytes| changes.max_memory = Some(bytes))
         } else if *known == POLICY {
-            new_policy(value, present, view).map(|new| policy = new)
+            new_policy(value, present).map(|new| policy = new)
         } else if *known == PASSWORD {
             let rule = if value.is_empty() { b"nopass".to_vec() } else { [b">", *value].concat() };
             let rules = vec![b"resetpass".to_vec(), rule];
@@ -162,14 +160,8 @@ fn evicts(view: &dyn View, new_policy: Option<Policy>) -> bool {
 }
 
 /// Parses a value of `maxmemory-policy`. Returns `None` if the cluster has that policy already.
-fn new_policy(value: &[u8], present: &str, view: &dyn View) -> Result<Option<Policy>, String> {
-    let policy = Some(Policy::parse(value)?).filter(|policy| policy.name() != present);
-    if policy.is_some() && !Gate::Eviction.is_open(view.level()) {
-        return Err(
-            needs_level("eviction", Gate::Eviction.level(), view.level()).replace("ERR ", "")
-        );
-    }
-    Ok(policy)
+fn new_policy(value: &[u8], present: &str) -> Result<Option<Policy>, String> {
+    Ok(Some(Policy::parse(value)?).filter(|policy| policy.name() != present))
 }
 
 /// Every parameter and its value for a client of this port, sorted by name.

@@ -281,8 +281,8 @@ fn commandstats(inputs: &Inputs<'_>, lines: &mut Lines) {
     }
 }
 
-fn modules(inputs: &Inputs<'_>, lines: &mut Lines) {
-    for (name, version) in super::modules::at_level(inputs.view.level()) {
+fn modules(_: &Inputs<'_>, lines: &mut Lines) {
+    for (name, version) in super::modules::MODULES {
         let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
         lines.field("module", format_args!("name={name},ver={version},{rest}"));
     }

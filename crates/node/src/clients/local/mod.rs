@@ -66,7 +66,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Asking => ok(out),
         Local::ReadOnly => return session::set_read_only(client, true, out),
         Local::ReadWrite => return session::set_read_only(client, false, out),
-        Local::Select => return session::select(client, view, out).into(),
+        Local::Select => return session::select(client, out).into(),
         Local::Hello => return session::hello(client, view, out),
         Local::Auth => return session::auth(client, view, out),
         Local::Reset => return session::reset(client, view, out),
@@ -93,7 +93,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::BgSave => return saving::start(client, SaveReply::AtStart, view, out),
         Local::Shutdown => return shutdown::reply(client, out),
         Local::LastSave => encode::integer(out, view.save_status().last_success_seconds as i64),
-        Local::ModuleList => modules::list(view.level(), out),
+        Local::ModuleList => modules::list(out),
         Local::SearchConfig if client.args().get(2).is_some() => {
             modules::search_config(client, out);
         }

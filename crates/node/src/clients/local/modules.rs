@@ -2,31 +2,25 @@
 //! settings of the one for search.
 //!
 //! Flotilla loads no module. But libraries ask for the list before they use JSON or search, so a
-//! cluster lists both modules from the feature level that has their commands. Libraries also set
+//! cluster lists both modules. Libraries also set
 //! options of search at their start. No such option can change here, so `FT.CONFIG SET` succeeds
 //! only with the value that is in force.
 
 use flotilla_resp::encode;
 use flotilla_search::limits::{ROWS_MAX, WORK_MAX, WORK_PER_MS};
-use flotilla_shard::Gate;
 
 use crate::clients::connection::{Client, Protocol};
 
 /// The names and versions in Redis Stack 7.4, by which libraries choose their commands.
-const MODULES: &[(&str, i64)] = &[("search", 21_005), ("ReJSON", 20_803)];
+pub(super) const MODULES: &[(&str, i64)] = &[("search", 21_005), ("ReJSON", 20_803)];
 
 /// The only pattern that `FT.CONFIG` takes.
 const ALL_OPTIONS: &[u8] = b"*";
 
-/// The name and version of each module of a cluster at this feature level.
-pub(super) fn at_level(level: u8) -> &'static [(&'static str, i64)] {
-    if Gate::Modules.is_open(level) { MODULES } else { &[] }
-}
-
 /// `MODULE LIST`, and the same list in `HELLO`.
-pub(super) fn list(level: u8, out: &mut Vec<u8>) {
-    encode::array_header(out, at_level(level).len());
-    for (name, version) in at_level(level) {
+pub(super) fn list(out: &mut Vec<u8>) {
+    encode::array_header(out, MODULES.len());
+    for (name, version) in MODULES {
         encode::map_header(out, 4);
         encode::bulk(out, "name");
         encode::bulk(out, name);

@@ -12,13 +12,11 @@
 use flotilla_access::DEFAULT;
 use flotilla_kv::keyspace::DATABASES;
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
 
 use super::{Change, NodeAction, View, done, error_about, integer, ok, syntax_error};
 use crate::PortKind;
 use crate::clients::connection::{Client, ClientChange, Identity, Protocol, Session};
 use crate::limits::CLIENT_NAME_BYTES_MAX;
-use crate::requests::errors::needs_level;
 
 /// The version of Redis whose replies the node imitates.
 pub(super) const REDIS_VERSION: &str = flotilla_lua::REDIS_VERSION;
@@ -105,7 +103,7 @@ pub(super) fn set_importer(client: &Client, out: &mut Vec<u8>) -> Change {
 }
 
 /// `SELECT index`. The cluster port has only database 0, as Redis Cluster does.
-pub(super) fn select(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Option<Session> {
+pub(super) fn select(client: &Client, out: &mut Vec<u8>) -> Option<Session> {
     let database = match (client.args().get(1).and_then(integer), client.port_kind()) {
         (None, _) => {
             encode::error(out, b"ERR value is not an integer or out of range");
@@ -121,23 +119,7 @@ pub(super) fn select(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Opt
             return None;
         }
         (Some(index), _) => match u8::try_from(index) {
-            Ok(index) if index < DATABASES && Gate::Databases.is_open(view.level()) => index,
-            // Before the founding the feature level is unknown, so the client may try again.
-            Ok(index) if index < DATABASES && view.status().cluster.is_empty() => {
-                encode::error(out, b"LOADING the cluster is not founded yet");
-                return None;
-            }
-            Ok(index) if index < DATABASES => {
-                encode::error(
-                    out,
-                    needs_level(
-                        "SELECT of another database",
-                        Gate::Databases.level(),
-                        view.level(),
-                    ),
-                );
-                return None;
-            }
+            Ok(index) if index < DATABASES => index,
             _ => {
                 encode::error(out, b"ERR DB index is out of range");
                 return None;
@@ -251,7 +233,7 @@ fn hello_map(client: &Client, protocol: Protocol, view: &dyn View, out: &mut Vec
         encode::bulk(out, value);
     }
     encode::bulk(out, b"modules");
-    super::modules::list(view.level(), out);
+    super::modules::list(out);
     if !zone.is_empty() {
         encode::bulk(out, b"availability_zone");
         encode::bulk(out, zone);

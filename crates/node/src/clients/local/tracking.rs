@@ -8,12 +8,10 @@
 //! at `OFF`.
 
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
 
 use super::{Change, NodeAction, View, done, integer};
 use crate::clients::connection::{Client, TrackedKeys, TrackingMode};
 use crate::limits::TRACKED_PREFIX_BYTES_MAX;
-use crate::requests::errors::needs_level;
 
 const SYNTAX: &str = "ERR syntax error";
 const NO_MODE: &str = "ERR CLIENT CACHING can be called only when the client is in tracking mode \
@@ -36,9 +34,6 @@ struct Options<'a> {
 pub(super) fn switch(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let word = client.args().get(2).unwrap_or_default().to_ascii_lowercase();
     let mode = options(client, view).and_then(|options| match word.as_slice() {
-        b"on" if !Gate::Tracking.is_open(view.level()) => {
-            Err(needs_level("CLIENT TRACKING", Gate::Tracking.level(), view.level()).into())
-        }
         b"on" => mode(client, &options).map(Some),
         b"off" => Ok(None),
         _ => Err(SYNTAX.into()),

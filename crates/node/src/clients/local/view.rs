@@ -23,9 +23,6 @@ pub(crate) trait View {
     /// The clocks of this turn.
     fn now(&self) -> Now;
 
-    /// The feature level of the cluster.
-    fn level(&self) -> u8;
-
     /// Describes the obstacles to raising the feature level; empty if there are none.
     fn level_waits_for(&self) -> String;
 

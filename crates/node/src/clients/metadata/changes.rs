@@ -14,7 +14,7 @@
 
 use flotilla_kv::command::{Route, Spec};
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, META};
+use flotilla_shard::META;
 
 use super::{MetadataState, read_version, voters_of};
 use crate::clients::connection::Client;
@@ -81,14 +81,10 @@ pub(crate) fn awaits_confirmation(client: &Client, reply: &[u8]) -> bool {
 }
 
 impl MetadataState {
-    /// The newest version that counts on every node; without leases, on this node.
+    /// The newest version that counts on every node.
     pub(crate) fn acknowledged(&self, cx: &Context) -> u64 {
-        if cx.has(Gate::DocumentLeases) {
-            let shards = cx.data_shards.iter().chain([&META]);
-            self.lease.acknowledged(cx.me, shards.map(|shard| voters_of(cx, *shard)))
-        } else {
-            self.lease.version()
-        }
+        let shards = cx.data_shards.iter().chain([&META]);
+        self.lease.acknowledged(cx.me, shards.map(|shard| voters_of(cx, *shard)))
     }
 
     /// Delays the reply to a client's committed change.

@@ -91,6 +91,11 @@ impl MetadataState {
         if is_sent_away {
             caller.note_refusal();
         }
+        if cx.is_migrating() {
+            return Decision::Reject(
+                format!("-LOADING {}\r\n", cx.migration_notice()).into_bytes(),
+            );
+        }
         if is_loading {
             return Decision::Reject(LOADING.to_vec());
         }

@@ -13,39 +13,32 @@
 //! [`MetadataState::update`], if [`MetadataState::needs_update`] says so. The [`Freshness`] that
 //! this decides holds for all commands of the pass. Timers run before the passes, and a turn may
 //! have no pass, so the node calls [`MetadataState::expire_lease`] in both places.
-//!
-//! Below feature level 2 nodes exchange no leases, and a node that has loaded the metadata always
-//! serves.
 
 pub(crate) mod changes;
 pub(crate) mod gate;
 mod lease;
 mod libraries;
-mod lookups;
 pub(crate) mod reloads;
 pub(crate) mod unclaimed;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use flotilla_kv::{Args, Metadata};
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, META, NodeId, ShardId};
+use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::clients::connection::Connections;
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::id_map::IdMap;
 use crate::requests::shard_reply::version_in;
-use crate::requests::{
-    ReplyKind, ReplyTo, RequestKind, Requests, ShardReply, VersionRead, commands,
-};
+use crate::requests::{ReplyTo, RequestKind, Requests, ShardReply, VersionRead, commands};
 use crate::shards::Shards;
 use crate::transport::codec::MetadataLeaseMessage;
 
 use changes::Change;
 use lease::{MetadataLease, Voters};
 use libraries::LibraryChanges;
-use lookups::Lookup;
 
 /// Whether a node's metadata is known to be current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,8 +78,6 @@ pub(crate) struct MetadataState {
     /// The clients that reload a script and wait for the version ([`reloads`]), by the number of
     /// the request.
     version_checks: IdMap<u64, ConnId>,
-    /// The clients that have called a script which this node lacks but the cluster may have.
-    lookups: BTreeMap<ConnId, Lookup>,
 }
 
 /// The progress of a starting node.
@@ -113,7 +104,6 @@ impl MetadataState {
             has_news: false,
             asked_on: BTreeSet::new(),
             at_gate: BTreeSet::new(),
-            lookups: BTreeMap::new(),
             changes: Vec::new(),
             libraries: LibraryChanges::default(),
             version_checks: IdMap::default(),
@@ -131,7 +121,7 @@ impl MetadataState {
         cx.note_contact(now);
         // While the meta shard's voters renew the leases, the grants of other nodes are only a
         // fallback. So such a grant needs no pass here, and no packet of its own.
-        let is_routine = cx.has(Gate::Pulses) && self.lease.is_routine(from, message, now);
+        let is_routine = self.lease.is_routine(from, message, now);
         let meta = cx.members.voters_of(META);
         self.has_news |= !is_routine || meta.contains(&from);
         let Some(answer) = self.lease.on_message(from, message, now) else { return };
@@ -147,7 +137,6 @@ impl MetadataState {
     /// Handles the meta shard's reply to a read of the version.
     pub(crate) fn on_reply(
         &mut self,
-        cx: &Context,
         connections: &mut Connections,
         number: u64,
         purpose: VersionRead,
@@ -156,15 +145,11 @@ impl MetadataState {
         let version = version_in(reply.bytes);
         let was_awaited = match purpose {
             VersionRead::Startup => {
-                // A program that knows only level 0 has neither metadata nor the command.
-                let has_none = !cx.has(Gate::Documents) && reply.kind == ReplyKind::Error;
-                let version = version.or(has_none.then_some(0));
                 self.startup = version.map_or(Startup::Failed, Startup::Loads);
                 Some(())
             }
             VersionRead::Change => self.on_change_version(number, version),
             VersionRead::Reload => self.on_reload_version(connections, number, version),
-            VersionRead::Lookup => self.on_lookup_version(number, version),
             VersionRead::Commit => None,
         };
         // `Some` says that the reply has changed a state, on which the next pass must act.
@@ -224,7 +209,6 @@ impl MetadataState {
         let has_changed = std::mem::replace(&mut self.freshness, freshness) != freshness;
         // After a change of the freshness, each waiting client needs a new decision.
         self.wake_at_gate(connections, if has_changed { Time::NEVER } else { now });
-        self.wake_lookups(shards, connections);
         match freshness {
             Freshness::Current if has_changed => Some(MetadataLeaseEvent::BecameCurrent),
             Freshness::CutOff if is_tick && self.lease.is_behind() => {
@@ -312,7 +296,7 @@ impl MetadataState {
     /// Takes the next step of a starting node. Returns whether that step has completed the loading.
     fn load(&mut self, cx: &Context, requests: &mut Requests, is_tick: bool) -> bool {
         match self.startup {
-            Startup::Due if cx.map.is_some() => {}
+            Startup::Due if cx.may_serve() => {}
             Startup::Failed if is_tick => {}
             Startup::Loads(version) if self.lease.version() >= version => {
                 self.lease.on_loaded();
@@ -328,9 +312,9 @@ impl MetadataState {
     /// Renews and settles the lease, and tells the peers. `asks` requests new grants.
     fn exchange(&mut self, cx: &mut Context, shards: &Shards, asks: bool, now: Time) {
         let me = cx.me;
-        // Without leases, the node is its own majority.
-        if !cx.has(Gate::DocumentLeases) {
-            return self.lease.renew(me, Voters::stable(&[me]), std::iter::empty(), now);
+        // Before the founding, the node knows no voters.
+        if !cx.is_founded() {
+            return;
         }
         let data_shards = cx.data_shards.iter().map(|shard| grantors_of(cx, shards, *shard));
         self.lease.renew(me, grantors_of(cx, shards, META), data_shards, now);

@@ -1,6 +1,6 @@
 //! Keyspace notifications: which events are wanted, and their messages (P18).
 //!
-//! `notify-keyspace-events` selects classes of events, as in Redis. From feature level 2 on the
+//! `notify-keyspace-events` selects classes of events, as in Redis. The
 //! nodes share this setting, and the latest change wins. While the setting is empty, a subscription
 //! that names the events' channels asks for all events.
 //!
@@ -14,7 +14,7 @@
 
 use flotilla_kv::KeyEvent;
 use flotilla_kv::scripts::Message;
-use flotilla_shard::{Gate, slot_of};
+use flotilla_shard::slot_of;
 
 use super::PubSub;
 use super::delivery::Audience;
@@ -142,7 +142,7 @@ impl PubSub {
     /// Makes this node's `notify-keyspace-events` the cluster's, after a `CONFIG SET`.
     pub(crate) fn share_event_classes(&mut self, cx: &mut Context, settings: &Settings) {
         let letters = settings.text(SETTING);
-        if cx.has(Gate::SharedKeyEvents) && letters != self.classes.letters {
+        if cx.is_founded() && letters != self.classes.letters {
             // With the time of day, a change also wins against a version that this node has not
             // heard of.
             let version = self.classes.version.saturating_add(1).max(cx.last_now.wall_ms);
@@ -164,14 +164,8 @@ impl PubSub {
             // A cluster client subscribes on each primary, so on the cluster port only the primary
             // of the key's slot delivers the event.
             let primary = shards.primary_of(cx, slot_of(&event.key)).unwrap_or(cx.me);
-            // Below feature level 2, peers know no message for the plain port alone.
-            let is_for_all_ports = !cx.has(Gate::SharedKeyEvents);
             let audience_of = |node| {
-                if is_for_all_ports || node == primary {
-                    Audience::All
-                } else {
-                    Audience::PlainPort
-                }
+                if node == primary { Audience::All } else { Audience::PlainPort }
             };
             for message in self.classes.messages_of(event).into_iter().flatten() {
                 self.broadcast(cx, connections, &message, audience_of);

@@ -14,7 +14,7 @@ use std::iter;
 use flotilla_kv::rare::Limit;
 use flotilla_kv::scripts::Message;
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, NodeId};
+use flotilla_shard::NodeId;
 
 use super::delivery::Audience;
 use super::filters::FilterLease;
@@ -54,10 +54,10 @@ impl CountExchange {
         self.changed.insert(subscription.clone());
     }
 
-    /// Whether changed counts are due. At feature level 0 the node keeps the changes: a peer may
-    /// learn the next level first and have asked already.
+    /// Whether changed counts are due. Before the founding the node keeps the changes: a peer may
+    /// be founded first and have asked already.
     pub(super) fn has_news(&self, cx: &Context) -> bool {
-        !self.changed.is_empty() && cx.has(Gate::Channels)
+        !self.changed.is_empty() && cx.is_founded()
     }
 
     /// Sends a turn's share of the changed counts to all peers. The simulator may shrink that share
@@ -83,7 +83,7 @@ impl CountExchange {
         let now = cx.last_now.time.max(self.last_packet_at);
         let remote = self.request(node);
         // Without the peer's counts, no subscriber is known, and none is ruled out.
-        if !remote.has_counts || !cx.has(Gate::MessageFilters) {
+        if !remote.has_counts {
             return false;
         }
         if remote.lease.on_unwanted(now) {
@@ -157,10 +157,7 @@ impl PubSub {
         self.counts.last_packet_at = now;
         let remote = self.counts.request(node);
         let pause = cx.options.election_timeout_ms * 1_000;
-        if !cx.has(Gate::Channels)
-            || remote.has_counts
-            || remote.requested_at.is_some_and(|at| now.since(at) < pause)
-        {
+        if remote.has_counts || remote.requested_at.is_some_and(|at| now.since(at) < pause) {
             return;
         }
         remote.requested_at = Some(now);
@@ -177,9 +174,9 @@ impl PubSub {
     }
 }
 
-/// The connected peers, if the feature level supports pub/sub.
+/// The connected peers, once the cluster is founded.
 pub(super) fn pubsub_peers(cx: &Context) -> Vec<NodeId> {
-    if cx.has(Gate::Channels) { cx.linked_nodes() } else { Vec::new() }
+    if cx.is_founded() { cx.linked_nodes() } else { Vec::new() }
 }
 
 pub(super) fn send_to_peers(cx: &mut Context, item: ChannelItem<'_>) {

@@ -238,14 +238,8 @@ impl RdbCopy {
         next.map_or(Time::NEVER, |(shard, pager)| pager.read(io, *shard, |at| feed.copy(at)))
     }
 
-    /// Renews the feeds if that is due, and frees what was read of their copies and effects.
-    /// `effects_of` gives the position in a feed's effects, which exist only below feature level 3.
-    pub(super) fn acknowledge(
-        &mut self,
-        io: &mut TransferIo<'_>,
-        feed: &FeedRequests,
-        effects_of: impl Fn(&ShardId) -> Cursor,
-    ) {
+    /// Renews the feeds if that is due, and frees what was read of their copies.
+    pub(super) fn acknowledge(&mut self, io: &mut TransferIo<'_>, feed: &FeedRequests) {
         // The simulator may shrink `ACK_BYTES` to one byte.
         let bytes_max = Limit::FeedAckBytes.of(ACK_BYTES, 1).min(feed.bytes_max / ACKS_PER_LIMIT);
         // Writes may wait for the old values of a save, so each of its pages frees some.
@@ -256,7 +250,7 @@ impl RdbCopy {
             for (shard, pager) in &self.pagers {
                 // The second pass needs the whole copy again.
                 let copied = if self.is_counting() { self.from } else { pager.cursor };
-                io.requests.tell(io.cx, *shard, feed.ack(copied, effects_of(shard)));
+                io.requests.tell(io.cx, *shard, feed.ack(copied, Cursor::END));
             }
         }
     }

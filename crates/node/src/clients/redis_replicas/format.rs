@@ -21,10 +21,10 @@ use std::collections::BTreeMap;
 
 use flotilla_kv::{Loss, Server};
 use flotilla_raft::Time;
-use flotilla_shard::Gate;
 
 use super::handshake::{Extent, Handshake};
 use crate::context::Context;
+use crate::gate::Gate;
 
 /// A server that is too old for a version asks again at once, and would keep the shards busy.
 const PAUSE_MICROS: u64 = 1_000_000;

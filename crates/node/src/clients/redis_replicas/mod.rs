@@ -28,7 +28,6 @@
 //! event loop when [`RedisReplicas::deadline`] has come. A reply of a shard only makes that call
 //! due.
 
-mod compat;
 mod copy;
 mod copy_filter;
 mod format;
@@ -49,7 +48,7 @@ use flotilla_kv::changes;
 use flotilla_kv::feed::{FeedRequests, SAVE_ID_PREFIX};
 use flotilla_kv::{ArgsBuf, Metadata, Server, WHOLE_SHARD};
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, META, ShardId};
+use flotilla_shard::{META, ShardId};
 
 use self::format::{CommandSet, Format, NEWER_VERSION, NeededVersions};
 use self::handshake::{Configured, Handshake, Resume};
@@ -58,6 +57,7 @@ use self::transfer::Transfer;
 use crate::clients::connection::{Client, Connections};
 use crate::context::Context;
 use crate::event::{ConnId, Notice, PortKind};
+use crate::gate::Gate;
 use crate::id_map::IdMap;
 use crate::requests::queue::Submission;
 use crate::requests::{
@@ -65,8 +65,6 @@ use crate::requests::{
 };
 use crate::shards::Shards;
 
-const NEEDS_LEVEL: &str =
-    "ERR the stream of changes needs feature level 3: run `flotilla upgrade --finish`";
 /// The least size of a *page*, the reply to one read of a shard's copy or effects. A page is
 /// otherwise half of a batch of requests.
 const PAGE_BYTES_MIN: usize = 1 << 10;
@@ -146,12 +144,7 @@ impl RedisReplicas {
 
     /// Executes `REPLCONF`, and replies unless the command is an acknowledgement. For
     /// `REPLCONF DROP`, returns the write instead whose reply the client gets.
-    pub(crate) fn configure(
-        &mut self,
-        cx: &Context,
-        conn: ConnId,
-        client: &mut Client,
-    ) -> RequestList {
+    pub(crate) fn configure(&mut self, conn: ConnId, client: &mut Client) -> RequestList {
         match self.handshakes.get_or_default(conn).configure(client.args()) {
             Ok(Configured::Options) => client.reply(flotilla_resp::encode::OK),
             Ok(Configured::Ack(ack)) => {
@@ -159,7 +152,7 @@ impl RedisReplicas {
                     transfer.on_ack(ack);
                 }
             }
-            Ok(Configured::Drop(name)) => match admit_native(cx, client) {
+            Ok(Configured::Drop(name)) => match admit_native(client) {
                 Ok(()) => {
                     return [Request::whole(META, WHOLE_SHARD, changes::remove(&name))].into();
                 }
@@ -185,19 +178,15 @@ impl RedisReplicas {
         let conn = ConnId(client.id());
         let told = self.handshakes.get(&conn).cloned().unwrap_or_default();
         let mut handshake = Handshake { uses_psync, ..told };
-        // A node of an earlier level does not know that format.
-        if handshake.server == Server::Valkey90 && !cx.has(Gate::GuardedDumps) {
-            handshake.server = Server::Valkey9;
-        }
         // Flotilla's importer takes the commands on the state of streams too.
-        if handshake.takes_any_version && cx.has(Gate::ExactStreamEffects) {
+        if handshake.takes_any_version && cx.has(Gate::StreamStateCommands) {
             handshake.server = Server::Redis88;
         }
         if self.transfers.contains_key(&conn) {
             return Err("ERR the connection is a replica already");
         }
         if handshake.is_native {
-            admit_native(cx, client)?;
+            admit_native(client)?;
         } else if client.port_kind() == PortKind::Cluster && !handshake.wants_all_slots {
             handshake.slots = Some(self.announced.admit(cx, shards, client)?);
         }
@@ -343,12 +332,9 @@ impl RedisReplicas {
 }
 
 /// Checks a request of Flotilla's readers. A Redis replica's user must not disturb an archiver.
-fn admit_native(cx: &Context, client: &Client) -> Result<(), &'static str> {
+fn admit_native(client: &Client) -> Result<(), &'static str> {
     if !client.may_run(&[b"flotilla", b"status"]) || !client.may_run(&[b"psync"]) {
         return Err("NOPERM this user may not manage readers of changes");
-    }
-    if !cx.has(Gate::Backlogs) {
-        return Err(NEEDS_LEVEL);
     }
     Ok(())
 }

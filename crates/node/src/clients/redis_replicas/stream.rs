@@ -30,7 +30,7 @@ use flotilla_kv::feed::{Cursor, Page, Tag, push_item};
 use flotilla_raft::Time;
 use flotilla_resp::encode_command;
 use flotilla_shard::sharding::to_json;
-use flotilla_shard::{Gate, META, ShardId};
+use flotilla_shard::{META, ShardId};
 
 use super::TransferIo;
 use super::format::CommandSet;
@@ -295,9 +295,7 @@ impl Stream {
         self.stored_at = io.now();
         self.is_dirty = false;
         let report = Report { spooled: self.spooled.back().cloned(), archive: self.archive };
-        // A replica of an earlier feature level does not know reports.
-        let is_reported = self.commands.is_none() && io.cx.has(Gate::CheckedArchives);
-        let report = is_reported.then_some(&report);
+        let report = self.commands.is_none().then_some(&report);
         let ack = changes::acknowledge(
             &self.name,
             &self.mark,

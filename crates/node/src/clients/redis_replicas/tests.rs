@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use flotilla_kv::changes::{ShardPosition, numbers_item};
 use flotilla_kv::feed::{Tag, push_item};
-use flotilla_shard::{FEATURE_LEVEL, Gate, ShardId};
+use flotilla_shard::{FEATURE_LEVEL, ShardId};
 
 use super::format::CommandSet;
 use super::merge::{Merge, ReaderStart};
@@ -333,14 +333,14 @@ fn copy_fails_if_no_format_holds_a_stream() {
     for commands in [IDEMPOTENT, RELEASED] {
         for (level, options, advice) in [
             (FEATURE_LEVEL, "version 9.1.0", "use Redis 8.8"),
-            (Gate::LosslessCopies.level() - 1, "rdb-only 1", "upgrade --finish"),
+            (FEATURE_LEVEL - 1, "rdb-only 1", "upgrade --finish"),
         ] {
             let host = &mut with_value(level, commands);
             assert_eq!(complete_copy(host, options), None, "{commands}");
             assert!(host.warnings.iter().any(|it| it.contains("key 'k'") && it.contains(advice)));
         }
     }
-    let host = &mut with_value(Gate::LosslessCopies.level() - 1, EXPIRING);
+    let host = &mut with_value(FEATURE_LEVEL - 1, EXPIRING);
     assert_eq!(complete_copy(host, "rdb-only 1"), Some(("REDIS0012".to_owned(), 2)));
 }
 

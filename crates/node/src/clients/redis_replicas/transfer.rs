@@ -6,7 +6,7 @@
 //! | a new native reader, such as an archiver | `Opening`, `Opened`, `Finding`, `Streaming` |
 //! | a reader that resumes | `Opened`, `Finding`, `Streaming` |
 //!
-//! A reader that wants only the file, and any reader below feature level 3, has no stored position,
+//! A reader that wants only the file has no stored position,
 //! and goes from `Opening` to `Copying`. Only a file with an end marker is followed by `Loading`.
 //!
 //! A new reader begins with one transaction over all shards. That transaction registers the reader
@@ -24,16 +24,15 @@
 //! - The node reads only as fast as the reader's socket takes bytes. The rest waits in the shards,
 //!   and no writer waits for a reader, except for a save or an archiver.
 
+use flotilla_kv::Metadata;
 use flotilla_kv::changes::{self, ArchiveState, Reader};
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::feed::{Cursor, FeedRequests, Page, Tag, push_item};
+use flotilla_kv::feed::{FeedRequests, Page, Tag, push_item};
 use flotilla_kv::rare::Branch;
-use flotilla_kv::{Metadata, MetadataKind};
 use flotilla_raft::Time;
+use flotilla_shard::META;
 use flotilla_shard::sharding::from_json;
-use flotilla_shard::{Gate, META};
 
-use super::compat::FeedStream;
 use super::copy::{Progress, RdbCopy};
 use super::format::Format;
 use super::handshake::{Ack, Extent, Handshake, Resume};
@@ -75,7 +74,7 @@ pub(super) struct Transfer {
     /// The point after which the reader asks to continue; `None` for a new reader.
     resume: Option<Resume>,
     phase: Phase,
-    /// The RDB file, if the reader gets one. With backlogs, `None` again once the file is sent.
+    /// The RDB file, if the reader gets one. With effects, `None` again once the file is sent.
     copy: Option<RdbCopy>,
     effects: Effects,
     losses: Losses,
@@ -112,8 +111,6 @@ enum Effects {
     Unwanted,
     /// `None` until the position is read.
     Backlogs(Option<Box<Stream>>),
-    /// Below feature level 3.
-    Feeds(Box<FeedStream>),
 }
 
 impl Transfer {
@@ -126,8 +123,7 @@ impl Transfer {
         format: Option<Format>,
     ) -> Self {
         let effects = match handshake.extent {
-            Extent::Stream if cx.has(Gate::Backlogs) => Effects::Backlogs(None),
-            Extent::Stream => Effects::Feeds(Box::new(FeedStream::new(cx, handshake.filter()))),
+            Extent::Stream => Effects::Backlogs(None),
             _ => Effects::Unwanted,
         };
         // A reader without a name is stored under its replication id.
@@ -159,7 +155,7 @@ impl Transfer {
                 let epoch = cx.map_epoch();
                 let server = self.handshake.server_number();
                 let mut reader = Reader { mark: mark.clone(), epoch, server, ..Reader::default() };
-                if self.handshake.is_native && cx.has(Gate::CheckedArchives) {
+                if self.handshake.is_native {
                     let empty = |place| ArchiveState { place, ..ArchiveState::default() };
                     reader.archive = self.handshake.place.map(empty);
                     reader.began = self.handshake.highest_id;
@@ -170,7 +166,7 @@ impl Transfer {
                 let copy_bytes_max = if self.copy.is_some() { self.feed.bytes_max } else { 0 };
                 changes::open(mark, copy_bytes_max)
             }
-            _ => self.feed.open(),
+            Effects::Unwanted => self.feed.open(),
         };
         let shards = cx.data_shards.iter();
         requests.extend(shards.map(|shard| Request::whole(*shard, WHOLE_SHARD, open.clone())));
@@ -301,7 +297,6 @@ impl Transfer {
         let ip = client.remote().rsplit_once(':').map_or("", |(ip, _)| ip);
         let offset = match &self.effects {
             Effects::Backlogs(Some(stream)) => stream.offset(),
-            Effects::Feeds(stream) => stream.offset,
             _ => 0,
         };
         (!self.handshake.is_native).then(|| RedisReplicaStatus {
@@ -371,20 +366,14 @@ impl Transfer {
                 return;
             }
         }
-        match &mut self.effects {
-            Effects::Backlogs(Some(stream)) => stream.on_page(shard, page, page_bytes),
-            Effects::Feeds(stream) => stream.on_page(shard, page, page_bytes),
-            _ => {}
+        if let Effects::Backlogs(Some(stream)) = &mut self.effects {
+            stream.on_page(shard, page, page_bytes);
         }
     }
 
     /// Fails with the reason if the connection must end.
     fn check(&mut self, io: &TransferIo<'_>) -> Result<(), String> {
         let waiting = match &self.effects {
-            Effects::Feeds(stream) if stream.lacks_shard(io.cx) => {
-                return Err("keys have moved to a new shard".to_owned());
-            }
-            Effects::Feeds(stream) => stream.merge.bytes(),
             Effects::Backlogs(Some(stream)) => stream.bytes(),
             _ => 0,
         };
@@ -418,12 +407,7 @@ impl Transfer {
     /// Tells the shards what they may free, if that is due.
     fn acknowledge(&mut self, io: &mut TransferIo<'_>) {
         if let Some(copy) = &mut self.copy {
-            copy.acknowledge(io, &self.feed, |shard| match &self.effects {
-                Effects::Feeds(stream) => {
-                    stream.pagers.get(shard).map_or(Cursor::END, |pager| pager.cursor)
-                }
-                _ => Cursor::END,
-            });
+            copy.acknowledge(io, &self.feed);
         }
         if let Effects::Backlogs(Some(stream)) = &mut self.effects {
             if !self.handshake.uses_psync {
@@ -440,23 +424,15 @@ impl Transfer {
             return self.send_copy(io, metadata);
         }
         while matches!(self.phase, Phase::Streaming) && io.client.unsent() < UNSENT_BYTES_MAX {
-            let step = match &mut self.effects {
-                Effects::Backlogs(Some(stream)) => {
-                    assert!(self.copy.is_none(), "the stream follows the whole file");
-                    // The settings include the users with their password hashes. The reader may
-                    // lose the permission at any time.
-                    stream.shows_settings =
-                        self.handshake.is_native && io.client.may_run(&[b"acl", b"list"]);
-                    let Ok(step) = stream.step() else {
-                        self.phase = Phase::Lost(REPLACED.to_owned());
-                        return;
-                    };
-                    step
-                }
-                Effects::Feeds(stream) => {
-                    Some(stream.step(self.handshake.redis(), metadata, io.now()))
-                }
-                _ => None,
+            let Effects::Backlogs(Some(stream)) = &mut self.effects else { break };
+            assert!(self.copy.is_none(), "the stream follows the whole file");
+            // The settings include the users with their password hashes. The reader may lose the
+            // permission at any time.
+            stream.shows_settings =
+                self.handshake.is_native && io.client.may_run(&[b"acl", b"list"]);
+            let Ok(step) = stream.step() else {
+                self.phase = Phase::Lost(REPLACED.to_owned());
+                return;
             };
             let Some(Step { out, has_advanced }) = step else { break };
             // Every node would compute the same step, so only a new copy gets the reader past it.
@@ -480,10 +456,6 @@ impl Transfer {
                 return;
             }
             self.push(io, out, has_advanced);
-            // Without ticks, one step has all that has arrived.
-            if matches!(self.effects, Effects::Feeds(_)) {
-                break;
-            }
         }
         // A Redis replica would count a heartbeat in its offset, and gets `PING` with the ticks.
         let is_listening = self.handshake.is_native && matches!(self.phase, Phase::Streaming);
@@ -496,11 +468,6 @@ impl Transfer {
 
     fn send_copy(&mut self, io: &mut TransferIo<'_>, metadata: &Metadata) {
         let Some(copy) = &mut self.copy else { return };
-        if let Effects::Feeds(stream) = &mut self.effects
-            && copy.is_at_start()
-        {
-            stream.functions = metadata.version(MetadataKind::Functions);
-        }
         let (mut out, progress) = match copy.step(io, &self.feed, metadata) {
             Ok(step) => step,
             Err(why) => {
@@ -524,8 +491,6 @@ impl Transfer {
                         copy.close(io.cx, io.requests, &self.feed);
                     }
                 }
-                // These feeds also have the effects, and stay open.
-                Effects::Feeds(_) => {}
             }
         }
     }
@@ -561,7 +526,6 @@ impl Transfer {
             (Phase::Streaming, _, Effects::Backlogs(Some(stream))) => {
                 stream.request_pages(io, self.feed.page_bytes)
             }
-            (Phase::Streaming, _, Effects::Feeds(stream)) => stream.request_pages(io, &self.feed),
             _ => Time::NEVER,
         }
     }

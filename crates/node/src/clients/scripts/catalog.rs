@@ -300,7 +300,6 @@ mod tests {
     use flotilla_kv::ArgsBuf;
     use flotilla_kv::command::resolve;
     use flotilla_kv::functions::metadata_after;
-    use flotilla_shard::Gate;
 
     use super::*;
 
@@ -353,7 +352,7 @@ mod tests {
             ("FUNCTION", library, command(&["FCALL", "F", "1", "key", "arg"])),
         ] {
             let apply = |metadata, words| {
-                metadata_after(metadata, command(words).as_args(), Gate::ScriptSettings.level())
+                metadata_after(metadata, command(words).as_args(), flotilla_shard::FEATURE_LEVEL)
             };
             let (load, flush) = ([family, "LOAD", text], [family, "FLUSH"]);
             let metadata = apply(Metadata::default(), &load);

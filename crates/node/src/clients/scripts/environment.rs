@@ -14,11 +14,11 @@ use flotilla_access::User;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::following::READ_ONLY;
 use flotilla_kv::scripts::{
-    CallReport, CallView, INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX,
-    ScriptSetting, Subscription, SubscriptionKind, UNTRIED_INSTRUCTIONS_MAX, receivers_question,
+    CallReport, CallView, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX, ScriptSetting,
+    Subscription, SubscriptionKind, UNTRIED_INSTRUCTIONS_MAX, receivers_question,
 };
 use flotilla_lua::Flags;
-use flotilla_shard::{Gate, ShardId};
+use flotilla_shard::ShardId;
 
 use super::history::Habits;
 use crate::clients::connection::Connections;
@@ -149,7 +149,7 @@ impl<'a> CallEnvironment<'a> {
             if is_guessing { view.guessed_receivers(call) } else { FetchedReplies::new() };
         let flags = flags.unwrap_or_default();
         let growth_error = view.growth_error(concerned, flags);
-        let allows_oom = flags.allow_oom && view.cx.has(Gate::BatchRooms);
+        let allows_oom = flags.allow_oom;
         Self { view, report: view.report, growth_error, allows_oom, subscriptions, receivers }
     }
 
@@ -174,7 +174,7 @@ impl<'a> CallEnvironment<'a> {
     ) -> ScriptSetting<'b> {
         let mut setting = ScriptSetting::default();
         setting.report = self.report;
-        setting.may_suspend = self.view.cx.has(Gate::KillableScripts);
+        setting.may_suspend = true;
         setting.instructions_max = self.view.instructions_max;
         setting.permissions = user.permissions_of_scripts();
         setting.growth_error = self.growth_error.as_deref();
@@ -190,22 +190,15 @@ impl<'a> CallEnvironment<'a> {
 /// The instruction limit for a `busy-reply-threshold`, if that is lower than the full limit. A
 /// threshold of 0 stands for the full limit. Replicas must agree, so the limit can't be a time.
 ///
-/// From level 3 on, the script's *trial* begins at the limit: the leader alone runs the script, so
-/// that a client can kill it. Below that level no client can kill a script, so the script stops
-/// itself where Redis would long have allowed that.
+/// The script's *trial* begins at the limit: the leader alone runs the script, so that a client can
+/// kill it.
 fn instruction_limit(cx: &Context, threshold_micros: u64) -> Option<u64> {
-    let (least, full) = if cx.has(Gate::KillableScripts) {
-        (SHORT_INSTRUCTIONS_MAX, UNTRIED_INSTRUCTIONS_MAX)
-    } else {
-        (INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX)
-    };
-    // The limit is proportional to the threshold, but never below `least`.
+    let full = UNTRIED_INSTRUCTIONS_MAX;
+    // The limit is proportional to the threshold, but never below that of a short script.
     let instructions = threshold_micros.saturating_mul(full / FULL_THRESHOLD_MICROS);
-    let mut limit = if instructions == 0 { full } else { instructions };
-    if cx.has(Gate::KillableScripts) {
-        // A node with a lower limit for trials begins them sooner. The option lowers `full` in the
-        // proportion in which it lowers `LONG_INSTRUCTIONS_MAX`.
-        limit = limit.min(cx.options.max_script_instructions / (LONG_INSTRUCTIONS_MAX / full));
-    }
-    (limit < full).then_some(limit.max(least))
+    let limit = if instructions == 0 { full } else { instructions };
+    // A node with a lower limit for trials begins them sooner. The option lowers `full` in the
+    // proportion in which it lowers `LONG_INSTRUCTIONS_MAX`.
+    let limit = limit.min(cx.options.max_script_instructions / (LONG_INSTRUCTIONS_MAX / full));
+    (limit < full).then_some(limit.max(SHORT_INSTRUCTIONS_MAX))
 }

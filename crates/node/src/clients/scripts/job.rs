@@ -24,11 +24,10 @@ use flotilla_kv::execute::home_call::Keys;
 use flotilla_kv::scripts::{CallWords, Message, Named, ScriptNeeds, ScriptNotes, ScriptReply};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, ShardId, SlotMap};
+use flotilla_shard::{ShardId, SlotMap};
 use smallvec::SmallVec;
 
 use super::catalog::Script;
-use super::compat;
 use super::environment::{CallEnvironment, NodeView};
 use super::history::{Habits, History, Sending};
 use super::plan::{ScriptCommands, common_shard};
@@ -301,7 +300,7 @@ impl Job {
     /// Rewrites the job for the coordinator, which borrows `extra_keys` besides the declared ones.
     /// A pipelined job never restarts, and gives `None`.
     ///
-    /// From level 2 on, the coordinator runs the call in one shard, its *home*, which finds the
+    /// The coordinator runs the call in one shard, its *home*, which finds the
     /// keys of other shards anew while its own keys stay locked. Those that this run has found are
     /// often outdated by then, and their locks would delay other calls. So they are dropped, unless
     /// the call has no other key to begin with.
@@ -317,9 +316,9 @@ impl Job {
         let is_own = |(_, key): &(u8, Vec<u8>)| {
             common_shard(view.cx.map.as_ref(), [&key[..]].into_iter()) == Some(shard)
         };
-        if view.cx.has(Gate::HomeCalls) && extra_keys.iter().any(is_own) {
+        if extra_keys.iter().any(is_own) {
             extra_keys.retain(is_own);
-        } else if view.cx.has(Gate::HomeCalls) && commands.declares_keys() {
+        } else if commands.declares_keys() {
             extra_keys.clear();
         }
         let requests = commands.for_node(view, history, &client.user);
@@ -447,16 +446,12 @@ impl Encoder<'_> {
             permissions.text = None;
         }
         self.history.record_habits(call.sha1, habits);
-        let has_setting = self.view.cx.has(Gate::ScriptSettings);
-        let encoded = if has_setting { call.to_args_with(&setting) } else { call.to_args() };
-        encoded.with_context_of(command)
+        call.to_args_with(&setting).with_context_of(command)
     }
 
     /// Decides whether the run carries a text or only its name, and records the decision.
     fn sends_text(&mut self, named: Named<'_>) -> bool {
-        let sending = if compat::needs_all_texts(self.view.cx, &self.job.commands) {
-            Sending::Text
-        } else if self.job.is_pipelined() {
+        let sending = if self.job.is_pipelined() {
             self.history.pipelined_sending(named, self.job.shard(), self.run.sent_at)
         } else {
             self.history.sending(named, self.job.shard(), self.run.sent_at)

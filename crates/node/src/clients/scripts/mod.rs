@@ -31,7 +31,6 @@
 //! most once.
 
 mod catalog;
-mod compat;
 mod environment;
 mod history;
 mod job;
@@ -56,7 +55,6 @@ use crate::requests::shard_reply::KEYS_MOVED;
 use crate::requests::{Intent, ReplyTo, Requests};
 use crate::shards::Shards;
 use catalog::Catalog;
-pub(crate) use catalog::ScriptError;
 pub(crate) use environment::NodeView;
 use history::History;
 use job::Restart;
@@ -263,7 +261,7 @@ impl Scripts {
     /// Returns the reply to a node-local subcommand of `SCRIPT` or `FUNCTION`.
     pub(crate) fn answer(&mut self, shards: &Shards, verb: ScriptVerb, args: Args<'_>) -> Vec<u8> {
         match verb {
-            // A kill comes here only if it is not sent to the nodes (`kills.rs`), as below level 3.
+            // A kill comes here only from a transaction, which is not sent to the nodes (`kills.rs`).
             ScriptVerb::Kill | ScriptVerb::KillFunction => kills::NOT_BUSY.to_vec(),
             ScriptVerb::Exists => {
                 self.refresh(shards);

@@ -20,7 +20,7 @@ use flotilla_kv::functions::metadata_after;
 use flotilla_kv::scripts::{CallView, CallWords, Named};
 use flotilla_kv::{Args, ArgsBuf, Metadata};
 use flotilla_lua::Flags;
-use flotilla_shard::{Gate, META, ShardId, SlotMap};
+use flotilla_shard::{META, ShardId, SlotMap};
 use smallvec::SmallVec;
 
 use super::Scripts;
@@ -128,11 +128,7 @@ impl Scripts {
     ) -> Result<Option<ShardId>, ScriptError> {
         let cx = view.cx;
         let of_keys = common_shard(cx.map.as_ref(), call.keys.iter().copied());
-        let shard = if !cx.has(Gate::ScriptSettings) {
-            // At this feature level a call in a shard can't carry permissions, so the call of a
-            // restricted user runs on this node.
-            of_keys.filter(|_| client.user().permissions_of_scripts().is_none())
-        } else if call.keys.is_empty() {
+        let shard = if call.keys.is_empty() {
             self.history
                 .last_shard(&call.sha1)
                 .filter(|it| cx.data_shards.contains(it))
@@ -147,8 +143,7 @@ impl Scripts {
 
     /// Whether a call with undeclared keys will probably run in its shard without a restart.
     fn may_batch(&self, view: &NodeView<'_>, call: &CallView<'_>) -> bool {
-        view.cx.has(Gate::ScriptBatches)
-            && view.cx.data_shards.len() > 1
+        view.cx.data_shards.len() > 1
             && self.history.has_stayed_in_shard(&call.sha1)
             && !view.may_be_called(self.history.habits(call))
     }
@@ -222,11 +217,6 @@ impl ScriptCommands {
     /// The commands as the client sent them.
     pub(crate) fn requests(&self) -> &[Request] {
         &self.requests
-    }
-
-    /// The number of commands that call a script.
-    pub(super) fn calls(&self) -> usize {
-        self.scripts.len()
     }
 
     /// The first of the commands.

@@ -20,9 +20,8 @@ use flotilla_kv::indexes::guarded;
 use flotilla_kv::{Args, ArgsBuf, internal};
 use flotilla_resp::parse_i64;
 use flotilla_search::{Definition, Verb};
-use flotilla_shard::Gate;
 
-use super::{CursorRef, Member, Search, compat, error_reply, refusal};
+use super::{CursorRef, Member, Search, error_reply, refusal};
 use crate::clients::connection::Client;
 use crate::context::Context;
 
@@ -135,20 +134,12 @@ pub(crate) fn admit_change(
 
 /// The request for the meta shard that carries out the client's admitted change. A user without
 /// encoded permissions has no restrictions, and needs no second check.
-pub(crate) fn request_for_change(
-    cx: &Context,
-    catalog: &Catalog,
-    client: &Client,
-    change: IndexChange,
-) -> ArgsBuf {
+pub(crate) fn request_for_change(client: &Client, change: IndexChange) -> ArgsBuf {
     let command = client.args();
     match client.user().encoded_permissions() {
         // A new index has the prefixes that were checked, whatever else has changed.
         Some(_) if change == IndexChange::Create => command.into(),
-        Some(permissions) if cx.has(Gate::CheckedIndexChanges) => {
-            internal::change_index(&permissions, command)
-        }
-        Some(_) => compat::without_alias(catalog, command, change),
+        Some(permissions) => internal::change_index(&permissions, command),
         None => command.into(),
     }
 }

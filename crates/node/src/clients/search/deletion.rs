@@ -20,11 +20,11 @@ use flotilla_kv::{ArgsBuf, internal};
 use flotilla_raft::Time;
 use flotilla_resp::{Value, encode, parse_value};
 use flotilla_search::Verb;
-use flotilla_shard::{Gate, META, slot_of};
+use flotilla_shard::{META, slot_of};
 use smallvec::smallvec;
 
 use super::rounds::{Rounds, Step};
-use super::{Env, Event, Member, Progress, compat, error_reply, refusal};
+use super::{Env, Event, Member, Progress, error_reply, refusal};
 use crate::requests::shard_reply::{KEYS_MOVED, is_error, is_refusal};
 use crate::requests::{Intent, Request, RequestList};
 
@@ -165,16 +165,12 @@ impl Deletion {
         Progress::Waits
     }
 
-    /// Asks the meta shard to drop the index. From level 5 on, the request names the checked
+    /// Asks the meta shard to drop the index. The request names the checked
     /// prefixes, so that it drops no other index of that name.
     fn delete_definition(&mut self, env: &mut Env<'_>) -> Progress {
         self.stage = Stage::Definition;
         let NamedIndex { name, definition, .. } = &self.index;
-        let drop = if env.cx.has(Gate::CheckedIndexChanges) {
-            internal::drop_index(name, definition.prefixes())
-        } else {
-            compat::drop_index(name)
-        };
+        let drop = internal::drop_index(name, definition.prefixes());
         env.send(smallvec![Request::whole(META, WHOLE_SHARD, drop)], Intent::Write);
         Progress::Waits
     }

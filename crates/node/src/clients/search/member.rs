@@ -12,7 +12,6 @@ use flotilla_kv::index_catalog::{Catalog, NamedIndex};
 use flotilla_kv::indexes::{Query, guarded};
 use flotilla_kv::rare::{Limit, may_panic};
 use flotilla_search::{Error, Gatherer, Request, Verb};
-use flotilla_shard::Gate;
 
 use crate::context::Context;
 
@@ -45,11 +44,7 @@ impl Member {
             may_panic();
             Request::parse(verb, &index.definition, &words)
         })??;
-        // Below level 5, the shards' parts have the format of level 4.
-        request.set_released(!cx.has(Gate::SearchRounds));
-        if cx.has(Gate::SearchRounds) {
-            request.allow_work(cx.cluster_settings.search_work_max);
-        }
+        request.allow_work(cx.cluster_settings.search_work_max);
         // The simulator may shrink this limit to 0.
         let eager_bytes = Limit::EagerBytes.of(EAGER_BYTES, 0);
         Ok(Self {

@@ -33,8 +33,6 @@ pub(crate) struct MergeJob {
     pub(super) replies: Vec<Vec<u8>>,
     /// The size of those replies before the merge.
     pub(super) part_bytes: usize,
-    /// Whether the replies have the format of feature level 4.
-    pub(super) is_released: bool,
     pub(super) is_resp3: bool,
     /// The time since the commands began.
     pub(super) elapsed_micros: u64,
@@ -79,7 +77,7 @@ impl MergeJob {
     /// Merges the parts of each command with at most `work_max`.
     fn merge(&self, work_max: u64) -> Merged {
         charge(self.estimated_work());
-        let answers = self.replies.iter().map(|reply| Batch::answers_in(reply, self.is_released));
+        let answers = self.replies.iter().map(|reply| Batch::answers_in(reply));
         // A malformed reply has no parts, which `parts_at` reports.
         let answers: Vec<_> = answers.map(Option::unwrap_or_default).collect();
         let format = Format { is_resp3: self.is_resp3, elapsed_micros: self.elapsed_micros };

@@ -21,7 +21,6 @@
 //! | `cursors`, `questions` | hold the rest of an aggregation; wait for the node that holds one |
 
 mod admission;
-mod compat;
 mod cursors;
 mod deletion;
 mod member;

@@ -22,7 +22,7 @@ use flotilla_kv::execute::reply_too_long;
 use flotilla_kv::indexes::{Batch, NotReady};
 use flotilla_raft::Time;
 use flotilla_search::{Gathered, Reply};
-use flotilla_shard::{Gate, ShardId};
+use flotilla_shard::ShardId;
 
 use super::merge::Merged;
 use super::{Env, Event, Member, MergeJob};
@@ -46,9 +46,6 @@ pub(super) struct Rounds {
     /// The positions of the commands that the present round asks for.
     asked: Vec<usize>,
     is_resp3: bool,
-    /// Whether the queries and the parts have the format of feature level 4, since the cluster was
-    /// at that level when the commands were parsed.
-    is_released: bool,
     began_at: Time,
     /// The epoch of the slot map when the commands were parsed.
     map_epoch: u64,
@@ -97,7 +94,6 @@ impl Rounds {
             members,
             asked: Vec::new(),
             is_resp3,
-            is_released: !cx.has(Gate::SearchRounds),
             began_at: cx.last_now.time,
             map_epoch: cx.map_epoch(),
             shard_count: cx.data_shards.len(),
@@ -148,7 +144,6 @@ impl Rounds {
             let batch = Batch {
                 queries: self.asked_members().map(|member| member.query(position)).collect(),
                 work_max: env.cx.cluster_settings.search_work_max,
-                is_released: self.is_released,
             };
             Request::whole(*shard, WHOLE_SHARD, batch.encode())
         });
@@ -265,7 +260,6 @@ impl Rounds {
             gatherers: self.asked_members().map(|member| member.gatherer.clone()).collect(),
             part_bytes: replies.iter().map(Vec::len).sum(),
             replies,
-            is_released: self.is_released,
             is_resp3: self.is_resp3,
             elapsed_micros: env.cx.last_now.time.since(self.began_at),
             reply_bytes_max: env.cx.reply_max(),

@@ -65,7 +65,7 @@ fn run_job(host: &mut Host) -> bool {
 fn read_of_all(index: IndexId) -> ArgsBuf {
     let words: Vec<&[u8]> = vec![b"name", b"*"];
     let query = Query { index, verb: Verb::Search, fetch: Fetch::All, statistics: None, words };
-    Batch { queries: vec![query], work_max: WORK_MAX, is_released: true }.encode()
+    Batch { queries: vec![query], work_max: WORK_MAX }.encode()
 }
 
 #[test]
@@ -465,6 +465,4 @@ fn wrong_uses_get_errors_that_name_the_cause() {
         let reply = ask(host, commands);
         assert!(reply.contains(error), "{commands}: {reply}");
     }
-    let reply = ask(&mut Host::knowing(3), &format!("MODULE LIST;{CREATE}"));
-    assert!(reply.starts_with("-ERR") && reply.contains("feature level 4"), "{reply}");
 }

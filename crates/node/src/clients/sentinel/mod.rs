@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::execute::Glob;
 use flotilla_kv::scripts::Message;
-use flotilla_shard::{Gate, MemberState, NodeId};
+use flotilla_shard::{MemberState, NodeId};
 use smallvec::SmallVec;
 
 use crate::clients::connection::{Caller, Client, Connections};
@@ -97,7 +97,7 @@ impl Sentinel {
     /// Replaces the masters that no longer serve, and tells the peers and the subscribers.
     #[inline]
     pub(crate) fn end_turn(&mut self, cx: &mut Context, connections: &mut Connections) {
-        if self.is_used && cx.has(Gate::Sentinel) {
+        if self.is_used && cx.is_founded() {
             self.update(cx, connections);
         }
     }

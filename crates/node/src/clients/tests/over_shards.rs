@@ -384,33 +384,6 @@ fn a_sort_with_patterns_shares_a_transaction_with_a_swap() {
     assert!(reply.ends_with("*2 *1 $1 x +OK"), "{reply}");
 }
 
-#[test]
-fn no_shard_prepares_a_storing_sort_with_patterns_at_level_1() {
-    let mut host = Host::knowing(1);
-    let (list, other) = (key(&host, "list", 1), key(&host, "other", 2));
-    ask(&mut host, &format!("RPUSH {list} 1"));
-    let sort = format!("SORT {list} BY {{{list}}}* GET # GET # STORE {list}");
-    ask(&mut host, &format!("DEL {{{list}}} {other}\n{sort}"));
-    assert_eq!(ask(&mut host, &format!("LLEN {list}")), ":2");
-    ask(&mut host, &format!("DEL {other}\n{sort}\nDEL {other}"));
-    assert_eq!(ask(&mut host, &format!("LLEN {list}")), ":4");
-    let reply = ask(&mut host, &format!("MULTI\n{sort}\nDEL {other}\nEXEC"));
-    assert!(reply.contains("-CROSSSLOT "), "{reply}");
-}
-
-#[test]
-fn a_transaction_with_several_scripts_carries_their_texts_at_level_1() {
-    let mut host = Host::knowing(1);
-    let script = format!("return 1 --{}", "x".repeat(2_000));
-    let call = format!("EVAL \"{script}\" 1 k");
-    assert_eq!(ask(&mut host, &call), ":1");
-    let (_, bytes) = logged(&mut host, |host| {
-        let replies = ask(host, &format!("MULTI\n{call}\n{call}\nEXEC"));
-        assert_eq!(replies, "+OK +QUEUED +QUEUED *2 :1 :1");
-    });
-    assert!(bytes > 2 * script.len(), "{bytes}");
-}
-
 /// Begins a move that keeps the first of four shards locked for half a second. That shard then
 /// refuses the commands that have waited.
 fn begin_stalled_move(host: &mut Host) {

@@ -14,7 +14,6 @@ use std::fmt;
 use flotilla_access::Users;
 use flotilla_kv::{MetadataChange, MetadataKind, change_metadata};
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
 
 use super::{Acl, audit};
 use crate::clients::connection::{Caller, Connections};
@@ -24,9 +23,6 @@ use crate::event::{ConnId, PortKind};
 use crate::log_line::LogLine;
 use crate::requests::errors::NOT_FOUNDED;
 use crate::requests::{ReplyKind, ReplyTo, RequestKind, Requests, ShardReply};
-
-const NEEDS_LEVEL: &[u8] =
-    b"-ERR users need feature level 1: run \"flotilla upgrade --finish\"\r\n";
 
 /// A requested change of users. May contain passwords.
 pub(crate) enum UserChange {
@@ -195,13 +191,7 @@ impl Acl {
 
 /// The error for a change that this node can't make now.
 fn refusal(cx: &Context) -> Option<&'static [u8]> {
-    if cx.map.is_none() {
-        Some(NOT_FOUNDED)
-    } else if cx.has(Gate::Documents) {
-        None
-    } else {
-        Some(NEEDS_LEVEL)
-    }
+    cx.map.is_none().then_some(NOT_FOUNDED)
 }
 
 impl UserChange {

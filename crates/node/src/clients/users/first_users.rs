@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use flotilla_access::{DEFAULT, User};
 use flotilla_kv::{Metadata, MetadataChange, MetadataKind, change_metadata};
 use flotilla_raft::Time;
-use flotilla_shard::Gate;
 
 use super::Acl;
 use super::reset::RETRY_MICROS;
@@ -75,10 +74,6 @@ impl Acl {
         metadata: &Metadata,
     ) {
         let Some(first) = self.unstored.as_mut() else { return };
-        // At feature level 0, the meta shard stores no users.
-        if !cx.has(Gate::Documents) {
-            return;
-        }
         if !matches!(first.progress, Progress::DueAt(at) if at <= cx.last_now.time) {
             return;
         }

@@ -10,7 +10,6 @@
 use flotilla_access::{DEFAULT, User};
 use flotilla_kv::{MetadataChange, MetadataKind, change_metadata};
 use flotilla_raft::Time;
-use flotilla_shard::Gate;
 
 use super::Acl;
 use crate::context::Context;
@@ -42,7 +41,7 @@ impl Acl {
     /// without effect. The users must be current.
     pub(crate) fn apply_first_password(&mut self, cx: &mut Context, requests: &mut Requests) {
         let is_due = match self.first_password {
-            FirstPassword::Unchecked => cx.has(Gate::Documents),
+            FirstPassword::Unchecked => true,
             FirstPassword::RetriesAt(at) => at <= cx.last_now.time,
             FirstPassword::Resetting(_) | FirstPassword::Done => false,
         };

@@ -6,7 +6,7 @@
 //! the node also refuses links with such binaries, whatever their disk. So no binary receives data
 //! in a format that it does not know. `cluster/feature_level.rs` drives these steps.
 
-use flotilla_shard::{ClusterMap, FoundingRecord, Gate};
+use flotilla_shard::{ClusterMap, FoundingRecord, OLDEST_SERVED_LEVEL};
 
 use super::{Founding, Peer};
 use crate::transport::codec::{Hello, Levels};
@@ -36,6 +36,11 @@ impl Founding {
         self.state.cluster_map()
     }
 
+    /// Whether the disk's cluster is below the oldest level that this binary serves.
+    pub(crate) fn has_older_level(&self) -> bool {
+        self.cluster_map().is_some_and(|map| map.level < OLDEST_SERVED_LEVEL)
+    }
+
     /// Stores a newer cluster map. The caller has checked that the map is committed and newer, and
     /// that this binary knows its level.
     pub(crate) fn store_map(&mut self, map: ClusterMap) {
@@ -62,9 +67,9 @@ impl Founding {
         self.state.index_bytes
     }
 
-    /// Records the size of the search indexes, unless an older binary may still read this disk.
+    /// Records the size of the search indexes.
     pub(crate) fn note_index_bytes(&mut self, bytes: u64) {
-        if bytes != self.state.index_bytes && Gate::SlowWork.is_open(self.state.least_level) {
+        if bytes != self.state.index_bytes {
             self.state.index_bytes = bytes;
             self.log();
         }
@@ -88,6 +93,16 @@ impl Founding {
         }
         if own < their_least {
             return Err(too_old("this node", own, their_least));
+        }
+        // This binary speaks no lower level. The previous release does, while its disk allows that.
+        let may_speak_lower = self.has_older_level()
+            && known == OLDEST_SERVED_LEVEL
+            && their_least < OLDEST_SERVED_LEVEL;
+        if known < OLDEST_SERVED_LEVEL || may_speak_lower {
+            return Err(format!(
+                "node {node} runs an older program below feature level {OLDEST_SERVED_LEVEL}, from \
+                 which no upgrade rolls: stop all nodes, and start them with this version"
+            ));
         }
         Ok(())
     }

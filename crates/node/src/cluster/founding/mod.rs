@@ -172,7 +172,7 @@ impl Peer {
 /// Inputs.
 impl Founding {
     /// Creates the founding of node `me` of `layout`. The host is persisting `state` unchanged. The
-    /// binary supports `known_level` and all lower levels.
+    /// binary supports no level above `known_level`.
     ///
     /// Panics if `state` belongs to another node than `me`.
     pub(crate) fn new(layout: &Layout, me: NodeId, state: NodeState, known_level: u8) -> Self {

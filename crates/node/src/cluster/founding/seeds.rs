@@ -22,9 +22,8 @@
 //! Below [`Gate::StoredSeeds`] a disk stores none of this. Each start then compares its seeds with
 //! the addresses at which the members have joined.
 
-use flotilla_shard::Gate;
-
 use super::{Founding, NodeState, describe};
+use crate::gate::Gate;
 use crate::transport::codec::{Hello, Seeds};
 
 /// Lists with this many common addresses are alike. One address is too few, since a clone may have

@@ -16,12 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use flotilla_raft::ReplicaId;
-use flotilla_shard::{
-    ClusterMap, FoundingRecord, Gate, Layout, Membership, NodeId, ShardId, StorageId,
-};
+use flotilla_shard::{ClusterMap, FoundingRecord, Layout, Membership, NodeId, ShardId, StorageId};
 
 use super::start::address_in;
 use crate::Boot;
+use crate::gate::Gate;
 use crate::transport::codec::{Announced, DiskPosition, Seeds};
 
 /// The format of a disk that accepts every binary: that of feature level 0.
@@ -82,14 +81,14 @@ pub(crate) struct NodeState {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) addresses: BTreeMap<NodeId, Announced>,
     /// The members at whose announced address another node has joined, and that have been silent
-    /// since. The planner lets them leave (P21). Empty below feature level 2.
+    /// since. The planner lets them leave (P21).
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) displaced: BTreeSet<NodeId>,
     /// The first voters of each shard that was added after the founding, if this disk had one of
     /// them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) first_voters: BTreeMap<ShardId, Vec<u64>>,
-    /// The memory that the node's search indexes take, bytes. Zero below feature level 5.
+    /// The memory that the node's search indexes take, bytes.
     #[serde(default, skip_serializing_if = "is_none")]
     pub(crate) index_bytes: u64,
     /// The seeds of the latest boot (`seeds.rs`). A disk below feature level 6 does not keep them.
@@ -164,10 +163,6 @@ impl NodeState {
 
     /// Notes the members that the new nodes of the next map displace, and forgets those that left.
     pub(super) fn note_displaced(&mut self, next: &ClusterMap) {
-        // A binary of a lower level could not decode the field.
-        if !Gate::DisplacedMembers.is_open(next.level) {
-            return;
-        }
         let Some(members) = &next.membership else { return };
         let known = self.members().map_or(0, |it| it.nodes.len());
         // The map keeps every node that has ever joined, in the order of joining, so the new nodes
@@ -229,7 +224,7 @@ impl NodeState {
     }
 
     /// Decodes a logged state. Checks that its parts are consistent, and that a binary which
-    /// supports feature level `known` and all lower levels may use the state.
+    /// knows feature level `known` may use the state.
     pub(crate) fn decode(bytes: &[u8], known: u8) -> Result<Self, NodeStateError> {
         let malformed =
             |error: serde_json::Error| NodeStateError::Malformed { reason: error.to_string() };

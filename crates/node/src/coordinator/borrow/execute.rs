@@ -23,7 +23,7 @@ use super::exclusive::requests_of;
 use super::is_of_meta;
 use super::key::BorrowedKey;
 use super::script_access::BorrowedKeys;
-use crate::coordinator::commands::ScriptInput;
+use crate::coordinator::commands::{FetchedReplies, ScriptInput};
 use crate::coordinator::restart::{MissingInput, RESTARTS_FOR_RECEIVERS};
 use crate::requests::Request;
 
@@ -112,6 +112,8 @@ struct Executor<'a, 'b> {
     slots: SlotSet,
     environment: Environment,
     access: BorrowedKeys<'a, 'b>,
+    /// The replies to the scripts' earlier questions.
+    answers: &'a FetchedReplies,
     may_ask_for_receivers: bool,
     to_publish: Vec<Message>,
 }
@@ -137,7 +139,6 @@ impl<'a, 'b> Executor<'a, 'b> {
         }
         let access = BorrowedKeys {
             borrowed: keys.iter().map(|borrowed| (borrowed.database, &borrowed.key[..])).collect(),
-            known: &execution.scripts.answers,
             missing: MissingInput::default(),
             locked,
             stops_at_once: environment.is_job,
@@ -147,6 +148,7 @@ impl<'a, 'b> Executor<'a, 'b> {
             slots: SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]),
             environment,
             access,
+            answers: &execution.scripts.answers,
             may_ask_for_receivers: execution.scripts.restarts < RESTARTS_FOR_RECEIVERS,
             to_publish: Vec::new(),
         }
@@ -220,7 +222,7 @@ impl<'a, 'b> Executor<'a, 'b> {
         let mut setting = ScriptSetting::of(args);
         setting.is_long = is_job;
         setting.may_ask_for_receivers = self.may_ask_for_receivers;
-        let known = access.known.iter().map(|(asked, reply)| (asked.as_args(), &reply[..]));
+        let known = self.answers.iter().map(|(asked, reply)| (asked.as_args(), &reply[..]));
         setting.answers.extend(known);
         let host = ScriptHost { state, slots, now_ms, database: args.database(), level };
         let mut run = run_script_with(host, script, &setting, access);
@@ -244,7 +246,7 @@ impl<'a, 'b> Executor<'a, 'b> {
             // A write breaks watches even if the key had that value already.
             let id = self.state.keyspace.awaited_key(slot_of(key), *database, key);
             if has_changed || written.contains(&id) {
-                writes.extend(borrowed.touch(&value, &expires_at, self.environment.level));
+                writes.extend(borrowed.touch(&value, &expires_at));
                 writes.push(borrowed.write(&value, &expires_at, is_quiet));
             }
         }

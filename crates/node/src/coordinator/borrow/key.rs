@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_kv::{ArgsBuf, has_expiring_fields, is_json_dump};
-use flotilla_shard::{Gate, ShardId, SlotMap, slot_of};
+use flotilla_shard::{ShardId, SlotMap, slot_of};
 
 use crate::coordinator::Commands;
 use crate::requests::Request;
@@ -65,7 +65,7 @@ impl BorrowedKey {
 
     /// Builds a write that breaks the key's watches, if [`Self::write`] alone might leave an absent
     /// key absent. The arguments are the replies to `DUMP` and `PEXPIRETIME` after the run.
-    pub(super) fn touch(&self, value: &[u8], expires_at: &[u8], level: u8) -> Option<Request> {
+    pub(super) fn touch(&self, value: &[u8], expires_at: &[u8]) -> Option<Request> {
         // Any write-back changes a key that has existed.
         if self.expiry() != Some(Expiry::NoKey) {
             return None;
@@ -78,7 +78,7 @@ impl BorrowedKey {
         }
         // The run has deleted the key again, or the key or all its fields may expire on their way.
         let set = ArgsBuf::from_slices(&[b"SET", &self.key, b""]);
-        let is_quiet = Gate::SharedKeyEvents.is_open(level);
+        let is_quiet = true;
         Some(self.request(set, is_quiet))
     }
 

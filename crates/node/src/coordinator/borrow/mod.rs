@@ -1,6 +1,5 @@
 //! Cross-shard commands that can't be split and don't run at [home](super::home) (P16): moves and
-//! pops of single elements, [`exclusive`] calls, transactions that include the meta shard, and all
-//! such commands below feature level 2.
+//! pops of single elements, [`exclusive`] calls, and transactions that include the meta shard.
 //!
 //! Each shard locks its keys, and this node *borrows* their values. The node executes the commands
 //! on a small temporary keyspace, then writes the changed keys back in a transaction that already
@@ -34,7 +33,7 @@ use flotilla_kv::execute::home_call::TOO_MUCH;
 use flotilla_kv::rare::Branch;
 use flotilla_kv::scripts::Stop;
 use flotilla_lua::Interrupt;
-use flotilla_shard::{Gate, META, NodeId, ShardId};
+use flotilla_shard::{META, NodeId, ShardId};
 
 use super::first_phase::{FirstPhase, Step};
 use super::transaction::{Part, Results, Transaction};
@@ -195,10 +194,7 @@ impl Computation {
 
 impl Commands {
     /// Whether commands that can't be split run in their home, and not on this node.
-    pub(super) fn runs_at_home(&self, level: u8) -> bool {
-        if !Gate::HomeCalls.is_open(level) {
-            return false;
-        }
+    pub(super) fn runs_at_home(&self) -> bool {
         // The call is known to need more than a home can offer.
         if self.home.runs_on_node || self.is_exclusive {
             return false;
@@ -220,14 +216,10 @@ impl Coordinator {
             return io.fail(commands, KEYS_MOVED);
         }
         // The simulator sends ordinary calls down the exclusive path too.
-        if io.cx.has(Gate::ExclusiveCalls)
-            && !commands.is_batch()
-            && Branch::CallIsExclusive.is_forced()
-            && commands.runs_at_home(io.cx.level)
-        {
+        if !commands.is_batch() && Branch::CallIsExclusive.is_forced() && commands.runs_at_home() {
             commands.is_exclusive = true;
         }
-        if commands.runs_at_home(io.cx.level) {
+        if commands.runs_at_home() {
             self.begin_at_home(io, commands);
         } else {
             self.begin_on_node(io, commands);
@@ -263,7 +255,7 @@ impl Coordinator {
         commands.reset();
         let id = io.new_attempt_id();
         let attempt = FirstPhase::new(id, primary, shards, commands.is_sequential);
-        let records_events = io.cx.has(Gate::SharedKeyEvents) && io.wants_key_events;
+        let records_events = io.wants_key_events;
         let mut computation =
             Computation { attempt, commands, method, keys, bytes: 0, records_events };
         let Step::Lock(shards) = computation.attempt.advance() else {

@@ -12,17 +12,14 @@ use std::collections::BTreeSet;
 use flotilla_kv::command::Spec;
 use flotilla_kv::exclusive::LockedKeys;
 use flotilla_kv::scripts::ScriptAccess;
-use flotilla_kv::{Args, ArgsBuf, Keyspace, ShardState};
+use flotilla_kv::{Args, Keyspace, ShardState};
 
-use crate::coordinator::compat::KeyspaceQuery;
 use crate::coordinator::restart::MissingInput;
 
 /// The keys that a script may use.
 pub(super) struct BorrowedKeys<'a, 'b> {
     /// The borrowed keys, with their databases.
     pub(super) borrowed: BTreeSet<(u8, &'a [u8])>,
-    /// The scripts' whole-keyspace queries and their results.
-    pub(super) known: &'a [(ArgsBuf, Vec<u8>)],
     /// The input that the script still lacks.
     pub(super) missing: MissingInput,
     /// Set in an exclusive computation, which lacks no key.
@@ -37,9 +34,9 @@ impl ScriptAccess for BorrowedKeys<'_, '_> {
     }
 
     fn guesses(&self) -> Option<usize> {
-        let MissingInput { keys, query, needs_all_keys, .. } = &self.missing;
+        let MissingInput { keys, needs_all_keys, .. } = &self.missing;
         let has_failed = self.locked.as_ref().is_some_and(LockedKeys::has_failed);
-        let is_void = has_failed || !keys.is_empty() || query.is_some() || *needs_all_keys;
+        let is_void = has_failed || !keys.is_empty() || *needs_all_keys;
         if !is_void {
             return None;
         }
@@ -59,19 +56,8 @@ impl ScriptAccess for BorrowedKeys<'_, '_> {
         self.locked.is_some()
     }
 
-    fn reply_of_all_shards(&mut self, spec: &Spec, args: Args<'_>) -> Option<Vec<u8>> {
-        let combine = match spec.merge_of_shards() {
-            Some(combine) if !spec.is_write() => combine,
-            // A query runs outside the transaction, and so must not write.
-            _ => {
-                self.missing.needs_all_keys = true;
-                return None;
-            }
-        };
-        let known = self.known.iter().find(|(asked, _)| asked.as_args() == args);
-        if known.is_none() {
-            self.missing.query.get_or_insert_with(|| KeyspaceQuery { args: args.into(), combine });
-        }
-        known.map(|(_, answer)| answer.clone())
+    fn reply_of_all_shards(&mut self, _: &Spec, _: Args<'_>) -> Option<Vec<u8>> {
+        self.missing.needs_all_keys = true;
+        None
     }
 }

@@ -13,10 +13,9 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_kv::execute::REPLY_TOO_LONG;
 use flotilla_raft::Time;
 
-use super::{BufferedReply, FailedRequest, RESEND_MICROS, Read, RequestQueue, Write};
+use super::{FailedRequest, RESEND_MICROS, Read, RequestQueue, Write};
 use crate::event::ConnId;
 use crate::requests::ReplyTo;
 use crate::requests::window::LONG_BYTES;
@@ -166,14 +165,9 @@ impl RequestQueue {
         Some(read)
     }
 
-    /// Puts back a read that is joined to the next one, and buffers its reply. Once the command's
-    /// replies exceed `bytes_max`, an error replaces each.
-    pub(crate) fn keep(&mut self, id: u64, read: Read, reply: &[u8], bytes_max: usize) {
-        // Joined reads have consecutive ids, and are answered in order.
-        let total = self.buffered.get(&(id - 1)).map_or(0, |before| before.total) + reply.len();
-        // Do not buffer a reply that is too long to send.
-        let reply = if total > bytes_max { REPLY_TOO_LONG } else { reply };
-        self.buffered.insert(id, BufferedReply { bytes: reply.to_vec(), total });
+    /// Puts back a read that is joined to the next one, and buffers its reply.
+    pub(crate) fn keep(&mut self, id: u64, read: Read, reply: &[u8]) {
+        self.buffered.insert(id, reply.to_vec());
         self.bytes += read.args.as_args().bytes().len();
         self.reads.insert(id, read);
     }
@@ -185,7 +179,7 @@ impl RequestQueue {
         let mut taken = Vec::new();
         let mut before = id - 1;
         while let Some(buffered) = self.buffered.remove(&before) {
-            taken.extend(self.take_read(before).map(|read| (read.reply_to, buffered.bytes)));
+            taken.extend(self.take_read(before).map(|read| (read.reply_to, buffered)));
             before -= 1;
         }
         taken

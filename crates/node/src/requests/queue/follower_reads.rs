@@ -28,7 +28,6 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::machine::LOOKED_AT;
 use flotilla_kv::rare::{Branch, Limit};
 use flotilla_raft::{Index, Time};
-use flotilla_shard::Gate;
 
 use super::{Read, ReadToSend, RequestQueue};
 use crate::context::Context;
@@ -131,8 +130,7 @@ impl RequestQueue {
     ) {
         let now = cx.last_now.time;
         // A tracking client must get each reply in order with the leader's invalidations (P28).
-        let is_allowed = cx.has(Gate::FollowerReads) && !cx.has_tracking_clients;
-        let replica = if is_allowed { replica } else { None };
+        let replica = if cx.has_tracking_clients { None } else { replica };
         if let Some(IndexReply { request_id, read_index }) = self.local.answer.take() {
             let is_refused = match (replica, read_index) {
                 (Some(replica), Some(read_index)) => {

@@ -40,13 +40,11 @@ impl RequestQueue {
 
     /// Returns the next batch of writes, if one may be sent now, and counts its writes as sent.
     ///
-    /// `floor` is the origin's low-water mark over all shards. `names_senders` is false at the
-    /// first feature level, whose format has no field for the hash of a write's client.
+    /// `floor` is the origin's low-water mark over all shards.
     pub(crate) fn next_batch(
         &mut self,
         origin: Origin,
         floor: u64,
-        names_senders: bool,
         now: Time,
     ) -> Option<EncodedBatch> {
         if self.sent == self.writes.len() || now < self.writes_at() {
@@ -61,7 +59,7 @@ impl RequestQueue {
             (!self.announced).then(|| self.writes.iter().map(|write| write.seq).collect());
         let head = ChunkHead { origin, epoch: self.epoch, acked: self.acked(), floor, unsettled };
         if now < self.disk_full_until {
-            return self.urgent_batch(&head, names_senders);
+            return self.urgent_batch(&head);
         }
         // The resend timeout counts from this send, and not from the last reply before a rest.
         if self.nothing_in_flight() {
@@ -88,7 +86,7 @@ impl RequestQueue {
             {
                 break;
             }
-            let sender = if names_senders { write.reply_to.sender() } else { 0 };
+            let sender = write.reply_to.sender();
             let Write { seq, slot, generation, .. } = *write;
             joined = write.joined;
             is_urgent |= write.is_urgent();
@@ -106,14 +104,14 @@ impl RequestQueue {
     /// queued, and a leader with a full disk would reject them and all that follow. The urgent
     /// write stays among the unsent ones; the session answers a second copy from its record.
     #[cold]
-    fn urgent_batch(&mut self, head: &ChunkHead, names_senders: bool) -> Option<EncodedBatch> {
+    fn urgent_batch(&mut self, head: &ChunkHead) -> Option<EncodedBatch> {
         let at = self.next_urgent()?;
         let write = &mut self.writes[at];
         // `sent` does not count this write, so only this flag keeps it from failing as "not
         // applied".
         write.uncertain = true;
         let Write { seq, slot, generation, .. } = *write;
-        let sender = if names_senders { write.reply_to.sender() } else { 0 };
+        let sender = write.reply_to.sender();
         let mut chunk = ChunkWriter::with_room(head, 1, write.bytes());
         chunk.push_from_sender(sender, seq, slot, generation, false, write.args.as_args());
         let epoch = self.epoch;

@@ -7,7 +7,6 @@ use crate::shards::replies::Replies;
 use crate::testing::Host;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::entry::{Chunk, Origin};
-use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
 
 const ORIGIN: Origin = Origin { node: 1, incarnation: 1, nonce: 7, lane: 0 };
 const LEADER: Option<(u64, NodeId)> = Some((1, NodeId(2)));
@@ -62,7 +61,7 @@ fn read_of_generation(queue: &mut RequestQueue, generation: u32, after_seq: u64)
 
 /// Epoch, list of pending writes, and the writes of the next batch.
 fn sent(queue: &mut RequestQueue, now: u64) -> Option<(u64, Option<Vec<u64>>, Vec<u64>)> {
-    let cut = queue.next_batch(ORIGIN, 0, true, Time(now))?;
+    let cut = queue.next_batch(ORIGIN, 0, Time(now))?;
     let chunk = Chunk::parse(&cut.bytes).expect("the queue encodes valid batches");
     let seqs = chunk.commands().map(|command| command.seq).collect();
     assert_eq!(cut.begins, chunk.head().unsettled.is_some());
@@ -123,7 +122,7 @@ fn a_write_that_releases_locks_does_not_wait_for_disk_space() {
     );
     assert_eq!(waiting(queue.fail_unapplied(Time::NEVER)), [to(1), to(2)]);
     assert_eq!(queue.deadline(), Time(10));
-    assert!(queue.next_batch(ORIGIN, 0, true, Time(10)).is_some_and(|chunk| chunk.is_urgent));
+    assert!(queue.next_batch(ORIGIN, 0, Time(10)).is_some_and(|chunk| chunk.is_urgent));
 }
 
 #[test]
@@ -148,7 +147,7 @@ fn a_batch_has_no_more_memory_than_it_needs() {
     (0..1_000).for_each(|_| read(&mut queue, 0));
     (3..1_000).for_each(|seq| write(&mut queue, seq, false));
     for seq in 1_000..1_002 {
-        let cut = queue.next_batch(ORIGIN, 0, true, Time(0)).expect("writes are queued");
+        let cut = queue.next_batch(ORIGIN, 0, Time(0)).expect("writes are queued");
         assert!(cut.bytes.capacity() < cut.bytes.len() + 64, "{}", cut.bytes.len());
         write(&mut queue, seq, false);
     }
@@ -488,7 +487,7 @@ fn a_restart_asks_for_all_parts_of_a_command_again() {
     };
     let answer = |queue: &mut RequestQueue, id, epoch, reply: &[u8]| {
         let read = queue.complete_read(id, epoch, Time(1)).expect("the read is pending");
-        queue.keep(id, read, reply, MAX_REPLY_BYTES);
+        queue.keep(id, read, reply);
     };
     assert_eq!(send(&mut queue), [1, 2, 3]);
     answer(&mut queue, 1, 1, b"old");
@@ -499,15 +498,6 @@ fn a_restart_asks_for_all_parts_of_a_command_again() {
     assert!(queue.complete_read(3, 2, Time(3)).is_some());
     assert_eq!(queue.take_buffered(3), [(to(99), b"new too".to_vec()), (to(99), b"new".to_vec())]);
     assert_eq!((queue.bytes, queue.buffered.len(), queue.reads.len()), (0, 0, 0));
-
-    // Parts beyond the reply limit are not buffered.
-    (0..3).for_each(|_| read(&mut queue, 0));
-    (4..7).for_each(|id| join(&mut queue, id));
-    assert_eq!(send(&mut queue), [4, 5, 6]);
-    let half = vec![b'x'; MAX_REPLY_BYTES / 2];
-    (4..7).for_each(|id| answer(&mut queue, id, 2, &half));
-    let lengths: Vec<usize> = queue.take_buffered(7).iter().map(|(_, reply)| reply.len()).collect();
-    assert_eq!(lengths, [REPLY_TOO_LONG.len(), half.len(), half.len()]);
 }
 
 #[test]

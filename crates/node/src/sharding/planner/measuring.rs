@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 
 use flotilla_kv::moves;
 use flotilla_raft::Time;
-use flotilla_shard::Gate;
 use flotilla_shard::sharding::{Members, Sharding, Sizes, from_json};
 
 use super::candidates::Candidates;
@@ -90,9 +89,7 @@ impl Measuring {
         // A new candidate must not hold up the decisions about the existing groups.
         let is_covered = self.sizes.covers(&members);
         members.pins.extend(candidates.pins().cloned());
-        if env.cx.has(Gate::GroupLoads) {
-            self.update_uses(&members, second(env.cx));
-        }
+        self.update_uses(&members, second(env.cx));
         // One shard without groups has nothing to balance.
         let has_use = members != Members::default() || sharding.shards > 1;
         if self.round.is_none() && has_use && (!self.sizes.covers(&members) || now >= self.due_at) {

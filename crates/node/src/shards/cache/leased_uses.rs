@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use flotilla_kv::Machine;
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, ShardId};
+use flotilla_shard::ShardId;
 
 use crate::context::Context;
 use crate::shards::cache::Cache;
@@ -51,7 +51,7 @@ impl Cache {
         keys: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(), NeedsLeader> {
         let mut uses = self.leased_uses.borrow_mut();
-        if !cx.has(Gate::LeaseReports) || uses.count >= USES_MAX {
+        if uses.count >= USES_MAX {
             return Err(NeedsLeader::Eviction);
         }
         // A read of a missing key does not count, as at the leader.

@@ -88,7 +88,7 @@ impl AccessTimes {
 
 /// The row of a client's command, or of a read batch, which names the keys of clients' commands.
 pub(super) fn entry_with_keys(args: Args<'_>) -> Option<&'static Spec> {
-    resolve(args).ok().or_else(|| entry_of(args).filter(|spec| spec.role == Role::Peek))
+    resolve(args).ok().or_else(|| entry_of(args).filter(|spec| spec.role == Role::ReadBatch))
 }
 
 fn seconds(millis: u64) -> u32 {

@@ -82,11 +82,9 @@ impl Clock {
     }
 
     /// Takes the turn's readings into the estimates. `now` must be read after the turn's frames.
-    ///
-    /// Without `has_probes`, the feature level has no round trips that bound a clock from above.
-    pub(crate) fn end_turn(&mut self, now: Now, has_probes: bool) {
+    pub(crate) fn end_turn(&mut self, now: Now) {
         for estimate in self.estimates.values_mut() {
-            estimate.end_turn(now, has_probes);
+            estimate.end_turn(now);
         }
     }
 
@@ -384,7 +382,7 @@ mod tests {
         let mut clock = Clock::default();
         clock.on_reading(NodeId(2), 1_000);
         clock.on_reading(NodeId(3), 999_999);
-        clock.end_turn(at(0, 1_001), true);
+        clock.end_turn(at(0, 1_001));
         assert_eq!(clock.median_ms(NODES.into_iter(), NodeId(1), at(0, 1_001)), Some(1_001));
         assert_eq!(clock.median_ms(NODES.into_iter(), NodeId(1), at(50, 1_051)), Some(1_051));
     }

@@ -16,7 +16,6 @@
 use flotilla_kv::Args;
 use flotilla_kv::entry::Chunk;
 use flotilla_raft::{Index, ReplicaId, Time};
-use flotilla_shard::Gate;
 use smallvec::SmallVec;
 
 use crate::context::Context;
@@ -109,11 +108,7 @@ impl Replica {
         }
         // The leader's own leased reads bypass its reservations too.
         self.unapplied.warnings.add(&buckets, now);
-        let warning = if cx.has(Gate::LeaseReports) {
-            Control::WakingKeys(self.shard, buckets)
-        } else {
-            Control::Waking(self.shard)
-        };
+        let warning = Control::WakingKeys(self.shard, buckets);
         for node in members.into_iter().filter_map(|id| self.node_of(id)) {
             cx.queue_control(node, &warning);
         }

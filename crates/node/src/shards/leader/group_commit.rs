@@ -84,7 +84,7 @@ impl Replica {
     ) -> Option<Proposal> {
         let clock = clock.of_shard(cx, self, now);
         let needs_clock_entry = self.clock_entry_is_due(clock.map(|clock| clock.clock_ms), now);
-        let room = growth.room_of_batches(cx, self.shard);
+        let room = growth.room_of_batches(self.shard);
         let lead = self.lead.as_mut()?;
         let State::Serving(machine) = &self.state else { return None };
         let proposes = needs_clock_entry || lead.has_staged();

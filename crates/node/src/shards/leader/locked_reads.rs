@@ -137,7 +137,7 @@ pub(super) fn end_of_joined(reads: &[LeaderRead], at: usize) -> usize {
 /// declines it while there are locks.
 fn ignores_locks(read: &LeaderRead) -> bool {
     entry_of(read.args.as_args())
-        .is_some_and(|spec| matches!(spec.role, Role::Peek | Role::Transfer))
+        .is_some_and(|spec| matches!(spec.role, Role::ReadBatch | Role::Transfer))
         || parse_request(read.args.as_args()).is_some()
 }
 

@@ -45,7 +45,7 @@ use flotilla_kv::command::{Role, awaits_idle_entries, found_nothing, resolve};
 use flotilla_kv::machine::Answers;
 use flotilla_kv::{Args, ArgsBuf, AwaitedKey, Machine, Readiness, awaited_keys};
 use flotilla_raft::{Index, Time};
-use flotilla_shard::{Gate, NodeId, ShardId};
+use flotilla_shard::{NodeId, ShardId};
 
 use crate::context::Context;
 use crate::event::Now;
@@ -315,11 +315,10 @@ impl WakeupRegistry {
 
     /// Checks the changed keys and the timeouts of woken clients. Returns the clients to wake now.
     ///
-    /// `level` is the cluster's feature level.
     pub(crate) fn collect_wakeups(
         &mut self,
         machine: &mut Machine,
-        (Now { time: now, wall_ms }, level): (Now, u8),
+        Now { time: now, wall_ms }: Now,
     ) -> Vec<BlockedClient> {
         if let Some(mut news) = machine.take_awaited_changes() {
             if news.databases_swapped {
@@ -338,7 +337,7 @@ impl WakeupRegistry {
         self.checks += 1;
         let mut woken = Vec::new();
         for key in std::mem::take(&mut self.unchecked) {
-            for (client, reserves) in self.clients_for(machine, key, (wall_ms, level)) {
+            for (client, reserves) in self.clients_for(machine, key, wall_ms) {
                 self.set_state(client, Wait::Woken(key, now + WAKEUP_TIMEOUT_MICROS));
                 if reserves {
                     self.reserve(client);
@@ -397,7 +396,7 @@ impl WakeupRegistry {
         &mut self,
         machine: &Machine,
         key: AwaitedKey,
-        (wall_ms, level): (u64, u8),
+        wall_ms: u64,
     ) -> Vec<(BlockedClient, bool)> {
         let Some(clients) = self.by_key.get(&key) else { return Vec::new() };
         let mut already_woken = 0;
@@ -428,7 +427,7 @@ impl WakeupRegistry {
                 Some(Readiness::For(count)) if count > already_woken => {
                     let has_waited = registration.first_check != Some(self.checks);
                     let claim = registration.claim.as_ref();
-                    let claim = claim.filter(|_| Gate::Reservations.is_open(level) && has_waited);
+                    let claim = claim.filter(|_| has_waited);
                     let is_ordered = claim.is_some_and(|claim| !claim.is_cross_shard);
                     let is_of_other_node = *first_node.get_or_insert(client.1) != client.1;
                     // Only reservations order the attempts of different nodes. Without one, or
@@ -528,7 +527,7 @@ pub(in crate::shards) fn wake_clients(cx: &mut Context, replicas: &mut Replicas,
         let Some(replica) = replicas.get_mut(shard) else { continue };
         if let Replica { lead: Some(lead), state: State::Serving(machine), applied, .. } = replica {
             let when = Now { time: now, ..cx.last_now };
-            send_wakeups(cx, shard, lead.wakeups.collect_wakeups(machine, (when, cx.level)));
+            send_wakeups(cx, shard, lead.wakeups.collect_wakeups(machine, when));
             send_wakeups(cx, shard, lead.wakeups.take_late_errors(machine, *applied));
             cx.notifications.key_events.extend(machine.take_key_events());
         }
@@ -598,7 +597,7 @@ pub(crate) fn send_wakeups(cx: &mut Context, shard: ShardId, clients: Vec<Blocke
 #[cfg(test)]
 mod tests {
     use flotilla_kv::{ChunkHead, ChunkWriter, EntryWriter, Origin, TABLE_VERSION};
-    use flotilla_shard::{FEATURE_LEVEL, SLOTS, Slot, slot_of};
+    use flotilla_shard::{SLOTS, Slot, slot_of};
 
     use super::*;
 
@@ -625,7 +624,7 @@ mod tests {
         machine: &mut Machine,
         time: Time,
     ) -> Vec<BlockedClient> {
-        wakeups.collect_wakeups(machine, (Now { time, wall_ms: 1_000 }, FEATURE_LEVEL))
+        wakeups.collect_wakeups(machine, Now { time, wall_ms: 1_000 })
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The readiness and the reserved memory of one node.
 
-use flotilla_shard::{FEATURE_LEVEL, Gate};
+use flotilla_shard::FEATURE_LEVEL;
 
 use crate::testing::Host;
 
@@ -57,12 +57,4 @@ fn restarted_node_reserves_the_memory_of_its_indexes_until_they_are_built() {
     host.ask("FT.DROPINDEX i");
     host.wait(1_000_000);
     assert!(!stores_index_bytes(&host));
-}
-
-#[test]
-fn node_state_of_an_earlier_level_has_no_size_of_indexes() {
-    let mut host = host(Gate::SlowWork.level() - 1);
-    host.ask(CREATE);
-    host.wait(1_000_000);
-    assert!(host.node.shards.replicas.index_bytes() > 0 && !stores_index_bytes(&host));
 }

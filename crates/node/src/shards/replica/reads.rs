@@ -7,7 +7,6 @@
 //! the two replicas are a quorum, the read needs no round (P6).
 
 use flotilla_raft::{RequestId, Time};
-use flotilla_shard::Gate;
 
 use crate::context::Context;
 use crate::shards::replica::offload::ENTRY_PER_READ;
@@ -67,7 +66,7 @@ impl Replica {
         }
         // This message keeps the read's node from resending it during the job, which would start
         // the job anew.
-        if let Some(heavy) = lead.heavy_reads.as_ref().filter(|_| cx.has(Gate::LongCommands)) {
+        if let Some(heavy) = lead.heavy_reads.as_ref() {
             cx.queue_control(heavy.origin(), &Control::LongRead(shard));
         }
     }

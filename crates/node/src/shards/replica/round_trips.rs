@@ -9,7 +9,7 @@
 //! The node tunes its replicas at their start, and again as its view of the cluster changes.
 
 use flotilla_raft::{Effect, Signal, Time};
-use flotilla_shard::{Gate, META};
+use flotilla_shard::META;
 
 use crate::context::Context;
 use crate::shards::replica::Replica;
@@ -24,7 +24,7 @@ impl Replica {
         let has_leases = cx.cluster_settings.has_read_leases == Some(true);
         // A commit waits for every lease holder, so no follower's entries may be deferred.
         let deferral = if has_leases { 0 } else { cx.deferral_micros(self.shard) };
-        self.saves_round_trips = deferral == 0 && self.shard != META && cx.has(Gate::Signals);
+        self.saves_round_trips = deferral == 0 && self.shard != META;
         self.raft.set_reserve_period(deferral);
         self.raft.set_open_rounds_max(if self.saves_round_trips { OPEN_ROUNDS_MAX } else { 1 });
         // Commits would wait for a holder that is slow, has halted, or is about to stop.

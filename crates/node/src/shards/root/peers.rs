@@ -135,7 +135,7 @@ impl Shards {
     }
 
     /// Records that woken clients may be about to change any key of the shards that `concerns`
-    /// accepts. A leader of feature level 3 warns so, and a new link stands for a lost warning.
+    /// accepts. A new link stands for a lost warning.
     pub(crate) fn on_waking(&mut self, concerns: impl Fn(ShardId) -> bool, now: Time) {
         self.peer_warnings.on_waking(&mut self.replicas, concerns, now);
     }

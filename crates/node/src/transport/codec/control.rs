@@ -7,29 +7,28 @@
 //! messages or does without them.
 //!
 //! The cluster's *feature level* rises only once all nodes know the next level. An unknown variant
-//! closes the link, so **the sender must check the level** in this table. Nothing here checks it.
+//! closes the link, so **the sender of a new message must check the level**.
 //!
-//! | message | from level | sent in |
-//! |---|---|---|
-//! | `Directory`, `Join`, `Refused` | 0 | `cluster/`: `addresses.rs`, `joining.rs`, `founding_gossip.rs` |
-//! | `Stopping`, `StopSeen` | 0 | `cluster/stopping.rs`; the answer in `link_events.rs` |
-//! | `Removed` | 0 | `cluster/replace_replica.rs` |
-//! | `Report` | 1 | `cluster/planning.rs` |
-//! | `Lease` | 2 | `clients/metadata/` |
-//! | `LongRead` | 2 | `shards/replica/reads.rs` |
-//! | `Allowances` | 2 | `shards/root/capacity.rs` |
-//! | `Sentinel` | 2 | `clients/sentinel/` |
-//! | `Found` | 2 | `sharding/sampling.rs` |
-//! | `GroupCalls` | 3 | `sharding/sampling.rs` |
-//! | `LongTurns` | 3 | `context/grace_period.rs` |
-//! | `Probe`, `Echo`, `Vitals` | 3 | `health_checks.rs`; the echo in `link_events.rs` |
-//! | `Waking` | 3, and only there | `shards/leader/early_replies.rs` |
-//! | `WakingKeys` | 4 | `shards/leader/early_replies.rs` |
-//! | `Uses` | 4 | `shards/cache/leased_uses.rs` |
-//! | `Abandoned` | 5 | `long_work.rs` |
-//! | `CursorQuestion`, `CursorAnswer` | 5 | `clients/cursors.rs` |
+//! | message | sent in |
+//! |---|---|
+//! | `Directory`, `Join`, `Refused` | `cluster/`: `addresses.rs`, `joining.rs`, `founding_gossip.rs` |
+//! | `Stopping`, `StopSeen` | `cluster/stopping.rs`; the answer in `link_events.rs` |
+//! | `Removed` | `cluster/replace_replica.rs` |
+//! | `Report` | `cluster/planning.rs` |
+//! | `Lease` | `clients/metadata/` |
+//! | `LongRead` | `shards/replica/reads.rs` |
+//! | `Allowances` | `shards/root/capacity.rs` |
+//! | `Sentinel` | `clients/sentinel/` |
+//! | `Found` | `sharding/sampling.rs` |
+//! | `GroupCalls` | `sharding/sampling.rs` |
+//! | `LongTurns` | `context/grace_period.rs` |
+//! | `Probe`, `Echo`, `Vitals` | `health_checks.rs`; the echo in `link_events.rs` |
+//! | `WakingKeys` | `shards/leader/early_replies.rs` |
+//! | `Uses` | `shards/cache/leased_uses.rs` |
+//! | `Abandoned` | `long_work.rs` |
+//! | `CursorQuestion`, `CursorAnswer` | `clients/cursors.rs` |
 //!
-//! From level 4 on, `Lease`, `Probe`, `Echo` and `Vitals` travel in a binary form instead
+//! `Lease`, `Probe`, `Echo` and `Vitals` travel in a binary form instead
 //! ([`super::pulse`]), since even idle nodes send them all the time. From a node that is no member,
 //! `link_events.rs` ignores all but the first row.
 //!
@@ -84,11 +83,9 @@ pub(crate) enum Control {
     /// A long value is on its way, and may block each node's event loop for this many microseconds.
     /// Meanwhile the receiver counts silent peers as alive.
     LongTurns(u64),
-    /// The next entries of this shard may wake blocked clients, as a push wakes `BLPOP`. No client
-    /// may see the state between the push and the pop. So for a while, the receiver leaves the
-    /// shard's reads to the leader, and does not use its read lease (P37).
-    Waking(ShardId),
-    /// Like `Waking`, but only for the keys in these hash buckets.
+    /// The next entries of this shard may wake blocked clients, as a push wakes `BLPOP`, on keys in
+    /// these hash buckets. No client may see the state between the push and the pop. So for a
+    /// while, the receiver leaves the reads of those keys to the leader (P37).
     WakingKeys(ShardId, Vec<u16>),
     /// A shard, a database, and the hashes of the keys that the sender has read there by its read
     /// lease. The leader has not seen those reads, and counts them for its eviction (P27).

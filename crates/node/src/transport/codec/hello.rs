@@ -125,7 +125,7 @@ pub(crate) struct Seeds {
 /// The feature levels of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Levels {
-    /// The highest level that the binary supports. The binary also supports all lower levels.
+    /// The highest level that the binary supports.
     pub(crate) known: u8,
     /// The durable minimum level: the disk rejects binaries below this level.
     pub(crate) least: u8,

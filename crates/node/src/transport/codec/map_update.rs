@@ -25,7 +25,8 @@ pub(crate) struct MapUpdate {
     pub(crate) version: u64,
     /// The sender's durable minimum level: its disk rejects binaries below this level.
     pub(crate) least: u8,
-    /// The level that an operator has requested recently; 0 if there is no request.
+    /// The level that an operator has requested recently, or that a migrating node is ready for;
+    /// otherwise 0.
     pub(crate) requested: u8,
     /// From the meta shard's leader: the minimum level that the receiver must require of binaries
     /// from now on; otherwise 0.

@@ -40,11 +40,11 @@ pub(crate) enum ChannelUpdate<'a> {
     Reset,
     /// Requests the receiver's subscriber counts. The name is unused.
     RequestCounts,
-    /// A keyspace event of a shard that the receiver does not lead. From feature level 2 on.
+    /// A keyspace event of a shard that the receiver does not lead.
     ForeignEvent(&'a [u8]),
-    /// The version of `notify-keyspace-events`; the name is the value. From feature level 2 on.
+    /// The version of `notify-keyspace-events`; the name is the value.
     EventClasses(u64),
-    /// Requests a filter lease. This and the following have no name, and need feature level 4.
+    /// Requests a filter lease. This and the following have no name.
     RequestFilter,
     /// Grants that lease.
     GrantFilter,

@@ -48,9 +48,9 @@ pub(crate) enum PacketKind {
     Challenge = 15,
     /// [`super::TrackingMessage`], any number.
     Tracking = 16,
-    /// The options that all nodes should share; only from feature level 3 on.
+    /// The options that all nodes should share.
     Options = 17,
-    /// The regular messages of [`super::pulse`], any number; only from feature level 4 on.
+    /// The regular messages of [`super::pulse`], any number.
     Pulse = 20,
 }
 

@@ -19,8 +19,7 @@
 //! | [`Unfit`] | byte: 0 catching up, 1 lost, 2 halted |
 //!
 //! A *pulse* carries the lease on users and functions (P19), the probes that measure round trips,
-//! and the health reports (P33). Nodes send pulses from feature level 4 on, and the same messages
-//! as JSON (`control.rs`) before. The form has no field names, so any change of a `record!` list
+//! and the health reports (P33). The form has no field names, so any change of a `record!` list
 //! changes the wire format.
 
 use std::collections::BTreeMap;
@@ -36,7 +35,7 @@ const PROBE: u8 = 2;
 const ECHO: u8 = 3;
 const VITALS: u8 = 4;
 
-/// Encodes a message; `None` if it has only the JSON form. The caller must check the feature level.
+/// Encodes a message; `None` if it has only the JSON form.
 pub(crate) fn encode(message: &Control) -> Option<Vec<u8>> {
     match message {
         Control::Lease(lease) => Some(tagged(LEASE, lease)),

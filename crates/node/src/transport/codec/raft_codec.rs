@@ -4,7 +4,7 @@
 //! The body begins with a number: every frame of the sender's log up to this one is durable. The
 //! receiver remembers the number, to detect a later rollback of the sender's disk (P4). Messages
 //! follow, and then *signals*, until the end of the body. Signals serve early commits and read
-//! leases, from feature level 3 on. Each message or signal is the number of its shard, and its
+//! leases. Each message or signal is the number of its shard, and its
 //! encoding by [`flotilla_raft::codec`].
 
 use std::sync::Arc;

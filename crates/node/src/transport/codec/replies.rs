@@ -15,8 +15,8 @@
 //! | 4 | read | shard, epoch, read id: numbers, reply: bytes |
 //! | 5 | not read | shard, epoch, read id: numbers |
 //! | 6 | refused | shard, epoch, from seq: numbers, reason: u8, leader: number or 0, term: number |
-//! | 7 | busy, from level 3 on | shard, term, milliseconds: numbers, activity: u8 |
-//! | 8 | killed, from level 3 on | 0, 0, the number of the request: numbers, outcome: u8 |
+//! | 7 | busy | shard, term, milliseconds: numbers, activity: u8 |
+//! | 8 | killed | 0, 0, the number of the request: numbers, outcome: u8 |
 
 use flotilla_raft::Term;
 use flotilla_shard::{NodeId, ShardId};

@@ -12,9 +12,9 @@
 //! | 2 | read | shard, epoch, read id, slot, generation: numbers |
 //! | | | order: byte, joined and sender: byte, command: bytes |
 //! | 3 | confirming term | shard, replica, term: numbers |
-//! | 4 | kill, from level 3 on | 0, the number of the request: numbers, of a function: flag |
+//! | 4 | kill | 0, the number of the request: numbers, of a function: flag |
 //!
-//! In a read's order, bit 0 is `after_writes`, and bit 1, from level 5 on, is `is_alone`. In the
+//! In a read's order, bit 0 is `after_writes`, and bit 1 is `is_alone`. In the
 //! next byte, bit 0 is `joined`, and the other bits are `sender`.
 //!
 //! Batches and commands are opaque here: only the key-value machine interprets them.

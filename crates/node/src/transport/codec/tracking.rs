@@ -11,7 +11,7 @@ use flotilla_shard::ShardId;
 use super::LinkError;
 use super::wire::{Reader, put_bytes, put_number};
 
-/// One message about a node's subscription to the changes of a shard. From feature level 2 on.
+/// One message about a node's subscription to the changes of a shard.
 ///
 /// | field | |
 /// |---|---|

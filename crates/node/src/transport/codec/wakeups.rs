@@ -44,7 +44,7 @@ pub(crate) enum WakeupMessage<'a> {
     Cancel,
     /// A key has data for the client.
     Wake,
-    /// The woken client's attempt follows. From feature level 2 on.
+    /// The woken client's attempt follows.
     Attempt {
         /// The attempt's number among the node's writes.
         seq: u64,

@@ -104,16 +104,6 @@ impl Syntax {
     }
 }
 
-impl Reference {
-    /// The name of a property.
-    pub(super) fn name(&self) -> Option<&[u8]> {
-        match self {
-            Self::Property(name) => Some(name),
-            Self::MatchedTerms => None,
-        }
-    }
-}
-
 impl Expression {
     /// Returns the value for a row, or `None` if that value is missing. Only the result stays
     /// counted as memory.

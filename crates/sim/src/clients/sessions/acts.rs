@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use flotilla_resp::Value;
-use flotilla_shard::Gate;
 
 use super::{Pending, Sessions};
 use crate::acts::Key;
@@ -41,7 +40,6 @@ impl Sessions {
         }
         let has_ended = |mark: &Mark| matches!(mark, Mark::ScriptStopped | Mark::ScriptKilled);
         let had_trial = cluster.config.features.has(Feature::Kills)
-            && Gate::KillableScripts.is_open(pending.level)
             && (!ran.is_empty() || marks.iter().any(has_ended));
         for item in pending.call.items().iter().filter(|item| had_trial && item.is_long()) {
             let used: KeySet = item.steps().iter().fold(0, |all, step| all | step.keys);

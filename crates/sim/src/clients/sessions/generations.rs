@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::{FEATURE_LEVEL, Gate};
+use flotilla_shard::FEATURE_LEVEL;
 
 use super::Sessions;
 use crate::check::sequential::{self, Kind, Operation};
@@ -11,7 +11,6 @@ use crate::cluster::Cluster;
 use crate::counters::Counters;
 use crate::family::RACES;
 use crate::fault::Fault;
-use crate::mixed::arguments::TREE_ELEMENTS;
 use crate::mixed::call::{Call, Item};
 use crate::mixed::composer::Theme;
 use crate::mixed::model::{Evictable, Model};
@@ -44,25 +43,6 @@ impl Generation {
         let watch = self.operations.iter().find(|(it, _)| it.call == id);
         let began = watch.map_or(0, |(it, _)| it.sent);
         self.group_reads.iter().any(|(from, to)| *from <= operation.returned && began <= *to)
-    }
-
-    /// When the first range by members was sent that may have met a once large sorted set below
-    /// level 2. If the scores differ, the result depends on a layout that the model lacks.
-    fn first_undefined_range(&self) -> Option<Micros> {
-        let with = |is_wanted: fn(&Step) -> bool| {
-            let all = self.operations.iter().map(|(it, _)| it);
-            all.filter(move |it| it.steps.iter().any(|(step, _)| is_wanted(step)))
-        };
-        let is_large = |step: &Step| {
-            matches!(step.spec.name, "zadd" | "geoadd" | "sadd")
-                && step.args.as_args().len() as u64 > TREE_ELEMENTS
-        };
-        let grown = with(is_large)
-            .map(|it| it.sent)
-            .min()
-            .filter(|_| !Gate::ExactCopies.is_open(self.theme.level))?;
-        let ranges = with(|step| step.spec.name.contains("lex") || step.has_word("BYLEX"));
-        ranges.filter(|it| it.returned >= grown).map(|it| it.sent).min()
     }
 
     /// The keys that each cross-shard transaction writes, if it overlaps `search` in time.
@@ -140,13 +120,15 @@ impl Sessions {
     pub(super) fn present_generation(&mut self, cluster: &mut Cluster) -> usize {
         let founded = cluster.machines.iter().filter(|machine| machine.founded);
         let levels = founded.filter_map(|machine| Some(machine.process.as_ref()?.node.level()));
-        let level =
-            if cluster.config.old_percent == 0 { FEATURE_LEVEL } else { levels.min().unwrap_or(0) };
+        let level = if cluster.config.old_percent == 0 {
+            FEATURE_LEVEL
+        } else {
+            levels.min().unwrap_or(flotilla_shard::OLDEST_SERVED_LEVEL)
+        };
         let Self { generations, composer, .. } = self;
         if generations.last().is_none_or(|last| last.is_over() || last.theme.level < level) {
-            // At level 0, a command over several shards is not atomic.
             let percent = if cluster.config.family == RACES { 0 } else { TAGGED_PERCENT };
-            let is_tagged = level == 0 || composer.random().chance(percent);
+            let is_tagged = composer.random().chance(percent);
             // A short run has few generations, whose keys would else always be in the same shards.
             let first =
                 if cluster.config.is_dense() { 100 * composer.random().position(99) } else { 0 };
@@ -191,7 +173,6 @@ impl Sessions {
 
         let own = operations.iter().map(|(it, _)| it).filter(|it| !it.is_optional);
         let ended = own.map(|it| it.returned).max().unwrap_or(0).min(*known_until);
-        let ended = generation.first_undefined_range().map_or(ended, |sent| ended.min(sent - 1));
         let all = operations.iter().cloned().chain(self.foreign_flushes(number));
         let mut history = Vec::new();
         for (mut operation, is_split) in

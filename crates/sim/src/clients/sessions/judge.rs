@@ -5,7 +5,7 @@
 
 use flotilla_kv::command::Flag;
 use flotilla_resp::Value;
-use flotilla_shard::{FEATURE_LEVEL, Gate};
+use flotilla_shard::FEATURE_LEVEL;
 
 use super::outcomes::may_be_unknown;
 use super::outcomes::runs_all_steps;
@@ -101,7 +101,7 @@ impl<'a> Judge<'a> {
                 let until = self.sessions.metadata.absent_until(*record, pending.number);
                 return self.is_in_time(*record, until).map(|()| false);
             }
-            // At level 0 there are no users and databases.
+            // A node that is not founded yet has level 0, and no users.
             Call::Greeting(..) | Call::Change(..)
                 if reply.as_error().is_some() && pending.level > 0 =>
             {
@@ -140,11 +140,7 @@ impl<'a> Judge<'a> {
             Value::Error(error) if is_spoiled && code(error) == "EXECABORT" => Ok(()),
             Value::Error(_) if self.is_refusal(&steps, last)? => Ok(()),
             // A script that reaches a limit undoes its whole transaction.
-            Value::Error(_)
-                if items.iter().any(Item::reaches_limit) && self.cluster.level() >= Some(2) =>
-            {
-                Ok(())
-            }
+            Value::Error(_) if items.iter().any(Item::reaches_limit) => Ok(()),
             Value::Null if !is_spoiled => Ok(()),
             Value::Array(replies) if !is_spoiled && replies.len() == items.len() => {
                 items.iter().zip(replies).try_for_each(|(item, reply)| self.judge_item(item, reply))
@@ -178,15 +174,13 @@ impl<'a> Judge<'a> {
             {
                 sees(self, &|version| version == 0)
             }
-            (Value::Error(_), Ending::Limit | Ending::Runaway)
-                if Gate::ScriptBudgets.is_open(self.pending.level) =>
-            {
+            (Value::Error(_), Ending::Limit | Ending::Runaway) => {
                 self.marks.push(Mark::ScriptStopped);
                 Ok(())
             }
-            (Value::Error(_), Ending::Error | Ending::Limit) => {
+            (Value::Error(_), Ending::Error) => {
                 let is_known = runs_all_steps(self.cluster, self.role, self.pending);
-                self.is_uncertain |= !is_known || script.ending == Ending::Limit;
+                self.is_uncertain |= !is_known;
                 self.ran.extend(script.steps.iter().filter(may_run).map(|step| (step, None, true)));
                 Ok(())
             }
@@ -199,7 +193,7 @@ impl<'a> Judge<'a> {
                 if replies.len() != steps.len() {
                     return Err("the script has a wrong number of replies".to_owned());
                 }
-                self.check_memory(script.steps.first().filter(may_run).zip(replies.first()), 2)?;
+                self.check_memory(script.steps.first().filter(may_run).zip(replies.first()))?;
                 for (step, reply) in steps.into_iter().zip(replies) {
                     if may_run(&step) {
                         self.judge_step(step, reply, true)?;
@@ -233,9 +227,8 @@ impl<'a> Judge<'a> {
         }
         let level = step.spec.level_of(step.args.as_args());
         if reply.as_error().is_some() {
-            // A script does not learn why a command is unknown. Level 2 has widened some commands.
-            let is_widened = step.is_of_keyspace() && !Gate::WideScans.is_open(self.pending.level);
-            if is_in_script && (may_be_unknown(self.cluster, self.pending, level) || is_widened) {
+            // A script does not learn why a command is unknown.
+            if is_in_script && may_be_unknown(self.cluster, self.pending, level) {
                 return Ok(());
             }
         } else if self.cluster.level().is_some_and(|highest| highest < level) {
@@ -244,7 +237,7 @@ impl<'a> Judge<'a> {
             self.sees(MetadataRecord::User, |it| it > 0 && Permissions::of(it).allows(step))?;
         }
         if !is_in_script {
-            self.check_memory(Some((step, reply)), 0)?;
+            self.check_memory(Some((step, reply)))?;
         }
         if !is_in_script && self.is_oversized(std::slice::from_ref(step)) {
             return Err("a value above the limit is accepted".to_owned());
@@ -253,9 +246,9 @@ impl<'a> Judge<'a> {
         Ok(())
     }
 
-    /// A node that is at its memory limit lets no data grow, from this feature level on.
-    fn check_memory(&self, ran: Option<(&Step, &Value)>, level: u8) -> Result<(), String> {
-        let Some((step, reply)) = ran.filter(|_| self.pending.level >= level) else {
+    /// A node that is at its memory limit lets no data grow.
+    fn check_memory(&self, ran: Option<(&Step, &Value)>) -> Result<(), String> {
+        let Some((step, reply)) = ran else {
             return Ok(());
         };
         let grows = step.spec.has(Flag::DenyOom) && reply.as_error().is_none();
@@ -326,13 +319,8 @@ impl<'a> Judge<'a> {
                 self.role == Role::Restricted
             }
             _ if has("feature level") => *level < FEATURE_LEVEL,
-            _ if has("BY or GET of SORT") => !Gate::SortOverShards.is_open(*level),
             _ if has("exceeds maximum allowed size") => self.is_oversized(steps),
-            _ if has("a cross-shard transaction can do only") => {
-                (!self.sessions.composer.has_one_shard || !Gate::WideScans.is_open(*level))
-                    && !Gate::ExclusiveCalls.is_open(*level)
-                    && steps.iter().any(Step::is_of_keyspace)
-            }
+            _ if has("a cross-shard transaction can do only") => false,
             _ => return Ok(false),
         };
         if has_cause { Ok(true) } else { Err("a refusal has no cause".to_owned()) }

@@ -2,7 +2,6 @@
 
 use flotilla_kv::command::Family;
 use flotilla_resp::Value;
-use flotilla_shard::Gate;
 
 use super::judge::Judge;
 use super::{Pending, Sessions};
@@ -88,7 +87,6 @@ impl Sessions {
             Call::Watch(_) if is_done => {
                 if connection.watch.is_none() {
                     connection.watch_clock_ms = pending.clock_ms;
-                    connection.is_watch_old = !Gate::OrderedLocks.is_open(pending.level);
                 }
                 return Ok(Kind::Watch(*connection.watch.get_or_insert(pending.number)));
             }
@@ -110,8 +108,7 @@ impl Sessions {
                     .1
                     .saturating_sub(connection.watch_clock_ms);
                 let has_jumped = cluster.counters.fault(Fault::ClocksAhead) > 0;
-                let has_moved = connection.is_watch_old && cluster.checkers.slots.moves() > 0;
-                let is_excused = has_moved || (has_jumped && age_ms >= WATCH_LIFETIME_MS);
+                let is_excused = has_jumped && age_ms >= WATCH_LIFETIME_MS;
                 cluster.counters.watches_checked += u64::from(has_run && watch.is_some());
                 return match (watch, last) {
                     _ if was_unknown || !has_run => Ok(Kind::Plain),
@@ -312,7 +309,8 @@ fn count_meetings(cluster: &mut Cluster, pending: &Pending, ran: &[(Step, Option
 /// Whether a script of this call may not know the commands of a level. A script runs at the level
 /// of its shard's leader, which may learn of an upgrade after the client's node.
 pub(super) fn may_be_unknown(cluster: &Cluster, pending: &Pending, level: u8) -> bool {
-    level > pending.level || (Gate::Json.is_open(level) && cluster.config.old_percent > 0)
+    level > pending.level
+        || (level > flotilla_shard::OLDEST_SERVED_LEVEL && cluster.config.old_percent > 0)
 }
 
 /// Whether nothing can refuse single commands of a call.

@@ -5,7 +5,6 @@
 //! database. A chain begins with a write, ends with a read, and has such *interludes* in between.
 
 use flotilla_kv::command::{Flag, Spec};
-use flotilla_shard::Gate;
 
 use super::{Caller, Composer, Role, Theme, step_of};
 use crate::features::Feature;
@@ -52,8 +51,7 @@ impl Composer {
     ) -> Option<Vec<Step>> {
         let focus = if theme.foci.has(Focus::Flushes) { Focus::Flushes } else { Focus::Chains };
         let percent = theme.foci.percent(focus, CHAIN_PERCENT);
-        // Earlier levels refuse many such calls over several shards.
-        if !Gate::ExclusiveCalls.is_open(theme.level) || !self.random().chance(percent) {
+        if !self.random().chance(percent) {
             return None;
         }
         let is_plain = caller.cluster_client.is_none();

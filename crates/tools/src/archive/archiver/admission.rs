@@ -197,7 +197,7 @@ fn check_name(shared: &Shared, archive: &Archive<'_>, last: Option<Segment>) -> 
         _ if last.is_some_and(|last| last.chain == reader.chain) => true,
         // Two stores may have the same URL, so an empty one proves nothing.
         Some(place) => place == shared.options.place && archive.cluster.is_some(),
-        // Below feature level 4, the cluster stores no hash of the URL.
+        // A reader from before feature level 4 has no hash of the URL.
         None => archive.cluster.is_some(),
     };
     ensure!(is_own, name_in_use(shared));

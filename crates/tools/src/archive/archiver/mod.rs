@@ -153,7 +153,7 @@ impl Shared {
         let (spool, waiting) =
             Spool::open(&spools.join(format!("{}-{}", at_start.id, options.name)))?;
         let state = Mutex::new(State {
-            archiver: Archiver::new(waiting, store.host.now().as_millis() as u64),
+            archiver: Archiver::new(waiting),
             unspooled: VecDeque::new(),
             epoch: 0,
             continuity: Continuity::Unknown,

@@ -196,8 +196,7 @@ impl Stream {
             interval_ms: shared.options.interval.as_millis() as u64,
             restorable_ms,
         });
-        let now_ms = shared.now().as_millis() as u64;
-        Ack { archive, ..state.archiver.ack(now_ms, state.members.keeps_spooled) }
+        Ack { archive, ..state.archiver.ack() }
     }
 }
 

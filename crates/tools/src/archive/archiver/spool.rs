@@ -130,7 +130,7 @@ impl Task for Spooler {
         if state.epoch == epoch {
             state.unspooled.pop_front();
             state.changed_bytes += ticks.len() as u64;
-            state.archiver.on_spooled(segment, file.len() as u64, shared.now().as_millis() as u64);
+            state.archiver.on_spooled(segment, file.len() as u64);
         } else {
             // Another task has moved the stream's start during the write, and has cleared the
             // queue.

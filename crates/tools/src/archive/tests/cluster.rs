@@ -113,7 +113,6 @@ impl Cluster for Model {
             id: ID.to_owned(),
             addresses: [history.address.to_owned()].into(),
             last_node: 1,
-            keeps_spooled: true,
             reader: history.reader.clone(),
         })
     }

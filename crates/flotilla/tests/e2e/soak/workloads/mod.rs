@@ -11,8 +11,6 @@ mod queues;
 pub(super) mod reports;
 mod search;
 
-use flotilla_shard::Gate;
-
 use super::audit;
 use super::deployment::MEMORY_LIMIT;
 use super::ledger::Ledger;
@@ -87,18 +85,16 @@ pub(super) fn never_refused() -> Vec<Workload> {
 
 /// A few of those that a feature level has, slow enough for an unoptimized program. Starved nodes
 /// would decline leases.
-pub(super) fn light(level: u8) -> Vec<Workload> {
-    let mut lists = vec![bank::light(), keys::light(), vec![auditor(10)]];
-    if Gate::Modules.is_open(level) {
-        lists.push(search::workloads());
-    }
-    if Gate::Json.is_open(level) {
-        lists.push(vec![documents::workload(15)]);
-        lists.push(reports::workloads(15));
-    }
-    if Gate::SearchRounds.is_open(level) {
-        lists.push(library::workloads());
-    }
+pub(super) fn light() -> Vec<Workload> {
+    let lists = [
+        bank::light(),
+        keys::light(),
+        vec![auditor(10)],
+        search::workloads(),
+        vec![documents::workload(15)],
+        reports::workloads(15),
+        library::workloads(),
+    ];
     lists.into_iter().flatten().collect()
 }
 

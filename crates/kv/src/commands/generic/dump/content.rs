@@ -7,11 +7,11 @@
 
 use flotilla_json::Stored;
 use flotilla_rdb::{Kind, Payload, Piece, Problem};
-use flotilla_shard::Gate;
 
 use crate::execute::{
     Failure, MAX_REPLY_BYTES, WriteCall, full_reply_max, record_work, value_max, work_max,
 };
+use crate::level::Gate;
 use crate::values::stream::StreamContent;
 use crate::values::{ListEdit, SetEdit, SortedSetEdit, StreamEdit, json};
 

@@ -99,7 +99,7 @@ fn lines_are_commands_too() {
 fn quit_closes_after_all_earlier_replies() {
     let (world, mut client) = (world(), client(1, PortKind::Plain));
     let deferred = run(&mut client, &world, b"SET a b\r\nQUIT\r\nPING\r\n");
-    assert!(matches!(client.next(&world.options, world.level()), Next::Closing));
+    assert!(matches!(client.next(&world.options, world.level), Next::Closing));
     let mut out = Vec::new();
     assert!(!client.take_output(&mut out), "a write is still to be answered");
     client.fill(deferred[0].1, b"+OK\r\n");
@@ -162,7 +162,7 @@ fn a_full_pipeline_waits() {
     let mut client = client_of(&world, 1, PortKind::Plain);
     let deferred = run(&mut client, &world, b"GET a\r\nPING\r\nGET c\r\n");
     assert_eq!((deferred.len(), client.pending(), client.unread()), (1, 2, 7));
-    assert!(matches!(client.next(&world.options, world.level()), Next::Full));
+    assert!(matches!(client.next(&world.options, world.level), Next::Full));
     client.fill(deferred[0].1, b"_\r\n");
     assert_eq!(run(&mut client, &world, b"").len(), 1);
     assert_eq!(output(&mut client), "$-1\r\n+PONG\r\n");
@@ -178,7 +178,7 @@ fn unsent_replies_beyond_the_limit_wait() {
     reply.extend_from_slice(b"\r\n");
     client.fill(place, &reply);
     client.feed(b"PING\r\n", world.now);
-    assert!(matches!(client.next(&world.options, world.level()), Next::Full));
+    assert!(matches!(client.next(&world.options, world.level), Next::Full));
     let mut out = Vec::new();
     client.take_output(&mut out);
     assert_eq!(ask(&mut client, &world, ""), "+PONG\r\n");

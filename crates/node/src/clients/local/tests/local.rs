@@ -300,7 +300,7 @@ fn config_set_keeps_what_only_redis_needs() {
     let mut client = client_with_protocol(PortKind::Plain, 2);
     let mut send = |request: &str| {
         client.feed(format!("{request}\r\n").as_bytes(), world.now);
-        let Next::Command(spec) = client.next(&world.options, world.level()) else { panic!() };
+        let Next::Command(spec) = client.next(&world.options, world.level) else { panic!() };
         let mut reply = Vec::new();
         let change = answer(&client, spec, &world, &mut reply);
         if let Some(NodeAction::Reconfigure(changes)) = change.action {

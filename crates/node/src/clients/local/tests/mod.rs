@@ -76,10 +76,6 @@ impl View for World {
         crate::SENTINEL_MASTER_NAME
     }
 
-    fn level(&self) -> u8 {
-        self.level
-    }
-
     fn level_waits_for(&self) -> String {
         "node 4 is down".to_owned()
     }
@@ -327,7 +323,7 @@ fn client_of(world: &World, id: u64, port_kind: PortKind) -> Client {
 fn run(client: &mut Client, world: &World, input: &[u8]) -> Vec<(&'static str, u64)> {
     client.feed(input, world.now);
     let (mut deferred, mut reply) = (Vec::new(), Vec::new());
-    while let Next::Command(spec) = client.next(&world.options, world.level()) {
+    while let Next::Command(spec) = client.next(&world.options, world.level) {
         if matches!(spec.route, Route::Local(_) | Route::Exec) {
             reply.clear();
             let change = answer(client, spec, world, &mut reply);

@@ -41,14 +41,10 @@ fn config_set_that_a_transaction_refuses_changes_nothing() {
 }
 
 #[test]
-fn config_set_changes_other_settings_only_together_with_the_password() {
-    for (is_upgraded, reply, timeout) in [(true, "+OK", 9), (false, "-ERR users need", 0)] {
-        let mut host = if is_upgraded { host() } else { Host::knowing(0) };
-        let answer = answers(&mut host, "CONFIG SET timeout 9 requirepass secret");
-        assert!(answer.starts_with(reply), "{answer}");
-        let answer = answers(&mut host, "CONFIG GET timeout");
-        assert_eq!(answer, format!("*2 $7 timeout $1 {timeout} "));
-    }
+fn config_set_changes_other_settings_together_with_the_password() {
+    let mut host = host();
+    assert_eq!(answers(&mut host, "CONFIG SET timeout 9 requirepass secret"), "+OK ");
+    assert_eq!(answers(&mut host, "CONFIG GET timeout"), "*2 $7 timeout $1 9 ");
 }
 
 #[test]
@@ -140,17 +136,6 @@ fn tools_get_the_role_the_modules_and_the_keys_of_a_slot() {
     for wrong in ["16384 1", "1 -1"] {
         assert_eq!(listed(wrong), "-ERR Invalid slot or number of keys ");
     }
-}
-
-#[test]
-fn a_lower_time_limit_stops_an_endless_script_sooner_at_level_2() {
-    let mut host = Host::knowing(2);
-    host.may_warn = true;
-    answers(&mut host, "CONFIG SET busy-reply-threshold 10");
-    answers(&mut host, "EVAL \"redis.call('set', 'k', 1) while true do end\" 1 k\nGET k");
-    host.wait(200_000);
-    let answer = host.take_answer();
-    assert!(answer.contains(" 20000000 instructions") && answer.ends_with("$-1\r\n"), "{answer}");
 }
 
 #[test]

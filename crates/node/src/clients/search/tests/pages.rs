@@ -6,7 +6,7 @@ use flotilla_kv::execute::charged;
 use flotilla_kv::rare::panic_after;
 use flotilla_shard::sharding::Edit;
 
-use super::{COUNT, CREATE, OTHER, after_ms, ask, host, replies, run_job};
+use super::{COUNT, OTHER, after_ms, ask, host, replies, run_job};
 use crate::testing::Host;
 
 /// A node whose index `p` has the documents `p00` to `p39`, each with its number and 50 kB.
@@ -106,18 +106,6 @@ fn searches_stand_only_beside_searches_in_a_transaction() {
         assert!(reply.contains(error) && reply.contains("-EXECABORT"), "{commands}: {reply}");
     }
     assert_eq!(ask(host, COUNT), ":1");
-}
-
-#[test]
-fn level_4_searches_as_released() {
-    let host = &mut Host::knowing(4);
-    ask(host, &format!("{CREATE};HSET d0 t x w red;HSET d1 t y w red;HSET d2 t y"));
-    assert_eq!(ask(host, "FT.SEARCH i red RETURN 1 t LIMIT 1 1"), ":2 d1 t y");
-    let groups = "FT.AGGREGATE i * LOAD 1 t GROUPBY 1 @t REDUCE COUNT 0 AS n WITHCURSOR COUNT 1";
-    assert_eq!(ask(host, groups), ":2 t x n 1 t y n 2 :0");
-    for refused in ["FT.CURSOR READ i 1", "FT.HYBRID i SEARCH a VSIM @v $v", "MULTI;FT.INFO i"] {
-        assert!(ask(host, refused).contains("needs feature level 5"), "{refused}");
-    }
 }
 
 #[test]

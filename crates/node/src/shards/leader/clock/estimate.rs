@@ -111,7 +111,7 @@ impl Estimate {
     ///
     /// `now` must be read after the turn's frames. A frame may be sent after the turn has begun.
     /// Against the turn's start, its sender's clock would then seem further ahead than it is.
-    pub(super) fn end_turn(&mut self, now: Now, has_probes: bool) {
+    pub(super) fn end_turn(&mut self, now: Now) {
         if !std::mem::take(&mut self.is_fresh) {
             return;
         }
@@ -119,13 +119,10 @@ impl Estimate {
         if std::mem::take(&mut self.was_set_back) {
             self.bounds = Some(Bounds::exactly(least_ms));
         }
-        // Without a round trip, only this node's own clock tells how late a frame may be.
+        // Before the first round trip, only this node's own clock tells how late a frame may be.
         let most_ms = least_ms.max(offset_ms(now.wall_ms, now.time));
         let bounds = self.bounds.get_or_insert(Bounds { least_ms, most_ms });
         bounds.raise_to(least_ms);
-        if !has_probes {
-            bounds.limit_to(most_ms.min(bounds.most_ms));
-        }
         assert!(bounds.least_ms <= bounds.most_ms, "the bounds of a clock are in order");
     }
 }
@@ -155,57 +152,46 @@ mod tests {
     }
 
     /// The errors of the bounds after a turn that has read a frame, and ends at `ms`.
-    fn after(estimate: &mut Estimate, wall_ms: u64, ms: u64, has_probes: bool) -> [i64; 2] {
+    fn after(estimate: &mut Estimate, wall_ms: u64, ms: u64) -> [i64; 2] {
         estimate.on_reading(wall_ms);
-        estimate.end_turn(at(ms), has_probes);
+        estimate.end_turn(at(ms));
         let bounds = estimate.bounds.expect("a frame has come");
         [bounds.least_ms - RIGHT_MS, bounds.most_ms - RIGHT_MS]
     }
 
     #[test]
     fn late_frames_never_lower_the_bounds_of_a_right_clock() {
-        for has_probes in [false, true] {
-            let estimate = &mut Estimate::default();
-            assert_eq!(after(estimate, 10_000, 400, has_probes), [-400, 0], "the first is late");
-            assert_eq!(after(estimate, 11_000, 1_000, has_probes), [0, 0]);
-            assert_eq!(after(estimate, 11_040, 5_000, has_probes), [0, 0]);
-            assert_eq!(after(estimate, 11_080, 99_000, has_probes), [0, 0]);
-            estimate.on_new_link();
-            assert_eq!(after(estimate, 11_060, 99_500, has_probes), [0, 0], "an overtaken link");
-        }
+        let estimate = &mut Estimate::default();
+        assert_eq!(after(estimate, 10_000, 400), [-400, 0], "the first is late");
+        assert_eq!(after(estimate, 11_000, 1_000), [0, 0]);
+        assert_eq!(after(estimate, 11_040, 5_000), [0, 0]);
+        assert_eq!(after(estimate, 11_080, 99_000), [0, 0]);
+        estimate.on_new_link();
+        assert_eq!(after(estimate, 11_060, 99_500), [0, 0], "an overtaken link");
     }
 
     #[test]
     fn frame_that_was_sent_during_a_long_turn_is_not_early() {
         let estimate = &mut Estimate::default();
-        assert_eq!(after(estimate, 10_000, 0, true), [0, 0]);
-        assert_eq!(after(estimate, 11_600, 1_900, true), [0, 0]);
-        assert_eq!(after(estimate, 20_000, 3_000, true), [7_000, 7_000], "set ahead");
+        assert_eq!(after(estimate, 10_000, 0), [0, 0]);
+        assert_eq!(after(estimate, 11_600, 1_900), [0, 0]);
+        assert_eq!(after(estimate, 20_000, 3_000), [7_000, 7_000], "set ahead");
     }
 
     #[test]
     fn echo_lowers_the_bounds_only_as_far_as_it_proves() {
         let estimate = &mut Estimate::default();
-        assert_eq!(after(estimate, 10_000, 0, true), [0, 0]);
+        assert_eq!(after(estimate, 10_000, 0), [0, 0]);
         estimate.on_echo(11_400, at(1_000).time);
-        assert_eq!(after(estimate, 11_400, 1_800, true), [0, 400], "late both ways");
+        assert_eq!(after(estimate, 11_400, 1_800), [0, 400], "late both ways");
         estimate.on_echo(14_000, at(5_000).time);
-        assert_eq!(after(estimate, 14_000, 5_400, true), [-1_000, -1_000], "set back, and late");
+        assert_eq!(after(estimate, 14_000, 5_400), [-1_000, -1_000], "set back, and late");
     }
 
     #[test]
     fn reading_that_decreases_proves_that_the_clock_was_set_back() {
-        for has_probes in [false, true] {
-            let estimate = &mut Estimate::default();
-            assert_eq!(after(estimate, 15_000, 5_000, has_probes), [0, 0]);
-            assert_eq!(after(estimate, 14_040, 5_040, has_probes), [-1_000, -1_000]);
-        }
-    }
-
-    #[test]
-    fn without_probes_a_clock_that_was_ahead_returns_to_the_own_clock() {
         let estimate = &mut Estimate::default();
-        assert_eq!(after(estimate, 13_000, 0, false), [3_000, 3_000]);
-        assert_eq!(after(estimate, 14_600, 5_000, false), [0, 0]);
+        assert_eq!(after(estimate, 15_000, 5_000), [0, 0]);
+        assert_eq!(after(estimate, 14_040, 5_040), [-1_000, -1_000]);
     }
 }
