@@ -35,10 +35,6 @@ pub struct Options {
     /// The interval at which the metadata lease is renewed, milliseconds; `None` for half
     /// the election timeout. The lease is safe only if all nodes have the same interval (P19).
     pub lease_tick_ms: Option<u64>,
-    /// The period of deferred replication: the interval at which followers not needed for a quorum
-    /// get entries, microseconds; at most the heartbeat interval. 0 sends all entries to all
-    /// followers at once.
-    pub deferral_micros: u64,
     /// A follower serves a batch of reads itself if forwarding would cost about this many bytes.
     pub follower_read_bytes: usize,
     /// The delay before a leader transfers a shard to its preferred leader, milliseconds. The delay
@@ -223,7 +219,6 @@ impl Default for Options {
             election_timeout_ms: 400,
             heartbeat_ms: 60,
             lease_tick_ms: None,
-            deferral_micros: 10_000,
             follower_read_bytes: 1 << 10,
             preferred_leader_delay_ms: 10_000,
             keeps_slow_leaders: false,

@@ -54,8 +54,8 @@ const SMOOTHING: u64 = 16;
 /// The delay before retrying a file that did not fit on the disk.
 const FILE_RETRY: Duration = Duration::from_secs(1);
 /// After this long without a write, the log writes a *seal*: a frame which records that the last
-/// frame is durable. Recovery can then tell damage to that frame from a torn write (P3). Longer
-/// than the interval between batches to deferred followers.
+/// frame is durable. Recovery can then tell damage to that frame from a torn write (P3). A busy log
+/// has no such pause.
 pub(crate) const SEAL_AFTER: Duration = Duration::from_millis(12);
 
 /// Appends batches to the log.

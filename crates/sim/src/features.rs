@@ -278,9 +278,6 @@ impl Features {
         node.recurrence_ms =
             if self.has(Feature::Moves) { *of_moves.pick(&[0, 20, 100]) } else { 0 };
         node.move_keys = *of_moves.pick(&[30, node.move_keys, node.move_keys]);
-        if self.has(Feature::Zones) {
-            node.deferral_micros = 0;
-        }
         if self.has(Feature::Kills) {
             node.max_script_instructions = SCRIPT_INSTRUCTIONS_MAX;
         }

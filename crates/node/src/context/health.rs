@@ -125,30 +125,6 @@ impl Context {
         lead.is_none_or(|lead| !lead.behind.contains(&node))
     }
 
-    /// The time for which a shard's leader may defer entries to a follower that the quorum does not
-    /// need. Deferral saves the processors of a shared machine.
-    pub(crate) fn deferral_micros(&self, shard: ShardId) -> u64 {
-        // A change of users or functions waits for all nodes, not for a quorum.
-        if shard == META {
-            return 0;
-        }
-        // With deferral, each commit depends on the one follower that gets entries at once. That
-        // may be any voter, so none may be distant or sick.
-        let voters = self.members.voters_of(shard);
-        if voters.iter().any(|node| !self.is_colocated(*node) || self.is_sick(*node)) {
-            return 0;
-        }
-        self.options.deferral_micros.min(self.options.heartbeat_ms * 1_000)
-    }
-
-    /// Whether a node shares this node's zone and, if this node names its machine, its host.
-    fn is_colocated(&self, node: NodeId) -> bool {
-        let zone = |node| self.members.member(node).map(|member| &member.site.zone);
-        let host = |node| self.address_of(node).rsplit_once(':').map(|(host, _)| host);
-        let shares_host = self.options.site.machine.is_empty() || host(node) == host(self.me);
-        shares_host && zone(node) == zone(self.me)
-    }
-
     /// Whether a node has a cluster port, is not stopping, and has no hung disk.
     pub(crate) fn takes_cluster_clients(&self, node: NodeId) -> bool {
         let is_hung = |report: &Vitals| report.hung_sync_micros.is_some();

@@ -44,7 +44,6 @@ pub(super) fn swarm(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     if random.chance(percent) {
         mix.weights.push((Fault::TornTransfer, 1 << random.below(3)));
     }
-    config.node.deferral_micros = *random.pick(&[0, 2_000, 10_000, 10_000]);
     config.node.preferred_leader_delay_ms = *random.pick(&[300, 2_000, 10_000]);
     config.node.idle_entry_ms = *random.fork().pick(&[500, 1_000, 3_000]);
     config.turn_delay = *random.pick(&[60, 60, 1_000, 3_000]);

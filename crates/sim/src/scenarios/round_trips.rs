@@ -17,9 +17,8 @@ const SHARD: ShardId = ShardId(1);
 
 /// Founds nodes with quick disks. Returns their machines too, the leader's first.
 pub(super) fn distant_world(config: &Config, reads: &str) -> Result<(World, [usize; 3]), String> {
-    let node = Options { deferral_micros: 0, ..Options::default() };
     let config = Config { latency: ONE_WAY, disk_latency: 100, turn_delay: 10, ..config.clone() };
-    let mut world = quiet_world_of(1, &config, 1, node)?;
+    let mut world = quiet_world_of(1, &config, 1, Options::default())?;
     world.cluster.in_fault_phase = false;
     world.cluster.config.features = Features::NONE.with(Feature::Leases);
     let meta = await_leader(&mut world, ShardId(0))?;

@@ -4,8 +4,6 @@
 //! disk has the entry. That saves the follower's clients a round trip. A *read lease* lets a
 //! replica answer reads without the leader. Both need *signals*: small messages beside Raft's own.
 //!
-//! On one machine a round trip costs little. A leader there uses *deferred replication* instead: it
-//! sends entries in batches, once a *reserve period*, to a follower that the quorum does not need.
 //! The node tunes its replicas at their start, and again as its view of the cluster changes.
 
 use flotilla_raft::{Effect, Signal, Time};
@@ -19,13 +17,10 @@ use crate::transport::codec::RaftEncoder;
 const OPEN_ROUNDS_MAX: usize = 16;
 
 impl Replica {
-    /// Between machines a replica saves round trips, and on one machine it saves messages.
+    /// Sets the Raft core's options by the shard's voters and this node's health.
     pub(in crate::shards) fn tune(&mut self, cx: &mut Context) {
         let has_leases = cx.cluster_settings.has_read_leases == Some(true);
-        // A commit waits for every lease holder, so no follower's entries may be deferred.
-        let deferral = if has_leases { 0 } else { cx.deferral_micros(self.shard) };
-        self.saves_round_trips = deferral == 0 && self.shard != META;
-        self.raft.set_reserve_period(deferral);
+        self.saves_round_trips = self.shard != META && cx.members.voters_of(self.shard).len() > 1;
         self.raft.set_open_rounds_max(if self.saves_round_trips { OPEN_ROUNDS_MAX } else { 1 });
         // Commits would wait for a holder that is slow, has halted, or is about to stop.
         let leader = self.raft.leader().and_then(|id| self.node_of(id));
