@@ -1,9 +1,12 @@
-//! Exclusive calls: one node runs commands while their transaction locks all data shards (P16).
+//! Exclusive calls: one node runs commands while their transaction locks whole shards (P16).
 //!
 //! A script that calls `KEYS`, or follows a chain of undeclared keys, can't name its locks in
-//! advance. Its node locks everything, and runs the script once on a temporary keyspace. That
+//! advance. Its node locks all data shards, and runs the script once on a temporary keyspace. That
 //! keyspace starts empty, and is a write-back cache of the shards. The caller passes each command
 //! to [`LockedKeys::answers`] first, and finally commits [`LockedKeys::into_writes`].
+//!
+//! A call that no shard can run for another reason locks only the shards of its declared keys. It
+//! fails at the first command that needs a further shard, and the caller then locks all.
 //!
 //! The caller is the node's coordinator (`node/src/coordinator`). Nothing here is replicated: the
 //! shards log only the locks and the final writes.
@@ -44,7 +47,7 @@ use self::error::CallError;
 use self::reads::LockedRead;
 use self::renaming::CrossShardRename;
 use crate::args::{Args, ArgsBuf};
-use crate::command::{Spec, entry_of};
+use crate::command::{Route, Spec, entry_of};
 use crate::execute::lending::Loan;
 use crate::keyspace::DATABASES;
 use crate::scope::{Scope, SlotSet};
@@ -60,6 +63,8 @@ pub type ReadShards<'a> = &'a mut dyn FnMut(Vec<(ShardId, ArgsBuf)>) -> Option<V
 pub struct LockedKeys<'a> {
     id: TransactionId,
     map: &'a SlotMap,
+    /// The locked data shards.
+    shards: &'a [ShardId],
     read_shards: ReadShards<'a>,
     now_ms: u64,
     /// Whether the shards follow a Redis, and so must not remove expired keys themselves (P31).
@@ -98,11 +103,12 @@ impl std::fmt::Debug for LockedKeys<'_> {
 }
 
 impl<'a> LockedKeys<'a> {
-    /// Begins the call of the transaction `id`, which holds the locks of all data shards. The call
-    /// will probably use the `expected` keys, each given with its database.
+    /// Begins the call of the transaction `id`, which holds the locks of these data `shards`. The
+    /// call will probably use the `expected` keys, each given with its database.
     pub fn new(
         id: TransactionId,
         map: &'a SlotMap,
+        shards: &'a [ShardId],
         read_shards: ReadShards<'a>,
         expected: Vec<(u8, Vec<u8>)>,
         records_events: bool,
@@ -110,6 +116,7 @@ impl<'a> LockedKeys<'a> {
         let mut keys = Self {
             id,
             map,
+            shards,
             read_shards,
             now_ms: 0,
             pauses_expiry: false,
@@ -128,9 +135,14 @@ impl<'a> LockedKeys<'a> {
     }
 
     /// The call's time: the earliest clock of a shard once all are locked, so that no key expires
-    /// which a shard has shown.
-    pub fn now_ms(&self) -> u64 {
-        self.now_ms
+    /// which a shard has shown. `None` if the call locks no shard.
+    pub fn now_ms(&self) -> Option<u64> {
+        (!self.shards.is_empty()).then_some(self.now_ms)
+    }
+
+    /// Whether the call has failed at a command that needs a shard which is not locked.
+    pub fn needs_all_shards(&self) -> bool {
+        matches!(self.error, Some(CallError::NeedsAllShards))
     }
 
     /// Whether the call can't go on.
@@ -153,6 +165,8 @@ impl<'a> LockedKeys<'a> {
         let Some(spec) = entry_of(args) else { return false };
         let result = if spec.has_keys() {
             self.answer_keyed(state, spec, args, out)
+        } else if uses_all_keys(spec) && self.shards.len() < self.map.shards().len() {
+            Err(CallError::NeedsAllShards)
         } else if spec.is_write() {
             self.flush_or_swap(state, spec, args, out)
         } else {
@@ -247,13 +261,19 @@ impl<'a> LockedKeys<'a> {
         self.read(vec![(shard, request)])?.pop().ok_or(CallError::MalformedReply)
     }
 
-    /// Sends a read to all data shards.
+    /// Sends a read to all locked shards.
     fn read_all(&mut self, request: &ArgsBuf) -> Result<Vec<Vec<u8>>, CallError> {
-        self.read(self.map.shards().into_iter().map(|shard| (shard, request.clone())).collect())
+        self.read(self.shards.iter().map(|shard| (*shard, request.clone())).collect())
     }
 
     /// Sends reads, and returns the contents of their replies, which are bulk strings.
     fn read(&mut self, requests: Vec<(ShardId, ArgsBuf)>) -> Result<Vec<Vec<u8>>, CallError> {
+        if requests.is_empty() {
+            return Ok(Vec::new());
+        }
+        if requests.iter().any(|(shard, _)| !self.shards.contains(shard)) {
+            return Err(CallError::NeedsAllShards);
+        }
         let replies = (self.read_shards)(requests).ok_or(CallError::Abandoned)?;
         // `Loan::read` decodes any bulk string.
         let body_of = |reply: Vec<u8>| match Loan::read(&reply) {
@@ -274,6 +294,11 @@ impl<'a> LockedKeys<'a> {
     fn is_remote(&self, key: &Key) -> bool {
         self.database(key.database).remote.contains_key(&key.name)
     }
+}
+
+/// Whether a command without keys lists or changes the keys of all shards.
+fn uses_all_keys(spec: &Spec) -> bool {
+    spec.is_write() || matches!(spec.route, Route::Scan | Route::EveryShard(_))
 }
 
 /// The keys that a command names. The target of `MOVE` or `COPY` in another database comes last.

@@ -90,7 +90,7 @@ mod values;
 
 pub use args::{Args, ArgsBuf, Malformed};
 pub use command::{Readiness, TABLE_VERSION, awaited_keys};
-pub use commands::generic::dump::{has_expiring_fields, is_json_dump};
+pub use commands::generic::dump::is_json_dump;
 pub use entry::{
     Chunk, ChunkCommand, ChunkHead, ChunkWriter, EntryView, EntryWriter, Origin, WHOLE_SHARD,
 };

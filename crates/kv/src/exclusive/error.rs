@@ -1,4 +1,4 @@
-//! The errors that end an exclusive call, which runs on one node while it locks all data shards
+//! The errors that end an exclusive call, which runs on one node while it locks whole shards
 //! ([`super`]). After such an error the call commits nothing. The error reply of a single command
 //! is none of them.
 
@@ -14,6 +14,8 @@ pub(super) enum CallError {
     UntransferableValue,
     /// A read has got this error reply.
     ReadFailed(Vec<u8>),
+    /// A command needs a shard that the call has not locked.
+    NeedsAllShards,
     /// The coordinator has dropped the call while it waited for a read.
     Abandoned,
     /// A shard's reply does not have the form that its read asks for.
@@ -30,7 +32,7 @@ impl CallError {
     pub(super) fn reply(&self) -> &[u8] {
         match self {
             Self::ReadFailed(reply) => reply,
-            Self::Abandoned => NOT_LOCKED,
+            Self::Abandoned | Self::NeedsAllShards => NOT_LOCKED,
             Self::TooLarge | Self::UntransferableValue => TOO_MUCH,
             Self::MalformedReply => {
                 b"-ERR the command was not executed: a shard has sent a malformed reply\r\n"

@@ -44,7 +44,8 @@ fn run(bytes: u64, commands: &[&[&[u8]]]) -> Outcome {
     };
     let mut read_shards = |reads: Vec<_>| Some(reads.into_iter().map(&mut reply_to).collect());
     let id = TransactionId { node: 1, incarnation: 1, number: 1 };
-    let mut keys = LockedKeys::new(id, &map, &mut read_shards, Vec::new(), false);
+    let shards = Vec::from_iter(map.shards());
+    let mut keys = LockedKeys::new(id, &map, &shards, &mut read_shards, Vec::new(), false);
     let mut state = ShardState::new(1);
     state.set_level(FEATURE_LEVEL);
     for words in commands {

@@ -10,7 +10,7 @@
 //! shard for slowness is in *cooldown* for a while.
 
 use flotilla_raft::Time;
-use flotilla_shard::{META, NodeId, ShardId};
+use flotilla_shard::{NodeId, ShardId};
 
 use super::Context;
 use crate::event::ConnId;

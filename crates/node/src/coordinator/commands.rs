@@ -56,7 +56,7 @@ pub(super) struct ScriptInput {
     pub(super) extra_keys: Keys,
     /// The replies to questions to this node.
     pub(super) answers: FetchedReplies,
-    /// The number of restarts for undeclared keys or for questions.
+    /// The number of restarts for questions.
     pub(super) restarts: u32,
 }
 

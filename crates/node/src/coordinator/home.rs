@@ -34,7 +34,7 @@ use flotilla_shard::ShardId;
 
 use super::first_phase::{FirstPhase, Step};
 use super::loans::{KeyGroup, LoanError, Loans};
-use super::restart::{EXTENSIONS_MAX, MissingInput, RESTARTS_FOR_RECEIVERS};
+use super::restart::{MissingInput, RESTARTS_FOR_RECEIVERS};
 use super::validated_read::{ReadPath, is_optimistic};
 use super::{Commands, Coordinator, CoordinatorIo, Effect, Outgoing};
 use crate::limits::BORROWED_BYTES_MAX;
@@ -45,6 +45,9 @@ use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply, er
 /// refuse other calls. If one refusal were enough, each call on a hot key would force the next call
 /// onto this slower path.
 const REFUSALS_MAX: u32 = 3;
+
+/// A script that has lacked keys this often locks all shards.
+const EXTENSIONS_MAX: u32 = 6;
 
 /// The outcomes of a call's earlier attempts.
 #[derive(Debug, Default)]

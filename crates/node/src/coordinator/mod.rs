@@ -14,7 +14,7 @@
 //! | writes that split by key, such as `MSET` | a two-phase commit | [`transaction`] |
 //! | scripts, and others such as `RENAME` | the same, in one shard, on lent values | [`home`] |
 //! | moves of one element, such as `LMOVE` | the same, planned by this node | [`borrow`] |
-//! | calls on unknown keys, or on all | the same, with all shards locked | [`borrow`] |
+//! | calls that no shard can run | the same, with whole shards locked | [`borrow`] |
 //! | writes and pops on the keys of a running one | one commit for a batch | [`batching`] |
 //! | `SCAN` | rounds of reads until the page is full | [`scan`] |
 //! | a move of keys | a copy, and a two-phase commit | [`transfer`] |

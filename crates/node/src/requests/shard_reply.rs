@@ -91,15 +91,6 @@ pub(crate) enum KeyType {
     Other,
 }
 
-/// The reply to `PEXPIRETIME`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Expiry {
-    NoKey,
-    Never,
-    /// At this time, in Unix milliseconds.
-    At(u64),
-}
-
 impl<'a> ShardReply<'a> {
     /// Classifies a shard's reply.
     pub(crate) fn parse(shard: ShardId, bytes: &'a [u8]) -> Self {
@@ -197,22 +188,6 @@ impl KeyType {
     }
 }
 
-impl Expiry {
-    /// Classifies the reply to `PEXPIRETIME`; `None` for any other reply.
-    pub(crate) fn of(reply: &[u8]) -> Option<Self> {
-        match ReplyKind::of(reply) {
-            ReplyKind::Integer(-2) => Some(Self::NoKey),
-            ReplyKind::Integer(-1) => Some(Self::Never),
-            _ => count_in(reply).map(Self::At),
-        }
-    }
-
-    /// The time, if the key expires.
-    pub(crate) fn at_ms(self) -> Option<u64> {
-        if let Self::At(at_ms) = self { Some(at_ms) } else { None }
-    }
-}
-
 /// Whether a reply is an error of any kind.
 #[inline]
 pub(crate) fn is_error(reply: &[u8]) -> bool {
@@ -304,12 +279,5 @@ mod tests {
             assert_eq!((ErrorCode::of(&reply), KeyType::of(&reply)), (None, KeyType::Other));
         }
         assert_eq!([&b"_\r\n"[..], b"$-1\r\n", b"-ERR x\r\n"].map(bulk_in), [None; 3]);
-    }
-
-    #[test]
-    fn negative_expiries_are_no_times() {
-        let expiries =
-            [":-2\r\n", ":-1\r\n", ":7\r\n", "_\r\n"].map(|it| Expiry::of(it.as_bytes()));
-        assert_eq!(expiries, [Some(Expiry::NoKey), Some(Expiry::Never), Some(Expiry::At(7)), None]);
     }
 }

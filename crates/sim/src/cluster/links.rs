@@ -164,22 +164,6 @@ impl Cluster {
         }
     }
 
-    /// Ends the links whose other side is closed, also across a cut, as the server does after some
-    /// seconds without an acknowledgement of TCP.
-    pub(crate) fn time_out_dead_links(&mut self) {
-        for id in self.network.select(|it| it.open[0] != it.open[1]) {
-            let Some(connection) = self.network.connection(id) else { continue };
-            let side = usize::from(connection.open[1]);
-            if let Party::Node { at, boot, conn } = connection.parties[side]
-                && connection.parties[1 - side].machine().is_some()
-                && self.connection_of(at, boot, conn).is_some()
-            {
-                self.close_of_node(at, boot, conn);
-                self.notify_node(at, boot, Incoming::Closed { conn });
-            }
-        }
-    }
-
     /// Reschedules all bytes in flight, after a partition or a clog has changed.
     pub(crate) fn release(&mut self) {
         self.checkers.steadiness.released(self.now);

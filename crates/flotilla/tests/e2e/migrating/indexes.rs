@@ -1,7 +1,7 @@
 //! The definitions of search indexes go through every way in and out.
 
 use super::{Scene, check};
-use crate::support::{Cluster, flotilla};
+use crate::support::flotilla;
 
 const CREATE: &str = "FT.CREATE boats PREFIX 1 boat: SCHEMA name TEXT WEIGHT 2 color TAG";
 const FOUND: &str = "1 boat:1";

@@ -49,7 +49,7 @@ pub(crate) fn dump(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
 }
 
 /// Whether a payload that `DUMP` has written is a hash of which a field has an expiry.
-pub fn has_expiring_fields(payload: &[u8]) -> bool {
+pub(crate) fn has_expiring_fields(payload: &[u8]) -> bool {
     payload.first() == Some(&(Type::ExpiringHash as u8))
 }
 

@@ -1,12 +1,13 @@
-//! An *exclusive* call locks all data shards, and so may use any key (P16).
+//! An exclusive call locks whole data shards, and so may use any of their keys (P16).
 //!
-//! This is the slow path for scripts that use the whole keyspace, or keep finding undeclared keys.
+//! This is the slow path for commands that no shard can run. Scripts that use the whole keyspace,
+//! or keep finding undeclared keys, lock all shards. Other calls lock those of their declared keys.
 //! The commands run once, in a [`Coroutine`] on a temporary keyspace. When they need a value,
 //! [`LockedKeys`] suspends the coroutine, and the node reads the value from its locked shard. Each
 //! [job](super::job) takes the commands up to their next reads, so a script is never restarted for
 //! a key, and can be killed at any time.
 //!
-//! Invariants: the run begins only after all shards are locked; no shard changes before the commit;
+//! Invariants: the run begins only after its shards are locked; no shard changes before the commit;
 //! each shard gets the writes of each key in the order of the run.
 
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use flotilla_kv::exclusive::LockedKeys;
 use flotilla_kv::execute::compound;
 use flotilla_kv::rare::Limit;
 use flotilla_lua::{Coroutine, Interrupt, Yielded};
-use flotilla_shard::{ShardId, SlotMap, slot_of};
+use flotilla_shard::{META, ShardId, SlotMap, slot_of};
 
 use super::Computation;
 use super::execute::{Computed, Environment, Execution};
@@ -54,6 +55,7 @@ impl Exclusive {
         assert!(attempt.is_locked(), "an exclusive call reads only locked shards");
         assert!(!commands.is_batch(), "an exclusive call runs the commands of one client");
         let id = attempt.id();
+        let shards: Vec<ShardId> = attempt.participants().filter(|it| *it != META).collect();
         let expected = [commands.declared_keys(), commands.scripts.extra_keys.clone()].concat();
         let requests = commands.requests.clone();
         let scripts = commands.scripts.clone();
@@ -61,10 +63,17 @@ impl Exclusive {
         let inherit_limits = flotilla_kv::rare::inherit_limits();
         let run = Coroutine::new(move |read_shards| {
             inherit_limits();
-            let locked =
-                LockedKeys::new(id, &map, read_shards, expected, environment.records_events);
+            let locked = LockedKeys::new(
+                id,
+                &map,
+                &shards,
+                read_shards,
+                expected,
+                environment.records_events,
+            );
             // The run and the locked shards must agree on which keys have expired.
-            let environment = Environment { now_ms: locked.now_ms(), ..environment };
+            let now_ms = locked.now_ms().unwrap_or(environment.now_ms);
+            let environment = Environment { now_ms, ..environment };
             let execution =
                 Execution { requests: &requests, scripts: &scripts, environment, interrupt };
             execution.on_locked(locked, &map)

@@ -1,9 +1,7 @@
-//! Runs a computation off the event loop, in a *job* (P15).
+//! Runs an [exclusive](super::exclusive) call off the event loop, in jobs (P15).
 //!
-//! A *computation* is commands that this node executes on values which it has borrowed from the
-//! shards. Large values, long scripts and [exclusive](super::exclusive) calls need jobs. The job
-//! takes the whole computation to another thread, while the shards keep its locks. An exclusive
-//! call returns whenever it needs reads, and goes on in another job.
+//! A job takes the whole call to another thread, while the shards keep its locks. The call returns
+//! whenever it needs reads, and goes on in another job.
 //!
 //! Invariants: from the first job to the end of the last, an [`Offloaded`] record stands for the
 //! attempt, so recovery spares its locks and the shards don't forget whether they have aborted it;
@@ -27,25 +25,21 @@ use crate::transport::codec::{Activity, KillOutcome};
 #[derive(Debug)]
 pub(crate) struct ComputationJob {
     computation: Computation,
-    environment: Environment,
     /// Set if the commands have scripts.
     interrupt: Option<Interrupt>,
-    exclusive: Option<Exclusive>,
+    exclusive: Exclusive,
     /// The result, once the commands have run to their end.
     computed: Option<Computed>,
 }
 
 impl ComputationJob {
-    /// Executes the commands; an exclusive call only up to its next reads.
+    /// Executes the commands up to their next reads.
     pub(crate) fn run(&mut self) {
         // A killed call may lack the replies to its reads, and only returns to be aborted.
         if self.is_killed() {
             return;
         }
-        self.computed = match &mut self.exclusive {
-            Some(exclusive) => exclusive.resume(),
-            None => Some(self.computation.execute(self.environment, self.interrupt.clone())),
-        };
+        self.computed = self.exclusive.resume();
     }
 
     pub(crate) fn interrupt(&self) -> Option<&Interrupt> {
@@ -73,14 +67,13 @@ struct RunningScript {
 }
 
 impl Coordinator {
-    /// Queues the first job of a computation that has all its locks and values.
+    /// Queues the first job of a computation that has all its locks.
     pub(super) fn offload(
         &mut self,
         io: &CoordinatorIo<'_>,
         computation: Computation,
         environment: Environment,
     ) {
-        let environment = Environment { is_job: true, ..environment };
         let commands = &computation.commands;
         let call = commands.requests.iter().find_map(|request| ScriptCall::of(request.args()));
         let script = call.map(|call| RunningScript {
@@ -88,20 +81,10 @@ impl Coordinator {
             switch: KillSwitch::new(call.function.is_some()),
         });
         let interrupt = script.as_ref().map(|script| script.switch.interrupt.clone());
-        let exclusive = match &io.cx.map {
-            Some(map) if commands.is_exclusive => {
-                Some(Exclusive::new(&computation, environment, interrupt.clone(), map.clone()))
-            }
-            _ => None,
-        };
+        let map = io.cx.map.clone().expect("commands are planned by a slot map");
+        let exclusive = Exclusive::new(&computation, environment, interrupt.clone(), map);
         self.work.insert(computation.attempt.number(), Offloaded { script, parked: None });
-        self.jobs.push_back(ComputationJob {
-            computation,
-            environment,
-            interrupt,
-            exclusive,
-            computed: None,
-        });
+        self.jobs.push_back(ComputationJob { computation, interrupt, exclusive, computed: None });
     }
 
     /// Continues a computation whose job has run.
@@ -121,7 +104,7 @@ impl Coordinator {
             return self.send_locked_reads(io, job);
         };
         // An exclusive run may outlast the request timeout, and still needs time for its commit.
-        if job.exclusive.is_some() && computed.error.is_none() {
+        if computed.error.is_none() {
             let commands = &mut job.computation.commands;
             commands.deadline = commands.deadline.max(io.cx.request_deadline());
         }
@@ -133,8 +116,7 @@ impl Coordinator {
     fn send_locked_reads(&mut self, io: &mut CoordinatorIo<'_>, job: ComputationJob) {
         let number = job.computation.attempt.number();
         let deadline = io.cx.request_deadline();
-        let exclusive = job.exclusive.as_ref().expect("only an exclusive call pauses");
-        for (shard, args) in exclusive.reads() {
+        for (shard, args) in job.exclusive.reads() {
             let read = Outgoing::without_slot(CoordinatorRequest::LockedRead, args.clone());
             io.submit(RequestKind::Read, *shard, number, [read], deadline);
         }
@@ -145,7 +127,7 @@ impl Coordinator {
     /// Stores a reply for an exclusive call, and queues its next job after the last reply.
     pub(in crate::coordinator) fn on_locked_read(&mut self, number: u64, reply: ShardReply<'_>) {
         let Some(Offloaded { parked, .. }) = self.work.get_mut(number) else { return };
-        let Some(ComputationJob { exclusive: Some(exclusive), .. }) = parked else { return };
+        let Some(ComputationJob { exclusive, .. }) = parked else { return };
         exclusive.add_reply(reply.bytes);
         if exclusive.has_all_replies() {
             self.jobs.extend(parked.take());

@@ -1,10 +1,8 @@
-//! Chooses how much of its values a computation borrows. A *computation* is commands over several
-//! shards that this node plans while the shards lock their keys. Some single commands need only a
-//! few facts about each key, and so cost the same whatever the values' size.
+//! The single commands over several shards that this node plans from a few facts about each key.
+//! They cost the same whatever the values' size.
 //!
 //! | method | first and second query about a key | writes |
 //! |---|---|---|
-//! | execute | value, expiry | each written key, whole |
 //! | move | type, the element | a removal and an insertion |
 //! | pop | type, length | the client's command, on one key |
 //! | group read | existence of the key, and of the group | the client's command, for each stream |
@@ -26,8 +24,6 @@ use crate::requests::{Request, RequestList, ShardReply};
 /// The way in which a computation finds its writes.
 #[derive(Debug)]
 pub(super) enum Method {
-    /// The node borrows whole values, and executes the commands.
-    Execute,
     /// A single command that moves one element.
     Move(Move),
     /// Single commands that pop from their first non-empty key of this family.
@@ -37,16 +33,14 @@ pub(super) enum Method {
 }
 
 impl Method {
-    /// The cheapest method for these requests.
-    pub(super) fn of(requests: &RequestList) -> Self {
+    /// The method for these requests; `None` if the commands must be executed.
+    pub(super) fn of(requests: &RequestList) -> Option<Self> {
         if let Some(family) = family_of_pop(requests) {
-            Self::Pop(family)
+            Some(Self::Pop(family))
         } else if let Some(moves) = Move::of(requests) {
-            Self::Move(moves)
-        } else if let Some(read) = GroupRead::of(requests) {
-            Self::GroupRead(read)
+            Some(Self::Move(moves))
         } else {
-            Self::Execute
+            GroupRead::of(requests).map(Self::GroupRead)
         }
     }
 
@@ -65,7 +59,6 @@ impl Method {
     pub(super) fn queries(&self, index: usize, borrowed: &BorrowedKey) -> [Request; 2] {
         let key = &borrowed.key[..];
         let queries = match self {
-            Self::Execute => [vec![b"DUMP", key], vec![b"PEXPIRETIME", key]],
             Self::Move(moves) => moves.key_queries(index == 0, key),
             Self::Pop(Family::List) => [vec![b"TYPE", key], vec![b"LLEN", key]],
             Self::Pop(_) => [vec![b"TYPE", key], vec![b"ZCARD", key]],
@@ -91,7 +84,6 @@ impl Method {
         commands: &mut Commands,
     ) -> Option<Vec<Request>> {
         match self {
-            Self::Execute => None,
             Self::Move(moves) => plan_move(moves, keys, &mut commands.gather),
             Self::Pop(_) => plan_pops(commands, keys),
             Self::GroupRead(read) => plan_group_read(read, keys, &mut commands.gather),
@@ -107,7 +99,7 @@ fn plan_move(moves: &Move, keys: &[BorrowedKey], gather: &mut Gather) -> Option<
     let MovePlan { reply, writes } = moves.plan(source, destination, from.detail.as_deref()?);
     gather.answer(0, &reply);
     let writes = keys.iter().zip(writes.into_iter().flatten());
-    Some(writes.map(|(borrowed, args)| borrowed.request(args, false)).collect())
+    Some(writes.map(|(borrowed, args)| borrowed.request(args)).collect())
 }
 
 /// A key of a batch of pops.

@@ -1,24 +1,20 @@
-//! Cross-shard commands that can't be split and don't run at [home](super::home) (P16): moves and
-//! pops of single elements, [`exclusive`] calls, and transactions that include the meta shard.
+//! Commands over several shards that this node computes, since they can't be split and don't run at
+//! [home](super::home) (P16).
 //!
-//! Each shard locks its keys, and this node *borrows* their values. The node executes the commands
-//! on a small temporary keyspace, then writes the changed keys back in a transaction that already
-//! holds the locks. The cost is proportional to the total size of the values. The meta shard itself
-//! executes its commands in that transaction, such as `FUNCTION LOAD`.
+//! | commands | the shards lock | this node |
+//! |---|---|---|
+//! | moves and pops of single elements | the keys | plans the writes from two queries about each key ([`method`]) |
+//! | all others | themselves, whole | executes the commands as an [`exclusive`] call, in [`job`]s |
 //!
-//! 1. **Borrow.** Each shard gets `HOLD`, which locks, with two queries for each key ([`method`]).
-//! 2. **Compute**, on the event loop ([`execute`]) or in a [`job`].
-//! 3. **Write back**, as a [transaction](super::transaction) under the same id.
+//! The writes then go back as a [transaction](super::transaction) under the same id, which already
+//! holds the locks. The meta shard executes its own commands there, such as `FUNCTION LOAD`.
 //!
-//! Recovery may release the locks at any time, but only after the *primary shard*, whose entry
+//! Recovery may release the locks at any time, but only after the primary shard, whose entry
 //! would commit, has recorded an abort. So the primary shard's commit proves that no borrowed value
 //! has changed.
 //!
 //! Invariants: commands run only with all locks and all values; their replies leave only after the
 //! commit, even if nothing was written; a run that has lacked input writes nothing.
-//!
-//! An *exclusive* call locks all data shards, and so may use any key. A call's *home* is the one
-//! shard that runs it on the values of the others; most scripts take that path instead of this one.
 
 mod element;
 mod exclusive;
@@ -26,13 +22,9 @@ mod execute;
 mod job;
 mod key;
 mod method;
-mod script_access;
 
-use flotilla_kv::execute::ELEMENT_BYTES;
 use flotilla_kv::execute::home_call::TOO_MUCH;
 use flotilla_kv::rare::Branch;
-use flotilla_kv::scripts::Stop;
-use flotilla_lua::Interrupt;
 use flotilla_shard::{META, NodeId, ShardId};
 
 use super::first_phase::{FirstPhase, Step};
@@ -44,7 +36,7 @@ use crate::requests::{
     CoordinatorRequest, ReplyKind, Request, RequestKind, ShardReply, commands, errors,
 };
 use crate::shards::Shards;
-use execute::{Computed, Environment, Execution};
+use execute::{Computed, Environment};
 pub(crate) use job::ComputationJob;
 pub(super) use job::Offloaded;
 use key::{BorrowedKey, keys_of};
@@ -62,7 +54,8 @@ const NODE_TIME_SLICES: u64 = 1_000 / TIME_SLICE_MICROS - 1;
 pub(super) struct Computation {
     attempt: FirstPhase,
     commands: Commands,
-    method: Method,
+    /// `None` for an exclusive call, which has no `keys` either.
+    method: Option<Method>,
     keys: Vec<BorrowedKey>,
     /// Bytes borrowed so far.
     bytes: usize,
@@ -79,16 +72,18 @@ impl Computation {
         if shard == META {
             requests
                 .push(Outgoing::without_slot(CoordinatorRequest::Ignored, commands::lock_meta()));
-        } else if self.commands.is_exclusive {
+        } else if self.method.is_none() {
             requests.push(Outgoing::without_slot(
                 CoordinatorRequest::Ignored,
                 commands::lock_all_keys(),
             ));
         }
-        for (index, borrowed) in (0..).zip(&self.keys).filter(|(_, key)| key.shard == shard) {
-            let [value, detail] = self.method.queries(index as usize, borrowed);
-            requests.push(Outgoing::of(CoordinatorRequest::KeyValue(index), value));
-            requests.push(Outgoing::of(CoordinatorRequest::KeyDetail(index), detail));
+        if let Some(method) = &self.method {
+            for (index, borrowed) in (0..).zip(&self.keys).filter(|(_, key)| key.shard == shard) {
+                let [value, detail] = method.queries(index as usize, borrowed);
+                requests.push(Outgoing::of(CoordinatorRequest::KeyValue(index), value));
+                requests.push(Outgoing::of(CoordinatorRequest::KeyDetail(index), detail));
+            }
         }
         io.submit(
             RequestKind::Write,
@@ -108,7 +103,7 @@ impl Computation {
         };
         *fetched = Some(reply.bytes.to_vec());
         self.bytes += reply.bytes.len();
-        if self.method.is_failure(reply) {
+        if self.method.as_ref().is_some_and(|method| method.is_failure(reply)) {
             Step::Failed(reply.bytes)
         } else if self.bytes > BORROWED_BYTES_MAX {
             Step::Failed(TOO_MUCH)
@@ -122,49 +117,16 @@ impl Computation {
         self.attempt.is_locked() && self.keys.iter().all(BorrowedKey::is_fetched)
     }
 
-    /// Computes the writes on the event loop. Returns `None` if that needs a job: for an exclusive
-    /// call, values of more than `elements_max` elements, or a long script.
-    fn compute_inline(
-        &mut self,
-        environment: Environment,
-        elements_max: usize,
-    ) -> Option<Computed> {
-        if let Some(writes) = self.method.plan(&self.keys, &mut self.commands) {
-            return Some(Computed { writes, ..Computed::default() });
-        }
-        // An exclusive call waits for reads in the middle of its run.
-        if self.commands.is_exclusive {
-            return None;
-        }
-        // Large values would stall the event loop, and with it the heartbeats (P15).
-        if self.bytes / ELEMENT_BYTES > elements_max {
-            return None;
-        }
-        let computed = self.execute(environment, None);
-        // So would a long script. Its run has changed only a temporary keyspace, so a job can
-        // repeat it.
-        if matches!(computed.missing.stop, Some((Stop::IsLong, _))) {
-            return None;
-        }
-        Some(computed)
-    }
-
-    /// Executes the commands on the borrowed values.
-    fn execute(&self, environment: Environment, interrupt: Option<Interrupt>) -> Computed {
-        let Commands { requests, scripts, .. } = &self.commands;
-        Execution { requests, scripts, environment, interrupt }.on_borrowed(&self.keys)
-    }
-
     /// The transaction that commits the writes and the meta shard's commands. That transaction runs
     /// even without writes: the primary shard confirms that all locks were held throughout.
     fn into_transaction(self, computed: Computed) -> Transaction {
         let Computed { writes, to_publish, events, .. } = computed;
         let parts = self.parts_of(writes);
-        let Self { attempt, commands, .. } = self;
+        let Self { attempt, commands, method, .. } = self;
         // The replies to a pop, an `XREADGROUP` or the meta shard's commands come from the shards.
         let replies = commands.gather.is_complete().then(|| commands.gather.answers());
         // The locks of an exclusive call name no keys.
-        let adds_keys = commands.is_exclusive;
+        let adds_keys = method.is_none();
         let has_writes = |shard| parts.iter().any(|part| part.request.shard == shard);
         let attempt = attempt.write_back(adds_keys, has_writes);
         Transaction::new(attempt, commands, parts, Some(Results { replies, to_publish, events }))
@@ -173,7 +135,7 @@ impl Computation {
     /// The writes and then the meta shard's commands, each with the destination of its reply.
     fn parts_of(&self, writes: Vec<Request>) -> Vec<Part> {
         let requests = &self.commands.requests;
-        let needs_replies = matches!(self.method, Method::GroupRead(_) | Method::Pop(_));
+        let needs_replies = matches!(self.method, Some(Method::GroupRead(_) | Method::Pop(_)));
         // The reply to a write such as `RESTORE` is of no use. It goes to the first request that
         // this node has answered itself, where only the first reply counts.
         let first_answered = requests.iter().take_while(|request| is_of_meta(request)).count();
@@ -199,8 +161,8 @@ impl Commands {
         if self.home.runs_on_node || self.is_exclusive {
             return false;
         }
-        // The other methods borrow no whole values, and so are cheaper.
-        if !matches!(Method::of(&self.requests), Method::Execute) {
+        // A method needs no whole values, and so is cheaper.
+        if Method::of(&self.requests).is_some() {
             return false;
         }
         // A data shard can't execute the meta shard's commands.
@@ -228,18 +190,21 @@ impl Coordinator {
 
     /// Begins a computation on this node.
     pub(super) fn begin_on_node(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
-        let mut keys = Vec::new();
-        let mut shards: Vec<ShardId> = Vec::new();
-        if commands.is_exclusive {
-            // An exclusive call fetches its values during its run.
-            shards.extend(&io.cx.data_shards);
-        } else if let Some(map) = &io.cx.map {
-            keys = keys_of(&commands, map);
-            shards.extend(keys.iter().map(|borrowed| borrowed.shard));
+        let Some(map) = &io.cx.map else { return io.fail(commands, errors::NOT_FOUNDED) };
+        let method = Method::of(&commands.requests).filter(|_| !commands.is_exclusive);
+        let mut keys = keys_of(&commands, map);
+        let mut shards: Vec<ShardId> = if commands.is_exclusive {
+            io.cx.data_shards.clone()
+        } else {
+            keys.iter().map(|borrowed| borrowed.shard).collect()
+        };
+        // An exclusive call fetches its values during its run.
+        if method.is_none() {
+            keys.clear();
         }
-        let method = Method::of(&commands.requests);
         // The shards are still in the order of the keys.
-        let of_key = shards.get(method.primary_key()).or(shards.first()).copied();
+        let primary_key = method.as_ref().map_or(0, Method::primary_key);
+        let of_key = shards.get(primary_key).or(shards.first()).copied();
         // A watched key must not change between its check and the commit.
         shards.extend(commands.client.watch.keys());
         if commands.requests.iter().any(is_of_meta) {
@@ -315,9 +280,24 @@ impl Coordinator {
         commands
     }
 
-    /// Executes the commands at `now_ms`, here or in a job.
+    /// Plans the writes of a method, or else begins to execute the commands at `now_ms`.
     fn compute(&mut self, io: &mut CoordinatorIo<'_>, mut computation: Computation, now_ms: u64) {
         assert!(computation.is_ready(), "commands run only with all locks and all values");
+        if let Some(method) = &computation.method {
+            if let Some(writes) = method.plan(&computation.keys, &mut computation.commands) {
+                return self.write_back(
+                    io,
+                    computation,
+                    Computed { writes, ..Computed::default() },
+                );
+            }
+            // Only an execution can tell what is wrong with such a command.
+            self.send_decision(io, &computation.attempt);
+            for commands in computation.commands.into_all() {
+                self.begin_computation(io, Commands { is_exclusive: true, ..commands });
+            }
+            return;
+        }
         let cx = &mut *io.cx;
         let count = computation.commands.requests.len();
         let environment = Environment {
@@ -328,12 +308,8 @@ impl Coordinator {
             level: cx.level,
             instructions_max: cx.options.max_script_instructions,
             records_events: computation.records_events,
-            is_job: false,
         };
-        match computation.compute_inline(environment, cx.options.max_inline_elements) {
-            Some(computed) => self.write_back(io, computation, computed),
-            None => self.offload(io, computation, environment),
-        }
+        self.offload(io, computation, environment);
     }
 
     /// Reserves a microsecond for each of `count` scripts, which no earlier script on this node has
@@ -360,10 +336,11 @@ impl Coordinator {
             if ReplyKind::of(&error) == ReplyKind::Aborted {
                 return self.begin_computation(io, Commands { is_sequential: true, ..commands });
             }
+            // The run has found the keys to gather, so the declared ones don't count.
+            let commands = Commands { is_exclusive: true, ..commands };
             return io.fail(commands.with_extra_keys(computed.to_gather), error);
         }
-        // A script has lacked a key or an answer, and has gone on with invented replies. So its
-        // writes are void.
+        // A script has lacked a shard or an answer, so its writes are void.
         if !computed.missing.is_empty() {
             self.send_decision(io, &computation.attempt);
             return self.restart(io, computation.commands, computed.missing);
