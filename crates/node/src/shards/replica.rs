@@ -552,7 +552,7 @@ impl Replica {
             let blocked = lead.wakeups.end(&mut self.state);
             send_wakeups(cx, self.shard, blocked);
             // The checks of these reads were made on the table that goes.
-            if lead.heavy_reads.is_some() || !lead.heavy_queue.is_empty() {
+            if lead.reads.heavy_reads().is_some() || lead.reads.has_waiting_heavy_reads() {
                 lead.refuse_waiting(self.shard, replies);
             }
             lead.trackers.on_new_table(self.shard, &mut replies.invalidations);

@@ -111,9 +111,9 @@ impl Scans {
         }
         let lead = replicas.lead_mut(shard)?;
         // Without its heavy reads, the leader has rejected the search meanwhile.
-        if lead.end_heavy_turn() {
+        if lead.reads.end_heavy_turn() {
             let read = key_of(shard, reads.first());
-            let interrupt = lead.heavy_queue.begin_scan(reads.first().clone());
+            let interrupt = lead.reads.begin_scan(reads.first().clone());
             self.begin_scan(read, *scan, &interrupt, cx.options.job_threads);
         }
         None
@@ -125,7 +125,7 @@ impl Scans {
         let (shard, origin, id) = scan.read;
         if !job.interrupt.is_raised()
             && let Some(lead) = replicas.lead_mut(shard)
-            && lead.heavy_queue.end_scan(origin, id)
+            && lead.reads.end_scan(origin, id)
         {
             // A read that is rejected from here on never takes its result, so the oldest results
             // are dropped.
@@ -139,7 +139,7 @@ impl Scans {
     pub(super) fn share_threads(&mut self, cx: &Context, replicas: &mut Replicas) {
         let threads = cx.options.job_threads;
         let leads = replicas.values().filter_map(|replica| replica.lead.as_ref());
-        let mut free = threads.saturating_sub(leads.filter(|it| it.has_heavy_turn()).count());
+        let mut free = threads.saturating_sub(leads.filter(|it| it.reads.has_heavy_turn()).count());
         let mut shards = replicas.shards_of(|it| it.has(Flags::BUSY));
         let first = shards.partition_point(|shard| *shard < self.next_shard);
         shards.rotate_left(first);
@@ -154,7 +154,7 @@ impl Scans {
             // This call also advances the queue's pause, so it runs even without a free
             // thread.
             if lead.is_heavy_turn_due(applied, last, cx.last_now.time) && free > 0 {
-                lead.begin_heavy_turn();
+                lead.reads.begin_heavy_turn();
                 free -= 1;
                 self.next_shard = ShardId(shard.0.wrapping_add(1));
             }

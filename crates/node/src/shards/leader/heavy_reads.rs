@@ -1,8 +1,6 @@
 //! The heavy read that has its turn, and that a job executes with the shard's table (P15).
 //!
-//! A *heavy* read would stall the event loop, so a *job* runs it on another thread. Reads are
-//! *joined* if they must see one state, as those of a read-only transaction. `heavy_queue.rs` gives
-//! the turns, and answers the reads afterwards.
+//! `read_queue/heavy.rs` gives the turns, and `reads.rs` answers the reads afterwards.
 //!
 //! Invariant: a job has at least one read.
 

@@ -19,20 +19,18 @@ mod early_replies;
 pub(crate) mod epoch_gate;
 pub(crate) mod eviction;
 pub(crate) mod group_commit;
-mod heavy_queue;
 pub(crate) mod heavy_reads;
 pub(crate) mod hot_keys;
 pub(crate) mod idle_entry;
-pub(crate) mod locked_reads;
 pub(crate) mod preferred;
 mod pushes;
+mod read_queue;
 pub(crate) mod reads;
 pub(crate) mod reservations;
 pub(crate) mod trackers;
 pub(crate) mod trial;
 pub(crate) mod wakeups;
 
-use std::collections::{BTreeMap, VecDeque};
 use std::ops::Deref;
 
 use flotilla_kv::command::table_version;
@@ -48,11 +46,9 @@ use crate::shards::leader::clock::{Reading, ShardClock};
 use crate::shards::leader::epoch_gate::EpochGate;
 use crate::shards::leader::eviction::Eviction;
 use crate::shards::leader::group_commit::InFlight;
-use crate::shards::leader::heavy_queue::HeavyQueue;
-use crate::shards::leader::heavy_reads::HeavyReads;
 use crate::shards::leader::hot_keys::HotKeys;
-use crate::shards::leader::locked_reads::LockedReads;
 use crate::shards::leader::pushes::Pushes;
+use crate::shards::leader::read_queue::ReadQueue;
 use crate::shards::leader::trackers::Trackers;
 use crate::shards::leader::trial::Trials;
 use crate::shards::leader::wakeups::WakeupRegistry;
@@ -60,14 +56,9 @@ use crate::shards::replies::{NO_WRITE, Replies, ShardAnswer};
 use crate::transport::codec::RefusalReason;
 
 pub(crate) use reads::LeaderRead;
-use reads::ReadGroup;
 
 /// The longest batch of several writes that may use the reserve of a full disk to release locks.
 const URGENT_BYTES_MAX: usize = 16 << 10;
-/// The index of a group of reads that waits for a clock entry which is not proposed yet. No applied
-/// index reaches this value. [`LeaderState::on_clock_entry`] puts the real index in its place.
-const PENDING_CLOCK_ENTRY: Index = Index(u64::MAX);
-
 /// A write batch that waits to be proposed.
 #[derive(Debug)]
 struct Staged {
@@ -139,18 +130,7 @@ pub(crate) struct LeaderState {
     in_entry: Option<(RequestId, usize)>,
     /// The recent proposals, for the commit times.
     pub(crate) in_flight: InFlight,
-    /// The reads that wait for a quorum round to begin, in arrival order.
-    pending_reads: Vec<LeaderRead>,
-    /// The reads whose quorum round has begun, by the round's id.
-    rounds: BTreeMap<RequestId, ReadGroup>,
-    /// Confirmed reads that wait to be served. Each node's reads are in arrival order.
-    ready: VecDeque<ReadGroup>,
-    /// The confirmed reads that wait for a transaction's locks.
-    locked: LockedReads,
-    /// The confirmed reads that are too heavy for the event loop, and wait for a job.
-    pub(crate) heavy_queue: HeavyQueue,
-    /// The reads whose job has the table, or is about to get it. All other reads wait for them.
-    pub(crate) heavy_reads: Option<HeavyReads>,
+    pub(crate) reads: ReadQueue,
     /// The wakeup registrations of clients blocked on this shard's keys.
     pub(crate) wakeups: WakeupRegistry,
     /// The unapplied pushes that may wake those clients.
@@ -199,12 +179,7 @@ impl LeaderState {
             next_batch: 0,
             in_entry: None,
             in_flight: InFlight::default(),
-            pending_reads: Vec::new(),
-            rounds: BTreeMap::new(),
-            ready: VecDeque::new(),
-            locked: LockedReads::default(),
-            heavy_queue: HeavyQueue::default(),
-            heavy_reads: None,
+            reads: ReadQueue::default(),
             wakeups: WakeupRegistry::default(),
             pushes: Pushes::default(),
             trackers: Trackers::default(),
@@ -245,7 +220,7 @@ impl LeaderState {
             // The new epoch resends the requests of older epochs that are still queued here.
             if begins {
                 self.staged.retain(|staged| staged.origin != origin || staged.epoch >= epoch);
-                self.pending_reads.retain(|read| read.origin != origin || read.epoch >= epoch);
+                self.reads.drop_older(origin, epoch);
             }
             self.wakeups.reservations.on_staged(NodeId(origin.node), first_seq);
             self.staged.push(Staged {
@@ -280,15 +255,11 @@ impl LeaderState {
         self.refuse_queued(shard, RefusalReason::Loading, replies);
     }
 
-    /// Rejects all staged batches, and all reads but those in an open quorum round. Those join
-    /// `ready` when their round ends, and are then served, or rejected by a later call.
+    /// Rejects all staged batches, and all reads but those in an open quorum round. Those are
+    /// served when their round ends, or rejected by a later call.
     fn refuse_queued(&mut self, shard: ShardId, reason: RefusalReason, replies: &mut Replies) {
-        let set_aside = self.take_set_aside_reads();
-        if self.staged.is_empty()
-            && self.pending_reads.is_empty()
-            && self.ready.is_empty()
-            && set_aside.is_empty()
-        {
+        let reads = self.reads.take_all_but_rounds();
+        if self.staged.is_empty() && reads.is_empty() {
             return;
         }
         // A later request of these epochs must not overtake the rejected ones.
@@ -299,16 +270,9 @@ impl LeaderState {
         for staged in self.staged.drain(..) {
             refuse(staged.origin, staged.epoch, staged.unlogged_from);
         }
-        let groups = self.ready.drain(..).flat_map(|group| group.reads);
-        for read in self.pending_reads.drain(..).chain(groups).chain(set_aside) {
+        for read in reads {
             refuse(read.origin, read.epoch, NO_WRITE);
         }
-    }
-
-    /// Removes the reads that wait for locks or for a job.
-    fn take_set_aside_reads(&mut self) -> Vec<LeaderRead> {
-        let heavy = self.heavy_reads.take().into_iter().flat_map(|heavy| heavy.reads);
-        heavy.chain(self.heavy_queue.take()).chain(self.locked.take()).collect()
     }
 
     /// Whether staged batches can be proposed now.
@@ -459,8 +423,8 @@ impl LeaderState {
     /// Whether a clock entry is needed and can be proposed. On a full disk only reads justify one;
     /// an idle shard does not.
     pub(crate) fn wants_clock_entry(&self) -> bool {
-        let waits = (self.wants_entry && self.shortage == Shortage::None)
-            || self.ready.iter().any(|group| group.index == PENDING_CLOCK_ENTRY);
+        let waits =
+            (self.wants_entry && self.shortage == Shortage::None) || self.reads.wants_clock_entry();
         waits && !self.blocked && !self.trials.blocks_proposals()
     }
 
@@ -478,25 +442,17 @@ impl LeaderState {
         if std::mem::take(&mut self.wants_entry) {
             self.seen_last = index;
         }
-        for group in &mut self.ready {
-            if group.index == PENDING_CLOCK_ENTRY {
-                group.index = index;
-                group.has_clock_entry = true;
-            }
-        }
+        self.reads.on_clock_entry(index);
     }
 
     /// Rejects all queued requests after a loss of leadership. Writes that are already in the log
     /// may still commit.
-    pub(crate) fn give_up(mut self, shard: ShardId, replies: &mut Replies) {
-        let set_aside = self.take_set_aside_reads();
+    pub(crate) fn give_up(self, shard: ShardId, replies: &mut Replies) {
         for staged in self.staged {
             let Staged { origin, epoch, unlogged_from, .. } = staged;
             refuse(shard, origin, epoch, unlogged_from, replies);
         }
-        let groups = self.rounds.into_values().chain(self.ready);
-        let groups = groups.flat_map(|group| group.reads);
-        for read in self.pending_reads.into_iter().chain(groups).chain(set_aside) {
+        for read in self.reads.into_reads() {
             refuse(shard, read.origin, read.epoch, NO_WRITE, replies);
         }
     }

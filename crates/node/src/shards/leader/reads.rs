@@ -4,31 +4,13 @@
 //! completes a quorum (P6), or the leader has a read lease. A read also waits for the entries with
 //! earlier writes of its connection.
 //!
-//! The leader serves each connection's reads in arrival order. Of two such reads only the first may
-//! have to wait for an entry, and the second must not see an older state. Reads of different
-//! connections may overtake each other. So may the reads of a *lock holder*, an exclusive call or a
-//! move of keys that reads under its own lock, since they belong to no connection.
-//!
-//! | a read waits | in | until |
-//! |---|---|---|
-//! | for a round | `pending_reads` | the earlier writes of its connection are proposed |
-//! | for a quorum | `rounds` | a quorum has answered a round that began after the read arrived |
-//! | for its index | `ready` | that index is applied, and no woken client has reserved its keys |
-//! | for locks, or for a job | `locked`, `heavy_queue` | it returns to `ready` |
-//!
-//! An *origin* is the node of a read's client, and an *epoch* is one attempt of that node's request
-//! queue. A *confirming term* is the term of the forwarding node's replica. A *woken* client has
-//! left its wait in `BLPOP` or the like, and its *attempt* to pop is a later entry
-//! (`reservations.rs`). A *heavy* read would stall the event loop, so a *job* runs it on another
-//! thread (`heavy_queue.rs`). Reads are *joined* if they must see one state. A *clock entry* only
-//! advances the shard's clock, and so expires keys.
+//! [`super::read_queue`] keeps the reads in order while they wait.
 //!
 //! Invariant: a read sees every write that was acknowledged before the read arrived.
 //!
-//! The caller, `shards/replica/reads.rs`, gets each read index from the Raft core. This file keeps
-//! the invariant by serving no group before its index is applied.
+//! The caller, `shards/replica/reads.rs`, gets each read index from the Raft core.
 
-use std::mem;
+use std::collections::BTreeSet;
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Cost, Role, entry_of, resolve};
@@ -36,16 +18,17 @@ use flotilla_kv::entry::{Origin, WHOLE_SHARD};
 use flotilla_kv::indexes::Query;
 use flotilla_kv::machine::{LOOKED_AT, Machine, ReadOutcome};
 use flotilla_kv::rare::Limit;
-use flotilla_raft::{Index, RequestId};
+use flotilla_raft::{Index, RequestId, Time};
 use flotilla_resp::encode;
 use flotilla_shard::{META, ShardId};
 
 use super::access_times::AccessTimes;
+use super::heavy_reads::HeavyReads;
 use super::hot_keys::HotKeys;
-use super::reservations::ReadWait;
-use super::{LeaderState, PENDING_CLOCK_ENTRY, refuse};
+use super::read_queue::ReadGroup;
+use super::{LeaderState, refuse};
 use crate::options::SERVED_BYTES_PER_TURN;
-use crate::probe::{self, Probe, ReadId, Reply, Step};
+use crate::probe::{self, ReadId, Reply, Step};
 use crate::shards::read_index::{ReadIndex, parse_request};
 use crate::shards::replies::{NO_WRITE, Replies, ShardAnswer, count_work};
 use crate::transport::codec::ConfirmingTerm;
@@ -54,14 +37,16 @@ use crate::transport::codec::ConfirmingTerm;
 pub(crate) const SERVED_BYTES: usize = 4 << 20;
 /// The simulator's substitute, which a few short replies reach.
 const TINY_SERVED_BYTES: usize = 16;
-/// The leader keeps room for at most this many reads of the next round.
-const RESERVED_READS_MAX: usize = 256;
 /// The cost of a `KEYS`, in reply bytes: a turn's whole budget, so that the turn ends after it.
 const KEYS_BYTES: usize = SERVED_BYTES_PER_TURN;
 /// The cost of a `SCAN` or a search, in reply bytes.
 const SCAN_BYTES: usize = 256 << 10;
 /// The cost of an attempt at a read that turns out to be heavy, in reply bytes.
 const ATTEMPT_BYTES: usize = 128 << 10;
+
+/// The reply to a read whose client has gone.
+const ABANDONED: &[u8] = b"-ERR the client has closed its side of the connection while this read \
+    waited for long work; keep the connection open until the reply\r\n";
 
 /// A pending read at the leader.
 #[derive(Clone, Debug)]
@@ -98,7 +83,7 @@ pub(crate) struct LeaderRead {
 
 impl LeaderRead {
     /// Whether an exclusive call or a move has sent the read. Both read under their own locks.
-    fn is_of_lock_holder(&self) -> bool {
+    pub(super) fn is_of_lock_holder(&self) -> bool {
         self.slot == WHOLE_SHARD
             && entry_of(self.args.as_args()).is_some_and(|spec| spec.role == Role::Transfer)
     }
@@ -122,64 +107,6 @@ impl LeaderRead {
     }
 }
 
-/// A batch of reads that wait for the same index.
-#[derive(Debug)]
-pub(super) struct ReadGroup {
-    pub(super) reads: Vec<LeaderRead>,
-    /// The entry that must be applied first; `PENDING_CLOCK_ENTRY` while that entry is not
-    /// proposed.
-    pub(super) index: Index,
-    /// Whether the group has waited for a clock entry; it then reads that entry's result.
-    pub(super) has_clock_entry: bool,
-    /// The attempts of woken clients for which the group waits.
-    wait: ReadWait,
-    /// Whether the reads have passed the locks once. They then precede the locked reads of their
-    /// connections; the reads of all other groups follow those.
-    pub(super) has_passed_locks: bool,
-    /// Whether the first read is heavy, and may have the table for its job.
-    pub(super) has_turn: bool,
-    /// Whether the reads were waiting when a heavy read's job ended. The leader serves them before
-    /// it begins the next job.
-    pub(super) goes_first: bool,
-}
-
-impl ReadGroup {
-    /// Creates a group that waits until `index` is applied. If a read must see a write of its
-    /// connection, the group waits for `last`, the end of the log.
-    fn new(reads: Vec<LeaderRead>, index: Index, last: Index) -> Self {
-        let after_writes = reads.iter().any(|read| read.after_writes);
-        // The caller has proposed those writes. No read index lies above the end of the log, so
-        // `last` includes `index`.
-        let index = if after_writes { last } else { index };
-        Self {
-            reads,
-            index,
-            has_clock_entry: false,
-            wait: ReadWait::default(),
-            has_passed_locks: false,
-            has_turn: false,
-            goes_first: false,
-        }
-    }
-
-    /// Creates a group of reads that have reached their index, and were then set aside. The applied
-    /// index has only risen since, so the group waits for none.
-    pub(super) fn resumed(reads: Vec<LeaderRead>) -> Self {
-        Self { has_passed_locks: true, ..Self::new(reads, Index(0), Index(0)) }
-    }
-
-    /// Shows the group's read index to the simulator.
-    #[cold]
-    fn show_index(&self, probe: Probe, shard: ShardId) {
-        // Reads that return from the locks have reached their index before.
-        if !self.has_passed_locks {
-            for read in &self.reads {
-                probe(shard, Step::ReadIndex(ReadId::Queued(read.origin, read.id), self.index));
-            }
-        }
-    }
-}
-
 /// The start of a run of joined reads.
 #[derive(Clone, Copy, Default)]
 struct RunStart {
@@ -200,24 +127,8 @@ impl LeaderState {
         replies: &mut Replies,
     ) {
         if self.gate.admits_read(read.origin, read.epoch, read.after_writes) {
-            let origin = read.origin;
-            let epoch = read.epoch;
-            // A new epoch resends the origin's reads, so those of older epochs are dropped. After a
-            // read of the same epoch, none of them is left.
-            if self
-                .pending_reads
-                .last()
-                .is_none_or(|last| (last.origin, last.epoch) != (origin, epoch))
-            {
-                self.pending_reads.retain(|read| read.origin != origin || read.epoch >= epoch);
-            }
-            // A resent search needs no second scan of vectors while its first one is under way. Nor
-            // does it need a second round: the first copy was confirmed after the client had asked.
-            if !self.heavy_queue.is_empty() && self.heavy_queue.on_read(&read) {
-                return;
-            }
             read.before = if read.after_writes { self.next_batch } else { 0 };
-            self.pending_reads.push(read);
+            self.reads.push(read);
         } else {
             // The leader has missed or rejected a request of this epoch, so the read could miss a
             // write of its connection. The origin resends its requests in a new epoch.
@@ -230,58 +141,26 @@ impl LeaderState {
         self.access_times.on_any_use();
     }
 
-    /// Whether a quorum round can begin for pending reads.
-    pub(crate) fn has_reads_to_confirm(&self) -> bool {
-        self.pending_reads.first().is_some_and(|read| read.before <= self.first_unproposed())
-    }
-
     /// The lowest number of a staged batch; `u64::MAX` if none is staged. Reads that arrived after
     /// that batch may depend on it.
     fn first_unproposed(&self) -> u64 {
         self.staged.iter().map(|staged| staged.number).min().unwrap_or(u64::MAX)
     }
 
-    /// The number of pending reads before the first one that depends on an unproposed write.
-    fn independent_prefix_len(&self) -> usize {
-        let first = self.first_unproposed();
-        let waits = self.pending_reads.iter().position(|read| first < read.before);
-        waits.unwrap_or(self.pending_reads.len())
+    /// Whether a quorum round can begin for pending reads.
+    pub(crate) fn has_reads_to_confirm(&self) -> bool {
+        self.reads.has_reads_to_confirm(self.first_unproposed())
     }
 
     /// Confirms reads without a quorum round if the sender's term confirms this leader; `index_by`
-    /// returns the read index in that case. The confirmation also covers that node's earlier reads,
-    /// in order. `last` is the log's last index.
+    /// returns the read index in that case. `last` is the log's last index.
     pub(crate) fn confirm_by_terms(
         &mut self,
         last: Index,
         index_by: impl Fn(ConfirmingTerm) -> Option<Index>,
     ) {
-        // The search goes from the newest read back, since one term confirms all earlier reads of
-        // its origin. Only the reads before `end` are still candidates.
-        let mut end = self.independent_prefix_len();
-        while let Some(at) =
-            self.pending_reads[..end].iter().rposition(|read| read.confirming_term.is_some())
-        {
-            let LeaderRead { origin, confirming_term, .. } = self.pending_reads[at];
-            let Some(index) = confirming_term.and_then(&index_by) else {
-                // Skip the reads that arrived with the same confirming term.
-                let other = self.pending_reads[..at]
-                    .iter()
-                    .rposition(|read| read.confirming_term != confirming_term);
-                end = other.map_or(0, |other| other + 1);
-                continue;
-            };
-            let is_confirmed = |read: &mut LeaderRead| read.origin == origin;
-            // The node's earlier reads in open rounds go first, to keep each connection's order.
-            let open = self.rounds.values_mut();
-            let mut reads: Vec<LeaderRead> =
-                open.flat_map(|group| group.reads.extract_if(.., is_confirmed)).collect();
-            let had_rounds = reads.len();
-            reads.extend(self.pending_reads.extract_if(..=at, is_confirmed));
-            // The reads of other origins before `at` remain, and have moved up.
-            end = at + 1 - (reads.len() - had_rounds);
-            self.ready.push_back(ReadGroup::new(reads, self.eviction.read_index(index), last));
-        }
+        let index_by = |term| index_by(term).map(|index| self.eviction.read_index(index));
+        self.reads.confirm_by_terms(self.first_unproposed(), last, index_by);
     }
 
     /// Confirms the reads of all open rounds and the pending ones by the leader's read lease, whose
@@ -296,40 +175,36 @@ impl LeaderState {
                 && parse_request(read.args.as_args()).is_none()
                 && !Query::is_in(read.args.as_args())
         };
-        let open = self.rounds.values().flat_map(|group| &group.reads);
-        if !open.chain(&self.pending_reads).any(needs_quorum) {
+        if !self.reads.unconfirmed().any(needs_quorum) {
             // This round never reaches the Raft core: the lease ends it below, after the older
             // rounds.
             self.begin_round(last);
-            while let Some(&id) = self.rounds.keys().next() {
+            while let Some(id) = self.reads.oldest_round() {
                 self.on_read_ready(id, index);
             }
         }
     }
 
-    /// Begins a quorum round for the pending reads, up to the first one that depends on an
-    /// unproposed write. `last` is the log's last index.
-    ///
-    /// Returns the round's id, which the caller passes to the Raft core.
+    /// Begins a quorum round for the pending reads, and returns its id for the Raft core.
     pub(crate) fn begin_round(&mut self, last: Index) -> RequestId {
-        let rest = self.pending_reads.split_off(self.independent_prefix_len());
-        let reads = mem::replace(&mut self.pending_reads, rest);
-        // The next round is probably as large, and growing to that size would copy its reads.
-        self.pending_reads.reserve(reads.len().min(RESERVED_READS_MAX));
         let id = self.next_id();
-        // The read index is not known yet. `on_read_ready` sets it before the group joins `ready`.
-        self.rounds.insert(id, ReadGroup::new(reads, Index(0), last));
+        self.reads.begin_round(id, self.first_unproposed(), last);
         id
     }
 
     /// Ends the quorum round `id`: its reads may be served once `index` is applied.
     pub(crate) fn on_read_ready(&mut self, id: RequestId, index: Index) {
-        if let Some(mut group) = self.rounds.remove(&id)
-            && !group.reads.is_empty()
-        {
-            group.index = group.index.max(self.eviction.read_index(index));
-            self.ready.push_back(group);
-        }
+        self.reads.on_read_ready(id, self.eviction.read_index(index));
+    }
+
+    /// Whether reads can be served now.
+    pub(crate) fn has_servable(&self, applied: Index) -> bool {
+        self.reads.has_servable(applied, &self.wakeups.reservations)
+    }
+
+    /// Whether a heavy read waits, and the short requests that go first are served.
+    pub(crate) fn is_heavy_turn_due(&mut self, applied: Index, last: Index, now: Time) -> bool {
+        self.reads.is_heavy_turn_due(applied, last, &self.wakeups.reservations, now)
     }
 
     /// Serves the reads whose index is applied, in order, up to a byte budget. If a read's key
@@ -352,194 +227,195 @@ impl LeaderState {
             expiring.as_mut().is_some_and(|expiring| expiring.is_read_by(read.args.as_args()))
         };
         let now_ms = machine.clock_ms().max(clock_ms.unwrap_or(0));
-        // The cost of this call's reads beyond their replies, in reply bytes.
-        let mut work = 0;
-        if self.locked.needs_check(applied) {
-            self.resume_unlocked(machine, applied);
+        self.reads.resume_unlocked(machine, applied);
+        let has_locks = machine.lock_queue_end().is_some() || self.reads.has_resumed_reads();
+        let mut serving =
+            Serving { shard, applied, machine, now_ms, elements_max, has_locks, work: 0, replies };
+        while !serving.is_over() {
+            let reservations = &mut self.wakeups.reservations;
+            let next =
+                self.reads.take_servable(shard, applied, machine, reservations, now_ms, &mut due);
+            let Some(mut group) = next else { return };
+            let served = self.serve_group(&mut group, &mut serving);
+            self.reads.put_back(group, served);
         }
-        // A follower that gets a read index serves reads from its own table. Those must not
-        // overtake its earlier reads that wait here for locks, or have just returned from that
-        // wait.
-        let has_locks = machine.lock_queue_end().is_some()
-            || self.ready.get(1).is_some_and(|it| it.has_passed_locks);
-        // A heavy read must get the table in the state that its checks have seen.
-        while self.heavy_reads.is_none()
-            && let Some(group) = self.ready.front_mut()
+    }
+
+    /// Serves a group's reads until the budget is used, and sets the heavy ones aside. Returns the
+    /// number of served reads, which are the group's first.
+    #[inline]
+    fn serve_group(&mut self, group: &mut ReadGroup, serving: &mut Serving<'_>) -> usize {
+        let Serving { shard, machine, now_ms, .. } = *serving;
+        let mut served = 0;
+        // Whether the previous read is joined to this one, which then continues the `run`.
+        let mut joined = false;
+        let mut run = RunStart::default();
+        while self.reads.heavy_reads().is_none()
+            && let Some(read) = group.reads.get(served)
         {
-            if group.index > applied
-                || replies.bytes.len() + work
-                    >= Limit::ServedBytes.of(SERVED_BYTES, TINY_SERVED_BYTES)
-            {
-                return;
-            }
-            // No read may see an element between its push and the pop of a woken client (P17).
-            if self.wakeups.reservations.delays(machine, &group.reads, &mut group.wait) {
-                if !self.has_lock_holders(applied) {
-                    return;
+            // Joined reads need one state, so a job serves a run that exceeds the budget.
+            let is_over = serving.is_over();
+            if !joined {
+                if is_over {
+                    break;
                 }
-                self.put_lock_holders_first(applied);
+                let Replies { items, bytes, .. } = &*serving.replies;
+                run = RunStart { first: served, items: items.len(), bytes: bytes.len() };
+            }
+            // The keys of the next reads are prefetched together.
+            if served.is_multiple_of(LOOKED_AT) && served + 1 < group.reads.len() {
+                let next = group.reads[served..].iter().take(LOOKED_AT);
+                machine.look_ahead_of(next.map(|read| (read.slot, read.args.as_args())));
+            }
+            if read.slot == WHOLE_SHARD && self.answer_follower(read, serving) {
+                served += 1;
                 continue;
             }
-            if let Some(probe) = probe::installed() {
-                group.show_index(probe, shard);
-            }
-            self.locked.take_from(&mut group.reads, machine);
-            group.has_passed_locks = true;
-            // A key expires by an entry, so that no later leader shows it again. One entry is
-            // enough: a group that waited for each new expiry could starve.
-            if !group.has_clock_entry && group.reads.iter().any(&mut due) {
-                group.index = PENDING_CLOCK_ENTRY;
-                return;
-            }
-            if group.has_turn {
-                self.heavy_reads = group.take_turn(now_ms);
-            }
-            let mut served = 0;
-            // Whether the previous read is joined to this one, which then continues the `run`.
-            let mut joined = false;
-            let mut run = RunStart::default();
-            while self.heavy_reads.is_none()
-                && let Some(read) = group.reads.get(served)
-            {
-                // Joined reads need one state, so a job serves a run that exceeds the budget.
-                let is_over = replies.bytes.len() + work
-                    >= Limit::ServedBytes.of(SERVED_BYTES, TINY_SERVED_BYTES);
-                if !joined {
-                    if is_over {
-                        break;
-                    }
-                    run = RunStart {
-                        first: served,
-                        items: replies.items.len(),
-                        bytes: replies.bytes.len(),
-                    };
-                }
-                // The keys of the next reads are prefetched together.
-                if served.is_multiple_of(LOOKED_AT) && served + 1 < group.reads.len() {
-                    let next = group.reads[served..].iter().take(LOOKED_AT);
-                    machine.look_ahead_of(next.map(|read| (read.slot, read.args.as_args())));
-                }
-                let start = replies.bytes.len();
-                let place = (read.slot, read.generation);
-                let args = read.args.as_args();
-                let out = &mut replies.bytes;
-                // A follower asks for a read index, to serve reads from its own table. An empty
-                // reply declines, and the follower then forwards those reads. The request was
-                // confirmed like a read, so `applied` is at or above its read index.
-                if read.slot == WHOLE_SHARD
-                    && let Some((known, samples)) = parse_request(args)
-                {
-                    let would_overtake =
-                        has_locks || self.heavy_queue.holds_back_node(read.origin.node);
-                    if !would_overtake && self.access_times.on_unknown_reads(now_ms) {
-                        samples.for_each(|sample| self.hot_keys.sample(sample, now_ms));
-                        let lagging = read.confirming_term.filter(|_| known < applied);
-                        self.lagging_readers.extend(lagging.map(|it| it.replica));
-                        let has_blocked_clients = self.wakeups.has_clients();
-                        ReadIndex { index: applied, clock_ms: now_ms, has_blocked_clients }
-                            .encode(out);
-                    }
-                    let reply = Some(start..out.len());
-                    replies.push(
-                        shard,
-                        read.origin,
-                        ShardAnswer::Read { id: read.id, epoch: read.epoch, reply },
-                    );
-                    served += 1;
-                    continue;
-                }
-
-                let mut more = work_of(read);
-                let read_now = || {
-                    count_work(&mut more, || {
-                        machine.try_read(args, place, now_ms, elements_max, out)
-                    })
-                };
-                let is_held_back = !joined && self.heavy_queue.holds_back(read);
-                // The meta shard has no jobs, so its runs ignore the budget.
-                let may_read = !is_held_back && (!is_over || shard == META);
-                let Some(outcome) = may_read.then(read_now).flatten() else {
-                    // The read is heavy, or must wait behind a heavy one. Its whole run goes to a
-                    // job, so the replies of that run are taken back.
-                    let RunStart { first, items, bytes } = run;
-                    // A read that turns out to be heavy has worked up to its limit of elements.
-                    // The budget is charged for this work and for the dropped replies.
-                    let wasted =
-                        usize::from(may_read) * ATTEMPT_BYTES + replies.bytes.len() - bytes;
-                    work += wasted;
-                    replies.work += wasted;
-                    replies.items.truncate(items);
-                    replies.bytes.truncate(bytes);
-                    // A turn may never come, if the reads that have them all wait for this lock.
-                    if read.is_of_lock_holder() && machine.is_locked_whole() {
-                        self.heavy_reads = Some(group.take_run(first, now_ms));
-                    } else {
-                        self.heavy_queue.set_aside(&mut group.reads, first);
-                    }
-                    served = first;
-                    joined = false;
-                    continue;
-                };
-                if let Some(probe) = probe::installed() {
-                    probe(shard, read.replied(machine, now_ms, &replies.bytes[start..]));
-                }
-                let uses = (&mut self.hot_keys, &mut self.access_times, now_ms);
-                answer(shard, read, (outcome, start), uses, Some(machine), replies);
+            let is_held_back = !joined && self.reads.holds_back(read);
+            // The meta shard has no jobs, so its runs ignore the budget.
+            let may_read = !is_held_back && (!is_over || shard == META);
+            if may_read && self.try_answer(read, serving) {
                 served += 1;
                 joined = read.joined;
-                work += more;
-                replies.work += more;
-            }
-            group.reads.drain(..served);
-            if group.reads.is_empty() {
-                self.ready.pop_front();
+            } else {
+                // The read is heavy, or must wait behind a heavy one. Its whole run goes to a job.
+                serving.take_back(run, may_read);
+                self.reads.set_aside(group, run.first, machine, now_ms);
+                served = run.first;
+                joined = false;
             }
         }
+        served
     }
 
-    /// Whether a read of a lock holder has reached its index.
-    fn has_lock_holders(&self, applied: Index) -> bool {
-        let groups = self.ready.iter().take_while(|group| group.index <= applied);
-        groups.flat_map(|group| &group.reads).any(LeaderRead::is_of_lock_holder)
+    /// Executes and answers a read. Returns false if the read turns out to be heavy.
+    #[inline]
+    fn try_answer(&mut self, read: &LeaderRead, serving: &mut Serving<'_>) -> bool {
+        let Serving { shard, machine, now_ms, elements_max, .. } = *serving;
+        let replies = &mut *serving.replies;
+        let start = replies.bytes.len();
+        let place = (read.slot, read.generation);
+        let args = read.args.as_args();
+        let mut work = work_of(read);
+        let read_now = || machine.try_read(args, place, now_ms, elements_max, &mut replies.bytes);
+        let Some(outcome) = count_work(&mut work, read_now) else { return false };
+        if let Some(probe) = probe::installed() {
+            probe(shard, read.replied(machine, now_ms, &replies.bytes[start..]));
+        }
+        let uses = (&mut self.hot_keys, &mut self.access_times, now_ms);
+        answer(shard, read, (outcome, start), uses, Some(machine), replies);
+        serving.charge(work);
+        true
     }
 
-    /// Lets the reads of lock holders overtake the reads that wait for a woken client.
+    /// Answers a follower that asks for a read index, to serve reads from its own table. Returns
+    /// false for any other read.
     ///
-    /// Otherwise a cycle could last until the reservation's timeout: the first group waits for the
-    /// client's pop, the pop waits for the lock, and the lock's holder waits for its read behind
-    /// that group. Only reads that have reached their index move, so none misses a write.
-    #[cold]
-    fn put_lock_holders_first(&mut self, applied: Index) {
-        // Without its turn, a heavy read would be set aside again and again.
-        let has_turn = self.ready.front().is_some_and(|group| {
-            group.has_turn && group.reads.first().is_some_and(LeaderRead::is_of_lock_holder)
-        });
-        let mut reads = Vec::new();
-        for group in self.ready.iter_mut().take_while(|group| group.index <= applied) {
-            reads.extend(group.reads.extract_if(.., |read| read.is_of_lock_holder()));
+    /// The request was confirmed like a read, so the applied index is at or above its read index.
+    /// An empty reply declines, and the follower then forwards its reads.
+    fn answer_follower(&mut self, read: &LeaderRead, serving: &mut Serving<'_>) -> bool {
+        let Some((known, samples)) = parse_request(read.args.as_args()) else { return false };
+        let Serving { shard, applied, now_ms, has_locks, .. } = *serving;
+        let out = &mut serving.replies.bytes;
+        let start = out.len();
+        // The follower's reads must not overtake its earlier ones that wait here.
+        let would_overtake = has_locks || self.reads.holds_back_node(read.origin.node);
+        if !would_overtake && self.access_times.on_unknown_reads(now_ms) {
+            samples.for_each(|sample| self.hot_keys.sample(sample, now_ms));
+            let lagging = read.confirming_term.filter(|_| known < applied);
+            self.lagging_readers.extend(lagging.map(|it| it.replica));
+            let has_blocked_clients = self.wakeups.has_clients();
+            ReadIndex { index: applied, clock_ms: now_ms, has_blocked_clients }.encode(out);
         }
-        self.ready.retain(|group| !group.reads.is_empty());
-        let group = ReadGroup::new(reads, applied, applied);
-        self.ready.push_front(ReadGroup { wait: ReadWait::OVER, has_turn, ..group });
+        let reply = Some(start..out.len());
+        let answer = ShardAnswer::Read { id: read.id, epoch: read.epoch, reply };
+        serving.replies.push(shard, read.origin, answer);
+        true
     }
 
-    /// Makes the reads ready that no longer wait for locks, in the order of their connections.
-    #[cold]
-    fn resume_unlocked(&mut self, machine: &Machine, applied: Index) {
-        let reads = self.locked.take_unblocked(machine, applied);
-        if !reads.is_empty() {
-            let place = self.ready.iter().take_while(|group| group.has_passed_locks).count();
-            self.ready.insert(place, ReadGroup::resumed(reads));
+    /// Answers with an error those of these reads that wait for their turn or their scan.
+    pub(crate) fn abandon_reads(
+        &mut self,
+        shard: ShardId,
+        origin: Origin,
+        ids: &BTreeSet<u64>,
+        replies: &mut Replies,
+    ) {
+        for LeaderRead { id, epoch, .. } in self.reads.take_waiting(origin, ids) {
+            let reply = Some(replies.store(ABANDONED));
+            replies.push(shard, origin, ShardAnswer::Read { id, epoch, reply });
         }
     }
 
-    /// Whether reads can be served now.
-    pub(crate) fn has_servable(&self, applied: Index) -> bool {
-        let is_free = |group: &ReadGroup| {
-            !self.wakeups.reservations.holds(group.wait) || self.has_lock_holders(applied)
-        };
-        let is_ready = self.ready.front().is_some_and(|it| it.index <= applied && is_free(it));
-        (is_ready || self.locked.needs_check(applied)) && self.heavy_reads.is_none()
+    /// Asks the origin to repeat the heavy reads later, since it has no room for their replies.
+    pub(crate) fn postpone_heavy_reads(&mut self, shard: ShardId, replies: &mut Replies) {
+        if let Some(LeaderRead { origin, id, epoch, .. }) =
+            self.reads.take_heavy_reads().and_then(|it| it.reads.into_iter().next())
+        {
+            // An empty reply tells the origin to repeat this read, and the later ones of its
+            // client.
+            replies.push(shard, origin, ShardAnswer::Read { id, epoch, reply: Some(0..0) });
+        }
+    }
+
+    /// Answers the reads that a job has executed, unless they were rejected meanwhile.
+    pub(crate) fn answer_heavy_reads(
+        &mut self,
+        shard: ShardId,
+        done: HeavyReads,
+        replies: &mut Replies,
+    ) {
+        if !self.reads.end_heavy_turn() {
+            return;
+        }
+        // The job began only because its origin had room, so these replies are not postponed.
+        replies.have_room = true;
+        let mut later_bytes: usize = done.results.iter().map(|(_, reply)| reply.len()).sum();
+        for (read, (outcome, reply)) in done.reads.iter().zip(done.results) {
+            later_bytes -= reply.len();
+            let start = replies.store_owned(reply);
+            // The buffer grows once, and so does not copy a transaction's replies again.
+            replies.bytes.reserve(later_bytes);
+            let uses = (&mut self.hot_keys, &mut self.access_times, done.now_ms);
+            answer(shard, read, (outcome, start), uses, None, replies);
+        }
+    }
+}
+
+/// The state and the budget with which one call serves reads.
+struct Serving<'a> {
+    shard: ShardId,
+    applied: Index,
+    machine: &'a Machine,
+    now_ms: u64,
+    elements_max: usize,
+    /// Whether reads may wait for locks, or have just returned from that wait.
+    has_locks: bool,
+    /// The cost of the reads so far beyond their replies, in reply bytes.
+    work: usize,
+    replies: &'a mut Replies,
+}
+
+impl Serving<'_> {
+    /// Whether the budget is used.
+    #[inline]
+    fn is_over(&self) -> bool {
+        self.replies.bytes.len() + self.work
+            >= Limit::ServedBytes.of(SERVED_BYTES, TINY_SERVED_BYTES)
+    }
+
+    #[inline]
+    fn charge(&mut self, work: usize) {
+        self.work += work;
+        self.replies.work += work;
+    }
+
+    /// Drops the replies of a run, and charges for them. A read that `was_tried` has also worked up
+    /// to its limit of elements.
+    fn take_back(&mut self, run: RunStart, was_tried: bool) {
+        self.charge(usize::from(was_tried) * ATTEMPT_BYTES + self.replies.bytes.len() - run.bytes);
+        self.replies.items.truncate(run.items);
+        self.replies.bytes.truncate(run.bytes);
     }
 }
 
@@ -559,7 +435,7 @@ fn work_of(read: &LeaderRead) -> usize {
 ///
 /// `machine` is `None` for a read that a job has executed.
 #[inline]
-pub(super) fn answer(
+fn answer(
     shard: ShardId,
     read: &LeaderRead,
     (outcome, start): (ReadOutcome, usize),

@@ -203,7 +203,7 @@ fn reads_that_no_term_confirms_share_a_quorum_round() {
         (confirming_term.replica == ReplicaId(3)).then_some(Index(5))
     });
     assert_eq!(
-        lead.pending_reads.iter().map(|read| read.id).collect::<Vec<_>>(),
+        lead.reads.unconfirmed().map(|read| read.id).collect::<Vec<_>>(),
         [1, 2, 3, 5, 6, 7]
     );
     let _ = lead.begin_round(Index(9));
@@ -301,10 +301,10 @@ fn parts_of_a_command_are_served_at_one_moment() {
     lead.serve(SHARD, Index(0), &machine, (None, usize::MAX), &mut replies);
     replies.bytes.clear();
     assert!(served(&mut replies).is_empty() && lead.is_heavy_turn_due(Index(0), Index(0), Time(0)));
-    lead.begin_heavy_turn();
+    lead.reads.begin_heavy_turn();
     lead.serve(SHARD, Index(0), &machine, (None, usize::MAX), &mut replies);
     // No entry is applied while a job has the table.
-    let mut rest = lead.heavy_reads.clone().expect("a job serves a run beyond the budget");
+    let mut rest = lead.reads.heavy_reads().cloned().expect("a job serves a run beyond the budget");
     rest.execute(&machine);
     lead.answer_heavy_reads(SHARD, rest, &mut replies);
     assert_eq!(served(&mut replies), [1, 2, 3]);
@@ -422,7 +422,7 @@ fn heavy_read_under_its_lock_on_the_shard_needs_no_turn() {
     let round = lead.begin_round(Index(0));
     lead.on_read_ready(round, Index(0));
     lead.serve(SHARD, Index(2), &reader.machine, (None, 1), replies);
-    assert!(lead.heavy_reads.is_some() && lead.heavy_queue.is_empty());
+    assert!(lead.reads.heavy_reads().is_some() && !lead.reads.has_waiting_heavy_reads());
 }
 
 #[test]
@@ -431,8 +431,9 @@ fn heavy_read_keeps_its_turn_when_it_overtakes_a_woken_client() {
     let mut lead = LeaderState::new(Term(1), usize::MAX);
     let client = (BlockedId { at_ms: 1, number: 1 }, NodeId(1));
     lead.wakeups.reservations.add(client, Claim { keys: Vec::new(), is_cross_shard: true }, true);
-    lead.heavy_queue.set_aside(&mut vec![locked_listing()], 0);
-    lead.begin_heavy_turn();
+    let mut group = super::read_queue::ReadGroup::resumed(vec![locked_listing()]);
+    lead.reads.set_aside(&mut group, 0, &machine, 0);
+    lead.reads.begin_heavy_turn();
     lead.serve(SHARD, Index(0), &machine, (None, 1), &mut Replies::default());
-    assert!(lead.heavy_reads.is_some());
+    assert!(lead.reads.heavy_reads().is_some());
 }

@@ -172,7 +172,7 @@ impl Replica {
         let has_deferred = |it: &Machine| it.has_deferred() && lead.shortage == Shortage::None;
         self.is_offloaded()
             || self.needs_job()
-            || !lead.heavy_queue.is_empty()
+            || lead.reads.has_waiting_heavy_reads()
             || lead.trials.blocks_proposals()
             || self.machine().is_some_and(has_deferred)
     }
@@ -184,7 +184,7 @@ impl Replica {
 
     /// Whether the leader has checked heavy reads, which must see the present state.
     pub(crate) fn has_heavy_reads(&self) -> bool {
-        self.lead.as_ref().is_some_and(|lead| lead.heavy_reads.is_some())
+        self.lead.as_ref().is_some_and(|lead| lead.reads.heavy_reads().is_some())
     }
 
     /// The figures of the table; all 0 while the table is loading or halted.
@@ -279,7 +279,7 @@ impl Replica {
     /// Returns the most urgent work that waits for a job.
     fn take_task(&mut self, scans: &mut Scans) -> Option<Task> {
         // The leader keeps a copy, so that it can reject the reads while the job runs.
-        if let Some(reads) = self.lead.as_ref().and_then(|lead| lead.heavy_reads.clone()) {
+        if let Some(reads) = self.lead.as_ref().and_then(|lead| lead.reads.heavy_reads().cloned()) {
             if reads.is_search() {
                 return Some(Task::Search(Box::new(scans.begin_search(self.shard, reads))));
             }

@@ -54,7 +54,7 @@ impl Replica {
         machine.set_led_since(lead.catalog_version);
         let limits = (clock_ms, elements_max);
         lead.serve(shard, self.applied, machine, limits, replies);
-        if let Some(heavy) = &mut lead.heavy_reads {
+        if let Some(heavy) = lead.reads.heavy_reads_mut() {
             let origin = heavy.origin();
             heavy.bytes_max = cx.reply_max();
             heavy.scan_work_max = cx.inline_search_work();
@@ -66,7 +66,7 @@ impl Replica {
         }
         // This message keeps the read's node from resending it during the job, which would start
         // the job anew.
-        if let Some(heavy) = lead.heavy_reads.as_ref() {
+        if let Some(heavy) = lead.reads.heavy_reads() {
             cx.queue_control(heavy.origin(), &Control::LongRead(shard));
         }
     }

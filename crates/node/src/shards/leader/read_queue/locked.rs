@@ -7,8 +7,7 @@
 //! prepared; so does any read of a held key that has expired since. So a read that has left this
 //! queue may return, ahead of its connection's later reads.
 //!
-//! Reads are *joined* if they must see one state, and then wait or leave together. `reads.rs`
-//! passes each group of confirmed reads through this queue before it serves them.
+//! Each group of confirmed reads passes through this queue before it is served.
 //!
 //! A shard's *lock queue* has the requests that hold or wait for locks, in places with rising
 //! numbers. A read takes no place: it only notes where the queue ended, in `LeaderRead::behind`.
@@ -24,7 +23,7 @@ use crate::shards::read_index::parse_request;
 
 /// Reads that wait for locked keys, each connection's in the order sent.
 #[derive(Debug, Default)]
-pub(crate) struct LockedReads {
+pub(super) struct LockedReads {
     reads: Vec<LeaderRead>,
     /// The applied index at the last check.
     seen: Index,
@@ -32,7 +31,7 @@ pub(crate) struct LockedReads {
 
 impl LockedReads {
     /// Moves the reads that must wait from `reads` into this queue.
-    pub(crate) fn take_from(&mut self, reads: &mut Vec<LeaderRead>, machine: &Machine) {
+    pub(super) fn take_from(&mut self, reads: &mut Vec<LeaderRead>, machine: &Machine) {
         let Some(end) = machine.lock_queue_end() else { return };
         // The set spares most reads the search for an earlier read of their connection.
         let mut senders: BTreeSet<_> = self.reads.iter().map(LeaderRead::from).collect();
@@ -62,12 +61,12 @@ impl LockedReads {
     }
 
     /// Whether entries were applied since the last check, so that a read may be unblocked.
-    pub(crate) fn needs_check(&self, applied: Index) -> bool {
+    pub(super) fn needs_check(&self, applied: Index) -> bool {
         !self.reads.is_empty() && self.seen < applied
     }
 
     /// Removes and returns the reads that are no longer blocked.
-    pub(crate) fn take_unblocked(&mut self, machine: &Machine, applied: Index) -> Vec<LeaderRead> {
+    pub(super) fn take_unblocked(&mut self, machine: &Machine, applied: Index) -> Vec<LeaderRead> {
         self.seen = applied;
         // The connections with a read that still waits, and those with a read that is free.
         let mut senders = BTreeSet::new();
@@ -107,7 +106,7 @@ impl LockedReads {
     }
 
     /// Removes and returns all reads.
-    pub(crate) fn take(&mut self) -> Vec<LeaderRead> {
+    pub(super) fn take(&mut self) -> Vec<LeaderRead> {
         std::mem::take(&mut self.reads)
     }
 }

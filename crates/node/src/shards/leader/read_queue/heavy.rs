@@ -7,36 +7,30 @@
 //! Invariant: no read overtakes an earlier read of its connection. A read that is set aside has
 //! reached its index, and passes the checks for locks and expiry again in its turn.
 //!
-//! A *heavy* read would stall the event loop, so a *job* runs it on another thread, with the
-//! shard's table. A search may also *scan* vectors without the table (`shards/searches.rs`). An
-//! *origin* is the node of a read's client, and an *epoch* is one attempt of that node's request
-//! queue.
+//! A job runs a heavy read with the shard's table. A search may also scan vectors without the table
+//! (`shards/searches.rs`).
 
 use std::collections::{BTreeSet, VecDeque};
 
+use flotilla_kv::Machine;
 use flotilla_kv::entry::Origin;
 use flotilla_kv::indexes::Query;
 use flotilla_lua::Interrupt;
 use flotilla_raft::{Index, Time};
-use flotilla_shard::ShardId;
 
-use super::heavy_reads::HeavyReads;
-use super::locked_reads::end_of_joined;
-use super::reads::{ReadGroup, answer};
-use super::{LeaderRead, LeaderState};
+use super::locked::end_of_joined;
+use super::{ReadGroup, ReadQueue};
+use crate::shards::leader::LeaderRead;
+use crate::shards::leader::heavy_reads::HeavyReads;
+use crate::shards::leader::reservations::Reservations;
 use crate::shards::read_index::parse_request;
-use crate::shards::replies::{Replies, ShardAnswer};
 
 /// A heavy read waits at most this long for the writes that go first, microseconds.
 const PAUSE_MICROS_MAX: u64 = 500_000;
 
-/// The reply to a read whose client has gone.
-const ABANDONED: &[u8] = b"-ERR the client has closed its side of the connection while this read \
-    waited for long work; keep the connection open until the reply\r\n";
-
 /// A leader's heavy reads, apart from the one that has the table.
 #[derive(Debug, Default)]
-pub(crate) struct HeavyQueue {
+pub(super) struct HeavyQueue {
     /// Each turn is a heavy read, and the later reads of its connection; never empty. A turn here
     /// is a read's turn at the table, not an iteration of the event loop.
     turns: VecDeque<Vec<LeaderRead>>,
@@ -59,32 +53,14 @@ enum Pause {
 
 impl HeavyQueue {
     /// Takes the read at `first` out of a group's reads, with those that must wait behind it.
-    pub(super) fn set_aside(&mut self, group: &mut Vec<LeaderRead>, first: usize) {
+    fn set_aside(&mut self, group: &mut Vec<LeaderRead>, first: usize) {
         let end = end_of_pipeline(group, first);
         let reads: Vec<LeaderRead> = group.drain(first..end).collect();
+        assert!(!reads.is_empty(), "each turn has a read");
         match self.turns.iter_mut().find(|turn| may_share_connection(&turn[0], &reads[0])) {
             Some(turn) => turn.extend(reads),
             None => self.turns.push_back(reads),
         }
-    }
-
-    fn next_turn(&mut self) -> Option<Vec<LeaderRead>> {
-        self.turns.pop_front()
-    }
-
-    /// Keeps a search until its scan has ended. Returns the means to stop that scan.
-    pub(crate) fn begin_scan(&mut self, read: LeaderRead) -> Interrupt {
-        let interrupt = Interrupt::default();
-        self.scanning.push((read, interrupt.clone()));
-        interrupt
-    }
-
-    /// Gives the next turn to a search whose scan has ended. Returns whether that search waits.
-    pub(crate) fn end_scan(&mut self, origin: Origin, id: u64) -> bool {
-        let is_own = |(read, _): &(LeaderRead, _)| read.origin == origin && read.id == id;
-        let Some(place) = self.scanning.iter().position(is_own) else { return false };
-        self.turns.push_front(vec![self.scanning.remove(place).0]);
-        true
     }
 
     /// Handles a read of an origin's latest epoch, which replaces that origin's older reads.
@@ -107,11 +83,6 @@ impl HeavyQueue {
         true
     }
 
-    /// Removes and returns these reads of an origin, and stops their scans.
-    fn take_some(&mut self, origin: Origin, ids: &BTreeSet<u64>) -> Vec<LeaderRead> {
-        self.take_if(|read| read.origin == origin && ids.contains(&read.id))
-    }
-
     /// Removes and returns all reads, and stops their scans.
     pub(super) fn take(&mut self) -> Vec<LeaderRead> {
         self.take_if(|_| true)
@@ -131,25 +102,8 @@ impl HeavyQueue {
     }
 
     #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.turns.is_empty() && self.scanning.is_empty()
-    }
-
-    fn has_turns(&self) -> bool {
-        !self.turns.is_empty()
-    }
-
-    /// Whether an earlier read of this read's connection may be set aside.
-    #[inline]
-    pub(super) fn holds_back(&self, read: &LeaderRead) -> bool {
-        !self.turns.is_empty()
-            && !read.is_alone
-            && self.turns.iter().any(|turn| may_share_connection(&turn[0], read))
-    }
-
-    /// Whether a read is set aside that a later read at this node must not overtake.
-    pub(super) fn holds_back_node(&self, node: u32) -> bool {
-        self.turns.iter().any(|turn| turn[0].origin.node == node && !is_search(&turn[0]))
     }
 }
 
@@ -163,13 +117,13 @@ impl ReadGroup {
 
     /// Takes the read at `first` for a job, with the reads that are joined to it.
     #[cold]
-    pub(super) fn take_run(&mut self, first: usize, now_ms: u64) -> HeavyReads {
+    fn take_run(&mut self, first: usize, now_ms: u64) -> HeavyReads {
         let end = end_of_joined(&self.reads, first);
         HeavyReads::new(self.reads.drain(first..end).collect(), now_ms)
     }
 }
 
-impl LeaderState {
+impl ReadQueue {
     /// Whether a heavy read has the table, or its turn to get it.
     pub(crate) fn has_heavy_turn(&self) -> bool {
         self.heavy_reads.is_some() || self.ready.iter().any(|group| group.has_turn)
@@ -177,7 +131,13 @@ impl LeaderState {
 
     /// Advances the pause, and returns whether a heavy read waits and the short requests that go
     /// first are served. `last` is the log's last index.
-    pub(crate) fn is_heavy_turn_due(&mut self, applied: Index, last: Index, now: Time) -> bool {
+    pub(in crate::shards::leader) fn is_heavy_turn_due(
+        &mut self,
+        applied: Index,
+        last: Index,
+        reservations: &Reservations,
+        now: Time,
+    ) -> bool {
         if self.has_heavy_turn() {
             return false;
         }
@@ -188,19 +148,19 @@ impl LeaderState {
         if let Pause::Until(index, end) = self.heavy_queue.pause {
             // Only a group that can be served now prolongs the pause. A group that waits for a
             // woken client may depend on a heavy read, and both would stand still.
-            let servable = self.ready.front().filter(|_| self.has_servable(applied));
+            let servable = self.ready.front().filter(|_| self.has_servable(applied, reservations));
             let awaits_entries = applied < index && now < end;
             if awaits_entries || self.rounds.values().chain(servable).any(|it| it.goes_first) {
                 return false;
             }
             self.heavy_queue.pause = Pause::None;
         }
-        self.heavy_queue.has_turns()
+        !self.heavy_queue.turns.is_empty()
     }
 
     /// Makes the next heavy read servable, ahead of the later reads of its connection.
     pub(crate) fn begin_heavy_turn(&mut self) {
-        if let Some(mut reads) = self.heavy_queue.next_turn() {
+        if let Some(mut reads) = self.heavy_queue.turns.pop_front() {
             // If the heavy read meets a lock, the connection's later reads must wait behind it.
             for group in self.ready.iter_mut().filter(|group| group.has_passed_locks) {
                 let later = group.reads.extract_if(.., |read| may_follow(&reads[0], read));
@@ -220,52 +180,84 @@ impl LeaderState {
         self.heavy_reads.take().is_some()
     }
 
-    /// Answers with an error those of these reads that wait for their turn or their scan.
-    pub(crate) fn abandon_reads(
+    /// Sets the run of joined reads at `first` aside, since it is heavy or must wait behind a heavy
+    /// read.
+    pub(in crate::shards::leader) fn set_aside(
         &mut self,
-        shard: ShardId,
+        group: &mut ReadGroup,
+        first: usize,
+        machine: &Machine,
+        now_ms: u64,
+    ) {
+        assert!(self.heavy_reads.is_none(), "no read is served while a heavy one has the table");
+        // A turn may never come, if the reads that have them all wait for this lock.
+        if group.reads[first].is_of_lock_holder() && machine.is_locked_whole() {
+            self.heavy_reads = Some(group.take_run(first, now_ms));
+        } else {
+            self.heavy_queue.set_aside(&mut group.reads, first);
+        }
+    }
+
+    /// The heavy reads that have the table.
+    #[inline]
+    pub(crate) fn heavy_reads(&self) -> Option<&HeavyReads> {
+        self.heavy_reads.as_ref()
+    }
+
+    /// The same, to set their limits.
+    pub(crate) fn heavy_reads_mut(&mut self) -> Option<&mut HeavyReads> {
+        self.heavy_reads.as_mut()
+    }
+
+    /// Takes the table from the heavy reads, and begins no pause.
+    pub(in crate::shards::leader) fn take_heavy_reads(&mut self) -> Option<HeavyReads> {
+        self.heavy_reads.take()
+    }
+
+    /// Whether reads wait for a job, or for their scan.
+    #[inline]
+    pub(crate) fn has_waiting_heavy_reads(&self) -> bool {
+        !self.heavy_queue.is_empty()
+    }
+
+    /// Removes those of these reads that wait so, and stops their scans.
+    pub(in crate::shards::leader) fn take_waiting(
+        &mut self,
         origin: Origin,
         ids: &BTreeSet<u64>,
-        replies: &mut Replies,
-    ) {
-        for LeaderRead { id, epoch, .. } in self.heavy_queue.take_some(origin, ids) {
-            let reply = Some(replies.store(ABANDONED));
-            replies.push(shard, origin, ShardAnswer::Read { id, epoch, reply });
-        }
+    ) -> Vec<LeaderRead> {
+        self.heavy_queue.take_if(|read| read.origin == origin && ids.contains(&read.id))
     }
 
-    /// Asks the origin to repeat the heavy reads later, since it has no room for their replies.
-    pub(crate) fn postpone_heavy_reads(&mut self, shard: ShardId, replies: &mut Replies) {
-        if let Some(LeaderRead { origin, id, epoch, .. }) =
-            self.heavy_reads.take().and_then(|it| it.reads.into_iter().next())
-        {
-            // An empty reply tells the origin to repeat this read, and the later ones of its
-            // client.
-            replies.push(shard, origin, ShardAnswer::Read { id, epoch, reply: Some(0..0) });
-        }
+    /// Keeps a search until its scan has ended. Returns the means to stop that scan.
+    pub(crate) fn begin_scan(&mut self, read: LeaderRead) -> Interrupt {
+        let interrupt = Interrupt::default();
+        self.heavy_queue.scanning.push((read, interrupt.clone()));
+        interrupt
     }
 
-    /// Answers the reads that a job has executed, unless they were rejected meanwhile.
-    pub(crate) fn answer_heavy_reads(
-        &mut self,
-        shard: ShardId,
-        done: HeavyReads,
-        replies: &mut Replies,
-    ) {
-        if !self.end_heavy_turn() {
-            return;
-        }
-        // The job began only because its origin had room, so these replies are not postponed.
-        replies.have_room = true;
-        let mut later_bytes: usize = done.results.iter().map(|(_, reply)| reply.len()).sum();
-        for (read, (outcome, reply)) in done.reads.iter().zip(done.results) {
-            later_bytes -= reply.len();
-            let start = replies.store_owned(reply);
-            // The buffer grows once, and so does not copy a transaction's replies again.
-            replies.bytes.reserve(later_bytes);
-            let uses = (&mut self.hot_keys, &mut self.access_times, done.now_ms);
-            answer(shard, read, (outcome, start), uses, None, replies);
-        }
+    /// Gives the next turn to a search whose scan has ended. Returns whether that search waits.
+    pub(crate) fn end_scan(&mut self, origin: Origin, id: u64) -> bool {
+        let is_own = |(read, _): &(LeaderRead, _)| read.origin == origin && read.id == id;
+        let Some(place) = self.heavy_queue.scanning.iter().position(is_own) else { return false };
+        self.heavy_queue.turns.push_front(vec![self.heavy_queue.scanning.remove(place).0]);
+        true
+    }
+
+    /// Whether an earlier read of this read's connection may be set aside.
+    #[inline]
+    pub(crate) fn holds_back(&self, read: &LeaderRead) -> bool {
+        !self.heavy_queue.turns.is_empty()
+            && !read.is_alone
+            && self.heavy_queue.turns.iter().any(|turn| may_share_connection(&turn[0], read))
+    }
+
+    /// Whether a read is set aside that a later read at this node must not overtake.
+    pub(crate) fn holds_back_node(&self, node: u32) -> bool {
+        self.heavy_queue
+            .turns
+            .iter()
+            .any(|turn| turn[0].origin.node == node && !is_search(&turn[0]))
     }
 }
 
