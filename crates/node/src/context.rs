@@ -71,8 +71,8 @@ pub(crate) struct Context {
     pub(crate) lacks_replicas: bool,
     /// Whether a client of this node has turned `CLIENT TRACKING` on.
     pub(crate) has_tracking_clients: bool,
-    /// The time of the present turn once `end_turn` has begun; before that, usually of the last
-    /// turn.
+    /// The time of the present turn once its timers or `end_turn` have begun; before that, of the
+    /// last turn.
     pub(crate) last_now: Now,
     /// No transaction times out before this time, since a node has reported long work (P34).
     pub(crate) timeouts_from: Time,

@@ -66,6 +66,7 @@ impl Node {
 
     /// Runs all timers that are due.
     pub(crate) fn run_timers(&mut self, now: Now) {
+        self.cx.last_now = now;
         // This comes first: a long value may excuse the silence on which the other timers would
         // act.
         self.apply_grace_period(now);
@@ -84,7 +85,6 @@ impl Node {
         cluster.request_replicas(cx, shards, now);
         self.expire_requests(now);
         if self.sharding.deadline() <= now.time {
-            self.cx.last_now = now;
             self.advance_sharding();
         }
         self.run_coordinator_timers(now);

@@ -240,7 +240,6 @@ impl Clients {
         now: Now,
     ) {
         while let Some(conn) = self.searches.take_due(now.time) {
-            cx.last_now = now;
             self.drive_search(cx, backend, conn, Event::PauseEnded);
         }
     }
