@@ -321,8 +321,13 @@ pub(crate) struct Sizes {
     #[arg(long, hide = true)]
     pub(crate) snapshot_log_bytes: Option<u64>,
     /// Highest feature level that the node supports, to imitate an older version in tests
-    #[arg(long, hide = true, value_parser = clap::value_parser!(u8).range(i64::from(flotilla_shard::OLDEST_SERVED_LEVEL)..))]
+    #[arg(long, hide = true, value_parser = served_level())]
     pub(crate) known_level: Option<u8>,
+}
+
+/// Parses a feature level at which a node can serve.
+fn served_level() -> clap::builder::RangedI64ValueParser<u8> {
+    clap::value_parser!(u8).range(i64::from(flotilla_shard::OLDEST_SERVED_LEVEL)..)
 }
 
 /// `flotilla shell`

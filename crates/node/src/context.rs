@@ -319,7 +319,7 @@ impl Context {
     pub(crate) fn migration_notice(&self) -> String {
         format!(
             "the data has feature level {}, and is migrated to level {OLDEST_SERVED_LEVEL} once a \
-             majority of each shard runs this version: stop all older nodes, and start them with it",
+             majority of each shard runs this version: stop all older nodes, and upgrade them",
             self.level
         )
     }

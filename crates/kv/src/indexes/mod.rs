@@ -508,7 +508,6 @@ fn has_dirty_keys(keyspace: &Keyspace) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::internal::Internal;
 
     /// A former leader may have answered from any index up to the version `led_since`.
     #[test]
@@ -525,8 +524,17 @@ mod tests {
         let mut machine = Machine::new(1, &[]);
         assert_eq!(machine.contain_panic::<()>(|_| panic!("a bug")), None);
         assert_eq!(machine.update_indexes(&mut Allowance::of_job(1)), Upkeep::Done);
-        let read = Internal::Search.encode(["1", "info", "part", "", "i"].map(str::as_bytes));
+        let query = Query {
+            index: IndexId(1),
+            verb: flotilla_search::Verb::Info,
+            fetch: flotilla_search::Fetch::All,
+            statistics: None,
+            words: vec![b"i"],
+        };
+        let read = Batch { queries: vec![query], work_max: 1 }.encode();
         let reply = machine.try_search(read.as_args(), 1).expect("no job is needed");
-        assert!(reply.starts_with(b"-ERR the indexes of a shard have failed"));
+        assert!(
+            String::from_utf8_lossy(&reply).contains("-ERR the indexes of a shard have failed")
+        );
     }
 }

@@ -121,7 +121,8 @@ mod tests {
         }
         host.ask("EXEC");
         // The cluster stops after the primary shard's commit, and before the other's.
-        for (_, shard) in host.disk.iter_mut().filter(|(shard, _)| **shard != META) {
+        host.disk.remove(&META);
+        for shard in host.disk.values_mut() {
             let has_commands = |bytes: &[u8]| bytes.windows(4).any(|word| word == b"long");
             let last = shard.entries.iter().position(|it| has_commands(it.payload.bytes()));
             shard.entries.truncate(last.expect("each shard has a part") + 1);

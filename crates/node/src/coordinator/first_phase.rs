@@ -264,11 +264,6 @@ impl FirstPhase {
         self.secondaries.iter().copied().chain([self.primary])
     }
 
-    /// Whether this round asks any shard for locks.
-    pub(super) fn takes_locks(&self) -> bool {
-        !self.to_lock.is_empty()
-    }
-
     /// Whether all shards of this round have granted their locks.
     pub(super) fn is_locked(&self) -> bool {
         self.locked == self.to_lock.len()

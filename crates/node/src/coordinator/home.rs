@@ -142,8 +142,8 @@ impl Coordinator {
     /// Begins an attempt of commands in their home.
     pub(super) fn begin_at_home(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
         let Some(loans) = self.loans_of(io, &commands) else {
-            // Commands without keys have no home.
-            return self.begin_on_node(io, commands);
+            // Commands without keys have no home, and have come here for the keys of all shards.
+            return self.begin_on_node(io, Commands { is_exclusive: true, ..commands });
         };
         let home = loans.home;
         let mut shards = loans.missing();

@@ -14,7 +14,7 @@ use flotilla_shard::{FEATURE_LEVEL, OLDEST_SERVED_LEVEL};
 use tempfile::TempDir;
 
 use crate::archive::wait_until_printed;
-use crate::backup::{from_data, manifest, manifest_keys, restore, succeeded};
+use crate::backup::{backup, from_data, manifest, manifest_keys, restore, succeeded};
 use crate::sharding::verb;
 use crate::support::{Cluster, Network, PortRange, Process, Wire, program, wait_for};
 
@@ -532,4 +532,29 @@ fn stored_leader_zone_is_backed_up_and_restored() {
     succeeded(from_data(&[data.path().join("n1")], &backup));
     succeeded(restore(target.port(1), &backup, &[]));
     assert!(verb(target.port(1), "set").contains("leader-zone: west\n"));
+}
+
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn backups_name_a_key_that_level_3_has_misplaced_in_namespaces_and_restore_the_owners_value() {
+    let data = unpack("misplaced-of-level-3.tar.xz");
+    let [live, salvaged] = ["live", "salvaged"].map(|name| data.path().join(name));
+    let of_data = succeeded(from_data(&[data.path().join("n1")], &salvaged));
+    let mut network = Network::new("misplaced");
+    network.enter();
+    network.start_nodes(
+        data.path(),
+        &["serve --seeds 127.0.0.1:5981 --advertise 127.0.0.1:5981 --insecure".into()],
+    );
+    network.ask(program(), &["status", "--wait", "--at", "127.0.0.1:5981"]);
+    let of_live = succeeded(backup(5981, &live, &[]));
+    for (said, backup) in [(of_live, live), (of_data, salvaged)] {
+        assert!(said.contains("the key 'store' of database 0 is LEFT OUT"), "{said}");
+        let target = Cluster::of_run(1).start();
+        succeeded(restore(target.port(1), &backup, &[]));
+        let mut wire = target.wire(1);
+        assert_eq!([wire.say("GET store"), wire.say("DBSIZE")], ["mine", "2"]);
+        wire.say("GEORADIUS {ASC}shops 1 1 9 km STORE store ASC");
+        assert_eq!(wire.say("ZCARD store"), "1");
+    }
 }

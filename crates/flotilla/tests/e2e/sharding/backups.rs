@@ -102,26 +102,3 @@ fn directories_from_both_sides_of_a_move_give_the_keys_of_the_later_owner() {
         assert_eq!(found, ["later".to_owned(), (KEYS - 1).to_string()]);
     }
 }
-
-#[test]
-fn backups_name_a_key_that_level_3_has_misplaced_and_restore_the_owners_value() {
-    let mut nodes = Cluster::of_shards(1, 2);
-    nodes.set_flag("--known-level", 3);
-    nodes.start_all();
-    let mut client = wire(nodes.port(1));
-    client.say("SET store mine");
-    client.say("GEOADD {ASC}shops 1 1 bakery");
-    assert_eq!(client.say("GEORADIUS {ASC}shops 1 1 9 km STORE store ASC"), "1");
-    let [live, salvaged] = ["live", "salvaged"].map(|name| nodes.file(name));
-    let of_live = succeeded(backup(nodes.port(1), &live, &[]));
-    nodes.kill(1);
-    let of_data = succeeded(from_data(&[nodes.data(1)], &salvaged));
-    for (said, backup) in [(of_live, live), (of_data, salvaged)] {
-        assert!(said.contains("the key 'store' of database 0 is LEFT OUT"), "{said}");
-        let target = restored(&backup, 1);
-        let mut client = wire(target.port(1));
-        assert_eq!([client.say("GET store"), client.say("DBSIZE")], ["mine", "2"]);
-        client.say("GEORADIUS {ASC}shops 1 1 9 km STORE store ASC");
-        assert_eq!(client.say("ZCARD store"), "1");
-    }
-}

@@ -261,7 +261,7 @@ impl Scripts {
     /// Returns the reply to a node-local subcommand of `SCRIPT` or `FUNCTION`.
     pub(crate) fn answer(&mut self, shards: &Shards, verb: ScriptVerb, args: Args<'_>) -> Vec<u8> {
         match verb {
-            // A kill comes here only from a transaction, which is not sent to the nodes (`kills.rs`).
+            // A kill comes here only from a transaction; `kills.rs` sends the others.
             ScriptVerb::Kill | ScriptVerb::KillFunction => kills::NOT_BUSY.to_vec(),
             ScriptVerb::Exists => {
                 self.refresh(shards);

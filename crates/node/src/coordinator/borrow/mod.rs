@@ -224,8 +224,7 @@ impl Coordinator {
         let mut computation =
             Computation { attempt, commands, method, keys, bytes: 0, records_events };
         let Step::Lock(shards) = computation.attempt.advance() else {
-            // Commands without keys need no shard, and no clock of a shard.
-            return self.compute(io, computation, io.cx.last_now.wall_ms);
+            unreachable!("commands have keys, lock all shards, or include the meta shard");
         };
         for shard in shards {
             computation.borrow_from(io, shard);
@@ -350,13 +349,7 @@ impl Coordinator {
         }
         let notes = std::mem::take(&mut computed.missing.notes);
         io.effects.push(Effect::Notes(computation.commands.client.conn, notes));
-        if computation.attempt.takes_locks() {
-            return self.begin_transaction(io, computation.into_transaction(computed));
-        }
-        // The commands have used no shard, so there is nothing to commit.
-        io.effects.push(Effect::Publish(computed.to_publish));
-        let replies = computation.commands.gather.answers();
-        io.answer(computation.commands, replies);
+        self.begin_transaction(io, computation.into_transaction(computed));
     }
 }
 

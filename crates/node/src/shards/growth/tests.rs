@@ -182,8 +182,6 @@ fn the_report_of_a_full_peer_ends_when_the_peer_falls_silent() {
     peer.announcement_received = 1;
     let counts = |peer: &Peer, micros| peer.report(now.time + micros).is_some();
     assert!(counts(&peer, SILENT_MICROS - 1) && !counts(&peer, SILENT_MICROS));
-    peer.hello.iter_mut().for_each(|hello| hello.levels.known = 1);
-    assert!(counts(&peer, SILENT_MICROS), "a program of level 1 does not repeat its report");
 }
 
 #[test]

@@ -12,8 +12,8 @@ const REPLACE: &str = "FT.CREATE i PREFIX 1 e SCHEMA t TAG";
 
 /// A node with the indexes `i` and `secret`, and the alias `a` of `i`. The client [`OTHER`] has
 /// only the keys of `i`.
-fn host(level: u8) -> Host {
-    let mut host = Host::knowing(level);
+fn host() -> Host {
+    let mut host = Host::knowing(FEATURE_LEVEL);
     ask(&mut host, &format!("{CREATE};FT.CREATE secret PREFIX 1 e SCHEMA t TAG;FT.ALIASADD a i"));
     ask(&mut host, "HSET d0 t x;HSET d1 t x;HSET d2 t x;HSET e0 t x");
     assert_eq!(ask(&mut host, "ACL SETUSER u on nopass +@search ~d*"), "+OK");
@@ -47,8 +47,8 @@ fn catalog(host: &Host) -> String {
 }
 
 /// The catalog after these changes alone.
-fn catalog_after(level: u8, changes: &[&str]) -> String {
-    let host = &mut host(level);
+fn catalog_after(changes: &[&str]) -> String {
+    let host = &mut host();
     ask(host, &changes.join(";"));
     catalog(host)
 }
@@ -75,9 +75,9 @@ fn change_is_refused_if_its_name_has_come_to_mean_a_forbidden_index() {
         (alias_for_index, "FT.DROPINDEX i"),
         (alias_for_index, "FT.DROPINDEX i DD"),
     ] {
-        let host = &mut host(FEATURE_LEVEL);
+        let host = &mut host();
         let reply = race(host, earlier, command);
-        if !reply.starts_with('-') || catalog(host) != catalog_after(FEATURE_LEVEL, earlier) {
+        if !reply.starts_with('-') || catalog(host) != catalog_after(earlier) {
             wrong.push(format!("{earlier:?}, {command}: {reply}"));
         }
     }
@@ -89,27 +89,11 @@ fn change_of_an_allowed_index_passes_both_checks() {
     for command in
         ["FT.DROPINDEX a", "FT.ALTER a SCHEMA ADD n NUMERIC", "FT.ALIASDEL a", "FT.ALIASADD b i"]
     {
-        let host = &mut host(FEATURE_LEVEL);
+        let host = &mut host();
         let earlier = "FT.ALTER i SCHEMA ADD m TAG";
         assert_eq!(race(host, &[earlier], command), "+OK\r\n", "{command}");
-        assert_eq!(catalog(host), catalog_after(FEATURE_LEVEL, &[earlier, command]));
+        assert_eq!(catalog(host), catalog_after(&[earlier, command]));
     }
-}
-
-#[test]
-fn change_at_level_4_names_the_index_that_was_checked() {
-    let earlier = "FT.ALIASUPDATE a secret";
-    for (command, effect) in [
-        ("FT.DROPINDEX a", "FT.DROPINDEX i"),
-        ("FT.DROPINDEX a DD", "FT.DROPINDEX i"),
-        ("FT.ALTER a SCHEMA ADD n NUMERIC", "FT.ALTER i SCHEMA ADD n NUMERIC"),
-    ] {
-        let host = &mut host(4);
-        assert_eq!(race(host, &[earlier], command), "+OK\r\n", "{command}");
-        assert_eq!(catalog(host), catalog_after(4, &[earlier, effect]), "{command}");
-    }
-    let reply = race(&mut host(4), &["FT.ALIASADD b secret"], "FT.ALIASDEL b");
-    assert_eq!(reply, "-Alias does not exist\r\n");
 }
 
 #[test]
@@ -152,7 +136,7 @@ fn deletion_goes_on_after_a_split() {
 
 #[test]
 fn categories_forbid_what_they_forbid_in_redis() {
-    let host = &mut host(FEATURE_LEVEL);
+    let host = &mut host();
     let mut wrong = Vec::new();
     for (category, command) in [
         ("dangerous", "FT.TAGVALS i t"),
@@ -173,7 +157,7 @@ fn categories_forbid_what_they_forbid_in_redis() {
 /// Redis 8 forbids this, but users of 0.4.0 rely on it.
 #[test]
 fn user_without_admin_lists_indexes() {
-    let host = &mut host(FEATURE_LEVEL);
+    let host = &mut host();
     ask(host, "ACL SETUSER u ~* +@all -@admin");
     for command in ["FT._LIST", "FT.CONFIG GET *"] {
         host.ask_as(OTHER, command);
@@ -182,8 +166,7 @@ fn user_without_admin_lists_indexes() {
 }
 
 #[test]
-fn aliases_are_listed_from_level_5_on() {
+fn aliases_are_listed() {
     let list = "FT.ALIASADD b i;FT.ALIASLIST i;FT.ALIASLIST secret;FT.ALIASLIST a";
-    assert_eq!(ask(&mut host(FEATURE_LEVEL), list), "+OK a b -Unknown index name");
-    assert!(ask(&mut host(4), "FT.ALIASLIST i").contains("feature level 5"));
+    assert_eq!(ask(&mut host(), list), "+OK a b -Unknown index name");
 }
