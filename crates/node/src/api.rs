@@ -192,7 +192,12 @@ impl Node {
         self.shards.growth.take_max_memory()
     }
 
-    /// The options in force, with the changes of `CONFIG SET`.
+    /// The lowest level that is logged, which `CONFIG SET` may change.
+    pub fn log_level(&self) -> crate::LogLevel {
+        self.cx.log_level
+    }
+
+    /// The options in force.
     pub fn options(&self) -> &Options {
         &self.cx.options
     }

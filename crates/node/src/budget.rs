@@ -32,6 +32,7 @@
 
 pub(crate) mod overhead;
 
+use crate::event::MemoryUse;
 use std::ops::{Index, IndexMut};
 
 use flotilla_kv::limits::{BACKLOG_BYTES_MAX, LONG_REPLY_BYTES_MAX, MAX_REPLY_BYTES};
@@ -316,6 +317,16 @@ impl Fraction {
         let Self(numerator, denominator) = self;
         // Dividing first avoids an overflow with the largest limits.
         bytes / denominator * numerator
+    }
+}
+
+/// The lowest memory limit, bytes. With less, a node would refuse nearly everything.
+pub(crate) const LEAST_BYTES: u64 = 32 << 20;
+
+impl MemoryUse {
+    /// The most data of the process. As in Redis, buffers come on top of a test suite's tiny limit.
+    pub(crate) fn data_max(&self) -> u64 {
+        if self.max_bytes < LEAST_BYTES { self.max_bytes } else { Budget::data_max(self.max_bytes) }
     }
 }
 

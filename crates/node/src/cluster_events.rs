@@ -20,20 +20,20 @@ impl Node {
     /// Dispatches the notifications that parts have left for higher parts.
     #[inline]
     pub(crate) fn dispatch_notifications(&mut self, now: Now) {
-        if self.cx.notifications.concerns_cluster() || self.cluster.founding.has_outputs() {
+        if self.cluster.changes.has_any() || self.cluster.founding.has_outputs() {
             self.notify_cluster(now);
         }
     }
 
     #[cold]
     fn notify_cluster(&mut self, now: Now) {
-        if let Some((shard, incarnation)) = self.cx.notifications.fenced.take() {
+        if let Some((shard, incarnation)) = self.cluster.changes.fenced.take() {
             self.cluster.on_fenced(&self.cx, &mut self.shards, shard, incarnation);
         }
-        if let Some(before) = self.cx.notifications.members_before.take() {
+        if let Some(before) = self.cluster.changes.members_before.take() {
             self.on_members_changed(&before, now);
         }
-        for (conn, reason) in std::mem::take(&mut self.cx.notifications.refused_links) {
+        for (conn, reason) in std::mem::take(&mut self.cluster.changes.refused_links) {
             self.drop_link(conn, reason, now);
         }
         self.after_founding(now);
@@ -50,7 +50,7 @@ impl Node {
             for output in outputs {
                 match output {
                     FoundingOutput::Log(state) => {
-                        self.cx.log_writes.log_state(state.encode());
+                        self.shards.log_writes.log_state(state.encode());
                         self.refuse_former_disks();
                     }
                     FoundingOutput::Announce => self.cluster.announce(&mut self.cx, now),
@@ -77,7 +77,7 @@ impl Node {
                 .is_some_and(|(number, _)| number > hello.disk)
             {
                 let reason = "another data directory has replaced the peer's";
-                self.cx.notifications.refused_links.push((conn, reason));
+                self.cluster.changes.refused_links.push((conn, reason));
             }
         }
     }

@@ -15,16 +15,17 @@
 mod grace_period;
 mod health;
 pub(crate) mod led_slots;
-mod quorum_checks;
 pub(crate) mod slot_shares;
 
 use std::collections::VecDeque;
 
 use flotilla_access::Secrets;
 use flotilla_kv::KeyEvent;
+use flotilla_kv::TransactionId;
 use flotilla_kv::entry::Origin;
 use flotilla_raft::{SplitMix64, Time};
 use flotilla_search::limits::WORK_PER_MS;
+use flotilla_shard::MemberState;
 use flotilla_shard::sharding::SEARCH_TIMEOUT_MS_MAX;
 use flotilla_shard::{
     ClusterMap, FoundingRecord, Layout, Membership, NodeId, OLDEST_SERVED_LEVEL, ShardId, SlotMap,
@@ -32,7 +33,6 @@ use flotilla_shard::{
 
 use self::grace_period::GracePeriod;
 use self::led_slots::LedSlots;
-use self::quorum_checks::QuorumChecks;
 use self::slot_shares::Share;
 use crate::boot::{Boot, Durability};
 use crate::budget::Budget;
@@ -41,11 +41,11 @@ use crate::event::{ConnId, Notice, Now, Output};
 use crate::gate::Gate;
 use crate::health::monitor::Monitor;
 use crate::log_line::{LogLevel, LogLine};
-use crate::log_writes::LogWrites;
 use crate::options::Options;
 use crate::transport::codec::{Announcement, BlockedId, Kill};
 use crate::transport::links::Links;
 use crate::transport::peers::Peers;
+use crate::transport::peers::REDIAL_MICROS_MAX;
 
 /// The state that all parts of a node share.
 #[derive(Debug)]
@@ -67,10 +67,6 @@ pub(crate) struct Context {
     pub(crate) run_state: RunState,
     /// The token that a connection needs in order to write; 0 unless the cluster follows a Redis.
     pub(crate) importer: u64,
-    /// Whether a shard has too few voters for `min-replicas-to-write`.
-    pub(crate) lacks_replicas: bool,
-    /// Whether a client of this node has turned `CLIENT TRACKING` on.
-    pub(crate) has_tracking_clients: bool,
     /// The time of the present turn once its timers or `end_turn` have begun; before that, of the
     /// last turn.
     pub(crate) last_now: Now,
@@ -98,10 +94,6 @@ pub(crate) struct Context {
     pub(crate) slot_shares: Vec<Share>,
     /// The slots that the scans of cluster clients cover.
     pub(crate) led_slots: LedSlots,
-    /// At the meta shard's leader: a shard that stays far above its even part of the data, with the
-    /// cause.
-    pub(crate) heavy_shard: Option<(ShardId, String)>,
-
     /// The connections to other nodes, and those that have not said what they are.
     pub(crate) links: Links,
     /// The other members, each with its main link and its unsent packets.
@@ -112,11 +104,8 @@ pub(crate) struct Context {
     pub(crate) announcement: Announcement,
     /// The id of the next connection that this node dials.
     pub(crate) next_dial: u64,
-    pub(crate) quorum_checks: QuorumChecks,
     /// The source of nonces.
     pub(crate) secrets: Secrets,
-    /// The pending writes to the log.
-    pub(crate) log_writes: LogWrites,
     /// Every frame of the log up to this one was found durable at this boot.
     pub(crate) recovered_through: u64,
     /// Every frame of the log up to this one is durable.
@@ -133,6 +122,10 @@ pub(crate) struct Context {
     /// The outputs of this turn so far, in the order in which the driver executes them.
     pub(crate) outputs: Vec<Output>,
     pub(crate) notifications: Notifications,
+    /// The lowest level that is logged, with the change of `CONFIG SET`.
+    pub(crate) log_level: LogLevel,
+    /// Set by a fatal notice: the node no longer participates.
+    pub(crate) is_stopped: bool,
 }
 
 /// The ports that the driver has opened beside the plain port; 0 for one that is off.
@@ -148,8 +141,6 @@ pub(crate) struct RunState {
     /// Whether this boot's *incarnation*, its count of starts, is durable. Before that nothing is
     /// sent: after a crash, the next boot would have the same incarnation.
     pub(crate) booted: bool,
-    /// Set by a fatal notice: the node no longer participates.
-    pub(crate) stopped: bool,
     /// Whether the node is stopping, and so accepts no leaderships.
     pub(crate) is_stopping: bool,
     /// Whether the node is leaving and has no replicas left, and so turns client commands away.
@@ -185,26 +176,14 @@ pub(crate) struct ClusterSettings {
 pub(crate) struct Notifications {
     /// Whether the cluster map or its feature level may need an update.
     pub(crate) map_may_change: bool,
-    /// The previous membership, if the membership has changed.
-    pub(crate) members_before: Option<Membership>,
-    /// A shard that rejects this boot's requests, with the later incarnation of this node that the
-    /// shard knows. This disk is then an older image (P4).
-    pub(crate) fenced: Option<(ShardId, u64)>,
     /// Wakeups for blocked clients whose keys now have data.
     pub(crate) woken: Vec<(ShardId, BlockedId)>,
     /// Keyspace events of the shards led here, if any client subscribes to them.
     pub(crate) key_events: VecDeque<KeyEvent>,
     /// The kills that have arrived in this turn, with their senders.
     pub(crate) kills: Vec<(Origin, Kill)>,
-    /// The links to close, with the reasons.
-    pub(crate) refused_links: Vec<(ConnId, &'static str)>,
-}
-
-impl Notifications {
-    /// Whether a boot was fenced, the membership has changed, or a link was refused.
-    pub(crate) fn concerns_cluster(&self) -> bool {
-        self.fenced.is_some() || self.members_before.is_some() || !self.refused_links.is_empty()
-    }
+    /// Whether a client of this node has turned `CLIENT TRACKING` on.
+    pub(crate) has_tracking_clients: bool,
 }
 
 impl Context {
@@ -215,11 +194,12 @@ impl Context {
         me: NodeId,
         address: String,
         origin: Origin,
-        log_writes: LogWrites,
         now: Now,
     ) -> Self {
         Self {
             options: boot.options.clone(),
+            log_level: boot.options.log_level,
+            is_stopped: false,
             peers: Peers::of(&layout, me),
             layout,
             me,
@@ -231,15 +211,12 @@ impl Context {
             durable_disk: boot.durable,
             run_state: RunState {
                 booted: false,
-                stopped: false,
                 is_stopping: false,
                 is_draining: false,
                 forwards_until: Time(0),
                 is_cut_off: false,
             },
             importer: 0,
-            lacks_replicas: false,
-            has_tracking_clients: false,
             last_now: now,
             timeouts_from: Time(0),
             record: None,
@@ -258,14 +235,11 @@ impl Context {
             },
             slot_shares: Vec::new(),
             led_slots: LedSlots::default(),
-            heavy_shard: None,
             links: Links::default(),
             health: Monitor::new(boot.seed, now.time),
             announcement: Announcement { generation: 1, ..Announcement::default() },
             next_dial: ConnId::FIRST_DIALED.0,
-            quorum_checks: QuorumChecks::default(),
             secrets: boot.secrets.fork("links"),
-            log_writes,
             recovered_through: boot.durable_through,
             durable_through: boot.durable_through,
             pool: BufferPool::default(),
@@ -280,7 +254,7 @@ impl Context {
 
     /// Asks the driver to report a notice to the operator; a fatal notice stops the node.
     pub(crate) fn notice(&mut self, notice: Notice) {
-        self.run_state.stopped |= matches!(notice, Notice::Fatal(_) | Notice::Restart(_));
+        self.is_stopped |= matches!(notice, Notice::Fatal(_) | Notice::Restart(_));
         self.outputs.push(Output::Notice(notice));
     }
 
@@ -291,7 +265,7 @@ impl Context {
 
     /// Whether debug lines are wanted. Frequent events ask before they build a line.
     pub(crate) fn logs_details(&self) -> bool {
-        self.options.log_level == LogLevel::Debug
+        self.log_level == LogLevel::Debug
     }
 
     /// Whether the cluster's feature level has this behaviour.
@@ -392,5 +366,21 @@ impl Context {
     /// Returns a uniform random number below `bound`: splitmix64 over this boot's seed.
     pub(crate) fn jitter(&mut self, bound: u64) -> u64 {
         self.random.below(bound)
+    }
+
+    /// Whether this node is leaving or has left, and votes in no shard.
+    pub(crate) fn has_no_voters_left(&self) -> bool {
+        self.members.state_of(self.me) != MemberState::Active
+            && self.members.votes_of(self.me).next().is_none()
+    }
+
+    /// Returns the time within which a running peer has dialled again, microseconds.
+    pub(crate) fn peer_wait_micros(&self) -> u64 {
+        (2 * self.options.election_timeout_ms * 1_000).max(2 * REDIAL_MICROS_MAX)
+    }
+
+    /// The id under which shards know this node's transaction or watch with this number.
+    pub(crate) fn transaction_id(&self, number: u64) -> TransactionId {
+        TransactionId { node: self.me.0, incarnation: self.origin.incarnation, number }
     }
 }

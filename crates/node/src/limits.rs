@@ -2,12 +2,8 @@
 //!
 //! `cargo xtask update` generates `docs/limits.md` from the comments and values here.
 
-use flotilla_kv::limits::{
-    LARGE_WRITE_BYTES_MAX, LONG_REPLY_BYTES_MAX, MAX_VALUE_BYTES, WATCH_LIFETIME_MS,
-};
+use flotilla_kv::limits::{LONG_REPLY_BYTES_MAX, MAX_VALUE_BYTES, WATCH_LIFETIME_MS};
 use flotilla_resp::limits::VALUE_BYTES_MAX;
-
-use crate::transport::codec::MAX_PACKET;
 
 /// Arguments per command before `AUTH`.
 ///
@@ -109,9 +105,6 @@ const _: () = assert!(MAX_VALUE_BYTES <= VALUE_BYTES_MAX);
 
 // A reply of a multi-key command reaches the client from any node.
 const _: () = assert!(LONG_REPLY_BYTES_MAX <= FORWARDED_REPLY_BYTES_MAX);
-
-// Every request and every reply fits into a packet.
-const _: () = assert!(LARGE_WRITE_BYTES_MAX < MAX_PACKET && FORWARDED_REPLY_BYTES_MAX < MAX_PACKET);
 
 // A cross-shard command can copy a string that needs no free memory.
 const _: () = assert!(VALUE_BYTES_MAX < BORROWED_BYTES_MAX);

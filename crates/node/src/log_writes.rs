@@ -213,7 +213,7 @@ mod tests {
         for (may_overlap, expected) in [(false, 1), (true, super::OPEN_WRITES_MAX)] {
             let mut host = Host::start(None, BTreeMap::new());
             (0..40).for_each(|_| host.ask("SET k 0"));
-            host.node.cx.log_writes.may_overlap = may_overlap;
+            host.node.shards.log_writes.may_overlap = may_overlap;
             let begun = (0..5).filter_map(|_| {
                 host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: b"INCR k\r\n" });
                 host.node.end_turn(host.now, &mut Vec::new())

@@ -17,6 +17,9 @@ use crate::event::{MemoryShare, MemoryUse, Now};
 use crate::node::Node;
 use crate::shards::replica::Replica;
 
+/// At most this many request queues divide one stage of writes, so that no queue gets too little.
+const SHARING_QUEUES_MAX: usize = 8;
+
 impl Node {
     /// This node's tables and buffers, for the other nodes of its process.
     pub fn memory_share(&self) -> MemoryShare {
@@ -55,6 +58,13 @@ impl Node {
             shards.replies.bytes.shrink_to_fit();
         }
         shards.spend_budget(cx);
+        let sharing_queues = cx.data_shards.len().clamp(1, SHARING_QUEUES_MAX);
+        // The limit holds for each queue, so the queues divide the share. The option is the
+        // ceiling.
+        cx.options.max_pending_bytes =
+            cx.pending_bytes_at_start.min(cx.budget.in_flight() as usize / sharing_queues);
+        cx.options.affordable_request_bytes = cx.budget.request_max();
+        cx.options.affordable_padding_bytes = cx.budget.padding_max();
         clients.spend_budget(cx, shards, requests);
         shards.on_memory_use(cx, memory, now);
     }

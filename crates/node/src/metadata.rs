@@ -16,10 +16,12 @@
     )
 )]
 
+use flotilla_kv::Metadata;
 use flotilla_raft::Time;
 use flotilla_search::limits::WORK_PER_MS;
 
 use crate::clients::Backend;
+use crate::clients::metadata::stored_metadata;
 use crate::node::Node;
 
 impl Node {
@@ -37,6 +39,12 @@ impl Node {
         let Self { cx, shards, cluster, requests, coordinator, sharding, clients, .. } = self;
         let mut backend = Backend { shards, requests, coordinator, sharding };
         clients.apply_metadata(cx, &mut backend, cluster, now);
+        if let Some(importer) = stored_metadata(backend.shards).map(Metadata::importer)
+            && std::mem::replace(&mut cx.importer, importer) == 0
+            && importer > 0
+        {
+            clients.on_import(cx, &mut backend);
+        }
         self.follow_sharding();
         self.copy_settings();
         // The lease comes last: the commands that it releases must see all of the new metadata.

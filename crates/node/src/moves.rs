@@ -30,7 +30,11 @@ use crate::sharding::{Env, Order};
 impl Node {
     /// Puts the placement of the local replica of the meta shard in force.
     pub(crate) fn follow_sharding(&mut self) {
-        let map = self.sharding.follow(&mut self.cx, stored_metadata(&self.shards));
+        let map = self.sharding.follow(&self.cx, stored_metadata(&self.shards));
+        if let Some(placement) = self.sharding.placement().filter(|_| map.is_some()) {
+            self.cx.cluster_settings.has_auto_shards = placement.is_auto;
+            self.cx.next_map = placement.moving.as_ref().map(|moving| moving.next.clone());
+        }
         self.adopt_map(map);
     }
 

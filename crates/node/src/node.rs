@@ -54,7 +54,7 @@ pub struct Node {
 impl Node {
     /// Handles one event.
     pub fn handle(&mut self, now: Now, event: Event<'_>) {
-        if self.cx.run_state.stopped {
+        if self.cx.is_stopped {
             return;
         }
         let Self { cx, shards, requests, clients, .. } = self;
@@ -126,7 +126,7 @@ impl Node {
         // Before a long value blocks the event loop, the node asks its peers to tolerate its
         // silence (`long_turns.rs`). That turn does nothing else, so that the request leaves before
         // the long work begins.
-        if !self.cx.run_state.stopped && !self.announce_long_turns(now) {
+        if !self.cx.is_stopped && !self.announce_long_turns(now) {
             if self.clients.connections().has_backlog() {
                 self.limit_output_buffers(now);
             }
@@ -238,7 +238,7 @@ impl Node {
     /// Returns the next write batch, up to a size limit; `None` if there is nothing to write, or
     /// the disk is busy. Writes queue up meanwhile.
     fn take_write(&mut self, now: Now) -> Option<WriteBatch> {
-        if !self.cx.log_writes.is_due() {
+        if !self.shards.log_writes.is_due() {
             return None;
         }
         // The positions join a frame that is due anyway, also beside frames in flight: a busy log
@@ -246,26 +246,26 @@ impl Node {
         // driver's reports and in recovery.
         self.cluster.persist_positions_if_due(&self.cx, now);
         self.dispatch_notifications(now);
-        if self.cx.log_writes.has_state() {
+        if self.shards.log_writes.has_state() {
             // A new replica's vote must not be durable before the state that names the replica.
             self.cluster.founding.update_write();
             self.after_founding(now);
         }
-        let batch = self.cx.log_writes.begin(self.cx.options.max_write_bytes, now.time);
+        let batch = self.shards.log_writes.begin(self.cx.options.max_write_bytes, now.time);
         self.time_oldest_write();
         Some(batch)
     }
 
     /// Tells the disk's meter which write it is waiting for.
     fn time_oldest_write(&mut self) {
-        if let Some((began_at, bytes)) = self.cx.log_writes.oldest() {
+        if let Some((began_at, bytes)) = self.shards.log_writes.oldest() {
             self.cx.health.disk.begin_write(began_at, bytes);
         }
     }
 
     /// Handles the driver's report that the oldest write is durable.
     fn on_written(&mut self, sequence: u64, now: Now) {
-        let Some(written) = self.cx.log_writes.end(sequence) else { return };
+        let Some(written) = self.shards.log_writes.end(sequence) else { return };
         self.cx.health.disk.end_write(now.time);
         self.time_oldest_write();
         if written.node_state {

@@ -121,7 +121,7 @@ impl Node {
         let Self { cx, shards, clients, .. } = self;
         match job.0 {
             // After a fatal notice the node handles nothing more.
-            _ if cx.run_state.stopped => {}
+            _ if cx.is_stopped => {}
             Work::Table(job) => shards.finish_job(cx, *job, now),
             Work::Load(shard, part) => shards.attach_part(cx, shard, *part, now),
             Work::Computation(job) => {

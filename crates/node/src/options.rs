@@ -98,9 +98,6 @@ pub struct Options {
     pub max_unread_bytes: usize,
     /// Replies that one client may have outstanding before its further requests wait.
     pub max_client_pipeline: usize,
-    /// The entries in a block for `XADD` and `XTRIM` with `~`, if a client has set another number
-    /// than the default.
-    pub stream_block_entries: Option<u64>,
     /// The smallest budget that a client may give a cache database, bytes; tests set a lower one.
     pub cache_bytes_min: u64,
     /// Whether this node's previous disk is lost for good. A blank disk then replaces it even while
@@ -110,7 +107,7 @@ pub struct Options {
     pub password: Option<PasswordHash>,
     /// Whether the node gives the user `default` that password and all permissions, once per start.
     pub resets_default_user: bool,
-    /// The lowest level that is logged.
+    /// The lowest level that is logged at the start.
     pub log_level: LogLevel,
     /// The highest feature level that the program knows; tests set a lower or higher one.
     pub known_level: u8,
@@ -245,7 +242,6 @@ impl Default for Options {
             max_pending_bytes: 64 << 20,
             max_unread_bytes: 64 << 20,
             max_client_pipeline: 16_384,
-            stream_block_entries: None,
             cache_bytes_min: 10_000,
             former_disk_is_lost: false,
             password: None,

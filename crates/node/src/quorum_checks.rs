@@ -31,7 +31,7 @@ impl Node {
         if self.cx.run_state.is_stopping {
             return Time::NEVER;
         }
-        self.cx.quorum_checks.due
+        self.cluster.quorum_checks.due
     }
 
     /// Sends a read to each shard that has none pending, if that is due.
@@ -42,17 +42,17 @@ impl Node {
         let Self { cx, cluster, requests, .. } = self;
         // An older disk that no longer dials this node must not keep the reads going.
         cluster.forget_older_disks(now);
-        cx.quorum_checks.due = now + CHECK_INTERVAL_MICROS;
+        cluster.quorum_checks.due = now + CHECK_INTERVAL_MICROS;
         let deadline = now + cx.options.request_timeout_ms * 1_000;
         for (shard, _) in cx.members.placements() {
             // With two reads, the reply to the first would count for the second's later time.
-            if cx.quorum_checks.is_pending(shard) {
+            if cluster.quorum_checks.is_pending(shard) {
                 continue;
             }
             let args = commands::quorum_read();
             let read = Submission::single(WHOLE_SHARD, args, ReplyTo::QuorumCheck, deadline);
             if requests.submit_own(shard, RequestKind::Read, read) {
-                cx.quorum_checks.on_sent(shard, now);
+                cluster.quorum_checks.on_sent(shard, now);
             }
         }
     }

@@ -35,6 +35,7 @@ use crate::probe::{self, Delivery, RequestId, Step};
 use crate::requests::queue::FailedRequest;
 use crate::requests::shard_reply::{KEYS_MOVED, is_error};
 use crate::requests::{Due, Failure, OpenRequests, ReplyTo, RequestKind, ShardReply, to_answer};
+use crate::shards::forwarded::saturated_nodes;
 use crate::shards::replies::{ShardAnswer, is_long_or_postponed};
 use crate::transport::codec::{LinkError, Replies};
 
@@ -92,7 +93,7 @@ impl Node {
         let mut replies = std::mem::take(&mut shards.replies);
         // The replies make room in the queues.
         clients.connections_mut().release_throttled();
-        let saturated = cx.saturated_nodes(&replies);
+        let saturated = saturated_nodes(cx, &replies);
         for (shard, origin, answer) in &replies.items {
             let Self { cx, shards, .. } = self;
             // A replica also applies the requests of earlier starts, of this node and of peers.
@@ -206,7 +207,7 @@ impl Node {
             }
             ShardAnswer::Fenced { min_incarnation, .. } => {
                 // The shard knows a later start of this node, so this disk is an older image (P4).
-                self.cx.notifications.fenced = Some((shard, *min_incarnation));
+                self.cluster.changes.fenced = Some((shard, *min_incarnation));
             }
             ShardAnswer::Refused { .. } => {
                 if self.cx.logs_details() {
@@ -328,7 +329,7 @@ impl Node {
             ReplyTo::QuorumCheck => {
                 // `KEYS_MOVED` proves a quorum too: a leader checks a read's slot map only after a
                 // quorum has confirmed the read.
-                self.cx.quorum_checks.on_reply(shard, is_error(reply) && reply != KEYS_MOVED);
+                self.cluster.quorum_checks.on_reply(shard, is_error(reply) && reply != KEYS_MOVED);
             }
             ReplyTo::Map => self.on_map_reply(ShardReply::parse(shard, reply)),
             ReplyTo::Planner { number } => {

@@ -68,10 +68,10 @@ impl Node {
         let founding = Founding::new(&boot.layout, me, state, boot.options.known_level).at(start);
         let access = Acl::new(boot.options.password, boot.secrets.clone())
             .with_startup(&boot.options.startup);
-        let cx = Context::new(&boot, layout, me, address, origin, log_writes, now);
+        let cx = Context::new(&boot, layout, me, address, origin, now);
         let mut node = Self {
             cluster: Cluster::new(founding, &boot, has_moved, now.time),
-            shards: Shards::new(boot, !discards_shards, now),
+            shards: Shards::new(boot, !discards_shards, log_writes, now),
             requests: Requests::default(),
             busy_meter: BusyMeter::default(),
             coordinator: Coordinator::default(),

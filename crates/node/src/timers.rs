@@ -17,7 +17,7 @@ impl Node {
     /// The time at which the node next needs an [`Event::Wake`](crate::Event::Wake).
     pub fn deadline(&self) -> Time {
         let Self { cx, shards, cluster, requests, sharding, ticker, clients, .. } = self;
-        if cx.run_state.stopped {
+        if cx.is_stopped {
             return Time::NEVER;
         }
         let replicas = shards.replicas.summary();

@@ -17,9 +17,6 @@ use crate::requests::Requests;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 
-/// At most this many request queues divide one stage of writes, so that no queue gets too little.
-const SHARING_QUEUES_MAX: usize = 8;
-
 impl Clients {
     /// Adds the clients' buffers to a measurement.
     pub(crate) fn count_buffers(&mut self, used: &mut Buffers, now: Time) {
@@ -38,14 +35,7 @@ impl Clients {
         queues: &mut Requests,
     ) {
         let budget = cx.budget;
-        let sharing_queues = cx.data_shards.len().clamp(1, SHARING_QUEUES_MAX);
         let readers_share = budget.readers_share() as usize;
-        // The limit holds for each queue, so the queues divide the share. The option is the
-        // ceiling.
-        cx.options.max_pending_bytes =
-            cx.pending_bytes_at_start.min(budget.in_flight() as usize / sharing_queues);
-        cx.options.affordable_request_bytes = budget.request_max();
-        cx.options.affordable_padding_bytes = budget.padding_max();
         self.write_limits.measure(cx);
         self.scripts.shrink_cache(budget.scripts_share() as usize);
         self.tracking.set_bytes_max(readers_share);

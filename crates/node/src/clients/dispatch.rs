@@ -55,6 +55,7 @@ use crate::clients::metadata::MetadataState;
 use crate::clients::metadata::changes::changes_metadata;
 use crate::clients::metadata::gate::Decision;
 use crate::clients::metadata::reloads::Reload;
+use crate::clients::plan::CommandPlanner;
 use crate::clients::plan::shard_of;
 use crate::clients::pubsub::message_of;
 use crate::clients::replication::changes_data;
@@ -65,7 +66,6 @@ use crate::clients::{Backend, Clients};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
-use crate::requests::plan::Planner;
 use crate::requests::queue::Submission;
 use crate::requests::{OpenRequests, ReplyTo, Requests};
 use crate::shards::Shards;
@@ -163,7 +163,7 @@ impl Clients {
             // A leader must learn of a tracked key before it serves the read (P28).
             self.tracking.on_command(&mut caller.client, spec);
             let stale = (!is_current).then_some(&mut self.metadata);
-            let start = match check_node(cx, stale, &mut caller, spec) {
+            let start = match check_node(cx, shards, stale, &mut caller, spec) {
                 // Without the metadata lease, only commands about the node or the connection run,
                 // and those take the slow path.
                 NodeCheck::Run
@@ -356,6 +356,7 @@ enum NodeCheck {
 #[inline(always)]
 fn check_node(
     cx: &Context,
+    shards: &Shards,
     stale: Option<&mut MetadataState>,
     caller: &mut Connection<'_>,
     spec: &'static Spec,
@@ -375,7 +376,7 @@ fn check_node(
             return reject(caller, spec, format!("-{READ_ONLY}\r\n").as_bytes());
         }
         // As in Redis, `min-replicas-to-write` refuses a write before it starts.
-        if cx.lacks_replicas && changes_data(&caller.client, spec) {
+        if shards.lacks_replicas && changes_data(&caller.client, spec) {
             return reject(caller, spec, b"-NOREPLICAS Not enough good replicas to write.\r\n");
         }
         return NodeCheck::Run;
@@ -540,7 +541,7 @@ fn routing_key<'a>(
         && (spec.has_one_key() || is_read_in_one_shard(cx, spec, caller.client.args()))
         && spec.role != Role::Sort
         && (caller.client.port_kind() == PortKind::Plain
-            || Planner::of(cx, shards).is_well_routed(&caller.client, spec));
+            || CommandPlanner::of(cx, shards).is_well_routed(&caller.client, spec));
     if is_fast_path { caller.client.args().first() } else { None }
 }
 

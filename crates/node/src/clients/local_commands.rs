@@ -255,13 +255,13 @@ impl Clients {
         if !settings.is_empty() {
             self.settings.change(settings);
             self.stats.timing.configure(&self.settings);
-            self.check_min_replicas(cx);
+            self.check_min_replicas(cx, shards);
             self.tracking.configure(&self.settings);
             self.saves.configure(cx, &self.settings);
             self.connections.watch_timeouts(now.time);
             self.pubsub.share_event_classes(cx, &self.settings);
-            cx.options.stream_block_entries = self.settings.stream_block_entries();
-            cx.options.log_level = self.settings.log_level();
+            self.connections.set_stream_block_entries(self.settings.stream_block_entries());
+            cx.log_level = self.settings.log_level();
         }
         if let Some(max_bytes) = max_memory {
             self.settings.change(vec![(MAX_MEMORY, max_bytes.to_string())]);

@@ -101,9 +101,8 @@ impl Clients {
             self.searches.cursors.follow(backend.shards.indexing.catalog());
             self.scripts.refresh(backend.shards);
             self.apply_users(cx, backend, cluster);
-            self.apply_reservation(cx, backend);
         }
-        self.check_min_replicas(cx);
+        self.check_min_replicas(cx, backend.shards);
     }
 
     /// Renews the metadata lease, decides whether clients are served in this pass, and answers the

@@ -32,6 +32,7 @@ use crate::requests::plan::{Plan, Planner, ScanScope};
 use crate::requests::{Request, RequestList};
 use crate::shards::Shards;
 use crate::shards::cache::tiny_sizes::refusal_of_change;
+use crate::status::report::cluster_address;
 
 /// Plans a client's current command, which stands outside a transaction. Refuses a command that may
 /// grow a shard without space.
@@ -48,7 +49,7 @@ pub(crate) fn plan_command(
     }
     // The planner changes the pool while it borrows the rest of the context.
     let mut pool = std::mem::take(&mut cx.pool);
-    let plan = Planner::of(cx, shards).plan(client, spec, client.args(), &mut pool);
+    let plan = CommandPlanner::of(cx, shards).plan(client, spec, client.args(), &mut pool);
     cx.pool = pool;
     let Plan::Requests(requests, _) = &plan else { return plan };
     let concerned = requests.iter().map(|request| request.shard);
@@ -63,7 +64,18 @@ pub(crate) fn scan_scope(client: &Client) -> ScanScope {
     }
 }
 
-impl Planner<'_> {
+/// Plans a client's commands, by its port and its session.
+#[derive(Clone, Copy)]
+pub(crate) struct CommandPlanner<'a> {
+    cx: &'a Context,
+    shards: &'a Shards,
+}
+
+impl<'a> CommandPlanner<'a> {
+    pub(crate) fn of(cx: &'a Context, shards: &'a Shards) -> Self {
+        Self { cx, shards }
+    }
+
     /// Plans a client's command. A command that the node executes itself gets an empty reply.
     pub(crate) fn plan(
         self,
@@ -89,9 +101,14 @@ impl Planner<'_> {
                 // Primaries change without notice to clients, so a write goes to every shard:
                 // flushing a shard twice is harmless, but missing one is not.
                 let port_kind = if spec.is_write() { PortKind::Plain } else { port_kind };
-                Plan::Requests(self.to_every_shard(args, port_kind), Some(merge))
+                Plan::Requests(
+                    Planner::of(self.cx, self.shards).to_every_shard(args, port_kind),
+                    Some(merge),
+                )
             }
-            Route::Scan => self.plan_scan(args, scan_scope(client), map),
+            Route::Scan => {
+                Planner::of(self.cx, self.shards).plan_scan(args, scan_scope(client), map)
+            }
             // The node itself executes all other commands.
             _ => Plan::Reply(Vec::new()),
         }
@@ -187,7 +204,7 @@ impl Planner<'_> {
         if !self.cx.peers.is_linked(primary) || self.may_have_new_primary(slot) {
             return None;
         }
-        let (ip, port) = self.cx.cluster_address(primary)?;
+        let (ip, port) = cluster_address(self.cx, primary)?;
         let ip = client.reachable_ip(&ip);
         Some(format!("-MOVED {slot} {ip}:{port}\r\n").into_bytes())
     }

@@ -110,26 +110,19 @@ impl Clients {
 
     /// Decides whether `min-replicas-to-write` forbids writes. A commit proves that a majority has
     /// the write, so the number of voters counts, and not the number of live ones.
-    pub(super) fn check_min_replicas(&self, cx: &mut Context) {
+    pub(super) fn check_min_replicas(&self, cx: &Context, shards: &mut Shards) {
         let needed = self.settings.number(MIN_REPLICAS) as usize;
         // A majority of 2n or 2n + 1 voters is one node and n others.
-        cx.lacks_replicas = needed > 0
+        shards.lacks_replicas = needed > 0
             && cx.data_shards.iter().any(|shard| cx.members.voters_of(*shard).len() / 2 < needed);
     }
 
-    /// Puts the stored reservation of the writes in force.
-    pub(super) fn apply_reservation(&mut self, cx: &mut Context, backend: &mut Backend<'_>) {
-        let Some(importer) = stored_metadata(backend.shards).map(flotilla_kv::Metadata::importer)
-        else {
-            return;
-        };
-        // A blocked pop would take imported elements. Redis unblocks its clients likewise when it
-        // becomes a replica.
-        if std::mem::replace(&mut cx.importer, importer) == 0 && importer > 0 {
-            let pops = |it: &Caller| entry_of(it.client.args()).is_some_and(Spec::is_write);
-            for conn in self.connections.ids_where(|it| it.blocked_id().is_some() && pops(it)) {
-                self.interrupt_blocked(cx, backend, conn, UNBLOCKED.to_vec());
-            }
+    /// Unblocks the clients that wait to pop, since an import has begun: they would take imported
+    /// elements. Redis unblocks its clients likewise when it becomes a replica.
+    pub(crate) fn on_import(&mut self, cx: &mut Context, backend: &mut Backend<'_>) {
+        let pops = |it: &Caller| entry_of(it.client.args()).is_some_and(Spec::is_write);
+        for conn in self.connections.ids_where(|it| it.blocked_id().is_some() && pops(it)) {
+            self.interrupt_blocked(cx, backend, conn, UNBLOCKED.to_vec());
         }
     }
 }

@@ -149,7 +149,7 @@ impl Cluster {
             if let (Some(link), Some(hello)) = (peer.link, &peer.hello)
                 && !seeds.admits(&hello.seeds)
             {
-                cx.notifications.refused_links.push((link, "the peer has other seeds"));
+                self.changes.refused_links.push((link, "the peer has other seeds"));
             }
         }
         Ok(())

@@ -213,7 +213,7 @@ impl Cluster {
         self.founding.require_level(level);
         for conn in cx.links.links_below(level) {
             let reason = "the other node's program does not know the cluster's next level";
-            cx.notifications.refused_links.push((conn, reason));
+            self.changes.refused_links.push((conn, reason));
         }
     }
 

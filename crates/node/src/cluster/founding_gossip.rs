@@ -17,6 +17,7 @@ use flotilla_shard::ShardId;
 use crate::cluster::Cluster;
 use crate::cluster::addresses::INTRODUCTION_MICROS;
 use crate::cluster::founding::{FoundingMessage, is_name};
+use crate::cluster::quorum_checks::QuorumChecks;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::transport::codec::{Control, PacketKind};
@@ -40,13 +41,13 @@ pub(crate) struct UnknownDisk {
 
 impl UnknownDisk {
     /// Returns the leaderless shards, if the disk is to hear of them now.
-    fn news(&self, cx: &Context, now: Time) -> Option<Vec<ShardId>> {
+    fn news(&self, cx: &Context, checks: &QuorumChecks, now: Time) -> Option<Vec<ShardId>> {
         if now < self.counts_from {
             return None;
         }
         let shards = cx.members.placements().map(|(shard, _)| shard);
         let leaderless: Vec<ShardId> =
-            shards.filter(|shard| !cx.quorum_checks.had_quorum(*shard, self.counts_from)).collect();
+            shards.filter(|shard| !checks.had_quorum(*shard, self.counts_from)).collect();
         // Healthy shards need a moment for their proof, and an early list would alarm the operator.
         let is_due = leaderless.is_empty() || now.since(self.counts_from) >= PROOF_MICROS;
         if !is_due || self.told.as_ref() == Some(&leaderless) {
@@ -92,7 +93,9 @@ impl Cluster {
             return;
         }
         let unknown = self.unknown_disks.iter();
-        let due = unknown.filter_map(|(conn, disk)| Some((*conn, disk.news(cx, now.time)?)));
+        let due = unknown.filter_map(|(conn, disk)| {
+            Some((*conn, disk.news(cx, &self.quorum_checks, now.time)?))
+        });
         for (conn, leaderless) in due.collect::<Vec<_>>() {
             // The disk gets no record, with which it would take a running member's place. Moving
             // `counts_from` delays the next refusal.

@@ -83,7 +83,7 @@ impl Cluster {
         if self.leads_to_seed(conn) {
             hello.oldest_format = OLDEST_FORMAT;
         }
-        cx.send_hello(conn, &hello, now);
+        send_hello(cx, conn, &hello, now);
     }
 
     /// Handles a challenge: a random text that the proof in this node's hello must cover. An empty
@@ -153,7 +153,7 @@ impl Cluster {
     fn answer_hello(&self, cx: &mut Context, conn: ConnId, to: (NodeId, Purpose), now: Now) {
         if cx.links.get(conn).is_some_and(|link| !link.dialed) {
             let hello = self.hello(cx, to, now);
-            cx.send_hello(conn, &hello, now);
+            send_hello(cx, conn, &hello, now);
         }
     }
 
@@ -213,7 +213,7 @@ impl Cluster {
                 format!("{} has a copy of the disk that runs at {duplicate}", hello.address);
             let answer = Hello { duplicate, ..self.hello(cx, to, now) };
             if !was_dialed {
-                cx.send_hello(conn, &answer, now);
+                send_hello(cx, conn, &answer, now);
             }
             return Err(reason);
         }
@@ -314,11 +314,9 @@ impl Cluster {
     }
 }
 
-impl Context {
-    fn send_hello(&mut self, conn: ConnId, hello: &Hello, now: Now) {
-        let mut body = Vec::new();
-        hello.encode(&mut body);
-        self.sign_hello(conn, &mut body);
-        self.send_packet(conn, PacketKind::Hello, now, |out| out.extend(body));
-    }
+fn send_hello(cx: &mut Context, conn: ConnId, hello: &Hello, now: Now) {
+    let mut body = Vec::new();
+    hello.encode(&mut body);
+    cx.sign_hello(conn, &mut body);
+    cx.send_packet(conn, PacketKind::Hello, now, |out| out.extend(body));
 }

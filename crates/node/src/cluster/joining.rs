@@ -86,7 +86,7 @@ impl Cluster {
         } else if cx.is_migrating() {
             Some(cx.migration_notice())
         } else {
-            grant(&cx.members, &cx.own_survey(now.time), &request).err()
+            grant(&cx.members, &own_survey(cx, now.time), &request).err()
         };
         // An applicant that the map names has joined, and gets the record. Any other goes to the
         // leader. Without a leader the request is dropped, and the applicant repeats it.
@@ -139,33 +139,25 @@ impl Cluster {
         }
         // If several maps arrive in one turn, the node compares with the membership before all of
         // them.
-        cx.notifications.members_before.get_or_insert(before);
+        self.changes.members_before.get_or_insert(before);
         self.assignments.request_at_once();
         self.planning.report_at_once();
     }
 }
 
-impl Context {
-    /// The state of each member as this node sees it, by which the node tells an applicant that the
-    /// cluster is full. The meta shard's leader decides a join by the reports of all nodes.
-    fn own_survey(&self, now: Time) -> Survey {
-        let facts = |node| {
-            let heard_at = self.peers.map.get(&node).map_or(now, |peer| peer.heard_at);
-            let life = if self.hears(node, now) {
-                Life::Up
-            } else if now.since(heard_at) / 1_000 < self.members.settings.replace_after_ms {
-                Life::Silent
-            } else {
-                Life::Down
-            };
-            (node, NodeFacts { life, ..NodeFacts::default() })
+/// The state of each member as this node sees it, by which the node tells an applicant that the
+/// cluster is full. The meta shard's leader decides a join by the reports of all nodes.
+fn own_survey(cx: &Context, now: Time) -> Survey {
+    let facts = |node| {
+        let heard_at = cx.peers.map.get(&node).map_or(now, |peer| peer.heard_at);
+        let life = if cx.hears(node, now) {
+            Life::Up
+        } else if now.since(heard_at) / 1_000 < cx.members.settings.replace_after_ms {
+            Life::Silent
+        } else {
+            Life::Down
         };
-        Survey { nodes: self.members.node_ids().map(facts).collect(), ..Survey::default() }
-    }
-
-    /// Whether this node is leaving or has left, and votes in no shard.
-    pub(crate) fn has_no_voters_left(&self) -> bool {
-        self.members.state_of(self.me) != MemberState::Active
-            && self.members.votes_of(self.me).next().is_none()
-    }
+        (node, NodeFacts { life, ..NodeFacts::default() })
+    };
+    Survey { nodes: cx.members.node_ids().map(facts).collect(), ..Survey::default() }
 }

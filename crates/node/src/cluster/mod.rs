@@ -32,6 +32,7 @@ mod move_log;
 mod move_replica;
 pub(crate) mod objections;
 pub(crate) mod planning;
+mod quorum_checks;
 pub(crate) mod replace_replica;
 pub(crate) mod requests;
 pub(crate) mod rollback_detection;
@@ -40,7 +41,7 @@ mod start_options;
 pub(crate) mod stopping;
 
 use flotilla_raft::Time;
-use flotilla_shard::{NodeId, StorageId};
+use flotilla_shard::{Membership, NodeId, ShardId, StorageId};
 
 use crate::Boot;
 use crate::cluster::addresses::Introductions;
@@ -49,6 +50,7 @@ use crate::cluster::founding::Founding;
 use crate::cluster::founding_gossip::UnknownDisk;
 use crate::cluster::objections::Objections;
 use crate::cluster::planning::Planning;
+use crate::cluster::quorum_checks::QuorumChecks;
 use crate::cluster::replace_replica::Assignments;
 use crate::cluster::rollback_detection::OlderDisk;
 use crate::cluster::stopping::Stopping;
@@ -102,6 +104,10 @@ pub(crate) struct Cluster {
     told_options: SmallMap<NodeId, ConnId>,
     /// The plain links that this node has closed in order to get one with TLS.
     tls_attempts: SmallMap<NodeId, start_options::TlsAttempts>,
+    /// The latest proofs that each shard has a quorum.
+    pub(crate) quorum_checks: QuorumChecks,
+    /// The changes on which the whole node must act.
+    pub(crate) changes: Changes,
 }
 
 impl Cluster {
@@ -120,6 +126,8 @@ impl Cluster {
         Self {
             founding,
             objections: Objections::default(),
+            quorum_checks: QuorumChecks::default(),
+            changes: Changes::default(),
             waiting_reported_at: Time(0),
             unknown_disks: IdMap::default(),
             older_disks: SmallMap::default(),
@@ -189,5 +197,24 @@ impl Cluster {
         } else {
             Time::NEVER
         }
+    }
+}
+
+/// Changes of the cluster that concern other parts of the node too.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    /// The previous membership, if the membership has changed.
+    pub(crate) members_before: Option<Membership>,
+    /// A shard that rejects this boot's requests, with the later incarnation of this node that the
+    /// shard knows. This disk is then an older image (P4).
+    pub(crate) fenced: Option<(ShardId, u64)>,
+    /// The links to close, with the reasons.
+    pub(crate) refused_links: Vec<(ConnId, &'static str)>,
+}
+
+impl Changes {
+    /// Whether a boot was fenced, the membership has changed, or a link was refused.
+    pub(crate) fn has_any(&self) -> bool {
+        self.fenced.is_some() || self.members_before.is_some() || !self.refused_links.is_empty()
     }
 }

@@ -61,7 +61,7 @@ impl Cluster {
             // The remains of a dead replica can begin the log of its successor.
             let is_needed = cx.members.wants(shard, cx.me) && !shards.is_retired(shard);
             if self.founding.live_replica(shard).is_none() && !is_needed {
-                shards.remove_data(cx, shard);
+                shards.remove_data(shard);
             }
         }
     }

@@ -4,6 +4,8 @@
 //! The handshake (`hello.rs`) notes them, and `FLOTILLA STATUS` shows them. They decide nothing.
 //! Strangers supply them, so their number and lifetime are bounded.
 
+use crate::cluster::Cluster;
+use crate::context::Context;
 use std::collections::BTreeMap;
 
 use flotilla_raft::Time;
@@ -38,6 +40,29 @@ impl Objections {
     pub(crate) fn present(&self, now: Time) -> impl Iterator<Item = &str> {
         let holds = move |(said, _): &&(Time, String)| now.since(*said) < KEPT_MICROS;
         self.0.values().filter(holds).map(|(_, text)| text.as_str())
+    }
+}
+
+impl Cluster {
+    /// Returns the reasons why the founding waits: nodes that are silent or have another list.
+    pub(crate) fn unfounded_for(&self, cx: &Context, now: Time) -> Vec<String> {
+        let objections: Vec<&str> = self.objections.present(now).collect();
+        // An objection that begins with an address shows that the node there answers.
+        let answers =
+            |address: &&str| objections.iter().any(|said| said.split(' ').next() == Some(*address));
+        let addresses = self.missing_addresses(cx);
+        let silent: Vec<&str> =
+            addresses.iter().map(String::as_str).filter(|it| !answers(it)).collect();
+        let mut reasons: Vec<String> =
+            objections.iter().map(|said| format!("founding the cluster: {said}")).collect();
+        if !silent.is_empty() {
+            reasons.push(format!("founding the cluster: no answer from {}", silent.join(", ")));
+        }
+        if reasons.is_empty() {
+            let what = if self.founding.wants_to_join() { "join" } else { "founding" };
+            reasons.push(format!("the {what} is under way"));
+        }
+        reasons
     }
 }
 

@@ -155,7 +155,7 @@ impl Cluster {
         // the map does not want.
         let asks = match self.founding.replica(shard) {
             LocalReplica::Dead => {
-                is_wanted && !shards.is_retired(shard) && !cx.log_writes.is_removing(shard)
+                is_wanted && !shards.is_retired(shard) && !shards.log_writes.is_removing(shard)
             }
             LocalReplica::Later(id) if !is_member(shards, shard, id, votes_here(cx, shard)) => true,
             LocalReplica::Founder(_) | LocalReplica::Later(_) => {
@@ -535,7 +535,7 @@ mod tests {
         shards.add_learner(cx, shard, learner, host.now);
         assert!(!is_member(shards, shard, learner, votes));
         // The only voter commits the configuration by its own write.
-        let (_, write) = cx.log_writes.waiting.pop().expect("the configuration is appended");
+        let (_, write) = shards.log_writes.waiting.pop().expect("the configuration is appended");
         shards.step(cx, shard, Input::Written(write.seq), host.now);
         assert!(is_member(shards, shard, learner, votes));
     }

@@ -43,7 +43,6 @@ use crate::event::{ConnId, Notice, Now};
 use crate::options::FORMER_DISK_IS_LOST;
 use crate::shards::Shards;
 use crate::transport::codec::{DiskPosition, Hello, KnownDisk};
-use crate::transport::peers::REDIAL_MICROS_MAX;
 
 /// The minimum interval at which observed positions are persisted along with other writes,
 /// microseconds. Boots are persisted at once.
@@ -140,7 +139,7 @@ impl Cluster {
         // On `needed == false`, an older disk takes the newest one's place or empties itself.
         // Neither can be undone, so a shard needs the newest disk until it has proven a quorum.
         let since = self.quorums_count_from(node, gone_at, now);
-        let needed = cx.members.votes_of(node).any(|it| !cx.quorum_checks.had_quorum(it, since));
+        let needed = cx.members.votes_of(node).any(|it| !self.quorum_checks.had_quorum(it, since));
         Some(KnownDisk { number, storage_id, alive, needed, seen: self.founding.seen(node) })
     }
 
@@ -214,7 +213,7 @@ impl Cluster {
         // A renewal keeps the sole replicas. But the sender's newer map may have given such a shard
         // more replicas, which rely on the forgotten promises. So the node waits as if superseded,
         // until an *introduction*, a short exchange of maps and addresses, has brought that map.
-        let is_older = known.seen.is_some_and(|seen| cx.is_behind(&seen));
+        let is_older = known.seen.is_some_and(|seen| is_behind(cx, &seen));
         let needs_map = (is_older || matches!(status, DiskStatus::Renew(_)))
             && hello.map_version > cx.map_version()
             && !self.founding.sole_replicas().is_empty();
@@ -262,7 +261,7 @@ impl Cluster {
             DiskStatus::Fine => {
                 // With a lower number, the position belongs to a former disk.
                 if known.number == self.founding.own_disk().0
-                    && let Some(seen) = known.seen.filter(|seen| cx.is_behind(seen))
+                    && let Some(seen) = known.seen.filter(|seen| is_behind(cx, seen))
                 {
                     let reason = format!(
                         "node {from} has seen boot {} and frame {} of this disk, but the disk is \
@@ -329,27 +328,20 @@ impl Cluster {
     }
 }
 
-impl Context {
-    /// Whether a peer has observed a later position than this disk had at boot. Frames of the
-    /// present boot don't count, since the disk has written them after its recovery. `seen.earlier`
-    /// is the highest frame of the boots before the one that `seen` names.
-    fn is_behind(&self, seen: &DiskPosition) -> bool {
-        let own = (self.origin.incarnation, self.origin.nonce);
-        let before = if (seen.incarnation, seen.nonce) == own {
-            seen.earlier
-        } else if seen.incarnation >= own.0 {
-            // The peer has seen a later boot, or another boot with this number.
-            return true;
-        } else {
-            seen.durable_through.max(seen.earlier)
-        };
-        before > self.recovered_through
-    }
-
-    /// Returns the time within which a running peer has dialled again, microseconds.
-    pub(crate) fn peer_wait_micros(&self) -> u64 {
-        (2 * self.options.election_timeout_ms * 1_000).max(2 * REDIAL_MICROS_MAX)
-    }
+/// Whether a peer has observed a later position than this disk had at boot. Frames of the
+/// present boot don't count, since the disk has written them after its recovery. `seen.earlier`
+/// is the highest frame of the boots before the one that `seen` names.
+fn is_behind(cx: &Context, seen: &DiskPosition) -> bool {
+    let own = (cx.origin.incarnation, cx.origin.nonce);
+    let before = if (seen.incarnation, seen.nonce) == own {
+        seen.earlier
+    } else if seen.incarnation >= own.0 {
+        // The peer has seen a later boot, or another boot with this number.
+        return true;
+    } else {
+        seen.durable_through.max(seen.earlier)
+    };
+    before > cx.recovered_through
 }
 
 /// Returns the message that a newer disk of this node is current and needed.

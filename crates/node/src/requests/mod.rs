@@ -39,7 +39,7 @@ pub(crate) mod shard_reply;
 mod window;
 
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::{ArgsBuf, TransactionId, WatchCheck};
+use flotilla_kv::{ArgsBuf, WatchCheck};
 use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
 
@@ -288,12 +288,5 @@ impl ClientQueue<'_> {
     #[inline]
     pub(crate) fn is_full(&self, commands_max: usize, bytes_max: usize) -> bool {
         self.queue.is_full(commands_max, bytes_max)
-    }
-}
-
-impl Context {
-    /// The id under which shards know this node's transaction or watch with this number.
-    pub(crate) fn transaction_id(&self, number: u64) -> TransactionId {
-        TransactionId { node: self.me.0, incarnation: self.origin.incarnation, number }
     }
 }

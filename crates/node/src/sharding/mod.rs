@@ -92,11 +92,7 @@ pub struct ShardingReport {
 
 impl ShardingState {
     /// Reads the stored placement again if it has changed. Returns its map in that case.
-    pub(crate) fn follow(
-        &mut self,
-        cx: &mut Context,
-        metadata: Option<&Metadata>,
-    ) -> Option<SlotMap> {
+    pub(crate) fn follow(&mut self, cx: &Context, metadata: Option<&Metadata>) -> Option<SlotMap> {
         let (version, bytes) = metadata.map_or((0, None), Metadata::sharding);
         if self.stored.as_ref().is_some_and(|stored| stored.version >= version) {
             return None;
@@ -109,8 +105,6 @@ impl ShardingState {
             self.wake();
         }
         self.poll_at = cx.last_now.time + tick_micros(cx);
-        cx.cluster_settings.has_auto_shards = sharding.is_auto;
-        cx.next_map = sharding.moving.as_ref().map(|moving| moving.next.clone());
         Some(self.stored.insert(Stored { sharding, version, is_written }).sharding.map.clone())
     }
 
@@ -131,7 +125,6 @@ impl ShardingState {
         }
         if !leads_meta(env.shards) || env.cx.is_migrating() {
             self.planner.resign();
-            env.cx.heavy_shard = None;
             return None;
         }
         let order = self.planner.advance(env, self.stored.as_ref()?);
@@ -163,7 +156,7 @@ impl ShardingState {
         // map from after the news.
         if let Some(is_outdated) = self.moved.remove(&shard)
             && (is_outdated || reply.is_error())
-            && cx.has_tracking_clients
+            && cx.notifications.has_tracking_clients
         {
             self.on_news_of_move(cx, requests, shard);
         }
@@ -263,6 +256,17 @@ impl ShardingState {
         if !self.asked.contains(&shard) && requests.submit_own(shard, RequestKind::Read, read()) {
             self.asked.insert(shard);
         }
+    }
+
+    /// At the meta shard's leader: a shard that stays far above its even part of the data, with the
+    /// cause.
+    pub(crate) fn heavy_shard(&self) -> Option<(ShardId, String)> {
+        self.planner.heavy_shard.clone()
+    }
+
+    /// The placement of keys in force, once the node has one.
+    pub(crate) fn placement(&self) -> Option<&Sharding> {
+        self.stored.as_ref().map(|stored| &stored.sharding)
     }
 }
 

@@ -105,6 +105,9 @@ pub(super) struct Planner {
     candidates: Candidates,
     pub(super) measuring: Measuring,
     splitting: Splitting,
+    /// A shard that stays far above its even part of the data, with the
+    /// cause.
+    pub(super) heavy_shard: Option<(ShardId, String)>,
 }
 
 /// The progress of the next move.
@@ -190,7 +193,7 @@ impl Planner {
         }
         let order = self.advance_move(env, &mut next);
         env.planning.balanced_nodes_max = self.balanced_nodes_max(env.cx, &next);
-        env.cx.heavy_shard = self.watch_imbalance(env.cx, &next);
+        self.heavy_shard = self.watch_imbalance(env.cx, &next);
         // An operator's edit counts only once there is a record, even if the edit changes nothing.
         let needs_first_record = !stored.is_written && (first.is_some() || self.has_edits());
         if next != stored.sharding || needs_first_record {

@@ -12,7 +12,7 @@ use flotilla_raft::{HardState, Index, Recovered};
 use flotilla_shard::ShardId;
 
 use crate::Boot;
-use crate::context::Context;
+use crate::log_writes::LogWrites;
 
 /// The dormant shards of a node.
 #[derive(Debug)]
@@ -47,12 +47,12 @@ impl Dormant {
     }
 
     /// Returns the state with which a replica starts; an empty one if the log has none.
-    pub(super) fn take_state(&mut self, cx: &mut Context, shard: ShardId) -> Recovered {
+    pub(super) fn take_state(&mut self, log_writes: &mut LogWrites, shard: ShardId) -> Recovered {
         let mut recovered = self.recovered.remove(&shard).unwrap_or_default();
         if self.lost.remove(&shard) {
             // The replica may have forgotten a vote or an ack, so it must not go on as itself (P4).
             // Its remaining log belongs to a new replica, which has not voted.
-            cx.log_writes.renewed.push(shard);
+            log_writes.renewed.push(shard);
             let last = recovered.entries.last().map(|entry| entry.term);
             let term = last.unwrap_or(recovered.snapshot.term);
             recovered.hard_state = HardState { term, voted_for: None };

@@ -11,7 +11,6 @@
 use flotilla_kv::args::Args;
 use flotilla_kv::command::{Role, resolve};
 use flotilla_kv::entry::{Chunk, LONE_BATCH_AT, Origin};
-use flotilla_kv::rare::Branch;
 use flotilla_shard::{FEATURE_LEVEL, NodeId, ShardId};
 
 use crate::context::Context;
@@ -227,26 +226,18 @@ pub(super) fn send_answer(
     outbox.close_full_bodies(false);
 }
 
-impl Context {
-    /// Returns the nodes whose links have no room for the long ones among these replies.
-    ///
-    /// The node decides once, before it queues any of them. Otherwise the first parts of a command
-    /// could fill the link and postpone the last part, again in each attempt.
-    #[inline]
-    pub(crate) fn saturated_nodes(&self, replies: &Replies) -> Vec<NodeId> {
-        // No single reply is long unless all together are. An empty buffer must not count as a
-        // postponed reply.
-        if replies.have_room || !is_long_or_postponed(replies.bytes.len().max(1)) {
-            return Vec::new();
-        }
-        self.peers.map.keys().copied().filter(|node| self.is_saturated(*node)).collect()
+/// Returns the nodes whose links have no room for the long ones among these replies.
+///
+/// The node decides once, before it queues any of them. Otherwise the first parts of a command
+/// could fill the link and postpone the last part, again in each attempt.
+#[inline]
+pub(crate) fn saturated_nodes(cx: &Context, replies: &Replies) -> Vec<NodeId> {
+    // No single reply is long unless all together are. An empty buffer must not count as a
+    // postponed reply.
+    if replies.have_room || !is_long_or_postponed(replies.bytes.len().max(1)) {
+        return Vec::new();
     }
-
-    /// Whether the link to a node has no room for a long reply.
-    pub(super) fn is_saturated(&self, node: NodeId) -> bool {
-        let bytes = self.peers.map.get(&node).map_or(0, |peer| peer.unsent + peer.outbox.bytes());
-        Branch::LinkSaturated.or(bytes as u64 > 2 * self.budget.in_flight())
-    }
+    cx.peers.map.keys().copied().filter(|node| cx.is_saturated(*node)).collect()
 }
 
 /// Whether a command asks the deciding shard for a transaction's outcome.

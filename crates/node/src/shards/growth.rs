@@ -130,7 +130,7 @@ impl Growth {
         self.own.disk = if disk.is_full {
             Capacity::Full
         } else {
-            Capacity::of(before, left, disk.total_bytes / WARN_PART)
+            capacity_of(before, left, disk.total_bytes / WARN_PART)
         };
         self.disk = Some(disk);
     }
@@ -153,7 +153,7 @@ impl Growth {
             // The warning comes a tenth below the limit. `left` ends lower, at `data_max`, since
             // the buffers have the rest. So the threshold shrinks by that difference.
             let above_data = memory.max_bytes - memory.data_max();
-            Capacity::of(before, left, (memory.max_bytes / WARN_PART).saturating_sub(above_data))
+            capacity_of(before, left, (memory.max_bytes / WARN_PART).saturating_sub(above_data))
         };
         self.memory = Some(memory);
         self.memory_peak = self.memory_peak.max(memory.used_bytes);
@@ -260,7 +260,7 @@ impl Growth {
         self.short = short;
         let is_tight = |peer: &Peer| peer.capacities.memory != Capacity::Ample;
         self.has_tight_peer = cx.peers.map.values().any(is_tight);
-        let is_full = |peer: &Peer| peer.report(now).is_some_and(Capacities::has_full);
+        let is_full = |peer: &Peer| report_of(peer, now).is_some_and(Capacities::has_full);
         // A report grows stale without any event, so the review needs a timer.
         if self.own.has_full() || cx.peers.map.values().any(is_full) {
             self.review_at.get_or_insert(now + REVIEW_EVERY_MICROS);
@@ -467,7 +467,7 @@ impl Growth {
         if node == cx.me {
             return Some(self.own);
         }
-        cx.peers.map.get(&node)?.report(now)
+        report_of(cx.peers.map.get(&node)?, now)
     }
 }
 
@@ -512,45 +512,34 @@ fn decide_growth(members: impl Iterator<Item = (NodeId, Option<Capacities>)>) ->
     }
 }
 
-impl Capacities {
-    /// Whether the disk or the memory is full.
-    fn has_full(self) -> bool {
-        self.disk == Capacity::Full || self.memory == Capacity::Full
+/// The peer's capacity levels; `None` if the peer has no link, or is full and has fallen
+/// silent, or has reported its fullness only on a former link.
+fn report_of(peer: &Peer, now: Time) -> Option<Capacities> {
+    // The peer may have regained its capacity while the link was down.
+    let is_from_former_link = peer.announcement_received == 0;
+    if is_from_former_link && peer.capacities.has_full() {
+        return None;
     }
+    // A full peer that hangs with its link open must not block writes for ever.
+    let is_silent = now.since(peer.heard_at) >= SILENT_MICROS;
+    let is_stale = is_silent && peer.capacities.has_full();
+    (peer.link.is_some() && !is_stale).then_some(peer.capacities)
 }
 
-impl Peer {
-    /// The peer's capacity levels; `None` if the peer has no link, or is full and has fallen
-    /// silent, or has reported its fullness only on a former link.
-    fn report(&self, now: Time) -> Option<Capacities> {
-        // The peer may have regained its capacity while the link was down.
-        let is_from_former_link = self.announcement_received == 0;
-        if is_from_former_link && self.capacities.has_full() {
-            return None;
-        }
-        // A full peer that hangs with its link open must not block writes for ever.
-        let is_silent = now.since(self.heard_at) >= SILENT_MICROS;
-        let is_stale = is_silent && self.capacities.has_full();
-        (self.link.is_some() && !is_stale).then_some(self.capacities)
-    }
-}
-
-impl Capacity {
-    /// The level when `left` bytes remain for growth and the warning threshold is `warn`. The level
-    /// `before` adds hysteresis, so that a level does not swing with each write.
-    fn of(before: Self, left: u64, warn: u64) -> Self {
-        let ample_again = warn + warn / AMPLE_AGAIN_PARTS;
-        // Up to `enough` bytes the level is full, and above `plenty` it is ample.
-        let (enough, plenty) = match before {
-            Self::Full => (warn / NOT_FULL_PARTS, ample_again),
-            Self::Tight => (0, ample_again),
-            Self::Ample => (0, warn),
-        };
-        match left {
-            _ if left <= enough => Self::Full,
-            _ if left <= plenty => Self::Tight,
-            _ => Self::Ample,
-        }
+/// The level when `left` bytes remain for growth and the warning threshold is `warn`. The level
+/// `before` adds hysteresis, so that a level does not swing with each write.
+fn capacity_of(before: Capacity, left: u64, warn: u64) -> Capacity {
+    let ample_again = warn + warn / AMPLE_AGAIN_PARTS;
+    // Up to `enough` bytes the level is full, and above `plenty` it is ample.
+    let (enough, plenty) = match before {
+        Capacity::Full => (warn / NOT_FULL_PARTS, ample_again),
+        Capacity::Tight => (0, ample_again),
+        Capacity::Ample => (0, warn),
+    };
+    match left {
+        _ if left <= enough => Capacity::Full,
+        _ if left <= plenty => Capacity::Tight,
+        _ => Capacity::Ample,
     }
 }
 

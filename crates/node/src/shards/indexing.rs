@@ -17,7 +17,8 @@
 //! | at the hard stop, a little above the limit | no index grows; an incomplete one answers `OOM` |
 
 use flotilla_kv::index_catalog::Catalog;
-use flotilla_kv::indexes::{Allowance, IndexingCost, Upkeep, WORK_PER_ELEMENT};
+use flotilla_kv::indexes::WORK_PER_ELEMENT;
+use flotilla_kv::indexes::{Allowance, IndexingCost, Upkeep};
 use flotilla_kv::rare::Limit;
 use flotilla_kv::{Machine, Metadata, PrefixSet};
 use flotilla_search::{Definition, Rules};
@@ -138,7 +139,7 @@ impl Indexing {
             return None;
         };
         self.next = ShardId(first.0.wrapping_add(1));
-        let mut allowance = self.allowance.unwrap_or_else(|| cx.allowance_of_turn());
+        let mut allowance = self.allowance.unwrap_or_else(|| allowance_of_turn(cx));
         let mut data_bytes = growth.present_data_bytes(replicas);
         for shard in shards {
             let Some(replica) = replicas.get_mut(shard) else { continue };
@@ -252,26 +253,24 @@ impl Indexing {
     }
 }
 
-impl Context {
-    /// The work that one turn may spend on indexes. Dirty keys and builds each get half of the work
-    /// that one entry may take on the event loop.
-    fn allowance_of_turn(&self) -> Allowance {
-        let entry_work = self.inline_search_work().saturating_mul(ENTRY_PER_READ as u64);
-        // A build must advance under any option.
-        let work = (entry_work / 2).max(1);
-        let per_document = entry_work.saturating_mul(DOCUMENT_PER_ENTRY);
-        Allowance { for_dirty_keys: work, for_builds: work, per_document }
-    }
-
-    /// The work that a search or a merge may take on the event loop.
-    pub(crate) fn inline_search_work(&self) -> u64 {
-        let elements = self.options.max_inline_elements / ENTRY_PER_READ;
-        (elements as u64).saturating_mul(WORK_PER_ELEMENT)
-    }
+/// The work that one turn may spend on indexes. Dirty keys and builds each get half of the work
+/// that one entry may take on the event loop.
+fn allowance_of_turn(cx: &Context) -> Allowance {
+    let entry_work = inline_search_work(cx).saturating_mul(ENTRY_PER_READ as u64);
+    // A build must advance under any option.
+    let work = (entry_work / 2).max(1);
+    let per_document = entry_work.saturating_mul(DOCUMENT_PER_ENTRY);
+    Allowance { for_dirty_keys: work, for_builds: work, per_document }
 }
 
 /// Does a job's work on the indexes of a table. Returns whether they need another job.
 pub(super) fn update_in_job(machine: &mut Machine) -> bool {
     let mut allowance = Allowance::of_job(Limit::IndexWork.of(JOB_WORK, 1));
     machine.update_indexes(&mut allowance) == Upkeep::Behind
+}
+
+/// The work that a search or a merge may take on the event loop.
+pub(crate) fn inline_search_work(cx: &Context) -> u64 {
+    let elements = cx.options.max_inline_elements / ENTRY_PER_READ;
+    (elements as u64).saturating_mul(WORK_PER_ELEMENT)
 }

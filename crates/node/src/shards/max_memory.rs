@@ -3,11 +3,7 @@
 //! This file parses the limit, and says how much of it the data may fill. `shards/growth.rs`
 //! enforces the limit.
 
-use crate::budget::Budget;
-use crate::event::MemoryUse;
-
-/// The lowest memory limit, bytes. With less, a node would refuse nearly everything.
-pub(super) const LEAST_BYTES: u64 = 32 << 20;
+use crate::budget::LEAST_BYTES;
 
 /// Parses a number of bytes with the units of Redis's `maxmemory`: `k` is 1000 and `kb` 1024. An
 /// error says why the value is invalid.
@@ -34,19 +30,13 @@ pub(crate) fn size_bytes(text: &str) -> Result<u64, String> {
     number.checked_mul(unit).ok_or_else(|| "the number is too large".to_owned())
 }
 
-impl MemoryUse {
-    /// The most data of the process. As in Redis, buffers come on top of a test suite's tiny limit.
-    pub(crate) fn data_max(&self) -> u64 {
-        if self.max_bytes < LEAST_BYTES { self.max_bytes } else { Budget::data_max(self.max_bytes) }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
     use crate::event::Event;
+    use crate::event::MemoryUse;
     use crate::testing::Host;
 
     #[test]

@@ -20,7 +20,7 @@ mod election_log;
 pub(crate) mod forwarded;
 mod garbage;
 mod growth;
-mod indexing;
+pub(crate) mod indexing;
 pub(crate) mod leader;
 mod leader_table;
 mod lease_backoff;
@@ -44,6 +44,7 @@ mod wake_warnings;
 use flotilla_raft::Effect;
 
 use crate::event::Now;
+use crate::log_writes::LogWrites;
 use crate::shards::apply_budget::ApplyBudget;
 use crate::shards::buffers::SnapshotPace;
 use crate::shards::cache::Cache;
@@ -104,15 +105,21 @@ pub(crate) struct Shards {
     pub(crate) indexing: Indexing,
     pub(crate) readiness: Readiness,
     pub(crate) scans: Scans,
+    /// The pending writes to the log.
+    pub(crate) log_writes: LogWrites,
+    /// Whether a shard has too few voters for `min-replicas-to-write`.
+    pub(crate) lacks_replicas: bool,
 }
 
 impl Shards {
     /// Creates the state before any replica starts. Unless the disk `is_known`, that is, in use by
     /// this node before, the log's recovered data is ignored.
-    pub(crate) fn new(boot: Boot, is_known: bool, now: Now) -> Self {
+    pub(crate) fn new(boot: Boot, is_known: bool, log_writes: LogWrites, now: Now) -> Self {
         let idle_check = IdleCheck::new(&boot.options, now.time);
         Self {
             replicas: Replicas::default(),
+            log_writes,
+            lacks_replicas: false,
             replies: Replies::default(),
             dormant: Dormant::new(boot, is_known),
             garbage: Garbage::default(),

@@ -91,7 +91,7 @@ impl Overview<'_> {
             hung_sync_micros,
             used_memory: shards.growth.memory().map_or(0, |memory| memory.used_bytes),
             max_memory: shards.growth.memory().map_or(0, |memory| memory.max_bytes),
-            heavy_shard: cx.heavy_shard.clone(),
+            heavy_shard: self.sharding.heavy_shard(),
             shortages: shards.shortages(cx, shards.growth.own()),
             is_in_cooldown: cx.health.handover.is_in_cooldown(now),
             heard: NodeSet::of(cx.node_ids().filter(|node| cx.hears(*node, now))),

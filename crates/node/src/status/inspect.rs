@@ -200,7 +200,7 @@ impl Node {
 
     /// Returns the writes of the Raft cores that are in no batch yet, in order within a shard.
     pub fn unwritten(&self) -> &[(ShardId, Write)] {
-        &self.cx.log_writes.waiting
+        &self.shards.log_writes.waiting
     }
 
     /// The seed of the tables' hashes; `None` before the founding.

@@ -25,6 +25,7 @@ use crate::context::Context;
 use crate::event::Now;
 use crate::sharding::ShardingState;
 use crate::shards::Shards;
+use crate::shards::leader::clock::wall_shift_ms;
 use crate::shards::replica::offload::TableStats;
 use crate::shards::replica::{Replica, State};
 use crate::shards::replicas::Flags;
@@ -103,7 +104,7 @@ impl Overview<'_> {
             readers: self.readers(),
             shortages: self.shards.shortages(self.cx, self.shards.growth.own()),
             uptime_ms: now.time.since(self.cx.started.time) / 1_000,
-            wall_clock_shift_ms: now.wall_shift_ms(self.cx.started),
+            wall_clock_shift_ms: wall_shift_ms(now, self.cx.started),
             shard_clock_ahead_ms: self.shards.data_clocks_ahead_ms(),
             process: self.clients.stats().process.id,
             disk: self.cluster.founding.own_disk().0,
@@ -115,7 +116,7 @@ impl Overview<'_> {
             errors: self.clients.stats().commands.errors(),
             longest_turn_micros: self.clients.stats().turn_times.longest(),
             longest_turn_lately_micros: self.clients.stats().turn_times.longest_lately(now.time),
-            nodes: self.cx.node_statuses(),
+            nodes: node_statuses(self.cx),
             shards: self.shard_statuses(),
             replicas: self.shards.replicas.values().map(|it| self.replica_status(it)).collect(),
         }
@@ -347,89 +348,59 @@ impl Overview<'_> {
     }
 }
 
-impl Cluster {
-    /// Returns the reasons why the founding waits: nodes that are silent or have another list.
-    fn unfounded_for(&self, cx: &Context, now: Time) -> Vec<String> {
-        let objections: Vec<&str> = self.objections.present(now).collect();
-        // An objection that begins with an address shows that the node there answers.
-        let answers =
-            |address: &&str| objections.iter().any(|said| said.split(' ').next() == Some(*address));
-        let addresses = self.missing_addresses(cx);
-        let silent: Vec<&str> =
-            addresses.iter().map(String::as_str).filter(|it| !answers(it)).collect();
-        let mut reasons: Vec<String> =
-            objections.iter().map(|said| format!("founding the cluster: {said}")).collect();
-        if !silent.is_empty() {
-            reasons.push(format!("founding the cluster: no answer from {}", silent.join(", ")));
+/// Returns all nodes of the cluster, ascending.
+pub(crate) fn node_statuses(cx: &Context) -> Vec<NodeStatus> {
+    let status = |node: NodeId| {
+        let mut address = cx.address_of(node);
+        let member = cx.members.member(node);
+        let peer = cx.peers.map.get(&node);
+        let hello = peer.and_then(|peer| peer.hello.as_ref());
+        // A clone must not send its clients and tools to the original. As in Redis Cluster, a
+        // node without a known address has an empty host and port 0.
+        if hello.is_none() && peer.is_some_and(|peer| peer.has_doubtful_address) {
+            address = "";
         }
-        if reasons.is_empty() {
-            let what = if self.founding.wants_to_join() { "join" } else { "founding" };
-            reasons.push(format!("the {what} is under way"));
+        let (ip, port) = address.rsplit_once(':').unwrap_or((address, "0"));
+        let port: u16 = port.parse().unwrap_or(0);
+        let (cluster_port, http_port) = match hello {
+            _ if node == cx.me => (cx.ports.cluster, cx.ports.http),
+            Some(hello) => (hello.cluster_port, hello.http_port),
+            None if port == 0 => (0, 0),
+            // A peer that has never sent a hello is assumed to use the default.
+            None => (port.checked_add(CLUSTER_PORT_OFFSET).unwrap_or(0), 0),
+        };
+        NodeStatus {
+            id: node.0,
+            name: node_name(cx, node, address),
+            ip: ip.trim_start_matches('[').trim_end_matches(']').to_string(),
+            port,
+            cluster_port,
+            http_port,
+            linked: cx.hears(node, cx.last_now.time),
+            tls: cx.has_tls_link(node),
+            state: member.map(|member| member.state).unwrap_or_default(),
+            zone: member.map(|member| member.site.zone.clone()).unwrap_or_default(),
         }
-        reasons
-    }
+    };
+    cx.node_ids().map(status).collect()
 }
 
-impl Context {
-    /// Returns all nodes of the cluster, ascending.
-    pub(crate) fn node_statuses(&self) -> Vec<NodeStatus> {
-        let status = |node: NodeId| {
-            let mut address = self.address_of(node);
-            let member = self.members.member(node);
-            let peer = self.peers.map.get(&node);
-            let hello = peer.and_then(|peer| peer.hello.as_ref());
-            // A clone must not send its clients and tools to the original. As in Redis Cluster, a
-            // node without a known address has an empty host and port 0.
-            if hello.is_none() && peer.is_some_and(|peer| peer.has_doubtful_address) {
-                address = "";
-            }
-            let (ip, port) = address.rsplit_once(':').unwrap_or((address, "0"));
-            let port: u16 = port.parse().unwrap_or(0);
-            let (cluster_port, http_port) = match hello {
-                _ if node == self.me => (self.ports.cluster, self.ports.http),
-                Some(hello) => (hello.cluster_port, hello.http_port),
-                None if port == 0 => (0, 0),
-                // A peer that has never sent a hello is assumed to use the default.
-                None => (port.checked_add(CLUSTER_PORT_OFFSET).unwrap_or(0), 0),
-            };
-            NodeStatus {
-                id: node.0,
-                name: self.node_name(node, address),
-                ip: ip.trim_start_matches('[').trim_end_matches(']').to_string(),
-                port,
-                cluster_port,
-                http_port,
-                linked: self.hears(node, self.last_now.time),
-                tls: self.has_tls_link(node),
-                state: member.map(|member| member.state).unwrap_or_default(),
-                zone: member.map(|member| member.site.zone.clone()).unwrap_or_default(),
-            }
-        };
-        self.node_ids().map(status).collect()
+/// Returns 40 hex digits: from a member's first storage id; before the founding, from the
+/// address.
+fn node_name(cx: &Context, node: NodeId, address: &str) -> String {
+    if let Some(member) = cx.members.member(node) {
+        return member.storage_id.node_name();
     }
+    // Any name that all nodes agree on will do: the address's bytes in hex, cut to length.
+    let digits = address.bytes().flat_map(|byte| [byte >> 4, byte & 15]);
+    let hex = digits.filter_map(|digit| char::from_digit(u32::from(digit), 16));
+    format!("{:0>40}", hex.take(40).collect::<String>())
+}
 
-    /// Whether the main link to a node uses TLS; `None` without a link.
-    pub(crate) fn has_tls_link(&self, node: NodeId) -> Option<bool> {
-        Some(self.links.get(self.peers.link(node)?)?.has_tls)
-    }
-
-    /// Returns 40 hex digits: from a member's first storage id; before the founding, from the
-    /// address.
-    fn node_name(&self, node: NodeId, address: &str) -> String {
-        if let Some(member) = self.members.member(node) {
-            return member.storage_id.node_name();
-        }
-        // Any name that all nodes agree on will do: the address's bytes in hex, cut to length.
-        let digits = address.bytes().flat_map(|byte| [byte >> 4, byte & 15]);
-        let hex = digits.filter_map(|digit| char::from_digit(u32::from(digit), 16));
-        format!("{:0>40}", hex.take(40).collect::<String>())
-    }
-
-    /// Returns a node's address for cluster clients; `None` if its cluster port is off.
-    pub(crate) fn cluster_address(&self, node: NodeId) -> Option<(String, u16)> {
-        let status = self.node_statuses().into_iter().find(|status| status.id == node.0)?;
-        (status.cluster_port > 0).then_some((status.ip, status.cluster_port))
-    }
+/// Returns a node's address for cluster clients; `None` if its cluster port is off.
+pub(crate) fn cluster_address(cx: &Context, node: NodeId) -> Option<(String, u16)> {
+    let status = node_statuses(cx).into_iter().find(|status| status.id == node.0)?;
+    (status.cluster_port > 0).then_some((status.ip, status.cluster_port))
 }
 
 impl Overview<'_> {

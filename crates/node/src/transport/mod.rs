@@ -13,6 +13,7 @@ pub(crate) mod codec;
 pub(crate) mod links;
 pub(crate) mod peers;
 
+use flotilla_kv::rare::Branch;
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
@@ -21,6 +22,7 @@ use crate::event::{ConnId, Now, Output};
 use crate::transport::codec::{
     Control, FrameWriter, MetadataLeaseMessage, PacketKind, Purpose, pulse,
 };
+use crate::transport::codec::{SnapshotReply, TrackingItem, put_tracking};
 use crate::transport::links::Link;
 use crate::transport::peers::{DIAL_MICROS_MAX, Peer, SILENT_MICROS, UNHEARD_MICROS};
 
@@ -170,5 +172,30 @@ impl Context {
             return None;
         }
         peer.link
+    }
+
+    /// Queues a message about tracked keys for a linked peer, ahead of requests and replies.
+    pub(crate) fn queue_tracking(&mut self, node: NodeId, item: TrackingItem<'_>) {
+        if let Some(outbox) = self.peers.outbox(node) {
+            outbox.add(PacketKind::Tracking, |out| put_tracking(out, item));
+        }
+    }
+
+    /// Whether the main link to a node uses TLS; `None` without a link.
+    pub(crate) fn has_tls_link(&self, node: NodeId) -> Option<bool> {
+        Some(self.links.get(self.peers.link(node)?)?.has_tls)
+    }
+
+    /// Whether the link to a node has no room for a long reply.
+    pub(crate) fn is_saturated(&self, node: NodeId) -> bool {
+        let bytes = self.peers.map.get(&node).map_or(0, |peer| peer.unsent + peer.outbox.bytes());
+        Branch::LinkSaturated.or(bytes as u64 > 2 * self.budget.in_flight())
+    }
+
+    /// Answers the sender of a snapshot, unless its connection has broken.
+    pub(crate) fn reply_snapshot(&mut self, conn: Option<ConnId>, reply: &SnapshotReply, now: Now) {
+        if let Some(conn) = conn {
+            self.send_packet(conn, PacketKind::SnapshotReply, now, |out| reply.encode(out));
+        }
     }
 }

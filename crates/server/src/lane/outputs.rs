@@ -66,7 +66,7 @@ impl Lane {
             Output::Notice(notice) => {
                 self.text_log.notice(&notice);
                 // Every `CONFIG SET` has a line, which the former level still decides on.
-                set_log_level(self.node.options().log_level);
+                set_log_level(self.node.log_level());
             }
         }
         Ok(())

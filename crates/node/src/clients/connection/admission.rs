@@ -61,18 +61,18 @@ impl Client {
                     && spec.argument_error(args).is_none()
                     && self.session.identity.may(spec, args) =>
             {
-                self.add_context(spec, options);
+                self.add_context(spec);
                 Some(spec)
             }
-            _ => self.admit_slowly(options, level).inspect(|spec| self.add_context(spec, options)),
+            _ => self.admit_slowly(options, level).inspect(|spec| self.add_context(spec)),
         }
     }
 
     /// Adds the client's context for the shard to the arguments: the database, the protocol if
     /// the reply depends on it, and the block size for trimming a stream.
     #[inline]
-    fn add_context(&mut self, spec: &Spec, options: &Options) {
-        if let Some(entries) = options.stream_block_entries
+    fn add_context(&mut self, spec: &Spec) {
+        if let Some(entries) = self.stream_block_entries
             && spec.role == Role::StreamTrim
             && let Some(args) = with_trimming_block(self.args(), entries)
         {
@@ -190,7 +190,7 @@ impl Client {
 
     /// Queues the current command until `EXEC`.
     fn queue(&mut self, spec: &'static Spec, options: &Options, out: &mut Vec<u8>) {
-        self.add_context(spec, options);
+        self.add_context(spec);
         // A queued `SELECT` changes the session only at `EXEC`, but counts for the commands behind
         // it.
         if let Some(database) = self.transaction.database() {

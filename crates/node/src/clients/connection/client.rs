@@ -84,6 +84,8 @@ pub struct Client {
     pub(crate) has_stale_permissions: bool,
     /// Whether the node decodes no more requests, and closes the connection after the replies.
     pub(super) closing: bool,
+    /// The setting `stream-node-max-entries`, unless that is the default or sets no limit.
+    pub(super) stream_block_entries: Option<u64>,
 }
 
 impl Client {
@@ -126,6 +128,7 @@ impl Client {
             unsent: 0,
             has_stale_permissions: false,
             closing: false,
+            stream_block_entries: None,
         };
         // A client that must log in first gets lower limits.
         client.limit_requests();

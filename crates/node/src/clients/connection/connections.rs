@@ -43,6 +43,8 @@ pub(crate) struct Connections {
     pub(super) gone: BTreeMap<ConnId, Time>,
     /// The long replies that wait for a job, which converts them to RESP2.
     pub(super) conversions: VecDeque<(ConnId, Conversion)>,
+    /// The setting `stream-node-max-entries`, of which each client has a copy.
+    stream_block_entries: Option<u64>,
 }
 
 impl Connections {
@@ -52,8 +54,20 @@ impl Connections {
     }
 
     /// Adds a client.
-    pub(crate) fn insert(&mut self, conn: ConnId, client: Client) {
+    pub(crate) fn insert(&mut self, conn: ConnId, mut client: Client) {
+        client.stream_block_entries = self.stream_block_entries;
         self.callers.insert(conn, Caller::new(client));
+    }
+
+    /// Sets the block size with which all clients trim streams.
+    pub(crate) fn set_stream_block_entries(&mut self, entries: Option<u64>) {
+        if std::mem::replace(&mut self.stream_block_entries, entries) != entries {
+            for conn in self.ids_where(|_| true) {
+                if let Some(caller) = self.get_mut(conn) {
+                    caller.client.stream_block_entries = entries;
+                }
+            }
+        }
     }
 
     /// Removes a client, and releases its share of this table's totals and budgets. Returns `None`

@@ -57,17 +57,3 @@ impl Subscriptions {
         self.counts
     }
 }
-
-impl Topic {
-    /// All topics, in the order of [`Topic::index`].
-    pub(crate) const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
-
-    /// The topic's index in an array with one element per topic.
-    pub(crate) fn index(self) -> usize {
-        match self {
-            Self::Channel => 0,
-            Self::Pattern => 1,
-            Self::ShardChannel => 2,
-        }
-    }
-}

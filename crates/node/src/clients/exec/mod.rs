@@ -32,6 +32,7 @@ use flotilla_shard::{META, ShardId};
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::connection::{Client, Queued};
+use crate::clients::plan::CommandPlanner;
 use crate::clients::scripts::{NodeView, Scripts, TransactionScripts, is_script};
 use crate::context::Context;
 use crate::coordinator::gather::{Gather, Member};
@@ -273,7 +274,7 @@ impl ExecPlanner<'_> {
         if is_wide && let Some(count) = count_of(args) {
             return planner.plan_wide_scan(args, ScanScope::All, count, count);
         }
-        planner.plan(self.client, spec, args, self.pool)
+        CommandPlanner::of(self.cx, self.shards).plan(self.client, spec, args, self.pool)
     }
 
     /// Decides how the planned commands run together.

@@ -9,10 +9,10 @@ use flotilla_resp::encode;
 use flotilla_shard::{ShardId, slot_of};
 
 use crate::clients::connection::Client;
+use crate::clients::plan::CommandPlanner;
 use crate::context::Context;
 use crate::event::PortKind;
 use crate::requests::errors::{NOT_FOUNDED, NOT_SERVED};
-use crate::requests::plan::Planner;
 use crate::requests::{Request, RequestList, commands};
 use crate::shards::Shards;
 use crate::small_map::SmallMap;
@@ -39,7 +39,7 @@ pub(crate) fn plan_watch(
         let slot = slot_of(key);
         let shard = map.owner_in(slot, key).ok_or_else(|| NOT_SERVED.to_vec())?;
         if client.port_kind() == PortKind::Cluster
-            && let Some(moved) = Planner::of(cx, shards).moved(client, slot)
+            && let Some(moved) = CommandPlanner::of(cx, shards).moved(client, slot)
         {
             return Err(moved);
         }

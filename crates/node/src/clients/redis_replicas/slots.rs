@@ -23,6 +23,7 @@ use flotilla_shard::{SLOTS, Slot, slot_of};
 use crate::clients::connection::Client;
 use crate::context::Context;
 use crate::shards::Shards;
+use crate::status::report::cluster_address;
 
 /// After this code, Redis and `flotilla import` try again on a new connection.
 const CHANGED: &str = "NOMASTERLINK this node's slots have changed since the client connected: \
@@ -66,7 +67,7 @@ impl AnnouncedSlots {
         others.sort_unstable();
         others.dedup();
         // The map names such a node's plain port, which sends all keys.
-        if !slots.is_whole() && others.iter().any(|node| cx.cluster_address(*node).is_none()) {
+        if !slots.is_whole() && others.iter().any(|node| cluster_address(cx, *node).is_none()) {
             return Err(PRIMARY_WITHOUT_PORT);
         }
         Ok(slots)

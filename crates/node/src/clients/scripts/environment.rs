@@ -96,7 +96,7 @@ impl<'a> NodeView<'a> {
         if self.cx.importer > 0 {
             return Some(READ_ONLY.to_owned());
         }
-        if self.cx.lacks_replicas {
+        if self.shards.lacks_replicas {
             // Only this code makes the replicas of every version refuse deletions too.
             return Some("READONLY Not enough good replicas to write.".to_owned());
         }

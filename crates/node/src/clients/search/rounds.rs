@@ -29,6 +29,7 @@ use super::{Env, Event, Member, MergeJob};
 use crate::context::Context;
 use crate::requests::shard_reply::{KEYS_MOVED, bulk_in, is_error};
 use crate::requests::{Intent, Request};
+use crate::shards::indexing::inline_search_work;
 use crate::shards::replies::is_long_or_postponed;
 
 /// The first pause before a shard is asked again. Each later one is twice as long.
@@ -265,7 +266,7 @@ impl Rounds {
             reply_bytes_max: env.cx.reply_max(),
             merged: Vec::new(),
         };
-        match job.try_within(env.cx.inline_search_work()) {
+        match job.try_within(inline_search_work(env.cx)) {
             Some(merged) => self.on_merged(env, merged),
             None => Step::Merges(Box::new(job)),
         }

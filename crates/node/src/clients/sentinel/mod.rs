@@ -30,6 +30,7 @@ use crate::clients::pubsub::encode_push;
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::small_map::SmallMap;
+use crate::status::report::node_statuses;
 use crate::status::{NodeStatus, SentinelStatus};
 use crate::transport::codec::{Assignment, Control, SentinelMessage, Topic};
 use masters::{Masters, group_of};
@@ -174,7 +175,7 @@ impl Sentinel {
         connections: &mut Connections,
         chosen: &BTreeMap<u16, Assignment>,
     ) {
-        let nodes = cx.node_statuses();
+        let nodes = node_statuses(cx);
         for (conn, (group, last)) in &mut self.clients {
             let id = chosen.get(group).map(|assignment| assignment.node.0);
             let Some(new) = nodes.iter().find(|node| Some(node.id) == id) else { continue };

@@ -120,7 +120,7 @@ impl Tracking {
                 }
             }
         }
-        cx.has_tracking_clients = self.is_used();
+        cx.notifications.has_tracking_clients = self.is_used();
         if !self.is_used() {
             self.table = Table::default();
             self.subscriptions.end_all(cx, shards);

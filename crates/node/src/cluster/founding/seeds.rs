@@ -24,23 +24,8 @@
 
 use super::{Founding, NodeState, describe};
 use crate::gate::Gate;
+use crate::transport::codec::COMMON_ADDRESSES_MIN;
 use crate::transport::codec::{Hello, Seeds};
-
-/// Lists with this many common addresses are alike. One address is too few, since a clone may have
-/// got the address of a node that is down.
-const COMMON_ADDRESSES_MIN: usize = 2;
-
-impl Seeds {
-    /// Whether nodes with these seeds and with the `other` ones may link.
-    pub(crate) fn admits(&self, other: &Self) -> bool {
-        self.epoch == other.epoch || self.is_like(&other.addresses)
-    }
-
-    fn is_like(&self, addresses: &[String]) -> bool {
-        let common = self.addresses.iter().filter(|it| addresses.contains(it)).count();
-        common >= COMMON_ADDRESSES_MIN || self.addresses == addresses
-    }
-}
 
 impl NodeState {
     /// Notes the seeds of this boot, and begins a new epoch if they are not like the former ones.

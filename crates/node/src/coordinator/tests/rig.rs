@@ -37,7 +37,7 @@ impl Rig {
         let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
         let layout = boot.layout.clone();
         let writes = LogWrites::new(vec![], vec![]);
-        let mut cx = Context::new(&boot, layout, boot.me, String::new(), origin, writes, now);
+        let mut cx = Context::new(&boot, layout, boot.me, String::new(), origin, now);
         let owner = |slot| Some(ShardId(if slot == slot_of(b"a") { 1 } else { 2 }));
         cx.map = Some(SlotMap::from_owners(1, owner));
         (cx.data_shards, cx.level) = (vec![ShardId(1), ShardId(2)], FEATURE_LEVEL);
@@ -48,7 +48,7 @@ impl Rig {
             connections: Connections::new(now.time),
             cx,
             requests,
-            shards: Shards::new(boot, false, now),
+            shards: Shards::new(boot, false, writes, now),
             answers: Vec::new(),
         }
     }

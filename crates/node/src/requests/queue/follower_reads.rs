@@ -130,7 +130,7 @@ impl RequestQueue {
     ) {
         let now = cx.last_now.time;
         // A tracking client must get each reply in order with the leader's invalidations (P28).
-        let replica = if cx.has_tracking_clients { None } else { replica };
+        let replica = if cx.notifications.has_tracking_clients { None } else { replica };
         if let Some(IndexReply { request_id, read_index }) = self.local.answer.take() {
             let is_refused = match (replica, read_index) {
                 (Some(replica), Some(read_index)) => {

@@ -157,7 +157,7 @@ fn capacity_levels_have_hysteresis() {
     let back = [(4, Capacity::Tight), (120, Capacity::Tight), (126, Capacity::Ample)];
     let mut room = Capacity::Ample;
     for (left, expected) in steps.into_iter().chain(back) {
-        room = Capacity::of(room, left, 100);
+        room = capacity_of(room, left, 100);
         assert_eq!(room, expected, "{left}");
     }
 }
@@ -180,7 +180,7 @@ fn the_report_of_a_full_peer_ends_when_the_peer_falls_silent() {
     peer.on_up(ConnId(9), node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), now));
     (peer.heard_at, peer.capacities.memory) = (now.time, Capacity::Full);
     peer.announcement_received = 1;
-    let counts = |peer: &Peer, micros| peer.report(now.time + micros).is_some();
+    let counts = |peer: &Peer, micros| report_of(peer, now.time + micros).is_some();
     assert!(counts(&peer, SILENT_MICROS - 1) && !counts(&peer, SILENT_MICROS));
 }
 
@@ -196,10 +196,10 @@ fn the_report_of_a_full_peer_ends_with_its_link() {
         peer.heard_at = now.time;
         peer.announcement_received = 1;
         peer.capacities = capacities;
-        assert_eq!(peer.report(now.time), Some(capacities));
+        assert_eq!(report_of(&peer, now.time), Some(capacities));
         peer.on_down(now.time);
         peer.on_up(ConnId(10), hello());
-        assert_eq!(peer.report(now.time), None);
+        assert_eq!(report_of(&peer, now.time), None);
     }
 }
 

@@ -352,11 +352,9 @@ fn ahead_after_jump(ahead_ms: u64, jumped_ms: i64) -> u64 {
     }
 }
 
-impl Now {
-    /// How far the wall clock has jumped since `before`, milliseconds; negative if backward.
-    pub(crate) fn wall_shift_ms(self, before: Self) -> i64 {
-        offset_ms(self.wall_ms, self.time).saturating_sub(offset_ms(before.wall_ms, before.time))
-    }
+/// How far the wall clock has jumped since `before`, milliseconds; negative if backward.
+pub(crate) fn wall_shift_ms(now: Now, before: Now) -> i64 {
+    offset_ms(now.wall_ms, now.time).saturating_sub(offset_ms(before.wall_ms, before.time))
 }
 
 #[cfg(test)]

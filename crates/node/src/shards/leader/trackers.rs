@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::prefixes::prefixes_of;
 use crate::shards::replicas::Replicas;
 use crate::small_map::SmallMap;
-use crate::transport::codec::{PacketKind, TrackingItem, TrackingMessage, put_tracking};
+use crate::transport::codec::{TrackingItem, TrackingMessage};
 use crate::transport::peers::Peer;
 
 /// The subscriptions of a shard, by node.
@@ -152,14 +152,5 @@ pub(in crate::shards) fn on_item(
     if let Some(answer) = lead.and_then(|it| it.trackers.on_message((node, origin.nonce), message))
     {
         cx.queue_tracking(node, (shard, answer));
-    }
-}
-
-impl Context {
-    /// Queues a message about tracked keys for a linked peer, ahead of requests and replies.
-    pub(crate) fn queue_tracking(&mut self, node: NodeId, item: TrackingItem<'_>) {
-        if let Some(outbox) = self.peers.outbox(node) {
-            outbox.add(PacketKind::Tracking, |out| put_tracking(out, item));
-        }
     }
 }

@@ -245,7 +245,7 @@ pub(crate) fn payload_of(entry: &Entry) -> &[u8] {
 /// in a replayed log, get no replies. A node with tracking clients waits for the leader's reply,
 /// which follows the invalidations (P28).
 fn gets_replies(cx: &Context, leads: bool, origin: Origin) -> bool {
-    (leads || (origin.node == cx.me.0 && !cx.has_tracking_clients))
+    (leads || (origin.node == cx.me.0 && !cx.notifications.has_tracking_clients))
         && (origin == cx.origin || cx.peers.is_present(origin))
 }
 

@@ -9,6 +9,7 @@
 use flotilla_raft::{RequestId, Time};
 
 use crate::context::Context;
+use crate::shards::indexing::inline_search_work;
 use crate::shards::replica::offload::ENTRY_PER_READ;
 use crate::shards::replica::{Replica, State};
 use crate::shards::replies::Replies;
@@ -57,7 +58,7 @@ impl Replica {
         if let Some(heavy) = lead.reads.heavy_reads_mut() {
             let origin = heavy.origin();
             heavy.bytes_max = cx.reply_max();
-            heavy.scan_work_max = cx.inline_search_work();
+            heavy.scan_work_max = inline_search_work(cx);
             // A job must not build a long reply for which its origin has no room.
             let is_full = if origin == cx.me { !has_room(cx) } else { cx.is_saturated(origin) };
             if is_full {

@@ -24,12 +24,10 @@ impl Shards {
         (id, first_voters): (ReplicaId, &[u64]),
         now: Now,
     ) {
-        // The record leaves the context for a moment, since the start changes the context.
-        let Some(record) = cx.record.take() else { return };
-        let recovered = self.dormant.take_state(cx, shard);
+        let Some(record) = cx.record.clone() else { return };
+        let recovered = self.dormant.take_state(&mut self.log_writes, shard);
         let mut replica = Replica::start(cx, &record, shard, id, first_voters, recovered, now);
         replica.unapplied.warnings = self.peer_warnings.for_new_replica();
-        cx.record = Some(record);
         self.replicas.insert(shard, replica);
         self.readiness.on_new_replica();
         if self.dormant.take_stateless(shard) {
@@ -187,10 +185,10 @@ impl Shards {
     }
 
     /// Removes a shard from the log, unless one of its snapshot files is still being finished.
-    pub(crate) fn remove_data(&mut self, cx: &mut Context, shard: ShardId) {
+    pub(crate) fn remove_data(&mut self, shard: ShardId) {
         if !self.snapshots.has_open_file(shard) {
             self.dormant.forget(shard);
-            cx.log_writes.remove(shard);
+            self.log_writes.remove(shard);
         }
     }
 

@@ -126,7 +126,7 @@ impl Shards {
                 self.step(cx, shard, Input::SetLease { id, lease }, now);
             }
         }
-        cx.log_writes.may_overlap = self.replicas.values().any(Replica::saves_round_trips);
+        self.log_writes.may_overlap = self.replicas.values().any(Replica::saves_round_trips);
     }
 
     /// Begins the backoff of each holder that stalls a shard led here. Runs at each health tick.

@@ -62,7 +62,7 @@ impl Shards {
             return;
         }
         match effect {
-            Effect::Write(write) => cx.log_writes.waiting.push((shard, write)),
+            Effect::Write(write) => self.log_writes.waiting.push((shard, write)),
             // Raft tolerates lost messages, so one for a node without a link is dropped.
             Effect::Send(message) => {
                 if let Some(node) = replica.node_of(message.to)

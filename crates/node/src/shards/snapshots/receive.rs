@@ -24,7 +24,7 @@ use crate::shards::snapshots::create::Creator;
 use crate::shards::snapshots::stale_answers::StaleAnswers;
 use crate::shards::snapshots::{STALLED_MICROS, WINDOW_CHUNKS};
 use crate::small_map::SmallMap;
-use crate::transport::codec::{PacketKind, Snapshot, SnapshotOutcome, SnapshotReply};
+use crate::transport::codec::{Snapshot, SnapshotOutcome, SnapshotReply};
 
 /// The minimum time for which a partly received snapshot is kept after its connection broke, if the
 /// node wants to create its own, microseconds.
@@ -364,15 +364,6 @@ enum Arrival {
     Resumes(u32),
     /// The snapshot is refused for now.
     Refused,
-}
-
-impl Context {
-    /// Answers the sender of a snapshot, unless its connection has broken.
-    pub(crate) fn reply_snapshot(&mut self, conn: Option<ConnId>, reply: &SnapshotReply, now: Now) {
-        if let Some(conn) = conn {
-            self.send_packet(conn, PacketKind::SnapshotReply, now, |out| reply.encode(out));
-        }
-    }
 }
 
 #[cfg(test)]

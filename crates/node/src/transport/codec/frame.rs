@@ -24,12 +24,14 @@
 //!
 //! A packet is at most [`MAX_PACKET`] long; the frames of one packet follow each other.
 
+use flotilla_kv::limits::LARGE_WRITE_BYTES_MAX;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crc_fast::{CrcAlgorithm, Digest, crc32_iscsi};
 
 use super::{LinkError, Packet, PacketKind};
+use crate::limits::FORWARDED_REPLY_BYTES_MAX;
 
 /// The longest body of a frame, bytes (P15).
 pub(crate) const MAX_BODY: usize = 256 << 10;
@@ -388,6 +390,9 @@ fn checksums(fields: &[u8], body: &[u8]) -> (u32, u32) {
     digest.update(body);
     (head, digest.finalize() as u32)
 }
+
+// Every request and every reply fits into a packet.
+const _: () = assert!(LARGE_WRITE_BYTES_MAX < MAX_PACKET && FORWARDED_REPLY_BYTES_MAX < MAX_PACKET);
 
 #[cfg(test)]
 mod tests {

@@ -278,6 +278,10 @@ fn cluster(reader: &mut Reader<'_>) -> Result<Option<ClusterId>, LinkError> {
     follows.then(|| reader.array("cluster").map(ClusterId)).transpose()
 }
 
+/// Lists with this many common addresses are alike. One address is too few, since a clone may have
+/// got the address of a node that is down.
+pub(crate) const COMMON_ADDRESSES_MIN: usize = 2;
+
 impl Seeds {
     /// Whether a disk or a hello has no seeds.
     pub(crate) fn is_unknown(&self) -> bool {
@@ -290,6 +294,16 @@ impl Seeds {
         for address in &self.addresses {
             put_bytes(out, address.as_bytes());
         }
+    }
+
+    /// Whether nodes with these seeds and with the `other` ones may link.
+    pub(crate) fn admits(&self, other: &Self) -> bool {
+        self.epoch == other.epoch || self.is_like(&other.addresses)
+    }
+
+    pub(crate) fn is_like(&self, addresses: &[String]) -> bool {
+        let common = self.addresses.iter().filter(|it| addresses.contains(it)).count();
+        common >= COMMON_ADDRESSES_MIN || self.addresses == addresses
     }
 }
 

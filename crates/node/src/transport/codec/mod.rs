@@ -69,7 +69,8 @@ pub use describe::describe_link;
 pub(crate) use founding::FoundingMessage;
 pub(crate) use frame::{FrameNumber, FrameReader, FrameWriter, MAX_BODY, MAX_PACKET};
 pub(crate) use hello::{
-    DiskPosition, FORMAT, Hello, KnownDisk, Levels, OLDEST_FORMAT, Purpose, SEEDS_FORMAT, Seeds,
+    COMMON_ADDRESSES_MIN, DiskPosition, FORMAT, Hello, KnownDisk, Levels, OLDEST_FORMAT, Purpose,
+    SEEDS_FORMAT, Seeds,
 };
 pub(crate) use map_update::MapUpdate;
 pub(crate) use messages::{ChannelItem, ChannelItems, ChannelUpdate, Topic, put_channel};

@@ -183,3 +183,10 @@ impl Announcement {
         Ok(Self { generation, fit, capacities: Capacities { disk, memory }, place, leads })
     }
 }
+
+impl Capacities {
+    /// Whether the disk or the memory is full.
+    pub(crate) fn has_full(self) -> bool {
+        self.disk == Capacity::Full || self.memory == Capacity::Full
+    }
+}

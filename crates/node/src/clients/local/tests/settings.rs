@@ -64,9 +64,9 @@ fn output_limits_are_changed_class_by_class() {
 fn the_driver_learns_the_log_level() {
     let mut host = host();
     assert!(answers(&mut host, "CONFIG SET loglevel loud").contains("must be one of"));
-    assert_eq!(host.node.options().log_level, crate::LogLevel::Info);
+    assert_eq!(host.node.log_level(), crate::LogLevel::Info);
     answers(&mut host, "CONFIG SET loglevel WARNING");
-    assert_eq!(host.node.options().log_level, crate::LogLevel::Warning);
+    assert_eq!(host.node.log_level(), crate::LogLevel::Warning);
 }
 
 #[test]
