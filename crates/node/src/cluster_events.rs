@@ -5,7 +5,7 @@
 //! state machine whose outputs this module executes. Later, the meta shard replicates the
 //! *membership*: the nodes, and the voters of each shard.
 //!
-//! A lower part never calls a higher one, and leaves a notification in the context instead. The
+//! A lower part never calls a higher one, and leaves a notification instead. The
 //! node calls [`Node::dispatch_notifications`] after each step that may have left one.
 
 use flotilla_shard::{FoundingRecord, Layout, META, Membership, NodeId};
@@ -28,7 +28,7 @@ impl Node {
     #[cold]
     fn notify_cluster(&mut self, now: Now) {
         if let Some((shard, incarnation)) = self.cluster.changes.fenced.take() {
-            self.cluster.on_fenced(&self.cx, &mut self.shards, shard, incarnation);
+            self.cluster.on_fenced(&self.facts, &mut self.shards, shard, incarnation);
         }
         if let Some(before) = self.cluster.changes.members_before.take() {
             self.on_members_changed(&before, now);
@@ -53,11 +53,13 @@ impl Node {
                         self.shards.log_writes.log_state(state.encode());
                         self.refuse_former_disks();
                     }
-                    FoundingOutput::Announce => self.cluster.announce(&mut self.cx, now),
+                    FoundingOutput::Announce => {
+                        self.cluster.announce(&self.facts, &mut self.io, now)
+                    }
                     FoundingOutput::Founded(record) => self.join(record, now),
-                    FoundingOutput::Fatal(text) => self.cx.notice(Notice::Fatal(text)),
-                    FoundingOutput::Renewed(reason) => self.cx.notice(Notice::Restart(reason)),
-                    FoundingOutput::Warning(text) => self.cx.notice(Notice::Warning(text)),
+                    FoundingOutput::Fatal(text) => self.io.notice(Notice::Fatal(text)),
+                    FoundingOutput::Renewed(reason) => self.io.notice(Notice::Restart(reason)),
+                    FoundingOutput::Warning(text) => self.io.notice(Notice::Warning(text)),
                 }
             }
         }
@@ -66,8 +68,8 @@ impl Node {
     /// Closes the links to machines whose disks a newer one has replaced since they connected. A
     /// node listens only to a member's highest disk number, or one member could vote twice (P4).
     fn refuse_former_disks(&mut self) {
-        for conn in self.cx.peers.map.values().filter_map(|peer| peer.link) {
-            let Some(hello) = self.cx.links.get(conn).and_then(|it| it.hello.as_ref()) else {
+        for conn in self.io.peers.map.values().filter_map(|peer| peer.link) {
+            let Some(hello) = self.io.links.get(conn).and_then(|it| it.hello.as_ref()) else {
                 continue;
             };
             if self
@@ -88,39 +90,41 @@ impl Node {
     /// The replicas start only once the peers have confirmed that this disk is no older image, or
     /// have had their time to say so (P4).
     pub(crate) fn join(&mut self, record: FoundingRecord, now: Now) {
-        self.cx.notice(Notice::Founded { cluster: record.cluster_id().to_string() });
-        self.cx.data_shards = record.shard_ids().filter(|shard| *shard != META).collect();
+        self.io.notice(Notice::Founded { cluster: record.cluster_id().to_string() });
+        self.facts.data_shards = record.shard_ids().filter(|shard| *shard != META).collect();
         self.adopt_layout(&record.layout, now);
-        let Self { cx, cluster, .. } = self;
-        cx.map = Some(record.map.clone());
-        cx.divide_slots();
-        cx.record = Some(record);
-        cluster.begin_with_map(cx);
-        self.requests.open_queues(&self.cx);
+        let Self { facts, io, cluster, .. } = self;
+        facts.map = Some(record.map.clone());
+        facts.divide_slots();
+        facts.record = Some(record);
+        cluster.begin_with_map(facts, io);
+        self.requests.open_queues(&self.facts);
         self.follow_members(now);
         self.warn_of_ignored_flags();
-        let Self { cx, shards, cluster, .. } = self;
-        cluster.begin_rollback_check(cx, now);
-        for (conn, reason) in cluster.check_earlier_hellos(cx, shards, now) {
+        let Self { facts, io, shards, cluster, .. } = self;
+        cluster.begin_rollback_check(facts, io, now);
+        for (conn, reason) in cluster.check_earlier_hellos(facts, io, shards, now) {
             self.drop_link(conn, &reason, now);
         }
-        self.cluster.start_if_confirmed(&mut self.cx, &mut self.shards, now);
+        self.cluster.start_if_confirmed(&self.facts, &mut self.io, &mut self.shards, now);
     }
 
     /// Warns of flags that count only for a new cluster, if this cluster differs from them.
     fn warn_of_ignored_flags(&mut self) {
-        let cx = &mut self.cx;
-        let shards = cx.data_shards.len();
-        if let Some(asked) = cx.options.asked_shards.filter(|asked| *asked != shards) {
-            cx.notice(Notice::Warning(format!(
+        let facts = &self.facts;
+        let io = &mut self.io;
+        let shards = facts.data_shards.len();
+        if let Some(asked) = facts.options.asked_shards.filter(|asked| *asked != shards) {
+            io.notice(Notice::Warning(format!(
                 "--shards {asked} has no effect: this cluster was founded with --shards {shards}. \
                  `flotilla set shards {asked}` changes the number"
             )));
         }
-        if let Some((asked, replicas)) = cx.options.asked_replicas.zip(cx.members.settings.replicas)
+        if let Some((asked, replicas)) =
+            facts.options.asked_replicas.zip(facts.members.settings.replicas)
             && asked != replicas
         {
-            cx.notice(Notice::Warning(format!(
+            io.notice(Notice::Warning(format!(
                 "--replicas {asked} has no effect: this cluster's setting is {replicas}. \
                  `flotilla set replicas {asked}` changes it"
             )));
@@ -129,44 +133,48 @@ impl Node {
 
     /// Adopts the founding record's layout. Peers linked under another layout say hello again.
     fn adopt_layout(&mut self, layout: &Layout, now: Now) {
-        let same = *layout == self.cx.layout;
+        let same = *layout == self.facts.layout;
         // With the same layout only the links to strangers close. With another one all do, since
         // the node numbers may differ.
-        for conn in self.cx.links.ids(same) {
+        for conn in self.io.links.ids(same) {
             self.close_link(conn, now);
         }
         if !same {
-            self.cx.layout = layout.clone();
-            self.cx.peers = Peers::of(layout, self.cx.me);
+            self.facts.layout = layout.clone();
+            self.io.peers = Peers::of(layout, self.facts.me);
         }
     }
 
     /// Updates the peers to match the membership: dials nodes that have joined, and closes the
     /// links to nodes that have left. If this node has left, it keeps no peer.
     pub(crate) fn follow_members(&mut self, now: Now) {
-        let has_left = !self.cx.members.node_ids().any(|node| node == self.cx.me);
+        let has_left = !self.facts.members.node_ids().any(|node| node == self.facts.me);
         if !has_left {
             // A draining node has no replicas left, and points its cluster clients at the others by
             // this map. Once the node has left, it keeps the last one.
-            let map = || LastMap { status: self.status(now), roles: self.shards.roles(&self.cx) };
-            let last_map = self.cx.run_state.is_draining.then(map);
+            let map = || LastMap {
+                status: self.status(now),
+                roles: self.shards.roles(&self.facts, &self.io),
+            };
+            let last_map = self.facts.run_state.is_draining.then(map);
             self.clients.set_last_map(last_map);
         }
-        let others = self.cx.members.node_ids().filter(|node| *node != self.cx.me && !has_left);
+        let others =
+            self.facts.members.node_ids().filter(|node| *node != self.facts.me && !has_left);
         let others: Vec<NodeId> = others.collect();
-        let gone = self.cx.peers.map.keys().filter(|node| !others.contains(node));
+        let gone = self.io.peers.map.keys().filter(|node| !others.contains(node));
         for node in gone.copied().collect::<Vec<_>>() {
-            for conn in self.cx.links.links_with(node) {
+            for conn in self.io.links.links_with(node) {
                 self.close_link(conn, now);
             }
-            self.cx.peers.map.remove(&node);
+            self.io.peers.map.remove(&node);
         }
         for node in others {
-            let address = self.cluster.founding.address_of(&self.cx.members, node);
-            let peer = self.cx.peers.map.get_or_insert(node, || Peer::new(String::new(), false));
+            let address = self.cluster.founding.address_of(&self.facts.members, node);
+            let peer = self.io.peers.map.get_or_insert(node, || Peer::new(String::new(), false));
             // Exactly one end of a link dials: the node with the lower number. Addresses can't
             // decide, since two nodes may disagree on them.
-            peer.is_dialed = self.cx.me < node;
+            peer.is_dialed = self.facts.me < node;
             let seeds = self.cluster.founding.seeds();
             peer.has_doubtful_address =
                 seeds.epoch > 0 && !seeds.addresses.iter().any(|seed| seed == address);
@@ -178,7 +186,7 @@ impl Node {
         if has_left {
             let replicas = self.shards.replicas.values().map(|it| (it.shard, it.id));
             for replica in replicas.collect::<Vec<_>>() {
-                self.cluster.delete_replica(&mut self.cx, &mut self.shards, replica);
+                self.cluster.delete_replica(&self.facts, &mut self.io, &mut self.shards, replica);
             }
         }
     }
@@ -186,9 +194,9 @@ impl Node {
     /// Handles a membership change in the cluster map.
     fn on_members_changed(&mut self, before: &Membership, now: Now) {
         self.follow_members(now);
-        self.requests.open_queues(&self.cx);
-        self.shards.forget_reports(&self.cx, before);
-        self.shards.follow_preferred_leaders(&self.cx, before, now.time);
-        self.shards.update_growth_limits(&mut self.cx, now);
+        self.requests.open_queues(&self.facts);
+        self.shards.forget_reports(&self.facts, before);
+        self.shards.follow_preferred_leaders(&self.facts, before, now.time);
+        self.shards.update_growth_limits(&self.facts, &mut self.io, now);
     }
 }

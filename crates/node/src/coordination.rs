@@ -17,7 +17,7 @@
 
 use flotilla_raft::Time;
 
-use crate::coordinator::{Coordinator, CoordinatorIo};
+use crate::coordinator::{Coordinator, CoordinatorEnv};
 use crate::event::Now;
 use crate::node::Node;
 use crate::requests::{CoordinatorRequest, ShardReply};
@@ -27,14 +27,16 @@ impl Node {
     /// Lets the coordinator do some work, and then has the clients carry out the effects.
     pub(crate) fn coordinate(
         &mut self,
-        work: impl FnOnce(&mut Coordinator, &mut CoordinatorIo<'_>, &mut Shards),
+        work: impl FnOnce(&mut Coordinator, &mut CoordinatorEnv<'_>, &mut Shards),
     ) {
-        let mut io = self.clients.coordinator_io(&mut self.cx, &mut self.requests);
-        work(&mut self.coordinator, &mut io, &mut self.shards);
+        let mut env = self.clients.coordinator_env(&self.facts, &mut self.io, &mut self.requests);
+        work(&mut self.coordinator, &mut env, &mut self.shards);
         // The work may have ended a transaction for which others wait.
-        self.coordinator.begin_waiting(&mut io);
-        for effect in io.effects {
-            self.with_clients(|clients, cx, backend| clients.carry_out(cx, backend, effect));
+        self.coordinator.begin_waiting(&mut env);
+        for effect in env.effects {
+            self.with_clients(|clients, facts, io, backend| {
+                clients.carry_out(facts, io, backend, effect)
+            });
         }
     }
 
@@ -45,32 +47,32 @@ impl Node {
         request: CoordinatorRequest,
         reply: ShardReply<'_>,
     ) {
-        self.coordinate(|coordinator, io, shards| {
-            coordinator.on_reply(io, shards, number, request, reply);
+        self.coordinate(|coordinator, env, shards| {
+            coordinator.on_reply(env, shards, number, request, reply);
         });
         if let Some(result) = self.coordinator.take_move_result() {
-            self.sharding.on_move_ended(&mut self.cx, result);
+            self.sharding.on_move_ended(&self.facts, &mut self.io, result);
         }
     }
 
     /// Resends undelivered decisions, ends overdue waits, resolves orphaned transactions, and
     /// continues a move of keys.
     pub(crate) fn run_coordinator_timers(&mut self, now: Now) {
-        self.coordinate(|coordinator, io, shards| {
-            coordinator.retry_second_phases(io, now.time);
-            coordinator.expire_waiting(io, now.time);
-            coordinator.recover(io, shards, now);
-            coordinator.continue_transfer(io, now.time);
+        self.coordinate(|coordinator, env, shards| {
+            coordinator.retry_second_phases(env, now.time);
+            coordinator.expire_waiting(env, now.time);
+            coordinator.recover(env, shards, now);
+            coordinator.continue_transfer(env, now.time);
         });
     }
 
     /// The time for [`Self::run_coordinator_timers`].
     #[inline]
     pub(crate) fn coordinator_deadline(&self) -> Time {
-        let Self { cx, shards, coordinator, .. } = self;
+        let Self { facts, shards, coordinator, .. } = self;
         coordinator
             .next_second_phase_at()
-            .min(coordinator.next_expiry_at(cx))
+            .min(coordinator.next_expiry_at(facts))
             .min(coordinator.next_recovery_at(shards))
             .min(coordinator.transfer_due_at())
     }

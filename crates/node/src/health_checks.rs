@@ -47,52 +47,52 @@ impl Node {
     /// Records the CPU time that the event loop's thread has used so far, microseconds. The driver
     /// calls this every few milliseconds, and before a late [`Event::Wake`](crate::Event::Wake).
     pub fn note_cpu_time(&mut self, now: Now, micros: u64) {
-        let is_timer_due = self.cx.health.tick_at <= now.time;
-        self.cx.health.event_loop.note_cpu(micros, is_timer_due);
+        let is_timer_due = self.io.health.tick_at <= now.time;
+        self.io.health.event_loop.note_cpu(micros, is_timer_due);
     }
 
     /// Records the number of accepted connections, and the number at which the driver refuses
     /// clients.
     pub fn note_connections(&mut self, open: usize, max: usize) {
-        self.cx.health.reached_clients_max = (open >= max).then_some(max);
+        self.io.health.reached_clients_max = (open >= max).then_some(max);
     }
 
     /// Whether the driver should now sync one block to the idle disk, outside the log, and then
     /// call [`Self::finish_disk_probe`].
     pub fn take_disk_probe(&mut self, now: Now) -> bool {
-        self.cx.health.disk.begin_probe(now.time)
+        self.io.health.disk.begin_probe(now.time)
     }
 
     /// Records the end of that sync.
     pub fn finish_disk_probe(&mut self, now: Now) {
-        self.cx.health.disk.end_probe(now.time);
+        self.io.health.disk.end_probe(now.time);
     }
 
     /// Runs the tick, if it is due.
     pub(crate) fn watch_health(&mut self, now: Now) {
-        let Some(tick) = self.cx.health.tick(now.time) else { return };
+        let Some(tick) = self.io.health.tick(now.time) else { return };
         if tick.ends_period {
             self.end_measuring_period(now);
             self.watch_import(now);
         }
         // Before the founding there is no cluster to assess.
-        if self.cx.map.is_none() {
+        if self.facts.map.is_none() {
             return;
         }
         let audience = self.audience();
         self.send_probes(&audience, now);
         // The tick also serves as the timer for the slots that cluster clients expect here.
-        self.shards.note_led_slots(&mut self.cx);
-        self.clients.note_copied_slots(&self.cx, &self.shards);
+        self.shards.note_led_slots(&self.facts, &mut self.io);
+        self.clients.note_copied_slots(&self.facts, &self.io, &self.shards);
         self.send_report(&audience, tick.ends_period, now);
-        self.shards.watch_lease_holders(&mut self.cx, tick, now.time);
+        self.shards.watch_lease_holders(&self.facts, &mut self.io, tick, now.time);
         self.count_outages(tick, now);
         self.watch_first_links(now);
         self.close_clients_if_cut_off();
         if tick.ends_period {
             self.update_findings(now);
-            self.shards.hand_over_if_slow(&mut self.cx, now);
-            self.shards.tune_replicas(&mut self.cx, now);
+            self.shards.hand_over_if_slow(&self.facts, &mut self.io, now);
+            self.shards.tune_replicas(&self.facts, &mut self.io, now);
             self.cluster.founding.note_index_bytes(self.shards.note_index_bytes());
             self.log_health_change(now);
         }
@@ -101,79 +101,82 @@ impl Node {
     /// Ends the wait for the first links for good. A peer that joins later must not make all nodes
     /// unready at once.
     fn watch_first_links(&mut self, now: Now) {
-        if self.cx.health.has_first_links {
+        if self.io.health.has_first_links {
             return;
         }
-        let is_late = now.time.since(self.cx.started.time) >= FIRST_LINKS_WAIT_MICROS;
-        self.cx.health.has_first_links = is_late
-            || (self.cx.missing_first_links().is_empty() && self.overview(now).is_serving());
+        let is_late = now.time.since(self.facts.started.time) >= FIRST_LINKS_WAIT_MICROS;
+        self.io.health.has_first_links = is_late
+            || (self.io.missing_first_links(&self.facts).is_empty()
+                && self.overview(now).is_serving());
     }
 
     fn end_measuring_period(&mut self, now: Now) {
-        let Self { cx, shards, .. } = self;
-        cx.health.event_loop.end_period(now.time);
-        cx.health.disk.end_period();
+        let Self { io, shards, .. } = self;
+        io.health.event_loop.end_period(now.time);
+        io.health.disk.end_period();
         shards.progress.end_period(&shards.replicas, now.time);
-        for peer in cx.peers.map.values_mut() {
+        for peer in io.peers.map.values_mut() {
             peer.meter.end_period();
         }
     }
 
     /// Reads the marker of `flotilla import --follow` from the local replica.
     fn watch_import(&mut self, now: Now) {
-        let Self { cx, shards, .. } = self;
-        let Some(replica) = cx.shard_of_import_marker().and_then(|it| shards.replicas.get(it))
+        let Self { facts, io, shards, .. } = self;
+        let Some(replica) = facts.shard_of_import_marker().and_then(|it| shards.replicas.get(it))
         else {
-            cx.health.import = None;
+            io.health.import = None;
             return;
         };
-        let watch = cx.health.import.get_or_insert_with(|| ImportWatch::new(now.time));
+        let watch = io.health.import.get_or_insert_with(|| ImportWatch::new(now.time));
         if let Some(machine) = replica.machine() {
             watch.note(machine.import_marker(), now.time);
         }
     }
 
     fn audience(&self) -> Audience {
-        let cx = &self.cx;
-        if !cx.is_founded() {
+        let facts = &self.facts;
+        let io = &self.io;
+        if !facts.is_founded() {
             return Audience::default();
         }
         // Messages to a silent peer would only pile up.
-        let heard = cx.peers.map.keys().copied().filter(|node| cx.hears(*node, cx.last_now.time));
-        let chosen = neighbours(&cx.members, cx.me);
+        let heard =
+            io.peers.map.keys().copied().filter(|node| io.hears(facts, *node, facts.last_now.time));
+        let chosen = neighbours(&facts.members, facts.me);
         let (neighbours, others) = heard.partition(|node| chosen.contains(node));
         Audience { neighbours, others }
     }
 
     fn send_probes(&mut self, audience: &Audience, now: Now) {
         // The status and the metrics show the round trip to every peer.
-        let other = self.cx.health.in_turn(&audience.others);
+        let other = self.io.health.in_turn(&audience.others);
         for node in audience.neighbours.iter().copied().chain(other) {
-            self.cx.queue_control(node, &Control::Probe(now.time.0));
+            self.io.queue_control(node, &Control::Probe(now.time.0));
         }
     }
 
     /// Renews this node's report, and sends it if it is due or has news.
     fn send_report(&mut self, audience: &Audience, is_due: bool, now: Now) {
         let report = self.overview(now).vitals();
-        let cx = &mut self.cx;
-        let has_news = report.has_news_since(&cx.health.own_report);
-        cx.health.own_report = report;
+        let io = &mut self.io;
+        let has_news = report.has_news_since(&io.health.own_report);
+        io.health.own_report = report;
         if !is_due && !has_news {
             return;
         }
         // Only the links to neighbours are probed often enough to be judged.
-        let mut shared = Box::new(cx.health.own_report.clone());
+        let mut shared = Box::new(io.health.own_report.clone());
         for node in &audience.others {
             shared.links.remove(node);
         }
         let message = Arc::new(Control::Vitals(shared));
         for &node in audience.neighbours.iter().chain(&audience.others) {
-            let Some(outbox) = cx.peers.outbox(node) else { continue };
+            let Some(outbox) = io.peers.outbox(node) else { continue };
             if has_news || audience.neighbours.contains(&node) {
                 // An older report must not follow this one.
                 outbox.deferred.report = None;
-                cx.queue_control(node, &message);
+                io.queue_control(node, &message);
             } else {
                 outbox.deferred.report = Some(Arc::clone(&message));
             }
@@ -183,47 +186,48 @@ impl Node {
     /// Counts the time in which the node is of no use to its clients.
     fn count_outages(&mut self, tick: Tick, now: Now) {
         let serves_a_key = self.overview(now).serves_a_key();
-        let hears_a_majority = self.cx.hears_a_majority(now.time);
-        self.cx.health.without_service.on_tick(tick, serves_a_key);
-        self.cx.health.without_majority.on_tick(tick, hears_a_majority);
+        let hears_a_majority = self.io.hears_a_majority(&self.facts, now.time);
+        self.io.health.without_service.on_tick(tick, serves_a_key);
+        self.io.health.without_majority.on_tick(tick, hears_a_majority);
     }
 
     /// Closes the clients of a node that has lost the majority. Subscribers and blocked clients
     /// send nothing, so no error would ever make them try another node.
     fn close_clients_if_cut_off(&mut self) {
-        let Self { cx, clients, .. } = self;
-        let limit_micros = cx.election_timeouts_micros(CUT_OFF_TIMEOUTS);
+        let Self { facts, io, clients, .. } = self;
+        let limit_micros = facts.election_timeouts_micros(CUT_OFF_TIMEOUTS);
         // A node that has never heard a majority is still starting, and keeps its clients.
         let has_lost_majority =
-            cx.health.without_majority.micros.is_some_and(|micros| micros >= limit_micros);
+            io.health.without_majority.micros.is_some_and(|micros| micros >= limit_micros);
         // The node must also have failed for a while to renew its metadata lease (P19).
         let is_cut_off = has_lost_majority && clients.metadata().freshness() == Freshness::CutOff;
         // Clients are closed once, so that an operator can connect afterwards for the status.
-        if is_cut_off && !cx.run_state.is_cut_off {
+        if is_cut_off && !facts.run_state.is_cut_off {
             let text = "this node reaches no majority: closing its clients, so that they use \
                         another node";
-            cx.log(LogLine::warning(LogTopic::Health, text));
+            io.log(LogLine::warning(LogTopic::Health, text));
             clients.send_away();
         }
-        cx.run_state.is_cut_off = is_cut_off;
+        facts.run_state.is_cut_off = is_cut_off;
     }
 
     /// Finds the slow nodes, and the slow or dead links, in the current reports.
     fn update_findings(&mut self, now: Now) {
-        let cx = &mut self.cx;
-        let reports = cx.reports(now.time);
+        let facts = &self.facts;
+        let io = &mut self.io;
+        let reports = io.reports(facts, now.time);
         let mut findings = slowness::find(&reports);
-        findings.extend(dead_links(&reports, &cx.members));
-        findings.extend(cx.one_way_links(now.time));
-        cx.health.note_findings(findings, now.time);
+        findings.extend(dead_links(&reports, &facts.members));
+        findings.extend(io.one_way_links(facts, now.time));
+        io.health.note_findings(findings, now.time);
     }
 
     fn log_health_change(&mut self, now: Now) {
         let health = self.overview(now).health();
-        if let Some(text) = self.cx.health.changes.line_for(&health) {
+        if let Some(text) = self.io.health.changes.line_for(&health) {
             let is_alarm = matches!(health.state, HealthState::Degraded | HealthState::Failing);
             let line = if is_alarm { LogLine::warning } else { LogLine::info };
-            self.cx.log(line(LogTopic::Health, text).with("state", health.state.name()));
+            self.io.log(line(LogTopic::Health, text).with("state", health.state.name()));
         }
     }
 }

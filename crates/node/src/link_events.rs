@@ -38,9 +38,9 @@ impl Node {
     /// Closes the clients and links whose buffers are beyond their limits.
     #[cold]
     pub(crate) fn limit_output_buffers(&mut self, now: Now) {
-        let Self { cx, shards, requests, clients, .. } = self;
-        for conn in clients.limit_output_buffers(cx, shards, requests, now.time) {
-            self.cx.outputs.push(Output::Abort { conn });
+        let Self { facts, io, shards, requests, clients, .. } = self;
+        for conn in clients.limit_output_buffers(facts, io, shards, requests, now.time) {
+            self.io.outputs.push(Output::Abort { conn });
             self.drop_link(conn, "the peer does not read what this node sends", now);
         }
     }
@@ -51,10 +51,10 @@ impl Node {
         match connected.port_kind {
             PortKind::Plain => {
                 let newcomer = NewConnection { connected, buffer: Vec::new() };
-                self.cx.links.new_connections.insert(conn, newcomer);
+                self.io.links.new_connections.insert(conn, newcomer);
             }
             PortKind::Cluster | PortKind::Sentinel => {
-                self.clients.connect(&mut self.cx, conn, connected, now);
+                self.clients.connect(&self.facts, &mut self.io, conn, connected, now);
             }
         }
     }
@@ -63,9 +63,9 @@ impl Node {
     pub(crate) fn on_received(&mut self, conn: ConnId, bytes: &[u8], now: Now) {
         // `false` means that the connection is no client's.
         if !self.clients.on_received(conn, bytes, now) {
-            if self.cx.links.get(conn).is_some() {
+            if self.io.links.get(conn).is_some() {
                 self.on_link_received(conn, bytes, now);
-            } else if let Some(newcomer) = self.cx.links.new_connections.get_mut(&conn) {
+            } else if let Some(newcomer) = self.io.links.new_connections.get_mut(&conn) {
                 newcomer.buffer.extend_from_slice(bytes);
                 match sniff(&newcomer.buffer) {
                     Sniff::NeedMore => {}
@@ -77,8 +77,8 @@ impl Node {
     }
 
     fn become_client(&mut self, conn: ConnId, now: Now) {
-        if let Some(newcomer) = self.cx.links.new_connections.remove(&conn) {
-            self.clients.connect(&mut self.cx, conn, newcomer.connected, now);
+        if let Some(newcomer) = self.io.links.new_connections.remove(&conn) {
+            self.clients.connect(&self.facts, &mut self.io, conn, newcomer.connected, now);
             self.clients.on_received(conn, &newcomer.buffer, now);
         }
     }
@@ -86,27 +86,27 @@ impl Node {
     /// Makes a connection that began with the preface a link, and handles the bytes after the
     /// preface.
     fn become_link(&mut self, conn: ConnId, now: Now) {
-        let Some(newcomer) = self.cx.links.new_connections.remove(&conn) else { return };
-        if !self.cx.run_state.booted {
+        let Some(newcomer) = self.io.links.new_connections.remove(&conn) else { return };
+        if !self.facts.run_state.booted {
             // Nothing is sent before this boot's incarnation is durable: the peer dials again.
-            self.cx.outputs.push(Output::Close { conn });
+            self.io.outputs.push(Output::Close { conn });
             return;
         }
         let remote = newcomer.connected.remote.parse::<core::net::SocketAddr>();
         // Without authentication, a node may join only from this machine (P20).
         let is_local = remote.is_ok_and(|remote| remote.ip().is_loopback());
         // The node is unknown and the purpose provisional, until the hello names both.
-        self.cx.links.insert(conn, Link { is_local, ..Link::new(None, Purpose::Main) });
+        self.io.links.insert(conn, Link { is_local, ..Link::new(None, Purpose::Main) });
         self.on_link_received(conn, &newcomer.buffer[PREFACE.len()..], now);
     }
 
     /// Handles the packets that these bytes complete, and closes a link that sends too much too
     /// early.
     fn on_link_received(&mut self, conn: ConnId, bytes: &[u8], now: Now) {
-        let Some(link) = self.cx.links.get_mut(conn) else { return };
+        let Some(link) = self.io.links.get_mut(conn) else { return };
         link.reader.feed(bytes);
         // A long packet arrives slowly, but each part shows that its sender is alive.
-        if let Some(peer) = link.node.and_then(|node| self.cx.peers.map.get_mut(&node)) {
+        if let Some(peer) = link.node.and_then(|node| self.io.peers.map.get_mut(&node)) {
             peer.meter.received_bytes += bytes.len() as u64;
             if peer.link == Some(conn) {
                 peer.heard_at = now.time;
@@ -115,17 +115,17 @@ impl Node {
         self.read_packets(conn, now);
         // The remaining checks concern only a partial packet, or a link without a hello.
         let is_settled = |link: &Link| link.hello.is_some() && link.reader.unfinished() == 0;
-        if self.cx.links.get(conn).is_none_or(is_settled) {
+        if self.io.links.get(conn).is_none_or(is_settled) {
             return;
         }
         self.note_partial_packet(conn, now);
         // One read may hold the hello and much that follows it, so the packets are handled first.
-        if let Some(link) = self.cx.links.get_mut(conn).filter(|link| link.hello.is_none()) {
+        if let Some(link) = self.io.links.get_mut(conn).filter(|link| link.hello.is_none()) {
             link.bytes_before_hello += bytes.len();
             if link.bytes_before_hello > HELLO_BYTES_MAX {
                 self.drop_link(conn, "the peer sent too many bytes without a hello", now);
             }
-        } else if self.cluster.is_oversized_from_stranger(&self.cx, conn) {
+        } else if self.cluster.is_oversized_from_stranger(&self.io, conn) {
             self.drop_link(conn, "a node outside this cluster sent too many bytes", now);
         }
     }
@@ -133,32 +133,32 @@ impl Node {
     /// Counts the parts of a slowly arriving packet as heartbeats. The sender's real heartbeats
     /// wait behind that packet, and its followers would otherwise begin an election.
     fn note_partial_packet(&mut self, conn: ConnId, now: Now) {
-        let link = self.cx.links.get(conn).filter(|link| link.reader.unfinished() > 0);
+        let link = self.io.links.get(conn).filter(|link| link.reader.unfinished() > 0);
         let Some((node, bytes)) = link.and_then(|it| Some((it.node?, it.reader.unfinished())))
         else {
             return;
         };
-        self.cx.expect_long_turns(bytes, now.time);
-        let Some(peer) = self.cx.peers.map.get_mut(&node) else { return };
-        let pause = self.cx.options.heartbeat_ms * 1_000;
+        self.io.expect_long_turns(bytes, now.time);
+        let Some(peer) = self.io.peers.map.get_mut(&node) else { return };
+        let pause = self.facts.options.heartbeat_ms * 1_000;
         // Heartbeats use only the main link. One notice per heartbeat interval stands in for them.
         if peer.link == Some(conn) && now.time.since(peer.notified_at) >= pause {
             peer.notified_at = now.time;
-            self.shards.on_partial_packet(&mut self.cx, node, now);
+            self.shards.on_partial_packet(&self.facts, &mut self.io, node, now);
         }
     }
 
     /// Gives up the dials that have taken too long, and dials the peers that are due.
     pub(crate) fn dial_peers(&mut self, now: Now) {
         // Nothing is sent before this boot's incarnation is durable.
-        if !self.cx.run_state.booted {
+        if !self.facts.run_state.booted {
             return;
         }
-        for conn in self.cx.late_dials(now.time) {
+        for conn in self.io.late_dials(now.time) {
             self.close_link(conn, now);
         }
-        self.cx.dial_peers(now.time);
-        for conn in self.cluster.introduce(&mut self.cx, now.time) {
+        self.io.dial_peers(&self.facts, now.time);
+        for conn in self.cluster.introduce(&self.facts, &mut self.io, now.time) {
             self.close_link(conn, now);
         }
     }
@@ -167,14 +167,14 @@ impl Node {
     pub(crate) fn on_dialed(&mut self, conn: ConnId, connected: bool, now: Now) {
         if !connected {
             self.on_closed(conn, now);
-        } else if self.cx.links.get(conn).is_some() && self.cx.open_link(conn, now) {
-            self.cluster.greet(&mut self.cx, conn, now);
+        } else if self.io.links.get(conn).is_some() && self.io.open_link(&self.facts, conn, now) {
+            self.cluster.greet(&self.facts, &mut self.io, conn, now);
         }
     }
 
     /// Handles a link's complete packets in their order. Any packet may close the link.
     fn read_packets(&mut self, conn: ConnId, now: Now) {
-        while let Some(link) = self.cx.links.get_mut(conn) {
+        while let Some(link) = self.io.links.get_mut(conn) {
             let packet = match link.reader.next_packet() {
                 Ok(Some(packet)) => packet,
                 Ok(None) => return,
@@ -186,7 +186,7 @@ impl Node {
             if let Err(reason) = taken {
                 return self.drop_link(conn, &reason, now);
             }
-            if let Some(link) = self.cx.links.get_mut(conn) {
+            if let Some(link) = self.io.links.get_mut(conn) {
                 link.reader.reuse(packet);
             }
         }
@@ -194,25 +194,25 @@ impl Node {
 
     /// Passes a packet to the part that owns its kind. An error is the reason to close the link.
     fn on_packet(&mut self, conn: ConnId, packet: &Packet, now: Now) -> Result<(), String> {
-        let Self { cx, shards, cluster, clients, .. } = self;
+        let Self { facts, io, shards, cluster, clients, .. } = self;
         if packet.kind == PacketKind::Challenge {
-            return cluster.on_challenge(cx, conn, &packet.body, now);
+            return cluster.on_challenge(facts, io, conn, &packet.body, now);
         }
         if packet.kind == PacketKind::Hello {
-            match cluster.on_hello(cx, shards, conn, packet, now)? {
+            match cluster.on_hello(facts, io, shards, conn, packet, now)? {
                 None => {}
                 Some(hello) if hello.purpose == Purpose::Main => self.link_up(conn, hello, now),
-                Some(_) => shards.on_snapshot_link(cx, conn, now),
+                Some(_) => shards.on_snapshot_link(facts, io, conn, now),
             }
             return Ok(());
         }
-        let Some(link) = cx.links.get(conn) else { return Ok(()) };
+        let Some(link) = io.links.get(conn) else { return Ok(()) };
         let Some(hello) = &link.hello else {
             return Err("the peer did not begin with a hello".to_string());
         };
         let to_text = |error: LinkError| error.to_string();
         if packet.kind == PacketKind::Founding {
-            return cluster.on_founding(cx, conn, &packet.body, now).map_err(to_text);
+            return cluster.on_founding(facts, io, conn, &packet.body, now).map_err(to_text);
         }
         let is_member = !link.stranger && cluster.founding.admits(hello);
         // Some control messages serve addresses and joins, so `on_control` sorts out the strangers.
@@ -243,10 +243,10 @@ impl Node {
             }
             return Ok(());
         }
-        if let Some(peer) = cx.peers.map.get_mut(&node) {
+        if let Some(peer) = io.peers.map.get_mut(&node) {
             peer.heard_at = now.time;
         }
-        clients.request_subscriber_counts(cx, node, now.time);
+        clients.request_subscriber_counts(facts, io, node, now.time);
         // The kinds of the first arm have returned above.
         match packet.kind {
             PacketKind::Hello
@@ -256,44 +256,53 @@ impl Node {
             | PacketKind::Challenge => {}
             PacketKind::Announcement => {
                 shards.on_announcement(
-                    cx,
+                    facts,
+                    io,
                     node,
                     &Announcement::decode(body).map_err(to_text)?,
                     now,
                 );
             }
             PacketKind::Map => {
-                cluster.on_map_update(cx, node, MapUpdate::decode(body).map_err(to_text)?, now);
+                cluster.on_map_update(
+                    facts,
+                    io,
+                    node,
+                    MapUpdate::decode(body).map_err(to_text)?,
+                    now,
+                );
             }
             PacketKind::Raft => {
                 let packet = decode_raft(body).map_err(to_text)?;
                 cluster.founding.note_durable(node, packet.durable_through);
-                shards.on_messages(cx, node, packet, now);
+                shards.on_messages(facts, io, node, packet, now);
             }
             PacketKind::AssignmentRequest => {
                 let asking = AssignmentRequest::decode(body).map_err(to_text)?;
-                cluster.on_assignment_request(cx, shards, (conn, node), &asking, now);
+                cluster.on_assignment_request(facts, io, shards, (conn, node), &asking, now);
             }
             PacketKind::ReplicaAssignment => {
                 let admitted = ReplicaAssignment::decode(body).map_err(to_text)?;
-                cluster.on_replica_assignment(cx, shards, admitted, now);
+                cluster.on_replica_assignment(facts, io, shards, admitted, now);
             }
-            PacketKind::Options => cluster.on_options(cx, node, body)?,
-            PacketKind::Wakeups => shards.on_wakeup_packet(cx, node, body).map_err(to_text)?,
-            PacketKind::Channels => clients.on_channels(cx, node, body).map_err(to_text)?,
+            PacketKind::Options => cluster.on_options(facts, io, node, body)?,
+            PacketKind::Wakeups => {
+                shards.on_wakeup_packet(facts, io, node, body).map_err(to_text)?
+            }
+            PacketKind::Channels => clients.on_channels(io, node, body).map_err(to_text)?,
             PacketKind::Tracking => {
-                self.with_clients(|clients, cx, backend| {
-                    clients.on_tracking(cx, backend, node, body)
+                self.with_clients(|clients, facts, io, backend| {
+                    clients.on_tracking(facts, io, backend, node, body)
                 })
                 .map_err(to_text)?;
             }
-            PacketKind::Requests => shards.on_requests(cx, node, body).map_err(to_text)?,
+            PacketKind::Requests => shards.on_requests(facts, io, node, body).map_err(to_text)?,
             PacketKind::Replies => self.on_replies(body, now).map_err(to_text)?,
             PacketKind::Snapshot => {
-                shards.on_snapshot(cx, conn, node, body, now).map_err(to_text)?;
+                shards.on_snapshot(io, conn, node, body, now).map_err(to_text)?;
             }
             PacketKind::SnapshotReply => {
-                shards.on_snapshot_reply(cx, conn, body, now).map_err(to_text)?;
+                shards.on_snapshot_reply(facts, io, conn, body, now).map_err(to_text)?;
             }
         }
         Ok(())
@@ -309,10 +318,10 @@ impl Node {
         wall_ms: u64,
         now: Now,
     ) {
-        let Self { cx, shards, cluster, clients, .. } = self;
+        let Self { facts, io, shards, cluster, clients, .. } = self;
         match (message, sender) {
             (Control::Directory(directory), _) => {
-                let Some(link) = cx.links.get_mut(conn) else { return };
+                let Some(link) = io.links.get_mut(conn) else { return };
                 // A directory lists the addresses that its sender knows. A link that this node has
                 // dialled only to introduce itself ends with that reply (P21).
                 let ends = link.dialed && link.purpose == Purpose::Introduction;
@@ -320,35 +329,35 @@ impl Node {
                 // A node that is not founded keeps the directory for the founding record that
                 // follows. A founded node merges a directory of its own cluster, also from a
                 // stranger: that is how a node without any link learns addresses and a newer map.
-                if cx.record.is_none() {
+                if facts.record.is_none() {
                     link.directory = directory;
                 } else if theirs == cluster.founding.cluster() {
-                    cluster.on_directory(cx, directory, now.time);
+                    cluster.on_directory(facts, io, directory, now.time);
                     if ends {
                         self.close_link(conn, now);
                     }
                 } else if theirs.is_none() && ends {
                     // A seed with a blank disk is in no cluster yet, but passes on the addresses of
                     // the members that have called it. Its map does not count.
-                    cluster.on_directory(cx, Directory { map: None, ..directory }, now.time);
+                    cluster.on_directory(facts, io, Directory { map: None, ..directory }, now.time);
                 }
             }
-            (Control::Refused(reason), _) => cluster.on_refused(cx, reason, now.time),
+            (Control::Refused(reason), _) => cluster.on_refused(facts, reason, now.time),
             // A blank node asks for itself, and is checked here. From a member, the request is one
             // that the member has checked and forwards to the meta shard's leader.
             (Control::Join(applicant), None) => {
-                cluster.on_applicant(cx, shards, conn, applicant, now);
+                cluster.on_applicant(facts, io, shards, conn, applicant, now);
             }
             (Control::Join(applicant), Some(_)) => {
                 cluster.planning.take_request(Request::Join(applicant));
             }
             (Control::Stopping(ticket), Some(node)) => {
-                if let Some(peer) = cx.peers.map.get_mut(&node) {
+                if let Some(peer) = io.peers.map.get_mut(&node) {
                     peer.stop_ticket = Some(ticket);
                 }
-                cx.queue_control(node, &Control::StopSeen);
+                io.queue_control(node, &Control::StopSeen);
             }
-            (Control::LongTurns(micros), Some(_)) => cx.grace_period.extend(micros, now.time),
+            (Control::LongTurns(micros), Some(_)) => io.grace_period.extend(micros, now.time),
             (Control::WakingKeys(shard, buckets), Some(_)) => {
                 shards.on_waking_keys(shard, &buckets, now.time);
             }
@@ -357,43 +366,43 @@ impl Node {
             }
             (Control::StopSeen, Some(node)) => cluster.on_stop_seen(node),
             (Control::Found(groups), Some(node)) => {
-                self.sharding.on_found(&self.cx, node, groups);
+                self.sharding.on_found(&self.facts, node, groups);
             }
             (Control::GroupCalls(calls), Some(_)) => self.sharding.on_calls(calls),
             (Control::Report(report), Some(node)) => {
                 cluster.planning.on_report(node, report, now.time);
             }
             (Control::Removed(shard, id), Some(_)) => {
-                cluster.delete_replica(cx, shards, (shard, ReplicaId(id)));
+                cluster.delete_replica(facts, io, shards, (shard, ReplicaId(id)));
             }
             (Control::Lease(message), Some(node)) => {
-                clients.on_lease_message(cx, node, message, now.time);
-                cluster.compare_options(cx, node);
+                clients.on_lease_message(facts, io, node, message, now.time);
+                cluster.compare_options(facts, io, node);
             }
-            (Control::LongRead(shard), Some(_)) => self.requests.on_long_read(cx, shard),
+            (Control::LongRead(shard), Some(_)) => self.requests.on_long_read(facts, shard),
             (Control::Abandoned(shard, ids), Some(node)) => {
-                if let Some(origin) = cx.peers.map.get(&node).and_then(Peer::origin) {
+                if let Some(origin) = io.peers.map.get(&node).and_then(Peer::origin) {
                     shards.abandon_reads(shard, origin, &ids);
                 }
             }
             (Control::CursorQuestion(number, question), Some(node)) => {
-                clients.on_cursor_question(cx, node, number, question, now.time);
+                clients.on_cursor_question(io, node, number, question, now.time);
             }
             (Control::CursorAnswer(number, answer), Some(_)) => {
-                self.with_clients(|clients, cx, backend| {
-                    clients.on_cursor_answer(cx, backend, number, answer);
+                self.with_clients(|clients, facts, io, backend| {
+                    clients.on_cursor_answer(facts, io, backend, number, answer);
                 });
             }
             (Control::Allowances(allowances), Some(node)) => {
                 shards.on_allowances(node, &allowances, now.time);
             }
             (Control::Sentinel(message), Some(node)) => clients.on_sentinel_message(node, message),
-            (Control::Probe(at), Some(node)) => cx.queue_control(node, &Control::Echo(at)),
+            (Control::Probe(at), Some(node)) => io.queue_control(node, &Control::Echo(at)),
             (Control::Echo(at), Some(node)) => {
-                cx.on_echo(node, at, now.time);
+                io.on_echo(node, at, now.time);
                 shards.clock.on_echo(node, wall_ms, Time(at));
             }
-            (Control::Vitals(vitals), Some(node)) => cx.on_vitals(node, vitals, now.time),
+            (Control::Vitals(vitals), Some(node)) => io.on_vitals(node, vitals, now.time),
             // All other messages count only from a member.
             (_, None) => {}
         }
@@ -403,60 +412,60 @@ impl Node {
     /// missed.
     fn link_up(&mut self, conn: ConnId, hello: Hello, now: Now) {
         let node = hello.from;
-        let Some(peer) = self.cx.peers.map.get_mut(&node) else { return };
+        let Some(peer) = self.io.peers.map.get_mut(&node) else { return };
         // The peer has given up its former link, on which packets may have been lost.
         if let Some(old) = peer.link.take() {
-            self.cx.outputs.push(Output::Close { conn: old });
+            self.io.outputs.push(Output::Close { conn: old });
             self.cluster.unknown_disks.remove(&old);
-            if let Some(link) = self.cx.links.remove(old) {
+            if let Some(link) = self.io.links.remove(old) {
                 self.cluster.on_link_down(&link);
             }
             self.link_lost(node, now);
         }
-        if let Some(peer) = self.cx.peers.map.get_mut(&node) {
+        if let Some(peer) = self.io.peers.map.get_mut(&node) {
             peer.on_up(conn, hello);
         }
         self.shards.clock.on_new_link(node);
-        self.cluster.send_map(&mut self.cx, node);
-        self.cluster.send_addresses(&mut self.cx, node);
-        self.cluster.send_stop_ticket(&mut self.cx, node);
-        self.cx.notifications.map_may_change = true;
+        self.cluster.send_map(&self.facts, &mut self.io, node);
+        self.cluster.send_addresses(&mut self.io, node);
+        self.cluster.send_stop_ticket(&mut self.io, node);
+        self.io.notifications.map_may_change = true;
         // The peer's disk may be an older copy. A shard whose only replica is there then goes on in
         // a lower term than this node knows, and its leader would be ignored as stale.
-        let members = &self.cx.members;
+        let members = &self.facts.members;
         let alone = members.votes_of(node).filter(|shard| members.has_one_replica(*shard));
         alone.for_each(|shard| self.shards.leaders.reset(shard));
-        self.cx.notice(Notice::Link { node, up: true });
+        self.io.notice(Notice::Link { node, up: true });
         // A leader warns the holders of read leases before it wakes a blocked client. Such a
         // warning may have been lost with the former link, so a new link counts as one (P37).
         self.shards.on_waking(|_| true, now.time);
-        self.shards.notify_rafts_of_peer(&mut self.cx, node, Input::PeerAlive, now);
+        self.shards.notify_rafts_of_peer(&self.facts, &mut self.io, node, Input::PeerAlive, now);
         // This peer may be the last whose report on this node's disk the replicas have waited for.
-        self.cluster.start_if_confirmed(&mut self.cx, &mut self.shards, now);
+        self.cluster.start_if_confirmed(&self.facts, &mut self.io, &mut self.shards, now);
     }
 
     /// Notifies every part that has used the main link to a node.
     fn link_lost(&mut self, node: NodeId, now: Now) {
-        self.cx.notice(Notice::Link { node, up: false });
-        self.cx.notifications.map_may_change = true;
-        for conn in self.cx.links.snapshot_links(node) {
+        self.io.notice(Notice::Link { node, up: false });
+        self.io.notifications.map_may_change = true;
+        for conn in self.io.links.snapshot_links(node) {
             self.close_link(conn, now);
         }
-        self.shards.notify_rafts_of_peer(&mut self.cx, node, Input::PeerGone, now);
+        self.shards.notify_rafts_of_peer(&self.facts, &mut self.io, node, Input::PeerGone, now);
         self.shards.forget_registrations_of(node);
-        self.shards.update_growth_limits(&mut self.cx, now);
+        self.shards.update_growth_limits(&self.facts, &mut self.io, now);
         self.requests.on_peer_lost(node, now.time);
         self.clients.on_peer_lost(node);
     }
 
     /// Closes a link and warns the operator with the reason.
     pub(crate) fn drop_link(&mut self, conn: ConnId, reason: &str, now: Now) {
-        if let Some(link) = self.cx.links.get(conn) {
+        if let Some(link) = self.io.links.get(conn) {
             let who =
                 link.node.map_or("an unknown node".to_string(), |node| format!("node {node}"));
             let text = format!("a link with {who} is closed: {reason}");
-            if link.node.is_some_and(|node| self.cx.peers.link(node) == Some(conn)) {
-                self.cx.notice(Notice::Warning(text));
+            if link.node.is_some_and(|node| self.io.peers.link(node) == Some(conn)) {
+                self.io.notice(Notice::Warning(text));
             } else {
                 // A refused node redials several times a second, so the warning is given once.
                 self.cluster.founding.warn(text);
@@ -469,24 +478,24 @@ impl Node {
     /// Closes a link without a warning. The driver reports no end of a connection that the node
     /// closes, so the node handles that end at once.
     pub(crate) fn close_link(&mut self, conn: ConnId, now: Now) {
-        self.cx.outputs.push(Output::Close { conn });
+        self.io.outputs.push(Output::Close { conn });
         self.on_closed(conn, now);
     }
 
     /// Handles the end of any connection: a client's, a link's, or one that was neither yet.
     pub(crate) fn on_closed(&mut self, conn: ConnId, now: Now) {
-        let Some(link) = self.cx.links.remove(conn) else {
-            self.cx.links.new_connections.remove(&conn);
-            let Self { cx, shards, requests, clients, .. } = self;
-            return clients.close(cx, shards, requests, conn, Closing::Broken);
+        let Some(link) = self.io.links.remove(conn) else {
+            self.io.links.new_connections.remove(&conn);
+            let Self { facts, io, shards, requests, clients, .. } = self;
+            return clients.close(facts, io, shards, requests, conn, Closing::Broken);
         };
         self.cluster.unknown_disks.remove(&conn);
-        self.shards.on_snapshot_link_lost(&mut self.cx, conn, now);
+        self.shards.on_snapshot_link_lost(&self.facts, &mut self.io, conn, now);
         self.cluster.on_link_down(&link);
         // Only the end of a peer's main link, or of the dial for that link, changes the peer. No
         // part has used a link that never came up, so a failed dial only schedules the next one.
         let Some(node) = link.node else { return };
-        let Some(peer) = self.cx.peers.map.get_mut(&node) else { return };
+        let Some(peer) = self.io.peers.map.get_mut(&node) else { return };
         if peer.link == Some(conn) {
             peer.on_down(now.time);
             self.link_lost(node, now);

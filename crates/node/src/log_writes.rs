@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn what_fills_a_frame_leaves_the_rest_to_the_next() {
         let mut host = Host::start(None, BTreeMap::new());
-        host.node.cx.options.max_write_bytes = 1;
+        host.node.facts.options.max_write_bytes = 1;
         let bytes = b"SET a 1\r\nSET b 2\r\nSET c 3\r\nSET d 4\r\n";
         host.node.handle(host.now, Event::Received { conn: CLIENT, bytes });
         let write = host.node.end_turn(host.now, &mut Vec::new()).expect("a write is due");

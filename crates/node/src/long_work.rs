@@ -36,7 +36,7 @@ impl Node {
         if self.shards.replicas.summary().has(Flags::BUSY) {
             self.advance_trials(now);
         }
-        if !self.clients.kills_mut().is_empty() || !self.cx.notifications.kills.is_empty() {
+        if !self.clients.kills_mut().is_empty() || !self.io.notifications.kills.is_empty() {
             self.advance_kills(now);
         }
     }
@@ -45,7 +45,7 @@ impl Node {
     #[cold]
     fn advance_trials(&mut self, now: Now) {
         for shard in self.shards.replicas.shards_of(|replica| replica.has(Flags::BUSY)) {
-            if self.shards.advance_trial(&mut self.cx, shard, now)
+            if self.shards.advance_trial(&self.facts, &mut self.io, shard, now)
                 && let Some(report) = self.shards.busy_report(shard, now.time)
             {
                 self.broadcast(report);
@@ -57,7 +57,7 @@ impl Node {
     /// clients whose kills have ended.
     #[cold]
     fn advance_kills(&mut self, now: Now) {
-        for (origin, kill) in std::mem::take(&mut self.cx.notifications.kills) {
+        for (origin, kill) in std::mem::take(&mut self.io.notifications.kills) {
             // A script on borrowed values runs only on this node, so the kill needs no trial.
             let outcome = self.coordinator.kill(kill.is_function);
             self.clients.kills_mut().receive(&self.shards, origin, kill, outcome);
@@ -67,15 +67,15 @@ impl Node {
         self.advance_trials(now);
         for done in finished {
             let answer = Reply::Killed(done.kill.number, done.outcome);
-            if done.origin == self.cx.origin {
+            if done.origin == self.facts.origin {
                 self.on_long_work(answer, now.time);
-            } else if self.cx.peers.is_present(done.origin)
-                && let Some(outbox) = self.cx.peers.outbox(NodeId(done.origin.node))
+            } else if self.io.peers.is_present(done.origin)
+                && let Some(outbox) = self.io.peers.outbox(NodeId(done.origin.node))
             {
                 ReplyEncoder::new(&mut outbox.replies).push(answer);
             }
         }
-        for (to, reply) in self.clients.kills_mut().take_replies(&self.cx) {
+        for (to, reply) in self.clients.kills_mut().take_replies(&self.facts, &self.io) {
             // A kill has used no request queue, so no shard is named. Other kills may wait for its
             // room.
             self.clients.answer_client(None, to, RequestKind::Read, &reply);
@@ -100,8 +100,8 @@ impl Node {
     fn report_long_work(&mut self) {
         let busy = self.shards.replicas.shards_of(|replica| replica.has(Flags::BUSY | Flags::WORK));
         let is_computing = self.coordinator.is_computing();
-        let now = self.cx.last_now.time;
-        let Some(due) = self.busy_meter.end_turn(&self.cx, &busy, is_computing) else { return };
+        let now = self.facts.last_now.time;
+        let Some(due) = self.busy_meter.end_turn(&self.facts, &busy, is_computing) else { return };
         let mut reports: Vec<BusyReport> =
             due.into_iter().filter_map(|shard| self.shards.busy_report(shard, now)).collect();
         // The coordinator's work belongs to no leader, so its reports name no real term.
@@ -120,8 +120,8 @@ impl Node {
 
     /// Passes a report to this node's own requests, and to all linked peers.
     fn broadcast(&mut self, report: BusyReport) {
-        self.on_long_work(Reply::Busy(report), self.cx.last_now.time);
-        for peer in self.cx.peers.map.values_mut().filter(|peer| peer.link.is_some()) {
+        self.on_long_work(Reply::Busy(report), self.facts.last_now.time);
+        for peer in self.io.peers.map.values_mut().filter(|peer| peer.link.is_some()) {
             ReplyEncoder::new(&mut peer.outbox.replies).push(Reply::Busy(report));
         }
     }
@@ -130,16 +130,21 @@ impl Node {
     #[cold]
     pub(crate) fn on_long_work(&mut self, reply: Reply<'_>, now: Time) {
         if let Reply::Killed(number, outcome) = reply {
-            self.clients.kills_mut().on_answer(&self.cx, number, outcome, now);
+            self.clients.kills_mut().on_answer(&self.facts, number, outcome, now);
         } else if let Reply::Busy(report) = reply {
-            self.requests.on_busy(&mut self.cx, &self.shards, report, now);
+            if let Some(from) =
+                self.requests.on_busy(&self.facts, &mut self.io, &self.shards, report, now)
+            {
+                self.facts.timeouts_from = from;
+            }
             self.abandon_reads(report.shard, now);
             // Recovery must not abort a transaction whose coordinator is still computing.
             if report.activity == Activity::Computation {
-                self.coordinator.keep_locks_until(now + self.cx.options.request_timeout_ms * 1_000);
+                self.coordinator
+                    .keep_locks_until(now + self.facts.options.request_timeout_ms * 1_000);
             }
             let threshold_micros = self.clients.stats().timing.slow_script_micros;
-            let failed = self.requests.fail_beside_script(&self.cx, report, threshold_micros);
+            let failed = self.requests.fail_beside_script(&self.facts, report, threshold_micros);
             for (shard, failures) in failed {
                 self.fail_all(shard, failures);
             }
@@ -152,12 +157,12 @@ impl Node {
         if ids.is_empty() {
             return;
         }
-        match self.shards.target_of(&self.cx, shard) {
-            Some((_, leader)) if leader == self.cx.me => {
-                self.shards.abandon_reads(shard, self.cx.origin, &ids);
+        match self.shards.target_of(&self.facts, &self.io, shard) {
+            Some((_, leader)) if leader == self.facts.me => {
+                self.shards.abandon_reads(shard, self.facts.origin, &ids);
             }
             Some((_, leader)) => {
-                self.cx.queue_control(leader, &Control::Abandoned(shard, ids));
+                self.io.queue_control(leader, &Control::Abandoned(shard, ids));
             }
             None => {}
         }
@@ -184,7 +189,7 @@ mod tests {
     fn host() -> Host {
         let mut host = Host::start(None, BTreeMap::new());
         (host.may_warn, host.holds_jobs) = (true, true);
-        host.node.cx.options.max_script_instructions = 10_000_000;
+        host.node.facts.options.max_script_instructions = 10_000_000;
         host
     }
 
@@ -229,7 +234,12 @@ mod tests {
         host.ask_args(&["EVAL", LONG, "1", "a"]);
         begin_trial(&mut host);
         let shard = held(&host).expect("a shard tries the script");
-        assert!(!host.node.shards.advance_trial(&mut host.node.cx, shard, host.now));
+        assert!(!host.node.shards.advance_trial(
+            &host.node.facts,
+            &mut host.node.io,
+            shard,
+            host.now
+        ));
         let job = host.jobs.remove(0);
         assert!(!job.is_killed());
         drop(host);

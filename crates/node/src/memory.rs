@@ -23,7 +23,7 @@ const SHARING_QUEUES_MAX: usize = 8;
 impl Node {
     /// This node's tables and buffers, for the other nodes of its process.
     pub fn memory_share(&self) -> MemoryShare {
-        MemoryShare { tables: self.shards.tables_memory(), buffers: self.cx.budget.used.total() }
+        MemoryShare { tables: self.shards.tables_memory(), buffers: self.facts.budget.used.total() }
     }
 
     /// Lets the driver compact the memory: shows `relocate` some allocations of the table at
@@ -45,33 +45,33 @@ impl Node {
         let used = self.count_buffers(memory, now);
         let overhead = self.estimate_overhead(memory, used.total(), now);
         let data_bytes = overhead.table_bytes + overhead.data_bytes(memory);
-        let Self { cx, shards, requests, clients, .. } = self;
+        let Self { facts, io, shards, requests, clients, .. } = self;
         // Indexes that are being rebuilt will need their former memory, which new keys must not
         // take.
         shards.growth.note_data(overhead, data_bytes, shards.readiness.reserved_index_bytes());
 
         let nodes = u64::from(memory.other_nodes) + 1;
-        cx.budget = Budget::new(memory.max_bytes / nodes, data_bytes / nodes, used);
+        facts.budget = Budget::new(memory.max_bytes / nodes, data_bytes / nodes, used);
         // Empty buffers are the cheapest memory to give up.
-        if cx.budget.is_exceeded() {
-            cx.pool = BufferPool::default();
+        if facts.budget.is_exceeded() {
+            io.pool = BufferPool::default();
             shards.replies.bytes.shrink_to_fit();
         }
-        shards.spend_budget(cx);
-        let sharing_queues = cx.data_shards.len().clamp(1, SHARING_QUEUES_MAX);
+        shards.spend_budget(facts);
+        let sharing_queues = facts.data_shards.len().clamp(1, SHARING_QUEUES_MAX);
         // The limit holds for each queue, so the queues divide the share. The option is the
         // ceiling.
-        cx.options.max_pending_bytes =
-            cx.pending_bytes_at_start.min(cx.budget.in_flight() as usize / sharing_queues);
-        cx.options.affordable_request_bytes = cx.budget.request_max();
-        cx.options.affordable_padding_bytes = cx.budget.padding_max();
-        clients.spend_budget(cx, shards, requests);
-        shards.on_memory_use(cx, memory, now);
+        facts.options.max_pending_bytes =
+            facts.pending_bytes_at_start.min(facts.budget.in_flight() as usize / sharing_queues);
+        facts.options.affordable_request_bytes = facts.budget.request_max();
+        facts.options.affordable_padding_bytes = facts.budget.padding_max();
+        clients.spend_budget(facts, io, shards, requests);
+        shards.on_memory_use(facts, io, memory, now);
     }
 
     /// Adds up the buffers of all parts and of the driver.
     fn count_buffers(&mut self, memory: MemoryUse, now: Now) -> Buffers {
-        let Self { cx, shards, clients, .. } = self;
+        let Self { io, shards, clients, .. } = self;
         let mut used = Buffers::default();
         shards.count_buffers(&mut used);
         clients.count_buffers(&mut used, now.time);
@@ -79,15 +79,15 @@ impl Node {
         used[Buffer::Disk] += memory.frame_bytes;
         used[Buffer::Requests] += memory.io.request_bytes;
         used[Buffer::Replies] += memory.io.reply_bytes;
-        used[Buffer::Pool] = cx.pool.capacity() as u64;
-        let unsent: usize = cx.peers.map.values().map(|peer| peer.unsent).sum();
-        used[Buffer::Links] = (unsent + cx.links.unfinished_bytes()) as u64;
+        used[Buffer::Pool] = io.pool.capacity() as u64;
+        let unsent: usize = io.peers.map.values().map(|peer| peer.unsent).sum();
+        used[Buffer::Links] = (unsent + io.links.unfinished_bytes()) as u64;
         used
     }
 
     /// Estimates the overhead of the whole process, given the size of this node's buffers.
     fn estimate_overhead(&self, memory: MemoryUse, buffer_bytes: u64, now: Now) -> Overhead {
-        let Self { cx, shards, .. } = self;
+        let Self { io, shards, .. } = self;
         let table_bytes = shards.tables_memory() + memory.others.tables;
         let explained = table_bytes + buffer_bytes + memory.others.buffers;
         let measured = Overhead { bytes: memory.used_bytes.saturating_sub(explained), table_bytes };
@@ -95,7 +95,7 @@ impl Node {
         // The estimate falls slowly, but overhead can't exceed all allocated memory.
         estimate.bytes = estimate.bytes.min(memory.used_bytes);
         // A long value in transit and a background job hold copies that no buffer counts.
-        let has_long_value = cx.grace_period.is_active(now.time);
+        let has_long_value = io.grace_period.is_active(now.time);
         let is_noisy = has_long_value || shards.replicas.values().any(Replica::is_offloaded);
         estimate.follow(measured, memory.max_bytes, is_noisy)
     }

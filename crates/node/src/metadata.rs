@@ -36,41 +36,43 @@ impl Node {
 
     #[cold]
     fn update_metadata(&mut self, now: Time) {
-        let Self { cx, shards, cluster, requests, coordinator, sharding, clients, .. } = self;
+        let Self { facts, io, shards, cluster, requests, coordinator, sharding, clients, .. } =
+            self;
         let mut backend = Backend { shards, requests, coordinator, sharding };
-        clients.apply_metadata(cx, &mut backend, cluster, now);
+        clients.apply_metadata(facts, io, &mut backend, cluster, now);
         if let Some(importer) = stored_metadata(backend.shards).map(Metadata::importer)
-            && std::mem::replace(&mut cx.importer, importer) == 0
+            && std::mem::replace(&mut facts.importer, importer) == 0
             && importer > 0
         {
-            clients.on_import(cx, &mut backend);
+            clients.on_import(facts, io, &mut backend);
         }
         self.follow_sharding();
         self.copy_settings();
         // The lease comes last: the commands that it releases must see all of the new metadata.
-        let Self { cx, shards, cluster, requests, coordinator, sharding, clients, .. } = self;
+        let Self { facts, io, shards, cluster, requests, coordinator, sharding, clients, .. } =
+            self;
         let mut backend = Backend { shards, requests, coordinator, sharding };
-        clients.update_lease(cx, &mut backend, cluster, now);
+        clients.update_lease(facts, io, &mut backend, cluster, now);
     }
 
-    /// Copies the settings that the meta shard stores with the placement of keys to the context.
+    /// Copies the settings that the meta shard stores with the placement of keys to the facts.
     fn copy_settings(&mut self) {
-        let Self { cx, shards, sharding, .. } = self;
+        let Self { facts, io, shards, sharding, .. } = self;
         let leader_zone = sharding.leader_zone();
-        if cx.cluster_settings.leader_zone != leader_zone {
-            cx.cluster_settings.leader_zone = leader_zone;
+        if facts.cluster_settings.leader_zone != leader_zone {
+            facts.cluster_settings.leader_zone = leader_zone;
             // Nodes outside that zone get no share of the slots.
-            cx.divide_slots();
+            facts.divide_slots();
         }
-        if cx.cluster_settings.sentinel_name != sharding.sentinel_name() {
-            sharding.sentinel_name().clone_into(&mut cx.cluster_settings.sentinel_name);
+        if facts.cluster_settings.sentinel_name != sharding.sentinel_name() {
+            sharding.sentinel_name().clone_into(&mut facts.cluster_settings.sentinel_name);
         }
-        cx.cluster_settings.search_work_max =
+        facts.cluster_settings.search_work_max =
             sharding.search_timeout_ms_max().saturating_mul(WORK_PER_MS);
         let has_leases = sharding.has_read_leases();
-        if cx.cluster_settings.has_read_leases != has_leases {
-            cx.cluster_settings.has_read_leases = has_leases;
-            shards.tune_replicas(cx, cx.last_now);
+        if facts.cluster_settings.has_read_leases != has_leases {
+            facts.cluster_settings.has_read_leases = has_leases;
+            shards.tune_replicas(facts, io, facts.last_now);
         }
     }
 }

@@ -30,17 +30,17 @@ use crate::sharding::{Env, Order};
 impl Node {
     /// Puts the placement of the local replica of the meta shard in force.
     pub(crate) fn follow_sharding(&mut self) {
-        let map = self.sharding.follow(&self.cx, stored_metadata(&self.shards));
+        let map = self.sharding.follow(&self.facts, stored_metadata(&self.shards));
         if let Some(placement) = self.sharding.placement().filter(|_| map.is_some()) {
-            self.cx.cluster_settings.has_auto_shards = placement.is_auto;
-            self.cx.next_map = placement.moving.as_ref().map(|moving| moving.next.clone());
+            self.facts.cluster_settings.has_auto_shards = placement.is_auto;
+            self.facts.next_map = placement.moving.as_ref().map(|moving| moving.next.clone());
         }
         self.adopt_map(map);
     }
 
     /// Handles a shard's reply with the map after its last move.
     pub(crate) fn on_map_reply(&mut self, reply: ShardReply<'_>) {
-        self.sharding.on_map_read(&self.cx, &mut self.requests, reply);
+        self.sharding.on_map_read(&self.facts, &self.io, &mut self.requests, reply);
         // The refused commands try again even without a newer map, or they would wait for ever.
         self.clients.connections_mut().resume_replanning();
         self.adopt_map(bulk_in(reply.bytes).and_then(from_json));
@@ -51,31 +51,31 @@ impl Node {
     pub(crate) fn advance_sharding(&mut self) {
         self.follow_sharding();
         self.with_clients(Clients::review_gatherings);
-        let Self { cx, shards, cluster, requests, sharding, .. } = self;
-        let mut env = Env { cx, shards, planning: &mut cluster.planning, requests };
+        let Self { facts, io, shards, cluster, requests, sharding, .. } = self;
+        let mut env = Env { facts, io, shards, planning: &mut cluster.planning, requests };
         if let Some(Order { planned, bytes, replays }) = sharding.advance(&mut env) {
-            self.coordinate(|coordinator, io, _| {
-                coordinator.begin_transfer(io, planned, bytes, replays);
+            self.coordinate(|coordinator, env, _| {
+                coordinator.begin_transfer(env, planned, bytes, replays);
             });
         }
     }
 
     /// Routes commands by this map from now on, if it is newer than the node's.
     fn adopt_map(&mut self, map: Option<SlotMap>) {
-        let Self { cx, shards, requests, sharding, clients, .. } = self;
-        let Some(map) = map.filter(|map| map.epoch() > cx.map_epoch()) else { return };
-        let has_skipped = map.epoch() > cx.map_epoch() + 1;
+        let Self { facts, io, shards, requests, sharding, clients, .. } = self;
+        let Some(map) = map.filter(|map| map.epoch() > facts.map_epoch()) else { return };
+        let has_skipped = map.epoch() > facts.map_epoch() + 1;
         // Client-side caching compares the two maps, to invalidate the keys with a new owner.
-        clients.before_new_map(cx, shards, &map);
-        cx.data_shards = map.shards().into_iter().collect();
-        cx.map = Some(map);
-        cx.divide_slots();
+        clients.before_new_map(facts, io, shards, &map);
+        facts.data_shards = map.shards().into_iter().collect();
+        facts.map = Some(map);
+        facts.divide_slots();
         // The queues need the new shards and generations before any command is planned again.
-        requests.open_queues(cx);
+        requests.open_queues(facts);
         sharding.on_new_map();
-        self.coordinate(|coordinator, io, _| coordinator.on_new_map(io));
-        let Self { cx, shards, clients, .. } = self;
-        clients.on_new_map(cx, shards, has_skipped);
-        shards.update_growth_limits(cx, cx.last_now);
+        self.coordinate(|coordinator, env, _| coordinator.on_new_map(env));
+        let Self { facts, io, shards, clients, .. } = self;
+        clients.on_new_map(facts, io, shards, has_skipped);
+        shards.update_growth_limits(facts, io, facts.last_now);
     }
 }

@@ -6,7 +6,7 @@
 //! *passes* until nothing is left, and emits replies to clients, one batch of packets per peer, and
 //! at most one write to the log. So all requests of a turn share their packets, entries and sync.
 //!
-//! The parts of a node form layers on top of a shared context, from [`Shards`] at the bottom to
+//! The parts of a node form layers on top of [`Facts`] and [`Io`], from [`Shards`] at the bottom to
 //! [`Clients`] at the top. A part borrows lower parts for a call, and never calls upwards. Only the
 //! node knows all parts: it runs their timers, and routes the shards' replies to them.
 //!
@@ -23,9 +23,10 @@ use flotilla_raft::Input;
 use crate::Connected;
 use crate::clients::{Backend, Clients};
 use crate::cluster::Cluster;
-use crate::context::Context;
 use crate::coordinator::Coordinator;
 use crate::event::{Event, Now, Output, WriteBatch};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::options::SERVED_BYTES_PER_TURN;
 use crate::requests::Requests;
 use crate::requests::busy::BusyMeter;
@@ -40,7 +41,8 @@ const PASSES_MAX: usize = 32;
 /// A node: the state machine of one event loop.
 #[derive(Debug)]
 pub struct Node {
-    pub(crate) cx: Context,
+    pub(crate) facts: Facts,
+    pub(crate) io: Io,
     pub(crate) shards: Shards,
     pub(crate) cluster: Cluster,
     pub(crate) requests: Requests,
@@ -54,17 +56,17 @@ pub struct Node {
 impl Node {
     /// Handles one event.
     pub fn handle(&mut self, now: Now, event: Event<'_>) {
-        if self.cx.is_stopped {
+        if self.io.is_stopped {
             return;
         }
-        let Self { cx, shards, requests, clients, .. } = self;
+        let Self { facts, io, shards, requests, clients, .. } = self;
         match event {
             Event::Accepted { conn, port_kind, remote, local } => {
                 self.on_accepted(Connected { id: conn.0, port_kind, remote, local }, now);
             }
             Event::Dialed { conn, connected } => self.on_dialed(conn, connected, now),
-            Event::Encrypted { conn } => cx.links.note_tls(conn),
-            Event::Tcp { conn, state } => cx.on_tcp(conn, state, now.time),
+            Event::Encrypted { conn } => io.links.note_tls(conn),
+            Event::Tcp { conn, state } => io.on_tcp(conn, state, now.time),
             Event::Received { conn, bytes } => {
                 // `charge` adds to this thread's estimate of its work, which needs no clock.
                 charge(bytes.len() as u64 * WORK_PER_BYTE);
@@ -75,43 +77,43 @@ impl Node {
             Event::Closed { conn }
                 if clients.connections_mut().outlives_connection(conn, now.time) => {}
             Event::Closed { conn } => self.on_closed(conn, now),
-            Event::Ended { conn } => clients.on_ended(cx, shards, requests, conn),
+            Event::Ended { conn } => clients.on_ended(facts, io, shards, requests, conn),
             Event::Congested { conn, congested } => {
                 clients.connections_mut().on_congested(conn, congested);
             }
             Event::Unsent { conn, bytes, has_progressed } => {
-                if let Some(peer) = cx.peers.map.values_mut().find(|peer| peer.link == Some(conn)) {
+                if let Some(peer) = io.peers.map.values_mut().find(|peer| peer.link == Some(conn)) {
                     peer.unsent = bytes;
                 }
-                clients.connections_mut().on_unsent(cx, conn, bytes, has_progressed, now.time);
+                clients.connections_mut().on_unsent(io, conn, bytes, has_progressed, now.time);
             }
             Event::Overrun { conn } => clients.connections_mut().on_overrun(conn),
             Event::Wake => self.run_timers(now),
             Event::Written { sequence, durable_through } => {
-                cx.durable_through = durable_through;
+                facts.durable_through = durable_through;
                 self.on_written(sequence, now);
             }
             Event::SnapshotReused { shard, index, slots } => {
                 shards.on_snapshot_reused(shard, index, &slots);
             }
-            Event::Damaged { shard, indexes } => shards.on_damaged(cx, shard, indexes, now),
+            Event::Damaged { shard, indexes } => shards.on_damaged(facts, io, shard, indexes, now),
             Event::EntriesRead { shard, from, entries } => {
                 // Applying a very long entry blocks the event loop, which peers must not take for a
                 // failure.
-                cx.expect_long_turns(entries.iter().map(|it| it.payload.len()).sum(), now.time);
-                shards.step(cx, shard, Input::Loaded { from, entries }, now);
+                io.expect_long_turns(entries.iter().map(|it| it.payload.len()).sum(), now.time);
+                shards.step(facts, io, shard, Input::Loaded { from, entries }, now);
             }
             Event::SnapshotDamaged { shard, index } => shards.on_snapshot_damaged(shard, index),
-            Event::SnapshotAppended { shard } => shards.on_snapshot_appended(cx, shard, now),
+            Event::SnapshotAppended { shard } => shards.on_snapshot_appended(io, shard, now),
             Event::SnapshotStored { shard, index } => {
-                shards.on_snapshot_stored(cx, shard, index, now);
+                shards.on_snapshot_stored(facts, io, shard, index, now);
             }
-            Event::SnapshotFailed { shard } => shards.on_snapshot_failed(cx, shard, now),
-            Event::DiskFull { is_full } => shards.on_disk_full(cx, is_full, now),
-            Event::Disk(disk) => shards.on_disk_space(cx, disk, now),
+            Event::SnapshotFailed { shard } => shards.on_snapshot_failed(facts, io, shard, now),
+            Event::DiskFull { is_full } => shards.on_disk_full(facts, io, is_full, now),
+            Event::Disk(disk) => shards.on_disk_space(facts, io, disk, now),
             Event::Memory(memory) => self.on_memory_use(memory, now),
             Event::SnapshotChunk { shard, index, number, result } => {
-                shards.on_snapshot_chunk(cx, (shard, index, number), result, now);
+                shards.on_snapshot_chunk(facts, io, (shard, index, number), result, now);
             }
         }
     }
@@ -121,48 +123,48 @@ impl Node {
     #[must_use = "the node waits for this batch to be durable"]
     pub fn end_turn(&mut self, now: Now, outputs: &mut Vec<Output>) -> Option<WriteBatch> {
         let mut write = None;
-        self.cx.last_now = now;
+        self.facts.last_now = now;
         self.shards.clock.end_turn(now);
         // Before a long value blocks the event loop, the node asks its peers to tolerate its
         // silence (`long_turns.rs`). That turn does nothing else, so that the request leaves before
         // the long work begins.
-        if !self.cx.is_stopped && !self.announce_long_turns(now) {
+        if !self.io.is_stopped && !self.announce_long_turns(now) {
             if self.clients.connections().has_backlog() {
                 self.limit_output_buffers(now);
             }
-            let Self { cx, shards, .. } = self;
+            let Self { facts, io, shards, .. } = self;
             // Committed entries come first, so that this turn's reads find them applied.
-            shards.apply_backlog(cx, now);
+            shards.apply_backlog(facts, io, now);
             shards.apply_budget.renew();
-            shards.watch_loading(cx, now);
-            shards.watch_clocks(cx, now);
-            shards.update_indexes(cx);
+            shards.watch_loading(io, now);
+            shards.watch_clocks(facts, io, now);
+            shards.update_indexes(facts, io);
             self.resume_reads();
             self.run_passes(now);
-            let Self { cx, shards, .. } = self;
-            shards.watch_copies(cx, now);
-            shards.walk_snapshot(cx, now);
-            shards.pace_writes(cx, now.time);
-            shards.abort_late_transfers(cx, now);
-            shards.resume_snapshot_transfers(cx, now);
+            let Self { facts, io, shards, .. } = self;
+            shards.watch_copies(facts, io, now);
+            shards.walk_snapshot(facts, io, now);
+            shards.pace_writes(facts, io, now.time);
+            shards.abort_late_transfers(facts, io, now);
+            shards.resume_snapshot_transfers(facts, io, now);
             shards.free_memory();
             self.watch_long_work();
-            let Self { cx, shards, cluster, requests, clients, .. } = self;
-            clients.end_turn(cx, shards, requests, now);
-            cluster.raise_level(cx, shards, now);
+            let Self { facts, io, shards, cluster, requests, clients, .. } = self;
+            clients.end_turn(facts, io, shards, requests, now);
+            cluster.raise_level(facts, io, shards, now);
             self.dispatch_notifications(now);
-            let Self { cx, shards, cluster, clients, .. } = self;
-            clients.share_subscriptions(cx, shards);
-            cluster.notify_unknown_disks(cx, now);
+            let Self { facts, io, shards, cluster, clients, .. } = self;
+            clients.share_subscriptions(facts, io, shards);
+            cluster.notify_unknown_disks(facts, io, now);
             // The packets and the write come last, and so carry all that the turn has produced.
-            shards.flush_peers(cx, now);
+            shards.flush_peers(facts, io, now);
             write = self.take_write(now);
         }
         // The swap keeps both vectors' memory.
         if outputs.is_empty() {
-            std::mem::swap(outputs, &mut self.cx.outputs);
+            std::mem::swap(outputs, &mut self.io.outputs);
         } else {
-            outputs.append(&mut self.cx.outputs);
+            outputs.append(&mut self.io.outputs);
         }
         write
     }
@@ -174,13 +176,15 @@ impl Node {
         for _ in 0..PASSES_MAX {
             self.serve_clients(now);
             self.flush_queues(now);
-            let Self { cx, shards, clients, .. } = self;
+            let Self { facts, io, shards, clients, .. } = self;
             // The pop of a woken client goes before other commands on its keys (P17).
             shards.await_attempts();
-            shards.evict(cx, now);
-            shards.propose(cx, now);
-            shards.serve_reads(cx, now, |cx| clients.connections().reply_room(cx, 0) > 0);
-            shards.begin_heavy_turns(cx);
+            shards.evict(facts, io, now);
+            shards.propose(facts, io, now);
+            shards.serve_reads(facts, io, now, |facts, _| {
+                clients.connections().reply_room(facts, 0) > 0
+            });
+            shards.begin_heavy_turns(facts);
             // The bytes of replies, and other work in the same unit.
             served += shards.replies.bytes.len() + shards.replies.work;
             self.deliver_replies(now);
@@ -198,39 +202,41 @@ impl Node {
     #[inline]
     fn serve_clients(&mut self, now: Now) {
         self.follow_metadata(now.time);
-        let Self { cx, shards, cluster, requests, coordinator, sharding, clients, .. } = self;
+        let Self { facts, io, shards, cluster, requests, coordinator, sharding, clients, .. } =
+            self;
         let mut backend = Backend { shards, requests, coordinator, sharding };
-        clients.start_commands(cx, &mut backend, cluster, now);
+        clients.start_commands(facts, io, &mut backend, cluster, now);
         self.drive_long_work(now);
-        let Self { cx, shards, cluster, requests, coordinator, sharding, clients, .. } = self;
-        shards.wake_blocked_clients(cx, now.time);
+        let Self { facts, io, shards, cluster, requests, coordinator, sharding, clients, .. } =
+            self;
+        shards.wake_blocked_clients(facts, io, now.time);
         let mut backend = Backend { shards, requests, coordinator, sharding };
-        clients.continue_commands(cx, &mut backend, cluster, now);
+        clients.continue_commands(facts, io, &mut backend, cluster, now);
         if self.coordinator.has_shared() {
             self.coordinate(|coordinator, io, _| coordinator.send_shared(io));
         }
-        self.clients.register_tracked_keys(&mut self.cx, &mut self.shards);
+        self.clients.register_tracked_keys(&self.facts, &mut self.io, &mut self.shards);
     }
 
     /// Calls the clients, and lends them the parts that execute their commands.
     #[inline]
     pub(crate) fn with_clients<T>(
         &mut self,
-        call: impl FnOnce(&mut Clients, &mut Context, &mut Backend<'_>) -> T,
+        call: impl FnOnce(&mut Clients, &Facts, &mut Io, &mut Backend<'_>) -> T,
     ) -> T {
-        let Self { cx, shards, requests, coordinator, sharding, clients, .. } = self;
-        call(clients, cx, &mut Backend { shards, requests, coordinator, sharding })
+        let Self { facts, io, shards, requests, coordinator, sharding, clients, .. } = self;
+        call(clients, facts, io, &mut Backend { shards, requests, coordinator, sharding })
     }
 
     /// Returns a read-only view of all parts at `now`.
     pub(crate) fn overview(&self, now: Now) -> Overview<'_> {
-        let Self { cx, shards, cluster, sharding, clients, .. } = self;
-        Overview { cx, shards, cluster, sharding, clients, now }
+        let Self { facts, io, shards, cluster, sharding, clients, .. } = self;
+        Overview { facts, io, shards, cluster, sharding, clients, now }
     }
 
     /// Whether another pass has work to do now.
     pub(crate) fn has_work(&self) -> bool {
-        self.clients.has_work(&self.cx)
+        self.clients.has_work(&self.io)
             || self.coordinator.has_shared()
             || self.shards.has_local_work()
     }
@@ -244,14 +250,14 @@ impl Node {
         // The positions join a frame that is due anyway, also beside frames in flight: a busy log
         // always has some. That is safe, since a frame counts only with all earlier ones, in the
         // driver's reports and in recovery.
-        self.cluster.persist_positions_if_due(&self.cx, now);
+        self.cluster.persist_positions_if_due(&self.facts, now);
         self.dispatch_notifications(now);
         if self.shards.log_writes.has_state() {
             // A new replica's vote must not be durable before the state that names the replica.
             self.cluster.founding.update_write();
             self.after_founding(now);
         }
-        let batch = self.shards.log_writes.begin(self.cx.options.max_write_bytes, now.time);
+        let batch = self.shards.log_writes.begin(self.facts.options.max_write_bytes, now.time);
         self.time_oldest_write();
         Some(batch)
     }
@@ -259,28 +265,28 @@ impl Node {
     /// Tells the disk's meter which write it is waiting for.
     fn time_oldest_write(&mut self) {
         if let Some((began_at, bytes)) = self.shards.log_writes.oldest() {
-            self.cx.health.disk.begin_write(began_at, bytes);
+            self.io.health.disk.begin_write(began_at, bytes);
         }
     }
 
     /// Handles the driver's report that the oldest write is durable.
     fn on_written(&mut self, sequence: u64, now: Now) {
         let Some(written) = self.shards.log_writes.end(sequence) else { return };
-        self.cx.health.disk.end_write(now.time);
+        self.io.health.disk.end_write(now.time);
         self.time_oldest_write();
         if written.node_state {
             // The first write has this boot's *incarnation*, its count of starts. No later boot can
             // have that count again, so the node may speak to its peers.
-            if !self.cx.run_state.booted {
-                self.cx.run_state.booted = true;
-                self.cluster.begin_rollback_check(&mut self.cx, now);
+            if !self.facts.run_state.booted {
+                self.facts.run_state.booted = true;
+                self.cluster.begin_rollback_check(&self.facts, &mut self.io, now);
             }
             self.cluster.founding.on_durable();
-            self.cx.notifications.map_may_change = true;
+            self.io.notifications.map_may_change = true;
             self.dispatch_notifications(now);
         }
         for (shard, seq) in written.seqs {
-            self.shards.step(&mut self.cx, shard, Input::Written(seq), now);
+            self.shards.step(&self.facts, &mut self.io, shard, Input::Written(seq), now);
         }
     }
 }

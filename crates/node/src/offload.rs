@@ -118,22 +118,23 @@ impl Node {
 
     /// Handles a job that has run, like an event of the present turn.
     pub fn finish_job(&mut self, now: Now, job: Job) {
-        let Self { cx, shards, clients, .. } = self;
+        let Self { facts, io, shards, clients, .. } = self;
         match job.0 {
             // After a fatal notice the node handles nothing more.
-            _ if cx.is_stopped => {}
-            Work::Table(job) => shards.finish_job(cx, *job, now),
-            Work::Load(shard, part) => shards.attach_part(cx, shard, *part, now),
+            _ if io.is_stopped => {}
+            Work::Table(job) => shards.finish_job(facts, io, *job, now),
+            Work::Load(shard, part) => shards.attach_part(facts, io, shard, *part, now),
             Work::Computation(job) => {
-                self.coordinate(|coordinator, io, _| coordinator.finish_job(io, *job));
+                self.coordinate(|coordinator, env, _| coordinator.finish_job(env, *job));
             }
             Work::Scan(job) => shards.finish_scan(*job),
-            Work::Merge(job) => self
-                .with_clients(|clients, cx, backend| clients.finish_merge_job(cx, backend, *job)),
+            Work::Merge(job) => self.with_clients(|clients, facts, io, backend| {
+                clients.finish_merge_job(facts, io, backend, *job)
+            }),
             Work::Conversion(conn, job) => clients.connections_mut().finish_conversion(conn, job),
         }
         // The job may have made a very long reply, whose copies will block this node and its
         // receiver. The peers must not take that for a failure.
-        self.cx.expect_long_turns(self.shards.replies.bytes.len(), now.time);
+        self.io.expect_long_turns(self.shards.replies.bytes.len(), now.time);
     }
 }

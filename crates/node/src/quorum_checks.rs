@@ -8,7 +8,7 @@
 //! A known leader proves nothing: the leader may be paused, or may just have woken and read old
 //! acknowledgements. But a shard answers a read only if a quorum confirms the leader after the read
 //! was sent (P6). The former disk is away from the moment at which the new disk runs, and is no
-//! part of a later quorum. So while a disk waits, this node reads from every shard. The context
+//! part of a later quorum. So while a disk waits, this node reads from every shard. The part `cluster`
 //! keeps the results, and `cluster` decides by them.
 
 use flotilla_kv::entry::WHOLE_SHARD;
@@ -28,7 +28,7 @@ impl Node {
             return Time::NEVER;
         }
         // A stopping node waits for its pending requests, so new reads would delay the stop.
-        if self.cx.run_state.is_stopping {
+        if self.facts.run_state.is_stopping {
             return Time::NEVER;
         }
         self.cluster.quorum_checks.due
@@ -39,12 +39,12 @@ impl Node {
         if now < self.next_quorum_check_at() {
             return;
         }
-        let Self { cx, cluster, requests, .. } = self;
+        let Self { facts, cluster, requests, .. } = self;
         // An older disk that no longer dials this node must not keep the reads going.
         cluster.forget_older_disks(now);
         cluster.quorum_checks.due = now + CHECK_INTERVAL_MICROS;
-        let deadline = now + cx.options.request_timeout_ms * 1_000;
-        for (shard, _) in cx.members.placements() {
+        let deadline = now + facts.options.request_timeout_ms * 1_000;
+        for (shard, _) in facts.members.placements() {
             // With two reads, the reply to the first would count for the second's later time.
             if cluster.quorum_checks.is_pending(shard) {
                 continue;

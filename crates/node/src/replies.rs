@@ -27,8 +27,8 @@
 use flotilla_shard::{NodeId, ShardId};
 
 use crate::clients::Backend;
-use crate::context::Context;
 use crate::event::Now;
+use crate::facts::Facts;
 use crate::log_line::{LogLine, LogTopic};
 use crate::node::Node;
 use crate::probe::{self, Delivery, RequestId, Step};
@@ -48,12 +48,13 @@ impl Node {
         let mut low_water_mark = None;
         for index in 0.. {
             let Some(shard) = self.requests.active_at(index) else { return };
-            let is_disk_full = self.requests.follow_leader(&self.cx, &self.shards, shard, now.time);
+            let is_disk_full =
+                self.requests.follow_leader(&self.facts, &self.io, &self.shards, shard, now.time);
             if is_disk_full {
                 self.fail_writes(shard);
             }
-            let Self { cx, shards, requests, coordinator, clients, .. } = self;
-            match requests.poll(cx, shards, shard, now) {
+            let Self { facts, io, shards, requests, coordinator, clients, .. } = self;
+            match requests.poll(facts, io, shards, shard, now) {
                 Due::Nothing => {}
                 Due::Busy => {
                     let threshold = clients.stats().timing.slow_script_micros;
@@ -67,10 +68,10 @@ impl Node {
                 Due::Send(node) => {
                     let mark = *low_water_mark
                         .get_or_insert_with(|| requests.low_water_mark(coordinator.lowest()));
-                    if node == cx.me {
-                        requests.send_local(cx, shards, shard, mark, now.time);
+                    if node == facts.me {
+                        requests.send_local(facts, shards, shard, mark, now.time);
                     } else {
-                        requests.send_remote(cx, shards, shard, mark, now.time);
+                        requests.send_remote(facts, io, shards, shard, mark, now.time);
                     }
                 }
             }
@@ -79,11 +80,11 @@ impl Node {
 
     /// Delivers the replies of this node's replicas to its own clients and to peers.
     pub(crate) fn deliver_replies(&mut self, now: Now) {
-        let Self { cx, shards, requests, coordinator, sharding, clients, .. } = self;
+        let Self { facts, io, shards, requests, coordinator, sharding, clients, .. } = self;
         if !shards.replies.invalidations.is_empty() {
             let invalidations = std::mem::take(&mut shards.replies.invalidations);
             let mut backend = Backend { shards, requests, coordinator, sharding };
-            clients.deliver_invalidations(cx, &mut backend, invalidations);
+            clients.deliver_invalidations(facts, io, &mut backend, invalidations);
         }
         if shards.replies.items.is_empty() {
             shards.replies.clear();
@@ -93,17 +94,17 @@ impl Node {
         let mut replies = std::mem::take(&mut shards.replies);
         // The replies make room in the queues.
         clients.connections_mut().release_throttled();
-        let saturated = saturated_nodes(cx, &replies);
+        let saturated = saturated_nodes(facts, io, &replies);
         for (shard, origin, answer) in &replies.items {
-            let Self { cx, shards, .. } = self;
+            let Self { facts, io, shards, .. } = self;
             // A replica also applies the requests of earlier starts, of this node and of peers.
             // Those replies have no receiver.
-            if *origin == cx.origin {
+            if *origin == facts.origin {
                 self.on_answer(*shard, answer, &replies.bytes, now);
-            } else if cx.peers.is_present(*origin) {
+            } else if io.peers.is_present(*origin) {
                 let node = NodeId(origin.node);
                 shards.send_answer(
-                    cx,
+                    io,
                     *shard,
                     (node, saturated.contains(&node)),
                     answer,
@@ -142,7 +143,7 @@ impl Node {
     fn on_answer(&mut self, shard: ShardId, answer: &ShardAnswer, bytes: &[u8], now: Now) {
         match answer {
             ShardAnswer::Written { seq, .. } | ShardAnswer::NotOwner { seq, .. } => {
-                let Some(write) = self.requests.complete_write(&self.cx, shard, *seq, now.time)
+                let Some(write) = self.requests.complete_write(&self.facts, shard, *seq, now.time)
                 else {
                     return;
                 };
@@ -155,12 +156,12 @@ impl Node {
                 };
                 let reply = &bytes[reply.clone()];
                 if !write.is_uncertain() {
-                    show_delivery(&self.cx, shard, write.reply_to, RequestId::Write(*seq));
+                    show_delivery(&self.facts, shard, write.reply_to, RequestId::Write(*seq));
                 }
                 if self.deliver(shard, write.reply_to, write.kind(), reply) {
                     self.clients.set_example(write.reply_to.conn(), write.args);
                 } else {
-                    self.cx.pool.put_command(write.args);
+                    self.io.pool.put_command(write.args);
                 }
             }
             ShardAnswer::Read { id, epoch, reply } => {
@@ -172,11 +173,11 @@ impl Node {
                 if is_long_or_postponed(reply.len()) || self.requests.has_postponed() {
                     let clients = self.clients.connections();
                     let has_room = |to| {
-                        clients.reply_room(&self.cx, reply.len()) > 0
-                            && clients.takes_long_reply(&self.cx, to) != Some(false)
+                        clients.reply_room(&self.facts, reply.len()) > 0
+                            && clients.takes_long_reply(&self.facts, to) != Some(false)
                     };
                     if self.requests.postpones(
-                        &self.cx,
+                        &self.facts,
                         (shard, (*id, *epoch)),
                         reply.len(),
                         has_room,
@@ -187,7 +188,7 @@ impl Node {
                 let completed = self.requests.complete_read(shard, (*id, *epoch), reply, now.time);
                 let Some((read, joined)) = completed else { return };
                 if !is_refused {
-                    show_delivery(&self.cx, shard, read.reply_to, RequestId::Read(*id));
+                    show_delivery(&self.facts, shard, read.reply_to, RequestId::Read(*id));
                 }
                 // The replies count against the node's memory only here, with the last read of a
                 // joined run. Otherwise a command's first parts could take the room that its last
@@ -202,7 +203,7 @@ impl Node {
                 } else if self.deliver(shard, read.reply_to, RequestKind::Read, reply) {
                     self.clients.set_example(read.reply_to.conn(), read.args);
                 } else {
-                    self.cx.pool.put_command(read.args);
+                    self.io.pool.put_command(read.args);
                 }
             }
             ShardAnswer::Fenced { min_incarnation, .. } => {
@@ -210,12 +211,13 @@ impl Node {
                 self.cluster.changes.fenced = Some((shard, *min_incarnation));
             }
             ShardAnswer::Refused { .. } => {
-                if self.cx.logs_details() {
+                if self.io.logs_details() {
                     let line =
                         LogLine::debug(LogTopic::Client, "a replica refused requests; retrying");
-                    self.cx.log(line.with("shard", shard));
+                    self.io.log(line.with("shard", shard));
                 }
-                let failures = self.requests.on_refused(&mut self.cx, shard, answer, now.time);
+                let failures =
+                    self.requests.on_refused(&self.facts, &mut self.io, shard, answer, now.time);
                 self.fail_all(shard, failures);
             }
         }
@@ -227,8 +229,8 @@ impl Node {
     fn on_moved(&mut self, shard: ShardId, generation: u32, request: FailedRequest) {
         let FailedRequest { reply_to, kind, args, .. } = request;
         // Otherwise the node has a newer map already.
-        if generation == self.cx.generation_of(shard) {
-            self.sharding.on_refusal(&self.cx, &mut self.requests, shard);
+        if generation == self.facts.generation_of(shard) {
+            self.sharding.on_refusal(&self.facts, &mut self.requests, shard);
         }
         // A plain command is planned again, in its old reply slot. Any other owner gets an error.
         if let ReplyTo::Client { conn, place } = reply_to
@@ -245,7 +247,7 @@ impl Node {
     pub(crate) fn expire_requests(&mut self, now: Now) {
         for index in 0.. {
             let Some(shard) = self.requests.active_at(index) else { return };
-            let failures = self.requests.expire(&self.cx, &self.shards, shard, now.time);
+            let failures = self.requests.expire(&self.facts, &self.shards, shard, now.time);
             self.fail_all(shard, failures);
         }
     }
@@ -280,9 +282,9 @@ impl Node {
     /// the first error, because a client's next step depends on its other open requests.
     pub(crate) fn fail_all(&mut self, shard: ShardId, failures: Vec<Failure>) {
         let Some(first) = failures.first() else { return };
-        if self.cx.logs_details() {
+        if self.io.logs_details() {
             let line = LogLine::debug(LogTopic::Client, "requests failed").with("shard", shard);
-            self.cx.log(line.with("times", failures.len()).with("reason", first.error.trim_end()));
+            self.io.log(line.with("times", failures.len()).with("reason", first.error.trim_end()));
         }
         self.clients.connections_mut().release_throttled();
         for Failure { request, .. } in &failures {
@@ -305,10 +307,10 @@ impl Node {
             let clients = self.clients.connections();
             // The free bytes for long replies, and for huge ones: the two sizes stand for these
             // classes.
-            let free = [0, usize::MAX].map(|bytes| clients.reply_room(&self.cx, bytes));
+            let free = [0, usize::MAX].map(|bytes| clients.reply_room(&self.facts, bytes));
             let failed = self
                 .requests
-                .resume_reads(&self.cx, free, |to| clients.takes_long_reply(&self.cx, to));
+                .resume_reads(&self.facts, free, |to| clients.takes_long_reply(&self.facts, to));
             for (shard, failures) in failed {
                 self.fail_all(shard, failures);
             }
@@ -324,7 +326,11 @@ impl Node {
                 self.on_coordinator_reply(number, request, ShardReply::parse(shard, reply));
             }
             ReplyTo::Ticker => {
-                self.ticker.on_reply(&self.cx, &mut self.requests, ShardReply::parse(shard, reply));
+                self.ticker.on_reply(
+                    &self.facts,
+                    &mut self.requests,
+                    ShardReply::parse(shard, reply),
+                );
             }
             ReplyTo::QuorumCheck => {
                 // `KEYS_MOVED` proves a quorum too: a leader checks a read's slot map only after a
@@ -342,8 +348,8 @@ impl Node {
             | ReplyTo::Flush { .. }
             | ReplyTo::Metadata { .. }
             | ReplyTo::Users { .. }
-            | ReplyTo::Feed { .. } => self.with_clients(|clients, cx, backend| {
-                clients.route_reply(cx, backend, shard, to, reply);
+            | ReplyTo::Feed { .. } => self.with_clients(|clients, facts, io, backend| {
+                clients.route_reply(facts, io, backend, shard, to, reply);
             }),
         }
     }
@@ -351,11 +357,14 @@ impl Node {
 
 /// Shows a simulator the request that answers a client's command.
 #[inline]
-fn show_delivery(cx: &Context, shard: ShardId, reply_to: ReplyTo, request: RequestId) {
+fn show_delivery(facts: &Facts, shard: ShardId, reply_to: ReplyTo, request: RequestId) {
     if let Some(probe) = probe::installed()
         && let ReplyTo::Client { conn, place } = reply_to
     {
-        probe(shard, Step::Delivered(Delivery { origin: cx.origin, conn: conn.0, place, request }));
+        probe(
+            shard,
+            Step::Delivered(Delivery { origin: facts.origin, conn: conn.0, place, request }),
+        );
     }
 }
 

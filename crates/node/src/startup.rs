@@ -17,9 +17,10 @@ use crate::clients::Clients;
 use crate::clients::users::Acl;
 use crate::cluster::Cluster;
 use crate::cluster::founding::{Founding, NodeState, Start};
-use crate::context::Context;
 use crate::coordinator::Coordinator;
 use crate::event::Now;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::log_writes::LogWrites;
 use crate::node::Node;
 use crate::requests::Requests;
@@ -68,7 +69,8 @@ impl Node {
         let founding = Founding::new(&boot.layout, me, state, boot.options.known_level).at(start);
         let access = Acl::new(boot.options.password, boot.secrets.clone())
             .with_startup(&boot.options.startup);
-        let cx = Context::new(&boot, layout, me, address, origin, now);
+        let facts = Facts::new(&boot, layout, me, address, origin, now);
+        let io = Io::new(&boot, &facts);
         let mut node = Self {
             cluster: Cluster::new(founding, &boot, has_moved, now.time),
             shards: Shards::new(boot, !discards_shards, log_writes, now),
@@ -77,18 +79,19 @@ impl Node {
             coordinator: Coordinator::default(),
             sharding: ShardingState::default(),
             ticker: Ticker::default(),
-            clients: Clients::new(&cx, access),
-            cx,
+            clients: Clients::new(&facts, access),
+            facts,
+            io,
         };
-        let Self { cx, shards, cluster, clients, .. } = &mut node;
+        let Self { facts, io, shards, cluster, clients, .. } = &mut node;
         shards.readiness = Readiness::new(cluster.founding.index_bytes());
-        clients.apply_first_settings(cx, shards, now).map_err(BootError::Refused)?;
+        clients.apply_first_settings(facts, io, shards, now).map_err(BootError::Refused)?;
         // A node of a founded cluster needs no peer to begin.
         if let Some(record) = node.cluster.founding.record().cloned() {
             node.join(record, now);
         }
         let users = node.cluster.founding.users();
-        node.clients.begin_protected_mode(&node.cx, users).map_err(BootError::Refused)?;
+        node.clients.begin_protected_mode(&node.facts, users).map_err(BootError::Refused)?;
         node.dispatch_notifications(now);
         Ok(node)
     }

@@ -34,7 +34,7 @@ use flotilla_raft::Time;
 use flotilla_shard::sharding::from_json;
 use flotilla_shard::{META, Settings, ShardId};
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::requests::queue::Submission;
 use crate::requests::shard_reply::{ShardReply, bulk_in};
 use crate::requests::{ReplyTo, RequestKind, Requests};
@@ -93,17 +93,17 @@ impl Ticker {
     }
 
     /// Begins or ends a round, if that is due.
-    pub(crate) fn advance(&mut self, cx: &Context, shards: &Shards, requests: &mut Requests) {
+    pub(crate) fn advance(&mut self, facts: &Facts, shards: &Shards, requests: &mut Requests) {
         let Some((meta, readers)) = led_readers(shards) else { return };
-        let now = cx.last_now.time;
-        if cx.is_migrating() {
+        let now = facts.last_now.time;
+        if facts.is_migrating() {
             self.due_at = now + ROUND_EVERY_MICROS;
         }
         if now < self.due_at {
             return;
         }
         match std::mem::take(&mut self.phase) {
-            Phase::Idle => self.poll(cx, requests),
+            Phase::Idle => self.poll(facts, requests),
             Phase::Polling { began, began_ms, awaited } => {
                 // A silent shard may have acknowledged writes that the tick lacks, and 0 then
                 // claims no time. So may any shard after its reply, which is why the start of the
@@ -114,14 +114,14 @@ impl Ticker {
                 if self.quiet_ms > began_ms {
                     self.quiet_ms = 0;
                 }
-                let settings = unrecorded_settings(cx, readers);
+                let settings = unrecorded_settings(facts, readers);
                 let poll = Poll { spans, complete_ms, quiet_ms: self.quiet_ms, settings };
                 assert!(!poll.spans.contains_key(&META.0), "a tick names the ends of data shards");
                 self.due_at = began + ROUND_EVERY_MICROS;
                 if self.needs_tick(&poll, meta, readers, now) {
                     self.idle_at = now + IDLE_EVERY_MICROS;
                     let tick = changes::tick(&poll);
-                    requests.submit_to_meta(cx, RequestKind::Write, tick, ReplyTo::Ticker);
+                    requests.submit_to_meta(facts, RequestKind::Write, tick, ReplyTo::Ticker);
                     self.phase = Phase::Logging(poll.spans);
                 } else {
                     self.quiet_ms = self.quiet_ms.max(complete_ms);
@@ -138,18 +138,18 @@ impl Ticker {
     /// Handles a data shard's reply to a poll, or the meta shard's reply to a tick.
     pub(crate) fn on_reply(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         requests: &mut Requests,
         reply: ShardReply<'_>,
     ) {
-        let now = cx.last_now.time;
+        let now = facts.last_now.time;
         let bulk = bulk_in(reply.bytes);
         if reply.shard == META {
             // After an error nothing is trimmed, and a later tick covers the same effects.
             if let Phase::Logging(spans) = std::mem::take(&mut self.phase)
                 && let Some(needs) = bulk.and_then(from_json)
             {
-                self.trim(cx, requests, &spans, &needs);
+                self.trim(facts, requests, &spans, &needs);
             }
             if self.due_at == Time::NEVER {
                 self.due_at = now;
@@ -173,23 +173,23 @@ impl Ticker {
     }
 
     /// Asks all data shards. The round waits only for those that have keys, or are about to.
-    fn poll(&mut self, cx: &Context, requests: &mut Requests) {
+    fn poll(&mut self, facts: &Facts, requests: &mut Requests) {
         self.asked.values_mut().for_each(|is_of_round| *is_of_round = false);
-        for shard in cx.all_shards().filter(|shard| *shard != META) {
+        for shard in facts.all_shards().filter(|shard| *shard != META) {
             // Reads must not pile up at a silent shard.
             if self.asked.contains_key(&shard) {
                 continue;
             }
-            let deadline = cx.request_deadline();
+            let deadline = facts.request_deadline();
             let read = Submission::single(WHOLE_SHARD, changes::span(), ReplyTo::Ticker, deadline);
             if requests.submit_own(shard, RequestKind::Read, read) {
                 self.asked.insert(shard, true);
             }
         }
-        let next = cx.next_map.iter().flat_map(flotilla_shard::SlotMap::shards);
-        let awaited = cx.data_shards.iter().copied().chain(next).collect();
-        let began = cx.last_now.time;
-        self.phase = Phase::Polling { began, began_ms: cx.last_now.wall_ms, awaited };
+        let next = facts.next_map.iter().flat_map(flotilla_shard::SlotMap::shards);
+        let awaited = facts.data_shards.iter().copied().chain(next).collect();
+        let began = facts.last_now.time;
+        self.phase = Phase::Polling { began, began_ms: facts.last_now.wall_ms, awaited };
         self.due_at = began + SILENCE_MAX_MICROS;
     }
 
@@ -215,36 +215,36 @@ impl Ticker {
     /// Frees the effects that no reader needs, or ends the backlogs if no reader is left.
     fn trim(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         requests: &mut Requests,
         spans: &BTreeMap<u32, Span>,
         needs: &Needs,
     ) {
-        if cx.last_now.time < self.trim_at {
+        if facts.last_now.time < self.trim_at {
             return;
         }
-        self.trim_at = cx.last_now.time + TRIM_EVERY_MICROS;
+        self.trim_at = facts.last_now.time + TRIM_EVERY_MICROS;
         for (shard, span) in spans {
             let Some(needs) = needs else {
-                requests.tell(cx, ShardId(*shard), changes::stop(span.last));
+                requests.tell(facts, ShardId(*shard), changes::stop(span.last));
                 continue;
             };
             if let Some(&first_needed) = needs.get(shard)
                 && first_needed > span.first
             {
-                requests.tell(cx, ShardId(*shard), changes::trim(first_needed));
+                requests.tell(facts, ShardId(*shard), changes::trim(first_needed));
             }
         }
     }
 }
 
 /// The cluster's settings, if the stream must still get them.
-fn unrecorded_settings(cx: &Context, readers: &Readers) -> Option<Settings> {
+fn unrecorded_settings(facts: &Facts, readers: &Readers) -> Option<Settings> {
     let recorded = readers.recorded.and_then(|recorded| recorded.settings);
-    if recorded == Some(cx.members.settings) {
+    if recorded == Some(facts.members.settings) {
         return None;
     }
-    Some(cx.members.settings)
+    Some(facts.members.settings)
 }
 
 /// Whether users, caches, groups of keys or search indexes have changed since the last tick.

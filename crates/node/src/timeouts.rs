@@ -80,6 +80,11 @@ impl Options {
     }
 }
 
+/// The longest pause before a peer is dialled again, microseconds.
+pub(crate) const REDIAL_MICROS_MAX: u64 = 300_000;
+/// The interval at which this node dials a peer that should dial but has not, microseconds.
+pub(crate) const UNHEARD_MICROS: u64 = 2_000_000;
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -16,19 +16,19 @@ use crate::shards::replicas::Flags;
 impl Node {
     /// The time at which the node next needs an [`Event::Wake`](crate::Event::Wake).
     pub fn deadline(&self) -> Time {
-        let Self { cx, shards, cluster, requests, sharding, ticker, clients, .. } = self;
-        if cx.is_stopped {
+        let Self { facts, io, shards, cluster, requests, sharding, ticker, clients, .. } = self;
+        if io.is_stopped {
             return Time::NEVER;
         }
         let replicas = shards.replicas.summary();
         // A turn's work is bounded. The rest is due at once, after a look at the sockets.
         let work = if shards.garbage.has_work()
             || shards.indexing.has_work()
-            || cx.grace_period.has_skipped_turn
+            || io.grace_period.has_skipped_turn
             || self.has_work()
             || replicas.has(Flags::BACKLOG)
         {
-            cx.last_now.time
+            facts.last_now.time
         } else {
             shards.next_snapshot_slice_at()
         };
@@ -40,70 +40,72 @@ impl Node {
             .min(self.coordinator_deadline())
             .min(sharding.deadline())
             .min(ticker.deadline(shards))
-            .min(clients.deadline(cx))
+            .min(clients.deadline(facts))
             .min(replicas.wakeups_at)
-            .min(cx.next_dial_at())
-            .min(cx.health.tick_at)
-            .min(shards.next_entry_at(cx))
-            .min(shards.next_sending_at(cx))
+            .min(io.next_dial_at(facts))
+            .min(io.health.tick_at)
+            .min(shards.next_entry_at(facts))
+            .min(shards.next_sending_at(facts))
             .min(shards.full_disk.deadline())
             .min(shards.handbacks.deadline())
             .min(shards.idle_check.deadline())
             .min(shards.growth.deadline())
             .min(shards.cache.deadline())
-            .min(shards.next_clock_entry_at(cx))
-            .min(cluster.next_waiting_notice_at(cx))
-            .min(cluster.upgrade.deadline(cx))
+            .min(shards.next_clock_entry_at(facts))
+            .min(cluster.next_waiting_notice_at(facts))
+            .min(cluster.upgrade.deadline(io))
             .min(cluster.next_start_at())
-            .min(cluster.next_request_at(cx))
-            .min(cluster.next_introduction_at(cx))
+            .min(cluster.next_request_at(facts))
+            .min(cluster.next_introduction_at(facts))
             .min(cluster.next_joining_at())
             .min(self.next_quorum_check_at())
-            .min(cluster.next_report_at(cx))
+            .min(cluster.next_report_at(facts))
             .min(cluster.next_transfer_at())
-            .min(shards.snapshots.catch_up.deadline(cx.last_now.time))
+            .min(shards.snapshots.catch_up.deadline(facts.last_now.time))
     }
 
     /// Runs all timers that are due.
     pub(crate) fn run_timers(&mut self, now: Now) {
-        self.cx.last_now = now;
+        self.facts.last_now = now;
         // This comes first: a long value may excuse the silence on which the other timers would
         // act.
         self.apply_grace_period(now);
         // After a pause, a timer must not send data to a replica whose user may be deleted (P19).
         self.clients.expire_lease(now.time);
-        let Self { cx, shards, .. } = self;
+        let Self { facts, io, shards, .. } = self;
         for shard in shards.replicas.shards_of(|it| it.due <= now.time) {
-            shards.step(cx, shard, Input::Wake, now);
+            shards.step(facts, io, shard, Input::Wake, now);
         }
         self.dial_peers(now);
         self.check_quorums(now.time);
         self.watch_health(now);
-        let Self { cx, shards, cluster, .. } = self;
-        cluster.start_if_confirmed(cx, shards, now);
-        shards.retry_lost_states(cx, now);
-        cluster.request_replicas(cx, shards, now);
+        let Self { facts, io, shards, cluster, .. } = self;
+        cluster.start_if_confirmed(facts, io, shards, now);
+        shards.retry_lost_states(facts, io, now);
+        cluster.request_replicas(facts, io, shards, now);
         self.expire_requests(now);
         if self.sharding.deadline() <= now.time {
             self.advance_sharding();
         }
         self.run_coordinator_timers(now);
-        self.with_clients(|clients, cx, backend| clients.run_command_timers(cx, backend, now));
-        let Self { cx, shards, cluster, requests, ticker, clients, .. } = self;
-        ticker.advance(cx, shards, requests);
-        clients.run_connection_timers(cx, shards, requests, now.time);
-        shards.retry_transfers(cx, now);
-        shards.transfer_to_preferred(cx, now);
-        shards.check_idle_shards(cx, now);
-        shards.review_capacities(cx, now);
-        shards.report_uses(cx, now.time);
-        shards.plan_memory(cx, now.time);
-        cluster.report_waiting(cx, now);
-        cluster.join_or_found(cx, now);
-        cluster.transfer_leaderships(cx, shards, now);
+        self.with_clients(|clients, facts, io, backend| {
+            clients.run_command_timers(facts, io, backend, now)
+        });
+        let Self { facts, io, shards, cluster, requests, ticker, clients, .. } = self;
+        ticker.advance(facts, shards, requests);
+        clients.run_connection_timers(facts, io, shards, requests, now.time);
+        shards.retry_transfers(facts, io, now);
+        shards.transfer_to_preferred(facts, io, now);
+        shards.check_idle_shards(facts, now);
+        shards.review_capacities(facts, io, now);
+        shards.report_uses(facts, io, now.time);
+        shards.plan_memory(facts, io, now.time);
+        cluster.report_waiting(facts, io, now);
+        cluster.join_or_found(facts, io, now);
+        cluster.transfer_leaderships(facts, io, shards, now);
         // A node that leaves the cluster goes only after its last requests.
-        let is_idle = self.cx.run_state.is_draining && !self.has_pending_requests();
-        self.cluster.plan(&mut self.cx, &mut self.shards, is_idle, now);
+        let is_idle = self.facts.run_state.is_draining && !self.has_pending_requests();
+        self.cluster.plan(&mut self.facts, &mut self.io, &mut self.shards, is_idle, now);
         self.dispatch_notifications(now);
     }
 }

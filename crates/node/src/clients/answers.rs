@@ -17,8 +17,9 @@ use flotilla_shard::ShardId;
 use crate::clients::indexes::drops_indexes;
 use crate::clients::metadata::changes::awaits_confirmation;
 use crate::clients::{Backend, Clients, search};
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::shard_reply::{KEYS_MOVED, is_refusal};
 use crate::requests::{ReplyTo, RequestKind, ShardReply};
 use crate::sharding::EndedCall;
@@ -59,20 +60,21 @@ impl Clients {
     /// change of metadata, a refusal after a move of keys, and that to a flush of indexed keys.
     pub(crate) fn answer_combined(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         place: u64,
         reply: &[u8],
     ) {
         if !self.config_rollbacks.is_empty() {
-            self.on_config_reply(cx, backend.shards, conn, reply);
+            self.on_config_reply(facts, io, backend.shards, conn, reply);
         }
         // A committed transaction publishes its messages even if its client has gone.
         self.pubsub.on_final_reply(conn, place, reply);
         // The reply may say that the shards have opened a stream for a Redis replica that has gone.
         let Some(caller) = self.connections.get_mut(conn) else {
-            return self.redis_replicas.end_transfer(cx, backend.requests, conn);
+            return self.redis_replicas.end_transfer(facts, backend.requests, conn);
         };
         if caller.client.is_replica()
             && let Some(answer) = self.redis_replicas.on_opened(&mut caller.client, reply)
@@ -93,7 +95,7 @@ impl Clients {
         }
         // As in Redis, a flush also drops the search indexes, and its reply waits for that.
         if self.searches.has_indexes && drops_indexes(command.as_ref(), reply) {
-            return self.drop_indexes(cx, backend.requests, conn, place);
+            return self.drop_indexes(facts, backend.requests, conn, place);
         }
         caller.end_metadata_change();
         // A `SELECT` or the like within a transaction counts only if the transaction has committed.
@@ -109,7 +111,7 @@ impl Clients {
             let commands = command.commands();
             let is_transaction = command.is_transaction();
             let call = EndedCall { conn, commands, is_transaction };
-            backend.sharding.on_call_ended(cx, &self.stats.samples, call);
+            backend.sharding.on_call_ended(facts, &self.stats.samples, call);
         }
     }
 
@@ -123,7 +125,8 @@ impl Clients {
     #[inline]
     pub(crate) fn route_reply(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         shard: ShardId,
         to: ReplyTo,
@@ -132,25 +135,34 @@ impl Clients {
         match to {
             ReplyTo::Part { conn, gather, part } => {
                 if let Some(gather) = self.gathers.on_reply(gather, part, reply) {
-                    self.answer_combined(cx, backend, conn, gather.place, &gather.combined());
+                    self.answer_combined(
+                        facts,
+                        io,
+                        backend,
+                        conn,
+                        gather.place,
+                        &gather.combined(),
+                    );
                 }
             }
             ReplyTo::Blocked { number, request } => self.blocked.on_reply(number, request, reply),
             ReplyTo::Script { run, part, .. } => {
-                self.drive_scripts(cx, backend, |it, env| it.on_reply(env, run, part, reply));
+                self.drive_scripts(facts, io, backend, |it, env| {
+                    it.on_reply(env, run, part, reply)
+                });
             }
             ReplyTo::Search { conn } => {
-                self.drive_search(cx, backend, conn, search::Event::Reply(shard, reply));
+                self.drive_search(facts, io, backend, conn, search::Event::Reply(shard, reply));
             }
             ReplyTo::Flush { conn, place } => {
-                self.on_indexes_dropped(cx, backend, conn, place, reply);
+                self.on_indexes_dropped(facts, io, backend, conn, place, reply);
             }
             ReplyTo::Metadata { number, purpose } => {
                 let reply = ShardReply::parse(shard, reply);
                 self.metadata.on_reply(&mut self.connections, number, purpose, reply);
             }
             ReplyTo::Users { number } => {
-                self.on_users_reply(cx, backend, number, ShardReply::parse(shard, reply));
+                self.on_users_reply(facts, io, backend, number, ShardReply::parse(shard, reply));
             }
             ReplyTo::Feed { replica, request } => {
                 let reply = ShardReply::parse(shard, reply);

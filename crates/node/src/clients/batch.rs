@@ -13,10 +13,10 @@ use flotilla_kv::command::{Flag, Merge, Route, Spec};
 use flotilla_kv::rare::Limit;
 
 use crate::clients::connection::Client;
-use crate::context::Context;
 use crate::coordinator::Commands;
 use crate::coordinator::gather::{Gather, Member};
 use crate::event::ConnId;
+use crate::facts::Facts;
 use crate::requests::{Request, RequestList};
 
 /// The most commands in a write batch.
@@ -71,12 +71,17 @@ impl Batch {
     /// Turns the batch into work for the coordinator, and pauses the client's pipeline until the
     /// batch has its replies.
     #[expect(clippy::indexing_slicing, reason = "a batch begins with one command")]
-    pub(crate) fn into_commands(self, cx: &Context, client: &mut Client, conn: ConnId) -> Commands {
+    pub(crate) fn into_commands(
+        self,
+        facts: &Facts,
+        client: &mut Client,
+        conn: ConnId,
+    ) -> Commands {
         let Self { mut requests, members, places, is_write, .. } = self;
         let positions = requests.iter_mut().map(|it| std::mem::take(&mut it.positions)).collect();
         let gather =
-            Gather::of_batch(places[0], is_write, members, positions).allowing(cx.reply_max());
-        Commands::new(cx, client.wait_for(conn, places, is_write), requests, gather)
+            Gather::of_batch(places[0], is_write, members, positions).allowing(facts.reply_max());
+        Commands::new(facts, client.wait_for(conn, places, is_write), requests, gather)
     }
 
     /// Whether another command may join. The simulator may shrink a batch to two commands.

@@ -12,7 +12,8 @@ use flotilla_shard::META;
 use crate::budget::{Buffer, Buffers};
 use crate::clients::Clients;
 use crate::clients::connection::Closing;
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::Requests;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
@@ -30,13 +31,14 @@ impl Clients {
     /// Applies the shares of a new budget, and frees the buffers that exceed them.
     pub(crate) fn spend_budget(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         queues: &mut Requests,
     ) {
-        let budget = cx.budget;
+        let budget = facts.budget;
         let readers_share = budget.readers_share() as usize;
-        self.write_limits.measure(cx);
+        self.write_limits.measure(io);
         self.scripts.shrink_cache(budget.scripts_share() as usize);
         self.tracking.set_bytes_max(readers_share);
         self.connections.limit_long_requests(readers_share);
@@ -45,22 +47,22 @@ impl Clients {
         }
         // Departed readers go early, before the shards must drop changes that others still need.
         if budget.used[Buffer::Feeds] > budget.readers_share() / 2 {
-            forget_departed_readers(cx, shards, queues);
+            forget_departed_readers(facts, shards, queues);
         }
         if let Some(conn) = self.connections.take_largest_transaction(readers_share) {
             let why = "the commands that clients have queued behind MULTI exceed the free memory";
-            self.close(cx, shards, queues, conn, Closing::Abort(why));
+            self.close(facts, io, shards, queues, conn, Closing::Abort(why));
         }
     }
 }
 
 /// Frees the changes that the shards keep for Redis replicas that have left. One that returns gets
 /// a new copy.
-fn forget_departed_readers(cx: &Context, shards: &Shards, queues: &mut Requests) {
+fn forget_departed_readers(facts: &Facts, shards: &Shards, queues: &mut Requests) {
     let Some(meta) = shards.replicas.get(META).and_then(Replica::machine) else { return };
     for reader in meta.readers().iter().flat_map(|it| it.departed(meta.clock_ms())) {
         let loss = changes::lose(&reader.mark, &reader.mark, reader.position.tick);
         // If this write fails, the next measurement repeats it.
-        queues.tell(cx, META, loss);
+        queues.tell(facts, META, loss);
     }
 }

@@ -11,8 +11,9 @@
 use crate::clients::Clients;
 use crate::clients::local::Reconfigured;
 use crate::clients::settings::table::MAX_MEMORY;
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::shard_reply::{is_error, is_uncertain};
 use crate::shards::Shards;
 
@@ -36,7 +37,8 @@ impl Clients {
     /// Changes the node's settings for a `CONFIG SET` that is about to write to the meta shard.
     pub(super) fn reconfigure_until_reply(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         conn: ConnId,
         changes: Reconfigured,
@@ -49,20 +51,21 @@ impl Clients {
             replaced.push(Replaced { name, old, was_set, new });
         }
         self.config_rollbacks.insert(conn, ConfigRollback { replaced });
-        let now = cx.last_now;
-        self.reconfigure(cx, shards, changes, now);
+        let now = facts.last_now;
+        self.reconfigure(facts, io, shards, changes, now);
     }
 
     /// Restores the settings if the client's write has not started: the node has refused the write,
     /// or the whole command waits and runs again.
     pub(super) fn roll_back_config_if_unsent(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         conn: ConnId,
     ) {
         if self.connections.get(conn).is_some_and(|caller| caller.client.pending() == 0) {
-            self.roll_back_config(cx, shards, conn);
+            self.roll_back_config(facts, io, shards, conn);
         }
     }
 
@@ -70,20 +73,21 @@ impl Clients {
     #[cold]
     pub(super) fn on_config_reply(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         conn: ConnId,
         reply: &[u8],
     ) {
         if is_error(reply) && !is_uncertain(reply) {
-            self.roll_back_config(cx, shards, conn);
+            self.roll_back_config(facts, io, shards, conn);
         } else {
             self.config_rollbacks.remove(&conn);
         }
     }
 
     /// Restores the former values, except where another client has set a new value meanwhile.
-    fn roll_back_config(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
+    fn roll_back_config(&mut self, facts: &Facts, io: &mut Io, shards: &mut Shards, conn: ConnId) {
         let Some(rollback) = self.config_rollbacks.remove(&conn) else { return };
         let mut former = Reconfigured::default();
         let mut defaults = Vec::new();
@@ -100,8 +104,8 @@ impl Clients {
                 defaults.push(name);
             }
         }
-        let now = cx.last_now;
-        self.reconfigure(cx, shards, former, now);
+        let now = facts.last_now;
+        self.reconfigure(facts, io, shards, former, now);
         for name in defaults {
             self.settings.unset(name);
         }
@@ -123,13 +127,13 @@ mod tests {
             ("-CLUSTERDOWN shard 0\r\n", "0", 0),
         ] {
             let mut host = Host::start(None, BTreeMap::new());
-            let crate::Node { cx, shards, clients, .. } = &mut host.node;
+            let crate::Node { facts, io, shards, clients, .. } = &mut host.node;
             let settings = vec![("timeout", "50".to_owned()), ("slowlog-max-len", "7".to_owned())];
             let changes = Reconfigured { max_memory: Some(1 << 30), settings };
-            clients.reconfigure_until_reply(cx, shards, CLIENT, changes);
+            clients.reconfigure_until_reply(facts, io, shards, CLIENT, changes);
             // Another client changes one of these settings meanwhile.
             clients.settings.change(vec![("slowlog-max-len", "8".to_owned())]);
-            clients.on_config_reply(cx, shards, CLIENT, reply.as_bytes());
+            clients.on_config_reply(facts, io, shards, CLIENT, reply.as_bytes());
             assert_eq!(clients.settings.text("timeout"), timeout, "{reply}");
             assert_eq!(clients.settings.text("slowlog-max-len"), "8", "{reply}");
             assert!(clients.config_rollbacks.is_empty());
@@ -141,16 +145,16 @@ mod tests {
     fn failed_config_set_adds_nothing_to_a_rewrite() {
         for earlier in [Vec::new(), vec![("timeout", "0"), (MAX_MEMORY, "500000000")]] {
             let mut host = Host::start(None, BTreeMap::new());
-            let crate::Node { cx, shards, clients, .. } = &mut host.node;
+            let crate::Node { facts, io, shards, clients, .. } = &mut host.node;
             for (name, value) in earlier {
                 clients.settings.change(vec![(name, value.to_owned())]);
             }
-            let before = clients.settings.to_keep(&cx.options);
+            let before = clients.settings.to_keep(&facts.options);
             let settings = vec![("timeout", "50".to_owned())];
             let changes = Reconfigured { max_memory: Some(1 << 30), settings };
-            clients.reconfigure_until_reply(cx, shards, CLIENT, changes);
-            clients.on_config_reply(cx, shards, CLIENT, b"-CLUSTERDOWN shard 0\r\n");
-            assert_eq!(clients.settings.to_keep(&cx.options), before);
+            clients.reconfigure_until_reply(facts, io, shards, CLIENT, changes);
+            clients.on_config_reply(facts, io, shards, CLIENT, b"-CLUSTERDOWN shard 0\r\n");
+            assert_eq!(clients.settings.to_keep(&facts.options), before);
         }
     }
 }

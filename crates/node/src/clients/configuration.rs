@@ -18,8 +18,9 @@ use crate::clients::local::Reconfigured;
 use crate::clients::settings::table::{EVENTS, POLICY};
 use crate::clients::users::audit;
 use crate::clients::{Backend, Clients};
-use crate::context::Context;
 use crate::event::{ConnId, FileOutcome, FileTask, Notice, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::log_line::{LogLine, LogTopic};
 use crate::options::FirstUsers;
 use crate::requests::shard_reply::is_error;
@@ -43,16 +44,17 @@ impl Clients {
     /// Applies the settings of the start to this node. Fails if a value is invalid.
     pub(crate) fn apply_first_settings(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         now: Now,
     ) -> Result<(), String> {
-        let read = cx.options.startup.settings.iter().filter_map(|(name, value)| {
+        let read = facts.options.startup.settings.iter().filter_map(|(name, value)| {
             Some(self.settings.read(name, value.as_bytes())?.map_err(|it| format!("{name}: {it}")))
         });
         let settings = read.collect::<Result<_, _>>()?;
         // The driver knows the memory limit of the start.
-        self.reconfigure(cx, shards, Reconfigured { max_memory: None, settings }, now);
+        self.reconfigure(facts, io, shards, Reconfigured { max_memory: None, settings }, now);
         Ok(())
     }
 
@@ -60,40 +62,41 @@ impl Clients {
     /// metadata must be current, since the stored policy is compared with the start's.
     pub(super) fn share_first_settings(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &Shards,
         queues: &mut Requests,
     ) {
-        if !matches!(self.first_settings, FirstSettings::DueAt(at) if at <= cx.last_now.time) {
+        if !matches!(self.first_settings, FirstSettings::DueAt(at) if at <= facts.last_now.time) {
             return;
         }
         self.first_settings = FirstSettings::Done;
-        if let Some(letters) = cx.options.startup.setting(EVENTS) {
+        if let Some(letters) = facts.options.startup.setting(EVENTS) {
             // A peer may have sent the cluster's former value by now.
             self.settings.change(vec![(EVENTS, letters.to_owned())]);
-            self.pubsub.share_event_classes(cx, &self.settings);
+            self.pubsub.share_event_classes(facts, io, &self.settings);
         }
         let stored = shards.cache.settings().policy.name();
-        if cx.options.startup.is_exhaustive {
-            self.warn_of_stored_users(cx);
-            warn_of_stored_policy(cx, stored);
+        if facts.options.startup.is_exhaustive {
+            self.warn_of_stored_users(facts, io);
+            warn_of_stored_policy(facts, io, stored);
         }
-        let Some(policy) = cx.options.startup.setting(POLICY).filter(|it| *it != stored) else {
+        let Some(policy) = facts.options.startup.setting(POLICY).filter(|it| *it != stored) else {
             return;
         };
         let args = set_eviction_policy(policy);
         let number = queues.next_number();
         // The reply goes to all writers of metadata, and the number picks `on_first_policy_reply`.
-        queues.submit_to_meta(cx, RequestKind::Write, args, ReplyTo::Users { number });
+        queues.submit_to_meta(facts, RequestKind::Write, args, ReplyTo::Users { number });
         self.first_settings = FirstSettings::Storing(number);
     }
 
     /// Names the stored users that the start neither defines nor replaces.
-    fn warn_of_stored_users(&self, cx: &mut Context) {
-        if matches!(cx.options.startup.users, Some(FirstUsers::All(_))) {
+    fn warn_of_stored_users(&self, facts: &Facts, io: &mut Io) {
+        if matches!(facts.options.startup.users, Some(FirstUsers::All(_))) {
             return;
         }
-        let configured = line(Users::new(cx.options.password).default_user());
+        let configured = line(Users::new(facts.options.password).default_user());
         let others = self.acl.users().iter().filter(|user| line(user) != configured);
         let names: Vec<_> = others.map(|user| String::from_utf8_lossy(user.name())).collect();
         if !names.is_empty() {
@@ -102,20 +105,20 @@ impl Clients {
                  {}. Change them with ACL SETUSER or ACL DELUSER",
                 names.join(", ")
             );
-            cx.log(LogLine::warning(LogTopic::Node, text));
+            io.log(LogLine::warning(LogTopic::Node, text));
         }
     }
 
     /// Handles a reply of the meta shard, if it answers the request that stores the policy.
     pub(super) fn on_first_policy_reply(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         number: u64,
         reply: ShardReply<'_>,
     ) {
         if self.first_settings == FirstSettings::Storing(number) {
             self.first_settings = if is_error(reply.bytes) {
-                FirstSettings::DueAt(cx.last_now.time + RETRY_MICROS)
+                FirstSettings::DueAt(facts.last_now.time + RETRY_MICROS)
             } else {
                 FirstSettings::Done
             };
@@ -130,13 +133,13 @@ impl Clients {
     /// Passes a file of `CONFIG REWRITE`, `ACL SAVE` or `ACL LOAD` to the driver. The client waits.
     pub(super) fn start_file_task(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         conn: ConnId,
         spec: &Spec,
         task: Box<FileTask>,
     ) {
         let Some(caller) = self.connections.get_mut(conn) else { return };
-        cx.log(audit::local(&caller.client, spec, None));
+        io.log(audit::local(&caller.client, spec, None));
         let place = caller.client.defer_with_command();
         let changes_users = *task == FileTask::LoadUsers;
         if changes_users {
@@ -144,13 +147,14 @@ impl Clients {
             caller.begin_metadata_change();
         }
         self.file_writers.push_back(caller.client.wait_for(conn, vec![place], changes_users));
-        cx.notice(Notice::WriteFile(task));
+        io.notice(Notice::WriteFile(task));
     }
 
     /// Answers the client of the oldest file task.
     pub(crate) fn finish_file_task(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         outcome: Result<FileOutcome, String>,
     ) {
@@ -158,20 +162,22 @@ impl Clients {
         let mut reply = Vec::new();
         match outcome {
             Ok(FileOutcome::Written) => encode::ok(&mut reply),
-            Ok(FileOutcome::Users(users)) => return self.replace_users(cx, backend, client, users),
+            Ok(FileOutcome::Users(users)) => {
+                return self.replace_users(facts, io, backend, client, users);
+            }
             Err(reason) => encode::error(&mut reply, format!("ERR {reason}")),
         }
-        self.answer_waiting(cx, backend, &client, &[reply]);
+        self.answer_waiting(facts, io, backend, &client, &[reply]);
     }
 }
 
 /// Names a stored eviction policy that the start does not set.
-fn warn_of_stored_policy(cx: &mut Context, stored: &str) {
-    if stored != "noeviction" && cx.options.startup.setting(POLICY).is_none() {
+fn warn_of_stored_policy(facts: &Facts, io: &mut Io, stored: &str) {
+    if stored != "noeviction" && facts.options.startup.setting(POLICY).is_none() {
         let text = format!(
             "the configuration has no {POLICY}, and the stored {stored} stays in force: set it to \
              noeviction to keep all keys"
         );
-        cx.log(LogLine::warning(LogTopic::Node, text));
+        io.log(LogLine::warning(LogTopic::Node, text));
     }
 }

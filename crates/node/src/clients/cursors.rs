@@ -21,9 +21,10 @@ use crate::clients::connection::{Protocol, Start, Wait};
 use crate::clients::indexes::lacks_capacity_for_search;
 use crate::clients::search::{PageRead, Question, Search, admit_cursor, holder_of};
 use crate::clients::{Backend, Clients};
-use crate::context::Context;
 use crate::coordinator::WaitingClient;
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::transport::codec::{Control, CursorAction, CursorAnswer, CursorPage, CursorQuestion};
 
 /// Libraries compare the whole texts of these two errors.
@@ -42,13 +43,14 @@ impl Clients {
     /// Starts `FT.CURSOR READ` or `FT.CURSOR DEL`.
     pub(super) fn start_cursor_command(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         spec: &'static Spec,
         verb: CursorVerb,
     ) -> Start {
-        if lacks_capacity_for_search(cx, backend.requests) {
+        if lacks_capacity_for_search(facts, backend.requests) {
             return Start::Wait(Wait::Capacity);
         }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
@@ -65,27 +67,28 @@ impl Clients {
             CursorVerb::Read => (CursorAction::Peek { count }, None),
             CursorVerb::Delete => (CursorAction::Delete, Some(encode::OK.to_vec())),
         };
-        self.ask_holder(cx, backend, Question { client, cursor, reply }, action);
+        self.ask_holder(facts, io, backend, Question { client, cursor, reply }, action);
         Start::Done
     }
 
     /// Advances a cursor past the page that is ready. The client gets that page afterwards.
     pub(super) fn advance_cursor(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         client: WaitingClient,
         page: PageRead,
     ) {
         let PageRead { cursor, version, progress, reply } = page;
         let question = Question { client, cursor, reply: Some(reply) };
-        self.ask_holder(cx, backend, question, CursorAction::Advance { version, progress });
+        self.ask_holder(facts, io, backend, question, CursorAction::Advance { version, progress });
     }
 
     /// Answers another node's question about a cursor of this node.
     pub(crate) fn on_cursor_question(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         node: NodeId,
         number: u64,
         question: CursorQuestion,
@@ -93,26 +96,28 @@ impl Clients {
     ) {
         let is_remote = true;
         let answer = self.searches.cursors.answer(question, is_remote, now);
-        cx.queue_control(node, &Control::CursorAnswer(number, answer));
+        io.queue_control(node, &Control::CursorAnswer(number, answer));
     }
 
     /// Handles another node's reply to the question with this number, unless that has timed out.
     pub(crate) fn on_cursor_answer(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         number: u64,
         answer: CursorAnswer,
     ) {
         if let Some(question) = self.searches.questions.take(number) {
-            self.continue_cursor_command(cx, backend, question, answer);
+            self.continue_cursor_command(facts, io, backend, question, answer);
         }
     }
 
     /// Ends the idle cursors, and the commands whose question has timed out.
     pub(super) fn expire_cursors(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         now: Time,
     ) {
@@ -121,14 +126,15 @@ impl Clients {
             // A question with a prepared reply advances or deletes the cursor, and may have
             // arrived.
             let error = if question.reply.is_some() { UNCONFIRMED } else { UNREACHABLE };
-            self.answer_waiting(cx, backend, &question.client, &[error]);
+            self.answer_waiting(facts, io, backend, &question.client, &[error]);
         }
     }
 
     /// Sends a question to the cursor's holder, which may be this node.
     fn ask_holder(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         question: Question,
         action: CursorAction,
@@ -140,46 +146,50 @@ impl Clients {
             action,
         };
         match holder_of(message.id) {
-            Some(node) if node == cx.me => {
+            Some(node) if node == facts.me => {
                 let is_remote = false;
-                let answer = self.searches.cursors.answer(message, is_remote, cx.last_now.time);
-                self.continue_cursor_command(cx, backend, question, answer);
+                let answer = self.searches.cursors.answer(message, is_remote, facts.last_now.time);
+                self.continue_cursor_command(facts, io, backend, question, answer);
             }
-            Some(node) if cx.peers.is_linked(node) => {
-                let number = self.searches.questions.add(question, cx.request_deadline());
-                cx.queue_control(node, &Control::CursorQuestion(number, message));
+            Some(node) if io.peers.is_linked(node) => {
+                let number = self.searches.questions.add(question, facts.request_deadline());
+                io.queue_control(node, &Control::CursorQuestion(number, message));
             }
-            Some(node) if cx.peers.map.contains_key(&node) => {
-                self.answer_waiting(cx, backend, &question.client, &[UNREACHABLE]);
+            Some(node) if io.peers.map.contains_key(&node) => {
+                self.answer_waiting(facts, io, backend, &question.client, &[UNREACHABLE]);
             }
             // The id names no node of the cluster.
-            _ => self.continue_cursor_command(cx, backend, question, CursorAnswer::NotFound),
+            _ => self.continue_cursor_command(facts, io, backend, question, CursorAnswer::NotFound),
         }
     }
 
     /// Takes the next step after the holder's reply: makes the page, or answers the client.
     fn continue_cursor_command(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         question: Question,
         answer: CursorAnswer,
     ) {
         let reply = match answer {
-            CursorAnswer::Page(page) => return self.begin_page(cx, backend, question, &page),
+            CursorAnswer::Page(page) => {
+                return self.begin_page(facts, io, backend, question, &page);
+            }
             CursorAnswer::Done => question.reply.as_deref().unwrap_or(NOT_FOUND),
             // Only a deletion has prepared the reply `OK`.
             CursorAnswer::NotFound => not_found(question.reply.as_deref() == Some(encode::OK)),
             CursorAnswer::Overtaken => OVERTAKEN,
             CursorAnswer::TooLarge => TOO_LARGE,
         };
-        self.answer_waiting(cx, backend, &question.client, &[reply]);
+        self.answer_waiting(facts, io, backend, &question.client, &[reply]);
     }
 
     /// Begins the rounds for the page that the holder has described.
     fn begin_page(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         question: Question,
         page: &CursorPage,
@@ -187,7 +197,13 @@ impl Clients {
         let Question { client, cursor, .. } = question;
         let Some(caller) = self.connections.get(client.conn) else { return };
         let is_resp3 = caller.client.protocol() == Protocol::Resp3;
-        self.run_search(cx, backend, client, Search::for_page(cx, cursor, page, is_resp3));
+        self.run_search(
+            facts,
+            io,
+            backend,
+            client,
+            Search::for_page(facts, cursor, page, is_resp3),
+        );
     }
 }
 

@@ -64,8 +64,9 @@ use crate::clients::users::audit;
 use crate::clients::write_limits::WriteLimits;
 use crate::clients::{Backend, Clients};
 use crate::cluster::Cluster;
-use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::queue::Submission;
 use crate::requests::{OpenRequests, ReplyTo, Requests};
 use crate::shards::Shards;
@@ -76,7 +77,8 @@ impl Clients {
     #[inline(always)]
     pub(super) fn drain(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         cluster: &mut Cluster,
         conn: ConnId,
@@ -85,14 +87,16 @@ impl Clients {
         // A new command would go by the new map, and overtake the commands that a shard has
         // refused.
         if self.connections.is_replanning(conn) {
-            let has_restarted = self.restart_refused(cx, backend, cluster, conn);
+            let has_restarted = self.restart_refused(facts, io, backend, cluster, conn);
             self.connections.recount(conn);
             if !has_restarted {
                 return;
             }
         }
-        while let Some(spec) = self.run_fast_path(cx, backend.shards, backend.requests, conn, now) {
-            if self.start_on_slow_path(cx, backend, cluster, conn, spec, now).is_break() {
+        while let Some(spec) =
+            self.run_fast_path(facts, io, backend.shards, backend.requests, conn, now)
+        {
+            if self.start_on_slow_path(facts, io, backend, cluster, conn, spec, now).is_break() {
                 return;
             }
         }
@@ -103,7 +107,8 @@ impl Clients {
     #[inline(never)]
     fn start_on_slow_path(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         cluster: &mut Cluster,
         conn: ConnId,
@@ -112,7 +117,7 @@ impl Clients {
     ) -> ControlFlow<()> {
         // The command may be answered at once, and may change the client's subscriptions or watch.
         self.connections.schedule_flush(conn);
-        let start = self.start_in_order(cx, backend, cluster, conn, spec, now);
+        let start = self.start_in_order(facts, io, backend, cluster, conn, spec, now);
         self.connections.recount(conn);
         // A command that this node executes itself has no queue to hold it back. Without a budget
         // for each turn, a pipeline of those would delay the heartbeats.
@@ -139,14 +144,15 @@ impl Clients {
     /// `None` if the client has no more commands or must wait.
     fn run_fast_path(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &Shards,
         queues: &mut Requests,
         conn: ConnId,
         now: Now,
     ) -> Option<&'static Spec> {
-        let fast_path = FastPath::new(cx, shards, conn, now.time);
-        let level = cx.level_for_clients();
+        let fast_path = FastPath::new(facts, shards, conn, now.time);
+        let level = facts.level_for_clients();
         let mut caller = self.connections.connection(conn)?;
         // The node decides on its metadata lease once for each pass, so one look serves the loop.
         let is_current = self.metadata.is_current();
@@ -155,26 +161,26 @@ impl Clients {
         loop {
             // A node that is catching up decodes nothing: the command's user may be about to
             // change.
-            if !is_current && self.metadata.delays_input(cx, conn, &mut caller) {
+            if !is_current && self.metadata.delays_input(facts, conn, &mut caller) {
                 caller.wait(Wait::Metadata);
                 return None;
             }
-            let spec = caller.next_command(&cx.options, level, &mut self.stats, now)?;
+            let spec = caller.next_command(&facts.options, level, &mut self.stats, now)?;
             // A leader must learn of a tracked key before it serves the read (P28).
             self.tracking.on_command(&mut caller.client, spec);
             let stale = (!is_current).then_some(&mut self.metadata);
-            let start = match check_node(cx, shards, stale, &mut caller, spec) {
+            let start = match check_node(facts, io, shards, stale, &mut caller, spec) {
                 // Without the metadata lease, only commands about the node or the connection run,
                 // and those take the slow path.
                 NodeCheck::Run
                     if is_current
-                        && cx.cluster_settings.has_read_leases == Some(true)
-                        && read_by_lease(cx, shards, &mut self.stats, &mut caller, spec) =>
+                        && facts.cluster_settings.has_read_leases == Some(true)
+                        && read_by_lease(facts, io, shards, &mut self.stats, &mut caller, spec) =>
                 {
                     continue;
                 }
                 NodeCheck::Run if is_current => {
-                    fast_path.start(cx, queues, &self.write_limits, &mut caller, spec)
+                    fast_path.start(facts, io, queues, &self.write_limits, &mut caller, spec)
                 }
                 NodeCheck::Run => None,
                 NodeCheck::Wait(why) => Some(Start::Wait(why)),
@@ -189,15 +195,15 @@ impl Clients {
                         continue;
                     }
                     // A redirected `EXEC` ends its watch, as in the next arm.
-                    self.end_watch(cx, queues, conn);
-                    return self.run_fast_path(cx, shards, queues, conn, now);
+                    self.end_watch(facts, queues, conn);
+                    return self.run_fast_path(facts, io, shards, queues, conn, now);
                 }
                 // Ending the watch needs all connections, so the loop begins anew without `caller`.
                 // The recursion is shallow, since another watch needs a `WATCH`, which leaves this
                 // loop.
                 NodeCheck::WatchEnded => {
-                    self.end_watch(cx, queues, conn);
-                    return self.run_fast_path(cx, shards, queues, conn, now);
+                    self.end_watch(facts, queues, conn);
+                    return self.run_fast_path(facts, io, shards, queues, conn, now);
                 }
             };
             let Some(start) = start else { return Some(spec) };
@@ -212,7 +218,8 @@ impl Clients {
     /// reply waits until the change counts on every node (P19).
     pub(super) fn start_in_order(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         cluster: &mut Cluster,
         conn: ConnId,
@@ -221,11 +228,11 @@ impl Clients {
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         if !changes_metadata(&caller.client, spec) {
-            return self.start_command(cx, backend, cluster, conn, spec, now);
+            return self.start_command(facts, io, backend, cluster, conn, spec, now);
         }
         // Many clients load their scripts on each connection. If that changes nothing, it needs no
         // entry.
-        match self.metadata.try_reload(cx, backend.shards, backend.requests, caller, spec) {
+        match self.metadata.try_reload(facts, backend.shards, backend.requests, caller, spec) {
             Reload::Answered => {
                 self.record_local_latency(conn);
                 return Start::Done;
@@ -240,7 +247,7 @@ impl Clients {
         }
         // From here on the client's later commands wait, since they must see the change.
         caller.begin_metadata_change();
-        let start = self.start_command(cx, backend, cluster, conn, spec, now);
+        let start = self.start_command(facts, io, backend, cluster, conn, spec, now);
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         // The command was answered at once or must wait, so no reply will end the change.
         if caller.client.pending() == 0 {
@@ -254,7 +261,8 @@ impl Clients {
     #[inline(never)]
     pub(super) fn start_command(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         cluster: &mut Cluster,
         conn: ConnId,
@@ -263,7 +271,7 @@ impl Clients {
     ) -> Start {
         // The messages of committed transactions must precede a later `PUBLISH` or `SUBSCRIBE`.
         if spec.is_of_node() {
-            self.pubsub.publish_committed(cx, &mut self.connections);
+            self.pubsub.publish_committed(facts, io, &mut self.connections);
         }
         let has_congested_link = self.connections.has_congested_link();
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
@@ -272,28 +280,28 @@ impl Clients {
             return Start::Wait(Wait::Replies);
         }
         match spec.route {
-            Route::Search(verb) => self.start_search(cx, backend, conn, spec, verb),
-            Route::Cursor(verb) => self.start_cursor_command(cx, backend, conn, spec, verb),
+            Route::Search(verb) => self.start_search(facts, io, backend, conn, spec, verb),
+            Route::Cursor(verb) => self.start_cursor_command(facts, io, backend, conn, spec, verb),
             Route::Meta if let Role::Index(change) = spec.role => {
-                self.start_index_change(cx, backend, conn, spec, change)
+                self.start_index_change(facts, io, backend, conn, spec, change)
             }
             Route::Meta | Route::EveryShard(_) if audit::is_administrative(spec) => {
                 // A command that waits comes here again, and must be logged only once.
                 let line = audit::requested(client, spec, client.args());
-                let start = self.start_in_shards(cx, backend, conn, spec, now);
+                let start = self.start_in_shards(facts, io, backend, conn, spec, now);
                 if !matches!(start, Start::Wait(_)) {
-                    cx.log(line);
+                    io.log(line);
                 }
                 start
             }
             Route::Keyed | Route::Meta | Route::EveryShard(_) | Route::Scan => {
-                self.start_in_shards(cx, backend, conn, spec, now)
+                self.start_in_shards(facts, io, backend, conn, spec, now)
             }
             Route::Script(_) => {
                 let was_pipelined = false;
-                self.start_script(cx, backend, conn, spec, was_pipelined)
+                self.start_script(facts, io, backend, conn, spec, was_pipelined)
             }
-            Route::Watch => self.start_watch(cx, backend.shards, backend.requests, conn),
+            Route::Watch => self.start_watch(facts, io, backend.shards, backend.requests, conn),
             // This `EXEC` has started already. It stays parked, and so holds back the next command,
             // until its outcome says whether its changes of the connection count.
             Route::Exec if client.has_started(spec) => {
@@ -304,16 +312,16 @@ impl Clients {
                 }
             }
             Route::Exec if client.may_execute() && client.has_queued_searches() => {
-                self.start_searches(cx, backend, conn)
+                self.start_searches(facts, io, backend, conn)
             }
             Route::Exec if client.may_execute() => {
-                self.start_transaction(cx, backend, cluster, conn)
+                self.start_transaction(facts, io, backend, cluster, conn)
             }
             // A message may go to every peer, and no request queue limits messages.
             Route::Publish(_) if has_congested_link => Start::Wait(Wait::Capacity),
             Route::Publish(kind) => {
                 let message = message_of(kind, client.args());
-                let reply = self.pubsub.publish_command(cx, &mut self.connections, message);
+                let reply = self.pubsub.publish_command(facts, io, &mut self.connections, message);
                 self.reply_locally(conn, &reply)
             }
             Route::Subscribe(kind) => {
@@ -324,14 +332,14 @@ impl Clients {
                 let reply = self.pubsub.unsubscribe(caller, kind);
                 self.reply_locally(conn, &reply)
             }
-            Route::Replica(verb) => self.start_for_replica(cx, backend, conn, verb),
+            Route::Replica(verb) => self.start_for_replica(facts, io, backend, conn, verb),
             // The other subcommands are the kills, which must reach the leaders on all nodes.
             Route::Local(Local::Script(verb)) if verb != ScriptVerb::Exists => {
-                self.start_kill(cx, backend.shards, conn, spec)
+                self.start_kill(facts, io, backend.shards, conn, spec)
             }
             // An `EXEC` without `MULTI`, or after a rejected command, only gets its error.
             Route::Local(_) | Route::Exec => {
-                self.execute_local(cx, backend, cluster, conn, spec, now)
+                self.execute_local(facts, io, backend, cluster, conn, spec, now)
             }
         }
     }
@@ -355,7 +363,8 @@ enum NodeCheck {
 /// or may lack its metadata lease. `stale` holds the metadata's state in that last case.
 #[inline(always)]
 fn check_node(
-    cx: &Context,
+    facts: &Facts,
+    io: &Io,
     shards: &Shards,
     stale: Option<&mut MetadataState>,
     caller: &mut Connection<'_>,
@@ -365,13 +374,13 @@ fn check_node(
         return NodeCheck::Wait(Wait::Pause);
     }
     // A node that leaves waits for its last requests, and so starts no new work.
-    if cx.run_state.is_draining && turns_away(cx, caller, spec) {
+    if facts.run_state.is_draining && turns_away(facts, caller, spec) {
         return NodeCheck::TurnAway;
     }
     let Some(metadata) = stale else {
         // While the cluster follows a Redis, only the importer's connection writes (P31). Otherwise
         // both tokens are 0.
-        let may_write = cx.importer == caller.client.session().importer;
+        let may_write = facts.importer == caller.client.session().importer;
         if !may_write && changes_data(&caller.client, spec) {
             return reject(caller, spec, format!("-{READ_ONLY}\r\n").as_bytes());
         }
@@ -382,7 +391,7 @@ fn check_node(
         return NodeCheck::Run;
     };
     // Without the lease, nothing runs that changes data, so the two checks above are not needed.
-    match metadata.decide(cx, ConnId(caller.client.id()), caller, spec) {
+    match metadata.decide(facts, io, ConnId(caller.client.id()), caller, spec) {
         Decision::Run => NodeCheck::Run,
         Decision::Wait => NodeCheck::Wait(Wait::Metadata),
         Decision::TurnAway => NodeCheck::TurnAway,
@@ -411,13 +420,13 @@ struct FastPath<'a> {
 
 impl<'a> FastPath<'a> {
     #[inline(always)]
-    fn new(cx: &Context, shards: &'a Shards, conn: ConnId, now: Time) -> Self {
+    fn new(facts: &Facts, shards: &'a Shards, conn: ConnId, now: Time) -> Self {
         Self {
             shards,
             conn,
-            deadline: now + cx.options.request_timeout_ms * 1_000,
-            commands_max: cx.options.max_pending_commands,
-            bytes_max: cx.options.max_pending_bytes,
+            deadline: now + facts.options.request_timeout_ms * 1_000,
+            commands_max: facts.options.max_pending_commands,
+            bytes_max: facts.options.max_pending_bytes,
         }
     }
 
@@ -426,14 +435,15 @@ impl<'a> FastPath<'a> {
     #[inline(always)]
     fn start(
         &self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         requests: &mut Requests,
         limits: &WriteLimits,
         caller: &mut Caller,
         spec: &Spec,
     ) -> Option<Start> {
-        let key = routing_key(cx, self.shards, caller, spec)?;
-        let map = cx.map.as_ref()?;
+        let key = routing_key(facts, io, self.shards, caller, spec)?;
+        let map = facts.map.as_ref()?;
         // Some shard is full. The planner finds out whether this command concerns that shard.
         if self.shards.growth.may_refuse(spec) {
             return None;
@@ -473,7 +483,7 @@ impl<'a> FastPath<'a> {
             return Some(Start::Wait(Wait::Replies));
         }
         assert!(!open.blocks(kind), "a write never overtakes a read of its client");
-        let args = client.take_args(cx.pool.command());
+        let args = client.take_args(io.pool.command());
         let reply_to = ReplyTo::Client { conn: self.conn, place: client.defer() };
         queue.submit(kind, Submission::single(slot.0, args, reply_to, self.deadline), open);
         Some(Start::Done)
@@ -484,7 +494,8 @@ impl<'a> FastPath<'a> {
 /// read is answered. Otherwise the client has no reply, and the read goes to the leader.
 #[inline(never)]
 fn read_by_lease(
-    cx: &Context,
+    facts: &Facts,
+    io: &Io,
     shards: &Shards,
     stats: &mut Stats,
     caller: &mut Connection<'_>,
@@ -506,13 +517,16 @@ fn read_by_lease(
     if caller.client.tracker.is_some() {
         return false;
     }
-    let Some(key) = routing_key(cx, shards, caller, spec) else { return false };
+    let Some(key) = routing_key(facts, io, shards, caller, spec) else { return false };
     let slot = slot_of(key);
-    let Some(shard) = cx.map.as_ref().and_then(|map| map.owner_in(slot, key)) else { return false };
+    let Some(shard) = facts.map.as_ref().and_then(|map| map.owner_in(slot, key)) else {
+        return false;
+    };
     let client = &mut caller.client;
     let mut work = 0;
     let reply_bytes = count_work(&mut work, || {
-        client.try_reply(|args, out| shards.read_by_lease(cx, shard, slot.0, spec, args, out).ok())
+        client
+            .try_reply(|args, out| shards.read_by_lease(facts, shard, slot.0, spec, args, out).ok())
     });
     let Some(bytes) = reply_bytes else { return false };
     caller.on_local_read(bytes + work);
@@ -531,31 +545,32 @@ fn read_by_lease(
 /// command needs a plan: it may have to be split, or to be redirected with `MOVED`.
 #[inline(always)]
 fn routing_key<'a>(
-    cx: &Context,
+    facts: &Facts,
+    io: &Io,
     shards: &Shards,
     caller: &'a Caller,
     spec: &Spec,
 ) -> Option<&'a [u8]> {
     // The patterns of `SORT` may name keys of other shards.
     let is_fast_path = matches!(spec.route, Route::Keyed)
-        && (spec.has_one_key() || is_read_in_one_shard(cx, spec, caller.client.args()))
+        && (spec.has_one_key() || is_read_in_one_shard(facts, spec, caller.client.args()))
         && spec.role != Role::Sort
         && (caller.client.port_kind() == PortKind::Plain
-            || CommandPlanner::of(cx, shards).is_well_routed(&caller.client, spec));
+            || CommandPlanner::of(facts, io, shards).is_well_routed(&caller.client, spec));
     if is_fast_path { caller.client.args().first() } else { None }
 }
 
 /// Whether a command is a short `MGET` or the like, and one shard has all its keys. Such a read
 /// needs no split by slot.
 #[inline(never)]
-fn is_read_in_one_shard(cx: &Context, spec: &Spec, args: Args<'_>) -> bool {
+fn is_read_in_one_shard(facts: &Facts, spec: &Spec, args: Args<'_>) -> bool {
     // The name and 255 keys, as in a part that the planner makes for one shard.
     const WORDS_MAX: usize = 256;
     let has_one_owner = |map| shard_of(spec, args, map).is_some_and(|(.., is_common)| is_common);
     spec.combine.is_some()
         && !spec.is_write()
         && args.len() <= WORDS_MAX
-        && (cx.data_shards.len() == 1 || cx.map.as_ref().is_some_and(has_one_owner))
+        && (facts.data_shards.len() == 1 || facts.map.as_ref().is_some_and(has_one_owner))
 }
 
 /// Whether a command starts only after all earlier replies of its client.

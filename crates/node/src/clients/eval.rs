@@ -22,9 +22,10 @@ use crate::clients::scripts::{
 use crate::clients::users::audit;
 use crate::clients::{Backend, Clients};
 use crate::cluster::Cluster;
-use crate::context::Context;
 use crate::coordinator::gather::{Gather, Member};
 use crate::event::{ConnId, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::ReplyTo;
 use crate::sharding::ShardingState;
 use crate::shards::Shards;
@@ -42,7 +43,8 @@ impl Clients {
     /// later commands may have run, so the call stays pipelined whatever the new prediction is.
     pub(crate) fn start_script(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         spec: &'static Spec,
@@ -50,7 +52,7 @@ impl Clients {
     ) -> Start {
         let Self { scripts, connections, pubsub, stats, .. } = self;
         let Some(client) = connections.get(conn).map(|it| &it.client) else { return Start::Done };
-        let view = NodeView::new(cx, backend.shards, pubsub, connections, stats);
+        let view = NodeView::new(facts, backend.shards, pubsub, connections, stats);
         let (call, pipelining) = match scripts.plan(&view, client, spec) {
             Ok(planned) => planned,
             Err(error) => {
@@ -74,12 +76,12 @@ impl Clients {
         }
         if call.first_request().spans_shards {
             let requests = scripts.for_node(&view, client.user(), call);
-            return self.start_cross_shard(cx, backend, conn, spec, requests, None);
+            return self.start_cross_shard(facts, io, backend, conn, spec, requests, None);
         }
         // A script goes through the log, even if it only reads.
         let is_write = true;
         if let Some(why) = self.prepare_to_submit(
-            cx,
+            facts,
             backend.shards,
             backend.requests,
             conn,
@@ -88,13 +90,14 @@ impl Clients {
         ) {
             return Start::Wait(why);
         }
-        self.start_job(cx, backend, conn, call, pipelining, was_pipelined)
+        self.start_job(facts, io, backend, conn, call, pipelining, was_pipelined)
     }
 
     /// Starts a client's `SCRIPT KILL` or `FUNCTION KILL`.
     pub(super) fn start_kill(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &Shards,
         conn: ConnId,
         spec: &Spec,
@@ -103,10 +106,10 @@ impl Clients {
             return Start::Wait(Wait::Capacity);
         }
         if let Some(caller) = self.connections.get_mut(conn) {
-            cx.log(audit::action(&caller.client, spec, "requested"));
+            io.log(audit::action(&caller.client, spec, "requested"));
             let is_function = spec.route == Route::Local(Local::Script(ScriptVerb::KillFunction));
             let place = caller.client.defer();
-            self.kills.send(cx, shards, ReplyTo::Client { conn, place }, is_function);
+            self.kills.send(facts, io, shards, ReplyTo::Client { conn, place }, is_function);
         }
         Start::Done
     }
@@ -114,7 +117,8 @@ impl Clients {
     /// Reserves a call's reply slot, and sends the call with those that join its batch.
     fn start_job(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         mut calls: ScriptCommands,
@@ -125,16 +129,16 @@ impl Clients {
         let place = caller.client.defer_with_command();
         if was_pipelined || matches!(pipelining, Pipelining::Free { .. }) {
             // A single shard that refuses this call refuses all later commands too.
-            if cx.data_shards.len() > 1 {
+            if facts.data_shards.len() > 1 {
                 caller.client.note_pipelined_script(place);
             }
             let job = Job::pipelined(conn, calls, place);
-            self.submit_job(cx, backend, job);
+            self.submit_job(facts, io, backend, job);
             return Start::Done;
         }
         let mut places = vec![place];
         let next = if pipelining == Pipelining::Batched {
-            self.add_calls(cx, backend.shards, conn, &mut calls, &mut places)
+            self.add_calls(facts, backend.shards, conn, &mut calls, &mut places)
         } else {
             None
         };
@@ -143,7 +147,7 @@ impl Clients {
         let is_write = true;
         let gather = Gather::of_batch(place, is_write, members, vec![Vec::new(); places.len()]);
         let client = caller.client.wait_for(conn, places, is_write);
-        self.submit_job(cx, backend, Job::awaited(client, calls, gather));
+        self.submit_job(facts, io, backend, Job::awaited(client, calls, gather));
         next.map_or(Start::Done, Start::Next)
     }
 
@@ -155,7 +159,7 @@ impl Clients {
     /// A node that takes no writes fails a script at the script's first write.
     fn add_calls(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         shards: &Shards,
         conn: ConnId,
         calls: &mut ScriptCommands,
@@ -166,14 +170,15 @@ impl Clients {
         let mut bytes = 0;
         while places.len() < BATCH_CALLS_MAX {
             let mut caller = connections.connection(conn)?;
-            let next = caller.decode(&cx.options, cx.level_for_clients(), stats, cx.last_now);
+            let next =
+                caller.decode(&facts.options, facts.level_for_clients(), stats, facts.last_now);
             let Next::Command(spec) = next else { break };
             tracking.on_command(&mut caller.client, spec);
             bytes += caller.client.args().bytes().len();
             if !is_script(spec) || caller.is_paused(spec) || bytes > BATCH_BYTES_MAX {
                 return Some(spec);
             }
-            let view = NodeView::new(cx, shards, pubsub, connections, stats);
+            let view = NodeView::new(facts, shards, pubsub, connections, stats);
             // A call with an error stays out, and gets that error when it starts by itself.
             let planned = scripts.plan(&view, &connections.get(conn)?.client, spec).ok();
             let joins = |(call, how): &(ScriptCommands, Pipelining)| {
@@ -189,35 +194,38 @@ impl Clients {
     /// Sends commands with scripts to the one shard that has all their keys.
     pub(super) fn submit_job(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         job: Box<Job>,
     ) {
-        self.drive_scripts(cx, backend, |scripts, env| scripts.submit(env, job));
+        self.drive_scripts(facts, io, backend, |scripts, env| scripts.submit(env, job));
     }
 
     /// Executes the node-local commands that scripts have called, and restarts these scripts.
     #[inline]
     pub(super) fn answer_scripts(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         cluster: &mut Cluster,
         now: Now,
     ) {
         while let Some(NodeCalls { conn, commands, suspended }) = self.scripts.next_node_calls() {
             let execute = |command: ArgsBuf| {
-                let reply = self.execute_for_script(cx, backend, cluster, conn, &command, now);
+                let reply =
+                    self.execute_for_script(facts, io, backend, cluster, conn, &command, now);
                 (command, reply.unwrap_or_else(|| CLIENT_IS_GONE.to_vec()))
             };
             let replies = commands.into_iter().map(execute).collect();
             match suspended {
                 Suspended::OnNode(mut commands) => {
                     commands.add_answers(replies);
-                    self.begin_computation(cx, backend, *commands);
+                    self.begin_computation(facts, io, backend, *commands);
                 }
                 Suspended::InShard(job) => {
-                    self.drive_scripts(cx, backend, |it, env| it.resume(env, job, replies));
+                    self.drive_scripts(facts, io, backend, |it, env| it.resume(env, job, replies));
                 }
             }
         }
@@ -227,7 +235,8 @@ impl Clients {
     /// and the ACL log. The scripts' replies follow.
     pub(crate) fn record_notes(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         sharding: &mut ShardingState,
         conn: ConnId,
         mut notes: ScriptNotes,
@@ -239,7 +248,7 @@ impl Clients {
             }
         });
         for args in &notes.calls.shown {
-            self.connections.show_script_command(args.as_args(), cx.last_now);
+            self.connections.show_script_command(args.as_args(), facts.last_now);
         }
         if let Some(caller) = self.connections.get(conn) {
             self.tracking.on_script_calls(&caller.client, &notes.calls);
@@ -247,9 +256,9 @@ impl Clients {
         // The keys of the script's commands show which keys should share a shard (P32).
         sharding.note_script(conn, std::mem::take(&mut notes.calls.shown));
         if let Some(caller) = self.connections.get_mut(conn) {
-            self.acl.log_script_denials(cx, &mut caller.client, notes.denials);
+            self.acl.log_script_denials(facts, io, &mut caller.client, notes.denials);
             for spec in administrative {
-                cx.log(audit::action(&caller.client, spec, "called by a script"));
+                io.log(audit::action(&caller.client, spec, "called by a script"));
             }
         }
     }
@@ -257,31 +266,40 @@ impl Clients {
     /// Calls the scripts with the lower layers, and carries out the outcome.
     pub(super) fn drive_scripts(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         call: impl FnOnce(&mut Scripts, &mut Env<'_>) -> Option<Outcome>,
     ) {
         let Self { scripts, connections, pubsub, stats, .. } = self;
-        let view = NodeView::new(cx, backend.shards, pubsub, connections, stats);
+        let view = NodeView::new(facts, backend.shards, pubsub, connections, stats);
         match call(scripts, &mut Env { view, requests: backend.requests, connections }) {
             None => {}
-            Some(Outcome::Finished(finished)) => self.finish_job(cx, backend, finished),
-            Some(Outcome::Relocated(commands)) => self.begin_computation(cx, backend, commands),
+            Some(Outcome::Finished(finished)) => self.finish_job(facts, io, backend, finished),
+            Some(Outcome::Relocated(commands)) => {
+                self.begin_computation(facts, io, backend, commands)
+            }
         }
     }
 
     /// Publishes the messages of a job that has ended, and answers its client.
-    fn finish_job(&mut self, cx: &mut Context, backend: &mut Backend<'_>, finished: Finished) {
+    fn finish_job(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        finished: Finished,
+    ) {
         let Finished { conn, place, client, replies, notes, messages } = finished;
         self.tracking.on_script_end(conn, &notes.calls);
-        self.record_notes(cx, backend.sharding, conn, notes);
-        self.pubsub.publish(cx, &mut self.connections, messages);
+        self.record_notes(facts, io, backend.sharding, conn, notes);
+        self.pubsub.publish(facts, io, &mut self.connections, messages);
         match client {
-            Some(client) => self.answer_waiting(cx, backend, &client, &replies),
+            Some(client) => self.answer_waiting(facts, io, backend, &client, &replies),
             // A pipelined job has one call.
             None => replies
                 .iter()
-                .for_each(|reply| self.answer_combined(cx, backend, conn, place, reply)),
+                .for_each(|reply| self.answer_combined(facts, io, backend, conn, place, reply)),
         }
     }
 
@@ -289,7 +307,8 @@ impl Clients {
     /// Returns the reply, or `None` if the client is gone.
     fn execute_for_script(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         cluster: &mut Cluster,
         conn: ConnId,
@@ -309,7 +328,7 @@ impl Clients {
         let next_spec = client.timed_command().spec?;
         let next_args = ArgsBuf::from(client.args());
         client.put_command(Queued { spec, args: command.clone(), denied: None, reply: None });
-        let answered = self.answer_local(cx, backend, cluster, conn, spec, now);
+        let answered = self.answer_local(facts, io, backend, cluster, conn, spec, now);
         let client = &mut self.connections.get_mut(conn)?.client;
         client.put_command(Queued { spec: next_spec, args: next_args, denied: None, reply: None });
         answered.map(|(_, reply)| reply)

@@ -22,9 +22,10 @@ use crate::clients::search::{
     Env, Event, MergeJob, Progress, Search, admit_change, admit_search, request_for_change,
 };
 use crate::clients::{Backend, Clients};
-use crate::context::Context;
 use crate::coordinator::WaitingClient;
 use crate::event::{ConnId, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::plan::Plan;
 use crate::requests::{Intent, ReplyTo, Request, RequestList, Requests};
 use crate::shards::Shards;
@@ -40,13 +41,14 @@ impl Clients {
     /// Starts a command that reads an index in every shard.
     pub(super) fn start_search(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         spec: &'static Spec,
         verb: Verb,
     ) -> Start {
-        if lacks_capacity_for_search(cx, backend.requests) {
+        if lacks_capacity_for_search(facts, backend.requests) {
             return Start::Wait(Wait::Capacity);
         }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
@@ -54,7 +56,7 @@ impl Clients {
         let command = ArgsBuf::from(client.args());
         let is_resp3 = client.protocol() == Protocol::Resp3;
         match admit_search(
-            cx,
+            facts,
             backend.shards.indexing.catalog(),
             client,
             spec,
@@ -63,7 +65,13 @@ impl Clients {
         ) {
             Ok(member) => {
                 let member = self.searches.cursors.shown_to(member);
-                self.begin_search(cx, backend, conn, Search::for_command(cx, member, is_resp3))
+                self.begin_search(
+                    facts,
+                    io,
+                    backend,
+                    conn,
+                    Search::for_command(facts, member, is_resp3),
+                )
             }
             Err(error) => self.reply_locally(conn, &error),
         }
@@ -72,11 +80,12 @@ impl Clients {
     /// Starts the `EXEC` of a transaction that has only searches. Such a transaction takes no lock.
     pub(super) fn start_searches(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
     ) -> Start {
-        if lacks_capacity_for_search(cx, backend.requests) {
+        if lacks_capacity_for_search(facts, backend.requests) {
             return Start::Wait(Wait::Capacity);
         }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
@@ -85,7 +94,7 @@ impl Clients {
         }
         // Only an entry of the log can check a watch, and searches are reads.
         if caller.client.watch.keys() > 0 {
-            self.discard_transaction(cx, backend.requests, conn, WATCHED_SEARCHES);
+            self.discard_transaction(facts, backend.requests, conn, WATCHED_SEARCHES);
             return Start::Done;
         }
         // The client's user may have changed since the commands were queued.
@@ -95,7 +104,7 @@ impl Clients {
         let mut admit = |queued: &Queued| match (&queued.denied, queued.spec.route) {
             (None, Route::Search(verb)) => {
                 let command = queued.args.as_args();
-                admit_search(cx, catalog, &mut caller.client, queued.spec, verb, command)
+                admit_search(facts, catalog, &mut caller.client, queued.spec, verb, command)
                     .map(|member| self.searches.cursors.shown_to(member))
             }
             (denial, _) => {
@@ -107,27 +116,28 @@ impl Clients {
         let members = queued.iter().map(&mut admit).collect();
         // Monitors have seen a transaction that starts again.
         if !self.connections.is_replanning(conn) {
-            self.connections.show_transaction(conn, cx.last_now);
+            self.connections.show_transaction(conn, facts.last_now);
         }
         for command in &queued {
-            self.note_queued(cx, conn, command);
+            self.note_queued(io, conn, command);
         }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let client = &mut caller.client;
         let place = client.defer_exec();
         let queued = client.take_queued();
         client.store_queued(place, queued);
-        let search = Search::for_transaction(cx, members, client.protocol() == Protocol::Resp3);
+        let search = Search::for_transaction(facts, members, client.protocol() == Protocol::Resp3);
         let is_write = false;
         let client = client.wait_for(conn, vec![place], is_write);
-        self.run_search(cx, backend, client, search);
+        self.run_search(facts, io, backend, client, search);
         Start::Done
     }
 
     /// Starts a command that changes an index or an alias.
     pub(super) fn start_index_change(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         spec: &'static Spec,
@@ -135,14 +145,20 @@ impl Clients {
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         match admit_change(backend.shards.indexing.catalog(), &mut caller.client, spec, change) {
-            Ok(None) => {
-                self.send_index_change(cx, backend.shards, backend.requests, conn, spec, change)
-            }
-            Ok(Some(_)) if lacks_capacity_for_search(cx, backend.requests) => {
+            Ok(None) => self.send_index_change(
+                facts,
+                io,
+                backend.shards,
+                backend.requests,
+                conn,
+                spec,
+                change,
+            ),
+            Ok(Some(_)) if lacks_capacity_for_search(facts, backend.requests) => {
                 Start::Wait(Wait::Capacity)
             }
             // The command also deletes the index's keys, which it finds like a search.
-            Ok(Some(deletion)) => self.begin_search(cx, backend, conn, deletion),
+            Ok(Some(deletion)) => self.begin_search(facts, io, backend, conn, deletion),
             Err(error) => self.reply_locally(conn, &error),
         }
     }
@@ -150,7 +166,8 @@ impl Clients {
     /// Sends a change that needs no search to the meta shard.
     fn send_index_change(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &Shards,
         queues: &mut Requests,
         conn: ConnId,
@@ -159,24 +176,25 @@ impl Clients {
     ) -> Start {
         let Some(caller) = self.connections.get(conn) else { return Start::Done };
         // The plan is made only for its refusals, such as a full disk.
-        if let Plan::Reply(refusal) = plan_command(cx, shards, &caller.client, spec) {
+        if let Plan::Reply(refusal) = plan_command(facts, io, shards, &caller.client, spec) {
             return self.reply_locally(conn, &refusal);
         }
         let request = request_for_change(&caller.client, change);
         let requests: RequestList = smallvec![Request::whole(META, WHOLE_SHARD, request)];
         if let Some(why) =
-            self.prepare_to_submit(cx, shards, queues, conn, spec.is_write(), &requests)
+            self.prepare_to_submit(facts, shards, queues, conn, spec.is_write(), &requests)
         {
             return Start::Wait(why);
         }
-        self.send_requests(cx, queues, conn, spec, requests, None);
+        self.send_requests(facts, queues, conn, spec, requests, None);
         Start::Done
     }
 
     /// Reserves the reply slot of a search, pauses its client, and takes the first step.
     fn begin_search(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         search: Search,
@@ -184,37 +202,45 @@ impl Clients {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let places = vec![caller.client.defer_with_command()];
         let client = caller.client.wait_for(conn, places, search.deletes_keys());
-        self.run_search(cx, backend, client, search);
+        self.run_search(facts, io, backend, client, search);
         Start::Done
     }
 
     /// Takes the first step of a search whose client waits.
     pub(super) fn run_search(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         client: WaitingClient,
         search: Search,
     ) {
         let conn = client.conn;
         self.searches.insert(client, search);
-        self.drive_search(cx, backend, conn, Event::Start);
+        self.drive_search(facts, io, backend, conn, Event::Start);
     }
 
     /// Lets a client's search take a step, and answers the client after the last one. Does nothing
     /// for a client that has closed, since that has ended its search.
     pub(super) fn drive_search(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         event: Event<'_>,
     ) {
         let Some(caller) = self.connections.get_mut(conn) else { return };
         let catalog = backend.shards.indexing.catalog();
-        let has_room = self.searches.has_room_for(cx, conn);
-        let mut env =
-            Env { cx, catalog, requests: backend.requests, conn, open: &mut caller.open, has_room };
+        let has_room = self.searches.has_room_for(facts, conn);
+        let mut env = Env {
+            facts,
+            catalog,
+            requests: backend.requests,
+            conn,
+            open: &mut caller.open,
+            has_room,
+        };
         let Some(outcome) = self.searches.drive(&mut env, event) else {
             // Another pass sends the requests of the next round.
             return self.connections.wake(conn);
@@ -223,24 +249,25 @@ impl Clients {
         let reply = match outcome {
             Progress::Done(reply) => reply,
             Progress::Replies(replies) => {
-                replies.finish(cx, &mut self.searches.cursors, client.user.name())
+                replies.finish(facts, io, &mut self.searches.cursors, client.user.name())
             }
-            Progress::Page(page) => return self.advance_cursor(cx, backend, client, *page),
+            Progress::Page(page) => return self.advance_cursor(facts, io, backend, client, *page),
             // These are no outcomes: `drive` has returned `None` for them.
             Progress::Waits | Progress::Pauses(_) | Progress::Merges(_) => return,
         };
-        self.answer_waiting(cx, backend, &client, &[reply]);
+        self.answer_waiting(facts, io, backend, &client, &[reply]);
     }
 
     /// Asks the shards again that were not ready for a search.
     pub(super) fn resume_searches(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         now: Now,
     ) {
         while let Some(conn) = self.searches.take_due(now.time) {
-            self.drive_search(cx, backend, conn, Event::PauseEnded);
+            self.drive_search(facts, io, backend, conn, Event::PauseEnded);
         }
     }
 
@@ -253,18 +280,19 @@ impl Clients {
     /// Continues the search whose parts a job has merged.
     pub(crate) fn finish_merge_job(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         job: MergeJob,
     ) {
         self.searches.on_merged(&job);
-        self.drive_search(cx, backend, job.conn(), Event::Merged(job.into_merged()));
+        self.drive_search(facts, io, backend, job.conn(), Event::Merged(job.into_merged()));
     }
 
     /// Drops all indexes as the second step of a client's flush, whose reply waits.
     pub(super) fn drop_indexes(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         queues: &mut Requests,
         conn: ConnId,
         place: u64,
@@ -272,7 +300,7 @@ impl Clients {
         let Some(caller) = self.connections.get_mut(conn) else { return };
         let requests = smallvec![Request::whole(META, WHOLE_SHARD, internal::drop_indexes())];
         let reply_to = |_| ReplyTo::Flush { conn, place };
-        queues.submit_for_client(cx, &mut caller.open, requests, Intent::Write, reply_to);
+        queues.submit_for_client(facts, &mut caller.open, requests, Intent::Write, reply_to);
         // Another pass sends the request.
         self.connections.wake(conn);
     }
@@ -281,7 +309,8 @@ impl Clients {
     /// any error becomes `UNCERTAIN`.
     pub(super) fn on_indexes_dropped(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         place: u64,
@@ -291,14 +320,14 @@ impl Clients {
             // Like any change of metadata, the drop is acknowledged once all nodes have it.
             self.metadata.delay_reply(conn, place, reply);
         } else {
-            self.answer_combined(cx, backend, conn, place, INDEXES_MAY_REMAIN);
+            self.answer_combined(facts, io, backend, conn, place, INDEXES_MAY_REMAIN);
         }
     }
 }
 
 /// Whether the request queue of any data shard is full. A search needs them all.
-pub(super) fn lacks_capacity_for_search(cx: &Context, queues: &Requests) -> bool {
-    cx.data_shards.iter().any(|shard| queues.is_full(cx, *shard))
+pub(super) fn lacks_capacity_for_search(facts: &Facts, queues: &Requests) -> bool {
+    facts.data_shards.iter().any(|shard| queues.is_full(facts, *shard))
 }
 
 /// Whether a command outside a transaction has flushed database 0, which in Redis drops indexes.

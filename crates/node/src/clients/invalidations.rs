@@ -11,7 +11,8 @@ use flotilla_shard::NodeId;
 
 use crate::TrackingStatus;
 use crate::clients::{Backend, Clients};
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::leader::trackers::Invalidation;
 use crate::transport::codec::{LinkError, TrackingItem, TrackingItems, TrackingMessage};
 
@@ -19,7 +20,8 @@ impl Clients {
     /// Handles a peer's packet: its subscriptions here, and the changes in the shards it leads.
     pub(crate) fn on_tracking(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         node: NodeId,
         body: &[u8],
@@ -27,11 +29,13 @@ impl Clients {
         for item in TrackingItems::new(body) {
             match item? {
                 (shard, TrackingMessage::Alive(number)) => self.tracking.on_alive(shard, number),
-                item @ (_, TrackingMessage::Changed { .. }) => self.on_changed(cx, backend, item),
-                item => backend.shards.on_tracking_item(cx, node, item),
+                item @ (_, TrackingMessage::Changed { .. }) => {
+                    self.on_changed(facts, backend, item)
+                }
+                item => backend.shards.on_tracking_item(facts, io, node, item),
             }
         }
-        self.tracking.send(cx, &mut self.connections);
+        self.tracking.send(facts, &mut self.connections);
         Ok(())
     }
 
@@ -39,18 +43,19 @@ impl Clients {
     #[cold]
     pub(crate) fn deliver_invalidations(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         all: Vec<Invalidation>,
     ) {
         for invalidation in all {
-            if invalidation.node == cx.me {
-                self.on_changed(cx, backend, invalidation.item());
+            if invalidation.node == facts.me {
+                self.on_changed(facts, backend, invalidation.item());
             } else {
-                cx.queue_tracking(invalidation.node, invalidation.item());
+                io.queue_tracking(invalidation.node, invalidation.item());
             }
         }
-        self.tracking.send(cx, &mut self.connections);
+        self.tracking.send(facts, &mut self.connections);
     }
 
     /// The counts of client-side caching.
@@ -61,14 +66,14 @@ impl Clients {
     /// Handles a leader's report of a changed key, or of a move of keys.
     fn on_changed(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         backend: &mut Backend<'_>,
         (shard, message): TrackingItem<'_>,
     ) {
         if let TrackingMessage::Changed { kind, seq, key } = message {
             // The map tells which keys have moved.
             if (kind, key) == (ChangeKind::Flush, NEW_OWNERS) {
-                return backend.sharding.on_news_of_move(cx, backend.requests, shard);
+                return backend.sharding.on_news_of_move(facts, backend.requests, shard);
             }
             // `NOLOOP` needs the client that has written. A change arrives before the reply to its
             // write, so a write of this node is still pending.

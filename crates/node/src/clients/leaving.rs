@@ -20,8 +20,8 @@ use crate::Status;
 use crate::clients::Clients;
 use crate::clients::connection::{Caller, Client};
 use crate::clients::metadata::gate::{needs_cluster, runs_when_cut_off};
-use crate::context::Context;
 use crate::event::PortKind;
+use crate::facts::Facts;
 use crate::shards::primaries::Roles;
 
 /// GLIDE continues a scan at a slot's new primary after this code. After a closed connection, GLIDE
@@ -56,7 +56,7 @@ impl Clients {
 
 /// Whether a draining node must leave a command to other nodes.
 #[cold]
-pub(super) fn turns_away(cx: &Context, caller: &Caller, spec: &Spec) -> bool {
+pub(super) fn turns_away(facts: &Facts, caller: &Caller, spec: &Spec) -> bool {
     // An `EXEC` that has started must get its outcome, and a command about the connection or the
     // node needs no other node.
     let is_loading = false;
@@ -64,7 +64,7 @@ pub(super) fn turns_away(cx: &Context, caller: &Caller, spec: &Spec) -> bool {
         return false;
     }
     // The time limit keeps an endless pipeline from holding up the leave.
-    if caller.is_in_pipeline() && cx.last_now.time < cx.run_state.forwards_until {
+    if caller.is_in_pipeline() && facts.last_now.time < facts.run_state.forwards_until {
         return false;
     }
     needs_cluster(spec) || may_change_users(spec)
@@ -121,8 +121,8 @@ mod tests {
         let mut host = Host::start(None, BTreeMap::new());
         host.take_answer();
         host.tell(Event::Received { conn: CLIENT, bytes: begun.as_bytes() });
-        host.node.cx.run_state.is_draining = true;
-        host.node.cx.run_state.forwards_until = host.now.time + forwards_micros;
+        host.node.facts.run_state.is_draining = true;
+        host.node.facts.run_state.forwards_until = host.now.time + forwards_micros;
         host.tell(Event::Received { conn: CLIENT, bytes: b"CR a\r\n" });
         host.wait(10_000);
         (host.take_answer(), host.closed.contains(&CLIENT))
@@ -135,7 +135,7 @@ mod tests {
         let (remote, local) = ("127.0.0.1:5".to_owned(), "127.0.0.1:8001".to_owned());
         host.tell(Event::Accepted { conn: CLIENT, port_kind: PortKind::Cluster, remote, local });
         host.take_answer();
-        host.node.cx.run_state.is_draining = true;
+        host.node.facts.run_state.is_draining = true;
         host.tell(Event::Received { conn: CLIENT, bytes: commands.as_bytes() });
         host.wait(10_000);
         host.take_answer()

@@ -12,8 +12,9 @@ use flotilla_raft::Time;
 
 use crate::clients::Clients;
 use crate::clients::connection::{Caller, Client, Closing, Connected, Flushed};
-use crate::context::Context;
 use crate::event::{ConnId, Notice, Now, Output, PortKind};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::log_line::{LogLine, LogTopic};
 use crate::requests::{ReplyTo, Requests};
 use crate::shards::Shards;
@@ -26,27 +27,28 @@ impl Clients {
     /// Registers a new client connection, unless protected mode refuses the client.
     pub(crate) fn connect(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         conn: ConnId,
         connected: Connected,
         now: Now,
     ) {
         if let Some(error) = self.protected_mode_error(&connected.remote) {
-            cx.outputs.push(Output::Send { conn, bytes: error.to_vec() });
-            cx.outputs.push(Output::Close { conn });
+            io.outputs.push(Output::Send { conn, bytes: error.to_vec() });
+            io.outputs.push(Output::Close { conn });
             return;
         }
         self.stats.accepted += 1;
         if connected.port_kind == PortKind::Sentinel {
             self.sentinel.on_connected(conn, &connected.remote);
         }
-        let mut client = Client::new(connected, &cx.options, self.acl.users(), now);
+        let mut client = Client::new(connected, &facts.options, self.acl.users(), now);
         // Without the metadata lease, the user `default` may have got a password that this node
         // lacks.
         if now.time >= self.metadata.current_until() {
             client.distrust_default_login();
         }
-        log_connection(cx, &client, "client connected");
+        log_connection(io, &client, "client connected");
         self.connections.insert(conn, client);
     }
 
@@ -63,39 +65,47 @@ impl Clients {
     /// Handles the end of a client's input: drops a partial request and answers the complete ones.
     pub(crate) fn on_ended(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         queues: &mut Requests,
         conn: ConnId,
     ) {
         // A blocked client may be gone for good, and an element popped for it would be lost.
-        if self.close_if_blocked(cx, shards, queues, conn) {
+        if self.close_if_blocked(facts, io, shards, queues, conn) {
             return;
         }
-        let is_client = self.connections.on_ended(conn, cx.last_now.time);
+        let is_client = self.connections.on_ended(conn, facts.last_now.time);
         // Any other connection is a link, or has not said what it is, and ends at once.
-        if !is_client && cx.links.forget(conn) {
-            cx.outputs.push(Output::Close { conn });
+        if !is_client && io.links.forget(conn) {
+            io.outputs.push(Output::Close { conn });
         }
     }
 
     /// Emits the clients' replies and closes finished connections.
-    pub(super) fn flush(&mut self, cx: &mut Context, shards: &mut Shards, queues: &mut Requests) {
+    pub(super) fn flush(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        queues: &mut Requests,
+    ) {
         self.connections.begin_flush();
-        while let Some(flushed) = self.connections.flush(cx, &self.settings, &mut self.stats) {
+        while let Some(flushed) = self.connections.flush(facts, io, &self.settings, &mut self.stats)
+        {
             let Flushed { conn, has_denials, closing } = flushed;
             if has_denials {
-                self.log_denials(cx, conn);
+                self.log_denials(facts, io, conn);
             }
             if let Some(closing) = closing {
-                self.close(cx, shards, queues, conn, closing);
+                self.close(facts, io, shards, queues, conn, closing);
             }
         }
         // The commands of a broken connection still run, as in Redis, but their replies have no
         // reader.
         if self.connections.has_gone() {
-            let conns = self.connections.drop_output_of_gone(cx);
-            self.close_all(cx, shards, queues, conns, Closing::Broken);
+            let conns = self.connections.drop_output_of_gone(facts, io);
+            self.close_all(facts, io, shards, queues, conns, Closing::Broken);
         }
     }
 
@@ -103,79 +113,84 @@ impl Clients {
     /// that is no client.
     pub(crate) fn close(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         queues: &mut Requests,
         conn: ConnId,
         closing: Closing,
     ) {
         if let Some(mut caller) = self.connections.remove(conn) {
-            self.acl.log_denials(cx, &mut caller.client);
-            log_connection(cx, &caller.client, "client closed");
+            self.acl.log_denials(facts, io, &mut caller.client);
+            log_connection(io, &caller.client, "client closed");
             if let Closing::Abort(why) = closing {
                 let remote = caller.client.remote();
                 let bytes = caller.client.unsent();
-                cx.notice(Notice::Warning(format!(
+                io.notice(Notice::Warning(format!(
                     "closing client {remote}, which has not read {bytes} bytes: {why}"
                 )));
             }
             if let Some(number) = caller.blocked_id() {
-                self.blocked.remove(cx, shards, number);
+                self.blocked.remove(facts, io, shards, number);
             }
-            queues.unwatch(cx, &caller.client.watch.end().checks(cx));
-            self.tracking.set_mode(cx, shards, &mut caller.client, None);
+            queues.unwatch(facts, &caller.client.watch.end().checks(facts));
+            self.tracking.set_mode(facts, io, shards, &mut caller.client, None);
             self.searches.end(conn);
             self.config_rollbacks.remove(&conn);
             self.sentinel.on_closed(conn);
-            self.redis_replicas.on_closed(cx, queues, conn);
+            self.redis_replicas.on_closed(facts, queues, conn);
             self.pubsub.on_closed(conn, caller.subscriptions);
         }
         match closing {
             Closing::Broken => {}
-            Closing::Orderly => cx.outputs.push(Output::Close { conn }),
-            Closing::Abort(_) => cx.outputs.push(Output::Abort { conn }),
+            Closing::Orderly => io.outputs.push(Output::Close { conn }),
+            Closing::Abort(_) => io.outputs.push(Output::Abort { conn }),
         }
     }
 
     /// Closes several clients in the same way.
     pub(super) fn close_all(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         queues: &mut Requests,
         conns: Vec<ConnId>,
         closing: Closing,
     ) {
         for conn in conns {
-            self.close(cx, shards, queues, conn, closing);
+            self.close(facts, io, shards, queues, conn, closing);
         }
     }
 
     /// Closes the clients that have been idle for longer than the setting `timeout`.
     pub(super) fn close_timed_out(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         queues: &mut Requests,
         now: Time,
     ) {
-        let conns = self.connections.timed_out(cx, &self.settings, now);
-        self.close_all(cx, shards, queues, conns, Closing::Orderly);
+        let conns = self.connections.timed_out(io, &self.settings, now);
+        self.close_all(facts, io, shards, queues, conns, Closing::Orderly);
     }
 
     /// Closes the clients whose output buffers are beyond their limits. Returns the links to peers
     /// that are beyond theirs, for the caller to close.
     pub(crate) fn limit_output_buffers(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         queues: &mut Requests,
         now: Time,
     ) -> Vec<ConnId> {
         let max_memory = shards.growth.memory().map_or(0, |memory| memory.max_bytes);
-        let excess = self.connections.check_output_buffers(cx, &self.settings, max_memory, now);
+        let excess =
+            self.connections.check_output_buffers(facts, io, &self.settings, max_memory, now);
         for (conn, closing) in excess.clients {
-            self.close(cx, shards, queues, conn, closing);
+            self.close(facts, io, shards, queues, conn, closing);
         }
         excess.links
     }
@@ -197,15 +212,16 @@ impl Clients {
     #[cold]
     pub(super) fn close_idle(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         queues: &mut Requests,
     ) {
         let conns = self.connections.ids_where(|caller| match caller.blocked_id() {
-            Some(number) => cx.run_state.is_cut_off || self.blocked.is_waiting(number),
+            Some(number) => facts.run_state.is_cut_off || self.blocked.is_waiting(number),
             None => (caller.is_refused() || caller.subscriptions.has_any()) && !self.waits(caller),
         });
-        self.close_all(cx, shards, queues, conns, Closing::Orderly);
+        self.close_all(facts, io, shards, queues, conns, Closing::Orderly);
     }
 
     /// Whether any client waits for a reply.
@@ -236,9 +252,9 @@ impl Clients {
     }
 }
 
-fn log_connection(cx: &mut Context, client: &Client, message: &str) {
-    if cx.logs_details() {
+fn log_connection(io: &mut Io, client: &Client, message: &str) {
+    if io.logs_details() {
         let line = LogLine::debug(LogTopic::Client, message);
-        cx.log(line.with("id", client.id()).with("client", client.remote()));
+        io.log(line.with("id", client.id()).with("client", client.remote()));
     }
 }

@@ -18,8 +18,9 @@ use crate::clients::connection::{Queued, Wait};
 use crate::clients::pubsub::listed_topic;
 use crate::clients::{Clients, local};
 use crate::cluster::Cluster;
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::sharding::ShardingState;
 use crate::shards::Shards;
 use crate::status::report::Overview;
@@ -33,7 +34,8 @@ impl Clients {
     /// the turn's budget ends before these commands do, and `None` if the transaction may start.
     pub(super) fn answer_ahead(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         shards: &Shards,
         sharding: &ShardingState,
         cluster: &Cluster,
@@ -60,15 +62,15 @@ impl Clients {
             }
             let spec = queued.spec;
             let Some(mut reply) =
-                self.report_of(cx, shards, sharding, cluster, conn, queued.clone())
+                self.report_of(facts, io, shards, sharding, cluster, conn, queued.clone())
             else {
                 follows_effect = true;
                 continue;
             };
             self.charge_local(spec, &reply);
             // Short commands must not pile up replies without bound.
-            if reply_bytes > cx.reply_max() {
-                reply = reply_too_long(cx.reply_max());
+            if reply_bytes > facts.reply_max() {
+                reply = reply_too_long(facts.reply_max());
             }
             reply_bytes += reply.len();
             self.connections.get_mut(conn)?.client.set_queued_reply(at, reply);
@@ -82,7 +84,8 @@ impl Clients {
     /// The reply of a queued command; `None` if the command would have an effect.
     fn report_of(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         shards: &Shards,
         sharding: &ShardingState,
         cluster: &Cluster,
@@ -97,7 +100,8 @@ impl Clients {
         let exec = Queued { spec: client.timed_command().spec?, args, denied: None, reply: None };
         client.put_command(queued);
         let mut reply = Vec::new();
-        let view = Overview { cx, shards, cluster, sharding, clients: self, now: cx.last_now };
+        let view =
+            Overview { facts, io, shards, cluster, sharding, clients: self, now: facts.last_now };
         let change = local::answer(&self.connections.get(conn)?.client, spec, &view, &mut reply);
         self.connections.get_mut(conn)?.client.put_command(exec);
         change.is_empty().then_some(reply)

@@ -25,8 +25,9 @@ use crate::clients::users::audit;
 use crate::clients::{Backend, Clients};
 use crate::cluster::Cluster;
 use crate::cluster::requests::change_request;
-use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::errors::NOT_FOUNDED;
 use crate::shards::Shards;
 use crate::status::report::Overview;
@@ -35,43 +36,45 @@ impl Clients {
     /// Executes a client's node-local command, and replies.
     pub(super) fn execute_local(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         cluster: &mut Cluster,
         conn: ConnId,
         spec: &'static Spec,
         now: Now,
     ) -> Start {
-        let Some((change, reply)) = self.answer_local(cx, backend, cluster, conn, spec, now) else {
+        let Some((change, reply)) = self.answer_local(facts, io, backend, cluster, conn, spec, now)
+        else {
             return Start::Done;
         };
         if let Some(NodeAction::Reconfigure(settings)) = change.action {
-            self.reconfigure_until_reply(cx, backend.shards, conn, settings);
+            self.reconfigure_until_reply(facts, io, backend.shards, conn, settings);
         }
         if let Some(policy) = change.policy {
-            let start = self.change_policy(cx, backend, cluster, conn, spec, policy);
-            self.roll_back_config_if_unsent(cx, backend.shards, conn);
+            let start = self.change_policy(facts, io, backend, cluster, conn, spec, policy);
+            self.roll_back_config_if_unsent(facts, io, backend.shards, conn);
             return start;
         }
         if let Some(users) = change.users {
-            self.change_users(cx, backend, conn, users);
-            self.roll_back_config_if_unsent(cx, backend.shards, conn);
+            self.change_users(facts, io, backend, conn, users);
+            self.roll_back_config_if_unsent(facts, io, backend.shards, conn);
             return Start::Done;
         }
         if let Some(task) = change.file {
-            self.start_file_task(cx, conn, spec, task);
+            self.start_file_task(io, conn, spec, task);
             return Start::Done;
         }
         if let Some(reply) = change.save {
-            return self.start_save(cx, backend.shards, conn, spec, reply);
+            return self.start_save(facts, io, backend.shards, conn, spec, reply);
         }
         if reply.is_empty() && spec.route == Route::Local(Local::Shutdown) {
-            self.await_stop(cx, backend, conn);
+            self.await_stop(facts, io, backend, conn);
             return Start::Done;
         }
         self.complete_local(conn, change.client, &reply);
         if change.ends_watch {
-            self.end_watch(cx, backend.requests, conn);
+            self.end_watch(facts, backend.requests, conn);
         }
         Start::Done
     }
@@ -81,7 +84,8 @@ impl Clients {
     #[expect(clippy::expect_used, reason = "the node has made the command itself")]
     fn change_policy(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         cluster: &mut Cluster,
         conn: ConnId,
@@ -94,7 +98,7 @@ impl Clients {
         let args = set_eviction_policy(policy.name());
         let spec = resolve(args.as_args()).expect("the command table has this command");
         caller.client.put_command(Queued { spec, args, denied: None, reply: None });
-        let start = self.start_in_order(cx, backend, cluster, conn, spec, cx.last_now);
+        let start = self.start_in_order(facts, io, backend, cluster, conn, spec, facts.last_now);
         // A parked client must resume with the command that it has sent.
         if let Some(caller) = self.connections.get_mut(conn) {
             caller.client.put_command(original);
@@ -128,7 +132,8 @@ impl Clients {
     /// the meta shard. Returns the other side effects and the reply; `None` if the client is gone.
     pub(super) fn answer_local(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         cluster: &mut Cluster,
         conn: ConnId,
@@ -138,16 +143,17 @@ impl Clients {
         // A client's denials reach the log only at the end of a turn, and its own pipeline must see
         // them.
         if spec.route == Route::Local(Local::Acl(AclVerb::Log)) {
-            self.log_denials(cx, conn);
+            self.log_denials(facts, io, conn);
         }
         // The client may scan by this map, also if this node loses slots before the next tick.
         if reads_slot_map(spec) {
-            backend.shards.note_led_slots(cx);
+            backend.shards.note_led_slots(facts, io);
         }
         let client = &self.connections.get(conn)?.client;
         let mut reply = Vec::new();
         let view = Overview {
-            cx,
+            facts,
+            io,
             shards: backend.shards,
             cluster,
             sharding: backend.sharding,
@@ -158,12 +164,12 @@ impl Clients {
         let is_administrative = change.action.as_ref().is_some_and(NodeAction::is_administrative);
         let is_pending = change.users.is_some() || change.policy.is_some();
         if !is_pending && let Some(action) = change.action.take() {
-            self.perform(cx, backend, cluster, conn, action, &mut reply);
+            self.perform(facts, io, backend, cluster, conn, action, &mut reply);
         }
         self.charge_local(spec, &reply);
         if is_administrative && let Some(caller) = self.connections.get(conn) {
             // A change that the meta shard stores gets another line.
-            cx.log(audit::local(&caller.client, spec, (!is_pending).then_some(&reply)));
+            io.log(audit::local(&caller.client, spec, (!is_pending).then_some(&reply)));
         }
         Some((change, reply))
     }
@@ -176,7 +182,8 @@ impl Clients {
     /// Performs the action of a client's current command. Some actions write the command's reply.
     fn perform(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         cluster: &mut Cluster,
         conn: ConnId,
@@ -185,38 +192,50 @@ impl Clients {
     ) {
         let Some(caller) = self.connections.get_mut(conn) else { return };
         let args = caller.client.args();
-        let now = cx.last_now;
+        let now = facts.last_now;
         match action {
             NodeAction::ChangeCluster => {
                 // `FLOTILLA CHANGE` concerns the placement of keys, or else the nodes.
-                let of_keys = backend.sharding.on_request(cx, backend.shards, args);
-                let of_nodes =
-                    || cluster.on_request(cx, backend.shards, change_request(args)?, now.time);
+                let of_keys = backend.sharding.on_request(facts, backend.shards, args);
+                let of_nodes = || {
+                    cluster.on_request(facts, io, backend.shards, change_request(args)?, now.time)
+                };
                 match of_keys.unwrap_or_else(of_nodes) {
                     Ok(moves) => encode::bulk(reply, moves.join("\n")),
                     Err(refusal) => encode::error(reply, refusal.as_bytes()),
                 }
             }
-            NodeAction::DescribeSharding => match backend.sharding.report(cx) {
+            NodeAction::DescribeSharding => match backend.sharding.report(facts) {
                 Some(report) => encode::bulk(reply, to_json(&report)),
                 None => reply.extend_from_slice(NOT_FOUNDED),
             },
             NodeAction::DescribeScripts(verb) => {
                 *reply = self.scripts.answer(backend.shards, verb, args);
             }
-            NodeAction::Relay(address) => cx.outputs.push(Output::Relay { conn, address }),
-            NodeAction::RequestNextLevel => cluster.request_next_level(cx, now),
-            NodeAction::Reconfigure(changes) => self.reconfigure(cx, backend.shards, changes, now),
-            NodeAction::Stop(shutdown) => self.shut_down(cx, backend.shards, shutdown),
-            NodeAction::Unblock { id, is_error } => self.unblock(cx, backend, ConnId(id), is_error),
+            NodeAction::Relay(address) => io.outputs.push(Output::Relay { conn, address }),
+            NodeAction::RequestNextLevel => cluster.request_next_level(io, now),
+            NodeAction::Reconfigure(changes) => {
+                self.reconfigure(facts, io, backend.shards, changes, now)
+            }
+            NodeAction::Stop(shutdown) => self.shut_down(facts, io, backend.shards, shutdown),
+            NodeAction::Unblock { id, is_error } => {
+                self.unblock(facts, io, backend, ConnId(id), is_error)
+            }
             NodeAction::Close(conns) => {
-                self.close_all(cx, backend.shards, backend.requests, conns, Closing::Orderly);
+                self.close_all(
+                    facts,
+                    io,
+                    backend.shards,
+                    backend.requests,
+                    conns,
+                    Closing::Orderly,
+                );
             }
             NodeAction::Pause { until, paused } => self.connections.begin_pause(until, paused),
             NodeAction::EndPause => self.connections.end_pause(),
             NodeAction::Monitor => self.connections.set_monitor(conn, true),
             NodeAction::Track(mode) => {
-                self.tracking.set_mode(cx, backend.shards, &mut caller.client, mode);
+                self.tracking.set_mode(facts, io, backend.shards, &mut caller.client, mode);
             }
             NodeAction::ChooseCaching => {
                 if let Some(tracker) = &mut caller.client.tracker {
@@ -224,13 +243,13 @@ impl Clients {
                 }
             }
             NodeAction::StopListening => {
-                self.tracking.set_mode(cx, backend.shards, &mut caller.client, None);
+                self.tracking.set_mode(facts, io, backend.shards, &mut caller.client, None);
                 self.pubsub.unsubscribe_all(caller);
                 self.connections.set_monitor(conn, false);
             }
             NodeAction::PurgeMemory => {
                 self.connections.release_all_buffers();
-                cx.pool = BufferPool::default();
+                io.pool = BufferPool::default();
             }
             NodeAction::ResetStats => self.stats.reset(),
             NodeAction::ResetSlowLog => self.stats.timing.slow_log.reset(),
@@ -246,7 +265,8 @@ impl Clients {
     /// Stores new values of settings, and passes them to the parts that keep a copy.
     pub(super) fn reconfigure(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         changes: Reconfigured,
         now: Now,
@@ -255,17 +275,17 @@ impl Clients {
         if !settings.is_empty() {
             self.settings.change(settings);
             self.stats.timing.configure(&self.settings);
-            self.check_min_replicas(cx, shards);
+            self.check_min_replicas(facts, shards);
             self.tracking.configure(&self.settings);
-            self.saves.configure(cx, &self.settings);
+            self.saves.configure(facts, &self.settings);
             self.connections.watch_timeouts(now.time);
-            self.pubsub.share_event_classes(cx, &self.settings);
+            self.pubsub.share_event_classes(facts, io, &self.settings);
             self.connections.set_stream_block_entries(self.settings.stream_block_entries());
-            cx.log_level = self.settings.log_level();
+            io.log_level = self.settings.log_level();
         }
         if let Some(max_bytes) = max_memory {
             self.settings.change(vec![(MAX_MEMORY, max_bytes.to_string())]);
-            shards.change_max_memory(cx, max_bytes, now);
+            shards.change_max_memory(facts, io, max_bytes, now);
         }
     }
 }
@@ -281,8 +301,8 @@ mod tests {
     use flotilla_kv::SlotSet;
     use flotilla_shard::slot_of;
 
-    use crate::context::led_slots::LedSlots;
     use crate::event::Event;
+    use crate::io::led_slots::LedSlots;
     use crate::testing::{CLIENT, Host};
 
     #[test]
@@ -292,11 +312,11 @@ mod tests {
         host.wait(100_000);
         for command in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"] {
             // The node had no slots at the last tick, and has none at the next one.
-            host.node.cx.led_slots = LedSlots::default();
+            host.node.io.led_slots = LedSlots::default();
             host.ask(command);
             let now = host.now.time;
-            host.node.cx.led_slots.update(Vec::new(), now);
-            let scanned = SlotSet::from_ranges(&host.node.cx.led_slots.expected(now, now));
+            host.node.io.led_slots.update(Vec::new(), now);
+            let scanned = SlotSet::from_ranges(&host.node.io.led_slots.expected(now, now));
             assert!(scanned.contains(slot_of(b"key")), "{command}");
         }
     }

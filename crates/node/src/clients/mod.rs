@@ -99,10 +99,11 @@ use crate::clients::settings::Settings;
 use crate::clients::stats::Stats;
 use crate::clients::tracking::Tracking;
 use crate::clients::users::Acl;
-use crate::context::Context;
 use crate::coordinator::gather::Gathers;
 use crate::coordinator::{Coordinator, WaitingClient};
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::Requests;
 use crate::sharding::ShardingState;
 use crate::shards::Shards;
@@ -157,9 +158,9 @@ pub(crate) struct Backend<'a> {
 
 impl Clients {
     /// Creates the state of a node without clients.
-    pub(crate) fn new(cx: &Context, acl: Acl) -> Self {
+    pub(crate) fn new(facts: &Facts, acl: Acl) -> Self {
         Self {
-            connections: Connections::new(cx.started.time),
+            connections: Connections::new(facts.started.time),
             gathers: Gathers::default(),
             blocked: BlockedClients::default(),
             pubsub: PubSub::default(),
@@ -172,12 +173,12 @@ impl Clients {
             gatherings: Vec::new(),
             acl,
             protected_mode: ProtectedMode::default(),
-            metadata: MetadataState::new(cx),
-            settings: Settings::new(cx.options.log_level),
+            metadata: MetadataState::new(facts),
+            settings: Settings::new(facts.options.log_level),
             config_rollbacks: BTreeMap::new(),
             first_settings: FirstSettings::DueAt(Time(0)),
             file_writers: VecDeque::new(),
-            saves: saves::Saves::new(cx.started),
+            saves: saves::Saves::new(facts.started),
             write_limits: write_limits::WriteLimits::default(),
             stats: Stats::new(&Settings::default()),
             last_map: None,
@@ -193,29 +194,36 @@ impl Clients {
     }
 
     /// Asks a peer for its subscriber counts, unless this node has them.
-    pub(crate) fn request_subscriber_counts(&mut self, cx: &mut Context, node: NodeId, now: Time) {
-        self.pubsub.request_counts(cx, node, now);
+    pub(crate) fn request_subscriber_counts(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        node: NodeId,
+        now: Time,
+    ) {
+        self.pubsub.request_counts(facts, io, node, now);
     }
 
     /// Handles a peer's packet of messages and subscriber counts.
     pub(crate) fn on_channels(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         node: NodeId,
         body: &[u8],
     ) -> Result<(), LinkError> {
-        self.pubsub.on_packet(cx, &mut self.settings, node, body)
+        self.pubsub.on_packet(io, &mut self.settings, node, body)
     }
 
     /// Handles a peer's message about the metadata lease.
     pub(crate) fn on_lease_message(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         node: NodeId,
         message: MetadataLeaseMessage,
         now: Time,
     ) {
-        self.metadata.on_message(cx, node, message, now);
+        self.metadata.on_message(facts, io, node, message, now);
         // Every running peer sends these messages regularly, so they also serve as signs of life.
         self.sentinel.on_heard(node);
     }

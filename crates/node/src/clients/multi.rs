@@ -23,10 +23,11 @@ use crate::clients::scripts::{Job, NodeView};
 use crate::clients::users::audit;
 use crate::clients::{Backend, Clients};
 use crate::cluster::Cluster;
-use crate::context::Context;
 use crate::coordinator::gather::{Gather, Member};
 use crate::coordinator::{Commands, WaitingClient};
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::{Intent, Requests, positions_of};
 use crate::shards::Shards;
 
@@ -42,19 +43,23 @@ impl Clients {
     /// Starts a client's transaction at `EXEC`.
     pub(super) fn start_transaction(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         cluster: &mut Cluster,
         conn: ConnId,
     ) -> Start {
-        if let Some(why) = self.answer_ahead(cx, backend.shards, backend.sharding, cluster, conn) {
+        if let Some(why) =
+            self.answer_ahead(facts, io, backend.shards, backend.sharding, cluster, conn)
+        {
             return Start::Wait(why);
         }
-        let Some(plan) = self.plan_transaction(cx, backend.shards, backend.requests, conn) else {
+        let Some(plan) = self.plan_transaction(facts, io, backend.shards, backend.requests, conn)
+        else {
             return Start::Done;
         };
         if let Some(why) = self.prepare_to_submit(
-            cx,
+            facts,
             backend.shards,
             backend.requests,
             conn,
@@ -66,13 +71,13 @@ impl Clients {
         if self
             .connections
             .get(conn)
-            .is_some_and(|caller| awaits_earlier_replies(cx, caller, &plan))
+            .is_some_and(|caller| awaits_earlier_replies(facts, caller, &plan))
         {
             return Start::Wait(Wait::Replies);
         }
         // Monitors have seen a transaction that starts again after a move of keys.
         if !self.connections.is_replanning(conn) {
-            self.connections.show_transaction(conn, cx.last_now);
+            self.connections.show_transaction(conn, facts.last_now);
         }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let place = caller.client.defer_exec();
@@ -80,14 +85,14 @@ impl Clients {
         let publishes = queued.any(|it| matches!(it.spec.route, Route::Publish(_)));
         let session = (plan.is_watched() || publishes).then(|| caller.client.save_session());
         let mut started = Started { plan, conn, place };
-        let is_provisional = self.execute_local_members(cx, backend, cluster, &mut started);
+        let is_provisional = self.execute_local_members(facts, io, backend, cluster, &mut started);
         if is_provisional
             && let Some(session) = session
             && let Some(caller) = self.connections.get_mut(conn)
         {
             caller.client.defer_session_change(place, session);
         }
-        self.submit_transaction(cx, backend, started);
+        self.submit_transaction(facts, io, backend, started);
         // The parked `EXEC` holds back the next command, and does not start a second time.
         if is_provisional { Start::Wait(Wait::Replies) } else { Start::Done }
     }
@@ -95,7 +100,8 @@ impl Clients {
     /// Starts `WATCH`.
     pub(super) fn start_watch(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &Shards,
         queues: &mut Requests,
         conn: ConnId,
@@ -110,10 +116,10 @@ impl Clients {
         }
         if is_idle && !client.watch.has_begun() {
             // The keys of a failed `WATCH` would fail the next transaction.
-            self.end_watch(cx, queues, conn);
+            self.end_watch(facts, queues, conn);
         }
         let Some(caller) = self.connections.get(conn) else { return Start::Done };
-        let requests = match plan_watch(cx, shards, &caller.client) {
+        let requests = match plan_watch(facts, io, shards, &caller.client) {
             Ok(requests) => requests,
             Err(reply) => {
                 self.connections.reply(conn, &reply);
@@ -122,7 +128,8 @@ impl Clients {
         };
         // A watch is replicated state, so that it survives an election.
         let is_write = true;
-        if let Some(why) = self.prepare_to_submit(cx, shards, queues, conn, is_write, &requests) {
+        if let Some(why) = self.prepare_to_submit(facts, shards, queues, conn, is_write, &requests)
+        {
             return Start::Wait(why);
         }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
@@ -133,14 +140,14 @@ impl Clients {
             // unnoticed.
             self.connections.await_open_commands(conn);
         }
-        self.submit_gathered(cx, queues, conn, Intent::Write, requests, gather);
+        self.submit_gathered(facts, queues, conn, Intent::Write, requests, gather);
         Start::Done
     }
 
     /// Cancels a client's watches.
-    pub(crate) fn end_watch(&mut self, cx: &Context, queues: &mut Requests, conn: ConnId) {
+    pub(crate) fn end_watch(&mut self, facts: &Facts, queues: &mut Requests, conn: ConnId) {
         if let Some(caller) = self.connections.get_mut(conn) {
-            queues.unwatch(cx, &caller.client.watch.end().checks(cx));
+            queues.unwatch(facts, &caller.client.watch.end().checks(facts));
         }
         self.connections.recount(conn);
     }
@@ -149,7 +156,8 @@ impl Clients {
     /// `None`.
     fn plan_transaction(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &Shards,
         queues: &mut Requests,
         conn: ConnId,
@@ -160,13 +168,14 @@ impl Clients {
         client.check_queued();
         let client = &self.connections.get(conn)?.client;
         let scripts = &self.scripts;
-        // The planner changes the pool while it borrows the rest of the context.
-        let mut pool = std::mem::take(&mut cx.pool);
-        let view = NodeView::new(cx, shards, &self.pubsub, &self.connections, &self.stats);
-        let planned = ExecPlanner { cx, shards, scripts, view, client, pool: &mut pool }.plan();
-        cx.pool = pool;
+        // The planner changes the pool while it borrows the rest of `io`.
+        let mut pool = std::mem::take(&mut io.pool);
+        let view = NodeView::new(facts, shards, &self.pubsub, &self.connections, &self.stats);
+        let planned =
+            ExecPlanner { facts, io, shards, scripts, view, client, pool: &mut pool }.plan();
+        io.pool = pool;
         if let Err(refusal) = &planned {
-            self.discard_transaction(cx, queues, conn, refusal);
+            self.discard_transaction(facts, queues, conn, refusal);
         }
         planned.ok()
     }
@@ -174,7 +183,7 @@ impl Clients {
     /// Answers `EXEC` with a refusal, and drops the queued commands and the watches.
     pub(super) fn discard_transaction(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         queues: &mut Requests,
         conn: ConnId,
         refusal: &[u8],
@@ -183,14 +192,15 @@ impl Clients {
         caller.client.take_queued();
         let place = caller.client.defer();
         caller.client.fill(place, refusal);
-        self.end_watch(cx, queues, conn);
+        self.end_watch(facts, queues, conn);
     }
 
     /// Takes the queued commands from the client, and executes the node-local ones. Returns whether
     /// their effects are provisional, so that the client's next command waits for the outcome.
     fn execute_local_members(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         cluster: &mut Cluster,
         Started { plan, conn, place }: &mut Started,
@@ -203,11 +213,11 @@ impl Clients {
         for member in &mut plan.members {
             // Each member stands for one queued command, except this kind, which stands for many.
             if let Member::Compounds(_, parts) = member {
-                commands.by_ref().take(parts.len()).for_each(|it| self.note_queued(cx, *conn, it));
+                commands.by_ref().take(parts.len()).for_each(|it| self.note_queued(io, *conn, it));
                 continue;
             }
             let Some(queued) = commands.next() else { break };
-            self.note_queued(cx, *conn, queued);
+            self.note_queued(io, *conn, queued);
             if let Member::Answered(reply) = member
                 && !reply.is_empty()
             {
@@ -224,7 +234,7 @@ impl Clients {
                 messages.push(message);
             } else if queued.spec.is_of_node() && !queued.spec.has_keys() {
                 is_provisional |= !plan.watch.is_empty();
-                let reply = self.answer_queued(cx, backend, cluster, *conn, queued.clone());
+                let reply = self.answer_queued(facts, io, backend, cluster, *conn, queued.clone());
                 *member = Member::Answered(queued.reply.insert(reply).clone());
             }
         }
@@ -238,7 +248,7 @@ impl Clients {
     }
 
     /// Counts and logs a command of a transaction that starts, and tracks its keys.
-    pub(super) fn note_queued(&mut self, cx: &mut Context, conn: ConnId, queued: &Queued) {
+    pub(super) fn note_queued(&mut self, io: &mut Io, conn: ConnId, queued: &Queued) {
         // The command was counted at the transaction's first start.
         if self.connections.is_replanning(conn) {
             return;
@@ -248,7 +258,7 @@ impl Clients {
             && queued.denied.is_none()
             && let Some(caller) = self.connections.get(conn)
         {
-            cx.log(audit::requested(&caller.client, queued.spec, queued.args.as_args()));
+            io.log(audit::requested(&caller.client, queued.spec, queued.args.as_args()));
         }
         if self.tracking.is_used()
             && let Some(caller) = self.connections.get_mut(conn)
@@ -260,12 +270,13 @@ impl Clients {
     /// Sends a transaction on its path.
     fn submit_transaction(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         started: Started,
     ) {
         let Started { mut plan, conn, place } = started;
-        let gather = plan.take_gather(place).allowing(cx.reply_max());
+        let gather = plan.take_gather(place).allowing(facts.reply_max());
         let ExecPlan { requests, path, is_write, watch, .. } = plan;
         let Some(caller) = self.connections.get_mut(conn) else { return };
         // On these paths the transaction may restart, so the client's later commands wait.
@@ -273,25 +284,25 @@ impl Clients {
             || WaitingClient { watch, ..caller.client.wait_for(conn, vec![place], is_write) };
         match path {
             ExecPath::Node => {
-                self.answer_combined(cx, backend, conn, place, &gather.combined());
-                self.pubsub.publish_committed(cx, &mut self.connections);
+                self.answer_combined(facts, io, backend, conn, place, &gather.combined());
+                self.pubsub.publish_committed(facts, io, &mut self.connections);
             }
             ExecPath::Shard => {
                 let intent = if is_write { Intent::Write } else { Intent::Read };
-                self.submit_gathered(cx, backend.requests, conn, intent, requests, gather);
+                self.submit_gathered(facts, backend.requests, conn, intent, requests, gather);
             }
             ExecPath::ShardWithScripts(scripts) => {
                 let job = Job::awaited(pause(), scripts.into_commands(requests), gather);
-                self.submit_job(cx, backend, job);
+                self.submit_job(facts, io, backend, job);
             }
             ExecPath::CrossShardRead => {
-                let commands = Commands::new(cx, pause(), requests, gather);
-                self.begin_cross_shard_read(cx, backend, commands);
+                let commands = Commands::new(facts, pause(), requests, gather);
+                self.begin_cross_shard_read(facts, io, backend, commands);
             }
             ExecPath::CrossShard | ExecPath::Exclusive => {
-                let mut commands = Commands::new(cx, pause(), requests, gather);
+                let mut commands = Commands::new(facts, pause(), requests, gather);
                 commands.is_exclusive = matches!(path, ExecPath::Exclusive);
-                self.begin_cross_shard(cx, backend, commands);
+                self.begin_cross_shard(facts, io, backend, commands);
             }
         }
     }
@@ -299,7 +310,8 @@ impl Clients {
     /// Executes a queued node-local command and returns its reply.
     fn answer_queued(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         cluster: &mut Cluster,
         conn: ConnId,
@@ -310,7 +322,7 @@ impl Clients {
             caller.client.put_command(queued);
         }
         let Some((change, reply)) =
-            self.answer_local(cx, backend, cluster, conn, spec, cx.last_now)
+            self.answer_local(facts, io, backend, cluster, conn, spec, facts.last_now)
         else {
             return Vec::new();
         };
@@ -335,11 +347,11 @@ impl Clients {
 }
 
 /// Whether a planned transaction could overtake one of its client's open commands.
-fn awaits_earlier_replies(cx: &Context, caller: &Caller, plan: &ExecPlan) -> bool {
+fn awaits_earlier_replies(facts: &Facts, caller: &Caller, plan: &ExecPlan) -> bool {
     if caller.client.pending() == 0 {
         return false;
     }
-    if plan.needs_idle_client(cx) {
+    if plan.needs_idle_client(facts) {
         return true;
     }
     // A worker that pops an id must find the data that the client has written to other shards (P8).

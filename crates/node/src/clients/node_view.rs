@@ -28,11 +28,11 @@ impl View for Overview<'_> {
     }
 
     fn level_waits_for(&self) -> String {
-        self.cluster.level_waits_for(self.cx)
+        self.cluster.level_waits_for(self.facts, self.io)
     }
 
     fn options(&self) -> &Options {
-        &self.cx.options
+        &self.facts.options
     }
 
     fn settings(&self) -> &Settings {
@@ -60,11 +60,11 @@ impl View for Overview<'_> {
     }
 
     fn sentinel_master(&self, client: &Client) -> Option<u32> {
-        self.clients.sentinel.master_of(self.cx, client).map(|node| node.0)
+        self.clients.sentinel.master_of(self.facts, self.io, client).map(|node| node.0)
     }
 
     fn sentinel_name(&self) -> &str {
-        &self.cx.cluster_settings.sentinel_name
+        &self.facts.cluster_settings.sentinel_name
     }
 
     fn redis_replicas(&self) -> Vec<RedisReplicaStatus> {
@@ -72,7 +72,7 @@ impl View for Overview<'_> {
     }
 
     fn is_importing(&self) -> bool {
-        self.cx.importer > 0
+        self.facts.importer > 0
     }
 
     fn indexes_version(&self) -> u64 {
@@ -107,12 +107,12 @@ impl View for Overview<'_> {
 
     fn roles(&self) -> Roles {
         let last_map = self.clients.last_map.as_ref();
-        last_map.map_or_else(|| self.shards.roles(self.cx), |map| map.roles.clone())
+        last_map.map_or_else(|| self.shards.roles(self.facts, self.io), |map| map.roles.clone())
     }
 
     fn announced_keys(&self, status: &Status) -> BTreeMap<u8, (u64, u64)> {
         let mut databases = BTreeMap::<u8, (u64, u64)>::new();
-        for (shard, slots) in self.shards.counted_slots(self.cx) {
+        for (shard, slots) in self.shards.counted_slots(self.facts, self.io) {
             // The table is missing if this node has no replica, or while a job has the table.
             let counts = match self.shards.replicas.get(shard).and_then(|it| it.machine()) {
                 Some(machine) => machine.key_counts_in(&slots),
@@ -128,12 +128,12 @@ impl View for Overview<'_> {
     }
 
     fn keys_in_slot(&self, slot: Slot) -> Option<u64> {
-        let shard = self.cx.map.as_ref()?.owner(slot)?;
+        let shard = self.facts.map.as_ref()?.owner(slot)?;
         Some(self.shards.replicas.get(shard)?.machine()?.slot_key_count(slot))
     }
 
     fn list_keys_in_slot(&self, slot: Slot, count: usize, out: &mut Vec<u8>) {
-        let shard = self.cx.map.as_ref().and_then(|map| map.owner(slot));
+        let shard = self.facts.map.as_ref().and_then(|map| map.owner(slot));
         match shard.and_then(|shard| self.shards.replicas.get(shard)).map(|it| it.machine()) {
             // This node has no replica of the slot.
             None => encode::array_header(out, 0),
@@ -156,7 +156,7 @@ impl View for Overview<'_> {
     }
 
     fn durability(&self) -> Durability {
-        self.cx.durable_disk
+        self.facts.durable_disk
     }
 
     fn commands(&self) -> Vec<CommandCount> {
@@ -200,7 +200,7 @@ impl Overview<'_> {
         shard: ShardId,
         slots: &SlotSet,
     ) -> Vec<(u8, (u64, u64))> {
-        let ranges = self.cx.map.as_ref().map(|map| map.ranges_of(shard)).unwrap_or_default();
+        let ranges = self.facts.map.as_ref().map(|map| map.ranges_of(shard)).unwrap_or_default();
         let owned = SlotSet::from_ranges(&ranges);
         let counted = owned.iter().filter(|slot| slots.contains(*slot)).count() as u64;
         let part = |total: u64| (total * counted).checked_div(owned.len() as u64).unwrap_or(total);

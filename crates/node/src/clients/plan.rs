@@ -25,8 +25,9 @@ use smallvec::smallvec;
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::connection::Client;
-use crate::context::Context;
 use crate::event::PortKind;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::errors::{NOT_FOUNDED, NOT_SERVED, SEVERAL_SLOTS};
 use crate::requests::plan::{Plan, Planner, ScanScope};
 use crate::requests::{Request, RequestList};
@@ -37,20 +38,21 @@ use crate::status::report::cluster_address;
 /// Plans a client's current command, which stands outside a transaction. Refuses a command that may
 /// grow a shard without space.
 pub(crate) fn plan_command(
-    cx: &mut Context,
+    facts: &Facts,
+    io: &mut Io,
     shards: &Shards,
     client: &Client,
     spec: &'static Spec,
 ) -> Plan {
     // A cluster client's scan must also cover the slots that this node has lost lately.
     if spec.route == Route::Scan && client.port_kind() == PortKind::Cluster {
-        shards.note_led_slots(cx);
-        cx.led_slots.on_scan(cx.last_now.time);
+        shards.note_led_slots(facts, io);
+        io.led_slots.on_scan(facts.last_now.time);
     }
-    // The planner changes the pool while it borrows the rest of the context.
-    let mut pool = std::mem::take(&mut cx.pool);
-    let plan = CommandPlanner::of(cx, shards).plan(client, spec, client.args(), &mut pool);
-    cx.pool = pool;
+    // The planner changes the pool while it borrows the rest of `io`.
+    let mut pool = std::mem::take(&mut io.pool);
+    let plan = CommandPlanner::of(facts, io, shards).plan(client, spec, client.args(), &mut pool);
+    io.pool = pool;
     let Plan::Requests(requests, _) = &plan else { return plan };
     let concerned = requests.iter().map(|request| request.shard);
     shards.growth.refusal(spec, concerned).map_or(plan, Plan::Reply)
@@ -67,13 +69,14 @@ pub(crate) fn scan_scope(client: &Client) -> ScanScope {
 /// Plans a client's commands, by its port and its session.
 #[derive(Clone, Copy)]
 pub(crate) struct CommandPlanner<'a> {
-    cx: &'a Context,
+    facts: &'a Facts,
+    io: &'a Io,
     shards: &'a Shards,
 }
 
 impl<'a> CommandPlanner<'a> {
-    pub(crate) fn of(cx: &'a Context, shards: &'a Shards) -> Self {
-        Self { cx, shards }
+    pub(crate) fn of(facts: &'a Facts, io: &'a Io, shards: &'a Shards) -> Self {
+        Self { facts, io, shards }
     }
 
     /// Plans a client's command. A command that the node executes itself gets an empty reply.
@@ -85,13 +88,14 @@ impl<'a> CommandPlanner<'a> {
         pool: &mut BufferPool,
     ) -> Plan {
         let port_kind = client.port_kind();
-        let Some(map) = &self.cx.map else {
+        let Some(map) = &self.facts.map else {
             return Plan::Reply(NOT_FOUNDED.to_vec());
         };
         match spec.route {
             Route::Keyed => self.plan_keyed(spec, client, args, map, pool),
             Route::Meta => {
-                if let Some(error) = refusal_of_change(self.cx, &self.shards.growth, spec, args) {
+                if let Some(error) = refusal_of_change(self.facts, &self.shards.growth, spec, args)
+                {
                     return Plan::Reply(format!("-ERR {error}\r\n").into_bytes());
                 }
                 let request = Request::whole(META, WHOLE_SHARD, pool.copy(args));
@@ -102,13 +106,15 @@ impl<'a> CommandPlanner<'a> {
                 // flushing a shard twice is harmless, but missing one is not.
                 let port_kind = if spec.is_write() { PortKind::Plain } else { port_kind };
                 Plan::Requests(
-                    Planner::of(self.cx, self.shards).to_every_shard(args, port_kind),
+                    Planner::of(self.facts, self.io, self.shards).to_every_shard(args, port_kind),
                     Some(merge),
                 )
             }
-            Route::Scan => {
-                Planner::of(self.cx, self.shards).plan_scan(args, scan_scope(client), map)
-            }
+            Route::Scan => Planner::of(self.facts, self.io, self.shards).plan_scan(
+                args,
+                scan_scope(client),
+                map,
+            ),
             // The node itself executes all other commands.
             _ => Plan::Reply(Vec::new()),
         }
@@ -170,7 +176,7 @@ impl<'a> CommandPlanner<'a> {
 
     /// Whether a command is a `SORT` whose patterns may name keys of other shards.
     fn may_sort_over_shards(self, spec: &Spec, args: Args<'_>) -> bool {
-        spec.reads_pattern_keys(args) && self.cx.data_shards.len() > 1 && may_leave_slot(args)
+        spec.reads_pattern_keys(args) && self.facts.data_shards.len() > 1 && may_leave_slot(args)
     }
 
     /// Whether a command reads, after `READONLY`, a shard or a primary that this node replicates.
@@ -178,10 +184,10 @@ impl<'a> CommandPlanner<'a> {
         if spec.is_write() || !client.is_read_only() {
             return false;
         }
-        let Self { cx, shards } = self;
-        let has_slot = |primary| shards.primary_of(cx, slot) == Some(primary);
+        let Self { facts, io, shards } = self;
+        let has_slot = |primary| shards.primary_of(facts, io, slot) == Some(primary);
         shards.replicas.get(shard).is_some()
-            || shards.primary_of_replica(cx, cx.me).is_some_and(has_slot)
+            || shards.primary_of_replica(facts, io, facts.me).is_some_and(has_slot)
     }
 
     /// Whether a cluster client's command has one key, and has come to the right node.
@@ -189,41 +195,41 @@ impl<'a> CommandPlanner<'a> {
     pub(super) fn is_well_routed(self, client: &Client, spec: &Spec) -> bool {
         let Some(key) = client.args().first() else { return false };
         let slot = slot_of(key);
-        let Some(shard) = self.cx.map.as_ref().and_then(|map| map.owner(slot)) else {
+        let Some(shard) = self.facts.map.as_ref().and_then(|map| map.owner(slot)) else {
             return false;
         };
         spec.has_one_key()
-            && (self.shards.primary_of(self.cx, slot) == Some(self.cx.me)
+            && (self.shards.primary_of(self.facts, self.io, slot) == Some(self.facts.me)
                 || self.may_read_replica(client, spec, shard, slot))
     }
 
     /// The `MOVED` reply, if the slot's primary is known, remote and reachable. Otherwise this node
     /// queues the request. Cluster clients know only slots, so a node forwards their pinned keys.
     pub(crate) fn moved(self, client: &Client, slot: Slot) -> Option<Vec<u8>> {
-        let primary = self.shards.primary_of(self.cx, slot)?;
-        if !self.cx.peers.is_linked(primary) || self.may_have_new_primary(slot) {
+        let primary = self.shards.primary_of(self.facts, self.io, slot)?;
+        if !self.io.peers.is_linked(primary) || self.may_have_new_primary(slot) {
             return None;
         }
-        let (ip, port) = cluster_address(self.cx, primary)?;
+        let (ip, port) = cluster_address(self.facts, self.io, primary)?;
         let ip = client.reachable_ip(&ip);
         Some(format!("-MOVED {slot} {ip}:{port}\r\n").into_bytes())
     }
 
     /// Whether a slot's primary may have another view, by which it would send a client back.
     fn may_have_new_primary(self, slot: Slot) -> bool {
-        let Some(map) = &self.cx.map else { return false };
-        let next = self.cx.next_map.as_ref();
+        let Some(map) = &self.facts.map else { return false };
+        let next = self.facts.next_map.as_ref();
         // The slot's primary is its leader. A recorded move may have changed the owner already.
-        let Some(share) = self.cx.share_of(slot) else {
+        let Some(share) = self.facts.share_of(slot) else {
             return next.is_some_and(|next| next.owner(slot) != map.owner(slot));
         };
         // The leader may not know yet that this node has given up its share.
-        if share.node == self.cx.me {
+        if share.node == self.facts.me {
             return true;
         }
         // A move of other slots, or of a replica, shifts the shares too.
         next.is_some_and(|next| next.epoch() != map.epoch())
-            || self.cx.members.placement(share.shard).is_some_and(|it| it.goal.is_some())
+            || self.facts.members.placement(share.shard).is_some_and(|it| it.goal.is_some())
     }
 }
 

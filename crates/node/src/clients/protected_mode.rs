@@ -15,9 +15,10 @@ use core::net::SocketAddr;
 
 use crate::clients::settings::table::PROTECTED_MODE;
 use crate::clients::{Backend, Clients};
-use crate::context::Context;
 use crate::event::Notice;
+use crate::facts::Facts;
 use crate::gate::Gate;
+use crate::io::Io;
 
 /// The reply to a client that protected mode refuses. Client libraries know its first words.
 const DENIED: &[u8] = b"-DENIED Redis is running in protected mode: the user 'default' has no \
@@ -46,12 +47,12 @@ impl Clients {
     /// upgraded node would refuse its clients.
     pub(crate) fn begin_protected_mode(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         former_users: u64,
     ) -> Result<(), String> {
-        let is_upgraded = cx.record.is_some() && !cx.has(Gate::ProtectedByDefault);
+        let is_upgraded = facts.record.is_some() && !facts.has(Gate::ProtectedByDefault);
         let is_upgrade_unchecked =
-            is_upgraded && cx.options.is_on_network && !self.settings.is_set(PROTECTED_MODE);
+            is_upgraded && facts.options.is_on_network && !self.settings.is_set(PROTECTED_MODE);
         self.protected_mode = ProtectedMode { former_users, is_upgrade_unchecked };
         self.check_upgrade()
     }
@@ -59,12 +60,13 @@ impl Clients {
     /// Applies protected mode to new users. `was_protected` is the state under the former users.
     pub(super) fn update_protected_mode(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         was_protected: bool,
     ) {
         if let Err(reason) = self.check_upgrade() {
-            cx.notice(Notice::Fatal(reason));
+            io.notice(Notice::Fatal(reason));
         }
         if was_protected || !self.is_protected() {
             return;
@@ -74,7 +76,7 @@ impl Clients {
             .connections
             .ids_where(|it| !it.client.has_logged_in() && is_remote(it.client.remote()));
         for conn in strangers {
-            self.disconnect(cx, backend, conn);
+            self.disconnect(facts, io, backend, conn);
         }
     }
 

@@ -6,7 +6,7 @@
 //! a transfer, so that the copy is of one moment (P30).
 //!
 //! **Inwards.** While the cluster follows a Redis, the meta shard *reserves* all writes for the
-//! importer's token (P31). This module copies the token to the context, and `dispatch.rs` refuses
+//! importer's token (P31). The node copies the token to its facts, and `dispatch.rs` refuses
 //! the writes of other connections.
 
 use flotilla_kv::command::{Combine, Flag, Merge, ReplicaVerb, Route, Spec, entry_of};
@@ -17,10 +17,11 @@ use crate::clients::metadata::stored_metadata;
 use crate::clients::settings::table::MIN_REPLICAS;
 use crate::clients::users::audit;
 use crate::clients::{Backend, Clients};
-use crate::context::Context;
 use crate::coordinator::Commands;
 use crate::coordinator::gather::Gather;
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::Requests;
 use crate::requests::positions_of;
 use crate::shards::Shards;
@@ -32,7 +33,8 @@ impl Clients {
     /// Starts `REPLCONF`, `SYNC` or `PSYNC`.
     pub(super) fn start_for_replica(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         verb: ReplicaVerb,
@@ -47,7 +49,14 @@ impl Clients {
         } else {
             let uses_psync = verb == ReplicaVerb::PartialSync;
             let bytes_max = self.settings.replica_bytes_max();
-            match self.redis_replicas.begin(cx, client, uses_psync, bytes_max, backend.shards) {
+            match self.redis_replicas.begin(
+                facts,
+                io,
+                client,
+                uses_psync,
+                bytes_max,
+                backend.shards,
+            ) {
                 Ok(requests) => requests,
                 Err(text) => {
                     client.reply_error(text);
@@ -60,28 +69,29 @@ impl Clients {
             let merge = Merge::Combine(Combine::AllOk);
             let is_write = true;
             let gather = Gather::new(place, is_write, merge, positions_of(&requests));
-            Commands::new(cx, client.wait_for(conn, vec![place], is_write), requests, gather)
+            Commands::new(facts, client.wait_for(conn, vec![place], is_write), requests, gather)
         });
         if verb != ReplicaVerb::Configure {
             client.become_replica();
-            cx.log(audit::from_client(client, "a Redis replica or an archiver reads all data"));
+            io.log(audit::from_client(client, "a Redis replica or an archiver reads all data"));
         }
         if let Some(commands) = commands {
-            self.begin_cross_shard(cx, backend, commands);
+            self.begin_cross_shard(facts, io, backend, commands);
         }
         Start::Done
     }
 
     /// Tells the transfers on the cluster port of this node's present slots. Such a transfer has
     /// only those slots, and ends when they change.
-    pub(crate) fn note_copied_slots(&mut self, cx: &Context, shards: &Shards) {
-        self.redis_replicas.note_slots(cx, shards);
+    pub(crate) fn note_copied_slots(&mut self, facts: &Facts, io: &Io, shards: &Shards) {
+        self.redis_replicas.note_slots(facts, io, shards);
     }
 
     /// Continues the transfers, if one is due.
     pub(super) fn serve_redis_replicas(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         queues: &mut Requests,
         now: Time,
@@ -93,7 +103,8 @@ impl Clients {
             // transfers then get `None`, and send no data.
             let current =
                 self.metadata.is_current().then(|| stored_metadata(shards).unwrap_or(&none));
-            let failed = self.redis_replicas.advance(cx, queues, connections, shards, current);
+            let failed =
+                self.redis_replicas.advance(facts, io, queues, connections, shards, current);
             for conn in failed {
                 // An abort logs a warning, but a save that begins again is no news.
                 let is_save =
@@ -103,26 +114,29 @@ impl Clients {
                 } else {
                     Closing::Abort("its replication has ended")
                 };
-                self.close(cx, shards, queues, conn, closing);
+                self.close(facts, io, shards, queues, conn, closing);
             }
         }
     }
 
     /// Decides whether `min-replicas-to-write` forbids writes. A commit proves that a majority has
     /// the write, so the number of voters counts, and not the number of live ones.
-    pub(super) fn check_min_replicas(&self, cx: &Context, shards: &mut Shards) {
+    pub(super) fn check_min_replicas(&self, facts: &Facts, shards: &mut Shards) {
         let needed = self.settings.number(MIN_REPLICAS) as usize;
         // A majority of 2n or 2n + 1 voters is one node and n others.
         shards.lacks_replicas = needed > 0
-            && cx.data_shards.iter().any(|shard| cx.members.voters_of(*shard).len() / 2 < needed);
+            && facts
+                .data_shards
+                .iter()
+                .any(|shard| facts.members.voters_of(*shard).len() / 2 < needed);
     }
 
     /// Unblocks the clients that wait to pop, since an import has begun: they would take imported
     /// elements. Redis unblocks its clients likewise when it becomes a replica.
-    pub(crate) fn on_import(&mut self, cx: &mut Context, backend: &mut Backend<'_>) {
+    pub(crate) fn on_import(&mut self, facts: &Facts, io: &mut Io, backend: &mut Backend<'_>) {
         let pops = |it: &Caller| entry_of(it.client.args()).is_some_and(Spec::is_write);
         for conn in self.connections.ids_where(|it| it.blocked_id().is_some() && pops(it)) {
-            self.interrupt_blocked(cx, backend, conn, UNBLOCKED.to_vec());
+            self.interrupt_blocked(facts, io, backend, conn, UNBLOCKED.to_vec());
         }
     }
 }

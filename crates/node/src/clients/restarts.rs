@@ -16,9 +16,10 @@ use flotilla_shard::SlotMap;
 use crate::clients::connection::{Replan, Start, Wait};
 use crate::clients::{Backend, Clients};
 use crate::cluster::Cluster;
-use crate::context::Context;
 use crate::coordinator::WaitingClient;
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::shard_reply::KEYS_MOVED;
 use crate::shards::Shards;
 
@@ -40,8 +41,8 @@ pub(super) struct Gathering {
 
 impl Gathering {
     /// Whether one shard has all the keys.
-    fn has_met(&self, cx: &Context) -> bool {
-        let mut owners = self.keys.iter().map(|key| cx.map.as_ref()?.owner_of(key));
+    fn has_met(&self, facts: &Facts) -> bool {
+        let mut owners = self.keys.iter().map(|key| facts.map.as_ref()?.owner_of(key));
         owners.next().is_none_or(|first| owners.all(|it| it == first))
     }
 }
@@ -50,33 +51,40 @@ impl Clients {
     /// Lets a call wait while the planner moves its keys into one shard, or else fails the call.
     pub(super) fn gather_keys(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         client: WaitingClient,
         keys: Vec<Vec<u8>>,
     ) {
-        let until = cx.last_now.time + GATHERING_TIMEOUTS * cx.options.request_timeout_ms * 1_000;
+        let until =
+            facts.last_now.time + GATHERING_TIMEOUTS * facts.options.request_timeout_ms * 1_000;
         let call = Gathering { client, keys, until };
         // If the keys share a shard already, no move would help.
-        if !call.has_met(cx) && backend.sharding.ask_for_group(cx, &call.keys) {
+        if !call.has_met(facts) && backend.sharding.ask_for_group(facts, &call.keys) {
             self.gatherings.push(call);
         } else {
-            self.answer_waiting(cx, backend, &call.client, &[TOO_MUCH]);
+            self.answer_waiting(facts, io, backend, &call.client, &[TOO_MUCH]);
         }
     }
 
     /// Restarts the calls whose keys have met, and fails those that have waited too long.
-    pub(crate) fn review_gatherings(&mut self, cx: &mut Context, backend: &mut Backend<'_>) {
+    pub(crate) fn review_gatherings(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+    ) {
         for call in std::mem::take(&mut self.gatherings) {
-            if call.has_met(cx) {
+            if call.has_met(facts) {
                 // This reply never reaches the client: it makes the node plan the call again.
-                self.answer_waiting(cx, backend, &call.client, &[KEYS_MOVED]);
-            } else if cx.last_now.time < call.until
-                && backend.sharding.ask_for_group(cx, &call.keys)
+                self.answer_waiting(facts, io, backend, &call.client, &[KEYS_MOVED]);
+            } else if facts.last_now.time < call.until
+                && backend.sharding.ask_for_group(facts, &call.keys)
             {
                 self.gatherings.push(call);
             } else {
-                self.answer_waiting(cx, backend, &call.client, &[TOO_MUCH]);
+                self.answer_waiting(facts, io, backend, &call.client, &[TOO_MUCH]);
             }
         }
     }
@@ -85,7 +93,8 @@ impl Clients {
     #[cold]
     pub(super) fn restart_refused(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         cluster: &mut Cluster,
         conn: ConnId,
@@ -111,8 +120,8 @@ impl Clients {
                 // A command that has just started again must run alone, as a transaction over
                 // several shards does. The later refused commands wait for its reply.
                 Start::Wait(Wait::Replies)
-            } else if cx.last_now.time.since(client.last_input_at()) > REPLANNED_MICROS_MAX
-                && cx.map_epoch() == backend.sharding.refused_epoch()
+            } else if facts.last_now.time.since(client.last_input_at()) > REPLANNED_MICROS_MAX
+                && facts.map_epoch() == backend.sharding.refused_epoch()
             {
                 // Another attempt by the same map would be refused again. During a restart,
                 // `last_input_at` is the arrival of the refused command.
@@ -120,9 +129,9 @@ impl Clients {
                 Start::Done
             } else if restart.is_pipelined_script() {
                 let was_pipelined = true;
-                self.start_script(cx, backend, conn, spec, was_pipelined)
+                self.start_script(facts, io, backend, conn, spec, was_pipelined)
             } else {
-                self.start_command(cx, backend, cluster, conn, spec, cx.last_now)
+                self.start_command(facts, io, backend, cluster, conn, spec, facts.last_now)
             };
             if !self.connections.end_restart(conn, *restart, start) {
                 return false;
@@ -130,21 +139,33 @@ impl Clients {
         }
     }
 
-    /// Prepares for a new map, while `cx` still has the former one.
-    pub(crate) fn before_new_map(&mut self, cx: &mut Context, shards: &mut Shards, map: &SlotMap) {
-        self.tracking.before_new_map(cx, shards, &self.connections, map);
+    /// Prepares for a new map, while `facts` still has the former one.
+    pub(crate) fn before_new_map(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        map: &SlotMap,
+    ) {
+        self.tracking.before_new_map(facts, io, shards, &self.connections, map);
         // In a single shard no script has lacked a key, so its runs so far prove nothing for
         // several.
-        if cx.data_shards.len() == 1 {
+        if facts.data_shards.len() == 1 {
             self.scripts.forget_history();
         }
     }
 
     /// Lets refused and blocked commands try again under the new map. `has_skipped` says that the
     /// node has missed a map in between.
-    pub(crate) fn on_new_map(&mut self, cx: &mut Context, shards: &mut Shards, has_skipped: bool) {
+    pub(crate) fn on_new_map(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        has_skipped: bool,
+    ) {
         // A next command would go by the new map, and overtake open ones that may still be refused.
         self.connections.drain_all();
-        self.blocked.on_new_map(cx, shards, has_skipped);
+        self.blocked.on_new_map(facts, io, shards, has_skipped);
     }
 }

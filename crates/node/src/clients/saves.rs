@@ -25,9 +25,10 @@ use crate::clients::settings::Settings;
 use crate::clients::settings::table::SAVE;
 use crate::clients::users::audit;
 use crate::clients::{Backend, Clients};
-use crate::context::Context;
 use crate::coordinator::WaitingClient;
 use crate::event::{ConnId, Notice, Now, PortKind};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 
 /// The time between two looks at the save points, which count whole seconds.
@@ -90,11 +91,11 @@ impl Saves {
     }
 
     /// Takes the save points from the settings.
-    pub(super) fn configure(&mut self, cx: &Context, settings: &Settings) {
+    pub(super) fn configure(&mut self, facts: &Facts, settings: &Settings) {
         let words = settings.text(SAVE).split(' ');
         let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
-        self.points = if has_file(cx) { numbers.as_chunks().0.to_vec() } else { Vec::new() };
-        self.check_at = if self.points.is_empty() { Time::NEVER } else { cx.last_now.time };
+        self.points = if has_file(facts) { numbers.as_chunks().0.to_vec() } else { Vec::new() };
+        self.check_at = if self.points.is_empty() { Time::NEVER } else { facts.last_now.time };
     }
 
     /// The time for the next [`Clients::check_save_points`].
@@ -108,16 +109,16 @@ impl Saves {
         applied_changes(shards).abs_diff(self.saved_changes)
     }
 
-    fn begin(&mut self, cx: &mut Context, shards: &Shards) {
+    fn begin(&mut self, io: &mut Io, shards: &Shards) {
         assert!(!self.status.is_running, "a second save is refused");
         self.status.is_running = true;
         self.saving_changes = applied_changes(shards);
-        cx.notice(Notice::Save);
+        io.notice(Notice::Save);
     }
 
-    fn stop(&mut self, cx: &mut Context, shutdown: Shutdown) {
+    fn stop(&mut self, io: &mut Io, shutdown: Shutdown) {
         self.is_stopping = true;
-        cx.notice(Notice::Stop { is_forced: shutdown.is_forced });
+        io.notice(Notice::Stop { is_forced: shutdown.is_forced });
     }
 }
 
@@ -125,19 +126,20 @@ impl Clients {
     /// Asks the driver for a dump. `BGSAVE` is answered at once, and the client of `SAVE` waits.
     pub(super) fn start_save(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &Shards,
         conn: ConnId,
         spec: &Spec,
         reply: SaveReply,
     ) -> Start {
-        if !has_file(cx) {
+        if !has_file(facts) {
             self.saves.status.has_last_failed = true;
             return self.reply_locally(conn, b"-ERR this node has no file for a dump\r\n");
         }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
-        cx.log(audit::local(&caller.client, spec, None));
-        self.saves.begin(cx, shards);
+        io.log(audit::local(&caller.client, spec, None));
+        self.saves.begin(io, shards);
         if reply == SaveReply::AtStart {
             return self.reply_locally(conn, b"+Background saving started\r\n");
         }
@@ -148,7 +150,13 @@ impl Clients {
     }
 
     /// Begins a save if a save point is reached.
-    pub(super) fn check_save_points(&mut self, cx: &mut Context, shards: &Shards, now: Time) {
+    pub(super) fn check_save_points(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &Shards,
+        now: Time,
+    ) {
         let saves = &mut self.saves;
         if now < saves.check_at {
             return;
@@ -158,24 +166,30 @@ impl Clients {
             return;
         }
         // The node can't count the changes of a shard without a replica here, so time alone counts.
-        let sees_all = cx.data_shards.iter().all(|shard| shards.replicas.get(*shard).is_some());
+        let sees_all = facts.data_shards.iter().all(|shard| shards.replicas.get(*shard).is_some());
         let unsaved = if sees_all { saves.unsaved_changes(shards) } else { u64::MAX };
         let elapsed_seconds = now.since(saves.saved_at) / 1_000_000;
         let is_reached =
             |&[seconds, changes]: &[u64; 2]| elapsed_seconds >= seconds && unsaved >= changes;
         if saves.points.iter().any(is_reached) {
-            saves.begin(cx, shards);
+            saves.begin(io, shards);
         }
     }
 
     /// Tells the driver to stop, after a final save if the options or the save points ask for one.
-    pub(super) fn shut_down(&mut self, cx: &mut Context, shards: &Shards, shutdown: Shutdown) {
+    pub(super) fn shut_down(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &Shards,
+        shutdown: Shutdown,
+    ) {
         let saves = &mut self.saves;
-        if !shutdown.saves.unwrap_or(!saves.points.is_empty()) || !has_file(cx) {
-            return saves.stop(cx, shutdown);
+        if !shutdown.saves.unwrap_or(!saves.points.is_empty()) || !has_file(facts) {
+            return saves.stop(io, shutdown);
         }
         // Other nodes take writes anyway, and this node serves on while they take over its shards.
-        if cx.peers.map.is_empty() {
+        if io.peers.map.is_empty() {
             saves.holds_writes = true;
             self.connections.begin_pause(Time::NEVER, Paused::Writes);
         }
@@ -184,16 +198,22 @@ impl Clients {
         // A running save may lack the last writes, so the final one follows it.
         if !saves.status.is_running {
             final_save.has_begun = true;
-            saves.begin(cx, shards);
+            saves.begin(io, shards);
         }
     }
 
     /// Closes the client of a `SHUTDOWN`, which as in Redis has no reply. During a final save, the
     /// client waits instead.
-    pub(super) fn await_stop(&mut self, cx: &mut Context, backend: &mut Backend<'_>, conn: ConnId) {
+    pub(super) fn await_stop(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        conn: ConnId,
+    ) {
         let is_stopping = self.saves.is_stopping;
         let Some(final_save) = self.saves.final_save.as_mut().filter(|_| !is_stopping) else {
-            return self.disconnect(cx, backend, conn);
+            return self.disconnect(facts, io, backend, conn);
         };
         final_save.clients.retain(|client| self.connections.get(client.conn).is_some());
         if let Some(caller) = self.connections.get_mut(conn) {
@@ -207,35 +227,41 @@ impl Clients {
     /// the signal's options. Returns whether the driver must wait for a save.
     pub(crate) fn save_for_signal(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &Shards,
         setting: &str,
     ) -> bool {
         if !self.saves.is_stopping && self.saves.final_save.is_none() {
-            let options = cx.options.startup.setting(setting).unwrap_or_default().to_lowercase();
+            let options = facts.options.startup.setting(setting).unwrap_or_default().to_lowercase();
             let has = |option: &str| options.split(' ').any(|word| word == option);
             let saves = (has("save") || has("nosave")).then_some(has("save"));
-            self.shut_down(cx, shards, Shutdown { saves, ..Shutdown::default() });
+            self.shut_down(facts, io, shards, Shutdown { saves, ..Shutdown::default() });
         }
         !self.saves.is_stopping
     }
 
     /// Closes the clients whose writes have come too late for the final dump.
-    pub(crate) fn close_held_writers(&mut self, cx: &mut Context, backend: &mut Backend<'_>) {
+    pub(crate) fn close_held_writers(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+    ) {
         if self.saves.holds_writes {
             let conns = self.connections.paused().iter().copied().collect();
-            self.close_all(cx, backend.shards, backend.requests, conns, Closing::Orderly);
+            self.close_all(facts, io, backend.shards, backend.requests, conns, Closing::Orderly);
         }
     }
 
     /// Registers the driver's client for the running save.
-    pub(crate) fn connect_dump_writer(&mut self, cx: &mut Context, conn: ConnId) {
+    pub(crate) fn connect_dump_writer(&mut self, facts: &Facts, io: &mut Io, conn: ConnId) {
         assert!(self.saves.status.is_running, "only a save gets a client without a login");
         // This is no IP address, so protected mode lets the client in.
         let remote = "dump:0".to_owned();
         let local = remote.clone();
         let connected = Connected { id: conn.0, port_kind: PortKind::Plain, remote, local };
-        self.connect(cx, conn, connected, cx.last_now);
+        self.connect(facts, io, conn, connected, facts.last_now);
         if let Some(caller) = self.connections.get_mut(conn) {
             caller.client.become_dump_writer();
         }
@@ -245,7 +271,8 @@ impl Clients {
     /// with its code, such as `ERR`.
     pub(crate) fn finish_save(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         outcome: Result<(), String>,
     ) {
@@ -257,48 +284,55 @@ impl Clients {
         match outcome {
             Ok(()) => {
                 saves.status.successes += 1;
-                saves.status.last_success_seconds = cx.last_now.wall_ms / 1_000;
-                saves.saved_at = cx.last_now.time;
+                saves.status.last_success_seconds = facts.last_now.wall_ms / 1_000;
+                saves.saved_at = facts.last_now.time;
                 saves.saved_changes = saves.saving_changes;
                 encode::ok(&mut reply);
             }
             Err(error) => {
-                saves.check_at = saves.check_at.max(cx.last_now.time + RETRY_MICROS);
+                saves.check_at = saves.check_at.max(facts.last_now.time + RETRY_MICROS);
                 encode::error(&mut reply, error);
             }
         }
         if let Some(client) = saves.waiting.take() {
-            self.answer_waiting(cx, backend, &client, &[reply]);
+            self.answer_waiting(facts, io, backend, &client, &[reply]);
         }
-        self.continue_stop(cx, backend);
+        self.continue_stop(facts, io, backend);
     }
 
     /// After a save, begins the final one, stops the node, or fails the `SHUTDOWN`.
-    fn continue_stop(&mut self, cx: &mut Context, backend: &mut Backend<'_>) {
+    fn continue_stop(&mut self, facts: &Facts, io: &mut Io, backend: &mut Backend<'_>) {
         let saves = &mut self.saves;
         let Some(final_save) = saves.final_save.take() else { return };
         if !final_save.has_begun && !saves.is_stopping {
             saves.final_save = Some(FinalSave { has_begun: true, ..final_save });
-            return saves.begin(cx, backend.shards);
+            return saves.begin(io, backend.shards);
         }
         let FinalSave { shutdown, clients, .. } = final_save;
         if !saves.status.has_last_failed || shutdown.ignores_failure {
-            saves.stop(cx, shutdown);
+            saves.stop(io, shutdown);
             let conns = clients.iter().map(|client| client.conn).collect();
-            return self.close_all(cx, backend.shards, backend.requests, conns, Closing::Orderly);
+            return self.close_all(
+                facts,
+                io,
+                backend.shards,
+                backend.requests,
+                conns,
+                Closing::Orderly,
+            );
         }
         if std::mem::take(&mut saves.holds_writes) {
             self.connections.end_pause();
         }
         for client in &clients {
-            self.answer_waiting(cx, backend, client, &[SHUTDOWN_FAILED]);
+            self.answer_waiting(facts, io, backend, client, &[SHUTDOWN_FAILED]);
         }
     }
 }
 
 /// Whether the driver writes dumps. Such a driver names their file.
-fn has_file(cx: &Context) -> bool {
-    cx.options.startup.setting("dbfilename").is_some()
+fn has_file(facts: &Facts) -> bool {
+    facts.options.startup.setting("dbfilename").is_some()
 }
 
 /// The changes of keys, functions and search indexes that this node's replicas have applied.

@@ -33,9 +33,10 @@ use crate::clients::batch::are_cross_shard;
 use crate::clients::connection::{Caller, Start, Wait};
 use crate::clients::plan::plan_command;
 use crate::clients::{Backend, Clients};
-use crate::context::Context;
 use crate::coordinator::gather::Gather;
 use crate::event::{ConnId, Now, PortKind};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::plan::Plan;
 use crate::requests::{Intent, ReplyTo, Request, RequestKind, RequestList, Requests, positions_of};
 use crate::sharding::Sampled;
@@ -45,14 +46,16 @@ impl Clients {
     /// Plans a command for the shards, and starts it.
     pub(super) fn start_in_shards(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         spec: &'static Spec,
         now: Now,
     ) -> Start {
         let Some(caller) = self.connections.get(conn) else { return Start::Done };
-        let (requests, merge) = match plan_command(cx, backend.shards, &caller.client, spec) {
+        let (requests, merge) = match plan_command(facts, io, backend.shards, &caller.client, spec)
+        {
             Plan::Requests(requests, merge) => (requests, merge),
             Plan::Reply(reply) => {
                 self.connections.reply(conn, &reply);
@@ -67,7 +70,7 @@ impl Clients {
             return Start::Done;
         };
         if let Some(why) = self.prepare_to_submit(
-            cx,
+            facts,
             backend.shards,
             backend.requests,
             conn,
@@ -81,23 +84,23 @@ impl Clients {
         if !spec.has_one_key()
             && spec.has_keys()
             && spec.combine.is_none()
-            && self.stats.samples.take(cx, Sampled::Commands)
+            && self.stats.samples.take(facts, Sampled::Commands)
         {
             let used_by_scripts = &[];
             backend.sharding.sample(
-                cx,
+                facts,
                 &self.stats.samples,
                 [first.args()].into_iter(),
                 used_by_scripts,
             );
         }
         if blocking_timeout(first.args()).is_some() {
-            return self.start_blocking(cx, backend, conn, spec, now);
+            return self.start_blocking(facts, io, backend, conn, spec, now);
         }
         // These commands are atomic over their shards. The others list or count all keys, and may
         // see each shard at a different moment.
         if (spec.is_write() || spec.has_keys()) && are_cross_shard(&requests) {
-            return self.start_cross_shard(cx, backend, conn, spec, requests, merge);
+            return self.start_cross_shard(facts, io, backend, conn, spec, requests, merge);
         }
         if spec.may_feed_queue()
             && let Some(caller) = self.connections.get_mut(conn)
@@ -106,20 +109,20 @@ impl Clients {
                 PushOrder::Send => {}
                 PushOrder::Wait => return Start::Wait(Wait::Replies),
                 PushOrder::BeginTransaction => {
-                    return self.start_cross_shard(cx, backend, conn, spec, requests, merge);
+                    return self.start_cross_shard(facts, io, backend, conn, spec, requests, merge);
                 }
             }
         }
         // One shard may have too few keys for a page, so the coordinator goes on to others.
-        if spec.route == Route::Scan && cx.data_shards.len() > 1 {
-            return self.start_scan(cx, backend, conn, requests, merge);
+        if spec.route == Route::Scan && facts.data_shards.len() > 1 {
+            return self.start_scan(facts, io, backend, conn, requests, merge);
         }
         if are_cross_shard(&requests) {
             // Only a read of all keys is left here. If one shard refuses it after a move of keys,
             // all shards repeat it (P14). The repeated read must not see the client's later writes.
             self.connections.await_open_commands(conn);
         }
-        self.send_requests(cx, backend.requests, conn, spec, requests, merge);
+        self.send_requests(facts, backend.requests, conn, spec, requests, merge);
         Start::Done
     }
 
@@ -132,7 +135,7 @@ impl Clients {
     /// if the writes wait for another reason.
     pub(super) fn prepare_to_submit(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
         shards: &Shards,
         queues: &mut Requests,
         conn: ConnId,
@@ -143,7 +146,7 @@ impl Clients {
             return Some(why);
         }
         let bytes = requests.iter().map(|request| request.args().bytes().len()).sum();
-        let is_full = requests.iter().any(|request| queues.is_full(cx, request.shard))
+        let is_full = requests.iter().any(|request| queues.is_full(facts, request.shard))
             || !queues.admits(bytes);
         let caller = self.connections.get_mut(conn)?;
         let has_short_replies = caller.client.expects_short_replies();
@@ -172,7 +175,7 @@ impl Clients {
     /// `merge` is the rule that makes one reply of several; without a rule there is one request.
     pub(super) fn send_requests(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
         queues: &mut Requests,
         conn: ConnId,
         spec: &Spec,
@@ -209,13 +212,13 @@ impl Clients {
         } else {
             merge.map(|it| {
                 Gather::new(place, spec.is_write(), it, positions_of(&requests))
-                    .allowing(cx.reply_max())
+                    .allowing(facts.reply_max())
             })
         };
         if let Some(gather) = gather {
-            return self.submit_gathered(cx, queues, conn, intent, requests, gather);
+            return self.submit_gathered(facts, queues, conn, intent, requests, gather);
         }
-        queues.submit_for_client(cx, &mut caller.open, requests, intent, |_| ReplyTo::Client {
+        queues.submit_for_client(facts, &mut caller.open, requests, intent, |_| ReplyTo::Client {
             conn,
             place,
         });
@@ -224,7 +227,7 @@ impl Clients {
     /// Queues one client's requests. `gather` collects their replies, and has a part for each.
     pub(super) fn submit_gathered(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         queues: &mut Requests,
         conn: ConnId,
         intent: Intent,
@@ -234,7 +237,7 @@ impl Clients {
         let Some(caller) = self.connections.get_mut(conn) else { return };
         let gather = self.gathers.insert(gather);
         let reply_to = |part| ReplyTo::Part { conn, gather, part };
-        queues.submit_for_client(cx, &mut caller.open, requests, intent, reply_to);
+        queues.submit_for_client(facts, &mut caller.open, requests, intent, reply_to);
     }
 }
 

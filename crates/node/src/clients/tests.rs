@@ -44,7 +44,7 @@ fn host() -> Host {
 
 /// A key in another shard than `a`.
 fn far_key(host: &Host) -> String {
-    let map = host.node.cx.map.as_ref().expect("a single node founds its cluster at once");
+    let map = host.node.facts.map.as_ref().expect("a single node founds its cluster at once");
     let owner = |key: &str| map.owner(slot_of(key.as_bytes()));
     ('b'..='z').map(String::from).find(|key| owner(key) != owner("a")).expect("two shards")
 }

@@ -16,10 +16,11 @@ use crate::clients::plan::plan_command;
 use crate::clients::plan::scan_scope;
 use crate::clients::scripts::{NodeCalls, Suspended};
 use crate::clients::{Backend, Clients};
-use crate::context::Context;
 use crate::coordinator::scan::Scan;
-use crate::coordinator::{Commands, Coordinator, CoordinatorIo, Effect, WaitingClient};
+use crate::coordinator::{Commands, Coordinator, CoordinatorEnv, Effect, WaitingClient};
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::plan::Plan;
 use crate::requests::shard_reply::{KEYS_MOVED, is_refusal};
 use crate::requests::{RequestList, Requests};
@@ -27,13 +28,15 @@ use crate::shards::Shards;
 
 impl Clients {
     /// Gives the coordinator the lower layers for one call, and a view of the clients.
-    pub(crate) fn coordinator_io<'a>(
+    pub(crate) fn coordinator_env<'a>(
         &'a self,
-        cx: &'a mut Context,
+        facts: &'a Facts,
+        io: &'a mut Io,
         requests: &'a mut Requests,
-    ) -> CoordinatorIo<'a> {
-        CoordinatorIo {
-            cx,
+    ) -> CoordinatorEnv<'a> {
+        CoordinatorEnv {
+            facts,
+            io,
             requests,
             callers: &self.connections,
             wants_key_events: self.pubsub.wants_key_events(),
@@ -45,33 +48,39 @@ impl Clients {
     /// Lets the coordinator begin a client's commands, and then carries out the effects.
     fn coordinate(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
-        work: impl FnOnce(&mut Coordinator, &mut CoordinatorIo<'_>),
+        work: impl FnOnce(&mut Coordinator, &mut CoordinatorEnv<'_>),
     ) {
-        let mut io = self.coordinator_io(cx, backend.requests);
-        work(backend.coordinator, &mut io);
+        let mut env = self.coordinator_env(facts, io, backend.requests);
+        work(backend.coordinator, &mut env);
         // The work may have ended a transaction for which others wait.
-        backend.coordinator.begin_waiting(&mut io);
-        for effect in io.effects {
-            self.carry_out(cx, backend, effect);
+        backend.coordinator.begin_waiting(&mut env);
+        for effect in env.effects {
+            self.carry_out(facts, io, backend, effect);
         }
     }
 
     /// Carries out one effect of the coordinator.
     pub(crate) fn carry_out(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         effect: Effect,
     ) {
         match effect {
             Effect::Reply { client, replies } => {
-                self.answer_waiting(cx, backend, &client, &replies);
+                self.answer_waiting(facts, io, backend, &client, &replies);
             }
-            Effect::TooLarge { client, keys } => self.gather_keys(cx, backend, client, keys),
-            Effect::Publish(messages) => self.pubsub.publish(cx, &mut self.connections, messages),
-            Effect::Notes(conn, notes) => self.record_notes(cx, backend.sharding, conn, notes),
+            Effect::TooLarge { client, keys } => self.gather_keys(facts, io, backend, client, keys),
+            Effect::Publish(messages) => {
+                self.pubsub.publish(facts, io, &mut self.connections, messages)
+            }
+            Effect::Notes(conn, notes) => {
+                self.record_notes(facts, io, backend.sharding, conn, notes)
+            }
             Effect::Ask { conn, questions, commands } => {
                 let calls =
                     NodeCalls { conn, commands: questions, suspended: Suspended::OnNode(commands) };
@@ -83,7 +92,8 @@ impl Clients {
     /// Starts an atomic cross-shard command, batched with the commands behind it.
     pub(super) fn start_cross_shard(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         spec: &Spec,
@@ -97,14 +107,14 @@ impl Clients {
         }
         let mut batch = Batch::new(spec);
         batch.add(&mut caller.client, requests, merge);
-        let next = self.fill_batch(cx, backend.shards, backend.requests, conn, &mut batch);
+        let next = self.fill_batch(facts, io, backend.shards, backend.requests, conn, &mut batch);
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let needs_locks = batch.needs_locks();
-        let commands = batch.into_commands(cx, &mut caller.client, conn);
+        let commands = batch.into_commands(facts, &mut caller.client, conn);
         if needs_locks {
-            self.begin_cross_shard(cx, backend, commands);
+            self.begin_cross_shard(facts, io, backend, commands);
         } else {
-            self.begin_cross_shard_read(cx, backend, commands);
+            self.begin_cross_shard_read(facts, io, backend, commands);
         }
         next.map_or(Start::Done, Start::Next)
     }
@@ -117,7 +127,8 @@ impl Clients {
     /// write.
     fn fill_batch(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &Shards,
         queues: &mut Requests,
         conn: ConnId,
@@ -125,14 +136,14 @@ impl Clients {
     ) -> Option<&'static Spec> {
         while batch.has_room() {
             let mut caller = self.connections.connection(conn)?;
-            let level = cx.level_for_clients();
-            let next = caller.decode(&cx.options, level, &mut self.stats, cx.last_now);
+            let level = facts.level_for_clients();
+            let next = caller.decode(&facts.options, level, &mut self.stats, facts.last_now);
             let Next::Command(spec) = next else { break };
             self.tracking.on_command(&mut caller.client, spec);
             if !batch.admits(spec, caller.client.args()) {
                 return Some(spec);
             }
-            let plan = plan_command(cx, shards, &caller.client, spec);
+            let plan = plan_command(facts, io, shards, &caller.client, spec);
             // A command with an immediate reply gets that reply when it starts by itself.
             let Plan::Requests(requests, merge) = plan else { return Some(spec) };
             // A command that can't be split takes another path through the coordinator.
@@ -140,7 +151,7 @@ impl Clients {
                 return Some(spec);
             }
             if let Some(why) =
-                self.prepare_to_submit(cx, shards, queues, conn, spec.is_write(), &requests)
+                self.prepare_to_submit(facts, shards, queues, conn, spec.is_write(), &requests)
             {
                 self.connections.connection(conn)?.wait(why);
                 return Some(spec);
@@ -153,37 +164,45 @@ impl Clients {
     /// Begins commands that only read, and can be split by shard.
     pub(super) fn begin_cross_shard_read(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         commands: Commands,
     ) {
-        self.coordinate(cx, backend, |coordinator, io| coordinator.begin_read(io, commands));
+        self.coordinate(facts, io, backend, |coordinator, env| {
+            coordinator.begin_read(env, commands)
+        });
     }
 
     /// Begins commands as a cross-shard transaction.
     pub(super) fn begin_cross_shard(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         commands: Commands,
     ) {
-        self.coordinate(cx, backend, |coordinator, io| coordinator.begin(io, commands));
+        self.coordinate(facts, io, backend, |coordinator, env| coordinator.begin(env, commands));
     }
 
     /// Begins commands of which at least one can't be split by shard, such as a script.
     pub(super) fn begin_computation(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         commands: Commands,
     ) {
-        self.coordinate(cx, backend, |coordinator, io| coordinator.begin_computation(io, commands));
+        self.coordinate(facts, io, backend, |coordinator, env| {
+            coordinator.begin_computation(env, commands)
+        });
     }
 
     /// Starts a `SCAN` over several shards with the requests of its first round.
     pub(super) fn start_scan(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         requests: RequestList,
@@ -199,8 +218,8 @@ impl Clients {
         let is_write = false;
         let waiting = client.wait_for(conn, places, is_write);
         let scan = Scan::new(waiting, scan_scope(client), args, merge);
-        self.coordinate(cx, backend, |coordinator, io| {
-            coordinator.begin_scan_round(io, scan, requests);
+        self.coordinate(facts, io, backend, |coordinator, env| {
+            coordinator.begin_scan_round(env, scan, requests);
         });
         Start::Done
     }
@@ -210,7 +229,8 @@ impl Clients {
     #[expect(clippy::indexing_slicing, reason = "the node builds a reply for each command")]
     pub(super) fn answer_waiting(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         client: &WaitingClient,
         replies: &[impl AsRef<[u8]>],
@@ -219,7 +239,7 @@ impl Clients {
         let first = replies[0].as_ref();
         // A transaction that starts again after a move of keys still needs its watch.
         if first != KEYS_MOVED {
-            backend.requests.unwatch(cx, watch);
+            backend.requests.unwatch(facts, watch);
         }
         self.pubsub.on_final_reply(conn, places[0], first);
         let blocked_id = self.connections.get(conn).and_then(Caller::blocked_id);
@@ -231,7 +251,7 @@ impl Clients {
         if first == KEYS_MOVED {
             // The later calls of a batch must not overtake the refused one.
             for place in self.scripts.cancel_batch(conn) {
-                self.answer_combined(cx, backend, conn, place, KEYS_MOVED);
+                self.answer_combined(facts, io, backend, conn, place, KEYS_MOVED);
             }
         }
         // A batch of scripts may have been split, and its calls then run one after the other.
@@ -241,7 +261,7 @@ impl Clients {
             caller.note_reply(has_next_call);
         }
         for (place, reply) in places.iter().zip(replies.iter().map(AsRef::as_ref).cycle()) {
-            self.answer_combined(cx, backend, conn, *place, reply);
+            self.answer_combined(facts, io, backend, conn, *place, reply);
             if let Some(caller) = self.connections.get_mut(conn) {
                 caller.note_reply(is_write && !is_refusal(reply));
             }

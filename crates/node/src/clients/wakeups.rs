@@ -15,10 +15,11 @@ use flotilla_raft::Time;
 use crate::clients::blocking::{BlockedClients, Env, Outcome};
 use crate::clients::connection::{Caller, Closing, Start, Wait};
 use crate::clients::{Backend, Clients};
-use crate::context::Context;
 use crate::coordinator::Commands;
 use crate::coordinator::gather::Gather;
 use crate::event::{ConnId, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::{RequestList, Requests};
 use crate::shards::Shards;
 
@@ -29,7 +30,8 @@ impl Clients {
     /// Starts a blocking command, after the client's earlier commands.
     pub(crate) fn start_blocking(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         spec: &'static Spec,
@@ -41,81 +43,103 @@ impl Clients {
         }
         // The other commands of a broken connection still run, but a pop would lose its element.
         if self.connections.is_gone(conn) {
-            self.close(cx, backend.shards, backend.requests, conn, Closing::Broken);
+            self.close(facts, io, backend.shards, backend.requests, conn, Closing::Broken);
         } else {
-            self.drive_blocked(cx, backend, |blocked, env| blocked.block(env, conn, spec, now));
+            self.drive_blocked(facts, io, backend, |blocked, env| {
+                blocked.block(env, conn, spec, now)
+            });
         }
         Start::Done
     }
 
     /// Processes the replies for blocked clients, and starts attempts for the woken ones.
     #[inline]
-    pub(super) fn process_wakeups(&mut self, cx: &mut Context, backend: &mut Backend<'_>) {
+    pub(super) fn process_wakeups(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+    ) {
         // A registration ends with its leader's term, so a new leader needs a new one.
-        self.blocked.follow_leaders(cx, backend.shards);
-        if !self.blocked.has_work() && cx.notifications.woken.is_empty() {
+        self.blocked.follow_leaders(facts, io, backend.shards);
+        if !self.blocked.has_work() && io.notifications.woken.is_empty() {
             return;
         }
-        self.blocked.register_resolved(cx, backend.shards, backend.requests);
+        self.blocked.register_resolved(facts, io, backend.shards, backend.requests);
         for reply in self.blocked.take_attempt_replies() {
-            self.drive_blocked(cx, backend, |blocked, env| blocked.on_attempt_reply(env, reply));
+            self.drive_blocked(facts, io, backend, |blocked, env| {
+                blocked.on_attempt_reply(env, reply)
+            });
         }
-        for (_, id) in std::mem::take(&mut cx.notifications.woken) {
-            self.drive_blocked(cx, backend, |blocked, env| blocked.attempt(env, id.number));
+        for (_, id) in std::mem::take(&mut io.notifications.woken) {
+            self.drive_blocked(facts, io, backend, |blocked, env| blocked.attempt(env, id.number));
         }
         for reply in self.blocked.take_probe_replies() {
-            self.drive_blocked(cx, backend, |blocked, env| blocked.on_probe_reply(env, reply));
+            self.drive_blocked(facts, io, backend, |blocked, env| {
+                blocked.on_probe_reply(env, reply)
+            });
         }
-        self.blocked.announce_attempts(cx, backend.shards);
+        self.blocked.announce_attempts(facts, io, backend.shards);
     }
 
     /// Starts the attempts that have waited for the node's metadata lease.
-    pub(super) fn begin_delayed_attempts(&mut self, cx: &mut Context, backend: &mut Backend<'_>) {
+    pub(super) fn begin_delayed_attempts(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+    ) {
         for number in self.blocked.take_delayed() {
-            self.drive_blocked(cx, backend, |blocked, env| blocked.attempt(env, number));
+            self.drive_blocked(facts, io, backend, |blocked, env| blocked.attempt(env, number));
         }
     }
 
     /// Ends the waits that have timed out.
     pub(super) fn expire_blocked(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         now: Time,
     ) {
         while self.blocked.deadline() <= now {
-            self.drive_blocked(cx, backend, BlockedClients::time_out_first);
+            self.drive_blocked(facts, io, backend, BlockedClients::time_out_first);
         }
     }
 
     /// Executes `CLIENT UNBLOCK`, with or without `ERROR`.
     pub(crate) fn unblock(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         by_error: bool,
     ) {
         let error = by_error.then(|| UNBLOCKED.to_vec());
-        self.drive_blocked(cx, backend, |blocked, env| blocked.interrupt(env, conn, error));
+        self.drive_blocked(facts, io, backend, |blocked, env| blocked.interrupt(env, conn, error));
     }
 
     /// Ends a client's blocking command, if any, with this error.
     pub(super) fn interrupt_blocked(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         conn: ConnId,
         error: Vec<u8>,
     ) {
-        self.drive_blocked(cx, backend, |blocked, env| blocked.interrupt(env, conn, Some(error)));
+        self.drive_blocked(facts, io, backend, |blocked, env| {
+            blocked.interrupt(env, conn, Some(error))
+        });
     }
 
     /// Closes a client that is blocked with no attempt in flight, so that no element is removed for
     /// that client. Returns whether the client was in this state.
     pub(crate) fn close_if_blocked(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         queues: &mut Requests,
         conn: ConnId,
@@ -123,7 +147,7 @@ impl Clients {
         let number = self.connections.get(conn).and_then(Caller::blocked_id);
         let is_waiting = number.is_some_and(|number| self.blocked.is_waiting(number));
         if is_waiting {
-            self.close(cx, shards, queues, conn, Closing::Orderly);
+            self.close(facts, io, shards, queues, conn, Closing::Orderly);
         }
         is_waiting
     }
@@ -132,26 +156,38 @@ impl Clients {
     #[expect(clippy::indexing_slicing, reason = "a blocked command has reserved its place")]
     fn drive_blocked(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         backend: &mut Backend<'_>,
         call: impl FnOnce(&mut BlockedClients, &mut Env<'_>) -> Option<Outcome>,
     ) {
         let Self { blocked, connections, metadata, .. } = self;
         let has_lease = metadata.is_current();
-        let mut env =
-            Env { cx, shards: backend.shards, requests: backend.requests, connections, has_lease };
+        let mut env = Env {
+            facts,
+            io,
+            shards: backend.shards,
+            requests: backend.requests,
+            connections,
+            has_lease,
+        };
         match call(blocked, &mut env) {
             None => {}
             Some(Outcome::Reply(client, reply)) => {
-                self.answer_waiting(cx, backend, &client, &[reply]);
+                self.answer_waiting(facts, io, backend, &client, &[reply]);
             }
             Some(Outcome::CrossShard(client, request)) => {
                 let gather = Gather::of_request(client.places[0], client.is_write);
                 let requests = RequestList::from_iter([request]);
-                self.begin_cross_shard(cx, backend, Commands::new(cx, client, requests, gather));
+                self.begin_cross_shard(
+                    facts,
+                    io,
+                    backend,
+                    Commands::new(facts, client, requests, gather),
+                );
             }
             Some(Outcome::Close(conn)) => {
-                self.close(cx, backend.shards, backend.requests, conn, Closing::Orderly);
+                self.close(facts, io, backend.shards, backend.requests, conn, Closing::Orderly);
             }
         }
     }

@@ -22,8 +22,9 @@ use flotilla_shard::META;
 
 use crate::clients::Clients;
 use crate::clients::connection::Wait;
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::{Request, Requests};
 use crate::shards::Shards;
 use crate::shards::buffers::SnapshotPace;
@@ -55,8 +56,8 @@ pub(super) struct WriteLimits {
 impl WriteLimits {
     /// Adapts the limits to the distance of the peers. The time of a sync does not count: that time
     /// grows with the open writes, so a bulk load would raise its own limit.
-    pub(super) fn measure(&mut self, cx: &Context) {
-        let round_trips = cx.peers.map.values().map(|peer| peer.meter.vitals().baseline_micros);
+    pub(super) fn measure(&mut self, io: &Io) {
+        let round_trips = io.peers.map.values().map(|peer| peer.meter.vitals().baseline_micros);
         // A write travels to the leader, and on to a follower.
         let commit_micros = 2 * round_trips.max().unwrap_or(0);
         self.commit_nanos = commit_micros * 1_000;
@@ -103,20 +104,20 @@ impl WriteLimits {
 impl Clients {
     /// Begins or ends the wait of writes for a save.
     #[inline]
-    pub(super) fn pace_for_saves(&mut self, cx: &Context, shards: &Shards, now: Time) {
+    pub(super) fn pace_for_saves(&mut self, facts: &Facts, shards: &Shards, now: Time) {
         if now >= self.write_limits.save_check_at {
-            self.check_saves(cx, shards, now);
+            self.check_saves(facts, shards, now);
         }
     }
 
     #[inline(never)]
-    fn check_saves(&mut self, cx: &Context, shards: &Shards, now: Time) {
+    fn check_saves(&mut self, facts: &Facts, shards: &Shards, now: Time) {
         let limits = &mut self.write_limits;
         let old = shards.save_bytes(limits.save_bytes);
         limits.save_bytes = old;
         // During a save the old values may grow quickly, so each pass checks.
         limits.save_check_at = if old > 0 { now } else { now + SAVE_CHECK_MICROS };
-        let holds = limits.save_pace.holds(old, cx.budget.save_share(), HELD_MICROS_MAX, now);
+        let holds = limits.save_pace.holds(old, facts.budget.save_share(), HELD_MICROS_MAX, now);
         // No reply need arrive that would wake the waiting clients.
         if std::mem::replace(&mut limits.awaits_save, holds) && !holds {
             self.connections.release_throttled();
@@ -242,15 +243,15 @@ mod tests {
     #[test]
     fn writes_wait_for_a_save_until_it_advances_or_hangs() {
         let mut host = Host::start(None, BTreeMap::new());
-        host.node.cx.options.snapshot_log_bytes = u64::MAX;
+        host.node.facts.options.snapshot_log_bytes = u64::MAX;
         // The share of a full cache is 8 MiB.
-        host.node.cx.budget = Budget::new(128 << 20, 128 << 20, Buffers::default());
+        host.node.facts.budget = Budget::new(128 << 20, 128 << 20, Buffers::default());
         (0..3).for_each(|key| host.ask(&format!("SETRANGE {{k}}{key} 9000000 v")));
         let id = format!("{SAVE_ID_PREFIX}0");
         let feed = FeedRequests { id, bytes_max: 1 << 30, page_bytes: 1, server: Server::Redis7 };
         let tell_shards = |host: &mut Host, request: ArgsBuf| {
-            for shard in host.node.cx.data_shards.clone() {
-                host.node.requests.tell(&host.node.cx, shard, request.clone());
+            for shard in host.node.facts.data_shards.clone() {
+                host.node.requests.tell(&host.node.facts, shard, request.clone());
             }
         };
         let answer_after_ms = |host: &mut Host, span_ms: u64| {

@@ -8,8 +8,9 @@
 use flotilla_shard::{Membership, NodeId, Placement, ShardId, Survey, voters_of_new_shard};
 
 use super::Cluster;
-use crate::context::Context;
 use crate::event::Now;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::shards::replica::first_id;
 
@@ -33,10 +34,16 @@ impl Cluster {
     }
 
     /// Starts this node's replicas of the added shards that name its disk.
-    pub(super) fn found_added_shards(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+    pub(super) fn found_added_shards(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        now: Now,
+    ) {
         // The founding record has created the meta shard and the shards of the layout.
-        for shard in cx.all_shards().skip(1 + cx.layout.shards.len()) {
-            let placement = cx.members.placement(shard);
+        for shard in facts.all_shards().skip(1 + facts.layout.shards.len()) {
+            let placement = facts.members.placement(shard);
             let Some(id) = placement.and_then(|it| self.founding.found_shard(shard, it)) else {
                 continue;
             };
@@ -44,7 +51,13 @@ impl Cluster {
                 // The log has lost the record of an earlier start, and perhaps a vote.
                 self.founding.set_replica(shard, None);
             } else {
-                shards.start_replica(cx, shard, (id, self.founding.first_voters(shard)), now);
+                shards.start_replica(
+                    facts,
+                    io,
+                    shard,
+                    (id, self.founding.first_voters(shard)),
+                    now,
+                );
             }
         }
     }

@@ -25,8 +25,9 @@ use flotilla_raft::Time;
 use flotilla_shard::{ClusterId, MAX_NODES, NodeId};
 
 use crate::cluster::Cluster;
-use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::options::Serve;
 use crate::shards::Shards;
 use crate::transport::codec::{Announced, Control, Directory, Hello};
@@ -73,50 +74,50 @@ impl Introductions {
 
 impl Cluster {
     /// Returns the time of the next introductions.
-    pub(crate) fn next_introduction_at(&self, cx: &Context) -> Time {
-        if cx.run_state.booted { self.introductions.due } else { Time::NEVER }
+    pub(crate) fn next_introduction_at(&self, facts: &Facts) -> Time {
+        if facts.run_state.booted { self.introductions.due } else { Time::NEVER }
     }
 
     /// Dials the addresses at which a missing node may be. Returns the connections to be closed.
-    pub(crate) fn introduce(&mut self, cx: &mut Context, now: Time) -> Vec<ConnId> {
-        if now < self.next_introduction_at(cx) {
+    pub(crate) fn introduce(&mut self, facts: &Facts, io: &mut Io, now: Time) -> Vec<ConnId> {
+        if now < self.next_introduction_at(facts) {
             return Vec::new();
         }
         self.introductions.due = now + INTRODUCE_EVERY;
         // Forgets the introductions that have ended or timed out; the caller closes the latter.
         let open = &mut self.introductions.open;
         let ended =
-            open.extract_if(.., |_, (conn, until)| *until <= now || cx.links.get(*conn).is_none());
-        let late = ended.map(|(_, (conn, _))| conn).filter(|it| cx.links.get(*it).is_some());
+            open.extract_if(.., |_, (conn, until)| *until <= now || io.links.get(*conn).is_none());
+        let late = ended.map(|(_, (conn, _))| conn).filter(|it| io.links.get(*it).is_some());
         let late = late.collect();
         // Long election timeouts mean slow links, and an introduction takes several round trips.
-        let until = now + INTRODUCTION_MICROS.max(2 * cx.peer_wait_micros());
-        for address in self.unlinked_addresses(cx) {
+        let until = now + INTRODUCTION_MICROS.max(2 * facts.peer_wait_micros());
+        for address in self.unlinked_addresses(facts, io) {
             let open = self.introductions.open.entry(address.clone());
-            open.or_insert_with(|| (cx.introduce_at(address), until));
+            open.or_insert_with(|| (io.introduce_at(facts, address), until));
         }
         late
     }
 
     /// Returns the addresses at which this node has no link and wants one.
-    fn unlinked_addresses(&self, cx: &Context) -> BTreeSet<String> {
-        let missing = || cx.peers.map.values().filter(|peer| peer.link.is_none());
+    fn unlinked_addresses(&self, facts: &Facts, io: &Io) -> BTreeSet<String> {
+        let missing = || io.peers.map.values().filter(|peer| peer.link.is_none());
         let mut addresses: BTreeSet<String> =
             self.founding.seeds().addresses.iter().cloned().collect();
-        if cx.record.is_none() {
+        if facts.record.is_none() {
             // The founding dials the nodes of its list.
-            addresses.retain(|address| cx.layout.node_at(address).is_none());
+            addresses.retain(|address| facts.layout.node_at(address).is_none());
             addresses.extend(self.introductions.callers.values().map(|it| it.address.clone()));
-        } else if missing().next().is_none() && cx.options.serve.is_none() {
+        } else if missing().next().is_none() && facts.options.serve.is_none() {
             // A node with a list admits no new nodes through its seeds, and has all its links.
             addresses.clear();
         } else {
-            for peer in cx.peers.map.values().filter(|peer| peer.link.is_some()) {
+            for peer in io.peers.map.values().filter(|peer| peer.link.is_some()) {
                 addresses.remove(&peer.address);
             }
             addresses.extend(missing().map(|peer| peer.address.clone()));
         }
-        addresses.remove(&cx.address);
+        addresses.remove(&facts.address);
         addresses
     }
 
@@ -129,7 +130,7 @@ impl Cluster {
     /// Refuses a hello from a clone of this cluster, or from the original of this clone.
     pub(super) fn refuse_clone(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         conn: ConnId,
         hello: &Hello,
         now: Time,
@@ -145,7 +146,7 @@ impl Cluster {
         }
         // The nodes that have refused the former epoch accept this node now.
         self.introductions.due = now;
-        for peer in cx.peers.map.values() {
+        for peer in io.peers.map.values() {
             if let (Some(link), Some(hello)) = (peer.link, &peer.hello)
                 && !seeds.admits(&hello.seeds)
             {
@@ -158,105 +159,112 @@ impl Cluster {
     /// Handles the hello of an introduction. An error closes the connection.
     pub(crate) fn on_introduction(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         conn: ConnId,
         hello: &Hello,
         now: Now,
     ) -> Result<(), String> {
         // A blank node has no map. As a seed it can still tell members where the others are.
-        if cx.record.is_none() {
-            let is_seed = |serve: &Serve| serve.seeds.contains(&cx.address);
+        if facts.record.is_none() {
+            let is_seed = |serve: &Serve| serve.seeds.contains(&facts.address);
             if let Some(cluster) = hello.cluster
-                && cx.options.serve.as_ref().is_some_and(is_seed)
+                && facts.options.serve.as_ref().is_some_and(is_seed)
                 && self.founding.seeds().admits(&hello.seeds)
             {
                 let addresses = self.introductions.note_caller(cluster, hello);
-                cx.send_control(conn, &Control::Directory(Directory { map: None, addresses }), now);
+                io.send_control(conn, &Control::Directory(Directory { map: None, addresses }), now);
             }
             return Ok(());
         }
         // A blank caller needs the founding record, to take a member's place or to join.
         if hello.cluster.is_none() {
-            self.send_founding(cx, conn, now);
+            self.send_founding(facts, io, conn, now);
             return Ok(());
         }
-        self.note_address(cx, hello, now.time);
-        cx.send_control(conn, &Control::Directory(self.directory(cx)), now);
+        self.note_address(io, hello, now.time);
+        io.send_control(conn, &Control::Directory(self.directory(facts)), now);
         // The check of this disk depends on the map, which says whether a replica is its shard's
         // only one. The sender's directory brings its newer map, and the next hello is checked.
-        if hello.map_version > cx.map_version() {
+        if hello.map_version > facts.map_version() {
             return Ok(());
         }
-        self.check_own_disk(cx, shards, hello, now)
+        self.check_own_disk(facts, io, shards, hello, now)
     }
 
     /// Returns the map and the addresses, for a node without a link.
-    pub(crate) fn directory(&self, cx: &Context) -> Directory {
-        Directory { map: cx.cluster_map.clone(), addresses: self.founding.addresses().clone() }
+    pub(crate) fn directory(&self, facts: &Facts) -> Directory {
+        Directory { map: facts.cluster_map.clone(), addresses: self.founding.addresses().clone() }
     }
 
     /// Stores the address that a node of this cluster announces in its own hello.
-    pub(crate) fn note_address(&mut self, cx: &mut Context, hello: &Hello, now: Time) {
+    pub(crate) fn note_address(&mut self, io: &mut Io, hello: &Hello, now: Time) {
         // A replaced disk that still runs must not redirect the node's links to itself.
         let is_newest = self.founding.disk_of(hello.from).is_some_and(|it| it.0 <= hello.disk);
-        let has_moved = cx.peers.map.get(&hello.from).is_some_and(|it| it.address != hello.address);
+        let has_moved = io.peers.map.get(&hello.from).is_some_and(|it| it.address != hello.address);
         if is_newest && has_moved && hello.cluster == self.founding.cluster() {
             let address = hello.address.clone();
             let incarnation = hello.incarnation;
-            self.store_address(cx, hello.from, Announced { address, incarnation }, now);
+            self.store_address(io, hello.from, Announced { address, incarnation }, now);
         }
     }
 
     /// Merges the map and the addresses that another node of this cluster knows.
-    pub(crate) fn on_directory(&mut self, cx: &mut Context, directory: Directory, now: Time) {
+    pub(crate) fn on_directory(
+        &mut self,
+        facts: &mut Facts,
+        io: &mut Io,
+        directory: Directory,
+        now: Time,
+    ) {
         if let Some(map) = directory.map {
-            self.learn_map(cx, map);
+            self.learn_map(facts, io, map);
         }
         for (node, announced) in directory.addresses {
             let known = self.founding.addresses().get(&node);
             let is_later = known.is_none_or(|known| known.incarnation < announced.incarnation);
             // This node knows its own address, and a linked peer has said its address itself.
-            if is_later && node != cx.me && !cx.peers.is_linked(node) {
-                self.store_address(cx, node, announced, now);
+            if is_later && node != facts.me && !io.peers.is_linked(node) {
+                self.store_address(io, node, announced, now);
             }
         }
     }
 
     /// Stores a node's address, dials there from now on, and passes the addresses to all peers.
-    fn store_address(&mut self, cx: &mut Context, node: NodeId, announced: Announced, now: Time) {
-        if let Some(peer) = cx.peers.map.get_mut(&node)
+    fn store_address(&mut self, io: &mut Io, node: NodeId, announced: Announced, now: Time) {
+        if let Some(peer) = io.peers.map.get_mut(&node)
             && peer.address != announced.address
         {
             peer.move_to(announced.address.clone(), now);
-            cx.notice(Notice::Info(format!(
+            io.notice(Notice::Info(format!(
                 "node {node} has the new address {}",
                 announced.address
             )));
         }
         self.founding.store_address(node, announced);
-        cx.linked_nodes().into_iter().for_each(|node| self.send_addresses(cx, node));
+        io.linked_nodes().into_iter().for_each(|node| self.send_addresses(io, node));
     }
 
     /// Sends the announced addresses to a peer, if there are any.
-    pub(crate) fn send_addresses(&self, cx: &mut Context, node: NodeId) {
+    pub(crate) fn send_addresses(&self, io: &mut Io, node: NodeId) {
         let addresses = self.founding.addresses();
         if !addresses.is_empty() {
             let directory = Directory { map: None, addresses: addresses.clone() };
-            cx.queue_control(node, &Control::Directory(directory));
+            io.queue_control(node, &Control::Directory(directory));
         }
     }
 
     /// Returns the address at which another process runs with the disk that this hello names. Two
     /// processes with copies of one disk would vote twice under the same replica ids.
-    pub(crate) fn duplicate_of(&self, cx: &Context, hello: &Hello) -> Option<String> {
+    pub(crate) fn duplicate_of(&self, facts: &Facts, io: &Io, hello: &Hello) -> Option<String> {
         if hello.storage_id == self.founding.own_disk().1 {
             // The copy is of this node's own disk. This process has the first right only if it
             // already takes part in the cluster. With the same nonce, the node has dialled itself.
-            let is_first = self.has_started() && !cx.is_isolated();
-            return (is_first && hello.nonce != cx.origin.nonce).then(|| cx.address.clone());
+            let is_first = self.has_started() && !io.is_isolated();
+            return (is_first && hello.nonce != facts.origin.nonce).then(|| facts.address.clone());
         }
-        let peer = cx.peers.map.get(&hello.from).filter(|peer| peer.link.is_some())?;
+        let peer = io.peers.map.get(&hello.from).filter(|peer| peer.link.is_some())?;
         let running = peer.hello.as_ref().filter(|it| it.storage_id == hello.storage_id)?;
         (running.address != hello.address).then(|| running.address.clone())
     }
@@ -265,22 +273,23 @@ impl Cluster {
     /// reason.
     pub(crate) fn wait_for_duplicate(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         address: &str,
         now: Now,
     ) -> String {
         let reason = format!(
             "this directory is a copy of node {}'s, which runs at {address}: this node waits; \
              empty the directory to join as a new node",
-            cx.me
+            facts.me
         );
         if !self.has_started() {
             self.votes_allowed_at = Some(now.time + DUPLICATE_WAIT_MICROS);
             self.wait_reason = Some(reason.clone());
-        } else if cx.is_isolated() {
+        } else if io.is_isolated() {
             // Running replicas stop by a restart. A process that has links stays, since peers
             // accept it.
-            cx.notice(Notice::Restart(reason.clone()));
+            io.notice(Notice::Restart(reason.clone()));
         }
         reason
     }

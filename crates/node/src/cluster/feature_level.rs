@@ -28,8 +28,9 @@ use flotilla_raft::{Input, Payload, Term, Time};
 use flotilla_shard::{ClusterMap, META, NodeId};
 
 use crate::cluster::Cluster;
-use crate::context::Context;
 use crate::event::{Notice, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::transport::codec::{MapUpdate, PacketKind};
@@ -52,8 +53,8 @@ pub(crate) struct LevelUpgrade {
 
 impl LevelUpgrade {
     /// Returns the time of the next step.
-    pub(crate) fn deadline(&self, cx: &Context) -> Time {
-        if cx.notifications.map_may_change {
+    pub(crate) fn deadline(&self, io: &Io) -> Time {
+        if io.notifications.map_may_change {
             Time(0)
         } else {
             self.requested_until.unwrap_or(Time::NEVER)
@@ -63,57 +64,64 @@ impl LevelUpgrade {
 
 impl Cluster {
     /// Loads the stored map, once the node knows its cluster.
-    pub(crate) fn begin_with_map(&mut self, cx: &mut Context) {
-        cx.cluster_map = self.founding.cluster_map();
-        cx.level = cx.cluster_map.as_ref().map_or(0, |map| map.level);
-        cx.members = self.founding.members().unwrap_or_default();
-        cx.divide_slots();
-        cx.run_state.is_draining = cx.has_no_voters_left();
-        cx.notifications.map_may_change = true;
-        if cx.is_migrating() {
-            cx.notice(Notice::Info(cx.migration_notice()));
+    pub(crate) fn begin_with_map(&mut self, facts: &mut Facts, io: &mut Io) {
+        facts.cluster_map = self.founding.cluster_map();
+        facts.level = facts.cluster_map.as_ref().map_or(0, |map| map.level);
+        facts.members = self.founding.members().unwrap_or_default();
+        facts.divide_slots();
+        facts.run_state.is_draining = facts.has_no_voters_left();
+        io.notifications.map_may_change = true;
+        if facts.is_migrating() {
+            io.notice(Notice::Info(facts.migration_notice()));
         }
     }
 
     /// Records an operator's request for the next level. The request lasts two seconds, and must be
     /// repeated until the level has risen.
-    pub(crate) fn request_next_level(&mut self, cx: &mut Context, now: Now) {
+    pub(crate) fn request_next_level(&mut self, io: &mut Io, now: Now) {
         self.upgrade.requested_until = Some(now.time + REQUEST_MICROS);
-        cx.notifications.map_may_change = true;
+        io.notifications.map_may_change = true;
     }
 
     /// Adopts the map of the local meta replica, and takes the next step of an upgrade. Each node
     /// runs this. A peer's request counts as this node's own, so the operator need not find the
     /// leader.
-    pub(crate) fn raise_level(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+    pub(crate) fn raise_level(
+        &mut self,
+        facts: &mut Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        now: Now,
+    ) {
         let has_expired =
             self.upgrade.requested_until.take_if(|until| *until <= now.time).is_some();
-        let may_change = std::mem::take(&mut cx.notifications.map_may_change);
+        let may_change = std::mem::take(&mut io.notifications.map_may_change);
         // The peers must also hear that a request has ended.
-        if !may_change && !has_expired && !cx.is_migrating() {
+        if !may_change && !has_expired && !facts.is_migrating() {
             return;
         }
         let meta = shards.replicas.get(META).and_then(Replica::machine);
-        let newer = meta.and_then(Machine::cluster_map).filter(|it| it.version > cx.map_version());
+        let newer =
+            meta.and_then(Machine::cluster_map).filter(|it| it.version > facts.map_version());
         if let Some(map) = newer.cloned() {
-            self.learn_map(cx, map);
+            self.learn_map(facts, io, map);
         }
-        let Some(map) = &cx.cluster_map else { return };
+        let Some(map) = &facts.cluster_map else { return };
         let version = map.version;
         let next = map.raised();
         let is_requested_here = self.upgrade.requested_until.is_some();
         let is_requested = is_requested_here
-            || cx.peers.map.values().any(|peer| peer.map_update.requested == next.level);
+            || io.peers.map.values().any(|peer| peer.map_update.requested == next.level);
         // Only the meta shard's leader drives the upgrade. Any other node requires no level, which
         // is 0 on the wire.
         let leads = shards.replicas.get(META).is_some_and(Replica::is_open);
-        let (required, waits_for) = if leads && is_requested && !cx.is_migrating() {
-            self.drive_upgrade(cx, shards, &next, now)
+        let (required, waits_for) = if leads && is_requested && !facts.is_migrating() {
+            self.drive_upgrade(facts, io, shards, &next, now)
         } else {
             (0, None)
         };
-        let requested = if cx.is_migrating() {
-            self.migrate(cx, shards, now)
+        let requested = if facts.is_migrating() {
+            self.migrate(facts, io, shards, now)
         } else {
             is_requested_here.then_some(next.level)
         };
@@ -127,7 +135,7 @@ impl Cluster {
         };
         if news != self.upgrade.last_sent {
             self.upgrade.last_sent = news;
-            cx.linked_nodes().into_iter().for_each(|node| self.send_map(cx, node));
+            io.linked_nodes().into_iter().for_each(|node| self.send_map(facts, io, node));
         }
     }
 
@@ -135,41 +143,43 @@ impl Cluster {
     /// 0 for none yet, and the node that blocks the upgrade.
     fn drive_upgrade(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         next: &ClusterMap,
         now: Now,
     ) -> (u8, Option<NodeId>) {
-        if let Some(node) = self.node_blocking_level(cx, next.level) {
+        if let Some(node) = self.node_blocking_level(facts, io, next.level) {
             return (0, Some(node));
         }
-        self.require_level(cx, next.level);
-        let waits_for = self.unconfirmed_node(cx, next.level);
+        self.require_level(io, next.level);
+        let waits_for = self.unconfirmed_node(facts, io, next.level);
         if waits_for.is_none() {
-            self.propose_map(cx, shards, next, now);
+            self.propose_map(facts, io, shards, next, now);
         }
         (next.level, waits_for)
     }
 
     /// Describes why the next level is blocked; empty if this binary supports no further level, or
     /// no obstacle is known.
-    pub(crate) fn level_waits_for(&self, cx: &Context) -> String {
-        let next = cx.level + 1;
+    pub(crate) fn level_waits_for(&self, facts: &Facts, io: &Io) -> String {
+        let next = facts.level + 1;
         // The leader may see an obstacle that this node can't, and names it in its updates.
-        let told = || cx.peers.map.values().map(|peer| peer.map_update.waits_for);
+        let told = || io.peers.map.values().map(|peer| peer.map_update.waits_for);
         let by_leader = || told().chain([self.upgrade.last_sent.waits_for]).find(|node| *node != 0);
-        let Some(map) = &cx.cluster_map else {
+        let Some(map) = &facts.cluster_map else {
             return "the cluster is not founded yet".to_owned();
         };
-        if map.level >= cx.options.known_level {
+        if map.level >= facts.options.known_level {
             return String::new();
         }
-        let Some(node) = self.node_blocking_level(cx, next).or_else(|| by_leader().map(NodeId))
+        let Some(node) =
+            self.node_blocking_level(facts, io, next).or_else(|| by_leader().map(NodeId))
         else {
             return String::new();
         };
-        let name = format!("node {node} ({})", cx.address_of(node));
-        match cx.peers.map.get(&node) {
+        let name = format!("node {node} ({})", io.address_of(facts, node));
+        match io.peers.map.get(&node) {
             Some(peer) if peer.link.is_none() => {
                 format!("{name} is down: start it, the upgrade needs all nodes")
             }
@@ -183,35 +193,35 @@ impl Cluster {
     }
 
     /// Returns the first node that is down, or whose binary does not support `level`.
-    pub(crate) fn node_blocking_level(&self, cx: &Context, level: u8) -> Option<NodeId> {
-        let knows = |node: &NodeId| match cx.peers.map.get(node) {
+    pub(crate) fn node_blocking_level(&self, facts: &Facts, io: &Io, level: u8) -> Option<NodeId> {
+        let knows = |node: &NodeId| match io.peers.map.get(node) {
             // The only member that is no peer is this node.
-            None => cx.options.known_level >= level,
+            None => facts.options.known_level >= level,
             Some(peer) => peer.hello.as_ref().is_some_and(|hello| {
                 peer.link.is_some() && self.founding.admits(hello) && hello.levels.known >= level
             }),
         };
-        cx.node_ids().find(|node| !knows(node))
+        io.node_ids(facts).find(|node| !knows(node))
     }
 
     /// Returns the first node whose disk may still accept a binary without `level`. A peer's
     /// minimum is reset to 0 when its link ends, so only a confirmation of its current boot counts.
-    fn unconfirmed_node(&self, cx: &Context, level: u8) -> Option<NodeId> {
-        let least = |node: &NodeId| match cx.peers.map.get(node) {
+    fn unconfirmed_node(&self, facts: &Facts, io: &Io, level: u8) -> Option<NodeId> {
+        let least = |node: &NodeId| match io.peers.map.get(node) {
             None => self.founding.levels().least,
             Some(peer) => peer.map_update.least,
         };
-        cx.node_ids().find(|node| least(node) < level)
+        io.node_ids(facts).find(|node| least(node) < level)
     }
 
     /// Makes this disk reject binaries below `level` from now on, and closes links with such
     /// binaries.
-    pub(super) fn require_level(&mut self, cx: &mut Context, level: u8) {
+    pub(super) fn require_level(&mut self, io: &mut Io, level: u8) {
         if self.founding.least_level() >= level {
             return;
         }
         self.founding.require_level(level);
-        for conn in cx.links.links_below(level) {
+        for conn in io.links.links_below(level) {
             let reason = "the other node's program does not know the cluster's next level";
             self.changes.refused_links.push((conn, reason));
         }
@@ -221,7 +231,8 @@ impl Cluster {
     /// Returns whether this call has appended the map to the meta shard's log.
     pub(crate) fn propose_map(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         map: &ClusterMap,
         now: Now,
@@ -236,7 +247,7 @@ impl Cluster {
         }
         let id = lead.next_id();
         let payload = Payload::new(map_entry(map));
-        shards.step(cx, META, Input::Propose { id, payload }, now);
+        shards.step(facts, io, META, Input::Propose { id, payload }, now);
         // The Raft core may refuse a proposal, and the log then has not grown.
         if shards.replicas.get(META).is_some_and(|replica| replica.raft.last_index() > before) {
             self.upgrade.proposed = proposal;
@@ -247,36 +258,36 @@ impl Cluster {
     /// Adopts and stores a committed map if it is newer than the known map. The caller must pass
     /// only maps that the meta shard has committed: from the local replica, or from a member of
     /// this cluster.
-    pub(crate) fn learn_map(&mut self, cx: &mut Context, map: ClusterMap) {
+    pub(crate) fn learn_map(&mut self, facts: &mut Facts, io: &mut Io, map: ClusterMap) {
         // An unfounded node gets its first map with the founding record. Peers may send older maps.
-        if cx.cluster_map.as_ref().is_none_or(|known| known.version >= map.version) {
+        if facts.cluster_map.as_ref().is_none_or(|known| known.version >= map.version) {
             return;
         }
         let level = map.level;
-        let known = cx.options.known_level;
+        let known = facts.options.known_level;
         if level > known {
-            return cx.notice(Notice::Fatal(format!(
+            return io.notice(Notice::Fatal(format!(
                 "this cluster is at feature level {level} and this program knows {known}: install \
                  a later one"
             )));
         }
-        if level > cx.level {
-            cx.notice(Notice::Level { level });
+        if level > facts.level {
+            io.notice(Notice::Level { level });
         }
-        cx.level = level;
+        facts.level = level;
         self.founding.store_map(map.clone());
         if let Some(members) = map.membership.clone() {
-            self.adopt_members(cx, members);
+            self.adopt_members(facts, io, members);
         }
-        cx.divide_slots();
-        cx.cluster_map = Some(map);
-        cx.notifications.map_may_change = true;
+        facts.divide_slots();
+        facts.cluster_map = Some(map);
+        io.notifications.map_may_change = true;
     }
 
     /// Sends a peer this node's map version and levels, and the map if the peer is behind.
-    pub(crate) fn send_map(&mut self, cx: &mut Context, node: NodeId) {
-        let Some(map) = &cx.cluster_map else { return };
-        let Some(peer) = cx.peers.map.get_mut(&node).filter(|peer| peer.link.is_some()) else {
+    pub(crate) fn send_map(&mut self, facts: &Facts, io: &mut Io, node: NodeId) {
+        let Some(map) = &facts.cluster_map else { return };
+        let Some(peer) = io.peers.map.get_mut(&node).filter(|peer| peer.link.is_some()) else {
             return;
         };
         let mut news = MapUpdate { version: map.version, ..self.upgrade.last_sent.clone() };
@@ -289,26 +300,27 @@ impl Cluster {
     /// Handles a peer's update on the map and the feature level.
     pub(crate) fn on_map_update(
         &mut self,
-        cx: &mut Context,
+        facts: &mut Facts,
+        io: &mut Io,
         node: NodeId,
         mut news: MapUpdate,
         _now: Now,
     ) {
         if let Some(map) = news.map.take() {
-            self.learn_map(cx, map);
+            self.learn_map(facts, io, map);
         }
         // A higher level would lock this binary out of its own disk.
-        if news.required <= cx.options.known_level {
-            self.require_level(cx, news.required);
+        if news.required <= facts.options.known_level {
+            self.require_level(io, news.required);
         }
-        let is_behind = cx.cluster_map.as_ref().is_some_and(|map| news.version < map.version);
-        if let Some(peer) = cx.peers.map.get_mut(&node) {
+        let is_behind = facts.cluster_map.as_ref().is_some_and(|map| news.version < map.version);
+        if let Some(peer) = io.peers.map.get_mut(&node) {
             peer.map_update = news;
         }
         if is_behind {
-            self.send_map(cx, node);
+            self.send_map(facts, io, node);
         }
-        cx.notifications.map_may_change = true;
+        io.notifications.map_may_change = true;
     }
 }
 
@@ -346,7 +358,7 @@ mod tests {
         host.ask("FLOTILLA UPGRADE");
         host.wait(REQUEST_MICROS);
         assert_eq!(
-            host.node.cx.cluster_map.as_ref().map(|map| map.version),
+            host.node.facts.cluster_map.as_ref().map(|map| map.version),
             Some(2),
             "the last one"
         );
@@ -365,7 +377,7 @@ mod tests {
     fn nothing_rises_while_a_node_is_down() {
         let mut host = Host::knowing(5).restart_knowing(6);
         host.may_warn = true;
-        host.node.cx.peers.map.insert(PEER, Peer::new("127.0.0.1:7002".to_owned(), true));
+        host.node.io.peers.map.insert(PEER, Peer::new("127.0.0.1:7002".to_owned(), true));
         host.take_answer();
         for _ in 0..3 {
             host.ask("FLOTILLA UPGRADE");
@@ -381,11 +393,11 @@ mod tests {
     #[test]
     fn an_older_map_does_not_replace_a_newer_one() {
         let Host { mut node, now, .. } = Host::knowing(5).restart_knowing(6);
-        let older = node.cx.cluster_map.clone().expect("the cluster is founded");
+        let older = node.facts.cluster_map.clone().expect("the cluster is founded");
         let newer = older.raised();
         for map in [newer.clone(), older] {
             let update = MapUpdate { version: map.version, map: Some(map), ..MapUpdate::default() };
-            node.cluster.on_map_update(&mut node.cx, PEER, update, now);
+            node.cluster.on_map_update(&mut node.facts, &mut node.io, PEER, update, now);
         }
         assert_eq!(node.level(), 6);
         assert_eq!(node.cluster.founding.cluster_map(), Some(newer));

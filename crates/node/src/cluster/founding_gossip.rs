@@ -18,8 +18,9 @@ use crate::cluster::Cluster;
 use crate::cluster::addresses::INTRODUCTION_MICROS;
 use crate::cluster::founding::{FoundingMessage, is_name};
 use crate::cluster::quorum_checks::QuorumChecks;
-use crate::context::Context;
 use crate::event::{ConnId, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::transport::codec::{Control, PacketKind};
 
 /// A shard is reported as leaderless if it proves no quorum within this time, microseconds.
@@ -41,11 +42,11 @@ pub(crate) struct UnknownDisk {
 
 impl UnknownDisk {
     /// Returns the leaderless shards, if the disk is to hear of them now.
-    fn news(&self, cx: &Context, checks: &QuorumChecks, now: Time) -> Option<Vec<ShardId>> {
+    fn news(&self, facts: &Facts, checks: &QuorumChecks, now: Time) -> Option<Vec<ShardId>> {
         if now < self.counts_from {
             return None;
         }
-        let shards = cx.members.placements().map(|(shard, _)| shard);
+        let shards = facts.members.placements().map(|(shard, _)| shard);
         let leaderless: Vec<ShardId> =
             shards.filter(|shard| !checks.had_quorum(*shard, self.counts_from)).collect();
         // Healthy shards need a moment for their proof, and an early list would alarm the operator.
@@ -64,49 +65,49 @@ impl Cluster {
     }
 
     /// Sends this node's founding phase to all peers.
-    pub(crate) fn announce(&mut self, cx: &mut Context, now: Now) {
-        let links: Vec<ConnId> = cx.peers.map.values().filter_map(|peer| peer.link).collect();
+    pub(crate) fn announce(&mut self, facts: &Facts, io: &mut Io, now: Now) {
+        let links: Vec<ConnId> = io.peers.map.values().filter_map(|peer| peer.link).collect();
         for conn in links {
-            self.send_founding(cx, conn, now);
+            self.send_founding(facts, io, conn, now);
         }
     }
 
     /// Sends the founding phase over a link, or defers that if the other end is an unknown disk.
-    pub(crate) fn send_founding(&mut self, cx: &mut Context, conn: ConnId, now: Now) {
+    pub(crate) fn send_founding(&mut self, facts: &Facts, io: &mut Io, conn: ConnId, now: Now) {
         // A node whose state is not durable yet announces its phase afterwards.
         let Some(message) = self.founding.message() else { return };
-        let hello = cx.links.get(conn).and_then(|link| link.hello.as_ref());
+        let hello = io.links.get(conn).and_then(|link| link.hello.as_ref());
         if let (FoundingMessage::Founded(record, _), Some(hello)) = (&message, hello)
             && hello.cluster.is_none()
             && record.node_of(hello.storage_id).is_none()
         {
-            let counts_from = now.time + cx.peer_wait_micros().min(WAIT_MICROS_MAX);
+            let counts_from = now.time + facts.peer_wait_micros().min(WAIT_MICROS_MAX);
             self.unknown_disks.insert(conn, UnknownDisk { counts_from, told: None });
             return;
         }
-        cx.send_packet(conn, PacketKind::Founding, now, |out| message.encode(out));
+        io.send_packet(conn, PacketKind::Founding, now, |out| message.encode(out));
     }
 
     /// Sends the record to unknown disks, and again whenever the leaderless shards change.
-    pub(crate) fn notify_unknown_disks(&mut self, cx: &mut Context, now: Now) {
+    pub(crate) fn notify_unknown_disks(&mut self, facts: &Facts, io: &mut Io, now: Now) {
         if self.unknown_disks.is_empty() {
             return;
         }
         let unknown = self.unknown_disks.iter();
         let due = unknown.filter_map(|(conn, disk)| {
-            Some((*conn, disk.news(cx, &self.quorum_checks, now.time)?))
+            Some((*conn, disk.news(facts, &self.quorum_checks, now.time)?))
         });
         for (conn, leaderless) in due.collect::<Vec<_>>() {
             // The disk gets no record, with which it would take a running member's place. Moving
             // `counts_from` delays the next refusal.
-            if let Some(reason) = name_is_taken(cx, conn) {
-                cx.send_control(conn, &Control::Refused(reason), now);
+            if let Some(reason) = name_is_taken(facts, io, conn) {
+                io.send_control(conn, &Control::Refused(reason), now);
                 if let Some(disk) = self.unknown_disks.get_mut(&conn) {
-                    disk.counts_from = now.time + cx.peer_wait_micros().min(WAIT_MICROS_MAX);
+                    disk.counts_from = now.time + facts.peer_wait_micros().min(WAIT_MICROS_MAX);
                 }
                 continue;
             }
-            self.send_record(cx, conn, leaderless.clone(), now);
+            self.send_record(facts, io, conn, leaderless.clone(), now);
             if leaderless.is_empty() {
                 // Once all shards have a leader, the disk has nothing to wait for.
                 self.unknown_disks.remove(&conn);
@@ -120,24 +121,25 @@ impl Cluster {
     /// the receiver finds its place by the map and the addresses there.
     pub(crate) fn send_record(
         &self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         conn: ConnId,
         leaderless: Vec<ShardId>,
         now: Now,
     ) {
-        let Some(record) = cx.record.clone() else { return };
-        cx.send_control(conn, &Control::Directory(self.directory(cx)), now);
+        let Some(record) = facts.record.clone() else { return };
+        io.send_control(conn, &Control::Directory(self.directory(facts)), now);
         let message = FoundingMessage::Founded(record, leaderless);
-        cx.send_packet(conn, PacketKind::Founding, now, |out| message.encode(out));
+        io.send_packet(conn, PacketKind::Founding, now, |out| message.encode(out));
     }
 }
 
 /// Returns a refusal if a blank node uses the host name of a connected member. Two machines can
 /// have one name; two processes can't listen at one IP address.
-fn name_is_taken(cx: &Context, conn: ConnId) -> Option<String> {
-    let address = &cx.links.get(conn)?.hello.as_ref()?.address;
-    let mut heard = cx.linked_nodes().into_iter().chain([cx.me]);
-    let node = heard.find(|node| is_name(address) && cx.address_of(*node) == address)?;
+fn name_is_taken(facts: &Facts, io: &Io, conn: ConnId) -> Option<String> {
+    let address = &io.links.get(conn)?.hello.as_ref()?.address;
+    let mut heard = io.linked_nodes().into_iter().chain([facts.me]);
+    let node = heard.find(|node| is_name(address) && io.address_of(facts, *node) == address)?;
     Some(format!(
         "node {node} runs at {address}: give this node a different address with --advertise"
     ))

@@ -50,8 +50,9 @@ use flotilla_shard::{NodeId, StorageId};
 
 use crate::cluster::Cluster;
 use crate::cluster::founding::{FoundingMessage, PeerRole, Witness};
-use crate::context::Context;
 use crate::event::{ConnId, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::transport::codec::{
     FORMAT, Hello, LinkError, OLDEST_FORMAT, Packet, PacketKind, Purpose, SEEDS_FORMAT,
@@ -65,8 +66,8 @@ const STRANGER_BYTES_MAX: usize = 1 << 20;
 impl Cluster {
     /// Whether a link has sent too much of one packet. The limit holds unless the link is
     /// *admitted*: this node is founded, and the other end is a member on its newest known disk.
-    pub(crate) fn is_oversized_from_stranger(&self, cx: &Context, conn: ConnId) -> bool {
-        cx.links.get(conn).is_some_and(|link| {
+    pub(crate) fn is_oversized_from_stranger(&self, io: &Io, conn: ConnId) -> bool {
+        io.links.get(conn).is_some_and(|link| {
             link.reader.unfinished() > STRANGER_BYTES_MAX
                 && (link.stranger
                     || !link.hello.as_ref().is_some_and(|hello| self.founding.admits(hello)))
@@ -74,38 +75,39 @@ impl Cluster {
     }
 
     /// Sends the hello on a link that this node has dialled.
-    pub(crate) fn greet(&self, cx: &mut Context, conn: ConnId, now: Now) {
-        let Some(link) = cx.links.get(conn) else { return };
+    pub(crate) fn greet(&self, facts: &Facts, io: &mut Io, conn: ConnId, now: Now) {
+        let Some(link) = io.links.get(conn) else { return };
         // An introduction dials an address and expects no particular node, so its hello names this
         // node as the receiver.
-        let mut hello = self.hello(cx, (link.node.unwrap_or(cx.me), link.purpose), now);
+        let mut hello = self.hello(facts, io, (link.node.unwrap_or(facts.me), link.purpose), now);
         // The operator has named this address, so a node of any release may answer there.
         if self.leads_to_seed(conn) {
             hello.oldest_format = OLDEST_FORMAT;
         }
-        send_hello(cx, conn, &hello, now);
+        send_hello(facts, io, conn, &hello, now);
     }
 
     /// Handles a challenge: a random text that the proof in this node's hello must cover. An empty
     /// challenge means that the other node refuses the link. An error closes the link.
     pub(crate) fn on_challenge(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         conn: ConnId,
         nonce: &[u8],
         now: Now,
     ) -> Result<(), String> {
         // `Ok(true)`: this node has dialled and has both challenges, so its hello is due.
-        let is_due = cx.on_challenge(conn, nonce, now);
+        let is_due = io.on_challenge(facts, conn, nonce, now);
         if is_due.inspect_err(|reason| self.note_refusal(reason.clone(), now.time))? {
-            self.greet(cx, conn, now);
+            self.greet(facts, io, conn, now);
         }
         Ok(())
     }
 
     /// Records that a founded node refuses this blank node.
-    pub(crate) fn on_refused(&mut self, cx: &Context, reason: String, now: Time) {
-        if cx.record.is_none() {
+    pub(crate) fn on_refused(&mut self, facts: &Facts, reason: String, now: Time) {
+        if facts.record.is_none() {
             self.note_refusal(reason.clone(), now);
             self.founding.warn(reason);
         }
@@ -119,7 +121,13 @@ impl Cluster {
     }
 
     /// Returns this node's hello to the node `to`. `codec/hello.rs` describes the fields.
-    pub(crate) fn hello(&self, cx: &Context, (to, purpose): (NodeId, Purpose), now: Now) -> Hello {
+    pub(crate) fn hello(
+        &self,
+        facts: &Facts,
+        io: &Io,
+        (to, purpose): (NodeId, Purpose),
+        now: Now,
+    ) -> Hello {
         let (disk, storage_id) = self.founding.own_disk();
         let seeds = self.founding.seeds().clone();
         Hello {
@@ -127,21 +135,21 @@ impl Cluster {
             // A release that knows no epochs would take a clone's node for its own.
             oldest_format: if seeds.epoch == 0 { OLDEST_FORMAT } else { SEEDS_FORMAT },
             levels: self.founding.levels(),
-            map_version: cx.map_version(),
+            map_version: facts.map_version(),
             purpose,
             layout_digest: self.founding.layout_digest(),
-            from: cx.me,
+            from: facts.me,
             to,
             storage_id,
-            incarnation: cx.origin.incarnation,
-            nonce: cx.origin.nonce,
-            lane: cx.origin.lane,
+            incarnation: facts.origin.incarnation,
+            nonce: facts.origin.nonce,
+            lane: facts.origin.lane,
             cluster: self.founding.cluster(),
-            cluster_port: cx.ports.cluster,
-            http_port: cx.ports.http,
+            cluster_port: facts.ports.cluster,
+            http_port: facts.ports.http,
             disk,
-            known: self.known_disk(cx, to, now.time),
-            address: cx.address.clone(),
+            known: self.known_disk(facts, io, to, now.time),
+            address: facts.address.clone(),
             // Only the answer of step 3 names another process on the receiver's disk.
             duplicate: String::new(),
             seeds,
@@ -150,10 +158,17 @@ impl Cluster {
 
     /// Sends the hello to a node that has dialled, so that the dialling node can run its checks
     /// too. Does nothing on a link that this node has dialled, where its hello went first.
-    fn answer_hello(&self, cx: &mut Context, conn: ConnId, to: (NodeId, Purpose), now: Now) {
-        if cx.links.get(conn).is_some_and(|link| !link.dialed) {
-            let hello = self.hello(cx, to, now);
-            send_hello(cx, conn, &hello, now);
+    fn answer_hello(
+        &self,
+        facts: &Facts,
+        io: &mut Io,
+        conn: ConnId,
+        to: (NodeId, Purpose),
+        now: Now,
+    ) {
+        if io.links.get(conn).is_some_and(|link| !link.dialed) {
+            let hello = self.hello(facts, io, to, now);
+            send_hello(facts, io, conn, &hello, now);
         }
     }
 
@@ -162,25 +177,26 @@ impl Cluster {
     /// error closes the link.
     pub(crate) fn on_hello(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         conn: ConnId,
         packet: &Packet,
         now: Now,
     ) -> Result<Option<Hello>, String> {
         // Step 1, and the format of step 2.
-        let hello = match Hello::decode(cx.verify_hello(conn, &packet.body, now)?) {
+        let hello = match Hello::decode(io.verify_hello(facts, conn, &packet.body, now)?) {
             Ok(hello) => hello,
             Err(error @ LinkError::Format { .. }) => {
                 // The sender's number can't be read in an unknown format. Any number will do in the
                 // answer, since the sender rejects the answer's format before it reads a number.
                 let to = (NodeId::at(0), Purpose::Main);
-                self.answer_hello(cx, conn, to, now);
+                self.answer_hello(facts, io, conn, to, now);
                 return Err(error.to_string());
             }
             Err(error) => return Err(error.to_string()),
         };
-        let Some(link) = cx.links.get(conn) else { return Ok(None) };
+        let Some(link) = io.links.get(conn) else { return Ok(None) };
         if link.hello.is_some() {
             return Err("the other node sent two hellos".to_string());
         }
@@ -192,28 +208,28 @@ impl Cluster {
         if let Err(reason) = self.founding.check_levels(&hello) {
             let objection = Some(format!("{} answers, but {reason}", hello.address));
             self.objections.note(hello.storage_id, objection, now.time);
-            self.answer_hello(cx, conn, to, now);
+            self.answer_hello(facts, io, conn, to, now);
             return Err(reason);
         }
         // Step 3, clones. No later step may see their hellos, which would move a member's address,
         // or make its disk look outdated.
-        if let Err(reason) = self.refuse_clone(cx, conn, &hello, now.time) {
-            self.answer_hello(cx, conn, to, now);
+        if let Err(reason) = self.refuse_clone(io, conn, &hello, now.time) {
+            self.answer_hello(facts, io, conn, to, now);
             return Err(reason);
         }
         // Step 3, this node's disk: the other end says that an earlier process runs with that disk.
         // Only an answer says so. So this node has dialled and sent its hello, and owes no answer.
         if !hello.duplicate.is_empty() && hello.cluster == self.founding.cluster() {
-            return Err(self.wait_for_duplicate(cx, &hello.duplicate, now));
+            return Err(self.wait_for_duplicate(facts, io, &hello.duplicate, now));
         }
         // Step 3, the sender's disk: an earlier process runs with that disk. The answer names that
         // process, and makes the sender wait.
-        if let Some(duplicate) = self.duplicate_of(cx, &hello) {
+        if let Some(duplicate) = self.duplicate_of(facts, io, &hello) {
             let reason =
                 format!("{} has a copy of the disk that runs at {duplicate}", hello.address);
-            let answer = Hello { duplicate, ..self.hello(cx, to, now) };
+            let answer = Hello { duplicate, ..self.hello(facts, io, to, now) };
             if !was_dialed {
-                send_hello(cx, conn, &answer, now);
+                send_hello(facts, io, conn, &answer, now);
             }
             return Err(reason);
         }
@@ -221,14 +237,14 @@ impl Cluster {
         // found another. This comes before step 4, which may propose a founding. The sender's role
         // does not matter: to a blank node, a member is often a stranger.
         if hello.cluster.is_some() {
-            self.postpone_founding(cx, now.time);
+            self.postpone_founding(facts, now.time);
         }
         let is_introduction = hello.purpose == Purpose::Introduction;
         // Step 4.
         let role = self.founding.on_hello(&hello, dialed_node)?;
         self.note_older_disk(&hello, now.time);
         let stranger = role == PeerRole::Stranger;
-        let Some(link) = cx.links.get_mut(conn) else { return Ok(None) };
+        let Some(link) = io.links.get_mut(conn) else { return Ok(None) };
         // The link gets its role before step 5, but carries nothing yet: the caller uses the link
         // only after `Ok`, and closes it after an error.
         link.stranger = stranger;
@@ -240,19 +256,19 @@ impl Cluster {
         // The answer tells the sender what this node had seen of the sender's disk before this
         // link, so that the sender can detect a rollback. `record_boot` below replaces that boot by
         // the one in this hello. Step 5 may fail, and the sender needs the answer even then.
-        self.answer_hello(cx, conn, to, now);
+        self.answer_hello(facts, io, conn, to, now);
         // `on_introduction` has its own step 5, and sends the addresses or the founding record.
         if is_introduction {
-            return self.on_introduction(cx, shards, conn, &hello, now).map(|()| None);
+            return self.on_introduction(facts, io, shards, conn, &hello, now).map(|()| None);
         }
-        self.note_address(cx, &hello, now.time);
+        self.note_address(io, &hello, now.time);
         // Step 5. Like `note_address`, this ignores a sender that is not of this node's cluster.
-        self.check_own_disk(cx, shards, &hello, now)?;
+        self.check_own_disk(facts, io, shards, &hello, now)?;
         if !stranger {
             // A stranger's boot must not pass for the boot of the member whose number it uses.
             self.founding.record_boot(&hello);
         }
-        self.send_founding(cx, conn, now);
+        self.send_founding(facts, io, conn, now);
         Ok(if stranger { None } else { Some(hello) })
     }
 
@@ -267,12 +283,13 @@ impl Cluster {
     /// message changes. An error means a malformed message, and closes the link.
     pub(crate) fn on_founding(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         conn: ConnId,
         body: &[u8],
         now: Now,
     ) -> Result<(), LinkError> {
-        let Some(link) = cx.links.get(conn) else { return Ok(()) };
+        let Some(link) = io.links.get(conn) else { return Ok(()) };
         // The caller has already closed a link that sends this packet before its hello.
         let Some(hello) = &link.hello else { return Ok(()) };
         let from = hello.from;
@@ -283,7 +300,7 @@ impl Cluster {
             // shard blocks the replacement, since that disk may only be unmounted. If the operator
             // has declared the disk lost, waiting helps no shard, so the list is ignored.
             if let FoundingMessage::Founded(_, leaderless) = &mut message
-                && cx.options.former_disk_is_lost
+                && facts.options.former_disk_is_lost
             {
                 leaderless.clear();
             }
@@ -301,22 +318,22 @@ impl Cluster {
         // dropped this node's other packets, so this node repeats them. The first is the *ticket*
         // by which a stopping node announces its stop (`stopping.rs`). A stranger's `from` may be
         // wrong, but at worst repeats the ticket on a member's own link.
-        self.repeat_stop_ticket(cx, from);
-        if let Some(peer) = cx.peers.map.get_mut(&from)
+        self.repeat_stop_ticket(io, from);
+        if let Some(peer) = io.peers.map.get_mut(&from)
             && peer.link == Some(conn)
         {
             // The *announcement* lists the shards that this node leads. 0 means that none was sent
             // on this link, so the next flush sends the current one.
             peer.announcement_sent = 0;
-            self.send_map(cx, from);
+            self.send_map(facts, io, from);
         }
         Ok(())
     }
 }
 
-fn send_hello(cx: &mut Context, conn: ConnId, hello: &Hello, now: Now) {
+fn send_hello(facts: &Facts, io: &mut Io, conn: ConnId, hello: &Hello, now: Now) {
     let mut body = Vec::new();
     hello.encode(&mut body);
-    cx.sign_hello(conn, &mut body);
-    cx.send_packet(conn, PacketKind::Hello, now, |out| out.extend(body));
+    io.sign_hello(facts, conn, &mut body);
+    io.send_packet(conn, PacketKind::Hello, now, |out| out.extend(body));
 }

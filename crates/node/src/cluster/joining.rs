@@ -16,8 +16,9 @@ use flotilla_shard::{
 };
 
 use crate::cluster::{Cluster, move_log};
-use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::transport::codec::Control;
 
@@ -32,10 +33,10 @@ impl Cluster {
     }
 
     /// Allows the founding once no founded node has been in contact for a while, or asks to join.
-    pub(crate) fn join_or_found(&mut self, cx: &mut Context, now: Now) {
+    pub(crate) fn join_or_found(&mut self, facts: &Facts, io: &mut Io, now: Now) {
         // A link to a member that is still open counts as contact, even without a new hello.
-        if now.time >= self.found_at && cx.record.is_none() && cx.links.reaches_a_member() {
-            self.postpone_founding(cx, now.time);
+        if now.time >= self.found_at && facts.record.is_none() && io.links.reaches_a_member() {
+            self.postpone_founding(facts, now.time);
         } else if now.time >= self.found_at {
             self.found_at = Time::NEVER;
             self.founding.allow_founding(true);
@@ -45,18 +46,18 @@ impl Cluster {
         }
         self.join_at = now.time + ASK_EVERY;
         let (_, storage_id) = self.founding.own_disk();
-        let site = cx.options.site.clone();
-        let join = Control::Join(Applicant { storage_id, address: cx.address.clone(), site });
-        for conn in cx.links.dialed_to_members() {
-            cx.send_control(conn, &join, now);
+        let site = facts.options.site.clone();
+        let join = Control::Join(Applicant { storage_id, address: facts.address.clone(), site });
+        for conn in io.links.dialed_to_members() {
+            io.send_control(conn, &join, now);
         }
     }
 
     /// Delays the founding after contact with a founded node: blank seeds must not found a second
     /// cluster while members of the first still hold its data.
-    pub(crate) fn postpone_founding(&mut self, cx: &Context, now: Time) {
-        if let Some(seed) = cx.options.serve.as_ref().filter(|serve| serve.may_found)
-            && cx.record.is_none()
+    pub(crate) fn postpone_founding(&mut self, facts: &Facts, now: Time) {
+        if let Some(seed) = facts.options.serve.as_ref().filter(|serve| serve.may_found)
+            && facts.record.is_none()
         {
             self.found_at = now + seed.founding_delay_ms * 1_000;
             self.founding.allow_founding(false);
@@ -66,47 +67,48 @@ impl Cluster {
     /// Handles a blank node's join request on this link.
     pub(crate) fn on_applicant(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &Shards,
         conn: ConnId,
         applicant: Applicant,
         now: Now,
     ) {
-        if cx.record.is_none() {
+        if facts.record.is_none() {
             return;
         }
-        let Some(link) = cx.links.get(conn) else { return };
+        let Some(link) = io.links.get(conn) else { return };
         // A node may apply only for the disk that its authenticated hello has named.
         if link.hello.as_ref().is_none_or(|hello| hello.storage_id != applicant.storage_id) {
             return;
         }
         let request = Request::Join(applicant.clone());
-        let refusal = if !link.is_local && !cx.options.accepts_remote_joins {
+        let refusal = if !link.is_local && !facts.options.accepts_remote_joins {
             Some("without a secret or TLS, only nodes on this machine can join".to_owned())
-        } else if cx.is_migrating() {
-            Some(cx.migration_notice())
+        } else if facts.is_migrating() {
+            Some(facts.migration_notice())
         } else {
-            grant(&cx.members, &own_survey(cx, now.time), &request).err()
+            grant(&facts.members, &own_survey(facts, io, now.time), &request).err()
         };
         // An applicant that the map names has joined, and gets the record. Any other goes to the
         // leader. Without a leader the request is dropped, and the applicant repeats it.
         if let Some(reason) = refusal {
-            cx.send_control(conn, &Control::Refused(format!("join refused: {reason}")), now);
-        } else if cx.members.node_of(applicant.storage_id).is_some() {
-            self.send_record(cx, conn, Vec::new(), now);
-        } else if let Some((_, leader)) = shards.target_of(cx, META) {
-            if leader == cx.me {
+            io.send_control(conn, &Control::Refused(format!("join refused: {reason}")), now);
+        } else if facts.members.node_of(applicant.storage_id).is_some() {
+            self.send_record(facts, io, conn, Vec::new(), now);
+        } else if let Some((_, leader)) = shards.target_of(facts, io, META) {
+            if leader == facts.me {
                 self.planning.take_request(request);
             } else {
-                cx.queue_control(leader, &Control::Join(applicant));
+                io.queue_control(leader, &Control::Join(applicant));
             }
         }
     }
 
     /// Adopts the membership of a newer map. The node updates its links afterwards.
-    pub(crate) fn adopt_members(&mut self, cx: &mut Context, members: Membership) {
-        let before = std::mem::replace(&mut cx.members, members);
-        for (member, node) in cx.members.nodes.clone().iter().zip((0..).map(NodeId::at)) {
+    pub(crate) fn adopt_members(&mut self, facts: &mut Facts, io: &mut Io, members: Membership) {
+        let before = std::mem::replace(&mut facts.members, members);
+        for (member, node) in facts.members.nodes.clone().iter().zip((0..).map(NodeId::at)) {
             let was = before.member(node).map(|member| member.state);
             let news = match (was, member.state) {
                 (Some(was), state) if was == state => continue,
@@ -116,26 +118,26 @@ impl Cluster {
                 (_, MemberState::Leaving) => "leaves".to_owned(),
                 (_, MemberState::Left) => "has left and can be switched off".to_owned(),
             };
-            cx.notice(Notice::Info(format!("node {node} {news}")));
+            io.notice(Notice::Info(format!("node {node} {news}")));
         }
         if self.has_started() {
-            for line in move_log::changes(&before, &cx.members) {
-                cx.log(line);
+            for line in move_log::changes(&before, &facts.members) {
+                io.log(line);
             }
         }
         // A node that leaves in order drains first, and may then just be switched off. Any other
         // node that finds itself removed restarts, and its next boot sees that it has left.
-        let was_serving = !cx.run_state.is_draining || !self.has_started();
+        let was_serving = !facts.run_state.is_draining || !self.has_started();
         // A node that has left forwards no more commands. A node that may begin to drain now goes
         // on for one request timeout.
-        if cx.members.state_of(cx.me) == MemberState::Left {
-            cx.run_state.forwards_until = Time(0);
-        } else if !cx.run_state.is_draining {
-            cx.run_state.forwards_until = cx.request_deadline();
+        if facts.members.state_of(facts.me) == MemberState::Left {
+            facts.run_state.forwards_until = Time(0);
+        } else if !facts.run_state.is_draining {
+            facts.run_state.forwards_until = facts.request_deadline();
         }
-        cx.run_state.is_draining = cx.has_no_voters_left();
-        if cx.members.state_of(cx.me) == MemberState::Left && was_serving {
-            self.founding.restart(format!("node {} was removed while it was down", cx.me));
+        facts.run_state.is_draining = facts.has_no_voters_left();
+        if facts.members.state_of(facts.me) == MemberState::Left && was_serving {
+            self.founding.restart(format!("node {} was removed while it was down", facts.me));
         }
         // If several maps arrive in one turn, the node compares with the membership before all of
         // them.
@@ -147,17 +149,17 @@ impl Cluster {
 
 /// The state of each member as this node sees it, by which the node tells an applicant that the
 /// cluster is full. The meta shard's leader decides a join by the reports of all nodes.
-fn own_survey(cx: &Context, now: Time) -> Survey {
-    let facts = |node| {
-        let heard_at = cx.peers.map.get(&node).map_or(now, |peer| peer.heard_at);
-        let life = if cx.hears(node, now) {
+fn own_survey(facts: &Facts, io: &Io, now: Time) -> Survey {
+    let known = |node| {
+        let heard_at = io.peers.map.get(&node).map_or(now, |peer| peer.heard_at);
+        let life = if io.hears(facts, node, now) {
             Life::Up
-        } else if now.since(heard_at) / 1_000 < cx.members.settings.replace_after_ms {
+        } else if now.since(heard_at) / 1_000 < facts.members.settings.replace_after_ms {
             Life::Silent
         } else {
             Life::Down
         };
         (node, NodeFacts { life, ..NodeFacts::default() })
     };
-    Survey { nodes: cx.members.node_ids().map(facts).collect(), ..Survey::default() }
+    Survey { nodes: facts.members.node_ids().map(known).collect(), ..Survey::default() }
 }

@@ -22,8 +22,9 @@ use flotilla_kv::TransactionRole;
 use flotilla_shard::{ClusterMap, META, NodeId, OLDEST_SERVED_LEVEL};
 
 use crate::cluster::Cluster;
-use crate::context::Context;
 use crate::event::Now;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 
@@ -38,37 +39,41 @@ impl Cluster {
     /// Takes the next step. Returns the level that this node requests, if it is ready.
     pub(super) fn migrate(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         now: Now,
     ) -> Option<u8> {
-        let voters = cx.members.voters_of(META);
-        let is_present = |node: &&NodeId| **node == cx.me || self.has_member_link(cx, **node);
+        let voters = facts.members.voters_of(META);
+        let is_present = |node: &&NodeId| **node == facts.me || self.has_member_link(io, **node);
         if voters.iter().filter(is_present).count() > voters.len() / 2 {
-            self.require_level(cx, OLDEST_SERVED_LEVEL);
+            self.require_level(io, OLDEST_SERVED_LEVEL);
         }
         let is_ready = self.has_started()
-            && cx.members.votes_of(cx.me).all(|it| shards.replicas.get(it).is_some_and(is_settled));
-        let requests = |node: &NodeId| match cx.peers.map.get(node) {
-            None => is_ready && *node == cx.me,
+            && facts
+                .members
+                .votes_of(facts.me)
+                .all(|it| shards.replicas.get(it).is_some_and(is_settled));
+        let requests = |node: &NodeId| match io.peers.map.get(node) {
+            None => is_ready && *node == facts.me,
             Some(peer) => peer.map_update.requested == OLDEST_SERVED_LEVEL,
         };
         let are_shards_ready =
-            cx.all_shards().all(|it| cx.members.voters_of(it).iter().any(requests));
+            facts.all_shards().all(|it| facts.members.voters_of(it).iter().any(requests));
         let leads = shards.replicas.get(META).is_some_and(Replica::is_open);
         if leads
             && are_shards_ready
-            && let Some(map) = &cx.cluster_map
+            && let Some(map) = &facts.cluster_map
         {
             let next = ClusterMap { level: OLDEST_SERVED_LEVEL, ..map.raised() };
-            self.propose_map(cx, shards, &next, now);
+            self.propose_map(facts, io, shards, &next, now);
         }
         is_ready.then_some(OLDEST_SERVED_LEVEL)
     }
 
     /// Whether a node has a link, and runs on its member's newest disk.
-    fn has_member_link(&self, cx: &Context, node: NodeId) -> bool {
-        let Some(peer) = cx.peers.map.get(&node) else { return false };
+    fn has_member_link(&self, io: &Io, node: NodeId) -> bool {
+        let Some(peer) = io.peers.map.get(&node) else { return false };
         peer.link.is_some() && peer.hello.as_ref().is_some_and(|hello| self.founding.admits(hello))
     }
 }

@@ -54,9 +54,10 @@ use crate::cluster::quorum_checks::QuorumChecks;
 use crate::cluster::replace_replica::Assignments;
 use crate::cluster::rollback_detection::OlderDisk;
 use crate::cluster::stopping::Stopping;
-use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
+use crate::facts::Facts;
 use crate::id_map::IdMap;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::small_map::SmallMap;
 
@@ -149,50 +150,56 @@ impl Cluster {
     }
 
     /// Starts the live replicas on this disk.
-    pub(crate) fn start_replicas(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
-        assert!(cx.record.is_some(), "only a founded node starts replicas");
+    pub(crate) fn start_replicas(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        now: Now,
+    ) {
+        assert!(facts.record.is_some(), "only a founded node starts replicas");
         assert!(!self.founding.awaits_restart(), "a disk that is being renewed makes no promise");
         self.votes_allowed_at = None;
         for (shard, id) in self.founding.live_replicas() {
-            shards.start_replica(cx, shard, (id, self.founding.first_voters(shard)), now);
+            shards.start_replica(facts, io, shard, (id, self.founding.first_voters(shard)), now);
         }
-        self.request_replicas(cx, shards, now);
+        self.request_replicas(facts, io, shards, now);
     }
 
     /// Periodically reports to the operator which nodes the founding waits for.
-    pub(crate) fn report_waiting(&mut self, cx: &mut Context, now: Now) {
+    pub(crate) fn report_waiting(&mut self, facts: &Facts, io: &mut Io, now: Now) {
         // The first notice does not wait for the interval.
         let is_due =
-            now.time >= self.next_waiting_notice_at(cx) || self.waiting_reported_at == Time(0);
+            now.time >= self.next_waiting_notice_at(facts) || self.waiting_reported_at == Time(0);
         // A node has a slot map from the founding on.
-        if cx.map.is_some() || !cx.run_state.booted || !is_due {
+        if facts.map.is_some() || !facts.run_state.booted || !is_due {
             return;
         }
         self.waiting_reported_at = now.time;
-        let addresses = self.missing_addresses(cx);
+        let addresses = self.missing_addresses(facts, io);
         if let Some(obstacle) = self.founding.obstacle() {
-            cx.notice(Notice::Warning(obstacle));
+            io.notice(Notice::Warning(obstacle));
         } else if !addresses.is_empty() {
-            cx.notice(Notice::WaitingFor { addresses });
+            io.notice(Notice::WaitingFor { addresses });
         }
     }
 
     /// Returns the addresses at which a blank node waits for an answer.
-    pub(crate) fn missing_addresses(&self, cx: &Context) -> Vec<String> {
-        match cx.options.serve.as_ref().filter(|serve| !serve.may_found) {
+    pub(crate) fn missing_addresses(&self, facts: &Facts, io: &Io) -> Vec<String> {
+        match facts.options.serve.as_ref().filter(|serve| !serve.may_found) {
             // A node of `serve` that may not found needs only one seed, and one has answered.
             Some(_) if self.founding.wants_to_join() => Vec::new(),
             Some(serve) => serve.seeds.clone(),
             None => {
                 let nodes = self.founding.waiting_for().into_iter();
-                nodes.map(|node| cx.address_of(node).to_owned()).collect()
+                nodes.map(|node| io.address_of(facts, node).to_owned()).collect()
             }
         }
     }
 
     /// Returns the time of the next such report.
-    pub(crate) fn next_waiting_notice_at(&self, cx: &Context) -> Time {
-        if cx.map.is_none() && cx.run_state.booted {
+    pub(crate) fn next_waiting_notice_at(&self, facts: &Facts) -> Time {
+        if facts.map.is_none() && facts.run_state.booted {
             self.waiting_reported_at + WAITING_NOTICE_MICROS
         } else {
             Time::NEVER

@@ -27,15 +27,17 @@ use flotilla_raft::ReplicaId;
 use flotilla_shard::ShardId;
 
 use crate::cluster::Cluster;
-use crate::context::Context;
 use crate::event::Notice;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 
 impl Cluster {
     /// Deletes the replica `id` of a shard, if this node has that replica.
     pub(crate) fn delete_replica(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         (shard, id): (ShardId, ReplicaId),
     ) {
@@ -43,15 +45,15 @@ impl Cluster {
         if self.founding.live_replica(shard) != Some(id) || !self.has_started() {
             return;
         }
-        cx.notice(Notice::Info(format!("shard {shard}: deleted the local replica")));
+        io.notice(Notice::Info(format!("shard {shard}: deleted the local replica")));
         self.assignments.deleted.insert(shard, id);
         self.founding.set_replica(shard, None);
-        shards.retire(cx, shard);
+        shards.retire(facts, io, shard);
         self.assignments.request_at_once();
     }
 
     /// Removes from the disk the data of replicas that are durably dead and have no successor.
-    pub(crate) fn remove_leftovers(&self, cx: &mut Context, shards: &mut Shards) {
+    pub(crate) fn remove_leftovers(&self, facts: &Facts, shards: &mut Shards) {
         // After a crash, a replica that counts as alive but has no data would have forgotten its
         // votes.
         if !self.founding.is_durable() {
@@ -59,7 +61,7 @@ impl Cluster {
         }
         for shard in shards.leftovers() {
             // The remains of a dead replica can begin the log of its successor.
-            let is_needed = cx.members.wants(shard, cx.me) && !shards.is_retired(shard);
+            let is_needed = facts.members.wants(shard, facts.me) && !shards.is_retired(shard);
             if self.founding.live_replica(shard).is_none() && !is_needed {
                 shards.remove_data(shard);
             }

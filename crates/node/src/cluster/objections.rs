@@ -5,7 +5,8 @@
 //! Strangers supply them, so their number and lifetime are bounded.
 
 use crate::cluster::Cluster;
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use std::collections::BTreeMap;
 
 use flotilla_raft::Time;
@@ -45,12 +46,12 @@ impl Objections {
 
 impl Cluster {
     /// Returns the reasons why the founding waits: nodes that are silent or have another list.
-    pub(crate) fn unfounded_for(&self, cx: &Context, now: Time) -> Vec<String> {
+    pub(crate) fn unfounded_for(&self, facts: &Facts, io: &Io, now: Time) -> Vec<String> {
         let objections: Vec<&str> = self.objections.present(now).collect();
         // An objection that begins with an address shows that the node there answers.
         let answers =
             |address: &&str| objections.iter().any(|said| said.split(' ').next() == Some(*address));
-        let addresses = self.missing_addresses(cx);
+        let addresses = self.missing_addresses(facts, io);
         let silent: Vec<&str> =
             addresses.iter().map(String::as_str).filter(|it| !answers(it)).collect();
         let mut reasons: Vec<String> =

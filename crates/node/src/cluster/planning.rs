@@ -30,8 +30,9 @@ use flotilla_shard::{
 
 use crate::cluster::Cluster;
 use crate::cluster::requests::NOT_META_LEADER;
-use crate::context::Context;
 use crate::event::Now;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::small_map::SmallMap;
@@ -88,17 +89,17 @@ impl Planning {
     }
 
     /// Asks for this many data shards. Also makes the nodes report, if they don't yet.
-    pub(crate) fn want_shards(&mut self, cx: &Context, shards: u32) {
+    pub(crate) fn want_shards(&mut self, facts: &Facts, shards: u32) {
         self.wanted_shards = shards;
         // The list includes the meta shard, so this means more data shards than exist.
-        if shards as usize >= cx.members.shards.len() {
+        if shards as usize >= facts.members.shards.len() {
             self.take_request(START_REPORTS);
         }
     }
 
     /// Makes the nodes of `run` and `up` begin to report, by a request that changes nothing.
-    pub(crate) fn start_reports(&mut self, cx: &Context) {
-        if cx.cluster_map.as_ref().is_some_and(|map| map.membership.is_none()) {
+    pub(crate) fn start_reports(&mut self, facts: &Facts) {
+        if facts.cluster_map.as_ref().is_some_and(|map| map.membership.is_none()) {
             self.take_request(START_REPORTS);
         }
     }
@@ -113,37 +114,36 @@ impl Planning {
 
     /// Returns the planner's input; `None` if this node does not lead the meta shard or still
     /// awaits reports.
-    pub(crate) fn survey(&self, cx: &Context, now: Time) -> Option<Survey> {
+    pub(crate) fn survey(&self, facts: &Facts, io: &Io, now: Time) -> Option<Survey> {
         let (_, began) = self.began?;
-        let period = cx.options.planning_micros();
-        let has_all = cx.members.node_ids().all(|node| self.reports.contains_key(&node));
+        let period = facts.options.planning_micros();
+        let has_all = facts.members.node_ids().all(|node| self.reports.contains_key(&node));
         if !has_all && now.since(began) < WARM_UP_PERIODS * period {
             return None;
         }
         let is_recent = |at: Time| now.since(at) < SILENT_PERIODS * period;
         let recent = || self.reports.values().filter(|(at, _)| is_recent(*at)).map(|it| &it.1);
         // The reports of the nodes that have the present map on disk.
-        let current = self
-            .reports
-            .iter()
-            .filter(|(_, (at, report))| is_recent(*at) && report.map_version == cx.map_version());
+        let current = self.reports.iter().filter(|(_, (at, report))| {
+            is_recent(*at) && report.map_version == facts.map_version()
+        });
         let current = current.map(|(node, (_, report))| (*node, report)).collect();
-        let leaders_are_current = are_all_shards_current(cx, &current);
+        let leaders_are_current = are_all_shards_current(facts, &current);
         // A node that nobody has heard in this term is silent only since this leader first knew it.
         // A node that others hear, but whose own reports don't arrive, is never down.
-        let facts = |node: NodeId| {
+        let known = |node: NodeId| {
             let heard_at = self.heard_at.get(&node).or(self.known_since.get(&node));
             let heard_at = heard_at.copied().unwrap_or(now);
             let report = self.reports.get(&node).filter(|(at, _)| is_recent(*at)).map(|it| &it.1);
-            let is_down = now.since(heard_at) / 1_000 >= cx.members.settings.replace_after_ms;
+            let is_down = now.since(heard_at) / 1_000 >= facts.members.settings.replace_after_ms;
             let life = match report {
                 Some(_) => Life::Up,
                 None if is_down && !is_recent(heard_at) => Life::Down,
                 None => Life::Silent,
             };
             let has_stalled = recent().any(|report| report.stalled.contains(&node));
-            let leaves = cx.members.state_of(node) == MemberState::Leaving
-                || self.successor_of(cx, node, now).is_some();
+            let leaves = facts.members.state_of(node) == MemberState::Leaving
+                || self.successor_of(facts, io, node, now).is_some();
             NodeFacts {
                 life,
                 room_bytes: report.map_or(0, |report| report.room_bytes),
@@ -153,15 +153,15 @@ impl Planning {
                 // no leader can act on an older map, and none has a learner there.
                 may_become_voter: !leaves
                     || !leaders_are_current
-                    || cx.all_shards().skip(1).any(|shard| cx.members.wants(shard, node))
+                    || facts.all_shards().skip(1).any(|shard| facts.members.wants(shard, node))
                     || recent().any(|report| report.learners.contains(&node)),
                 site: report.map(|report| report.site.clone()),
             }
         };
         let mut shards: Vec<_> = recent().flat_map(|report| report.shards.clone()).collect();
         // Of two leaders of a shard the later one counts.
-        shards.sort_by_key(|(_, facts)| facts.index);
-        let nodes = cx.members.node_ids().map(|node| (node, facts(node))).collect();
+        shards.sort_by_key(|(_, known)| known.index);
+        let nodes = facts.members.node_ids().map(|node| (node, known(node))).collect();
         Some(Survey { nodes, shards: shards.into_iter().collect() })
     }
 
@@ -171,23 +171,24 @@ impl Planning {
     /// A successor with a higher number must still be at that address, or else `node` must be known
     /// to have been there first. A successor with a lower number must still be there, and `node`
     /// must have no voter.
-    fn successor_of(&self, cx: &Context, node: NodeId, now: Time) -> Option<NodeId> {
-        let silence = SILENT_PERIODS * cx.options.planning_micros();
+    fn successor_of(&self, facts: &Facts, io: &Io, node: NodeId, now: Time) -> Option<NodeId> {
+        let silence = SILENT_PERIODS * facts.options.planning_micros();
         let is_heard =
             |node: &NodeId| self.heard_at.get(node).is_some_and(|at| now.since(*at) < silence);
         if is_heard(&node) {
             return None;
         }
-        let address = cx.address_of(node);
-        let has_joined_there = |id| cx.members.member(id).is_some_and(|it| it.address == address);
+        let address = io.address_of(facts, node);
+        let has_joined_there =
+            |id| facts.members.member(id).is_some_and(|it| it.address == address);
         // `node` had the address first if it has joined there, or had moved there before the other
         // node joined.
         let was_first = has_joined_there(node) || self.displaced.contains(&node);
         // A blank node may get a new number, and yet take the place of an earlier member.
-        let is_unused = has_joined_there(node) && cx.members.votes_of(node).next().is_none();
-        cx.members.node_ids().filter(|other| is_heard(other) && has_joined_there(*other)).find(
+        let is_unused = has_joined_there(node) && facts.members.votes_of(node).next().is_none();
+        facts.members.node_ids().filter(|other| is_heard(other) && has_joined_there(*other)).find(
             |other| {
-                let is_there = cx.address_of(*other) == address;
+                let is_there = io.address_of(facts, *other) == address;
                 // Numbers are given in the order of joining.
                 if *other > node { is_there || was_first } else { is_there && is_unused }
             },
@@ -197,54 +198,61 @@ impl Planning {
 
 impl Cluster {
     /// Whether nodes report and the meta shard's leader plans.
-    fn is_planned(&self, cx: &Context) -> bool {
-        let has_members = cx.cluster_map.as_ref().is_some_and(|map| map.membership.is_some());
-        let is_wanted = cx.options.serve.is_some() || !self.planning.requests.is_empty();
-        cx.may_serve() && (has_members || is_wanted)
+    fn is_planned(&self, facts: &Facts) -> bool {
+        let has_members = facts.cluster_map.as_ref().is_some_and(|map| map.membership.is_some());
+        let is_wanted = facts.options.serve.is_some() || !self.planning.requests.is_empty();
+        facts.may_serve() && (has_members || is_wanted)
     }
 
     /// Returns the time of the next report.
-    pub(crate) fn next_report_at(&self, cx: &Context) -> Time {
-        if self.is_planned(cx) { self.planning.due } else { Time::NEVER }
+    pub(crate) fn next_report_at(&self, facts: &Facts) -> Time {
+        if self.is_planned(facts) { self.planning.due } else { Time::NEVER }
     }
 
     /// Reports to the meta shard's leader if that is due, and plans if this node is that leader.
     /// `is_idle` says that the node has no pending request of a client.
-    pub(crate) fn plan(&mut self, cx: &mut Context, shards: &mut Shards, is_idle: bool, now: Now) {
-        if now.time < self.next_report_at(cx) {
+    pub(crate) fn plan(
+        &mut self,
+        facts: &mut Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        is_idle: bool,
+        now: Now,
+    ) {
+        if now.time < self.next_report_at(facts) {
             return;
         }
-        let period = cx.options.planning_micros();
+        let period = facts.options.planning_micros();
         // The founding knows no zones, so the first plan is urgent.
-        let zone = &cx.options.site.zone;
-        let has_new_zone = cx.members.member(cx.me).is_some_and(|it| it.site.zone != *zone);
+        let zone = &facts.options.site.zone;
+        let has_new_zone = facts.members.member(facts.me).is_some_and(|it| it.site.zone != *zone);
         let is_busy =
-            cx.members.is_changing() || has_new_zone || !self.planning.requests.is_empty();
+            facts.members.is_changing() || has_new_zone || !self.planning.requests.is_empty();
         // Each step of a change waits for a report, so nodes report eight times as often during
         // one.
         self.planning.due = now.time + if is_busy { period / 4 } else { 2 * period };
-        shards.fence_left_nodes(cx);
+        shards.fence_left_nodes(facts);
         let is_back = |node| {
-            let peer = cx.peers.map.get(&node).filter(|peer| peer.link.is_some());
+            let peer = io.peers.map.get(&node).filter(|peer| peer.link.is_some());
             peer.is_some_and(|peer| now.time.since(peer.heard_at) < period)
         };
         self.planning.displaced.clone_from(self.founding.review_displaced(is_back));
         // The leader relies on the reported map surviving a crash.
-        let map_version = if self.founding.is_durable() { cx.map_version() } else { 0 };
-        let is_drained = cx.run_state.is_draining && is_idle;
+        let map_version = if self.founding.is_durable() { facts.map_version() } else { 0 };
+        let is_drained = facts.run_state.is_draining && is_idle;
         if is_drained {
             // After this report the leave may end, and a forwarded command would get no reply.
-            cx.run_state.forwards_until = Time(0);
+            facts.run_state.forwards_until = Time(0);
         }
-        let report = Report { is_drained, map_version, ..report(cx, shards, now.time) };
+        let report = Report { is_drained, map_version, ..report(facts, io, shards, now.time) };
         // `is_open`: the replica leads, and has applied the first entry of its term.
         let meta = shards.replicas.get(META).filter(|replica| replica.is_open());
         // A node that does not lead forgets the planner's state, and its queued requests, which
         // their senders repeat.
         let Some(term) = meta.map(|replica| replica.raft.term()) else {
             self.planning = Planning { due: self.planning.due, ..Planning::default() };
-            if let Some((_, leader)) = shards.target_of(cx, META) {
-                cx.queue_control(leader, &Control::Report(report));
+            if let Some((_, leader)) = shards.target_of(facts, io, META) {
+                io.queue_control(leader, &Control::Report(report));
             }
             return;
         };
@@ -255,15 +263,15 @@ impl Cluster {
             self.planning.heard_at.clear();
             self.planning.known_since.clear();
         }
-        for node in cx.members.node_ids() {
+        for node in facts.members.node_ids() {
             self.planning.known_since.get_or_insert(node, || now.time);
         }
-        self.planning.on_report(cx.me, report, now.time);
-        let Some(map) = &cx.cluster_map else { return };
-        let members = self.next_members(cx, map.membership.is_none(), now.time);
+        self.planning.on_report(facts.me, report, now.time);
+        let Some(map) = &facts.cluster_map else { return };
+        let members = self.next_members(facts, io, map.membership.is_none(), now.time);
         let next = map.with(members);
         // The requests stay queued while an earlier map is still uncommitted.
-        if next.membership == map.membership || self.propose_map(cx, shards, &next, now) {
+        if next.membership == map.membership || self.propose_map(facts, io, shards, &next, now) {
             self.planning.requests.clear();
         }
     }
@@ -271,15 +279,15 @@ impl Cluster {
     /// Returns the membership after the queued requests and the planner's next steps. `is_first`
     /// says that no map has stored a membership yet, so that this node's options become the
     /// settings.
-    fn next_members(&self, cx: &Context, is_first: bool, now: Time) -> Membership {
-        let mut members = cx.members.clone();
-        if is_first && let Some(serve) = &cx.options.serve {
+    fn next_members(&self, facts: &Facts, io: &Io, is_first: bool, now: Time) -> Membership {
+        let mut members = facts.members.clone();
+        if is_first && let Some(serve) = &facts.options.serve {
             let settings = &mut members.settings;
             settings.moves = true;
             settings.spreads_leaders = true;
             settings.replicas = serve.replicas;
         }
-        let survey = self.planning.survey(cx, now);
+        let survey = self.planning.survey(facts, io, now);
         // During the wait for reports, requests are checked against an empty survey.
         let known = survey.clone().unwrap_or_default();
         for request in &self.planning.requests {
@@ -287,15 +295,17 @@ impl Cluster {
             members = grant(&members, &known, request).unwrap_or(members);
         }
         self.add_shard(&mut members, &known);
-        let is_displaced = |node: &NodeId| self.planning.successor_of(cx, *node, now).is_some();
-        let displaced: Vec<NodeId> = cx.members.node_ids().filter(is_displaced).collect();
+        let is_displaced =
+            |node: &NodeId| self.planning.successor_of(facts, io, *node, now).is_some();
+        let displaced: Vec<NodeId> = facts.members.node_ids().filter(is_displaced).collect();
         // The shards above this one own no keys, and the planner of keys does not want them.
-        let last = cx.data_shards.iter().map(|it| it.0).fold(self.planning.wanted_shards, u32::max);
+        let last =
+            facts.data_shards.iter().map(|it| it.0).fold(self.planning.wanted_shards, u32::max);
         let wishes = Wishes {
-            leader_zone: cx.cluster_settings.leader_zone.as_deref(),
+            leader_zone: facts.cluster_settings.leader_zone.as_deref(),
             first_spare: Some(ShardId(last + 1)),
         };
-        let may_split = cx.cluster_settings.has_auto_shards
+        let may_split = facts.cluster_settings.has_auto_shards
             && running_sites(&members, &known).count() > self.planning.balanced_nodes_max;
         let balancing = if may_split { Balancing::AfterSplit } else { Balancing::Now };
         // Without the reports, only the requests take effect.
@@ -308,7 +318,8 @@ impl Cluster {
     /// moves, a line each, or the text of an error reply.
     pub(crate) fn on_request(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         shards: &Shards,
         (request, is_dry_run): (Request, bool),
         now: Time,
@@ -316,22 +327,23 @@ impl Cluster {
         if !shards.replicas.get(META).is_some_and(Replica::is_open) {
             return Err(NOT_META_LEADER.into());
         }
-        let Some(survey) = self.planning.survey(cx, now) else {
+        let Some(survey) = self.planning.survey(facts, io, now) else {
             self.planning.take_request(START_REPORTS);
             return Err("TRYAGAIN the planner waits for the reports of all nodes".into());
         };
-        let granted = grant(&cx.members, &survey, &request).map_err(|why| format!("ERR {why}"))?;
+        let granted =
+            grant(&facts.members, &survey, &request).map_err(|why| format!("ERR {why}"))?;
         if !is_dry_run {
             self.planning.take_request(request);
         }
-        Ok(describe_moves(&cx.members, &flotilla_shard::outcome(&granted, &survey), &survey))
+        Ok(describe_moves(&facts.members, &flotilla_shard::outcome(&granted, &survey), &survey))
     }
 
     /// Returns, on the meta shard's leader, the reasons why the planner does less than an operator
     /// may expect.
-    pub(crate) fn planner_notes(&self, cx: &Context, now: Time) -> Vec<String> {
-        let Some(survey) = self.planning.survey(cx, now) else { return Vec::new() };
-        let members = &cx.members;
+    pub(crate) fn planner_notes(&self, facts: &Facts, io: &Io, now: Time) -> Vec<String> {
+        let Some(survey) = self.planning.survey(facts, io, now) else { return Vec::new() };
+        let members = &facts.members;
         let mut notes = Vec::new();
         if is_outage(members, &survey) {
             let text = "more than a quarter of the nodes are down: automatic replacement is \
@@ -339,7 +351,7 @@ impl Cluster {
             notes.push(text.to_owned());
         }
         if let Some(zone) =
-            cx.cluster_settings.leader_zone.as_deref().filter(|it| !members.zones().contains(it))
+            facts.cluster_settings.leader_zone.as_deref().filter(|it| !members.zones().contains(it))
         {
             notes.push(format!("leader-zone {zone} has no effect: no node is in that zone"));
         }
@@ -347,7 +359,7 @@ impl Cluster {
         if members.shards.iter().any(|placement| placement.goal.is_some()) {
             return notes;
         }
-        for (&node, facts) in &survey.nodes {
+        for (&node, known) in &survey.nodes {
             let votes = members.votes_of(node).filter(|shard| *shard != META).count();
             let shards = members.shards.len() - 1;
             let replicas = members.voters_of(ShardId(1)).len();
@@ -355,30 +367,30 @@ impl Cluster {
                 let stuck = grant(members, &survey, &Request::Leave(vec![node])).err();
                 let is_off =
                     (!members.settings.moves).then(|| "replica moves are disabled".to_owned());
-                let is_unconfirmed = (votes == 0 && facts.may_become_voter).then(|| {
+                let is_unconfirmed = (votes == 0 && known.may_become_voter).then(|| {
                     format!("node {node} is leaving: waiting for every shard's leader to confirm")
                 });
                 notes.extend(stuck.or(is_off).or(is_unconfirmed));
-            } else if let Some(successor) = self.planning.successor_of(cx, node, now) {
+            } else if let Some(successor) = self.planning.successor_of(facts, io, node, now) {
                 notes.push(format!(
                     "node {successor} has joined at the address of node {node}, which will be \
                      removed once its shards no longer need it, unless it returns"
                 ));
-            } else if facts.life == Life::Down && votes > 0 && !is_outage(members, &survey) {
+            } else if known.life == Life::Down && votes > 0 && !is_outage(members, &survey) {
                 notes.push(format!(
                     "node {node} is down, and no other node can take its {votes} replicas: add one"
                 ));
-            } else if facts.life == Life::Up
+            } else if known.life == Life::Up
                 && votes == 0
                 && survey.nodes.len() > shards * replicas
-                && !cx.cluster_settings.has_auto_shards
+                && !facts.cluster_settings.has_auto_shards
             {
                 notes.push(format!(
                     "node {node} gets no data: {shards} shards with {replicas} replicas fill {} \
                      nodes; `flotilla set shards` adds some",
                     shards * replicas
                 ));
-            } else if facts.is_unfit {
+            } else if known.is_unfit {
                 notes.push(format!(
                     "node {node} gets no replicas for now: it is stopping or has stalled"
                 ));
@@ -396,29 +408,29 @@ pub(crate) fn running_sites<'a>(
     let staying =
         survey.nodes.iter().filter(|(it, _)| members.state_of(**it) == MemberState::Active);
     // Only a recent report names a site.
-    staying.filter_map(|(_, facts)| facts.site.as_ref())
+    staying.filter_map(|(_, known)| known.site.as_ref())
 }
 
 /// Whether no data shard can act on an older map any more: its leader and a majority of its voters
 /// have the present map on disk. Any later leader gets that map ahead of a vote from one of them.
-fn are_all_shards_current(cx: &Context, current: &SmallMap<NodeId, &Report>) -> bool {
-    let is_current = |(shard, facts): &&(ShardId, ShardFacts)| {
-        let voters = facts.voters.iter().filter(|(_, node)| current.contains_key(node));
-        *shard != META && 2 * voters.count() > facts.voters.len()
+fn are_all_shards_current(facts: &Facts, current: &SmallMap<NodeId, &Report>) -> bool {
+    let is_current = |(shard, known): &&(ShardId, ShardFacts)| {
+        let voters = known.voters.iter().filter(|(_, node)| current.contains_key(node));
+        *shard != META && 2 * voters.count() > known.voters.len()
     };
     let shards = current.values().flat_map(|report| &report.shards).filter(is_current);
     // The 1 is for the meta shard. The set counts a shard once, even if two nodes report that they
     // lead it.
-    shards.map(|(shard, _)| shard).collect::<BTreeSet<_>>().len() + 1 == cx.members.shards.len()
+    shards.map(|(shard, _)| shard).collect::<BTreeSet<_>>().len() + 1 == facts.members.shards.len()
 }
 
 /// This node's report. Describes a shard only by a committed configuration that is not joint, since
 /// the map records those voters.
-fn report(cx: &Context, shards: &Shards, now: Time) -> Report {
-    let silence = cx.options.planning_micros() * 2;
-    let heard = cx.peers.map.iter().filter(|(_, peer)| peer.link.is_some());
+fn report(facts: &Facts, io: &Io, shards: &Shards, now: Time) -> Report {
+    let silence = facts.options.planning_micros() * 2;
+    let heard = io.peers.map.iter().filter(|(_, peer)| peer.link.is_some());
     let heard = heard.filter(|(_, peer)| now.since(peer.heard_at) < silence);
-    let facts = |replica: &Replica| {
+    let known = |replica: &Replica| {
         let configuration = replica.raft.configuration();
         if !replica.is_open() || configuration.is_joint() {
             return None;
@@ -428,8 +440,8 @@ fn report(cx: &Context, shards: &Shards, now: Time) -> Report {
         let index = replica.raft.commit_index().0;
         // A new replica builds the same indexes.
         let bytes = replica.known_bytes()? + replica.table_figures().index_bytes;
-        let facts = ShardFacts { voters, index, bytes };
-        replica.raft.is_configuration_committed().then_some((replica.shard, facts))
+        let known = ShardFacts { voters, index, bytes };
+        replica.raft.is_configuration_committed().then_some((replica.shard, known))
     };
     let led = shards.replicas.values().filter(|it| it.shard != META && it.is_open());
     let learners = led.flat_map(|replica| {
@@ -439,9 +451,9 @@ fn report(cx: &Context, shards: &Shards, now: Time) -> Report {
         learners: learners.collect(),
         hears: heard.map(|(node, _)| *node).collect(),
         room_bytes: shards.capacity_for_replicas(),
-        is_stopping: cx.run_state.is_stopping,
-        site: cx.options.site.clone(),
-        shards: shards.replicas.values().filter_map(facts).collect(),
+        is_stopping: facts.run_state.is_stopping,
+        site: facts.options.site.clone(),
+        shards: shards.replicas.values().filter_map(known).collect(),
         stalled: shards.snapshots.catch_up.stalled(now),
         ..Report::default()
     }
@@ -478,7 +490,8 @@ mod tests {
         let mut host = Host::with_shards(1, None, <_>::default());
         let [without, with] = ["HSET d t x", "FT.CREATE i SCHEMA t TAG"].map(|command| {
             host.ask(command);
-            let shards = report(&host.node.cx, &host.node.shards, host.now.time).shards;
+            let shards =
+                report(&host.node.facts, &host.node.io, &host.node.shards, host.now.time).shards;
             shards.iter().find(|(shard, _)| *shard != META).expect("the node leads").1.bytes
         });
         assert!(without < with);
@@ -487,25 +500,27 @@ mod tests {
     #[test]
     fn new_planner_waits_for_missing_reports_until_its_warm_up_ends() {
         let host = Host::with_shards(1, None, <_>::default());
-        let cx = &host.node.cx;
+        let facts = &host.node.facts;
+        let io = &host.node.io;
         let planning = Planning { began: Some((Term(1), Time(0))), ..Planning::default() };
-        let warm_up = WARM_UP_PERIODS * cx.options.planning_micros();
-        assert!(planning.survey(cx, Time(warm_up - 1)).is_none());
-        assert!(planning.survey(cx, Time(warm_up)).is_some());
+        let warm_up = WARM_UP_PERIODS * facts.options.planning_micros();
+        assert!(planning.survey(facts, io, Time(warm_up - 1)).is_none());
+        assert!(planning.survey(facts, io, Time(warm_up)).is_some());
     }
 
     #[test]
     fn node_without_reports_becomes_silent_and_then_down() {
         let mut host = Host::with_shards(1, None, <_>::default());
-        let cx = &mut host.node.cx;
-        let silent = SILENT_PERIODS * cx.options.planning_micros();
+        let facts = &mut host.node.facts;
+        let io = &mut host.node.io;
+        let silent = SILENT_PERIODS * facts.options.planning_micros();
         let down = 10 * silent;
-        cx.members.settings.replace_after_ms = down / 1_000;
+        facts.members.settings.replace_after_ms = down / 1_000;
         let mut planning = Planning { began: Some((Term(1), Time(0))), ..Planning::default() };
-        planning.on_report(cx.me, Report::default(), Time(0));
+        planning.on_report(facts.me, Report::default(), Time(0));
         let lives = [silent - 1, silent, down - 1, down].map(|micros| {
-            let survey = planning.survey(cx, Time(micros)).expect("all nodes have reported");
-            survey.nodes[&cx.me].life
+            let survey = planning.survey(facts, io, Time(micros)).expect("all nodes have reported");
+            survey.nodes[&facts.me].life
         });
         assert_eq!(lives, [Life::Up, Life::Silent, Life::Silent, Life::Down]);
     }

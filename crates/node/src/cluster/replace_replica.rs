@@ -34,8 +34,9 @@ use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::cluster::Cluster;
 use crate::cluster::founding::LocalReplica;
-use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::shards::replica::{Replica, later_id, node_in};
 use crate::shards::root::membership::{REQUEST_EVERY, is_surplus};
@@ -74,80 +75,89 @@ impl Cluster {
     /// not yet a member in its role. A replica that is only being moved here does not count.
     pub(crate) fn pending_replicas(
         &self,
-        cx: &Context,
+        facts: &Facts,
         shards: &Shards,
     ) -> impl Iterator<Item = (ShardId, Option<ReplicaId>)> {
         let counts = |shard: &ShardId| {
-            cx.members.wants(*shard, cx.me) && (*shard == META || votes_here(cx, *shard))
+            facts.members.wants(*shard, facts.me) && (*shard == META || votes_here(facts, *shard))
         };
-        let here = cx.members.placements().map(|(shard, _)| shard).filter(counts);
+        let here = facts.members.placements().map(|(shard, _)| shard).filter(counts);
         here.filter_map(|shard| match self.founding.replica(shard) {
             LocalReplica::Founder(_) => None,
             LocalReplica::Dead => Some((shard, None)),
-            LocalReplica::Later(id) => {
-                (!is_member(shards, shard, id, votes_here(cx, shard))).then_some((shard, Some(id)))
-            }
+            LocalReplica::Later(id) => (!is_member(shards, shard, id, votes_here(facts, shard)))
+                .then_some((shard, Some(id))),
         })
     }
 
     /// Whether every replica that a shard needs on this node is a member in its role.
-    pub(crate) fn has_no_pending_replicas(&self, cx: &Context, shards: &Shards) -> bool {
-        !self.may_request(cx) || self.pending_replicas(cx, shards).next().is_none()
+    pub(crate) fn has_no_pending_replicas(&self, facts: &Facts, shards: &Shards) -> bool {
+        !self.may_request(facts) || self.pending_replicas(facts, shards).next().is_none()
     }
 
     /// Whether replicas or the map have changed since the founding, so that requests may be needed.
-    fn may_request(&self, cx: &Context) -> bool {
-        self.founding.has_replaced() || cx.map_version() > 1
+    fn may_request(&self, facts: &Facts) -> bool {
+        self.founding.has_replaced() || facts.map_version() > 1
     }
 
     /// Returns the time of the next request.
-    pub(crate) fn next_request_at(&self, cx: &Context) -> Time {
-        if self.has_started() && self.may_request(cx) { self.assignments.due } else { Time::NEVER }
+    pub(crate) fn next_request_at(&self, facts: &Facts) -> Time {
+        if self.has_started() && self.may_request(facts) {
+            self.assignments.due
+        } else {
+            Time::NEVER
+        }
     }
 
     /// If due, brings the local replicas in line with the map, and sends this node's requests to
     /// all peers and to the local leaders. Only a shard's leader answers.
-    pub(crate) fn request_replicas(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
-        if now.time < self.next_request_at(cx) {
+    pub(crate) fn request_replicas(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        now: Now,
+    ) {
+        if now.time < self.next_request_at(facts) {
             return;
         }
         self.assignments.due = now.time + REQUEST_EVERY;
-        self.found_added_shards(cx, shards, now);
-        self.delete_unwanted_nonmembers(cx, shards);
-        self.remove_leftovers(cx, shards);
-        let all = cx.members.placements().map(|(shard, _)| shard);
+        self.found_added_shards(facts, io, shards, now);
+        self.delete_unwanted_nonmembers(facts, io, shards);
+        self.remove_leftovers(facts, shards);
+        let all = facts.members.placements().map(|(shard, _)| shard);
         let requests = AssignmentRequest {
-            shards: all.filter_map(|it| self.request(cx, shards, it)).collect(),
+            shards: all.filter_map(|it| self.request(facts, shards, it)).collect(),
         };
         if requests.shards.is_empty() {
             return;
         }
         let mut body = Vec::new();
         requests.encode(&mut body);
-        for node in cx.linked_nodes() {
-            if let Some(outbox) = cx.peers.outbox(node) {
+        for node in io.linked_nodes() {
+            if let Some(outbox) = io.peers.outbox(node) {
                 outbox.first.push((PacketKind::AssignmentRequest, body.clone()));
             }
         }
         // This node's own replica may lead. Its request then reports its readiness and advances a
         // move.
-        let boot = (cx.origin.incarnation, cx.origin.nonce);
+        let boot = (facts.origin.incarnation, facts.origin.nonce);
         for request in requests.shards {
             if shards.replicas.get(request.shard).is_some_and(|it| it.raft.is_voter()) {
-                self.answer(cx, shards, (cx.me, boot), request, now);
+                self.answer(facts, io, shards, (facts.me, boot), request, now);
             }
         }
     }
 
     /// Returns this node's request for one shard, if there is one. The request's `is_ready` says
     /// whether the replica could vote now.
-    fn request(&self, cx: &Context, shards: &Shards, shard: ShardId) -> Option<ReplicaRequest> {
+    fn request(&self, facts: &Facts, shards: &Shards, shard: ShardId) -> Option<ReplicaRequest> {
         let living = self.founding.live_replica(shard);
-        let is_wanted = cx.members.wants(shard, cx.me);
+        let is_wanted = facts.members.wants(shard, facts.me);
         let replica = shards.replicas.get(shard);
         let has_surplus = |replica: &Replica| {
             let mut learners = replica.raft.configuration().learners.iter();
-            replica.raft.is_leader() && learners.any(|id| is_surplus(cx, replica, *id))
+            replica.raft.is_leader() && learners.any(|id| is_surplus(facts, replica, *id))
         };
         // A node without a replica asks only once the data of a deleted predecessor is gone. A new
         // replica asks until it is a member. A member asks only during a change: to learn of its
@@ -157,10 +167,12 @@ impl Cluster {
             LocalReplica::Dead => {
                 is_wanted && !shards.is_retired(shard) && !shards.log_writes.is_removing(shard)
             }
-            LocalReplica::Later(id) if !is_member(shards, shard, id, votes_here(cx, shard)) => true,
+            LocalReplica::Later(id) if !is_member(shards, shard, id, votes_here(facts, shard)) => {
+                true
+            }
             LocalReplica::Founder(_) | LocalReplica::Later(_) => {
                 !is_wanted
-                    || cx.members.placement(shard).is_some_and(|it| it.goal.is_some())
+                    || facts.members.placement(shard).is_some_and(|it| it.goal.is_some())
                     || replica.is_some_and(has_surplus)
             }
         };
@@ -169,33 +181,34 @@ impl Cluster {
         // A move leaves the old voter in place until the new one can search. The successor of a
         // lost voter must not wait for its indexes, since the shard is short of a vote.
         let awaits_indexes =
-            !votes_here(cx, shard) && replica.is_some_and(Replica::is_recovering_indexes);
+            !votes_here(facts, shard) && replica.is_some_and(Replica::is_recovering_indexes);
         // A voter needs no room to stay one: a move may be what makes room.
         let could_stay = |voter: &Replica| voter.is_loaded() && voter.raft.damaged() == 0;
         let voter = replica.filter(|replica| replica.raft.is_voter());
         let is_ready =
-            !cx.run_state.is_stopping && voter.map_or(could_join && !awaits_indexes, could_stay);
+            !facts.run_state.is_stopping && voter.map_or(could_join && !awaits_indexes, could_stay);
         let deleted = self.assignments.deleted.get(&shard).copied().unwrap_or(ReplicaId(0));
         asks.then_some(ReplicaRequest { shard, living, deleted, is_ready })
     }
 
     /// Deletes the replicas that the map does not want and that never became members: no leader
     /// knows whether it may confirm their removal.
-    fn delete_unwanted_nonmembers(&mut self, cx: &mut Context, shards: &mut Shards) {
+    fn delete_unwanted_nonmembers(&mut self, facts: &Facts, io: &mut Io, shards: &mut Shards) {
         let nonmembers = shards.replicas.values().filter(|replica| {
-            !cx.members.wants(replica.shard, cx.me)
-                && !votes_here(cx, replica.shard)
+            !facts.members.wants(replica.shard, facts.me)
+                && !votes_here(facts, replica.shard)
                 && replica.id > replica.raft.configuration().highest_id()
         });
         for nonmember in nonmembers.map(|replica| (replica.shard, replica.id)).collect::<Vec<_>>() {
-            self.delete_replica(cx, shards, nonmember);
+            self.delete_replica(facts, io, shards, nonmember);
         }
     }
 
     /// Handles a leader's assignment of a new replica to this node.
     pub(crate) fn on_replica_assignment(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         admitted: ReplicaAssignment,
         now: Now,
@@ -204,19 +217,19 @@ impl Cluster {
         // An id names its node. A disk that is about to be renewed takes no id. A restart for a
         // renaming is no obstacle: the node accepts the ids of further shards until then, since a
         // leader whose id is ignored would wait ten election timeouts before it assigns another.
-        if node_in(replica) != Some(cx.me)
+        if node_in(replica) != Some(facts.me)
             || (self.founding.awaits_restart() && !self.founding.is_renaming())
         {
             return;
         }
         // A late or unasked assignment must not create a replica.
         let is_new = self.assignments.deleted.get(&shard).is_none_or(|deleted| *deleted < replica);
-        let is_asked = is_new && self.request(cx, shards, shard).is_some();
+        let is_asked = is_new && self.request(facts, shards, shard).is_some();
         match self.founding.replica(shard) {
             LocalReplica::Dead
                 if is_asked && self.has_started() && !self.founding.awaits_restart() =>
             {
-                cx.notice(if votes_here(cx, shard) {
+                io.notice(if votes_here(facts, shard) {
                     Notice::Warning(format!(
                         "shard {shard}: the new replica {replica} replaces the dead local replica"
                     ))
@@ -224,7 +237,13 @@ impl Cluster {
                     Notice::Info(format!("shard {shard}: this node gets a replica"))
                 });
                 self.founding.set_replica(shard, Some(replica.0));
-                shards.start_replica(cx, shard, (replica, self.founding.first_voters(shard)), now);
+                shards.start_replica(
+                    facts,
+                    io,
+                    shard,
+                    (replica, self.founding.first_voters(shard)),
+                    now,
+                );
             }
             // The current id arrived too late to be used: the same log continues under a new id.
             LocalReplica::Later(id) if replica > id => {
@@ -238,8 +257,8 @@ impl Cluster {
 }
 
 /// Whether the map says that a shard has a voter on this node.
-fn votes_here(cx: &Context, shard: ShardId) -> bool {
-    cx.members.voters_of(shard).contains(&cx.me)
+fn votes_here(facts: &Facts, shard: ShardId) -> bool {
+    facts.members.voters_of(shard).contains(&facts.me)
 }
 
 /// Whether this node's replica of a shard is a committed member in its role.
@@ -291,23 +310,24 @@ impl Cluster {
     /// Handles a node's request for new replicas, or for membership of its assigned replicas.
     pub(crate) fn on_assignment_request(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         (conn, node): (ConnId, NodeId),
         requests: &AssignmentRequest,
         now: Now,
     ) {
-        let Some(hello) = cx.links.get(conn).and_then(|link| link.hello.as_ref()) else {
+        let Some(hello) = io.links.get(conn).and_then(|link| link.hello.as_ref()) else {
             return;
         };
         let boot = (hello.incarnation, hello.nonce);
         // This node's own requests come through `request_replicas`, never over a link.
-        if node == cx.me {
+        if node == facts.me {
             return;
         }
         for &request in &requests.shards {
-            if let Some(assigned) = self.answer(cx, shards, (node, boot), request, now)
-                && let Some(outbox) = cx.peers.outbox(node)
+            if let Some(assigned) = self.answer(facts, io, shards, (node, boot), request, now)
+                && let Some(outbox) = io.peers.outbox(node)
             {
                 let mut body = Vec::new();
                 ReplicaAssignment { shard: request.shard, replica: assigned }.encode(&mut body);
@@ -320,7 +340,8 @@ impl Cluster {
     /// for the requester.
     fn answer(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         (node, boot): (NodeId, (u64, u64)),
         request: ReplicaRequest,
@@ -347,29 +368,29 @@ impl Cluster {
         // The arms are the rows of the module's table. `here` has the configuration's members on
         // the requester's node.
         let assigned = match living {
-            None => self.assign_id(cx, shards, (shard, node), boot, now),
+            None => self.assign_id(facts, io, shards, (shard, node), boot, now),
             Some(id) if !here.is_empty() => {
                 let votes = here.iter().any(|member| configuration.is_voter(*member));
-                self.advance_membership(cx, shards, (shard, node), (id, votes), boot, now)
+                self.advance_membership(facts, io, shards, (shard, node), (id, votes), boot, now)
             }
             // The id can never be added again. The removal is final once the configuration is
             // committed.
             Some(id) if id <= configuration.highest_id() => {
                 if replica.raft.is_configuration_committed() {
-                    cx.queue_control(node, &Control::Removed(shard, id.0));
+                    io.queue_control(node, &Control::Removed(shard, id.0));
                 }
                 None
             }
             // The id is above all that the configuration has had: an earlier leader has assigned
             // it, and its change was lost.
             Some(id) => {
-                if shards.may_add(cx, shard, node) {
-                    shards.add_learner(cx, shard, id, now);
+                if shards.may_add(facts, shard, node) {
+                    shards.add_learner(facts, io, shard, id, now);
                 }
                 None
             }
         };
-        shards.approach_goal(cx, shard, now);
+        shards.approach_goal(facts, io, shard, now);
         assigned
     }
 
@@ -377,7 +398,8 @@ impl Cluster {
     /// Returns `None` if no change can begin now; the node then repeats its request.
     fn assign_id(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         (shard, node): (ShardId, NodeId),
         boot: (u64, u64),
@@ -411,8 +433,12 @@ impl Cluster {
         // count within the term, so no other leader assigns it.
         let by = later_id(term, lead.admitted + 1, node)?;
         match dead {
-            Some(dead) => shards.step(cx, shard, Input::ReplaceReplica { id, dead, by }, now),
-            None if shards.may_add(cx, shard, node) => shards.add_learner(cx, shard, by, now),
+            Some(dead) => {
+                shards.step(facts, io, shard, Input::ReplaceReplica { id, dead, by }, now)
+            }
+            None if shards.may_add(facts, shard, node) => {
+                shards.add_learner(facts, io, shard, by, now)
+            }
             None => return None,
         }
         let replica = shards.replicas.get_mut(shard)?;
@@ -424,7 +450,7 @@ impl Cluster {
             lead.admitted += 1;
         }
         if let Some(dead) = dead {
-            cx.notice(Notice::Warning(format!(
+            io.notice(Notice::Warning(format!(
                 "shard {shard}: replica {dead} of node {node} is dead, and {by} replaces it"
             )));
         }
@@ -438,7 +464,8 @@ impl Cluster {
     /// on the node is a voter, whose role the replica then takes.
     fn advance_membership(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         (shard, node): (ShardId, NodeId),
         (living, votes): (ReplicaId, bool),
@@ -452,7 +479,7 @@ impl Cluster {
         let configuration = replica.raft.configuration().clone();
         // The configuration has had a higher id since the assignment, and so never adds this one.
         if !configuration.is_member(living) && living <= configuration.highest_id() {
-            return self.assign_id(cx, shards, (shard, node), boot, now);
+            return self.assign_id(facts, io, shards, (shard, node), boot, now);
         }
         let here = replica.on_node(node);
         let id = replica.lead.as_mut()?.next_id();
@@ -478,7 +505,7 @@ impl Cluster {
                 Input::ChangeMembership { id, voters, learners }
             }
         };
-        shards.step(cx, shard, input, now);
+        shards.step(facts, io, shard, input, now);
         None
     }
 }
@@ -495,14 +522,21 @@ mod tests {
     fn replicas_that_are_renamed_together_cost_one_restart() {
         let mut host = Host::with_shards(2, None, BTreeMap::new());
         let (node, now) = (&mut host.node, host.now);
-        let id = |serial| later_id(Term(3), serial, node.cx.me).expect("these numbers are small");
+        let id =
+            |serial| later_id(Term(3), serial, node.facts.me).expect("these numbers are small");
         let (before, after) = (id(1), id(2));
         for shard in [ShardId(1), ShardId(2)] {
             node.cluster.founding.set_replica(shard, Some(before.0));
         }
         for shard in [ShardId(1), ShardId(2)] {
             let admitted = ReplicaAssignment { shard, replica: after };
-            node.cluster.on_replica_assignment(&mut node.cx, &mut node.shards, admitted, now);
+            node.cluster.on_replica_assignment(
+                &node.facts,
+                &mut node.io,
+                &mut node.shards,
+                admitted,
+                now,
+            );
         }
         for shard in [ShardId(1), ShardId(2)] {
             assert_eq!(node.cluster.founding.replica(shard), LocalReplica::Later(after));
@@ -512,15 +546,29 @@ mod tests {
     #[test]
     fn the_leftover_of_an_unfinished_replacement_is_removed() {
         let (mut host, shard) = (Host::with_shards(1, None, BTreeMap::new()), ShardId(1));
-        let me = host.node.cx.me;
+        let me = host.node.facts.me;
         let here = |shards: &Shards| shards.replicas.get(shard).expect("it is founded").on_node(me);
         let living = here(&host.node.shards)[0];
         let leftover = later_id(Term(1), 1, me).expect("these numbers are small");
-        host.node.shards.add_learner(&mut host.node.cx, shard, leftover, host.now);
+        host.node.shards.add_learner(
+            &host.node.facts,
+            &mut host.node.io,
+            shard,
+            leftover,
+            host.now,
+        );
         host.wait(1_000);
-        let crate::Node { cx, shards, cluster, .. } = &mut host.node;
+        let crate::Node { facts, io, shards, cluster, .. } = &mut host.node;
         assert_eq!(here(shards), [living, leftover]);
-        cluster.advance_membership(cx, shards, (shard, me), (living, true), (1, 1), host.now);
+        cluster.advance_membership(
+            facts,
+            io,
+            shards,
+            (shard, me),
+            (living, true),
+            (1, 1),
+            host.now,
+        );
         assert_eq!(here(shards), [living]);
     }
 
@@ -528,15 +576,15 @@ mod tests {
     #[test]
     fn new_replica_is_a_member_only_once_its_configuration_is_committed() {
         let mut host = Host::with_shards(1, None, BTreeMap::new());
-        let crate::Node { cx, shards, .. } = &mut host.node;
+        let crate::Node { facts, io, shards, .. } = &mut host.node;
         let shard = ShardId(1);
         let learner = later_id(Term(1), 1, PEER).expect("these numbers are small");
         let votes = false;
-        shards.add_learner(cx, shard, learner, host.now);
+        shards.add_learner(facts, io, shard, learner, host.now);
         assert!(!is_member(shards, shard, learner, votes));
         // The only voter commits the configuration by its own write.
         let (_, write) = shards.log_writes.waiting.pop().expect("the configuration is appended");
-        shards.step(cx, shard, Input::Written(write.seq), host.now);
+        shards.step(facts, io, shard, Input::Written(write.seq), host.now);
         assert!(is_member(shards, shard, learner, votes));
     }
 
@@ -554,15 +602,15 @@ mod tests {
     #[test]
     fn an_assignment_creates_a_replica_only_where_the_map_places_it() {
         let mut host = Host::with_shards(1, None, BTreeMap::new());
-        let crate::Node { cx, shards, cluster, .. } = &mut host.node;
+        let crate::Node { facts, io, shards, cluster, .. } = &mut host.node;
         let shard = ShardId(1);
         cluster.founding.set_replica(shard, None);
         shards.replicas.remove(shard);
-        let replica = later_id(Term(3), 1, cx.me).expect("these numbers are small");
-        for (voter, expected) in [(PEER, None), (cx.me, Some(replica))] {
-            cx.members.shards[1].voters = vec![voter];
+        let replica = later_id(Term(3), 1, facts.me).expect("these numbers are small");
+        for (voter, expected) in [(PEER, None), (facts.me, Some(replica))] {
+            facts.members.shards[1].voters = vec![voter];
             let assignment = ReplicaAssignment { shard, replica };
-            cluster.on_replica_assignment(cx, shards, assignment, host.now);
+            cluster.on_replica_assignment(facts, io, shards, assignment, host.now);
             assert_eq!(shards.replicas.get(shard).map(|it| it.id), expected);
         }
     }
@@ -571,12 +619,12 @@ mod tests {
     #[test]
     fn a_removal_deletes_only_the_replica_that_it_names() {
         let mut host = Host::with_shards(1, None, BTreeMap::new());
-        let crate::Node { cx, shards, cluster, .. } = &mut host.node;
+        let crate::Node { facts, io, shards, cluster, .. } = &mut host.node;
         let shard = ShardId(1);
         let living = cluster.founding.live_replica(shard).expect("the shard is founded");
-        let other = later_id(Term(3), 1, cx.me).expect("these numbers are small");
+        let other = later_id(Term(3), 1, facts.me).expect("these numbers are small");
         for (removed, expected) in [(other, Some(living)), (living, None)] {
-            cluster.delete_replica(cx, shards, (shard, removed));
+            cluster.delete_replica(facts, io, shards, (shard, removed));
             assert_eq!(shards.replicas.get(shard).map(|it| it.id), expected);
         }
     }

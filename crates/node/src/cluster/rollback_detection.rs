@@ -38,8 +38,9 @@ use flotilla_shard::{NodeId, ShardId};
 
 use crate::cluster::Cluster;
 use crate::cluster::founding::{DiskStatus, Founding};
-use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::options::FORMER_DISK_IS_LOST;
 use crate::shards::Shards;
 use crate::transport::codec::{DiskPosition, Hello, KnownDisk};
@@ -65,11 +66,11 @@ impl Cluster {
     /// Starts to wait for peers before the first promise of this boot. A disk that never held data
     /// and a node without peers have promised nothing, and skip the wait. No peer can be asked
     /// before this boot is durable.
-    pub(crate) fn begin_rollback_check(&mut self, cx: &mut Context, now: Now) {
-        let may_ask = cx.record.is_some() && !cx.peers.map.is_empty();
-        if cx.recovered_through > 0 && may_ask && !self.has_started() {
-            let until = now.time + cx.peer_wait_micros();
-            self.votes_allowed_at = Some(if cx.run_state.booted { until } else { Time::NEVER });
+    pub(crate) fn begin_rollback_check(&mut self, facts: &Facts, io: &mut Io, now: Now) {
+        let may_ask = facts.record.is_some() && !io.peers.map.is_empty();
+        if facts.recovered_through > 0 && may_ask && !self.has_started() {
+            let until = now.time + facts.peer_wait_micros();
+            self.votes_allowed_at = Some(if facts.run_state.booted { until } else { Time::NEVER });
         }
     }
 
@@ -78,16 +79,17 @@ impl Cluster {
     /// that has confirmed this disk.
     pub(crate) fn check_earlier_hellos(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         now: Now,
     ) -> Vec<(ConnId, String)> {
-        let peers = cx.peers.map.values();
+        let peers = io.peers.map.values();
         let hellos: Vec<(ConnId, Hello)> =
             peers.filter_map(|peer| Some((peer.link?, peer.hello.clone()?))).collect();
         let mut refused = Vec::new();
         for (conn, hello) in hellos {
-            if let Err(reason) = self.check_own_disk(cx, shards, &hello, now) {
+            if let Err(reason) = self.check_own_disk(facts, io, shards, &hello, now) {
                 refused.push((conn, reason));
             }
             self.founding.record_boot(&hello);
@@ -107,8 +109,14 @@ impl Cluster {
 
     /// Starts the replicas once all peers have reported on this disk, or the wait has timed out.
     /// The caller has judged the reports before, by [`Cluster::check_own_disk`].
-    pub(crate) fn start_if_confirmed(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
-        if cx.record.is_none() || self.founding.awaits_restart() || !shards.replicas.is_empty() {
+    pub(crate) fn start_if_confirmed(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        now: Now,
+    ) {
+        if facts.record.is_none() || self.founding.awaits_restart() || !shards.replicas.is_empty() {
             return;
         }
         if self.accepts_older_programs() {
@@ -117,21 +125,27 @@ impl Cluster {
         let may_start = match self.votes_allowed_at {
             // No wait is due: the node needs no check, or has started already.
             None => self.started_at.is_none(),
-            Some(until) => now.time >= until || cx.peers.map.values().all(has_answered),
+            Some(until) => now.time >= until || io.peers.map.values().all(has_answered),
         };
         if may_start {
             self.started_at = Some(now.time);
             self.wait_reason = None;
-            self.start_replicas(cx, shards, now);
+            self.start_replicas(facts, io, shards, now);
         }
     }
 
     /// Returns this node's knowledge of another node's newest disk, for a hello to that node.
     /// Returns `None` before the founding, and if `node` is no peer.
-    pub(crate) fn known_disk(&self, cx: &Context, node: NodeId, now: Time) -> Option<KnownDisk> {
-        cx.record.as_ref()?;
+    pub(crate) fn known_disk(
+        &self,
+        facts: &Facts,
+        io: &Io,
+        node: NodeId,
+        now: Time,
+    ) -> Option<KnownDisk> {
+        facts.record.as_ref()?;
         let (number, storage_id) = self.founding.disk_of(node)?;
-        let peer = cx.peers.map.get(&node)?;
+        let peer = io.peers.map.get(&node)?;
         // The hello's receiver may run on any disk of that node. `alive` is about the newest one.
         let is_newest = |hello: &Hello| (hello.disk, hello.storage_id) == (number, storage_id);
         let alive = peer.link.is_some() && peer.hello.as_ref().is_some_and(is_newest);
@@ -139,7 +153,8 @@ impl Cluster {
         // On `needed == false`, an older disk takes the newest one's place or empties itself.
         // Neither can be undone, so a shard needs the newest disk until it has proven a quorum.
         let since = self.quorums_count_from(node, gone_at, now);
-        let needed = cx.members.votes_of(node).any(|it| !self.quorum_checks.had_quorum(it, since));
+        let needed =
+            facts.members.votes_of(node).any(|it| !self.quorum_checks.had_quorum(it, since));
         Some(KnownDisk { number, storage_id, alive, needed, seen: self.founding.seen(node) })
     }
 
@@ -185,7 +200,8 @@ impl Cluster {
     /// disk is outdated. Its knowledge of this disk may be old, but was observed all the same.
     pub(crate) fn check_own_disk(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         hello: &Hello,
         now: Now,
@@ -197,7 +213,7 @@ impl Cluster {
         }
         let Some(known) = &hello.known else { return Ok(()) };
         // The peer has expected another node at this address, and describes that node's disk.
-        if hello.to != cx.me {
+        if hello.to != facts.me {
             return Ok(());
         }
         // The next boot is checked anew.
@@ -207,21 +223,21 @@ impl Cluster {
         let from = hello.from;
         let mut status = self.founding.judge(known);
         // The operator has said that the newer disk will never return.
-        if status == DiskStatus::NewerDiskNeeded && cx.options.former_disk_is_lost {
+        if status == DiskStatus::NewerDiskNeeded && facts.options.former_disk_is_lost {
             status = DiskStatus::Renew(known.number);
         }
         // A renewal keeps the sole replicas. But the sender's newer map may have given such a shard
         // more replicas, which rely on the forgotten promises. So the node waits as if superseded,
         // until an *introduction*, a short exchange of maps and addresses, has brought that map.
-        let is_older = known.seen.is_some_and(|seen| is_behind(cx, &seen));
+        let is_older = known.seen.is_some_and(|seen| is_behind(facts, &seen));
         let needs_map = (is_older || matches!(status, DiskStatus::Renew(_)))
-            && hello.map_version > cx.map_version()
+            && hello.map_version > facts.map_version()
             && !self.founding.sole_replicas().is_empty();
         if needs_map {
             status = DiskStatus::Superseded;
         }
         match status {
-            DiskStatus::Superseded if self.may_join_anew(cx, known) => {
+            DiskStatus::Superseded if self.may_join_anew(facts, known) => {
                 shards.replicas.clear();
                 self.votes_allowed_at = None;
                 // The node restarts, empties this disk, and joins under a new number.
@@ -240,13 +256,13 @@ impl Cluster {
                 // in order to wait. The next boot finds their state in the log, and gets this
                 // report again.
                 if self.has_started() {
-                    cx.notice(Notice::Restart(reason));
+                    io.notice(Notice::Restart(reason));
                     return Ok(());
                 }
                 // The node stays passive as long as peers report this.
                 shards.replicas.clear();
                 self.started_at = None;
-                self.votes_allowed_at = Some(now.time + cx.peer_wait_micros());
+                self.votes_allowed_at = Some(now.time + facts.peer_wait_micros());
                 self.wait_reason = Some(reason.clone());
                 Err(reason)
             }
@@ -261,7 +277,7 @@ impl Cluster {
             DiskStatus::Fine => {
                 // With a lower number, the position belongs to a former disk.
                 if known.number == self.founding.own_disk().0
-                    && let Some(seen) = known.seen.filter(|seen| is_behind(cx, seen))
+                    && let Some(seen) = known.seen.filter(|seen| is_behind(facts, seen))
                 {
                     let reason = format!(
                         "node {from} has seen boot {} and frame {} of this disk, but the disk is \
@@ -278,9 +294,9 @@ impl Cluster {
 
     /// Whether this disk may be emptied, so that its machine joins as a new node: a newer disk runs
     /// in this disk's place, and the shards have proven that they need nothing from here.
-    fn may_join_anew(&self, cx: &Context, known: &KnownDisk) -> bool {
+    fn may_join_anew(&self, facts: &Facts, known: &KnownDisk) -> bool {
         let is_replaced = known.number > self.founding.own_disk().0 && known.alive && !known.needed;
-        let may_join = cx.options.serve.is_some() && cx.may_serve();
+        let may_join = facts.options.serve.is_some() && facts.may_serve();
         is_replaced && may_join && self.founding.sole_replicas().is_empty()
     }
 
@@ -304,7 +320,7 @@ impl Cluster {
     /// `incarnation` on.
     pub(crate) fn on_fenced(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         shards: &mut Shards,
         shard: ShardId,
         incarnation: u64,
@@ -314,14 +330,14 @@ impl Cluster {
         let reason = format!(
             "shard {shard} knows boot {incarnation} of this node, and this is boot {}: its disk is \
              an older image of itself",
-            cx.origin.incarnation
+            facts.origin.incarnation
         );
         self.renew(shards, self.founding.own_disk().0, incarnation, &reason);
     }
 
     /// Periodically persists the observed disk positions of peers.
-    pub(crate) fn persist_positions_if_due(&mut self, cx: &Context, now: Now) {
-        if now.time.since(self.persisted_at) >= PERSIST_EVERY && cx.record.is_some() {
+    pub(crate) fn persist_positions_if_due(&mut self, facts: &Facts, now: Now) {
+        if now.time.since(self.persisted_at) >= PERSIST_EVERY && facts.record.is_some() {
             self.persisted_at = now.time;
             self.founding.persist_positions();
         }
@@ -331,8 +347,8 @@ impl Cluster {
 /// Whether a peer has observed a later position than this disk had at boot. Frames of the
 /// present boot don't count, since the disk has written them after its recovery. `seen.earlier`
 /// is the highest frame of the boots before the one that `seen` names.
-fn is_behind(cx: &Context, seen: &DiskPosition) -> bool {
-    let own = (cx.origin.incarnation, cx.origin.nonce);
+fn is_behind(facts: &Facts, seen: &DiskPosition) -> bool {
+    let own = (facts.origin.incarnation, facts.origin.nonce);
     let before = if (seen.incarnation, seen.nonce) == own {
         seen.earlier
     } else if seen.incarnation >= own.0 {
@@ -341,7 +357,7 @@ fn is_behind(cx: &Context, seen: &DiskPosition) -> bool {
     } else {
         seen.durable_through.max(seen.earlier)
     };
-    before > cx.recovered_through
+    before > facts.recovered_through
 }
 
 /// Returns the message that a newer disk of this node is current and needed.
@@ -394,15 +410,15 @@ mod tests {
     /// Whether a peer's report of this position renews a disk that began boot 2 with 10 frames.
     fn is_renewed_by(incarnation: u64, durable_through: u64) -> bool {
         let mut host = Host::start(None, BTreeMap::new()).restart();
-        let crate::Node { cx, shards, cluster, .. } = &mut host.node;
-        cx.recovered_through = 10;
+        let crate::Node { facts, io, shards, cluster, .. } = &mut host.node;
+        facts.recovered_through = 10;
         let (number, storage_id) = cluster.founding.own_disk();
-        let nonce = cx.origin.nonce + 1;
+        let nonce = facts.origin.nonce + 1;
         let seen = Some(DiskPosition { incarnation, nonce, durable_through, earlier: 0 });
         let known = Some(KnownDisk { number, storage_id, alive: false, needed: false, seen });
-        let own = cluster.hello(cx, (cx.me, Purpose::Main), host.now);
+        let own = cluster.hello(facts, io, (facts.me, Purpose::Main), host.now);
         let hello = Hello { from: PEER, known, ..own };
-        cluster.check_own_disk(cx, shards, &hello, host.now).expect("the link stays open");
+        cluster.check_own_disk(facts, io, shards, &hello, host.now).expect("the link stays open");
         cluster.founding.awaits_restart()
     }
 
@@ -417,15 +433,15 @@ mod tests {
     #[test]
     fn earlier_hello_that_knows_a_newer_disk_is_refused() {
         let (mut host, conn) = Host::with_peer();
-        let crate::Node { cx, shards, cluster, .. } = &mut host.node;
+        let crate::Node { facts, io, shards, cluster, .. } = &mut host.node;
         cluster.started_at = None;
         let (own_number, storage_id) = cluster.founding.own_disk();
         let number = own_number + 1;
         let known = Some(KnownDisk { number, storage_id, alive: true, needed: true, seen: None });
-        let own = cluster.hello(cx, (cx.me, Purpose::Main), host.now);
-        let peer = cx.peers.map.get_mut(&PEER).expect("the node has this peer");
+        let own = cluster.hello(facts, io, (facts.me, Purpose::Main), host.now);
+        let peer = io.peers.map.get_mut(&PEER).expect("the node has this peer");
         peer.on_up(conn, Hello { from: PEER, known, ..own });
-        let refused = cluster.check_earlier_hellos(cx, shards, host.now);
+        let refused = cluster.check_earlier_hellos(facts, io, shards, host.now);
         assert_eq!(refused.first().map(|(link, _)| *link), Some(conn));
     }
 

@@ -14,7 +14,8 @@ use flotilla_shard::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::log_line::{LogLine, LogTopic};
 use crate::transport::codec::{LinkError, PacketKind};
 
@@ -48,14 +49,14 @@ struct StartOptions {
 }
 
 impl StartOptions {
-    fn of(cx: &Context) -> Self {
+    fn of(facts: &Facts) -> Self {
         // Mixing in the cluster's id makes the two bytes differ between clusters.
-        let password = cx.options.password.and_then(|hash| {
-            let cluster = cx.record.as_ref()?.cluster_id().to_string();
+        let password = facts.options.password.and_then(|hash| {
+            let cluster = facts.record.as_ref()?.cluster_id().to_string();
             let proof = LinkSecrets::new([hash.hex().as_bytes()]).prove(&[cluster.as_bytes()])?;
             proof.first_chunk().copied()
         });
-        let options = &cx.options;
+        let options = &facts.options;
         Self {
             password,
             election_timeout_ms: options.election_timeout_ms,
@@ -67,44 +68,45 @@ impl StartOptions {
 
 impl Cluster {
     /// Begins the comparison with a peer that has shown that it takes this node for a member.
-    pub(crate) fn compare_options(&mut self, cx: &mut Context, node: NodeId) {
+    pub(crate) fn compare_options(&mut self, facts: &Facts, io: &mut Io, node: NodeId) {
         // `lease_tick_ms` is set only together with an operator's timeouts. A node with the
         // defaults sends nothing first, and only answers.
-        let are_given = cx.options.password.is_some()
-            || cx.options.lease_tick_ms.is_some()
-            || cx.options.prefers_tls_links;
-        if are_given && cx.is_founded() {
-            self.tell_options(cx, node);
+        let are_given = facts.options.password.is_some()
+            || facts.options.lease_tick_ms.is_some()
+            || facts.options.prefers_tls_links;
+        if are_given && facts.is_founded() {
+            self.tell_options(facts, io, node);
         }
     }
 
     /// Compares a peer's options with this node's. An error is the reason to close the link.
     pub(crate) fn on_options(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         node: NodeId,
         body: &[u8],
     ) -> Result<(), String> {
         let theirs: StartOptions = serde_json::from_slice(body)
             .map_err(|_| LinkError::Value { field: "options" }.to_string())?;
-        let own = StartOptions::of(cx);
+        let own = StartOptions::of(facts);
         let timeouts = |it: &StartOptions| (it.election_timeout_ms, it.request_timeout_ms);
         if theirs.password != own.password {
-            cx.log(LogLine::warning(LogTopic::Access, OTHER_PASSWORD).with("peer", node));
+            io.log(LogLine::warning(LogTopic::Access, OTHER_PASSWORD).with("peer", node));
         }
         if timeouts(&theirs) != timeouts(&own) {
-            cx.log(LogLine::warning(LogTopic::Node, OTHER_TIMEOUTS).with("peer", node));
+            io.log(LogLine::warning(LogTopic::Node, OTHER_TIMEOUTS).with("peer", node));
         }
-        if own.prefers_tls_links && theirs.prefers_tls_links && self.tries_tls_again(cx, node) {
+        if own.prefers_tls_links && theirs.prefers_tls_links && self.tries_tls_again(io, node) {
             return Err(BOTH_HAVE_TLS.to_owned());
         }
-        self.tell_options(cx, node);
+        self.tell_options(facts, io, node);
         Ok(())
     }
 
     /// Decides whether this node gives up a plain link that it has dialled, and counts the attempt.
-    fn tries_tls_again(&mut self, cx: &Context, node: NodeId) -> bool {
-        let link = cx.peers.link(node).and_then(|conn| cx.links.get(conn));
+    fn tries_tls_again(&mut self, io: &Io, node: NodeId) -> bool {
+        let link = io.peers.link(node).and_then(|conn| io.links.get(conn));
         let plain = link.filter(|link| link.dialed && !link.has_tls);
         let Some(hello) = plain.and_then(|link| link.hello.as_ref()) else { return false };
         let former = self.tls_attempts.get(&node).filter(|it| it.nonce == hello.nonce);
@@ -117,12 +119,12 @@ impl Cluster {
     }
 
     /// Sends this node's options, once for each link. The limit also ends the exchange of answers.
-    fn tell_options(&mut self, cx: &mut Context, node: NodeId) {
-        let link = cx.peers.link(node).filter(|link| self.told_options.get(&node) != Some(link));
+    fn tell_options(&mut self, facts: &Facts, io: &mut Io, node: NodeId) {
+        let link = io.peers.link(node).filter(|link| self.told_options.get(&node) != Some(link));
         let Some(link) = link else { return };
         self.told_options.insert(node, link);
-        let body = serde_json::to_vec(&StartOptions::of(cx)).expect("the options are numbers");
-        if let Some(outbox) = cx.peers.outbox(node) {
+        let body = serde_json::to_vec(&StartOptions::of(facts)).expect("the options are numbers");
+        if let Some(outbox) = io.peers.outbox(node) {
             outbox.first.push((PacketKind::Options, body));
         }
     }

@@ -21,8 +21,9 @@ use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, Placement, ShardId};
 
 use crate::cluster::Cluster;
-use crate::context::Context;
 use crate::event::Now;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::transport::codec::Control;
@@ -47,12 +48,18 @@ pub(crate) struct Stopping {
 
 impl Cluster {
     /// Begins a graceful stop. Further calls change nothing.
-    pub(crate) fn begin_stop(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
-        if std::mem::replace(&mut cx.run_state.is_stopping, true) {
+    pub(crate) fn begin_stop(
+        &mut self,
+        facts: &mut Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        now: Now,
+    ) {
+        if std::mem::replace(&mut facts.run_state.is_stopping, true) {
             return;
         }
-        let ticket = cx.peers.map.values().filter_map(|peer| peer.stop_ticket).max().unwrap_or(0);
-        let voter_in = cx.members.placements().filter(|(_, it)| it.voters.contains(&cx.me));
+        let ticket = io.peers.map.values().filter_map(|peer| peer.stop_ticket).max().unwrap_or(0);
+        let voter_in = facts.members.placements().filter(|(_, it)| it.voters.contains(&facts.me));
         self.stopping = Some(Stopping {
             ticket: ticket.saturating_add(1),
             voter_in: voter_in.map(|(shard, _)| shard).collect(),
@@ -61,25 +68,25 @@ impl Cluster {
             is_transferring: false,
             successors_until: now.time,
         });
-        cx.linked_nodes().into_iter().for_each(|node| self.send_stop_ticket(cx, node));
-        shards.tune_replicas(cx, now);
-        self.transfer_leaderships(cx, shards, now);
+        io.linked_nodes().into_iter().for_each(|node| self.send_stop_ticket(io, node));
+        shards.tune_replicas(facts, io, now);
+        self.transfer_leaderships(facts, io, shards, now);
     }
 
     /// Sends a peer this node's ticket, if this node is stopping.
-    pub(crate) fn send_stop_ticket(&mut self, cx: &mut Context, node: NodeId) {
+    pub(crate) fn send_stop_ticket(&mut self, io: &mut Io, node: NodeId) {
         if let Some(stopping) = &mut self.stopping {
             // On a new link, the peer may be a new process that knows no ticket.
             stopping.seen_by.remove(&node);
-            cx.queue_control(node, &Control::Stopping(stopping.ticket));
+            io.queue_control(node, &Control::Stopping(stopping.ticket));
         }
     }
 
     /// Sends a linked peer this node's ticket again, unless the peer has answered.
-    pub(crate) fn repeat_stop_ticket(&mut self, cx: &mut Context, node: NodeId) {
+    pub(crate) fn repeat_stop_ticket(&mut self, io: &mut Io, node: NodeId) {
         let is_unanswered = self.stopping.as_ref().is_some_and(|it| !it.seen_by.contains(&node));
-        if is_unanswered && cx.peers.is_linked(node) {
-            self.send_stop_ticket(cx, node);
+        if is_unanswered && io.peers.is_linked(node) {
+            self.send_stop_ticket(io, node);
         }
     }
 
@@ -97,17 +104,23 @@ impl Cluster {
 
     /// Offers every leadership to a voter that is fit; again each heartbeat, since a transfer may
     /// fail and the node may win an election meanwhile.
-    pub(crate) fn transfer_leaderships(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+    pub(crate) fn transfer_leaderships(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        now: Now,
+    ) {
         let Some(stopping) = self.stopping.as_mut().filter(|it| it.transfer_at <= now.time) else {
             return;
         };
-        stopping.transfer_at = now.time + cx.options.heartbeat_ms * 1_000;
+        stopping.transfer_at = now.time + facts.options.heartbeat_ms * 1_000;
         stopping.is_transferring = false;
         for shard in shards.shards_with_lead() {
-            stopping.is_transferring |= shards.transfer_leadership(cx, shard, |_| true, now);
+            stopping.is_transferring |= shards.transfer_leadership(facts, io, shard, |_| true, now);
         }
         if stopping.is_transferring {
-            stopping.successors_until = now.time + cx.options.election_timeout_ms * 1_000;
+            stopping.successors_until = now.time + facts.options.election_timeout_ms * 1_000;
         }
     }
 
@@ -123,15 +136,15 @@ impl Cluster {
     }
 
     /// Returns the reason why this node may not exit yet; `None` if it may, or is not stopping.
-    pub(crate) fn stop_blocker(&self, cx: &Context, shards: &Shards) -> Option<String> {
+    pub(crate) fn stop_blocker(&self, facts: &Facts, io: &Io, shards: &Shards) -> Option<String> {
         let stopping = self.stopping.as_ref()?;
         // A node outside a founded cluster has no replica that anybody needs. Its peers would also
         // ignore its ticket, so it would wait in vain.
-        let is_founded = cx.record.is_some();
+        let is_founded = facts.record.is_some();
         if !is_founded {
             return None;
         }
-        let linked = || cx.peers.map.iter().filter(|(_, peer)| peer.link.is_some());
+        let linked = || io.peers.map.iter().filter(|(_, peer)| peer.link.is_some());
         // The whole cluster is being shut down, or this node is alone.
         if linked().all(|(_, peer)| peer.stop_ticket.is_some()) {
             return None;
@@ -144,26 +157,26 @@ impl Cluster {
         // could lead more shards. A stopping peer counts if its ticket is later, since that peer
         // then waits for this node.
         let stays = |node: &&NodeId| {
-            let is_later = |ticket| (ticket, **node) > (stopping.ticket, cx.me);
+            let is_later = |ticket| (ticket, **node) > (stopping.ticket, facts.me);
             let counts = |peer: &Peer| peer.stop_ticket.map_or(peer.is_fit, is_later);
-            cx.peers.map.get(node).is_some_and(|peer| peer.link.is_some() && counts(peer))
+            io.peers.map.get(node).is_some_and(|peer| peer.link.is_some() && counts(peer))
         };
         // Whether a voter that stays could lead these voters, since it hears a majority that stays.
         let keeps_majority = |voters: &[NodeId]| {
             let staying = || voters.iter().filter(stays);
             staying().any(|leader| {
-                let hears = |node| cx.peers.map.get(leader).is_some_and(|it| it.may_hear(node));
+                let hears = |node| io.peers.map.get(leader).is_some_and(|it| it.may_hear(node));
                 staying().filter(|node| *node == leader || hears(**node)).count() > voters.len() / 2
             })
         };
         // Whether these voters have a majority with this node, and none without it.
         let needs_this = |voters: &[NodeId]| {
-            let linked = voters.iter().filter(|node| cx.peers.is_linked(**node)).count();
+            let linked = voters.iter().filter(|node| io.peers.is_linked(**node)).count();
             // With fewer than three voters no stop ever leaves a majority.
             // `linked` leaves this node out, so half of the voters, rounded down, make a majority
             // with it.
             voters.len() >= 3
-                && voters.contains(&cx.me)
+                && voters.contains(&facts.me)
                 && linked >= voters.len() / 2
                 && !keeps_majority(voters)
         };
@@ -171,7 +184,7 @@ impl Cluster {
         // to have the map with which this node drew its ticket.
         let is_moving_here = |replica: &&Replica| {
             let is_known_voter = stopping.voter_in.contains(&replica.shard)
-                && cx.members.voters_of(replica.shard).contains(&cx.me);
+                && facts.members.voters_of(replica.shard).contains(&facts.me);
             replica.shard != META
                 && !is_known_voter
                 && replica.raft.configuration().is_member(replica.id)
@@ -187,7 +200,7 @@ impl Cluster {
             [&placement.voters, placement.wanted(), &in_log].into_iter().any(needs_this)
         };
         // If no shard needs this node, it may exit.
-        let (shard, _) = cx.members.placements().find(is_needed)?;
+        let (shard, _) = facts.members.placements().find(is_needed)?;
         Some(format!("shard {shard} would have no majority without this node"))
     }
 }

@@ -19,8 +19,8 @@ use flotilla_kv::execute::home_call::Keys;
 use flotilla_raft::Time;
 
 use super::validated_read::is_optimistic;
-use super::{Commands, Coordinator, CoordinatorIo};
-use crate::context::Context;
+use super::{Commands, Coordinator, CoordinatorEnv};
+use crate::facts::Facts;
 use crate::requests::errors;
 
 /// A batch with this many requests takes no further commands, which bounds the size of its entries.
@@ -110,25 +110,25 @@ impl BatchKey {
 }
 
 /// Answers the waiting pops of clients that have left with null. Their elements would be lost.
-fn drop_abandoned_pops(io: &mut CoordinatorIo<'_>, waiting: &mut VecDeque<Commands>) {
-    let has_left = |pop: &Commands| io.callers.has_left(pop.client.conn);
+fn drop_abandoned_pops(env: &mut CoordinatorEnv<'_>, waiting: &mut VecDeque<Commands>) {
+    let has_left = |pop: &Commands| env.callers.has_left(pop.client.conn);
     if !waiting.iter().any(has_left) {
         return;
     }
     let (abandoned, present): (VecDeque<_>, _) = waiting.drain(..).partition(has_left);
     *waiting = present;
     for pop in abandoned {
-        io.answer(pop, vec![b"_\r\n".to_vec()]);
+        env.answer(pop, vec![b"_\r\n".to_vec()]);
     }
 }
 
 /// Takes the next batch off the front of a queue.
-fn take_batch(cx: &Context, waiting: &mut VecDeque<Commands>) -> Option<Commands> {
+fn take_batch(facts: &Facts, waiting: &mut VecDeque<Commands>) -> Option<Commands> {
     let mut first = waiting.pop_front()?;
     let mut requests = first.requests.len();
     // The batch times out with its first commands. Much younger commands would lose too much of
     // their time, and wait for the next batch.
-    let latest_deadline = first.deadline + cx.deadline_slack();
+    let latest_deadline = first.deadline + facts.deadline_slack();
     while requests < REQUESTS_MAX
         && let Some(next) = waiting.pop_front_if(|next| next.deadline <= latest_deadline)
     {
@@ -150,10 +150,10 @@ fn sorted<T: Ord>(mut items: Vec<T>) -> Vec<T> {
 
 impl Coordinator {
     /// Begins commands, or queues them until this node's transaction on the same keys has ended.
-    pub(super) fn begin_or_queue(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
+    pub(super) fn begin_or_queue(&mut self, env: &mut CoordinatorEnv<'_>, mut commands: Commands) {
         // A blocked client's commit has no deadline, so no client with a deadline may depend on it.
         // Hence only blocked clients batch their pops, and they batch nothing else.
-        let is_blocked = io.callers.is_blocked(commands.client.conn);
+        let is_blocked = env.callers.is_blocked(commands.client.conn);
         if let Some(batch_key) = BatchKey::of(&commands)
             && batch_key.is_pop() == is_blocked
         {
@@ -163,41 +163,41 @@ impl Coordinator {
             self.waiting.insert(batch_key.clone(), VecDeque::new());
             commands.batch_key = Some(batch_key);
         }
-        self.begin_now(io, commands);
+        self.begin_now(env, commands);
     }
 
     /// Begins the commands that have waited for the transactions which have just ended.
-    pub(crate) fn begin_waiting(&mut self, io: &mut CoordinatorIo<'_>) {
-        while let Some(batch_key) = io.ended.pop() {
+    pub(crate) fn begin_waiting(&mut self, env: &mut CoordinatorEnv<'_>) {
+        while let Some(batch_key) = env.ended.pop() {
             let Some(waiting) = self.waiting.get_mut(&batch_key) else { continue };
             if batch_key.is_pop() {
-                drop_abandoned_pops(io, waiting);
+                drop_abandoned_pops(env, waiting);
             }
-            let Some(mut batch) = take_batch(io.cx, waiting) else {
+            let Some(mut batch) = take_batch(env.facts, waiting) else {
                 self.waiting.remove(&batch_key);
                 continue;
             };
             batch.batch_key = Some(batch_key);
-            self.begin_now(io, batch);
+            self.begin_now(env, batch);
         }
     }
 
     /// Fails the commands that have waited until their deadline.
-    pub(crate) fn expire_waiting(&mut self, io: &mut CoordinatorIo<'_>, now: Time) {
+    pub(crate) fn expire_waiting(&mut self, env: &mut CoordinatorEnv<'_>, now: Time) {
         for waiting in self.waiting.values_mut() {
             while let Some(commands) =
-                waiting.pop_front_if(|first| first.times_out_at(io.cx) <= now)
+                waiting.pop_front_if(|first| first.times_out_at(env.facts) <= now)
             {
-                let error = errors::not_locked(io.cx, commands.requests[0].shard);
-                io.fail(commands, error);
+                let error = errors::not_locked(env.facts, commands.requests[0].shard);
+                env.fail(commands, error);
             }
         }
     }
 
     /// When the next wait for other transactions ends.
-    pub(crate) fn next_expiry_at(&self, cx: &Context) -> Time {
+    pub(crate) fn next_expiry_at(&self, facts: &Facts) -> Time {
         let firsts = self.waiting.values().filter_map(VecDeque::front);
-        firsts.map(|commands| commands.times_out_at(cx)).min().unwrap_or(Time::NEVER)
+        firsts.map(|commands| commands.times_out_at(facts)).min().unwrap_or(Time::NEVER)
     }
 
     /// Puts commands back at the head of their queue, in their order. Their batch has not ended.

@@ -12,8 +12,8 @@ use flotilla_shard::ShardId;
 use super::batching::BatchKey;
 use super::gather::Gather;
 use super::home::HomeHistory;
-use crate::context::Context;
 use crate::coordinator::WaitingClient;
+use crate::facts::Facts;
 use crate::requests::{Request, RequestList, WatchChecks};
 
 /// Commands that scripts have called and that no single shard can answer, with their replies.
@@ -63,7 +63,7 @@ pub(super) struct ScriptInput {
 impl Commands {
     /// Commands whose timeout begins now. `gather` has a part for each request.
     pub(crate) fn new(
-        cx: &Context,
+        facts: &Facts,
         client: WaitingClient,
         requests: RequestList,
         gather: Gather,
@@ -72,8 +72,8 @@ impl Commands {
             client,
             requests,
             gather,
-            deadline: cx.request_deadline(),
-            map_epoch: cx.map_epoch(),
+            deadline: facts.request_deadline(),
+            map_epoch: facts.map_epoch(),
             is_sequential: false,
             is_exclusive: false,
             failed_reads: 0,
@@ -137,11 +137,11 @@ impl Commands {
 
     /// The keys that one shard should have, since their values are too large to lend. Undeclared
     /// keys may be many and short-lived, so they count only once the declared ones share a shard.
-    pub(super) fn keys_to_gather(&self, cx: &Context) -> Vec<Vec<u8>> {
+    pub(super) fn keys_to_gather(&self, facts: &Facts) -> Vec<Vec<u8>> {
         // An exclusive call has put the keys to gather into `extra_keys`, so its declared keys
         // don't count.
         let mut keys = if self.is_exclusive { Keys::new() } else { self.declared_keys() };
-        let owner = |(_, key): &(u8, Vec<u8>)| cx.map.as_ref()?.owner_of(key);
+        let owner = |(_, key): &(u8, Vec<u8>)| facts.map.as_ref()?.owner_of(key);
         if keys.iter().all(|key| owner(key) == owner(&keys[0])) {
             keys.extend(self.scripts.extra_keys.iter().cloned());
         }
@@ -151,8 +151,8 @@ impl Commands {
     /// Whether keys have moved since any commands of the batch were planned. The requests may then
     /// address the former owners, so the commands must fail with `KEYS_MOVED`, and be planned
     /// again.
-    pub(super) fn are_outdated(&self, cx: &Context) -> bool {
-        self.all().any(|commands| commands.map_epoch != cx.map_epoch())
+    pub(super) fn are_outdated(&self, facts: &Facts) -> bool {
+        self.all().any(|commands| commands.map_epoch != facts.map_epoch())
     }
 
     /// Whether the commands of other clients share the transaction.
@@ -166,14 +166,14 @@ impl Commands {
     }
 
     /// The deadline, which is postponed while a node reports long work (P34).
-    pub(super) fn times_out_at(&self, cx: &Context) -> Time {
-        self.deadline.max(cx.timeouts_from)
+    pub(super) fn times_out_at(&self, facts: &Facts) -> Time {
+        self.deadline.max(facts.timeouts_from)
     }
 
     /// Whether enough time is left to learn whether the transaction commits. Otherwise the caller
     /// aborts, so that the client gets a sure error and not `UNCERTAIN`.
-    pub(super) fn has_time_to_commit(&self, cx: &Context) -> bool {
-        self.times_out_at(cx).since(cx.last_now.time) >= cx.deadline_slack()
+    pub(super) fn has_time_to_commit(&self, facts: &Facts) -> bool {
+        self.times_out_at(facts).since(facts.last_now.time) >= facts.deadline_slack()
     }
 }
 

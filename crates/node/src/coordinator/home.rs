@@ -36,7 +36,7 @@ use super::first_phase::{FirstPhase, Step};
 use super::loans::{KeyGroup, LoanError, Loans};
 use super::restart::{MissingInput, RESTARTS_FOR_RECEIVERS};
 use super::validated_read::{ReadPath, is_optimistic};
-use super::{Commands, Coordinator, CoordinatorIo, Effect, Outgoing};
+use super::{Commands, Coordinator, CoordinatorEnv, Effect, Outgoing};
 use crate::limits::BORROWED_BYTES_MAX;
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply, errors};
 
@@ -72,13 +72,13 @@ pub(super) struct CallAtHome {
 
 impl CallAtHome {
     /// Asks a shard to lock its keys and, unless it is the home, to lend their values.
-    fn lock(&self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
+    fn lock(&self, env: &mut CoordinatorEnv<'_>, shard: ShardId) {
         let hold = self.attempt.hold(self.commands.client.watch_in(shard));
         let home_keys = self.loans.at_home().filter(|group| group.shard == shard);
         let requests = std::iter::once(Outgoing::without_slot(CoordinatorRequest::Lend, hold))
             .chain(self.loans.requests(shard))
             .chain(home_keys.flat_map(KeyGroup::locks));
-        io.submit(
+        env.submit(
             RequestKind::Write,
             shard,
             self.attempt.number(),
@@ -140,23 +140,23 @@ fn with_script_input(args: Args<'_>, commands: &Commands) -> Option<ArgsBuf> {
 
 impl Coordinator {
     /// Begins an attempt of commands in their home.
-    pub(super) fn begin_at_home(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
-        let Some(loans) = self.loans_of(io, &commands) else {
+    pub(super) fn begin_at_home(&mut self, env: &mut CoordinatorEnv<'_>, mut commands: Commands) {
+        let Some(loans) = self.loans_of(env, &commands) else {
             // Commands without keys have no home, and have come here for the keys of all shards.
-            return self.begin_on_node(io, Commands { is_exclusive: true, ..commands });
+            return self.begin_on_node(env, Commands { is_exclusive: true, ..commands });
         };
         let home = loans.home;
         let mut shards = loans.missing();
         commands.reset();
         // A read can validate the lent values afterwards, and needs no locks.
         if !shards.is_empty() && is_optimistic(&commands) {
-            return self.attempt_read(io, commands, ReadPath::Home(loans.into()));
+            return self.attempt_read(env, commands, ReadPath::Home(loans.into()));
         }
         // A watched key must not change between its check and the commit.
         shards.extend(commands.client.watch.keys().filter(|shard| **shard != home));
         // Locks in the healthy shards would stall their clients until the timeout.
-        if let Some(shard) = io.unreachable_among(&shards).or(io.unreachable_among(&[home])) {
-            return self.delay(io, shard, commands, Self::begin_computation);
+        if let Some(shard) = env.unreachable_among(&shards).or(env.unreachable_among(&[home])) {
+            return self.delay(env, shard, commands, Self::begin_computation);
         }
         // Without a position in the home's lock queue, a call on busy keys could starve.
         // The simulator may force a `Branch`, to test a rare path.
@@ -167,101 +167,101 @@ impl Coordinator {
         shards.dedup();
         // With a single shard the attempt holds no lock while it waits, and can't deadlock.
         let is_sequential = commands.is_sequential || shards.len() == 1;
-        let id = io.new_attempt_id();
+        let id = env.new_attempt_id();
         let mut attempt = FirstPhase::new(id, home, shards, is_sequential);
         let step = attempt.advance();
         self.work.insert(id.number, CallAtHome { attempt, commands, loans, extensions: 0 });
-        self.take_home_step(io, id.number, step);
+        self.take_home_step(env, id.number, step);
     }
 
     /// Chooses the home of commands by the sizes that this node knows now.
-    fn loans_of(&self, io: &CoordinatorIo<'_>, commands: &Commands) -> Option<Loans> {
-        Loans::new(io.cx.map.as_ref()?, commands, &self.sizes, io.cx.last_now.time)
+    fn loans_of(&self, env: &CoordinatorEnv<'_>, commands: &Commands) -> Option<Loans> {
+        Loans::new(env.facts.map.as_ref()?, commands, &self.sizes, env.facts.last_now.time)
     }
 
     /// Handles a shard's reply to `HOLD`.
     pub(super) fn on_lender_vote(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         number: u64,
         reply: ShardReply<'_>,
     ) {
         let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
         let step = call.attempt.on_reply(reply);
-        self.take_home_step(io, number, step);
+        self.take_home_step(env, number, step);
     }
 
     /// Handles a shard's reply with the values of the key group `index`.
     pub(super) fn on_loan(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         number: u64,
         index: u32,
         reply: ShardReply<'_>,
     ) {
         let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
-        let now = io.cx.last_now.time;
+        let now = env.facts.last_now.time;
         if let Err(error) = call.loans.on_reply(index, reply.bytes, &mut self.sizes, now) {
-            let commands = self.end_call(io, number);
-            self.on_loan_error(io, commands, error, reply);
+            let commands = self.end_call(env, number);
+            self.on_loan_error(env, commands, error, reply);
         } else if call.attempt.is_locked() {
-            self.call_home(io, number);
+            self.call_home(env, number);
         }
     }
 
     /// Moves a call to the shard whose values were too large, or else ends the call with an error.
     pub(super) fn on_loan_error(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         mut commands: Commands,
         error: LoanError,
         reply: ShardReply<'_>,
     ) {
         // The call can't have committed, so the client must not hear that the outcome is unknown.
         if reply.kind == ReplyKind::Uncertain {
-            return io.fail(commands, errors::not_locked(io.cx, reply.shard));
+            return env.fail(commands, errors::not_locked(env.facts, reply.shard));
         }
         if reply.is_error() {
-            return io.fail(commands, reply.bytes);
+            return env.fail(commands, reply.bytes);
         }
         commands.home.home_changes += 1;
         let is_final = match error {
             LoanError::LargerThanHome => false,
             // With the same home, the next attempt would ask for the same values.
             LoanError::AboveLimit { home } => {
-                self.loans_of(io, &commands).is_some_and(|next| next.home == home)
+                self.loans_of(env, &commands).is_some_and(|next| next.home == home)
             }
             LoanError::SumAboveLimit | LoanError::NoValues => true,
         };
         if is_final {
-            io.fail(commands, TOO_MUCH);
+            env.fail(commands, TOO_MUCH);
         } else {
-            self.begin_computation(io, commands);
+            self.begin_computation(env, commands);
         }
     }
 
-    fn take_home_step(&mut self, io: &mut CoordinatorIo<'_>, number: u64, step: Step<'_>) {
+    fn take_home_step(&mut self, env: &mut CoordinatorEnv<'_>, number: u64, step: Step<'_>) {
         let Some(call) = self.work.get::<CallAtHome>(number) else { return };
         match step {
             // A call sends no `RUN`: `on_home_reply` learns of the commit.
             Step::Wait | Step::Committed => {}
             Step::Lock(shards) => {
                 for shard in shards {
-                    call.lock(io, shard);
+                    call.lock(env, shard);
                 }
             }
-            Step::Locked => self.call_home(io, number),
-            Step::Retry => self.retry_call(io, number),
+            Step::Locked => self.call_home(env, number),
+            Step::Retry => self.retry_call(env, number),
             Step::TimedOut(shard) => {
-                let error = errors::not_locked(io.cx, shard);
-                self.fail_call(io, number, error.as_bytes());
+                let error = errors::not_locked(env.facts, shard);
+                self.fail_call(env, number, error.as_bytes());
             }
-            Step::Failed(reply) => self.fail_call(io, number, reply),
+            Step::Failed(reply) => self.fail_call(env, number, reply),
         }
     }
 
     /// Sends a call that holds all its locks to its home.
-    fn call_home(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+    fn call_home(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) {
         let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
         let home = call.loans.home;
         // A shard's values follow its reply to `HOLD`, and `on_loan` then comes here again.
@@ -269,27 +269,27 @@ impl Coordinator {
             return;
         }
         // Close to the deadline, a sure abort serves the client better than an unknown outcome.
-        if !call.commands.has_time_to_commit(io.cx) {
-            let error = errors::not_locked(io.cx, home);
-            return self.fail_call(io, number, error.as_bytes());
+        if !call.commands.has_time_to_commit(env.facts) {
+            let error = errors::not_locked(env.facts, home);
+            return self.fail_call(env, number, error.as_bytes());
         }
         if call.commands.is_batch() && Branch::BatchSplits.is_forced() {
-            return self.split_batch(io, number);
+            return self.split_batch(env, number);
         }
         match call.encode() {
             Some(args) => {
                 // A home that lacks keys locks those that the call has used so far.
                 call.attempt.expect_locks_in_primary();
                 let request = Outgoing::without_slot(CoordinatorRequest::Compute, args);
-                io.submit(RequestKind::Write, home, number, [request], call.commands.deadline);
+                env.submit(RequestKind::Write, home, number, [request], call.commands.deadline);
             }
             // Each call by itself may fit into an entry.
-            None if call.commands.is_batch() => self.split_batch(io, number),
+            None if call.commands.is_batch() => self.split_batch(env, number),
             // If this node executes the call, only the changed values go into the logs.
             None => {
-                let mut commands = self.end_call(io, number);
+                let mut commands = self.end_call(env, number);
                 commands.home.runs_on_node = true;
-                self.begin_computation(io, commands);
+                self.begin_computation(env, commands);
             }
         }
     }
@@ -297,7 +297,7 @@ impl Coordinator {
     /// Handles the home's reply to a call.
     pub(super) fn on_home_reply(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         number: u64,
         reply: ShardReply<'_>,
     ) {
@@ -308,69 +308,69 @@ impl Coordinator {
             if reply.kind != ReplyKind::Refused {
                 call.attempt.record_unknown_outcome();
             }
-            return self.fail_call(io, number, reply.bytes);
+            return self.fail_call(env, number, reply.bytes);
         };
         match outcome {
             HomeReply::Committed { replies, results } => {
                 call.attempt.record_commit(results);
                 let mut replies = replies.iter();
-                for member in self.end_call(io, number).into_all() {
-                    answer(io, member, &mut replies);
+                for member in self.end_call(env, number).into_all() {
+                    answer(env, member, &mut replies);
                 }
             }
             // Recovery has aborted the attempt, so the lent values may no longer be locked.
-            HomeReply::Aborted => self.retry_call(io, number),
-            HomeReply::Busy(keys) => self.wait_for_home(io, number, keys),
+            HomeReply::Aborted => self.retry_call(env, number),
+            HomeReply::Busy(keys) => self.wait_for_home(env, number, keys),
             // Each of the remaining outcomes belongs to one call, and must not reach other clients.
-            _ if call.commands.is_batch() => self.split_batch(io, number),
-            HomeReply::Lacks(keys) => self.extend(io, number, keys),
+            _ if call.commands.is_batch() => self.split_batch(env, number),
+            HomeReply::Lacks(keys) => self.extend(env, number, keys),
             HomeReply::Asks(questions) => {
-                let commands = self.end_call(io, number);
-                self.restart(io, commands, missing_replies(questions));
+                let commands = self.end_call(env, number);
+                self.restart(env, commands, missing_replies(questions));
             }
-            HomeReply::Failed(error) => self.fail_call(io, number, &error),
+            HomeReply::Failed(error) => self.fail_call(env, number, &error),
             HomeReply::NeedsAllKeys => {
                 call.commands.is_exclusive = true;
-                self.retry_call(io, number);
+                self.retry_call(env, number);
             }
         }
     }
 
     /// Aborts the attempt of a batch, and begins each of its calls by itself.
-    fn split_batch(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
-        for member in self.end_call(io, number).into_all() {
-            self.begin_computation(io, member);
+    fn split_batch(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) {
+        for member in self.end_call(env, number).into_all() {
+            self.begin_computation(env, member);
         }
     }
 
     /// Borrows further keys. The attempt keeps its locks, so that the next run finds the same keys.
-    fn extend(&mut self, io: &mut CoordinatorIo<'_>, number: u64, keys: Keys) {
+    fn extend(&mut self, env: &mut CoordinatorEnv<'_>, number: u64, keys: Keys) {
         let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
-        let Some(map) = &io.cx.map else { return };
+        let Some(map) = &env.facts.map else { return };
         call.extensions += 1;
         // A later attempt borrows these keys from the start.
         call.commands.scripts.extra_keys.clone_from(&keys);
         call.loans.add(map, keys);
         let shards = call.loans.missing();
         // The locks so far would stall other clients until the timeout.
-        if let Some(shard) = io.unreachable_among(&shards) {
-            let commands = self.end_call(io, number);
-            return self.delay(io, shard, commands, Self::begin_computation);
+        if let Some(shard) = env.unreachable_among(&shards) {
+            let commands = self.end_call(env, number);
+            return self.delay(env, shard, commands, Self::begin_computation);
         }
         // A script that follows a chain of keys would run again for each key.
         if call.extensions > EXTENSIONS_MAX {
             call.commands.is_exclusive = true;
-            return self.retry_call(io, number);
+            return self.retry_call(env, number);
         }
         let step = call.attempt.extend(shards);
-        self.take_home_step(io, number, step);
+        self.take_home_step(env, number, step);
     }
 
     /// Releases all locks, and begins a call again once the earlier requests have left the home's
     /// lock queue. The refused run has found the undeclared `keys`.
-    fn wait_for_home(&mut self, io: &mut CoordinatorIo<'_>, number: u64, keys: Keys) {
+    fn wait_for_home(&mut self, env: &mut CoordinatorEnv<'_>, number: u64, keys: Keys) {
         let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
-        let Some(map) = &io.cx.map else { return };
+        let Some(map) = &env.facts.map else { return };
         if !keys.is_empty() {
             call.commands.scripts.extra_keys.clone_from(&keys);
         }
@@ -388,15 +388,15 @@ impl Coordinator {
                 .last()
                 .map(|group| group.version_read(CoordinatorRequest::Reachability))
         };
-        let commands = self.end_call(io, number);
+        let commands = self.end_call(env, number);
         match read {
-            Some(read) => self.delay_until(io, home, read, commands, Self::begin_computation),
-            None => self.begin_computation(io, commands),
+            Some(read) => self.delay_until(env, home, read, commands, Self::begin_computation),
+            None => self.begin_computation(env, commands),
         }
     }
 
     /// Releases all locks and retries in shard order, which cannot deadlock.
-    fn retry_call(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+    fn retry_call(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) {
         let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
         assert!(call.attempt.is_aborted(), "a call that may have committed never runs again");
         call.commands.is_sequential = true;
@@ -405,19 +405,19 @@ impl Coordinator {
             // the keys that it has found.
             call.commands.home.refusals = REFUSALS_MAX;
         }
-        let commands = self.end_call(io, number);
-        self.begin_computation(io, commands);
+        let commands = self.end_call(env, number);
+        self.begin_computation(env, commands);
     }
 
-    fn fail_call(&mut self, io: &mut CoordinatorIo<'_>, number: u64, error: &[u8]) {
-        let commands = self.end_call(io, number);
-        io.fail(commands, error);
+    fn fail_call(&mut self, env: &mut CoordinatorEnv<'_>, number: u64, error: &[u8]) {
+        let commands = self.end_call(env, number);
+        env.fail(commands, error);
     }
 
     /// Removes a call, and sends the decision of its attempt.
-    fn end_call(&mut self, io: &mut CoordinatorIo<'_>, number: u64) -> Commands {
+    fn end_call(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) -> Commands {
         let CallAtHome { attempt, commands, .. } = self.work.take(number);
-        self.send_decision(io, &attempt);
+        self.send_decision(env, &attempt);
         commands
     }
 }
@@ -436,7 +436,7 @@ fn missing_replies(questions: Vec<ArgsBuf>) -> MissingInput {
 }
 
 /// Answers the client of a committed call, and passes on its scripts' notes and messages.
-fn answer(io: &mut CoordinatorIo<'_>, mut commands: Commands, replies: &mut Iter<'_, Vec<u8>>) {
+fn answer(env: &mut CoordinatorEnv<'_>, mut commands: Commands, replies: &mut Iter<'_, Vec<u8>>) {
     let mut notes = ScriptNotes::default();
     let mut messages = Vec::new();
     for (part, reply) in (0..commands.requests.len()).zip(replies) {
@@ -445,8 +445,8 @@ fn answer(io: &mut CoordinatorIo<'_>, mut commands: Commands, replies: &mut Iter
             commands.gather.answer(part, &done.reply);
         }
     }
-    io.effects.push(Effect::Notes(commands.client.conn, notes));
-    io.effects.push(Effect::Publish(messages));
+    env.effects.push(Effect::Notes(commands.client.conn, notes));
+    env.effects.push(Effect::Publish(messages));
     let replies = commands.gather.answers();
-    io.answer(commands, replies);
+    env.answer(commands, replies);
 }

@@ -65,8 +65,9 @@ use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
 use self::transfer::Transfer;
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::{CoordinatorRequest, ReplyTo, Request, RequestKind, Requests, ShardReply};
 use crate::shards::Shards;
 
@@ -105,8 +106,9 @@ pub(crate) struct Coordinator {
 }
 
 /// The lower layers that the coordinator uses, and the effects that it asks of the higher ones.
-pub(crate) struct CoordinatorIo<'a> {
-    pub(crate) cx: &'a mut Context,
+pub(crate) struct CoordinatorEnv<'a> {
+    pub(crate) facts: &'a Facts,
+    pub(crate) io: &'a mut Io,
     pub(crate) requests: &'a mut Requests,
     pub(crate) callers: &'a dyn Callers,
     /// Whether any client subscribes to keyspace notifications.
@@ -136,27 +138,27 @@ pub(crate) enum Effect {
 
 impl Coordinator {
     /// Begins commands as an atomic transaction. Each shard sees its commands in their order.
-    pub(crate) fn begin(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
+    pub(crate) fn begin(&mut self, env: &mut CoordinatorEnv<'_>, mut commands: Commands) {
         // An `XREAD` over several shards can be split by stream, and is then a read like `MGET`.
-        if let Some(map) = &io.cx.map
+        if let Some(map) = &env.facts.map
             && let Some(parts) = split_xread(&commands.requests, map)
         {
             commands.gather.split_only_request(parts.len(), Merge::Streams);
             commands.requests = parts;
             // Only a log entry can check a watch.
             if commands.client.watch.is_empty() {
-                return self.begin_read(io, commands);
+                return self.begin_read(env, commands);
             }
         }
-        self.begin_or_queue(io, commands);
+        self.begin_or_queue(env, commands);
     }
 
     /// Begins commands that need not wait for another transaction of this node.
-    fn begin_now(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
+    fn begin_now(&mut self, env: &mut CoordinatorEnv<'_>, commands: Commands) {
         if commands.is_computation() {
-            self.begin_computation(io, commands);
+            self.begin_computation(env, commands);
         } else {
-            self.begin_split(io, commands);
+            self.begin_split(env, commands);
         }
     }
 
@@ -167,15 +169,15 @@ impl Coordinator {
     }
 
     /// Sends the read batches that need not wait for further reads.
-    pub(crate) fn send_shared(&mut self, io: &mut CoordinatorIo<'_>) {
-        self.read_batches.send(io, self.work.numbers(Class::ValidatedRead).len());
+    pub(crate) fn send_shared(&mut self, env: &mut CoordinatorEnv<'_>) {
+        self.read_batches.send(env, self.work.numbers(Class::ValidatedRead).len());
     }
 
     /// Handles the reply of `shard` to a request of the work `number`. Ignores replies to work that
     /// has ended.
     pub(crate) fn on_reply(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         shards: &Shards,
         number: u64,
         request: CoordinatorRequest,
@@ -184,24 +186,24 @@ impl Coordinator {
         use CoordinatorRequest as Purpose;
         match request {
             Purpose::Borrow | Purpose::KeyValue(_) | Purpose::KeyDetail(_) => {
-                self.on_borrow_reply(io, shards, number, request, reply);
+                self.on_borrow_reply(env, shards, number, request, reply);
             }
             // Both a validated read and a call with locks borrow values.
             Purpose::Loan(_) if self.work.get::<ValidatedRead>(number).is_some() => {
-                self.on_read_reply(io, number, request, reply);
+                self.on_read_reply(env, number, request, reply);
             }
-            Purpose::Loan(index) => self.on_loan(io, number, index, reply),
-            Purpose::Lend => self.on_lender_vote(io, number, reply),
-            Purpose::Compute => self.on_home_reply(io, number, reply),
-            Purpose::Prepare | Purpose::Commit => self.on_vote(io, number, reply),
-            Purpose::Command(part) => self.on_command_reply(io, number, part, reply),
-            Purpose::Decision | Purpose::Recovery => self.on_decision_reply(io, number, reply),
-            Purpose::Reachability => self.on_reachability_reply(io, number, reply),
-            Purpose::Read(_) | Purpose::Mark(_) => self.on_read_reply(io, number, request, reply),
-            Purpose::ReadBatch => self.on_read_batch_reply(io, number, reply),
+            Purpose::Loan(index) => self.on_loan(env, number, index, reply),
+            Purpose::Lend => self.on_lender_vote(env, number, reply),
+            Purpose::Compute => self.on_home_reply(env, number, reply),
+            Purpose::Prepare | Purpose::Commit => self.on_vote(env, number, reply),
+            Purpose::Command(part) => self.on_command_reply(env, number, part, reply),
+            Purpose::Decision | Purpose::Recovery => self.on_decision_reply(env, number, reply),
+            Purpose::Reachability => self.on_reachability_reply(env, number, reply),
+            Purpose::Read(_) | Purpose::Mark(_) => self.on_read_reply(env, number, request, reply),
+            Purpose::ReadBatch => self.on_read_batch_reply(env, number, reply),
             Purpose::LockedRead => self.on_locked_read(number, reply),
-            Purpose::ScanPage => self.on_scan_reply(io, shards, number, reply),
-            Purpose::Transfer => self.on_transfer_reply(io, number, reply),
+            Purpose::ScanPage => self.on_scan_reply(env, shards, number, reply),
+            Purpose::Transfer => self.on_transfer_reply(env, number, reply),
             Purpose::Ignored => {}
         }
     }
@@ -231,7 +233,7 @@ impl Coordinator {
     }
 }
 
-impl CoordinatorIo<'_> {
+impl CoordinatorEnv<'_> {
     /// Answers the client of these commands, one reply for each command.
     fn answer(&mut self, commands: Commands, replies: Vec<Vec<u8>>) {
         let Commands { client, batch_key, .. } = commands;
@@ -245,7 +247,7 @@ impl CoordinatorIo<'_> {
         for commands in commands.into_all() {
             // The commands may still succeed once their keys are in one shard.
             if error == TOO_MUCH {
-                let keys = commands.keys_to_gather(self.cx);
+                let keys = commands.keys_to_gather(self.facts);
                 self.ended.extend(commands.batch_key);
                 self.effects.push(Effect::TooLarge { client: commands.client, keys });
             } else {
@@ -257,7 +259,7 @@ impl CoordinatorIo<'_> {
     /// Takes the id of a new attempt. Under the id of an earlier attempt, a late abort of that
     /// attempt would release the new locks.
     fn new_attempt_id(&mut self) -> TransactionId {
-        self.cx.transaction_id(self.requests.next_number())
+        self.facts.transaction_id(self.requests.next_number())
     }
 
     /// Queues one shard's requests for the work `number`. The shard executes them atomically.

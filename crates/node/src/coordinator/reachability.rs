@@ -9,11 +9,11 @@
 
 use flotilla_shard::ShardId;
 
-use super::{Commands, Coordinator, CoordinatorIo, Outgoing};
+use super::{Commands, Coordinator, CoordinatorEnv, Outgoing};
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply, commands};
 
 /// A function that begins commands.
-type Begin = fn(&mut Coordinator, &mut CoordinatorIo<'_>, Commands);
+type Begin = fn(&mut Coordinator, &mut CoordinatorEnv<'_>, Commands);
 
 /// Commands that wait for a shard, and the function that begins them again.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(super) struct Delayed {
     begin: Begin,
 }
 
-impl CoordinatorIo<'_> {
+impl CoordinatorEnv<'_> {
     /// One of these shards whose leader was out of reach at the last request.
     pub(super) fn unreachable_among(&self, shards: &[ShardId]) -> Option<ShardId> {
         shards.iter().copied().find(|shard| self.requests.is_lost(*shard))
@@ -33,43 +33,43 @@ impl Coordinator {
     /// Calls `begin` once `shard` has answered a read.
     pub(super) fn delay(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         shard: ShardId,
         commands: Commands,
         begin: Begin,
     ) {
         let read =
             Outgoing::without_slot(CoordinatorRequest::Reachability, commands::quorum_read());
-        self.delay_until(io, shard, read, commands, begin);
+        self.delay_until(env, shard, read, commands, begin);
     }
 
     /// Calls `begin` once a shard has answered this read.
     pub(super) fn delay_until(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         shard: ShardId,
         read: Outgoing,
         commands: Commands,
         begin: Begin,
     ) {
-        let number = io.requests.next_number();
-        io.submit(RequestKind::Read, shard, number, [read], commands.deadline);
+        let number = env.requests.next_number();
+        env.submit(RequestKind::Read, shard, number, [read], commands.deadline);
         self.work.insert(number, Delayed { commands, begin });
     }
 
     /// Begins delayed commands, or passes the shard's refusal to their client.
     pub(super) fn on_reachability_reply(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         number: u64,
         reply: ShardReply<'_>,
     ) {
         let Some(Delayed { commands, begin }) = self.work.remove::<Delayed>(number) else { return };
         // Any other reply, even an error, shows that the shard serves requests.
         if reply.kind == ReplyKind::Refused {
-            io.fail(commands, reply.bytes);
+            env.fail(commands, reply.bytes);
         } else {
-            begin(self, io, commands);
+            begin(self, env, commands);
         }
     }
 }

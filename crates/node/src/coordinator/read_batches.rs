@@ -20,7 +20,7 @@ use flotilla_kv::{Args, ArgsBuf};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
-use super::{Commands, CoordinatorIo, Outgoing};
+use super::{Commands, CoordinatorEnv, Outgoing};
 use crate::requests::{CoordinatorRequest, Request, RequestKind};
 use crate::small_map::SmallMap;
 
@@ -117,9 +117,9 @@ impl ReadBatches {
 
     /// Sends the batches that need not wait. `open_reads` counts the node's reads over several
     /// shards. From `busy_commands` of them on, the node is under load.
-    pub(super) fn send(&mut self, io: &mut CoordinatorIo<'_>, open_reads: usize) {
+    pub(super) fn send(&mut self, env: &mut CoordinatorEnv<'_>, open_reads: usize) {
         self.is_due = false;
-        let is_busy = open_reads >= io.cx.options.busy_commands;
+        let is_busy = open_reads >= env.facts.options.busy_commands;
         for (&shard, batches) in self.unsent.iter_mut() {
             if batches.is_empty() {
                 continue;
@@ -129,9 +129,9 @@ impl ReadBatches {
                 continue;
             }
             for ReadBatch { slot, args, parts, deadline, .. } in batches.drain(..) {
-                let number = io.requests.next_number();
+                let number = env.requests.next_number();
                 let read = Outgoing { purpose: CoordinatorRequest::ReadBatch, slot, args };
-                io.submit(RequestKind::Read, shard, number, [read], deadline);
+                env.submit(RequestKind::Read, shard, number, [read], deadline);
                 self.sent.insert((shard, number), parts);
             }
         }

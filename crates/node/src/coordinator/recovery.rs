@@ -25,9 +25,10 @@ use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
 
 use super::second_phase::{Decision, SecondPhase};
-use super::{Coordinator, CoordinatorIo};
-use crate::context::Context;
+use super::{Coordinator, CoordinatorEnv};
 use crate::event::Now;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::shards::leader::LeaderState;
 use crate::shards::replicas::Flags;
@@ -91,12 +92,12 @@ impl Recovery {
 
     /// Whether even a live coordinator has given up a transaction of this age. Such a coordinator
     /// may be unable to reach the shard's leader with its decision.
-    fn is_too_old(&self, cx: &Context, age_ms: u64, now: Time) -> bool {
+    fn is_too_old(&self, facts: &Facts, age_ms: u64, now: Time) -> bool {
         // A long job holds its locks beyond the request timeout (P34).
         if now < self.locks_kept_until {
             return false;
         }
-        age_ms >= cx.options.request_timeout_ms + cx.options.election_timeout_ms
+        age_ms >= facts.options.request_timeout_ms + facts.options.election_timeout_ms
     }
 }
 
@@ -111,7 +112,7 @@ struct Orphan {
 
 impl Coordinator {
     /// Resolves orphaned transactions in this node's shards.
-    pub(crate) fn recover(&mut self, io: &mut CoordinatorIo<'_>, shards: &mut Shards, now: Now) {
+    pub(crate) fn recover(&mut self, env: &mut CoordinatorEnv<'_>, shards: &mut Shards, now: Now) {
         if now.time < self.next_recovery_at(shards) {
             return;
         }
@@ -121,7 +122,7 @@ impl Coordinator {
             self.recovery.used_reserve_bytes = 0;
         }
         self.recovery.note_queued(shards, now.time);
-        for orphan in self.orphans(io.cx, shards, now) {
+        for orphan in self.orphans(env.facts, env.io, shards, now) {
             if self.is_ending(&orphan) {
                 continue;
             }
@@ -141,8 +142,8 @@ impl Coordinator {
                     SecondPhase::new(id, shard, Decision::Commit, shards).with_results(results)
                 }
             };
-            let number = io.requests.next_number();
-            self.begin_second_phase(io, number, second_phase);
+            let number = env.requests.next_number();
+            self.begin_second_phase(env, number, second_phase);
         }
     }
 
@@ -164,7 +165,7 @@ impl Coordinator {
     }
 
     /// The open transactions of this node's shards whose coordinators will not end them.
-    fn orphans(&self, cx: &Context, shards: &mut Shards, now: Now) -> Vec<Orphan> {
+    fn orphans(&self, facts: &Facts, io: &Io, shards: &mut Shards, now: Now) -> Vec<Orphan> {
         let mut orphans = Vec::new();
         for shard in shards.replicas.shards_of(|summary| summary.has(Flags::TRANSACTIONS)) {
             let Some(replica) = shards.replicas.get(shard) else { continue };
@@ -175,15 +176,15 @@ impl Coordinator {
                 // The shard's clock stands still without entries, so this node's clock counts too.
                 let logged_age_ms = machine.clock_ms().saturating_sub(open.since_ms);
                 let age_ms = logged_age_ms.max(self.recovery.queued_ms(shard, open.id, now.time));
-                let is_old = self.recovery.is_too_old(cx, age_ms, now.time);
+                let is_old = self.recovery.is_too_old(facts, age_ms, now.time);
                 // A silent node may merely be idle, so silence counts only for an older
                 // transaction.
-                let is_silent = logged_age_ms >= cx.options.election_timeout_ms
-                    && is_node_silent(cx, NodeId(open.id.node), now.time);
+                let is_silent = logged_age_ms >= facts.options.election_timeout_ms
+                    && is_node_silent(facts, io, NodeId(open.id.node), now.time);
                 let holds_locks = matches!(open.role, TransactionRole::Prepared(_));
                 let is_stuck = is_full && holds_locks;
                 let is_orphan = if leads {
-                    is_old || is_silent || is_stuck || self.is_gone(cx, open.id)
+                    is_old || is_silent || is_stuck || self.is_gone(facts, io, open.id)
                 } else {
                     // The leader has had its time, and perhaps can't reach the primary shard.
                     is_old && holds_locks
@@ -197,14 +198,14 @@ impl Coordinator {
     }
 
     /// Whether a transaction's coordinator is disconnected, has restarted or has forgotten it.
-    fn is_gone(&self, cx: &Context, id: TransactionId) -> bool {
-        if id.node == cx.me.0 {
+    fn is_gone(&self, facts: &Facts, io: &Io, id: TransactionId) -> bool {
+        if id.node == facts.me.0 {
             let is_known = self.knows(id.number);
-            return id.incarnation != cx.origin.incarnation || !is_known;
+            return id.incarnation != facts.origin.incarnation || !is_known;
         }
         let node = NodeId(id.node);
-        let origin = cx.peers.map.get(&node).and_then(Peer::origin);
-        !cx.peers.is_linked(node)
+        let origin = io.peers.map.get(&node).and_then(Peer::origin);
+        !io.peers.is_linked(node)
             || origin.is_none_or(|origin| origin.incarnation != id.incarnation)
     }
 
@@ -219,7 +220,7 @@ impl Coordinator {
 }
 
 /// Whether a node has sent nothing for an election timeout.
-fn is_node_silent(cx: &Context, node: NodeId, now: Time) -> bool {
-    let timeout_micros = cx.options.election_timeout_ms * 1_000;
-    cx.peers.map.get(&node).is_some_and(|peer| now.since(peer.heard_at) >= timeout_micros)
+fn is_node_silent(facts: &Facts, io: &Io, node: NodeId, now: Time) -> bool {
+    let timeout_micros = facts.options.election_timeout_ms * 1_000;
+    io.peers.map.get(&node).is_some_and(|peer| now.since(peer.heard_at) >= timeout_micros)
 }

@@ -11,7 +11,7 @@
 use flotilla_kv::scripts::{ScriptNotes, Stop};
 
 use super::commands::ScriptInput;
-use super::{Commands, Coordinator, CoordinatorIo, Effect};
+use super::{Commands, Coordinator, CoordinatorEnv, Effect};
 use crate::limits::RESTARTS_MAX;
 
 /// After this many restarts, `PUBLISH` to a further channel reports no receivers, and causes no
@@ -56,24 +56,24 @@ impl Coordinator {
     /// nothing was stopped at a limit, and fails.
     pub(super) fn restart(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         mut commands: Commands,
         missing: MissingInput,
     ) {
         if missing.needs_all_keys {
-            return self.begin_computation(io, Commands { is_exclusive: true, ..commands });
+            return self.begin_computation(env, Commands { is_exclusive: true, ..commands });
         }
         let input = &mut commands.scripts;
         input.restarts += 1;
         if let Some(error) = missing.final_error(input) {
-            return io.fail(commands, error);
+            return env.fail(commands, error);
         }
         let questions = missing.notes.questions;
         if questions.is_empty() {
-            self.begin_computation(io, Commands { is_sequential: true, ..commands });
+            self.begin_computation(env, Commands { is_sequential: true, ..commands });
         } else {
             let conn = commands.client.conn;
-            io.effects.push(Effect::Ask { conn, questions, commands: Box::new(commands) });
+            env.effects.push(Effect::Ask { conn, questions, commands: Box::new(commands) });
         }
     }
 }

@@ -18,9 +18,10 @@ use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{Value, encode, parse_value};
 use flotilla_shard::ShardId;
 
-use super::{Coordinator, CoordinatorIo, Effect, Outgoing};
-use crate::context::Context;
+use super::{Coordinator, CoordinatorEnv, Effect, Outgoing};
 use crate::coordinator::WaitingClient;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::plan::{Plan, Planner, ScanScope};
 use crate::requests::{CoordinatorRequest, RequestKind, RequestList, ShardReply};
 use crate::shards::Shards;
@@ -82,14 +83,15 @@ impl Scan {
     /// client gets that cursor. The last round has added `added` keys.
     fn next_round(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         shards: &Shards,
         cursor: &[u8],
         added: usize,
     ) -> Option<Plan> {
         let missing = self.wanted.saturating_sub(self.found.len());
-        let map = cx.map.as_ref()?;
-        let position = ScanPosition::of_cursor(parse_cursor(cursor)?, cx.level)?;
+        let map = facts.map.as_ref()?;
+        let position = ScanPosition::of_cursor(parse_cursor(cursor)?, facts.level)?;
         // The scan has ended, or the page is full.
         if cursor == b"0" || missing == 0 {
             return None;
@@ -107,7 +109,7 @@ impl Scan {
         let mut words: Vec<&[u8]> = self.args.as_args().iter().collect();
         words[1] = cursor;
         self.args = ArgsBuf::from_slices(&words).with_context_of(self.args.as_args());
-        let planner = Planner::of(cx, shards);
+        let planner = Planner::of(facts, io, shards);
         let args = self.args.as_args();
         // A few more rounds of single shards will fill the page.
         let are_ranges_dense = self.share == 0 && added >= missing.div_ceil(SINGLE_ROUNDS_MAX);
@@ -117,14 +119,14 @@ impl Scan {
         if are_ranges_dense || follows_slots {
             return Some(planner.plan_scan(args, self.scope, map));
         }
-        let share = self.share.max(missing.div_ceil(cx.data_shards.len()));
+        let share = self.share.max(missing.div_ceil(facts.data_shards.len()));
         self.share = share.saturating_mul(SHARE_GROWTH).min(self.wanted);
         Some(planner.plan_wide_scan(args, self.scope, self.share, missing))
     }
 
     /// Sends the client its page, or an error.
-    fn answer(self, io: &mut CoordinatorIo<'_>, reply: Vec<u8>) {
-        io.effects.push(Effect::Reply { client: self.client, replies: vec![reply] });
+    fn answer(self, env: &mut CoordinatorEnv<'_>, reply: Vec<u8>) {
+        env.effects.push(Effect::Reply { client: self.client, replies: vec![reply] });
     }
 
     /// Takes the replies of a complete round, as one reply.
@@ -142,19 +144,19 @@ impl Coordinator {
     /// Sends the requests of a page's next round.
     pub(crate) fn begin_scan_round(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         mut scan: Scan,
         requests: RequestList,
     ) {
         scan.rounds += 1;
         scan.asked = requests.iter().map(|request| request.shard).collect();
-        let number = io.requests.next_number();
-        let deadline = io.cx.request_deadline();
+        let number = env.requests.next_number();
+        let deadline = env.facts.request_deadline();
         self.work.insert(number, scan);
         for request in requests {
             let shard = request.shard;
             let read = Outgoing::of(CoordinatorRequest::ScanPage, request);
-            io.submit(RequestKind::Read, shard, number, [read], deadline);
+            env.submit(RequestKind::Read, shard, number, [read], deadline);
         }
     }
 
@@ -162,7 +164,7 @@ impl Coordinator {
     /// replies.
     pub(super) fn on_scan_reply(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         shards: &Shards,
         number: u64,
         reply: ShardReply<'_>,
@@ -176,14 +178,14 @@ impl Coordinator {
         let reply = scan.take_reply();
         let Some((mut cursor, keys)) = page_of(&reply) else {
             // The client gets the error, and can continue from its own cursor.
-            return scan.answer(io, reply.clone());
+            return scan.answer(env, reply.clone());
         };
         let before = scan.found.len();
         scan.found.extend(keys);
-        match scan.next_round(io.cx, shards, &cursor, scan.found.len() - before) {
+        match scan.next_round(env.facts, env.io, shards, &cursor, scan.found.len() - before) {
             Some(Plan::Requests(requests, merge)) if !requests.is_empty() => {
                 scan.merge = merge;
-                return self.begin_scan_round(io, scan, requests);
+                return self.begin_scan_round(env, scan, requests);
             }
             // The port serves no further slot.
             Some(_) => cursor = b"0".to_vec(),
@@ -196,7 +198,7 @@ impl Coordinator {
         for key in &scan.found {
             encode::bulk(&mut page, key);
         }
-        scan.answer(io, page);
+        scan.answer(env, page);
     }
 }
 

@@ -24,7 +24,7 @@ use flotilla_shard::ShardId;
 
 use super::first_phase::FirstPhase;
 use super::work::Class;
-use super::{Coordinator, CoordinatorIo, Outgoing};
+use super::{Coordinator, CoordinatorEnv, Outgoing};
 use crate::event::Notice;
 use crate::requests::commands::Finish;
 use crate::requests::{CoordinatorRequest, RequestKind, ShardReply, commands};
@@ -174,29 +174,29 @@ impl SecondPhase {
 
 impl Coordinator {
     /// Ends an attempt: sends its decision, which releases its locks.
-    pub(super) fn send_decision(&mut self, io: &mut CoordinatorIo<'_>, attempt: &FirstPhase) {
-        self.begin_second_phase(io, attempt.number(), attempt.second_phase());
+    pub(super) fn send_decision(&mut self, env: &mut CoordinatorEnv<'_>, attempt: &FirstPhase) {
+        self.begin_second_phase(env, attempt.number(), attempt.second_phase());
     }
 
     /// Begins the second phase under `number`: the attempt's number or a new one.
     pub(super) fn begin_second_phase(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         number: u64,
         second_phase: SecondPhase,
     ) {
         assert!(!self.knows(number), "an attempt ends before its decision leaves, and only once");
         if Branch::DecisionWaits.is_forced() {
-            let late = second_phase.not_before(io.cx.last_now.time + FORCED_DELAY_MICROS);
+            let late = second_phase.not_before(env.facts.last_now.time + FORCED_DELAY_MICROS);
             self.work.insert(number, late);
             return;
         }
         self.work.insert(number, second_phase);
-        self.advance_second_phase(io, number);
+        self.advance_second_phase(env, number);
     }
 
     /// Begins a second phase's next round, unless one is in progress.
-    pub(super) fn advance_second_phase(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+    pub(super) fn advance_second_phase(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) {
         let Some(second_phase) = self.work.get_mut::<SecondPhase>(number) else { return };
         if !second_phase.asked.is_empty() {
             return;
@@ -205,7 +205,7 @@ impl Coordinator {
             self.work.remove::<SecondPhase>(number);
             return;
         };
-        let deadline = io.cx.request_deadline();
+        let deadline = env.facts.request_deadline();
         for shard in shards {
             let args = second_phase.delivery(shard).unwrap_or_else(|| args.clone());
             let bytes = args.as_args().bytes().len();
@@ -218,23 +218,23 @@ impl Coordinator {
                 CoordinatorRequest::Decision
             };
             let requests = [Outgoing::without_slot(purpose, args)];
-            io.submit(RequestKind::Write, shard, number, requests, deadline);
+            env.submit(RequestKind::Write, shard, number, requests, deadline);
         }
     }
 
     /// Handles a shard's reply in the second phase.
     pub(super) fn on_decision_reply(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         number: u64,
         reply: ShardReply<'_>,
     ) {
-        let now = io.cx.last_now.time;
+        let now = env.facts.last_now.time;
         let has_too_many = self.work.numbers(Class::SecondPhase).len() > PENDING_MAX;
         let Some(second_phase) = self.work.get_mut::<SecondPhase>(number) else { return };
         // The shard could not store a value that the committed call has changed.
         if let Some(text) = reply.lost_result() {
-            io.cx.notice(Notice::Warning(format!("shard {}: {text}", reply.shard)));
+            env.io.notice(Notice::Warning(format!("shard {}: {text}", reply.shard)));
         }
         second_phase.on_reply(reply, now);
         // Only an abort may be forgotten. A shard that misses it asks the primary shard, which
@@ -242,15 +242,15 @@ impl Coordinator {
         if reply.is_error() && second_phase.decision == Decision::Abort && has_too_many {
             self.work.remove::<SecondPhase>(number);
         } else if second_phase.deadline() <= now {
-            self.advance_second_phase(io, number);
+            self.advance_second_phase(env, number);
         }
     }
 
     /// Retries the shards that were unreachable.
-    pub(crate) fn retry_second_phases(&mut self, io: &mut CoordinatorIo<'_>, now: Time) {
+    pub(crate) fn retry_second_phases(&mut self, env: &mut CoordinatorEnv<'_>, now: Time) {
         let due = self.work.iter::<SecondPhase>().filter(|(_, phase)| phase.deadline() <= now);
         for number in due.map(|(number, _)| number).collect::<Vec<_>>() {
-            self.advance_second_phase(io, number);
+            self.advance_second_phase(env, number);
         }
     }
 

@@ -74,7 +74,7 @@ mod tests {
     /// A node with this many data shards. With two, the keys `a`, `b` and `c` span both.
     fn host(shards: usize) -> Host {
         let host = Host::with_shards(shards, None, BTreeMap::new());
-        let map = host.node.cx.map.as_ref().expect("the cluster is founded");
+        let map = host.node.facts.map.as_ref().expect("the cluster is founded");
         let owners = [b"a", b"b", b"c"].map(|key| map.owner(slot_of(key)));
         assert!(shards == 1 || owners.iter().any(|it| *it != owners[0]), "{owners:?}");
         host

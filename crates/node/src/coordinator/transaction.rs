@@ -15,7 +15,7 @@ use flotilla_shard::ShardId;
 
 use super::commands::ScriptInput;
 use super::first_phase::{FirstPhase, Step};
-use super::{Commands, Coordinator, CoordinatorIo, Effect, Outgoing, shards_of};
+use super::{Commands, Coordinator, CoordinatorEnv, Effect, Outgoing, shards_of};
 use crate::requests::shard_reply::KEYS_MOVED;
 use crate::requests::{CoordinatorRequest, Request, RequestKind, ShardReply, errors};
 
@@ -59,31 +59,31 @@ impl Transaction {
     }
 
     /// Sends a shard `HOLD` or `RUN`, and then the shard's parts.
-    fn send(&self, io: &mut CoordinatorIo<'_>, shard: ShardId, first: Outgoing, deadline: Time) {
+    fn send(&self, env: &mut CoordinatorEnv<'_>, shard: ShardId, first: Outgoing, deadline: Time) {
         let parts = self.parts.iter().filter(|part| part.request.shard == shard).map(|part| {
             Outgoing::copy_of(CoordinatorRequest::Command(part.reply_index), &part.request)
         });
         let requests = std::iter::once(first).chain(parts);
-        io.submit(RequestKind::Write, shard, self.attempt.number(), requests, deadline);
+        env.submit(RequestKind::Write, shard, self.attempt.number(), requests, deadline);
     }
 
     /// Asks a secondary shard to prepare.
-    fn prepare(&self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
+    fn prepare(&self, env: &mut CoordinatorEnv<'_>, shard: ShardId) {
         let hold = self.attempt.hold(self.commands.client.watch_in(shard));
         let hold = Outgoing::without_slot(CoordinatorRequest::Prepare, hold);
-        self.send(io, shard, hold, self.commands.deadline);
+        self.send(env, shard, hold, self.commands.deadline);
     }
 
     /// Asks the primary shard to commit.
-    fn commit(&self, io: &mut CoordinatorIo<'_>) {
+    fn commit(&self, env: &mut CoordinatorEnv<'_>) {
         // A blocked client must learn the primary shard's outcome, or a popped element could be
         // lost.
         let is_blocked =
-            self.commands.all().any(|member| io.callers.is_blocked(member.client.conn));
+            self.commands.all().any(|member| env.callers.is_blocked(member.client.conn));
         let deadline = if is_blocked { Time::NEVER } else { self.commands.deadline };
         let primary = self.attempt.primary();
         let run = self.attempt.run(self.commands.client.watch_in(primary));
-        self.send(io, primary, Outgoing::without_slot(CoordinatorRequest::Commit, run), deadline);
+        self.send(env, primary, Outgoing::without_slot(CoordinatorRequest::Commit, run), deadline);
     }
 
     /// Whether all clients of the batch have all their replies.
@@ -105,7 +105,7 @@ fn take_parts(commands: &mut Commands) -> Vec<Part> {
 
 impl Coordinator {
     /// Begins a transaction in which each shard executes its own commands.
-    pub(super) fn begin_split(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
+    pub(super) fn begin_split(&mut self, env: &mut CoordinatorEnv<'_>, mut commands: Commands) {
         let mut shards = shards_of(&commands.requests, &commands.client.watch);
         // The batched commands have the same slots, but a pin puts keys of one slot into different
         // shards (P32). The transaction would commit without the parts of a missing shard.
@@ -115,97 +115,97 @@ impl Coordinator {
             }
         }
         // Locks in the healthy shards would stall their clients until the timeout.
-        if let Some(shard) = io.unreachable_among(&shards) {
-            return self.delay(io, shard, commands, Self::begin_split);
+        if let Some(shard) = env.unreachable_among(&shards) {
+            return self.delay(env, shard, commands, Self::begin_split);
         }
         let parts = take_parts(&mut commands);
-        self.attempt_split(io, &shards, commands, parts);
+        self.attempt_split(env, &shards, commands, parts);
     }
 
     /// Begins an attempt of a split transaction, under a new number.
     fn attempt_split(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         shards: &[ShardId],
         mut commands: Commands,
         parts: Vec<Part>,
     ) {
         // After a move of keys, the parts may address the former owners.
-        if commands.are_outdated(io.cx) {
-            return io.fail(commands, KEYS_MOVED);
+        if commands.are_outdated(env.facts) {
+            return env.fail(commands, KEYS_MOVED);
         }
-        let attempt = FirstPhase::split(io.new_attempt_id(), shards, commands.is_sequential);
+        let attempt = FirstPhase::split(env.new_attempt_id(), shards, commands.is_sequential);
         commands.reset();
-        self.begin_transaction(io, Transaction::new(attempt, commands, parts, None));
+        self.begin_transaction(env, Transaction::new(attempt, commands, parts, None));
     }
 
     /// Takes a transaction's first step.
     pub(super) fn begin_transaction(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         mut transaction: Transaction,
     ) {
         let number = transaction.attempt.number();
         let step = transaction.attempt.advance();
         self.work.insert(number, transaction);
-        self.take_step(io, number, step);
+        self.take_step(env, number, step);
     }
 
     /// Handles a shard's reply to `HOLD` or `RUN`.
     pub(super) fn on_vote(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         number: u64,
         reply: ShardReply<'_>,
     ) {
         if let Some(transaction) = self.work.get_mut::<Transaction>(number) {
             let step = transaction.attempt.on_reply(reply);
-            self.take_step(io, number, step);
+            self.take_step(env, number, step);
         }
     }
 
     /// Stores a shard's reply to one of the transaction's commands.
     pub(super) fn on_command_reply(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         number: u64,
         part: u32,
         reply: ShardReply<'_>,
     ) {
         if let Some(transaction) = self.work.get_mut::<Transaction>(number) {
             transaction.commands.store_reply(part as usize, reply.bytes);
-            self.conclude(io, number);
+            self.conclude(env, number);
         }
     }
 
     /// Carries out a step of the first phase.
-    fn take_step(&mut self, io: &mut CoordinatorIo<'_>, number: u64, step: Step<'_>) {
+    fn take_step(&mut self, env: &mut CoordinatorEnv<'_>, number: u64, step: Step<'_>) {
         let Some(transaction) = self.work.get::<Transaction>(number) else { return };
         match step {
             Step::Wait => {}
             Step::Lock(shards) => {
                 for shard in shards {
-                    transaction.prepare(io, shard);
+                    transaction.prepare(env, shard);
                 }
             }
             // Close to the deadline, a sure abort serves the client better than an unknown outcome.
-            Step::Locked if !transaction.commands.has_time_to_commit(io.cx) => {
-                let error = errors::not_locked(io.cx, transaction.attempt.primary());
-                self.fail_transaction(io, number, error.as_bytes());
+            Step::Locked if !transaction.commands.has_time_to_commit(env.facts) => {
+                let error = errors::not_locked(env.facts, transaction.attempt.primary());
+                self.fail_transaction(env, number, error.as_bytes());
             }
-            Step::Locked => transaction.commit(io),
-            Step::Committed => self.conclude(io, number),
-            Step::Retry => self.retry_transaction(io, number),
+            Step::Locked => transaction.commit(env),
+            Step::Committed => self.conclude(env, number),
+            Step::Retry => self.retry_transaction(env, number),
             Step::TimedOut(shard) => {
-                let error = errors::not_locked(io.cx, shard);
-                self.fail_transaction(io, number, error.as_bytes());
+                let error = errors::not_locked(env.facts, shard);
+                self.fail_transaction(env, number, error.as_bytes());
             }
-            Step::Failed(reply) => self.fail_transaction(io, number, reply),
+            Step::Failed(reply) => self.fail_transaction(env, number, reply),
         }
     }
 
     /// Answers the clients once the transaction is committed and all commands have replies.
-    fn conclude(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+    fn conclude(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) {
         let Some(transaction) = self.work.get::<Transaction>(number) else { return };
         // A secondary shard's replies come from a dry run, and count only once the primary shard
         // has committed.
@@ -216,10 +216,10 @@ impl Coordinator {
         if !transaction.has_all_replies() {
             return;
         }
-        let Transaction { mut commands, results, .. } = self.end_transaction(io, number);
+        let Transaction { mut commands, results, .. } = self.end_transaction(env, number);
         let Results { mut replies, to_publish, events } = results.unwrap_or_default();
-        io.cx.notifications.key_events.extend(events);
-        io.effects.push(Effect::Publish(to_publish));
+        env.io.notifications.key_events.extend(events);
+        env.effects.push(Effect::Publish(to_publish));
 
         let batch_key = commands.batch_key.take();
         let mut empty_pops = Vec::new();
@@ -230,46 +230,46 @@ impl Coordinator {
                 empty_pops.push(Commands { is_sequential: true, ..member });
             } else {
                 let replies = replies.take().unwrap_or_else(|| member.gather.answers());
-                io.answer(member, replies);
+                env.answer(member, replies);
             }
         }
         if let Some(batch_key) = batch_key {
             // These clients keep their turn before the clients that have waited meanwhile.
             self.queue_again(&batch_key, empty_pops);
-            io.ended.push(batch_key);
+            env.ended.push(batch_key);
         } else {
             for pop in empty_pops {
-                self.begin_computation(io, pop);
+                self.begin_computation(env, pop);
             }
         }
     }
 
     /// Releases all locks and retries in shard order, which cannot deadlock.
-    fn retry_transaction(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+    fn retry_transaction(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) {
         let Transaction { attempt, mut commands, parts, results } =
-            self.end_transaction(io, number);
+            self.end_transaction(env, number);
         assert!(attempt.is_aborted(), "commands that may have committed never run again");
         commands.is_sequential = true;
         if results.is_some() {
             // Without the locks the borrowed values may change, so the writes are void. Scripts may
             // take another path on the next values, and need other input.
             commands.scripts = ScriptInput::default();
-            return self.begin_computation(io, commands);
+            return self.begin_computation(env, commands);
         }
         let shards: Vec<ShardId> = attempt.participants().collect();
-        self.attempt_split(io, &shards, commands, parts);
+        self.attempt_split(env, &shards, commands, parts);
     }
 
     /// Ends a transaction's attempt, and gives all its clients this error.
-    fn fail_transaction(&mut self, io: &mut CoordinatorIo<'_>, number: u64, error: &[u8]) {
-        let transaction = self.end_transaction(io, number);
-        io.fail(transaction.commands, error);
+    fn fail_transaction(&mut self, env: &mut CoordinatorEnv<'_>, number: u64, error: &[u8]) {
+        let transaction = self.end_transaction(env, number);
+        env.fail(transaction.commands, error);
     }
 
     /// Removes a transaction, and sends the decision of its attempt.
-    fn end_transaction(&mut self, io: &mut CoordinatorIo<'_>, number: u64) -> Transaction {
+    fn end_transaction(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) -> Transaction {
         let transaction: Transaction = self.work.take(number);
-        self.send_decision(io, &transaction.attempt);
+        self.send_decision(env, &transaction.attempt);
         transaction
     }
 }

@@ -23,7 +23,7 @@ use flotilla_shard::ShardId;
 use flotilla_shard::sharding::Move;
 
 use super::first_phase::{FirstPhase, Step};
-use super::{Coordinator, CoordinatorIo, Outgoing};
+use super::{Coordinator, CoordinatorEnv, Outgoing};
 use crate::requests::shard_reply::{bulk_in, split_code};
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply};
 
@@ -115,45 +115,45 @@ impl Transfer {
     /// Sends the one or two joined requests of a stage. Only the first one's reply counts.
     fn send<const N: usize>(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         stage: MoveStage,
         shard: ShardId,
         requests: [ArgsBuf; N],
     ) {
         self.stage = stage;
-        self.number = io.requests.next_number();
+        self.number = env.requests.next_number();
         let kind = if stage == MoveStage::Page { RequestKind::Read } else { RequestKind::Write };
         let purposes = [CoordinatorRequest::Transfer, CoordinatorRequest::Ignored].into_iter();
         let requests =
             purposes.zip(requests).map(|(purpose, args)| Outgoing::without_slot(purpose, args));
-        io.submit(kind, shard, self.number, requests, io.cx.request_deadline());
+        env.submit(kind, shard, self.number, requests, env.facts.request_deadline());
     }
 
-    fn begin_in(&mut self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
+    fn begin_in(&mut self, env: &mut CoordinatorEnv<'_>, shard: ShardId) {
         let begin = moves::begin(&self.result.planned, shard, self.replays);
-        self.send(io, MoveStage::Begin(shard), shard, [begin]);
+        self.send(env, MoveStage::Begin(shard), shard, [begin]);
     }
 
-    fn read_page(&mut self, io: &mut CoordinatorIo<'_>) {
+    fn read_page(&mut self, env: &mut CoordinatorEnv<'_>) {
         let Move { number, from, .. } = self.result.planned;
         // The regular allowance is used up, so these are the spare pages.
-        let factor = if self.bytes_left < spare_bytes(io) { SPARE_PAGE_FACTOR } else { 1 };
-        let page = moves::page(number, self.pages, factor * page_bytes(io));
-        self.send(io, MoveStage::Page, from, [page]);
+        let factor = if self.bytes_left < spare_bytes(env) { SPARE_PAGE_FACTOR } else { 1 };
+        let page = moves::page(number, self.pages, factor * page_bytes(env));
+        self.send(env, MoveStage::Page, from, [page]);
         self.pages += 1;
     }
 
-    fn end_in(&mut self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
-        self.send(io, MoveStage::End(shard), shard, [moves::end(self.result.planned.number)]);
+    fn end_in(&mut self, env: &mut CoordinatorEnv<'_>, shard: ShardId) {
+        self.send(env, MoveStage::End(shard), shard, [moves::end(self.result.planned.number)]);
     }
 
     /// Handles a reply in any stage before the end.
-    fn on_reply(&mut self, io: &mut CoordinatorIo<'_>, reply: ShardReply<'_>) -> MoveStatus {
+    fn on_reply(&mut self, env: &mut CoordinatorEnv<'_>, reply: ShardReply<'_>) -> MoveStatus {
         // The transaction must see errors too, to know whether the receiver may have committed.
         if self.stage == MoveStage::Switch {
             let Some(switch) = &mut self.switch else { return MoveStatus::Over };
             let step = switch.attempt.on_reply(reply);
-            return self.take_step(io, &step);
+            return self.take_step(env, &step);
         }
         if Branch::MoveFails.or(reply.is_error()) {
             return MoveStatus::Over;
@@ -161,50 +161,50 @@ impl Transfer {
         let Move { from, to, .. } = self.result.planned;
         match (self.stage, bulk_in(reply.bytes)) {
             (MoveStage::Begin(shard), _) if shard == to => {
-                self.begin_in(io, from);
+                self.begin_in(env, from);
                 MoveStatus::Running
             }
-            (MoveStage::Page, Some([progress, items @ ..])) => self.on_page(io, *progress, items),
-            (MoveStage::Piece { is_caught_up }, _) => self.after_page(io, is_caught_up),
+            (MoveStage::Page, Some([progress, items @ ..])) => self.on_page(env, *progress, items),
+            (MoveStage::Piece { is_caught_up }, _) => self.after_page(env, is_caught_up),
             // Both shards have joined the move.
             _ => {
-                self.read_page(io);
+                self.read_page(env);
                 MoveStatus::Running
             }
         }
     }
 
     /// Passes a page of the sender to the receiver. `progress` is the byte of a [`Progress`].
-    fn on_page(&mut self, io: &mut CoordinatorIo<'_>, progress: u8, items: &[u8]) -> MoveStatus {
+    fn on_page(&mut self, env: &mut CoordinatorEnv<'_>, progress: u8, items: &[u8]) -> MoveStatus {
         let is_caught_up = progress == Progress::CaughtUp as u8;
         if items.is_empty() {
-            return self.after_page(io, is_caught_up);
+            return self.after_page(env, is_caught_up);
         }
         // A very long string makes for long turns, which other nodes must not take for a failure.
         let is_in_string = progress == Progress::InString as u8;
         self.string_bytes = if is_in_string { self.string_bytes + items.len() } else { 0 };
-        io.cx.expect_long_turns(self.string_bytes, io.cx.last_now.time);
+        env.io.expect_long_turns(self.string_bytes, env.facts.last_now.time);
 
         self.bytes_left = self.bytes_left.saturating_sub(items.len() as u64);
         let Move { number, to, .. } = self.result.planned;
         let piece = moves::piece(number, self.pieces, items);
-        self.send(io, MoveStage::Piece { is_caught_up }, to, [piece]);
+        self.send(env, MoveStage::Piece { is_caught_up }, to, [piece]);
         self.pieces += 1;
         MoveStatus::Running
     }
 
     /// Takes the next step once the receiver has all pages so far.
-    fn after_page(&mut self, io: &mut CoordinatorIo<'_>, is_caught_up: bool) -> MoveStatus {
-        let Some(switch) = &self.switch else { return self.after_unlocked_page(io, is_caught_up) };
+    fn after_page(&mut self, env: &mut CoordinatorEnv<'_>, is_caught_up: bool) -> MoveStatus {
+        let Some(switch) = &self.switch else { return self.after_unlocked_page(env, is_caught_up) };
         // Only a page that was read under the locks has the sender's last changes.
         if is_caught_up {
             // From here on the receiver may commit, so this node must not abort on a timeout.
             self.due_at = Time::NEVER;
             let Move { number, to, .. } = self.result.planned;
             let requests = [switch.attempt.run(WatchCheck::default()), moves::adopt(number)];
-            self.send(io, MoveStage::Switch, to, requests);
+            self.send(env, MoveStage::Switch, to, requests);
         } else {
-            self.read_page(io);
+            self.read_page(env);
         }
         MoveStatus::Running
     }
@@ -212,56 +212,56 @@ impl Transfer {
     /// Decides before the switch whether to copy on, to wait, or to lock the shards.
     fn after_unlocked_page(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         is_caught_up: bool,
     ) -> MoveStatus {
         // The writers change keys faster than the copy follows, even with the spare pages.
         let is_outrun = self.bytes_left == 0;
         // A backup pauses the nodes so that all transactions end (P25). No switch may begin then.
-        if io.callers.are_paused() {
+        if env.callers.are_paused() {
             if is_outrun {
                 return MoveStatus::Over;
             }
-            self.due_at = io.cx.last_now.time + PAUSE_MICROS;
+            self.due_at = env.facts.last_now.time + PAUSE_MICROS;
             return MoveStatus::Running;
         }
         if is_caught_up || Branch::MoveSwitchesEarly.or(is_outrun) {
-            return self.begin_switch(io);
+            return self.begin_switch(env);
         }
-        self.read_page(io);
+        self.read_page(env);
         MoveStatus::Running
     }
 
     /// Begins the transaction that locks both shards. The receiver is its primary shard, whose
     /// entry commits.
-    fn begin_switch(&mut self, io: &mut CoordinatorIo<'_>) -> MoveStatus {
+    fn begin_switch(&mut self, env: &mut CoordinatorEnv<'_>) -> MoveStatus {
         let Move { from, to, .. } = self.result.planned;
         // The switch waits for the locks of clients, and so must lock in the order of shards.
         let is_sequential = true;
         let shards = vec![from.min(to), from.max(to)];
-        let mut attempt = FirstPhase::new(io.new_attempt_id(), to, shards, is_sequential);
+        let mut attempt = FirstPhase::new(env.new_attempt_id(), to, shards, is_sequential);
         attempt.expect_locks_in_primary();
         let step = attempt.advance();
-        let now = io.cx.last_now.time;
+        let now = env.facts.last_now.time;
         self.switch = Some(Switch { attempt, started_at: now });
         // All clients of both shards wait during the switch.
-        let election_timeout_micros = io.cx.options.election_timeout_ms * 1_000;
+        let election_timeout_micros = env.facts.options.election_timeout_ms * 1_000;
         self.due_at = now + LOCKED_TIMEOUTS_MAX * election_timeout_micros;
-        self.take_step(io, &step)
+        self.take_step(env, &step)
     }
 
     /// Carries out a step of the switch's first phase.
-    fn take_step(&mut self, io: &mut CoordinatorIo<'_>, step: &Step<'_>) -> MoveStatus {
+    fn take_step(&mut self, env: &mut CoordinatorEnv<'_>, step: &Step<'_>) -> MoveStatus {
         match (step, &self.switch) {
             (Step::Lock(shards), Some(switch)) => {
                 assert_eq!(shards.len(), 1, "a move locks one shard at a time");
                 let hold = switch.attempt.hold(WatchCheck::default());
                 let lock_shard = moves::hold(self.result.planned.number);
-                self.send(io, MoveStage::Switch, shards[0], [hold, lock_shard]);
+                self.send(env, MoveStage::Switch, shards[0], [hold, lock_shard]);
                 MoveStatus::Running
             }
             (Step::Locked, _) => {
-                self.read_page(io);
+                self.read_page(env);
                 MoveStatus::Running
             }
             // The switch has committed or failed. It has no retry: the planner begins a new move.
@@ -270,13 +270,13 @@ impl Transfer {
     }
 }
 
-fn page_bytes(io: &CoordinatorIo<'_>) -> usize {
-    Limit::MovePageBytes.of(io.cx.options.max_batch_bytes / PAGES_PER_BATCH, SHRUNK_PAGE_BYTES)
+fn page_bytes(env: &CoordinatorEnv<'_>) -> usize {
+    Limit::MovePageBytes.of(env.facts.options.max_batch_bytes / PAGES_PER_BATCH, SHRUNK_PAGE_BYTES)
 }
 
 /// The bytes of the spare pages, which follow the copy's regular allowance.
-fn spare_bytes(io: &CoordinatorIo<'_>) -> u64 {
-    SPARE_PAGES * (SPARE_PAGE_FACTOR * page_bytes(io)) as u64
+fn spare_bytes(env: &CoordinatorEnv<'_>) -> u64 {
+    SPARE_PAGES * (SPARE_PAGE_FACTOR * page_bytes(env)) as u64
 }
 
 impl Coordinator {
@@ -288,7 +288,7 @@ impl Coordinator {
     /// gets the whole value again.
     pub(crate) fn begin_transfer(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         planned: Move,
         bytes: Option<u64>,
         replays: bool,
@@ -308,18 +308,18 @@ impl Coordinator {
             number: 0,
             pages: 0,
             pieces: 0,
-            bytes_left: COPY_BYTES_FACTOR * bytes.unwrap_or(0) + spare_bytes(io),
+            bytes_left: COPY_BYTES_FACTOR * bytes.unwrap_or(0) + spare_bytes(env),
             string_bytes: 0,
             switch: None,
             due_at: Time::NEVER,
         }));
-        if bytes.is_some() { transfer.begin_in(io, to) } else { transfer.end_in(io, from) }
+        if bytes.is_some() { transfer.begin_in(env, to) } else { transfer.end_in(env, from) }
     }
 
     /// Handles a shard's reply to a request of the move.
     pub(super) fn on_transfer_reply(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         number: u64,
         reply: ShardReply<'_>,
     ) {
@@ -332,39 +332,39 @@ impl Coordinator {
         match transfer.stage {
             // The outcome is final only once both shards have ended the move, so `end` is repeated.
             MoveStage::End(_) if reply.is_error() => {
-                transfer.due_at = io.cx.last_now.time + PAUSE_MICROS;
+                transfer.due_at = env.facts.last_now.time + PAUSE_MICROS;
             }
             MoveStage::End(shard) if shard == from => {
                 // The sender answers `end` with 1 if the keys have moved.
                 transfer.result.is_committed = reply.kind == ReplyKind::Integer(1);
-                transfer.end_in(io, to);
+                transfer.end_in(env, to);
             }
             MoveStage::End(_) => self.move_result = self.transfer.take().map(|ended| ended.result),
             _ => {
-                if transfer.on_reply(io, reply) == MoveStatus::Running {
+                if transfer.on_reply(env, reply) == MoveStatus::Running {
                     return;
                 }
                 transfer.result.has_differed = reply.bytes == COPY_DIFFERS;
                 let text = String::from_utf8_lossy(split_code(reply.bytes).1);
-                self.end_transfer(io, reply.is_error().then(|| text.trim().to_owned()));
+                self.end_transfer(env, reply.is_error().then(|| text.trim().to_owned()));
             }
         }
     }
 
     /// Repeats a request after a pause, or gives up locks that were held for too long.
-    pub(crate) fn continue_transfer(&mut self, io: &mut CoordinatorIo<'_>, now: Time) {
+    pub(crate) fn continue_transfer(&mut self, env: &mut CoordinatorEnv<'_>, now: Time) {
         let Some(transfer) = &mut self.transfer else { return };
         if now < transfer.due_at {
             return;
         }
         transfer.due_at = Time::NEVER;
         match transfer.stage {
-            MoveStage::End(shard) => transfer.end_in(io, shard),
+            MoveStage::End(shard) => transfer.end_in(env, shard),
             // The copy has waited because clients are paused.
-            _ if transfer.switch.is_none() => transfer.read_page(io),
+            _ if transfer.switch.is_none() => transfer.read_page(env),
             _ => {
                 self.end_transfer(
-                    io,
+                    env,
                     Some("the shards would have been locked for too long".into()),
                 );
             }
@@ -387,15 +387,15 @@ impl Coordinator {
     }
 
     /// Sends the decision of the switch, if that has begun, and then `end`.
-    fn end_transfer(&mut self, io: &mut CoordinatorIo<'_>, error: Option<String>) {
+    fn end_transfer(&mut self, env: &mut CoordinatorEnv<'_>, error: Option<String>) {
         let Some(mut transfer) = self.transfer.take() else { return };
         if let Some(Switch { attempt, started_at }) = transfer.switch.take() {
-            transfer.result.locked_micros = io.cx.last_now.time.since(started_at);
-            self.send_decision(io, &attempt);
+            transfer.result.locked_micros = env.facts.last_now.time.since(started_at);
+            self.send_decision(env, &attempt);
         }
         transfer.result.error = error;
         transfer.due_at = Time::NEVER;
-        transfer.end_in(io, transfer.result.planned.from);
+        transfer.end_in(env, transfer.result.planned.from);
         self.transfer = Some(transfer);
     }
 }

@@ -44,7 +44,7 @@ use smallvec::SmallVec;
 use super::loans::Loans;
 use super::read_batches::{BatchedPart, ReadBatches, may_batch};
 use super::work::Class;
-use super::{Commands, Coordinator, CoordinatorIo, Outgoing};
+use super::{Commands, Coordinator, CoordinatorEnv, Outgoing};
 use crate::probe::{self, Step};
 use crate::requests::shard_reply::KEYS_MOVED;
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply};
@@ -96,7 +96,7 @@ fn has_attempts(commands: &Commands) -> bool {
 
 impl ValidatedRead {
     /// Sends the requests of the first or the second round.
-    fn send_round(&mut self, io: &mut CoordinatorIo<'_>, batches: &mut ReadBatches, number: u64) {
+    fn send_round(&mut self, env: &mut CoordinatorEnv<'_>, batches: &mut ReadBatches, number: u64) {
         assert_eq!(self.missing, 0, "the marks are fetched again only after all parts");
         let (ReadPath::Parts(loans) | ReadPath::Home(loans)) = &self.path else {
             self.missing = self.commands.requests.len();
@@ -114,7 +114,7 @@ impl ValidatedRead {
         while let Some(&(shard, _)) = reads.peek() {
             let of_shard = std::iter::from_fn(|| reads.next_if(|(next, _)| *next == shard));
             let requests = of_shard.map(|(_, read)| read);
-            io.submit(RequestKind::Read, shard, number, requests, self.commands.deadline);
+            env.submit(RequestKind::Read, shard, number, requests, self.commands.deadline);
         }
     }
 
@@ -172,7 +172,7 @@ impl ValidatedRead {
     }
 
     /// Counts a reply. After a round's last reply, sends the next requests, if there are any.
-    fn advance(&mut self, io: &mut CoordinatorIo<'_>, batches: &mut ReadBatches, number: u64) {
+    fn advance(&mut self, env: &mut CoordinatorEnv<'_>, batches: &mut ReadBatches, number: u64) {
         assert!(self.missing > 0, "each reply answers a request of this round");
         self.missing -= 1;
         if self.missing > 0 {
@@ -186,48 +186,48 @@ impl ValidatedRead {
             let command = self.commands.requests[0].args();
             let args = read_at_home(command, &loans.dump_of_all(), group.keys());
             let read = group.request(CoordinatorRequest::Read(0), args);
-            io.submit(RequestKind::Read, group.shard, number, [read], self.commands.deadline);
+            env.submit(RequestKind::Read, group.shard, number, [read], self.commands.deadline);
             self.missing = 1;
         } else if !self.is_validating && !self.is_stable() {
             self.is_validating = true;
-            self.send_round(io, batches, number);
+            self.send_round(env, batches, number);
         }
     }
 }
 
 impl Coordinator {
     /// Begins a read whose requests each have one shard.
-    pub(crate) fn begin_read(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
+    pub(crate) fn begin_read(&mut self, env: &mut CoordinatorEnv<'_>, commands: Commands) {
         // After a move of keys, the requests may address the former owners.
-        if commands.are_outdated(io.cx) {
-            io.fail(commands, KEYS_MOVED);
+        if commands.are_outdated(env.facts) {
+            env.fail(commands, KEYS_MOVED);
         } else if may_batch(&commands.requests) {
-            self.attempt_read(io, commands, ReadPath::Batched);
+            self.attempt_read(env, commands, ReadPath::Batched);
         } else {
-            self.begin_read_alone(io, commands);
+            self.begin_read_alone(env, commands);
         }
     }
 
     /// Begins a read with requests of its own, which can wait for locks and for jobs.
-    fn begin_read_alone(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
-        if commands.are_outdated(io.cx) {
-            return io.fail(commands, KEYS_MOVED);
+    fn begin_read_alone(&mut self, env: &mut CoordinatorEnv<'_>, commands: Commands) {
+        if commands.are_outdated(env.facts) {
+            return env.fail(commands, KEYS_MOVED);
         }
-        if let Some(map) = &io.cx.map
+        if let Some(map) = &env.facts.map
             && has_attempts(&commands)
         {
             let groups = Loans::without_home(map, commands.declared_keys());
-            self.attempt_read(io, commands, ReadPath::Parts(groups.into()));
+            self.attempt_read(env, commands, ReadPath::Parts(groups.into()));
         } else {
             // Writers could starve the read, so the read becomes a transaction with a full timeout.
-            self.begin(io, Commands { deadline: io.cx.request_deadline(), ..commands });
+            self.begin(env, Commands { deadline: env.facts.request_deadline(), ..commands });
         }
     }
 
     /// Begins an attempt under a new number, so that late replies to the last one are ignored.
     pub(super) fn attempt_read(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         mut commands: Commands,
         path: ReadPath,
     ) {
@@ -237,7 +237,7 @@ impl Coordinator {
             ReadPath::Parts(loans) | ReadPath::Home(loans) => loans.group_count(),
         };
         let versions = vec![SmallVec::new(); version_count];
-        let number = io.requests.next_number();
+        let number = env.requests.next_number();
         let mut read = ValidatedRead {
             commands,
             path,
@@ -247,14 +247,14 @@ impl Coordinator {
             stable_parts: 0,
         };
         read.show_begin(number);
-        read.send_round(io, &mut self.read_batches, number);
+        read.send_round(env, &mut self.read_batches, number);
         self.work.insert(number, read);
     }
 
     /// Handles a part, a lent value or a read version.
     pub(super) fn on_read_reply(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         number: u64,
         request: CoordinatorRequest,
         reply: ShardReply<'_>,
@@ -262,35 +262,35 @@ impl Coordinator {
         let Some(read) = self.work.get_mut::<ValidatedRead>(number) else { return };
         // A refusal is no read version: two equal refusals must not pass the validation.
         if reply.kind == ReplyKind::Refused {
-            return io.fail(self.end_read(number), reply.bytes);
+            return env.fail(self.end_read(number), reply.bytes);
         }
         match (request, &mut read.path) {
             (CoordinatorRequest::Read(part), _) => {
                 read.commands.gather.answer(part as usize, reply.bytes);
             }
             (CoordinatorRequest::Loan(index), ReadPath::Home(loans)) => {
-                let now = io.cx.last_now.time;
+                let now = env.facts.last_now.time;
                 if let Err(error) = loans.on_reply(index, reply.bytes, &mut self.sizes, now) {
                     let commands = self.end_read(number);
-                    return self.on_loan_error(io, commands, error, reply);
+                    return self.on_loan_error(env, commands, error, reply);
                 }
             }
             (CoordinatorRequest::Mark(index), _) => {
                 let has_changed = !read.on_read_version(index as usize, reply.bytes);
                 // The parts may never have been current at the same moment.
                 if read.is_validating && Branch::ReadChanged.or(has_changed) {
-                    return self.retry_read(io, number);
+                    return self.retry_read(env, number);
                 }
             }
             _ => {}
         }
-        self.advance_read(io, number);
+        self.advance_read(env, number);
     }
 
     /// Passes each part of a batch's reply to its read.
     pub(super) fn on_read_batch_reply(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         batch_number: u64,
         reply: ShardReply<'_>,
     ) {
@@ -314,25 +314,25 @@ impl Coordinator {
                 // The gather keeps the first round's reply, and ignores the empty one of the
                 // second.
                 read.commands.gather.answer(index, bytes);
-                self.advance_read(io, number);
+                self.advance_read(env, number);
                 continue;
             }
             let commands = self.end_read(number);
             // A batch times out with its oldest read, and a younger read may still have time. Such
             // a read begins again with requests of its own, like one whose part was skipped or has
             // changed.
-            if reply.kind == ReplyKind::Refused && commands.deadline <= io.cx.last_now.time {
-                io.fail(commands, reply.bytes);
+            if reply.kind == ReplyKind::Refused && commands.deadline <= env.facts.last_now.time {
+                env.fail(commands, reply.bytes);
             } else {
-                self.begin_read_alone(io, commands);
+                self.begin_read_alone(env, commands);
             }
         }
     }
 
     /// Counts a valid reply, and answers the client after the last one.
-    fn advance_read(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+    fn advance_read(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) {
         let Some(read) = self.work.get_mut::<ValidatedRead>(number) else { return };
-        read.advance(io, &mut self.read_batches, number);
+        read.advance(env, &mut self.read_batches, number);
         if read.missing > 0 {
             return;
         }
@@ -340,16 +340,16 @@ impl Coordinator {
         assert!(read.commands.gather.is_complete(), "a read is answered with all its parts");
         read.show_end(number);
         let replies = read.commands.gather.answers();
-        io.answer(self.end_read(number), replies);
+        env.answer(self.end_read(number), replies);
     }
 
     /// Begins a read again whose keys have changed between the rounds.
-    fn retry_read(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+    fn retry_read(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) {
         let ValidatedRead { mut commands, path, .. } = self.work.take(number);
         commands.failed_reads += 1;
         match path {
-            ReadPath::Home(_) => self.begin_computation(io, commands),
-            ReadPath::Batched | ReadPath::Parts(_) => self.begin_read_alone(io, commands),
+            ReadPath::Home(_) => self.begin_computation(env, commands),
+            ReadPath::Batched | ReadPath::Parts(_) => self.begin_read_alone(env, commands),
         }
     }
 
@@ -359,10 +359,10 @@ impl Coordinator {
     }
 
     /// Has all reads planned again, since their next rounds would go to the former owners.
-    pub(crate) fn on_new_map(&mut self, io: &mut CoordinatorIo<'_>) {
+    pub(crate) fn on_new_map(&mut self, env: &mut CoordinatorEnv<'_>) {
         self.read_batches = ReadBatches::default();
         while let Some(&number) = self.work.numbers(Class::ValidatedRead).first() {
-            io.fail(self.end_read(number), KEYS_MOVED);
+            env.fail(self.end_read(number), KEYS_MOVED);
         }
     }
 }

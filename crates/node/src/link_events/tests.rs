@@ -5,12 +5,13 @@ use flotilla_shard::{ClusterId, FEATURE_LEVEL, Layout, NodeId, ShardId, StorageI
 
 use super::HELLO_BYTES_MAX;
 use crate::boot::Boot;
-use crate::context::Context;
 use crate::event::{ConnId, Event, Now};
+use crate::io::Io;
 use crate::node::Node;
 use crate::testing::{Host, PEER, first_boot};
+use crate::timeouts::REDIAL_MICROS_MAX;
 use crate::transport::codec::{Announcement, FrameNumber, FrameWriter, Hello, PacketKind, Purpose};
-use crate::transport::peers::{DIAL_MICROS_MAX, REDIAL_MICROS_MAX, SILENT_MICROS};
+use crate::transport::peers::{DIAL_MICROS_MAX, SILENT_MICROS};
 
 #[test]
 fn an_attempt_that_comes_to_nothing_is_given_up_for_another_one() {
@@ -19,7 +20,7 @@ fn an_attempt_that_comes_to_nothing_is_given_up_for_another_one() {
     assert_eq!(host.closed, [], "the dial has not timed out yet");
     host.wait(DIAL_MICROS_MAX / 2 + REDIAL_MICROS_MAX);
     assert_eq!(host.closed, [conn]);
-    let open = host.dialed.iter().filter_map(|conn| host.node.cx.links.get(*conn));
+    let open = host.dialed.iter().filter_map(|conn| host.node.io.links.get(*conn));
     assert_eq!(open.filter(|link| link.purpose == Purpose::Main).count(), 1);
     assert_eq!(host.dialed.len(), 3, "two attempts and an introduction");
 }
@@ -35,20 +36,20 @@ fn dial_that_another_node_answers_is_given_up() {
     let sequence = node.end_turn(now, &mut Vec::new()).expect("a boot is written").sequence;
     node.handle(now, Event::Written { sequence, durable_through: sequence });
     node.dial_peers(now);
-    let conn = node.cx.peers.map.get(&PEER).and_then(|peer| peer.dialing).expect("a dial");
+    let conn = node.io.peers.map.get(&PEER).and_then(|peer| peer.dialing).expect("a dial");
 
-    let own = node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), now);
+    let own = node.cluster.hello(&node.facts, &node.io, (node.facts.me, Purpose::Main), now);
     let cluster = Some(ClusterId([7; 16]));
     let answer = Hello { from: NodeId(3), storage_id: StorageId([3; 16]), cluster, ..own };
     let mut number = FrameNumber::default();
     let mut writer = FrameWriter::new(&mut number);
     writer.packet_with(PacketKind::Hello, 1, |out| answer.encode(out));
     node.handle(now, Event::Received { conn, bytes: &writer.take() });
-    assert!(node.cx.links.get(conn).is_some_and(|link| link.stranger));
+    assert!(node.io.links.get(conn).is_some_and(|link| link.stranger));
 
     let later = Now { time: now.time + DIAL_MICROS_MAX, ..now };
     node.dial_peers(later);
-    assert!(node.cx.next_dial_at() > later.time, "no dial stays overdue");
+    assert!(node.io.next_dial_at(&node.facts) > later.time, "no dial stays overdue");
 }
 
 #[test]
@@ -95,7 +96,7 @@ fn a_packet_that_takes_long_to_come_ends_no_lead() {
     let mut number = FrameNumber::default();
     let mut writer = FrameWriter::new(&mut number);
     writer.packet(PacketKind::Requests, &[0; 1_000], 1);
-    let notified_at = |host: &Host| host.node.cx.peers.map.get(&PEER).map(|peer| peer.notified_at);
+    let notified_at = |host: &Host| host.node.io.peers.map.get(&PEER).map(|peer| peer.notified_at);
     for piece in writer.take()[..500].chunks(100) {
         host.wait(SILENT_MICROS / 2);
         host.tell(Event::Received { conn, bytes: piece });
@@ -108,7 +109,7 @@ fn only_bytes_before_the_hello_count_against_its_limit() {
     for has_hello in [true, false] {
         let (mut host, conn) = Host::with_peer();
         let Host { node, now, .. } = &host;
-        let own = node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), *now);
+        let own = node.cluster.hello(&node.facts, &node.io, (node.facts.me, Purpose::Main), *now);
         let blank = Hello { from: PEER, storage_id: StorageId([2; 16]), cluster: None, ..own };
         let mut number = FrameNumber::default();
         let mut writer = FrameWriter::new(&mut number);
@@ -126,8 +127,8 @@ fn only_bytes_before_the_hello_count_against_its_limit() {
 fn a_new_link_gets_the_announcement_again() {
     let (mut host, conn) = with_leader();
     let Host { node, now, .. } = &mut host;
-    let hello = node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), *now);
-    let peer = node.cx.peers.map.get_mut(&PEER).expect("the peer was added");
+    let hello = node.cluster.hello(&node.facts, &node.io, (node.facts.me, Purpose::Main), *now);
+    let peer = node.io.peers.map.get_mut(&PEER).expect("the peer was added");
     let announcement = Announcement { generation: 7, ..Announcement::default() };
     peer.flush(Vec::new(), &mut FrameNumber::default(), &announcement, 0, 0);
     assert!(!peer.has_output(&announcement));
@@ -140,8 +141,8 @@ fn a_new_link_gets_the_announcement_again() {
 fn a_deferred_grant_ends_with_its_link() {
     let (mut host, conn) = with_leader();
     let Host { node, now, .. } = &mut host;
-    let hello = node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), *now);
-    let peer = node.cx.peers.map.get_mut(&PEER).expect("the peer was added");
+    let hello = node.cluster.hello(&node.facts, &node.io, (node.facts.me, Purpose::Main), *now);
+    let peer = node.io.peers.map.get_mut(&PEER).expect("the peer was added");
     peer.outbox.deferred.grant = Some(7);
     peer.on_up(conn, Hello { from: PEER, ..hello });
     assert_eq!(peer.outbox.deferred.grant, None);
@@ -152,12 +153,14 @@ fn a_deferred_grant_ends_with_its_link() {
 fn a_peer_gets_the_announcement_again_after_a_step_of_its_founding() {
     let (mut host, conn) = with_leader();
     let Host { node, now, .. } = &mut host;
-    let hello = node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), *now);
-    let link = node.cx.links.get_mut(conn).expect("the link is open");
+    let hello = node.cluster.hello(&node.facts, &node.io, (node.facts.me, Purpose::Main), *now);
+    let link = node.io.links.get_mut(conn).expect("the link is open");
     link.hello = Some(Hello { from: PEER, ..hello });
-    node.cx.peers.map.get_mut(&PEER).expect("the peer was added").announcement_sent = 7;
-    node.cluster.on_founding(&mut node.cx, conn, &[], *now).expect("a founded node reads no body");
-    assert_eq!(node.cx.peers.map.get(&PEER).map(|peer| peer.announcement_sent), Some(0));
+    node.io.peers.map.get_mut(&PEER).expect("the peer was added").announcement_sent = 7;
+    node.cluster
+        .on_founding(&node.facts, &mut node.io, conn, &[], *now)
+        .expect("a founded node reads no body");
+    assert_eq!(node.io.peers.map.get(&PEER).map(|peer| peer.announcement_sent), Some(0));
 }
 
 #[test]
@@ -165,7 +168,7 @@ fn a_node_that_is_not_founded_stops_without_an_answer() {
     let (mut host, _) = with_leader();
     host.node.begin_stop(host.now);
     assert_eq!(host.node.stop_blocker(), Some(format!("node {PEER} has not answered")));
-    host.node.cx.record = None;
+    host.node.facts.record = None;
     assert_eq!(host.node.stop_blocker(), None);
 }
 
@@ -176,19 +179,21 @@ fn a_peer_gets_the_stop_ticket_again_after_a_step_of_its_founding() {
     host.node.begin_stop(host.now);
     host.wait(1_000);
     let Host { node, now, .. } = &mut host;
-    let hello = node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), *now);
-    let link = node.cx.links.get_mut(conn).expect("the link is open");
+    let hello = node.cluster.hello(&node.facts, &node.io, (node.facts.me, Purpose::Main), *now);
+    let link = node.io.links.get_mut(conn).expect("the link is open");
     link.hello = Some(Hello { from: PEER, ..hello });
-    let queued = |cx: &Context| cx.peers.map.get(&PEER).map(|peer| peer.outbox.bytes());
-    let before = queued(&node.cx);
-    node.cluster.on_founding(&mut node.cx, conn, &[], *now).expect("a founded node reads no body");
-    assert!(queued(&node.cx) > before);
+    let queued = |io: &Io| io.peers.map.get(&PEER).map(|peer| peer.outbox.bytes());
+    let before = queued(&node.io);
+    node.cluster
+        .on_founding(&node.facts, &mut node.io, conn, &[], *now)
+        .expect("a founded node reads no body");
+    assert!(queued(&node.io) > before);
 }
 
 /// A node with a peer that is linked and leads all shards.
 fn with_leader() -> (Host, ConnId) {
     let (mut host, conn) = Host::with_peer();
-    let peer = host.node.cx.peers.map.get_mut(&PEER).expect("the peer was added");
+    let peer = host.node.io.peers.map.get_mut(&PEER).expect("the peer was added");
     (peer.link, peer.dialing, peer.heard_at) = (Some(conn), None, host.now.time);
     for shard in [ShardId(1), ShardId(2)] {
         host.node.shards.leaders.learn(shard, 99, PEER);
@@ -202,10 +207,12 @@ fn plain_link_between_nodes_with_tls_is_closed_a_few_times() {
     let options =
         br#"{"election_timeout_ms":400,"request_timeout_ms":4500,"prefers_tls_links":true}"#;
     let node = &mut host.node;
-    let own = node.cluster.hello(&node.cx, (PEER, Purpose::Main), host.now);
-    node.cx.links.get_mut(conn).expect("the link is up").hello = Some(own);
-    let closes = |node: &mut Node| node.cluster.on_options(&mut node.cx, PEER, options).is_err();
+    let own = node.cluster.hello(&node.facts, &node.io, (PEER, Purpose::Main), host.now);
+    node.io.links.get_mut(conn).expect("the link is up").hello = Some(own);
+    let closes = |node: &mut Node| {
+        node.cluster.on_options(&node.facts, &mut node.io, PEER, options).is_err()
+    };
     assert!(!closes(node), "this node has no TLS");
-    node.cx.options.prefers_tls_links = true;
+    node.facts.options.prefers_tls_links = true;
     assert_eq!([(); 4].map(|()| closes(node)), [true, true, true, false]);
 }

@@ -42,7 +42,7 @@ impl PendingWrite {
     /// Ends the attempt without a reply, which makes the write uncertain.
     fn lose_leader(&mut self) {
         let node = &mut self.host.node;
-        node.requests.on_peer_lost(node.cx.me, self.host.now.time);
+        node.requests.on_peer_lost(node.facts.me, self.host.now.time);
     }
 
     fn answer(&mut self, answer: &ShardAnswer) {
@@ -50,7 +50,7 @@ impl PendingWrite {
     }
 
     fn time_out(&mut self) {
-        let time = self.host.node.cx.request_deadline();
+        let time = self.host.node.facts.request_deadline();
         self.host.node.expire_requests(Now { time, ..self.host.now });
     }
 

@@ -21,7 +21,8 @@ use flotilla_shard::ShardId;
 
 use super::completion::with_errors;
 use super::{Failure, ReplyTo, Requests, errors};
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::transport::codec::{Activity, BusyReport};
 
@@ -50,12 +51,12 @@ impl BusyMeter {
     /// half busy.
     pub(crate) fn end_turn(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         shards: &[ShardId],
         is_computing: bool,
     ) -> Option<BTreeSet<ShardId>> {
-        let now = cx.last_now.time;
-        let interval = report_interval(cx);
+        let now = facts.last_now.time;
+        let interval = report_interval(facts);
         // The work that the last turn has left has lasted until now.
         self.busy_micros += self.busy_at.take().map_or(0, |at| now.since(at));
         // The end of an interval empties the meter. Work that is left begins the next interval.
@@ -79,15 +80,18 @@ impl BusyMeter {
 
 impl Requests {
     /// Lets the requests wait for the work that a node has reported: their timeouts begin anew.
+    ///
+    /// Returns the time before which no transaction may time out, if that has changed.
     pub(crate) fn on_busy(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &Shards,
         report: BusyReport,
         now: Time,
-    ) {
-        let timeouts_from = now + cx.options.request_timeout_ms * 1_000;
-        let target = shards.target_of(cx, report.shard);
+    ) -> Option<Time> {
+        let timeouts_from = now + facts.options.request_timeout_ms * 1_000;
+        let target = shards.target_of(facts, io, report.shard);
         // The report of a former leader says nothing about the present one.
         if target.is_some_and(|(term, _)| term == report.term.0)
             && let Some(queue) = self.queues.get_mut(report.shard)
@@ -95,20 +99,20 @@ impl Requests {
             // An idle queue may not know this leader yet, and a later change of target would forget
             // the report.
             queue.set_target(target, now);
-            queue.on_busy(report, now, now + VALID_INTERVALS * report_interval(cx));
+            queue.on_busy(report, now, now + VALID_INTERVALS * report_interval(facts));
             queue.postpone_timeouts(timeouts_from);
         }
         let is_led = |shard: &ShardId| {
-            shards.target_of(cx, *shard).is_some_and(|(_, node)| cx.hears(node, now))
+            shards.target_of(facts, io, *shard).is_some_and(|(_, node)| io.hears(facts, node, now))
         };
         // A node that is always busy must not keep requests from timing out behind a dead shard.
-        if !cx.data_shards.iter().all(is_led) {
-            return;
+        if !facts.data_shards.iter().all(is_led) {
+            return None;
         }
-        cx.timeouts_from = timeouts_from;
         for queue in self.queues.values_mut().filter(|queue| !queue.is_lost()) {
-            queue.postpone_timeouts(cx.timeouts_from);
+            queue.postpone_timeouts(timeouts_from);
         }
+        Some(timeouts_from)
     }
 
     /// The ids of a shard's pending reads whose destination `is_wanted`.
@@ -140,7 +144,7 @@ impl Requests {
     /// that script. Writes that a log may have stay, so mostly reads fail.
     pub(crate) fn fail_beside_script(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         report: BusyReport,
         threshold_micros: u64,
     ) -> Vec<(ShardId, Vec<Failure>)> {
@@ -149,10 +153,10 @@ impl Requests {
         let mut failed = Vec::new();
         if is_late && (is_function || report.activity == Activity::Script) {
             // Under a tiny threshold, an ordinary read of other keys must not fail.
-            let waited = threshold_micros.max(VALID_INTERVALS * report_interval(cx));
+            let waited = threshold_micros.max(VALID_INTERVALS * report_interval(facts));
             // A request knows only its deadline. One that has `waited` is due by this time.
-            let until = Time(cx.request_deadline().0.saturating_sub(waited));
-            for shard in cx.data_shards.iter().copied() {
+            let until = Time(facts.request_deadline().0.saturating_sub(waited));
+            for shard in facts.data_shards.iter().copied() {
                 // The requests to a shard without a leader wait for another reason.
                 if let Some(queue) = self.queues.get_mut(shard).filter(|it| !it.is_lost()) {
                     let requests = queue.fail_blocked_by_script(until);
@@ -170,6 +174,6 @@ fn has_reached(elapsed_micros: u64, threshold_micros: u64) -> bool {
 }
 
 /// The interval between two reports, microseconds. Several fit into the request timeout.
-pub(crate) fn report_interval(cx: &Context) -> u64 {
-    cx.deadline_slack().min(INTERVAL_MICROS_MAX)
+pub(crate) fn report_interval(facts: &Facts) -> u64 {
+    facts.deadline_slack().min(INTERVAL_MICROS_MAX)
 }

@@ -13,18 +13,18 @@ pub(crate) use flotilla_kv::execute::transaction_commands::{
 pub(crate) use flotilla_kv::internal::{last_id, versions};
 use flotilla_kv::{ArgsBuf, WatchCheck};
 
-use crate::context::Context;
+use crate::facts::Facts;
 
 /// Builds `UNTOUCHED`: the shard ends a watch of this node, and skips the joined commands of an
 /// `EXEC` if a watched key has changed.
-pub(crate) fn untouched(cx: &Context, watch: WatchCheck) -> ArgsBuf {
-    transaction_commands::untouched(cx.transaction_id(watch.number), watch.keys)
+pub(crate) fn untouched(facts: &Facts, watch: WatchCheck) -> ArgsBuf {
+    transaction_commands::untouched(facts.transaction_id(watch.number), watch.keys)
 }
 
 /// Builds `ATTEMPT`: the same check before commands with scripts. The watch stays, since a script
 /// may have to restart. A watch with the number 0 is never broken.
-pub(crate) fn attempt(cx: &Context, watch: WatchCheck) -> ArgsBuf {
-    transaction_commands::attempt(cx.transaction_id(watch.number), watch.keys)
+pub(crate) fn attempt(facts: &Facts, watch: WatchCheck) -> ArgsBuf {
+    transaction_commands::attempt(facts.transaction_id(watch.number), watch.keys)
 }
 
 /// Builds a cheap read, whose reply proves that the shard has a leader with a quorum.

@@ -14,8 +14,9 @@ use flotilla_shard::ShardId;
 use super::queue::{FailedRequest, Read, RequestQueue, Write};
 use super::window::LONG_BYTES;
 use super::{ReplyTo, Requests, errors};
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::shards::replies::ShardAnswer;
@@ -43,7 +44,7 @@ impl Requests {
     #[inline(always)]
     pub(crate) fn complete_write(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         shard: ShardId,
         seq: u64,
         now: Time,
@@ -52,7 +53,7 @@ impl Requests {
         if write.bytes() >= LONG_BYTES {
             // A write knows only its deadline, which is one request timeout after its submission.
             let submitted_at =
-                write.deadline.0.saturating_sub(cx.options.request_timeout_ms * 1_000);
+                write.deadline.0.saturating_sub(facts.options.request_timeout_ms * 1_000);
             self.window.on_answer(write.bytes(), Time(submitted_at), now);
         }
         Some(write)
@@ -87,9 +88,9 @@ impl Requests {
 
     /// Handles a leader's notice that a job executes a read of this node. A resend would discard
     /// the job's reply, and start the job anew.
-    pub(crate) fn on_long_read(&mut self, cx: &Context, shard: ShardId) {
+    pub(crate) fn on_long_read(&mut self, facts: &Facts, shard: ShardId) {
         if let Some(queue) = self.queues.get_mut(shard) {
-            queue.postpone_resend(cx.request_deadline());
+            queue.postpone_resend(facts.request_deadline());
         }
     }
 
@@ -101,7 +102,8 @@ impl Requests {
     /// their pipeline may still be in transit.
     pub(crate) fn on_refused(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shard: ShardId,
         refusal: &ShardAnswer,
         now: Time,
@@ -109,12 +111,12 @@ impl Requests {
         let ShardAnswer::Refused { epoch, from_seq, reason } = *refusal else { return Vec::new() };
         let is_loading = reason == RefusalReason::Loading;
         let pause = if is_loading { LOADING_PAUSE_MICROS } else { REFUSED_PAUSE_MICROS };
-        let pause = pause + cx.jitter(pause);
+        let pause = pause + io.jitter(pause);
         let Some(queue) = self.queues.get_mut(shard) else { return Vec::new() };
         if reason == RefusalReason::Behind {
             // The shard has ended the epoch to bound its memory. The queue makes progress, in
             // several epochs, so its requests must not time out.
-            queue.postpone_timeouts(cx.request_deadline());
+            queue.postpone_timeouts(facts.request_deadline());
         }
         let mut failed = Vec::new();
         if reason == RefusalReason::DiskFull {
@@ -122,8 +124,8 @@ impl Requests {
             queue.on_disk_full(epoch, from_seq, now, pause);
         } else if queue.on_refused(epoch, from_seq, now, pause) && is_loading {
             // The requests that have waited for `LOADING_PAUSE_MICROS` are due by this time.
-            let until =
-                now + (cx.options.request_timeout_ms * 1_000).saturating_sub(LOADING_PAUSE_MICROS);
+            let until = now
+                + (facts.options.request_timeout_ms * 1_000).saturating_sub(LOADING_PAUSE_MICROS);
             failed = queue.fail_unapplied(until);
             failed.append(&mut queue.fail_reads(until));
         }
@@ -153,7 +155,7 @@ impl Requests {
     /// `UNCERTAIN`; all other requests were provably not applied.
     pub(crate) fn expire(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         shards: &Shards,
         shard: ShardId,
         now: Time,
@@ -161,14 +163,18 @@ impl Requests {
         let Some(queue) = self.queues.get_mut(shard) else { return Vec::new() };
         let replica = shards.replicas.get(shard);
         // The leader probably runs the same entry as a job, and answers nothing meanwhile.
-        queue.note_job(replica.and_then(Replica::job), now, cx.options.request_timeout_ms * 1_000);
+        queue.note_job(
+            replica.and_then(Replica::job),
+            now,
+            facts.options.request_timeout_ms * 1_000,
+        );
         with_errors(queue.expire(now), |failed| {
             if failed.uncertain {
-                errors::uncertain(cx, shard)
+                errors::uncertain(facts, shard)
             } else if replica.is_some_and(Replica::is_loading) {
                 errors::loading(shard)
             } else {
-                errors::no_leader(cx, shard)
+                errors::no_leader(facts, shard)
             }
         })
     }

@@ -17,7 +17,7 @@
 
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::requests::shard_reply::BUSY_SCRIPT;
 use crate::shards::leader::trial::kill_command;
 
@@ -70,8 +70,8 @@ pub(super) fn disk_full(shard: ShardId) -> String {
 }
 
 /// The error for a write that has timed out after it was sent.
-pub(super) fn uncertain(cx: &Context, shard: ShardId) -> String {
-    let seconds = timeout_seconds(cx);
+pub(super) fn uncertain(facts: &Facts, shard: ShardId) -> String {
+    let seconds = timeout_seconds(facts);
     format!(
         "-UNCERTAIN shard {shard} has not answered within {seconds} s: the write may or may not \
          have been applied\r\n"
@@ -85,8 +85,8 @@ pub(crate) const IF_NODES_ARE_LOST: &str =
 /// The error for a request that has timed out without an effect: any read, or a write that was
 /// never sent or that a leader has refused in each attempt. The text names the usual cause, but a
 /// read that a live leader has not served in time gets this error too.
-pub(super) fn no_leader(cx: &Context, shard: ShardId) -> String {
-    let seconds = timeout_seconds(cx);
+pub(super) fn no_leader(facts: &Facts, shard: ShardId) -> String {
+    let seconds = timeout_seconds(facts);
     format!(
         "-CLUSTERDOWN shard {shard} has had no leader within reach for {seconds} s; the command \
          was not applied. {IF_NODES_ARE_LOST}\r\n"
@@ -97,16 +97,16 @@ pub(super) fn no_leader(cx: &Context, shard: ShardId) -> String {
 /// attempt, and must not have sent the request that commits.
 ///
 /// The code is `CLUSTERDOWN` for contended locks too: nothing was applied, and a retry may succeed.
-pub(crate) fn not_locked(cx: &Context, shard: ShardId) -> String {
-    let seconds = timeout_seconds(cx);
+pub(crate) fn not_locked(facts: &Facts, shard: ShardId) -> String {
+    let seconds = timeout_seconds(facts);
     format!(
         "-CLUSTERDOWN within {seconds} s shard {shard} was unreachable, or other transactions held \
          the keys' locks; the command was not applied\r\n"
     )
 }
 
-fn timeout_seconds(cx: &Context) -> f64 {
-    cx.options.request_timeout_ms as f64 / 1_000.0
+fn timeout_seconds(facts: &Facts) -> f64 {
+    facts.options.request_timeout_ms as f64 / 1_000.0
 }
 
 /// The error for a feature that needs feature level `needed` in a cluster at a lower level. The

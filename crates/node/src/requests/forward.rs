@@ -19,8 +19,9 @@ use flotilla_shard::{NodeId, ShardId};
 
 use super::Requests;
 use super::queue::RequestQueue;
-use crate::context::Context;
 use crate::event::{ConnId, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::shards::leader::LeaderRead;
 use crate::shards::replica::Replica;
@@ -49,19 +50,27 @@ impl Requests {
     #[inline]
     pub(crate) fn follow_leader(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         shards: &Shards,
         shard: ShardId,
         now: Time,
     ) -> bool {
         let Some(queue) = self.queues.get_mut(shard) else { return false };
-        queue.set_target(shards.target_of(cx, shard), now);
+        queue.set_target(shards.target_of(facts, io, shard), now);
         queue.is_disk_full(now)
     }
 
     /// Restarts a shard's queue if its resend timeout has expired, and returns the work to do.
     #[inline]
-    pub(crate) fn poll(&mut self, cx: &Context, shards: &Shards, shard: ShardId, now: Now) -> Due {
+    pub(crate) fn poll(
+        &mut self,
+        facts: &Facts,
+        io: &Io,
+        shards: &Shards,
+        shard: ShardId,
+        now: Now,
+    ) -> Due {
         let Some(queue) = self.queues.get_mut(shard) else { return Due::Nothing };
         if queue.script(now.time).is_some() {
             return Due::Busy;
@@ -79,12 +88,12 @@ impl Requests {
         }
         // The leader's replies may be in transit, or wait for a job that runs here too.
         let has_job = shards.replicas.get(shard).is_some_and(Replica::is_offloaded);
-        if has_job || node.is_some_and(|node| cx.is_receiving_from(node, now)) {
+        if has_job || node.is_some_and(|node| io.is_receiving_from(facts, node, now)) {
             queue.postpone_resend(now.time);
             return Due::Nothing;
         }
         queue.restart_after_timeout(now.time);
-        node.and_then(|node| cx.silent_link(node, now)).map_or(Due::Nothing, Due::Reconnect)
+        node.and_then(|node| io.silent_link(facts, node, now)).map_or(Due::Nothing, Due::Reconnect)
     }
 
     /// The low-water mark: the lowest number that this node may still ask a shard to execute.
@@ -97,13 +106,13 @@ impl Requests {
     /// Passes a shard's unsent requests to its leader on this node.
     pub(crate) fn send_local(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         shards: &mut Shards,
         shard: ShardId,
         low_water_mark: u64,
         now: Time,
     ) {
-        let origin = cx.origin;
+        let origin = facts.origin;
         let Some(queue) = self.queues.get_mut(shard) else { return };
         // Without a leader here the requests stay unsent, and the next pass finds the new target.
         let Some(lead) = shards.replicas.get_mut(shard).and_then(|replica| replica.lead.as_mut())
@@ -138,13 +147,14 @@ impl Requests {
     /// Encodes a shard's unsent requests for its leader on another node.
     pub(crate) fn send_remote(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         shard: ShardId,
         low_water_mark: u64,
         now: Time,
     ) {
-        let origin = cx.origin;
+        let origin = facts.origin;
         // The local replica's term can save the leader a round of heartbeats (P6). That term must
         // be read after the reads have arrived, which holds here.
         let confirming_term = shards.confirming_term_of(shard);
@@ -153,16 +163,16 @@ impl Requests {
         if queue.has_reads() {
             // An idle shard has no entry that would tell its table the present feature level.
             if let Some(machine) = shards.replicas.get_mut(shard).and_then(Replica::machine_mut) {
-                machine.set_read_level(cx.level);
+                machine.set_read_level(facts.level);
             }
             // A leader that evicts keys must see their uses (P27). And a follower read needs a
             // link, for its request for a read index.
             let may_serve = !shards.cache.settings().evicts()
-                && queue.target().is_some_and(|(_, node)| cx.peers.outbox(node).is_some());
+                && queue.target().is_some_and(|(_, node)| io.peers.outbox(node).is_some());
             let replica = if may_serve { shards.replicas.get(shard) } else { None };
-            queue.read_at_follower(cx, replica, &mut shards.replies);
+            queue.read_at_follower(facts, io, replica, &mut shards.replies);
         }
-        let Some(outbox) = queue.target().and_then(|(_, node)| cx.peers.outbox(node)) else {
+        let Some(outbox) = queue.target().and_then(|(_, node)| io.peers.outbox(node)) else {
             return;
         };
         while let Some(chunk) = queue.next_batch(origin, low_water_mark, now) {

@@ -13,7 +13,8 @@ use flotilla_shard::ShardId;
 
 use super::queue::RequestQueue;
 use super::{Failure, ReplyTo, Requests};
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::replies::is_long_or_postponed;
 
 impl Requests {
@@ -39,7 +40,7 @@ impl Requests {
     #[cold]
     pub(crate) fn postpones(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         (shard, read): (ShardId, (u64, u64)),
         bytes: usize,
         has_room: impl FnOnce(ReplyTo) -> bool,
@@ -49,7 +50,7 @@ impl Requests {
         if !is_long_or_postponed(bytes) {
             return false;
         }
-        queue.on_long_reply(bytes, cx.last_now.time, cx.request_deadline());
+        queue.on_long_reply(bytes, facts.last_now.time, facts.request_deadline());
         // The reply belongs to no pending read of this epoch.
         let Some((to, is_reserved)) = owner else { return false };
         // A read that was sent again with room for its reply must get through. The node's own work
@@ -73,12 +74,12 @@ impl Requests {
     /// says whether a read's owner takes another long reply, or `None` if that client has closed.
     pub(crate) fn resume_reads(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         room: [usize; 2],
         has_room: impl Fn(ReplyTo) -> Option<bool>,
     ) -> Vec<(ShardId, Vec<Failure>)> {
         // A leader's link holds no more than this, and would postpone the rest again.
-        let room = room.map(|bytes| bytes.min(cx.budget.in_flight() as usize));
+        let room = room.map(|bytes| bytes.min(facts.budget.in_flight() as usize));
         let mut failures = Vec::new();
         self.has_postponed = false;
         for at in 0.. {
@@ -86,7 +87,7 @@ impl Requests {
             let Some(queue) = self.queues.get_mut(shard).filter(|it| it.has_postponed()) else {
                 continue;
             };
-            let failed = queue.resume_reads(room, cx.request_deadline(), &has_room).into_iter();
+            let failed = queue.resume_reads(room, facts.request_deadline(), &has_room).into_iter();
             let fail =
                 |request| Failure { request, error: "-ERR the client has closed\r\n".into() };
             failures.push((shard, failed.map(fail).collect()));
@@ -96,12 +97,13 @@ impl Requests {
     }
 
     /// Puts off the resends and timeouts of requests to leaders whose event loop a long value may
-    /// block. The node calls this during a grace period (`context/grace_period.rs`).
-    pub(crate) fn extend_request_timeouts(&mut self, cx: &Context, now: Time) {
+    /// block. The node calls this during a grace period (`io/grace_period.rs`).
+    pub(crate) fn extend_request_timeouts(&mut self, facts: &Facts, io: &Io, now: Time) {
         for queue in self.queues.values_mut() {
-            if queue.target().is_some_and(|(_, node)| node == cx.me || cx.may_be_busy(node, now)) {
+            if queue.target().is_some_and(|(_, node)| node == facts.me || io.may_be_busy(node, now))
+            {
                 queue.postpone_resend(now);
-                queue.postpone_timeouts(cx.request_deadline());
+                queue.postpone_timeouts(facts.request_deadline());
             }
         }
     }

@@ -43,8 +43,8 @@ use flotilla_kv::{ArgsBuf, WatchCheck};
 use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
 
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
 use crate::small_map::SmallMap;
 
 pub(crate) use completion::{Failure, to_answer};
@@ -99,10 +99,10 @@ impl Requests {
 
     /// Creates the missing queues, and gives each queue its shard's *generation*: a number in the
     /// slot map that rises when keys move. A shard refuses requests of an older generation (P14).
-    pub(crate) fn open_queues(&mut self, cx: &Context) {
-        for shard in cx.all_shards() {
-            let queue = self.queues.open(shard, cx.options.max_batch_bytes);
-            queue.set_generation(cx.generation_of(shard), self.last_seq);
+    pub(crate) fn open_queues(&mut self, facts: &Facts) {
+        for shard in facts.all_shards() {
+            let queue = self.queues.open(shard, facts.options.max_batch_bytes);
+            queue.set_generation(facts.generation_of(shard), self.last_seq);
         }
     }
 
@@ -135,12 +135,12 @@ impl Requests {
     /// that, the request is dropped without a reply.
     pub(crate) fn submit_to_meta(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         kind: RequestKind,
         args: ArgsBuf,
         reply_to: ReplyTo,
     ) {
-        let submission = Submission::single(WHOLE_SHARD, args, reply_to, cx.request_deadline());
+        let submission = Submission::single(WHOLE_SHARD, args, reply_to, facts.request_deadline());
         self.submit_own(META, kind, submission);
     }
 
@@ -150,13 +150,13 @@ impl Requests {
     /// Neighbours that go to the same shard are joined. So `requests` must be grouped by shard.
     pub(crate) fn submit_for_client(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         open: &mut OpenByShard,
         requests: RequestList,
         intent: Intent,
         reply_to: impl Fn(usize) -> ReplyTo,
     ) {
-        let deadline = cx.request_deadline();
+        let deadline = facts.request_deadline();
         let mut requests = requests.into_iter().enumerate().peekable();
         while let Some((part, request)) = requests.next() {
             let shard = request.shard;
@@ -192,18 +192,18 @@ impl Requests {
 
     /// Sends a write whose reply nobody needs. Its failure must do no harm: a later write makes up
     /// for it, or the shard ends the state by a timeout.
-    pub(crate) fn tell(&mut self, cx: &Context, shard: ShardId, args: ArgsBuf) {
+    pub(crate) fn tell(&mut self, facts: &Facts, shard: ShardId, args: ArgsBuf) {
         // The numbers of work begin at 1, so no work gets this reply. With 0, the request also
         // counts as routed by the oldest map, so the command must not depend on the slot map.
         let reply_to = ReplyTo::Coordinator { number: 0, request: CoordinatorRequest::Ignored };
-        let write = Submission::single(WHOLE_SHARD, args, reply_to, cx.request_deadline());
+        let write = Submission::single(WHOLE_SHARD, args, reply_to, facts.request_deadline());
         self.submit_own(shard, RequestKind::Write, write);
     }
 
     /// Cancels a watch in its shards.
-    pub(crate) fn unwatch(&mut self, cx: &Context, watch: &WatchChecks) {
+    pub(crate) fn unwatch(&mut self, facts: &Facts, watch: &WatchChecks) {
         for (shard, check) in watch.iter() {
-            self.tell(cx, *shard, commands::unwatch(cx.transaction_id(check.number)));
+            self.tell(facts, *shard, commands::unwatch(facts.transaction_id(check.number)));
         }
     }
 
@@ -233,9 +233,9 @@ impl Requests {
     }
 
     /// Whether a shard's queue has reached a limit, so that clients must wait.
-    pub(crate) fn is_full(&self, cx: &Context, shard: ShardId) -> bool {
-        let commands_max = cx.options.max_pending_commands;
-        let bytes_max = cx.options.max_pending_bytes;
+    pub(crate) fn is_full(&self, facts: &Facts, shard: ShardId) -> bool {
+        let commands_max = facts.options.max_pending_commands;
+        let bytes_max = facts.options.max_pending_bytes;
         self.queues.get(shard).is_some_and(|queue| queue.is_full(commands_max, bytes_max))
     }
 

@@ -21,8 +21,9 @@ use flotilla_shard::{SLOTS, ShardId, Slot, SlotMap};
 use smallvec::smallvec;
 
 use super::{Request, RequestList};
-use crate::context::Context;
 use crate::event::PortKind;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 
 /// The reply to a `SCAN` that has ended: the cursor 0, and no keys.
@@ -42,31 +43,32 @@ pub(crate) enum Plan {
 pub(crate) enum ScanScope {
     /// All slots, as on the plain port.
     All,
-    /// The slots that a cluster client [may expect](crate::context::led_slots) at this node.
+    /// The slots that a cluster client [may expect](crate::io::led_slots) at this node.
     OfNode { connected_at: Time },
 }
 
 /// Plans commands from the node's view of the cluster.
 #[derive(Clone, Copy)]
 pub(crate) struct Planner<'a> {
-    pub(crate) cx: &'a Context,
+    pub(crate) facts: &'a Facts,
+    pub(crate) io: &'a Io,
     pub(crate) shards: &'a Shards,
 }
 
 impl<'a> Planner<'a> {
     /// Creates a planner.
-    pub(crate) fn of(cx: &'a Context, shards: &'a Shards) -> Self {
-        Self { cx, shards }
+    pub(crate) fn of(facts: &'a Facts, io: &'a Io, shards: &'a Shards) -> Self {
+        Self { facts, io, shards }
     }
 
     /// Sends a keyless command to every shard or, on the cluster port, to this node's slots.
     pub(crate) fn to_every_shard(self, args: Args<'_>, port_kind: PortKind) -> RequestList {
         if port_kind != PortKind::Cluster {
-            return to_each(self.cx.data_shards.clone(), args);
+            return to_each(self.facts.data_shards.clone(), args);
         }
         let request =
             |(shard, slots)| Request::whole(shard, WHOLE_SHARD, self.limited(args, &slots));
-        self.shards.counted_slots(self.cx).into_iter().map(request).collect()
+        self.shards.counted_slots(self.facts, self.io).into_iter().map(request).collect()
     }
 
     /// Limits a read of all keys to some slots.
@@ -82,8 +84,10 @@ impl<'a> Planner<'a> {
     /// The slots in a scope: all, or this node's present and recent ones.
     fn slots_to_scan(self, scope: ScanScope) -> SlotSet {
         let ScanScope::OfNode { connected_at } = scope else { return SlotSet::new().complement() };
-        let mut ranges = self.cx.led_slots.expected(connected_at, self.cx.last_now.time);
-        ranges.extend(self.shards.own_ranges(self.cx).map(|share| (share.first, share.last)));
+        let mut ranges = self.io.led_slots.expected(connected_at, self.facts.last_now.time);
+        ranges.extend(
+            self.shards.own_ranges(self.facts, self.io).map(|share| (share.first, share.last)),
+        );
         SlotSet::from_ranges(&ranges)
     }
 
@@ -104,8 +108,8 @@ impl<'a> Planner<'a> {
         let args = ArgsBuf::from_slices(&words).with_context_of(args);
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         let slots = self.slots_to_scan(scope);
-        let mut shards = self.cx.data_shards.clone();
-        if let (ScanScope::OfNode { .. }, Some(map)) = (scope, &self.cx.map) {
+        let mut shards = self.facts.data_shards.clone();
+        if let (ScanScope::OfNode { .. }, Some(map)) = (scope, &self.facts.map) {
             shards.retain(|shard| slots.intersects(&SlotSet::from_ranges(&map.ranges_of(*shard))));
         }
         let args = self.limited(args.as_args(), &slots);
@@ -117,7 +121,7 @@ impl<'a> Planner<'a> {
     /// A cursor names a slot and a position in that slot, so the cursor is valid on every node.
     pub(crate) fn plan_scan(self, args: Args<'_>, scope: ScanScope, map: &SlotMap) -> Plan {
         let cursor = args.get(1).and_then(parse_cursor);
-        let position = cursor.and_then(|cursor| ScanPosition::of_cursor(cursor, self.cx.level));
+        let position = cursor.and_then(|cursor| ScanPosition::of_cursor(cursor, self.facts.level));
         let from = position.map_or(Slot(0), ScanPosition::slot);
         let slots = self.slots_to_scan(scope);
         let owner = |slot: u16| {
@@ -133,7 +137,7 @@ impl<'a> Planner<'a> {
         // The scan skips to the start of a later slot. A cursor that is no number stays, so that
         // the shard rejects it.
         if slot != from && cursor.is_some() {
-            let first = ScanPosition::start_of(slot).cursor(self.cx.level).to_string();
+            let first = ScanPosition::start_of(slot).cursor(self.facts.level).to_string();
             let mut words: Vec<&[u8]> = args.iter().collect();
             // The cursor was parsed from this word, so the word exists.
             words[1] = first.as_bytes();

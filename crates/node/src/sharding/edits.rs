@@ -20,7 +20,7 @@ use flotilla_shard::{ShardId, hashed_part};
 use super::{ShardingState, leads_meta, today};
 use crate::cluster::requests::NOT_META_LEADER;
 use crate::cluster::settings::{ClusterSetting, SettingStore};
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::shards::Shards;
 
 const USAGE: &str = "ERR usage: FLOTILLA CHANGE [DRYRUN] GROUP ADD name [PREFIX prefix]… \
@@ -31,14 +31,14 @@ impl ShardingState {
     /// `None` for requests about nodes.
     pub(crate) fn on_request(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         shards: &Shards,
         args: Args<'_>,
     ) -> Option<Result<Vec<String>, String>> {
         let is_dry_run = args.get(2)?.eq_ignore_ascii_case(b"dryrun");
         let words: Vec<&[u8]> = args.iter().skip(2 + usize::from(is_dry_run)).collect();
-        let edit = sharding_edit(&words, today(cx))?;
-        Some(match edit.and_then(|edit| self.edit(cx, shards, edit, is_dry_run)) {
+        let edit = sharding_edit(&words, today(facts))?;
+        Some(match edit.and_then(|edit| self.edit(facts, shards, edit, is_dry_run)) {
             Ok(true) => Ok(Vec::new()),
             Ok(false) => Ok(vec!["accepted".to_owned()]),
             Err(text) => Err(text),
@@ -49,7 +49,7 @@ impl ShardingState {
     /// already.
     pub(crate) fn edit(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         shards: &Shards,
         edit: Edit,
         is_dry_run: bool,
@@ -59,7 +59,7 @@ impl ShardingState {
         }
         let stored = self.stored.as_ref().ok_or(NOT_META_LEADER)?;
         if let Edit::LeaderZone(Some(zone)) = &edit {
-            check_leader_zone(cx, zone)?;
+            check_leader_zone(facts, zone)?;
         }
         let mut next = stored.sharding.clone();
         next.apply(&edit).map_err(|why| format!("ERR {why}"))?;
@@ -99,16 +99,16 @@ pub fn sharding_edit(words: &[&[u8]], today: u32) -> Option<Result<Edit, String>
 }
 
 /// Refuses a zone without a node, and says how to get one.
-fn check_leader_zone(cx: &Context, zone: &str) -> Result<(), String> {
-    let zones = Vec::from_iter(cx.members.zones());
+fn check_leader_zone(facts: &Facts, zone: &str) -> Result<(), String> {
+    let zones = Vec::from_iter(facts.members.zones());
     if zones.contains(&zone) {
         return Ok(());
     }
     Err(if !zones.is_empty() {
         format!("ERR no node is in that zone: use {} or off", zones.join(", "))
-    } else if cx.options.site.zone.is_empty() {
+    } else if facts.options.site.zone.is_empty() {
         "ERR no node has a zone: start the nodes with --zone NAME".to_owned()
-    } else if cx.options.serve.is_some() || cx.members.settings.moves {
+    } else if facts.options.serve.is_some() || facts.members.settings.moves {
         "TRYAGAIN the planner waits for the zones of all nodes".to_owned()
     } else {
         "ERR the planner is off, and knows no zones: run `flotilla set moves on`".to_owned()

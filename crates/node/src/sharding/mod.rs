@@ -27,8 +27,9 @@ use serde::{Deserialize, Serialize};
 use self::planner::Planner;
 use self::sampling::Sampler;
 use crate::cluster::planning::Planning;
-use crate::context::Context;
 use crate::coordinator::MoveResult;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::queue::Submission;
 use crate::requests::{ReplyTo, RequestKind, Requests, ShardReply};
 use crate::shards::Shards;
@@ -72,7 +73,8 @@ struct Stored {
 
 /// The lower layers of the node, borrowed for one call.
 pub(crate) struct Env<'a> {
-    pub(crate) cx: &'a mut Context,
+    pub(crate) facts: &'a Facts,
+    pub(crate) io: &'a mut Io,
     pub(crate) shards: &'a Shards,
     pub(crate) planning: &'a mut Planning,
     pub(crate) requests: &'a mut Requests,
@@ -92,38 +94,38 @@ pub struct ShardingReport {
 
 impl ShardingState {
     /// Reads the stored placement again if it has changed. Returns its map in that case.
-    pub(crate) fn follow(&mut self, cx: &Context, metadata: Option<&Metadata>) -> Option<SlotMap> {
+    pub(crate) fn follow(&mut self, facts: &Facts, metadata: Option<&Metadata>) -> Option<SlotMap> {
         let (version, bytes) = metadata.map_or((0, None), Metadata::sharding);
         if self.stored.as_ref().is_some_and(|stored| stored.version >= version) {
             return None;
         }
-        let founded = || Some(Sharding::founded(cx.record.as_ref()?.map.clone()));
+        let founded = || Some(Sharding::founded(facts.record.as_ref()?.map.clone()));
         let sharding = bytes.map_or_else(founded, from_json)?;
         let is_written = bytes.is_some();
         // A cluster whose placement nobody has changed needs no steps.
-        if is_written || cx.options.first_shards.is_some() {
+        if is_written || facts.options.first_shards.is_some() {
             self.wake();
         }
-        self.poll_at = cx.last_now.time + tick_micros(cx);
+        self.poll_at = facts.last_now.time + tick_micros(facts);
         Some(self.stored.insert(Stored { sharding, version, is_written }).sharding.map.clone())
     }
 
     /// Reports found groups, and plans on the meta shard's leader. Returns a move to carry out.
     pub(crate) fn advance(&mut self, env: &mut Env<'_>) -> Option<Order> {
-        let now = env.cx.last_now.time;
-        self.due_at = Some(now + tick_micros(env.cx));
+        let now = env.facts.last_now.time;
+        self.due_at = Some(now + tick_micros(env.facts));
         self.report_found(env);
         self.report_calls(env);
         // A node whose clients are all blocked gets no refusal, and so must ask whether the move
         // has happened.
         if let Some(moving) = &self.stored.as_ref()?.sharding.moving
-            && moving.next.epoch() > env.cx.map_epoch()
+            && moving.next.epoch() > env.facts.map_epoch()
             && now >= self.poll_at
         {
-            self.poll_at = now + tick_micros(env.cx);
-            self.read_map(env.cx, env.requests, moving.to);
+            self.poll_at = now + tick_micros(env.facts);
+            self.read_map(env.facts, env.requests, moving.to);
         }
-        if !leads_meta(env.shards) || env.cx.is_migrating() {
+        if !leads_meta(env.shards) || env.facts.is_migrating() {
             self.planner.resign();
             return None;
         }
@@ -136,16 +138,17 @@ impl ShardingState {
     }
 
     /// Reads the map of a shard that has refused a request under the node's present map.
-    pub(crate) fn on_refusal(&mut self, cx: &Context, requests: &mut Requests, shard: ShardId) {
-        self.refused_epoch = cx.map_epoch();
+    pub(crate) fn on_refusal(&mut self, facts: &Facts, requests: &mut Requests, shard: ShardId) {
+        self.refused_epoch = facts.map_epoch();
         self.awaited.insert(shard);
-        self.read_map(cx, requests, shard);
+        self.read_map(facts, requests, shard);
     }
 
     /// Records the end of a read of a shard's map. The caller puts that map in force.
     pub(crate) fn on_map_read(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         requests: &mut Requests,
         reply: ShardReply<'_>,
     ) {
@@ -156,21 +159,21 @@ impl ShardingState {
         // map from after the news.
         if let Some(is_outdated) = self.moved.remove(&shard)
             && (is_outdated || reply.is_error())
-            && cx.notifications.has_tracking_clients
+            && io.notifications.has_tracking_clients
         {
-            self.on_news_of_move(cx, requests, shard);
+            self.on_news_of_move(facts, requests, shard);
         }
     }
 
     /// Reads the map of a shard whose tracked keys may have moved, until that succeeds.
     pub(crate) fn on_news_of_move(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         requests: &mut Requests,
         shard: ShardId,
     ) {
         self.moved.insert(shard, self.asked.contains(&shard));
-        self.read_map(cx, requests, shard);
+        self.read_map(facts, requests, shard);
     }
 
     /// Records that the node has a newer map, with which refused commands can try again.
@@ -187,8 +190,8 @@ impl ShardingState {
     }
 
     /// Handles the end of the move that this node has driven.
-    pub(crate) fn on_move_ended(&mut self, cx: &mut Context, result: MoveResult) {
-        self.planner.on_move_ended(cx, result);
+    pub(crate) fn on_move_ended(&mut self, facts: &Facts, io: &mut Io, result: MoveResult) {
+        self.planner.on_move_ended(facts, io, result);
         self.wake();
     }
 
@@ -230,18 +233,18 @@ impl ShardingState {
     }
 
     /// The reply of `FLOTILLA SHARDING`; `None` before the founding.
-    pub(crate) fn report(&self, cx: &Context) -> Option<ShardingReport> {
+    pub(crate) fn report(&self, facts: &Facts) -> Option<ShardingReport> {
         let mut sharding =
-            Sharding { map: cx.map.clone()?, ..self.stored.as_ref()?.sharding.clone() };
+            Sharding { map: facts.map.clone()?, ..self.stored.as_ref()?.sharding.clone() };
         // The node may know a later map than its replica of the meta shard.
-        sharding.moving.take_if(|moving| moving.next.epoch() < cx.map_epoch());
+        sharding.moving.take_if(|moving| moving.next.epoch() < facts.map_epoch());
         let group_bytes = sharding.groups.iter().map(|it| self.planner.bytes_of(it)).collect();
-        Some(ShardingReport { sharding, group_bytes, notes: self.notes(cx) })
+        Some(ShardingReport { sharding, group_bytes, notes: self.notes(facts) })
     }
 
     /// The planner's work and its reasons to wait; empty unless this node leads the meta shard.
-    pub(crate) fn notes(&self, cx: &Context) -> Vec<String> {
-        self.stored.as_ref().map(|it| self.planner.notes(cx, &it.sharding)).unwrap_or_default()
+    pub(crate) fn notes(&self, facts: &Facts) -> Vec<String> {
+        self.stored.as_ref().map(|it| self.planner.notes(facts, &it.sharding)).unwrap_or_default()
     }
 
     /// Makes the next step due at once.
@@ -250,9 +253,10 @@ impl ShardingState {
     }
 
     /// Asks a shard for the map after its last move, unless such a read is open.
-    fn read_map(&mut self, cx: &Context, requests: &mut Requests, shard: ShardId) {
-        let read =
-            || Submission::single(WHOLE_SHARD, moves::map(), ReplyTo::Map, cx.request_deadline());
+    fn read_map(&mut self, facts: &Facts, requests: &mut Requests, shard: ShardId) {
+        let read = || {
+            Submission::single(WHOLE_SHARD, moves::map(), ReplyTo::Map, facts.request_deadline())
+        };
         if !self.asked.contains(&shard) && requests.submit_own(shard, RequestKind::Read, read()) {
             self.asked.insert(shard);
         }
@@ -276,17 +280,17 @@ fn leads_meta(shards: &Shards) -> bool {
 }
 
 /// The interval between two regular steps: a *tick* of the planner.
-fn tick_micros(cx: &Context) -> u64 {
-    cx.options.planning_micros()
+fn tick_micros(facts: &Facts) -> u64 {
+    facts.options.planning_micros()
 }
 
 /// The day of the wall clock, counted from 1970.
-fn today(cx: &Context) -> u32 {
-    (cx.last_now.wall_ms / 86_400_000) as u32
+fn today(facts: &Facts) -> u32 {
+    (facts.last_now.wall_ms / 86_400_000) as u32
 }
 
 /// The monotonic clock in the "seconds" by which groups are found. The simulator shortens them.
 /// Always 0 if the node finds no groups.
-fn second(cx: &Context) -> u64 {
-    (cx.last_now.time.0 / 1_000).checked_div(cx.options.recurrence_ms).unwrap_or(0)
+fn second(facts: &Facts) -> u64 {
+    (facts.last_now.time.0 / 1_000).checked_div(facts.options.recurrence_ms).unwrap_or(0)
 }

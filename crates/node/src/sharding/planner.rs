@@ -31,9 +31,10 @@ use self::measuring::Measuring;
 use self::splitting::Splitting;
 use super::second;
 use super::{Env, Stored, tick_micros, today};
-use crate::context::Context;
 use crate::coordinator::MoveResult;
 use crate::event::Notice;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::log_line::{LogLine, LogTopic};
 use crate::requests::queue::Submission;
 use crate::requests::shard_reply::bulk_in;
@@ -164,10 +165,10 @@ impl Planner {
         let mut next = stored.sharding.clone();
         // The option for the first number of shards counts only for a cluster that has never stored
         // a placement, and was founded at a level with moves.
-        let is_new = !stored.is_written && env.cx.record.as_ref()?.level() >= LEVEL_2;
-        let first = env.cx.options.first_shards.filter(|_| is_new);
+        let is_new = !stored.is_written && env.facts.record.as_ref()?.level() >= LEVEL_2;
+        let first = env.facts.options.first_shards.filter(|_| is_new);
         next.is_auto |= first == Some(ShardCount::Auto);
-        for group in self.candidates.admit(&next, self.measuring.sizes(), second(env.cx)) {
+        for group in self.candidates.admit(&next, self.measuring.sizes(), second(env.facts)) {
             self.queue(Edit::Add(group));
         }
         for edit in &self.edits {
@@ -181,19 +182,19 @@ impl Planner {
             }
         }
         self.splitting.advance(env, &mut next);
-        env.planning.want_shards(env.cx, next.shards);
+        env.planning.want_shards(env.facts, next.shards);
         if self.measuring.advance(env, &next, &self.candidates) {
             let is_near = |shard: &ShardId| {
                 env.shards
-                    .target_of(env.cx, *shard)
+                    .target_of(env.facts, env.io, *shard)
                     .is_some_and(|(_, leader)| Some(leader) == self.last_finder)
             };
             let near: Vec<_> = next.wanted_shards().filter(is_near).collect();
-            next.review_groups(self.measuring.sizes(), &near, today(env.cx));
+            next.review_groups(self.measuring.sizes(), &near, today(env.facts));
         }
         let order = self.advance_move(env, &mut next);
-        env.planning.balanced_nodes_max = self.balanced_nodes_max(env.cx, &next);
-        self.heavy_shard = self.watch_imbalance(env.cx, &next);
+        env.planning.balanced_nodes_max = self.balanced_nodes_max(env.facts, &next);
+        self.heavy_shard = self.watch_imbalance(env.facts, &next);
         // An operator's edit counts only once there is a record, even if the edit changes nothing.
         let needs_first_record = !stored.is_written && (first.is_some() || self.has_edits());
         if next != stored.sharding || needs_first_record {
@@ -208,15 +209,15 @@ impl Planner {
 
     /// Returns the shard that has long been far above its share although no keys move, with the
     /// cause.
-    fn watch_imbalance(&mut self, cx: &Context, sharding: &Sharding) -> Option<(ShardId, String)> {
+    fn watch_imbalance(&mut self, facts: &Facts, sharding: &Sharding) -> Option<(ShardId, String)> {
         let heavy = sharding.heavy_shard(self.measuring.sizes());
         if heavy.is_none() || sharding.moving.is_some() {
             self.heavy_since = None;
             return None;
         }
-        let now = cx.last_now.time;
+        let now = facts.last_now.time;
         let since = *self.heavy_since.get_or_insert(now);
-        if now.since(since) < LASTING_TICKS * tick_micros(cx) {
+        if now.since(since) < LASTING_TICKS * tick_micros(facts) {
             return None;
         }
         heavy
@@ -244,9 +245,9 @@ impl Planner {
     }
 
     /// Records the result of a move, and sets the pause before the next one.
-    pub(super) fn on_move_ended(&mut self, cx: &mut Context, result: MoveResult) {
-        let took = cx.last_now.time.since(self.begun_at);
-        let mut pause = (PAUSE_FACTOR * result.locked_micros).max(took).min(tick_micros(cx));
+    pub(super) fn on_move_ended(&mut self, facts: &Facts, io: &mut Io, result: MoveResult) {
+        let took = facts.last_now.time.since(self.begun_at);
+        let mut pause = (PAUSE_FACTOR * result.locked_micros).max(took).min(tick_micros(facts));
         self.obstacle = None;
         if result.is_committed {
             self.failures = 0;
@@ -255,7 +256,7 @@ impl Planner {
             let line = LogLine::info(LogTopic::Move, "moved keys")
                 .with("from_shard", from)
                 .with("to_shard", to);
-            cx.log(
+            io.log(
                 line.with("slots", slot_count(slots))
                     .with("reason", purpose(*reason))
                     .with("millis", took / 1_000),
@@ -264,17 +265,17 @@ impl Planner {
             let Move { from, to, .. } = result.planned;
             let text =
                 format!("a move of keys from shard {from} to shard {to} begins again: {error}");
-            cx.notice(if result.has_differed {
+            io.notice(if result.has_differed {
                 Notice::Warning(text.clone())
             } else {
                 Notice::Info(text.clone())
             });
-            pause = (tick_micros(cx) / 4) << self.failures.min(DOUBLINGS_MAX);
+            pause = (tick_micros(facts) / 4) << self.failures.min(DOUBLINGS_MAX);
             self.failures += 1;
             self.obstacle = Some(text);
             self.has_differed = result.has_differed;
         }
-        self.not_before = cx.last_now.time + pause;
+        self.not_before = facts.last_now.time + pause;
         self.stage = Stage::Ended(result);
     }
 
@@ -295,7 +296,7 @@ impl Planner {
     }
 
     /// Lines for the operator. They name no key, since every user may read them.
-    pub(super) fn notes(&self, cx: &Context, sharding: &Sharding) -> Vec<String> {
+    pub(super) fn notes(&self, facts: &Facts, sharding: &Sharding) -> Vec<String> {
         if !self.is_leading {
             return Vec::new();
         }
@@ -308,7 +309,7 @@ impl Planner {
             |group| sharding.shards > 1 && self.measuring.sizes().is_too_large(group);
         let large = (sharding.groups.iter().any(is_too_large) || !sharding.oversized.is_empty())
             .then(|| TOO_LARGE.to_owned());
-        [moving, self.obstacle.clone(), self.splitting.note(cx, sharding), large]
+        [moving, self.obstacle.clone(), self.splitting.note(facts, sharding), large]
             .into_iter()
             .flatten()
             .collect()
@@ -317,13 +318,13 @@ impl Planner {
     /// Limits the planner of replicas, which under `shards auto` moves replicas for balance only
     /// while at most this many nodes run. So shards split before replicas spread to new nodes. 0
     /// forbids such moves, and `usize::MAX` always allows them.
-    fn balanced_nodes_max(&self, cx: &Context, sharding: &Sharding) -> usize {
+    fn balanced_nodes_max(&self, facts: &Facts, sharding: &Sharding) -> usize {
         // Moves of keys may wait for long, and for the very room that a replica's move frees.
-        let is_stuck = self.lacks_room || self.failures > DOUBLINGS_MAX || cx.importer > 0;
+        let is_stuck = self.lacks_room || self.failures > DOUBLINGS_MAX || facts.importer > 0;
         if sharding.is_auto && !sharding.is_settled() {
             return if is_stuck { usize::MAX } else { 0 };
         }
-        self.splitting.nodes_without_split(cx, sharding)
+        self.splitting.nodes_without_split(facts, sharding)
     }
 
     /// Takes a move to its next stage, by that stage and by the move that is recorded in `next`.
@@ -346,7 +347,7 @@ impl Planner {
             }
             // Nobody is known to run this move. Its sender must end it, and say whether it has
             // happened.
-            (_, Some(planned)) if env.cx.members.placement(planned.to).is_some() => {
+            (_, Some(planned)) if env.facts.members.placement(planned.to).is_some() => {
                 (Stage::Running, Some(Order { planned, bytes: None, replays }))
             }
             // This node does not know the receiver yet, and so has no request queue for it.
@@ -364,18 +365,18 @@ impl Planner {
     /// Chooses the slots to move next, and asks their sender how many of them fit into one move.
     /// Stays idle during a pause, or if no move is possible.
     fn plan(&mut self, env: &mut Env<'_>, sharding: &Sharding) -> Stage {
-        if env.cx.last_now.time < self.not_before {
+        if env.facts.last_now.time < self.not_before {
             return Stage::Idle;
         }
-        let obstacle_in = |shard: ShardId| match env.cx.members.placement(shard) {
-            _ if env.cx.importer > 0 => Some("the import to be cut over".to_owned()),
+        let obstacle_in = |shard: ShardId| match env.facts.members.placement(shard) {
+            _ if env.facts.importer > 0 => Some("the import to be cut over".to_owned()),
             None => Some(format!("shard {shard} to be created, on as many live nodes as replicas")),
             Some(it) if it.goal.is_some() => {
                 Some(format!("a replica of shard {shard} to be copied"))
             }
             Some(_) => env
                 .shards
-                .target_of(env.cx, shard)
+                .target_of(env.facts, env.io, shard)
                 .is_none()
                 .then(|| format!("a leader of shard {shard}")),
         };
@@ -392,17 +393,17 @@ impl Planner {
             return Stage::Idle;
         };
         let number = env.requests.next_number();
-        let bytes = env.cx.budget.move_share().min(indexed_step_bytes(env.shards, whole.from));
-        let measure = moves::measure_within(&whole, env.cx.options.move_keys, bytes);
+        let bytes = env.facts.budget.move_share().min(indexed_step_bytes(env.shards, whole.from));
+        let measure = moves::measure_within(&whole, env.facts.options.move_keys, bytes);
         submit(env, whole.from, number, measure);
         Stage::Measuring(number, whole)
     }
 
     /// Records a move in `next`, if the receiver's nodes have room for its pages and its copy.
     fn record(&mut self, env: &Env<'_>, next: &mut Sharding, planned: Move, bytes: u64) -> Stage {
-        let members = &env.cx.members;
-        let now = env.cx.last_now.time;
-        let survey = env.planning.survey(env.cx, now).unwrap_or_default();
+        let members = &env.facts.members;
+        let now = env.facts.last_now.time;
+        let survey = env.planning.survey(env.facts, env.io, now).unwrap_or_default();
         let lacks_room = |node: &&NodeId| {
             (bytes > SMALL_MOVE_BYTES || !members.voters_of(planned.from).contains(node))
                 && survey
@@ -422,7 +423,7 @@ impl Planner {
             } else {
                 self.blocked.clear();
             }
-            self.not_before = now + tick_micros(env.cx);
+            self.not_before = now + tick_micros(env.facts);
             return Stage::Idle;
         }
         // The reason for a failure stays visible during the next attempt.
@@ -463,7 +464,7 @@ fn submit(env: &mut Env<'_>, shard: ShardId, number: u64, args: ArgsBuf) {
         WHOLE_SHARD,
         args,
         ReplyTo::Planner { number },
-        env.cx.request_deadline(),
+        env.facts.request_deadline(),
     );
     env.requests.submit_own(shard, kind, request);
 }
@@ -498,16 +499,16 @@ mod tests {
     #[test]
     fn imbalance_is_reported_only_after_it_has_lasted() {
         let mut host = Host::with_shards(2, None, <_>::default());
-        let cx = &mut host.node.cx;
-        let sharding = Sharding::founded(cx.map.clone().expect("the cluster is founded"));
+        let facts = &mut host.node.facts;
+        let sharding = Sharding::founded(facts.map.clone().expect("the cluster is founded"));
         let shards = [(ShardId(1), 1 << 30), (ShardId(2), 0)].into();
         let measuring = Measuring::with_sizes(Sizes { shards, ..Sizes::default() });
         let mut planner = Planner { measuring, ..Planner::default() };
-        let began = cx.last_now.time;
-        let lasting = LASTING_TICKS * tick_micros(cx);
+        let began = facts.last_now.time;
+        let lasting = LASTING_TICKS * tick_micros(facts);
         let reported = [0, lasting - 1, lasting, 2 * lasting].map(|micros| {
-            cx.last_now.time = began + micros;
-            planner.watch_imbalance(cx, &sharding).map(|(shard, _)| shard)
+            facts.last_now.time = began + micros;
+            planner.watch_imbalance(facts, &sharding).map(|(shard, _)| shard)
         });
         assert_eq!(reported, [None, None, Some(ShardId(1)), Some(ShardId(1))]);
     }

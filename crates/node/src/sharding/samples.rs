@@ -9,7 +9,7 @@ use std::cell::Cell;
 
 use flotilla_raft::Time;
 
-use crate::context::Context;
+use crate::facts::Facts;
 
 /// The most samples of each kind in one unit of recurrence, by default a second.
 const SAMPLES_MAX: u64 = 100;
@@ -42,10 +42,10 @@ impl Samples {
     /// Counts a call, and returns whether the node samples it.
     ///
     /// The caller passes a sampled call on before it asks again, since all kinds share `weight`.
-    pub(crate) fn take(&self, cx: &Context, kind: Sampled) -> bool {
+    pub(crate) fn take(&self, facts: &Facts, kind: Sampled) -> bool {
         let used = &self.used[kind as usize];
-        let now = cx.last_now.time;
-        let interval = cx.options.recurrence_ms * 1_000 / SAMPLES_MAX;
+        let now = facts.last_now.time;
+        let interval = facts.options.recurrence_ms * 1_000 / SAMPLES_MAX;
         let finds_groups = interval > 0;
         let is_due = finds_groups && used.get() < now + BURST_SAMPLES * interval;
         let skipped = &self.skipped[kind as usize];

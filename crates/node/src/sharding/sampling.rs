@@ -19,8 +19,8 @@ use flotilla_shard::{META, NodeId, hashed_part};
 
 use super::second;
 use super::{Env, ShardingState, today};
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
 use crate::sharding::{Sampled, Samples};
 use crate::transport::codec::Control;
 
@@ -100,7 +100,7 @@ impl ShardingState {
     /// Samples a script or transaction that has its reply.
     pub(crate) fn on_call_ended<'a>(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         samples: &Samples,
         call: EndedCall<impl Iterator<Item = Args<'a>> + Clone>,
     ) {
@@ -109,39 +109,39 @@ impl ShardingState {
             |args| entry_of(args).is_some_and(|it| matches!(it.route, Route::Script(_)));
         // A script was chosen as a sample before it ran, so that its shard would list its commands.
         if let Some((_, used)) = self.sampler.script.take().filter(|it| it.0 == conn) {
-            self.sample(cx, samples, commands, &used);
+            self.sample(facts, samples, commands, &used);
         } else if is_transaction
             && !commands.clone().any(is_script)
-            && samples.take(cx, Sampled::Transactions)
+            && samples.take(facts, Sampled::Transactions)
         {
-            self.sample(cx, samples, commands, &[]);
+            self.sample(facts, samples, commands, &[]);
         }
     }
 
     /// Samples a call: the client's commands, and those that its scripts have `used`.
     pub(crate) fn sample<'a>(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         samples: &Samples,
         commands: impl Iterator<Item = Args<'a>>,
         used: &[ArgsBuf],
     ) {
-        let second = second(cx);
+        let second = second(facts);
         let call =
             Call { declared: keys_of(commands), used: keys_of(used.iter().map(ArgsBuf::as_args)) };
         if !self.sampler.calls.is_empty() {
             self.sampler.count(&call, samples.weight.get());
         }
         for group in self.sampler.finder.sample(&call, second) {
-            self.add_found(cx, group);
+            self.add_found(facts, group);
         }
     }
 
     /// Takes groups that this node or a peer has found, as the meta shard's leader.
-    pub(crate) fn on_found(&mut self, cx: &Context, node: NodeId, groups: Vec<Group>) {
+    pub(crate) fn on_found(&mut self, facts: &Facts, node: NodeId, groups: Vec<Group>) {
         self.planner.last_finder = Some(node);
         for group in groups {
-            self.planner.propose(group, second(cx));
+            self.planner.propose(group, second(facts));
         }
         self.wake();
     }
@@ -152,9 +152,9 @@ impl ShardingState {
         if found.is_empty() {
             return;
         }
-        match env.shards.target_of(env.cx, META) {
-            Some((_, leader)) if leader == env.cx.me => self.on_found(env.cx, leader, found),
-            Some((_, leader)) => env.cx.queue_control(leader, &Control::Found(found)),
+        match env.shards.target_of(env.facts, env.io, META) {
+            Some((_, leader)) if leader == env.facts.me => self.on_found(env.facts, leader, found),
+            Some((_, leader)) => env.io.queue_control(leader, &Control::Found(found)),
             None => {}
         }
     }
@@ -167,7 +167,7 @@ impl ShardingState {
     /// Sends the counted calls to the meta shard's leader, once a second.
     pub(super) fn report_calls(&mut self, env: &mut Env<'_>) {
         let sampler = &mut self.sampler;
-        let second = second(env.cx);
+        let second = second(env.facts);
         if std::mem::replace(&mut sampler.reported_at, second) == second {
             return;
         }
@@ -181,40 +181,40 @@ impl ShardingState {
         if calls.is_empty() {
             return;
         }
-        match env.shards.target_of(env.cx, META) {
-            Some((_, leader)) if leader == env.cx.me => self.on_calls(calls),
-            Some((_, leader)) => env.cx.queue_control(leader, &Control::GroupCalls(calls)),
+        match env.shards.target_of(env.facts, env.io, META) {
+            Some((_, leader)) if leader == env.facts.me => self.on_calls(calls),
+            Some((_, leader)) => env.io.queue_control(leader, &Control::GroupCalls(calls)),
             None => {}
         }
     }
 
     /// Asks for a group of keys whose values are too large to travel. Returns whether it may form.
-    pub(crate) fn ask_for_group(&mut self, cx: &Context, keys: &[Vec<u8>]) -> bool {
+    pub(crate) fn ask_for_group(&mut self, facts: &Facts, keys: &[Vec<u8>]) -> bool {
         let members = Members {
             keys: keys.iter().map(|key| hashed_part(key).to_vec()).collect(),
             ..Members::default()
         };
         let group = Group::new(members, GroupReason::LargeValues, 0);
-        let may_form = cx.options.recurrence_ms > 0
+        let may_form = facts.options.recurrence_ms > 0
             && self
                 .stored
                 .as_ref()
                 .is_some_and(|it| it.sharding.clone().apply(&Edit::Add(group.clone())).is_ok());
         if may_form {
-            self.add_found(cx, group);
-            self.due_at.get_or_insert(cx.last_now.time);
+            self.add_found(facts, group);
+            self.due_at.get_or_insert(facts.last_now.time);
         }
         may_form
     }
 
     /// Keeps a found group for the next report, unless the placement has that group or forbids it.
-    fn add_found(&mut self, cx: &Context, group: Group) {
-        let group = Group { used_on: today(cx), ..group };
+    fn add_found(&mut self, facts: &Facts, group: Group) {
+        let group = Group { used_on: today(facts), ..group };
         let is_news = self.stored.as_ref().is_some_and(|stored| stored.sharding.lacks(&group));
         if is_news && self.sampler.found.len() < REPORTED_MAX {
-            self.sampler.count_for(&group.members, second(cx));
+            self.sampler.count_for(&group.members, second(facts));
             self.sampler.found.push(group);
-            self.due_at.get_or_insert(cx.last_now.time);
+            self.due_at.get_or_insert(facts.last_now.time);
         }
     }
 }

@@ -8,7 +8,8 @@ use flotilla_raft::Index;
 use flotilla_shard::ShardId;
 use smallvec::SmallVec;
 
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::replica::{Halt, Replica};
 use crate::shards::replicas::Replicas;
 use crate::shards::replies::Replies;
@@ -43,11 +44,12 @@ impl ApplyBudget {
     #[inline]
     pub(super) fn apply(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         replica: &mut Replica,
         replies: &mut Replies,
     ) -> Result<Option<Index>, Halt> {
-        replica.apply_some(cx, &mut self.bytes_left, replies)
+        replica.apply_some(facts, io, &mut self.bytes_left, replies)
     }
 
     /// Makes the next slice of the backlog begin at this shard.

@@ -19,8 +19,9 @@ use flotilla_kv::changes::{Reader, Readers};
 use flotilla_raft::Time;
 use flotilla_shard::{META, ShardId};
 
-use crate::context::Context;
 use crate::event::Notice;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::replica::Replica;
 use crate::shards::replicas::Replicas;
 
@@ -59,14 +60,20 @@ struct Goal {
 impl ArchivePace {
     /// Holds or releases the writes of the shards that this node leads.
     #[inline]
-    pub(super) fn pace_writes(&mut self, cx: &mut Context, replicas: &mut Replicas, now: Time) {
+    pub(super) fn pace_writes(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        replicas: &mut Replicas,
+        now: Time,
+    ) {
         if readers_in(replicas).is_some() || !self.held.is_empty() {
-            self.hold_writes(cx, replicas, now);
+            self.hold_writes(facts, io, replicas, now);
         }
     }
 
-    fn hold_writes(&mut self, cx: &mut Context, replicas: &mut Replicas, now: Time) {
-        let held = self.shards_to_hold(cx, replicas, now);
+    fn hold_writes(&mut self, facts: &Facts, io: &mut Io, replicas: &mut Replicas, now: Time) {
+        let held = self.shards_to_hold(facts, io, replicas, now);
         // A mutable borrow invalidates a replica's cached summary, so only these are borrowed.
         for shard in self.held.iter().chain(&held) {
             if let Some(lead) = replicas.lead_mut(*shard) {
@@ -76,10 +83,16 @@ impl ArchivePace {
         self.held = held;
     }
 
-    fn shards_to_hold(&mut self, cx: &mut Context, replicas: &Replicas, now: Time) -> Vec<ShardId> {
+    fn shards_to_hold(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        replicas: &Replicas,
+        now: Time,
+    ) -> Vec<ShardId> {
         let mut held = Vec::new();
         let Some(readers) = readers_in(replicas) else { return held };
-        let limit = cx.budget.unspooled_share();
+        let limit = facts.budget.unspooled_share();
         let machines = replicas.values().filter_map(Replica::machine);
         if machines.map(Machine::feed_bytes).sum::<u64>() <= limit {
             return held;
@@ -88,7 +101,7 @@ impl ArchivePace {
         for (name, archiver) in archivers(readers) {
             let Some((shards, goal)) = shards_behind(replicas, archiver, limit) else { continue };
             let new = Lag::Awaited { goal, since: now, has_paused: false };
-            if self.lagging.entry(name.clone()).or_insert(new).holds(cx, name, now) {
+            if self.lagging.entry(name.clone()).or_insert(new).holds(facts, io, name, now) {
                 held.extend(shards);
             }
         }
@@ -116,12 +129,12 @@ impl Lag {
     }
 
     /// Returns whether writes wait in this turn. Declares an archiver late after its time.
-    fn holds(&mut self, cx: &mut Context, name: &str, now: Time) -> bool {
+    fn holds(&mut self, facts: &Facts, io: &mut Io, name: &str, now: Time) -> bool {
         let Self::Awaited { goal, since, has_paused } = self else { return false };
         // A held write must still commit within its request timeout.
-        let wait_micros = WAIT_MICROS_MAX.min(cx.options.request_timeout_ms * 1_000 * 2 / 3);
+        let wait_micros = WAIT_MICROS_MAX.min(facts.options.request_timeout_ms * 1_000 * 2 / 3);
         if now.since(*since) >= wait_micros {
-            cx.notice(Notice::Warning(format!(
+            io.notice(Notice::Warning(format!(
                 "the archiver '{name}' does not keep up, so writes no longer wait for it, and its \
                  archive may get a hole: check that it runs, and has CPU time and a free disk"
             )));

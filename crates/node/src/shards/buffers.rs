@@ -13,7 +13,7 @@ use flotilla_raft::Time;
 use flotilla_shard::META;
 
 use crate::budget::{Buffer, Buffers};
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::shards::archive_pace::ArchivePace;
 use crate::shards::replica::Replica;
 use crate::shards::replicas::Replicas;
@@ -73,20 +73,26 @@ impl SnapshotPace {
     #[inline]
     pub(super) fn pace_writes(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         replicas: &mut Replicas,
         is_creating: bool,
         now: Time,
     ) {
         if is_creating || self.held_since.is_some() {
-            self.hold_writes(cx, replicas, is_creating, now);
+            self.hold_writes(facts, replicas, is_creating, now);
         }
     }
 
     /// Makes the replicas with old values wait, or releases them.
-    fn hold_writes(&mut self, cx: &Context, replicas: &mut Replicas, is_creating: bool, now: Time) {
+    fn hold_writes(
+        &mut self,
+        facts: &Facts,
+        replicas: &mut Replicas,
+        is_creating: bool,
+        now: Time,
+    ) {
         let old = if is_creating { replicas.old_value_bytes() } else { 0 };
-        let limit = cx.budget.old_values_hard_limit();
+        let limit = facts.budget.old_values_hard_limit();
         let has_held = self.held_since.is_some();
         let holds = self.holds(old, limit, HELD_MICROS_MAX, now);
         // No replica waits, and none has to be released.
@@ -120,15 +126,15 @@ pub(super) fn count(replicas: &Replicas, used: &mut Buffers) {
 }
 
 /// Applies the shares of a new budget, and drops the longest feed if the feeds exceed theirs.
-pub(super) fn spend(cx: &Context, replicas: &mut Replicas, pace: &ArchivePace) {
-    share_among_logs(cx, replicas);
-    let excess = cx.budget.used[Buffer::Feeds].saturating_sub(cx.budget.feeds_share());
+pub(super) fn spend(facts: &Facts, replicas: &mut Replicas, pace: &ArchivePace) {
+    share_among_logs(facts, replicas);
+    let excess = facts.budget.used[Buffer::Feeds].saturating_sub(facts.budget.feeds_share());
     if excess == 0 {
         return;
     }
     // The effects that writes wait for stay, as long as they alone fit into the share.
     let awaited = |replica| pace.awaited_bytes(replicas, replica);
-    let keeps_awaited = replicas.values().map(awaited).sum::<u64>() <= cx.budget.feeds_share();
+    let keeps_awaited = replicas.values().map(awaited).sum::<u64>() <= facts.budget.feeds_share();
     let spare_bytes = replicas.values().filter_map(|replica| {
         let kept = if keeps_awaited { awaited(replica) } else { 0 };
         Some((replica.machine()?.feed_bytes() - kept, replica.shard))
@@ -142,7 +148,7 @@ pub(super) fn spend(cx: &Context, replicas: &mut Replicas, pace: &ArchivePace) {
 }
 
 /// Divides the logs' budget among the data shards, in proportion to their recent writes.
-fn share_among_logs(cx: &Context, replicas: &mut Replicas) {
+fn share_among_logs(facts: &Facts, replicas: &mut Replicas) {
     let data_replicas = || replicas.values().filter(|replica| replica.shard != META);
     let added_bytes = |replica: &Replica| {
         replica.raft.appended_bytes().saturating_sub(replica.log_share.appended)
@@ -167,8 +173,8 @@ fn share_among_logs(cx: &Context, replicas: &mut Replicas) {
         let share = LogShare {
             appended: replica.raft.appended_bytes(),
             recent: recent_bytes(replica),
-            tail: cx.budget.log_tail() * tail_steps / STEPS,
-            in_flight: cx.budget.in_flight() * steps.max(IN_FLIGHT_STEPS_MIN) / STEPS,
+            tail: facts.budget.log_tail() * tail_steps / STEPS,
+            in_flight: facts.budget.in_flight() * steps.max(IN_FLIGHT_STEPS_MIN) / STEPS,
         };
         if share != replica.log_share {
             changed.push((replica.shard, share));

@@ -21,8 +21,9 @@ use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::budget::Buffer;
-use crate::context::Context;
 use crate::event::MemoryUse;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::cache::leased_uses::LeasedUses;
 use crate::shards::leader::eviction::Eviction;
 use crate::shards::leader_table::Leaders;
@@ -131,14 +132,15 @@ impl Cache {
     /// leads their shards.
     pub(super) fn plan(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         replicas: &mut Replicas,
         leaders: &Leaders,
         now: Time,
     ) -> BTreeMap<NodeId, Vec<(ShardId, u64)>> {
         self.measure_tables(replicas);
         let settings = &self.settings;
-        let interval = cx.options.planning_micros() / PLANS_PER_PERIOD;
+        let interval = facts.options.planning_micros() / PLANS_PER_PERIOD;
         let mut is_needed = settings.evicts();
         for replica in replicas.values_mut().filter(|replica| replica.shard != META) {
             // Only a leader chooses keys, so only a leader records their uses.
@@ -155,13 +157,13 @@ impl Cache {
         // When keys move between shards, the receiving table grows before the sending one has
         // shrunk. The allowances include a move's bytes for a while, or the receiver would evict
         // keys for them.
-        if cx.next_map.is_some() || cx.budget.used[Buffer::Moves] > 0 {
-            self.moves_until = now + cx.options.planning_micros();
+        if facts.next_map.is_some() || facts.budget.used[Buffer::Moves] > 0 {
+            self.moves_until = now + facts.options.planning_micros();
         }
-        let for_move = if now < self.moves_until { cx.budget.move_share() } else { 0 };
+        let for_move = if now < self.moves_until { facts.budget.move_share() } else { 0 };
         let mut by_leader = BTreeMap::<NodeId, Vec<_>>::new();
         for (shard, bytes) in self.allowances() {
-            if let Some((_, leader)) = leaders.reachable(cx, replicas, shard) {
+            if let Some((_, leader)) = leaders.reachable(facts, io, replicas, shard) {
                 by_leader.entry(leader).or_default().push((shard, bytes.saturating_add(for_move)));
             }
         }

@@ -11,8 +11,8 @@
 
 use flotilla_raft::{Input, RequestId, Time};
 
-use crate::context::Context;
 use crate::event::Notice;
+use crate::io::Io;
 use crate::shards::replica::Replica;
 
 /// The interval between leadership transfer attempts while the disk is full, microseconds.
@@ -56,13 +56,13 @@ impl Default for FullDisk {
 
 impl FullDisk {
     /// Takes the driver's report, and warns the operator. Returns whether the report is news.
-    pub(super) fn on_report(&mut self, cx: &mut Context, is_full: bool, now: Time) -> bool {
+    pub(super) fn on_report(&mut self, io: &mut Io, is_full: bool, now: Time) -> bool {
         if is_full == self.is_full {
             return false;
         }
         self.is_full = is_full;
         self.transfer_at = if is_full { now + TRANSFER_EVERY_MICROS } else { Time::NEVER };
-        cx.notice(Notice::Warning(if is_full {
+        io.notice(Notice::Warning(if is_full {
             "the disk is full: transferring leadership, or rejecting writes (MISCONF)".to_owned()
         } else {
             "the disk has free space again: writes are accepted".to_owned()
@@ -91,8 +91,8 @@ impl FullDisk {
 
 /// Returns the Raft input that transfers a leadership to the best eligible follower; `None` if
 /// there is none. With `wait`, the leader rejects writes only once the transfer has failed.
-pub(super) fn begin_transfer(cx: &Context, replica: &mut Replica, wait: bool) -> Option<Input> {
-    let to = replica.best_successor(cx, |_| true);
+pub(super) fn begin_transfer(io: &Io, replica: &mut Replica, wait: bool) -> Option<Input> {
+    let to = replica.best_successor(io, |_| true);
     let lead = replica.lead.as_mut()?;
     let id = lead.next_id();
     lead.shortage = match to {

@@ -6,8 +6,9 @@
 use flotilla_raft::{Note, Stall, Term, Time};
 use flotilla_shard::{NodeId, ShardId};
 
-use crate::context::Context;
 use crate::event::Notice;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::log_line::LogLine;
 use crate::log_line::LogTopic::Election;
 use crate::shards::replica::Replica;
@@ -29,21 +30,28 @@ pub(crate) struct ElectionLog {
 
 impl ElectionLog {
     /// Logs a note of a replica's core.
-    pub(super) fn on_note(&mut self, cx: &mut Context, replica: &Replica, note: &Note, now: Time) {
+    pub(super) fn on_note(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        replica: &Replica,
+        note: &Note,
+        now: Time,
+    ) {
         let shard = replica.shard;
         let former = self.leaders.get(&shard).copied();
         let at = |line: LogLine, term: Term| line.with("shard", shard).with("term", term.0);
         let line = match *note {
             Note::BecameLeader { term, was_handed } => {
-                self.leaders.insert(shard, cx.me);
+                self.leaders.insert(shard, facts.me);
                 self.elections_won += 1;
-                let reason = election_reason(cx, former, was_handed);
+                let reason = election_reason(facts, io, former, was_handed);
                 at(LogLine::info(Election, "leads"), term).with("reason", reason)
             }
             Note::SteppedDown { term } => {
                 let reason = if replica.raft.term() > term {
                     "another replica has begun a later term"
-                } else if replica.voters().any(|node| node == cx.me) {
+                } else if replica.voters().any(|node| node == facts.me) {
                     "no majority has answered within the election timeout"
                 } else {
                     "this node is no voter any more"
@@ -53,20 +61,20 @@ impl ElectionLog {
             Note::LeaderChanged { term, leader } => match leader.and_then(|id| replica.node_of(id))
             {
                 // `BecameLeader` logs this node's own leadership.
-                Some(leader) if leader == cx.me => return,
+                Some(leader) if leader == facts.me => return,
                 Some(leader) => {
                     self.leaders.insert(shard, leader);
                     at(LogLine::info(Election, "follows"), term).with("leader", leader)
                 }
                 None => at(LogLine::debug(Election, "knows no leader"), term),
             },
-            Note::Stalled { what } => return self.on_stall(cx, what, now),
+            Note::Stalled { what } => return self.on_stall(io, what, now),
         };
-        cx.log(line);
+        io.log(line);
     }
 
     /// Warns the operator that a leader gives up its shard, since its log or its table stalls.
-    fn on_stall(&mut self, cx: &mut Context, stall: Stall, now: Time) {
+    fn on_stall(&mut self, io: &mut Io, stall: Stall, now: Time) {
         if now < self.next_stall_notice_at {
             return;
         }
@@ -75,7 +83,7 @@ impl ElectionLog {
             Stall::Log => "a write to the disk takes over a second",
             Stall::Apply => "a replica is slow to apply committed log entries",
         };
-        cx.notice(Notice::Warning(format!("{cause}; transferring leaderships")));
+        io.notice(Notice::Warning(format!("{cause}; transferring leaderships")));
     }
 
     /// The number of times that a local replica became leader.
@@ -86,12 +94,12 @@ impl ElectionLog {
 
 /// The likely reason why this node has replaced the `former` leader. The leadership `was_handed` if
 /// that leader has transferred it.
-fn election_reason(cx: &Context, former: Option<NodeId>, was_handed: bool) -> String {
+fn election_reason(facts: &Facts, io: &Io, former: Option<NodeId>, was_handed: bool) -> String {
     match former {
         None => "no leader was known since this node started".to_owned(),
-        Some(node) if node == cx.me => "a majority answers this node again".to_owned(),
+        Some(node) if node == facts.me => "a majority answers this node again".to_owned(),
         Some(node) if was_handed => format!("node {node} transferred the leadership"),
-        Some(node) if cx.peers.link(node).is_none() => format!("the link to node {node} broke"),
+        Some(node) if io.peers.link(node).is_none() => format!("the link to node {node} broke"),
         Some(node) => format!("node {node} sent no heartbeat within the election timeout"),
     }
 }

@@ -13,7 +13,8 @@ use flotilla_kv::command::{Role, resolve};
 use flotilla_kv::entry::{Chunk, LONE_BATCH_AT, Origin};
 use flotilla_shard::{FEATURE_LEVEL, NodeId, ShardId};
 
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::limits::FORWARDED_REPLY_BYTES_MAX;
 use crate::shards::leader::{LeaderRead, refuse};
 use crate::shards::leader_table::Leaders;
@@ -43,14 +44,15 @@ pub(crate) struct EncodedBatch {
 
 /// Handles the requests that a peer has forwarded. Returns an error if they are malformed.
 pub(super) fn on_requests(
-    cx: &mut Context,
+    facts: &Facts,
+    io: &mut Io,
     replicas: &mut Replicas,
     replies: &mut Replies,
     from: NodeId,
     body: &[u8],
 ) -> Result<(), LinkError> {
     // Without a link, the sender's incarnation is unknown. The peer resends on its next link.
-    let Some(sender) = cx.peers.map.get(&from).and_then(Peer::origin) else {
+    let Some(sender) = io.peers.map.get(&from).and_then(Peer::origin) else {
         return Ok(());
     };
     // A confirming term holds for the reads of its shard that follow it in the packet.
@@ -60,9 +62,9 @@ pub(super) fn on_requests(
             Request::ConfirmingTerm { shard, confirming_term } => {
                 confirming = Some((shard, confirming_term));
             }
-            Request::Kill(kill) => cx.notifications.kills.push((sender, kill)),
+            Request::Kill(kill) => io.notifications.kills.push((sender, kill)),
             Request::Writes { shard, chunk } => {
-                on_writes(cx, replicas, replies, shard, chunk, sender)?;
+                on_writes(facts, replicas, replies, shard, chunk, sender)?;
             }
             Request::Read {
                 shard,
@@ -95,7 +97,7 @@ pub(super) fn on_requests(
                         .filter(|(of, _)| *of == shard)
                         .map(|(_, confirming_term)| confirming_term),
                 };
-                on_read(cx, replicas, replies, shard, read);
+                on_read(facts, replicas, replies, shard, read);
             }
         }
     }
@@ -104,7 +106,7 @@ pub(super) fn on_requests(
 
 /// Stages a forwarded write batch for this node to propose, or rejects it.
 fn on_writes(
-    cx: &Context,
+    facts: &Facts,
     replicas: &mut Replicas,
     replies: &mut Replies,
     shard: ShardId,
@@ -123,7 +125,7 @@ fn on_writes(
     let commands = chunk.count();
     // A replica with an older program could not apply a command of a later feature level. The
     // epoch's later writes are refused too, since they must not overtake this batch.
-    if cx.level < FEATURE_LEVEL && chunk.commands().any(|it| is_of_later_level(cx, it.args)) {
+    if facts.level < FEATURE_LEVEL && chunk.commands().any(|it| is_of_later_level(facts, it.args)) {
         if let Some(lead) = replicas.lead_mut(shard) {
             lead.refuse_epoch(from, epoch);
         }
@@ -148,13 +150,13 @@ fn on_writes(
 
 /// Queues a forwarded read for this node to serve, or rejects it.
 fn on_read(
-    cx: &Context,
+    facts: &Facts,
     replicas: &mut Replicas,
     replies: &mut Replies,
     shard: ShardId,
     read: LeaderRead,
 ) {
-    if cx.level < FEATURE_LEVEL && is_of_later_level(cx, read.args.as_args()) {
+    if facts.level < FEATURE_LEVEL && is_of_later_level(facts, read.args.as_args()) {
         refuse(shard, read.origin, read.epoch, NO_WRITE, replies);
     } else if let Some(lead) = replicas.lead_mut(shard) {
         lead.queue_read(shard, read, replies);
@@ -168,7 +170,7 @@ fn on_read(
 /// and repeats the read later (P35).
 #[inline]
 pub(super) fn send_answer(
-    cx: &mut Context,
+    io: &mut Io,
     leaders: &Leaders,
     shard: ShardId,
     (node, is_saturated): (NodeId, bool),
@@ -180,7 +182,7 @@ pub(super) fn send_answer(
     let is_long = |reply: &std::ops::Range<usize>| is_long_or_postponed(reply.len());
     let is_postponed =
         is_saturated && matches!(answer, ShardAnswer::Read { reply: Some(it), .. } if is_long(it));
-    let Some(outbox) = cx.peers.outbox(node) else { return };
+    let Some(outbox) = io.peers.outbox(node) else { return };
     let reply_bytes = |range: &std::ops::Range<usize>| -> &[u8] {
         if is_postponed {
             b""
@@ -231,13 +233,13 @@ pub(super) fn send_answer(
 /// The node decides once, before it queues any of them. Otherwise the first parts of a command
 /// could fill the link and postpone the last part, again in each attempt.
 #[inline]
-pub(crate) fn saturated_nodes(cx: &Context, replies: &Replies) -> Vec<NodeId> {
+pub(crate) fn saturated_nodes(facts: &Facts, io: &Io, replies: &Replies) -> Vec<NodeId> {
     // No single reply is long unless all together are. An empty buffer must not count as a
     // postponed reply.
     if replies.have_room || !is_long_or_postponed(replies.bytes.len().max(1)) {
         return Vec::new();
     }
-    cx.peers.map.keys().copied().filter(|node| cx.is_saturated(*node)).collect()
+    io.peers.map.keys().copied().filter(|node| io.is_saturated(facts, *node)).collect()
 }
 
 /// Whether a command asks the deciding shard for a transaction's outcome.
@@ -247,8 +249,8 @@ fn is_resolve(args: Args<'_>) -> bool {
 
 /// Whether a command needs a higher feature level than the cluster's, as known here. The forwarding
 /// node has a newer cluster map, or is wrong; it must retry.
-fn is_of_later_level(cx: &Context, args: Args<'_>) -> bool {
-    resolve(args).is_ok_and(|spec| spec.level_of(args) > cx.level)
+fn is_of_later_level(facts: &Facts, args: Args<'_>) -> bool {
+    resolve(args).is_ok_and(|spec| spec.level_of(args) > facts.level)
 }
 
 #[cfg(test)]
@@ -294,16 +296,16 @@ mod tests {
     /// Forwards a write from the peer in a new epoch. Returns the shard's last log index.
     fn forward(host: &mut Host, epoch: u64, words: &[&[u8]]) -> u64 {
         let key = slot_of(words[1]);
-        let shard = host.node.cx.map.as_ref().and_then(|map| map.owner(key)).expect("an owner");
+        let shard = host.node.facts.map.as_ref().and_then(|map| map.owner(key)).expect("an owner");
         let origin =
-            host.node.cx.peers.map.get(&PEER).and_then(Peer::origin).expect("the peer is linked");
+            host.node.io.peers.map.get(&PEER).and_then(Peer::origin).expect("the peer is linked");
         let (acked, floor, unsettled) = (epoch - 1, epoch, Some(Vec::new()));
         let mut chunk = ChunkWriter::begin(&ChunkHead { origin, epoch, acked, floor, unsettled });
         chunk.push(epoch, key.0, 0, false, ArgsBuf::from_slices(words).as_args());
         let mut body = Vec::new();
         RequestEncoder::new(&mut body).push(Request::Writes { shard, chunk: &chunk.finish() });
-        let Node { cx, shards, .. } = &mut host.node;
-        shards.on_requests(cx, PEER, &body).expect("the packet is valid");
+        let Node { facts, io, shards, .. } = &mut host.node;
+        shards.on_requests(facts, io, PEER, &body).expect("the packet is valid");
         host.wait(10_000);
         host.node.shards.replicas.get(shard).map_or(0, |replica| replica.raft.last_index().0)
     }
@@ -313,11 +315,11 @@ mod tests {
         const LATER: &[&[u8]] = &[b"XSETSTATE", b"k", b"MESSAGES", b"1", b"0"];
         let mut host = Host::knowing(5).restart_knowing(6);
         host.may_warn = true;
-        host.node.cx.peers.map.insert(PEER, peer());
+        host.node.io.peers.map.insert(PEER, peer());
         let first = forward(&mut host, 1, &[b"SET", b"k", b"v"]);
         assert_eq!(forward(&mut host, 2, LATER), first);
         assert_eq!(forward(&mut host, 3, &[b"SET", b"k", b"v"]), first + 1);
-        host.node.cx.level = 6;
+        host.node.facts.level = 6;
         assert_eq!(forward(&mut host, 4, LATER), first + 2);
     }
 }

@@ -43,8 +43,9 @@ use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::budget::overhead::Overhead;
-use crate::context::Context;
 use crate::event::{DiskSpace, MemoryUse, Notice};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::cache::Cache;
 use crate::shards::replica::Replica;
 use crate::shards::replicas::Replicas;
@@ -124,8 +125,8 @@ pub(crate) struct Growth {
 
 impl Growth {
     /// Records a disk space measurement.
-    pub(super) fn on_disk_space(&mut self, cx: &Context, replicas: &Replicas, disk: DiskSpace) {
-        let left = growth_bytes_left(cx, replicas, &disk);
+    pub(super) fn on_disk_space(&mut self, io: &Io, replicas: &Replicas, disk: DiskSpace) {
+        let left = growth_bytes_left(io, replicas, &disk);
         let before = self.own.disk;
         self.own.disk = if disk.is_full {
             Capacity::Full
@@ -160,17 +161,17 @@ impl Growth {
     }
 
     /// Derives the log's budget from the last measurements, and warns the operator of shortages.
-    pub(super) fn after_measurement(&mut self, cx: &mut Context, replicas: &Replicas) {
+    pub(super) fn after_measurement(&mut self, io: &mut Io, replicas: &Replicas) {
         let disk = self
             .disk()
-            .map(|it| growth_bytes_left(cx, replicas, it) / nodes_on_file_system(cx, it.place));
+            .map(|it| growth_bytes_left(io, replicas, it) / nodes_on_file_system(io, it.place));
         // `disk` is this node's even part of the space that is left on its file system.
         self.log_budget = disk.map(|left| left / GROWTH_TIMES);
-        self.report_capacity(cx, replicas);
+        self.report_capacity(io, replicas);
     }
 
     /// Warns the operator when a level gets worse, and reports when both are ample again.
-    fn report_capacity(&mut self, cx: &mut Context, replicas: &Replicas) {
+    fn report_capacity(&mut self, io: &mut Io, replicas: &Replicas) {
         let own = self.own;
         let before = self.reported;
         // A level that swings must not repeat its warning.
@@ -191,10 +192,10 @@ impl Growth {
             };
             let disk = if_worse(reported.disk, before.disk);
             let memory = if_worse(reported.memory, before.memory);
-            self.shortages(cx, replicas, Capacities { disk, memory })
+            self.shortages(io, replicas, Capacities { disk, memory })
         };
         for text in texts {
-            cx.notice(Notice::Warning(text));
+            io.notice(Notice::Warning(text));
         }
     }
 
@@ -239,16 +240,16 @@ impl Growth {
     /// Recomputes the shards that can't grow, after a capacity update of this node or a peer.
     /// While this node's disk is full, also returns the shards that keep growing without a full
     /// disk, at most once in `TRANSFER_EVERY_MICROS`. The caller hands over those that it leads.
-    pub(super) fn update_limits(&mut self, cx: &Context, now: Time) -> Vec<ShardId> {
+    pub(super) fn update_limits(&mut self, facts: &Facts, io: &Io, now: Time) -> Vec<ShardId> {
         // Before the cluster is founded, there are no shards.
-        if cx.record.is_none() {
+        if facts.record.is_none() {
             return Vec::new();
         }
         let mut short = SmallMap::default();
         let mut leave = Vec::new();
-        for &shard in &cx.data_shards {
-            let voters = cx.members.voters_of(shard).iter();
-            let capacities = voters.map(|node| (*node, self.capacity_of(cx, *node, now)));
+        for &shard in &facts.data_shards {
+            let voters = facts.members.voters_of(shard).iter();
+            let capacities = voters.map(|node| (*node, self.capacity_of(facts, io, *node, now)));
             match decide_growth(capacities) {
                 GrowthDecision::Grows => {}
                 GrowthDecision::GrowsWithout => leave.push(shard),
@@ -259,10 +260,10 @@ impl Growth {
         }
         self.short = short;
         let is_tight = |peer: &Peer| peer.capacities.memory != Capacity::Ample;
-        self.has_tight_peer = cx.peers.map.values().any(is_tight);
+        self.has_tight_peer = io.peers.map.values().any(is_tight);
         let is_full = |peer: &Peer| report_of(peer, now).is_some_and(Capacities::has_full);
         // A report grows stale without any event, so the review needs a timer.
-        if self.own.has_full() || cx.peers.map.values().any(is_full) {
+        if self.own.has_full() || io.peers.map.values().any(is_full) {
             self.review_at.get_or_insert(now + REVIEW_EVERY_MICROS);
         }
         let is_due = now >= self.next_transfer_at;
@@ -275,12 +276,12 @@ impl Growth {
 
     /// Repeats this node's report if the node is full and a review is due. Returns whether one is
     /// due: the caller then updates the limits, which drops the reports of silent peers.
-    pub(super) fn begin_review(&mut self, cx: &mut Context, now: Time) -> bool {
+    pub(super) fn begin_review(&mut self, io: &mut Io, now: Time) -> bool {
         if self.review_at.take_if(|at| *at <= now).is_none() {
             return false;
         }
         // A new generation makes the next flush send the announcement again.
-        cx.announcement.generation += u64::from(self.own.has_full());
+        io.announcement.generation += u64::from(self.own.has_full());
         true
     }
 
@@ -404,15 +405,15 @@ impl Growth {
 
     /// The disk space reserved for snapshots, bytes, including those of other nodes on the same
     /// file system.
-    pub(super) fn reserved_disk_bytes(&self, cx: &Context, replicas: &Replicas) -> u64 {
+    pub(super) fn reserved_disk_bytes(&self, io: &Io, replicas: &Replicas) -> u64 {
         let Some(disk) = self.disk() else { return 0 };
-        nodes_on_file_system(cx, disk.place) * snapshot_reserve(replicas, disk)
+        nodes_on_file_system(io, disk.place) * snapshot_reserve(replicas, disk)
     }
 
     /// Describes this node's disk and memory shortages.
     pub(super) fn shortages(
         &self,
-        cx: &Context,
+        io: &Io,
         replicas: &Replicas,
         capacities: Capacities,
     ) -> Vec<String> {
@@ -420,7 +421,7 @@ impl Growth {
         let mut texts = Vec::new();
         if let Some(disk) = self.disk().filter(|_| capacities.disk != Capacity::Ample) {
             let free = mib(disk.free_bytes);
-            let kept = mib(self.reserved_disk_bytes(cx, replicas));
+            let kept = mib(self.reserved_disk_bytes(io, replicas));
             let what = match capacities.disk {
                 Capacity::Full => "writes that need space are refused (MISCONF), deletes work",
                 _ => "writes that need space will be refused soon",
@@ -463,11 +464,11 @@ impl Growth {
     }
 
     /// The capacity levels that a node has reported; `None` if the node is unreachable.
-    fn capacity_of(&self, cx: &Context, node: NodeId, now: Time) -> Option<Capacities> {
-        if node == cx.me {
+    fn capacity_of(&self, facts: &Facts, io: &Io, node: NodeId, now: Time) -> Option<Capacities> {
+        if node == facts.me {
             return Some(self.own);
         }
-        report_of(cx.peers.map.get(&node)?, now)
+        report_of(io.peers.map.get(&node)?, now)
     }
 }
 
@@ -555,17 +556,17 @@ fn snapshot_reserve(replicas: &Replicas, disk: &DiskSpace) -> u64 {
 }
 
 /// The disk space left for growth, bytes.
-fn growth_bytes_left(cx: &Context, replicas: &Replicas, disk: &DiskSpace) -> u64 {
+fn growth_bytes_left(io: &Io, replicas: &Replicas, disk: &DiskSpace) -> u64 {
     let for_deletes = (RESERVED_SEGMENTS * disk.segment_bytes).min(disk.total_bytes / DELETES_PART);
     let kept = snapshot_reserve(replicas, disk) + for_deletes;
-    disk.free_bytes.saturating_sub(nodes_on_file_system(cx, disk.place) * kept)
+    disk.free_bytes.saturating_sub(nodes_on_file_system(io, disk.place) * kept)
 }
 
 /// The number of nodes with data on the file system `place`, including this node. The id 0 means an
 /// unknown file system.
-fn nodes_on_file_system(cx: &Context, place: u64) -> u64 {
+fn nodes_on_file_system(io: &Io, place: u64) -> u64 {
     let there = |peer: &&Peer| place != 0 && peer.place == place;
-    1 + cx.peers.map.values().filter(there).count() as u64
+    1 + io.peers.map.values().filter(there).count() as u64
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use flotilla_kv::{Machine, Metadata, PrefixSet};
 use flotilla_search::{Definition, Rules};
 use flotilla_shard::{META, ShardId};
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::gate::Gate;
 use crate::shards::growth::Growth;
 use crate::shards::replica::Replica;
@@ -125,12 +125,12 @@ impl Indexing {
     /// afterwards, bytes; `None` if no index had work. A node that `evicts` keys has more room.
     pub(super) fn update(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         replicas: &mut Replicas,
         growth: &Growth,
         evicts: bool,
     ) -> Option<u64> {
-        self.rules = if cx.has(Gate::CompleteIndexes) { Rules::Current } else { Rules::Level5 };
+        self.rules = if facts.has(Gate::CompleteIndexes) { Rules::Current } else { Rules::Level5 };
         let shards = self.shards_that_need_upkeep(replicas);
         self.has_work = false;
         let Some(first) = shards.first() else {
@@ -139,7 +139,7 @@ impl Indexing {
             return None;
         };
         self.next = ShardId(first.0.wrapping_add(1));
-        let mut allowance = self.allowance.unwrap_or_else(|| allowance_of_turn(cx));
+        let mut allowance = self.allowance.unwrap_or_else(|| allowance_of_turn(facts));
         let mut data_bytes = growth.present_data_bytes(replicas);
         for shard in shards {
             let Some(replica) = replicas.get_mut(shard) else { continue };
@@ -255,8 +255,8 @@ impl Indexing {
 
 /// The work that one turn may spend on indexes. Dirty keys and builds each get half of the work
 /// that one entry may take on the event loop.
-fn allowance_of_turn(cx: &Context) -> Allowance {
-    let entry_work = inline_search_work(cx).saturating_mul(ENTRY_PER_READ as u64);
+fn allowance_of_turn(facts: &Facts) -> Allowance {
+    let entry_work = inline_search_work(facts).saturating_mul(ENTRY_PER_READ as u64);
     // A build must advance under any option.
     let work = (entry_work / 2).max(1);
     let per_document = entry_work.saturating_mul(DOCUMENT_PER_ENTRY);
@@ -270,7 +270,7 @@ pub(super) fn update_in_job(machine: &mut Machine) -> bool {
 }
 
 /// The work that a search or a merge may take on the event loop.
-pub(crate) fn inline_search_work(cx: &Context) -> u64 {
-    let elements = cx.options.max_inline_elements / ENTRY_PER_READ;
+pub(crate) fn inline_search_work(facts: &Facts) -> u64 {
+    let elements = facts.options.max_inline_elements / ENTRY_PER_READ;
     (elements as u64).saturating_mul(WORK_PER_ELEMENT)
 }

@@ -7,7 +7,8 @@
 
 use flotilla_shard::{NodeId, ShardId};
 
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::replicas::Replicas;
 use crate::small_map::SmallMap;
 use crate::transport::codec::Announcement;
@@ -29,16 +30,17 @@ impl Leaders {
     #[inline]
     pub(super) fn reachable(
         &self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         replicas: &Replicas,
         shard: ShardId,
     ) -> Option<(u64, NodeId)> {
         let (term, node) = self.get(shard);
         let node = node?;
-        let reachable = if node == cx.me {
+        let reachable = if node == facts.me {
             replicas.get(shard).is_some_and(|replica| replica.lead.is_some())
         } else {
-            cx.peers.is_linked(node)
+            io.peers.is_linked(node)
         };
         reachable.then_some((term, node))
     }

@@ -16,8 +16,9 @@ use std::collections::BTreeMap;
 
 use flotilla_raft::{Index, ReplicaId, Signal, SignalKind, Time};
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::health::monitor::Tick;
+use crate::io::Io;
 use crate::log_line::{LogLine, LogTopic};
 use crate::shards::replicas::Replicas;
 
@@ -94,9 +95,15 @@ impl ReadLeaseBackoff {
 }
 
 /// Begins the backoff of each holder that stalls a shard led here. Runs at each health tick.
-pub(super) fn watch_holders(cx: &mut Context, replicas: &mut Replicas, tick: Tick, now: Time) {
+pub(super) fn watch_holders(
+    facts: &Facts,
+    io: &mut Io,
+    replicas: &mut Replicas,
+    tick: Tick,
+    now: Time,
+) {
     // A long value stalls any follower.
-    if cx.cluster_settings.has_read_leases != Some(true) || cx.grace_period.is_active(now) {
+    if facts.cluster_settings.has_read_leases != Some(true) || io.grace_period.is_active(now) {
         return;
     }
     for replica in replicas.values_mut() {
@@ -124,7 +131,7 @@ pub(super) fn watch_holders(cx: &mut Context, replicas: &mut Replicas, tick: Tic
                 replica.shard,
                 micros.div_ceil(1_000_000)
             );
-            cx.log(LogLine::info(LogTopic::Health, text));
+            io.log(LogLine::info(LogTopic::Health, text));
         }
     }
 }

@@ -22,7 +22,7 @@ use flotilla_raft::{Index, Term};
 use flotilla_shard::ShardId;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::probe::ReadId;
 use crate::shards::cache::Cache;
 use crate::shards::leader::clock::Clock;
@@ -133,14 +133,14 @@ impl LeasedReader<'_> {
     #[inline]
     pub(super) fn read(
         &self,
-        cx: &Context,
+        facts: &Facts,
         shard: ShardId,
         slot: u16,
         spec: &Spec,
         args: Args<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), NeedsLeader> {
-        let now = cx.last_now.time;
+        let now = facts.last_now.time;
         let replica = self.replicas.get(shard).ok_or(NeedsLeader::NoTable)?;
         // No entry after `end` is committed.
         let end = replica.raft.leased_index(now).ok_or(NeedsLeader::NoLease)?;
@@ -154,7 +154,7 @@ impl LeasedReader<'_> {
         let warnings = &replica.unapplied.warnings;
         let may_wake_clients =
             warnings.is_active(now) && keys()?.any(|key| warnings.covers(key, now));
-        let guard = ReadGuard::new(cx, shard, machine, may_wake_clients)?;
+        let guard = ReadGuard::new(facts, shard, machine, may_wake_clients)?;
         guard.check_blocked_clients(args)?;
         // Such a reply may depend on the leader's clock or on its access times.
         if spec.tips.contains(&"nondeterministic_output") {
@@ -175,12 +175,12 @@ impl LeasedReader<'_> {
             && replica.lead.is_none()
             && spec.uses_keys()
         {
-            self.cache.note_leased_uses(cx, shard, machine, database, keys()?)?;
+            self.cache.note_leased_uses(facts, shard, machine, database, keys()?)?;
         }
 
-        let now_ms = self.estimated_clock_ms(cx, replica, machine)?.max(changes.stamp_ms);
+        let now_ms = self.estimated_clock_ms(facts, replica, machine)?.max(changes.stamp_ms);
         let expiring = machine.expiring_by(now_ms + EXPIRY_MARGIN_MS);
-        let read = LocalRead { args, slot, generation: cx.generation_of(shard) };
+        let read = LocalRead { args, slot, generation: facts.generation_of(shard) };
         guard.read(read, &mut ReadClock { now_ms, expiring }, out)?;
         guard.probe(ReadId::Leased, end, read, now_ms, out);
         Ok(())
@@ -190,17 +190,17 @@ impl LeasedReader<'_> {
     #[inline]
     fn estimated_clock_ms(
         &self,
-        cx: &Context,
+        facts: &Facts,
         replica: &Replica,
         machine: &Machine,
     ) -> Result<u64, NeedsLeader> {
         // While the cluster follows a Redis, a shard reports no next expiry, but has TTLs (P31).
-        let may_have_ttls = machine.next_expiry_ms().is_some() || cx.importer != 0;
+        let may_have_ttls = machine.next_expiry_ms().is_some() || facts.importer != 0;
         if !may_have_ttls {
             return Ok(machine.clock_ms());
         }
         // An idle shard's clock stands still, while its keys expire by the time of day.
-        let median_ms = self.clock.median_ms(replica.voters(), cx.me, cx.last_now);
+        let median_ms = self.clock.median_ms(replica.voters(), facts.me, facts.last_now);
         let median_ms = median_ms.ok_or(NeedsLeader::Expiry)?;
         Ok(machine.clock_ms().max(median_ms.saturating_add(machine.ahead_ms())))
     }
@@ -261,7 +261,7 @@ mod tests {
         let spec = resolve(args).expect("a known command");
         let slot = flotilla_shard::slot_of(b"c").0;
         let node = &host.node;
-        node.shards.read_by_lease(&node.cx, SHARD, slot, spec, args, &mut Vec::new()).is_ok()
+        node.shards.read_by_lease(&node.facts, SHARD, slot, spec, args, &mut Vec::new()).is_ok()
     }
 
     #[test]
@@ -277,10 +277,10 @@ mod tests {
     fn a_warning_counts_for_a_replica_that_starts_after_it() {
         let mut host = holder();
         let now = host.now;
-        let crate::Node { shards, cx, .. } = &mut host.node;
+        let crate::Node { shards, facts, io, .. } = &mut host.node;
         let earlier = shards.replicas.remove(SHARD).expect("it exists");
         shards.on_waking_keys(SHARD, &[bucket_of(b"c") as u16], now.time);
-        shards.start_replica(cx, SHARD, (earlier.id, &[]), now);
+        shards.start_replica(facts, io, SHARD, (earlier.id, &[]), now);
         let replica = shards.replicas.get(SHARD).expect("it has started");
         assert!(replica.unapplied.warnings.covers(b"c", now.time));
     }

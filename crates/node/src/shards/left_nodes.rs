@@ -10,7 +10,7 @@
 use flotilla_kv::entry::{ChunkHead, ChunkWriter, Origin};
 use flotilla_shard::{MemberState, NodeId};
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::shards::forwarded::EncodedBatch;
 use crate::shards::replicas::{Flags, Replicas};
 use crate::shards::replies::Replies;
@@ -21,9 +21,9 @@ const FENCE: u64 = u64::MAX;
 /// In each shard led here, replaces the session of a node that has left by an empty session of
 /// an unreachably high incarnation. The shard drops the replies that it kept for that node, and
 /// refuses a delayed write of that node instead of applying it a second time.
-pub(super) fn fence(cx: &Context, replicas: &mut Replicas, replies: &mut Replies) {
-    let nodes = (0..cx.members.nodes.len()).map(NodeId::at);
-    for node in nodes.filter(|node| cx.members.state_of(*node) == MemberState::Left) {
+pub(super) fn fence(facts: &Facts, replicas: &mut Replicas, replies: &mut Replies) {
+    let nodes = (0..facts.members.nodes.len()).map(NodeId::at);
+    for node in nodes.filter(|node| facts.members.state_of(*node) == MemberState::Left) {
         for shard in replicas.shards_of(|it| it.has(Flags::LEADS)) {
             let Some(replica) = replicas.get_mut(shard) else { continue };
             // A fenced session has that incarnation already. Without a session, nothing is to be

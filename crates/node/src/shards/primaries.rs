@@ -1,6 +1,6 @@
 //! The *primary* of each slot: the node to which cluster clients send the slot's keys (P10).
 //!
-//! The primary is the holder of the slot's [share](crate::context::slot_shares). The shard's leader
+//! The primary is the holder of the slot's [share](crate::facts::slot_shares). The shard's leader
 //! has the slots without a share, and those whose holder can't serve. Any node can forward any
 //! command, so a wrong primary costs only a hop. But clients add up the primaries' keys, so all
 //! nodes should name the same ones: they judge a holder by whether the leader hears that node.
@@ -18,8 +18,9 @@ use std::collections::BTreeMap;
 use flotilla_kv::SlotSet;
 use flotilla_shard::{MemberState, NodeId, ShardId, Slot, SlotMap};
 
-use crate::context::Context;
-use crate::context::slot_shares::Share;
+use crate::facts::Facts;
+use crate::facts::slot_shares::Share;
+use crate::io::Io;
 use crate::shards::leader_table::Leaders;
 use crate::shards::replicas::Replicas;
 
@@ -40,27 +41,27 @@ pub(super) struct Primaries<'a> {
 
 impl Primaries<'_> {
     /// The primary of a slot; `None` if that is a leader which this node does not reach.
-    pub(super) fn primary_of(&self, cx: &Context, slot: Slot) -> Option<NodeId> {
-        match cx.share_of(slot) {
-            Some(share) if self.is_served(cx, share) => Some(share.node),
+    pub(super) fn primary_of(&self, facts: &Facts, io: &Io, slot: Slot) -> Option<NodeId> {
+        match facts.share_of(slot) {
+            Some(share) if self.is_served(facts, io, share) => Some(share.node),
             _ => self
                 .leaders
-                .reachable(cx, self.replicas, cx.map.as_ref()?.owner(slot)?)
+                .reachable(facts, io, self.replicas, facts.map.as_ref()?.owner(slot)?)
                 .map(|(_, leader)| leader),
         }
     }
 
     /// All ranges of slots, ascending, each with the primary that this node announces.
-    pub(super) fn primaries(&self, cx: &Context) -> Vec<Share> {
+    pub(super) fn primaries(&self, facts: &Facts, io: &Io) -> Vec<Share> {
         let mut primaries = Vec::new();
-        let mut shares = cx.slot_shares.iter().copied().peekable();
-        for &(first, last, shard) in cx.map.iter().flat_map(SlotMap::ranges) {
-            let Some(node) = self.announced_leader(cx, shard) else { continue };
-            if cx.share_of(first).is_none() {
+        let mut shares = facts.slot_shares.iter().copied().peekable();
+        for &(first, last, shard) in facts.map.iter().flat_map(SlotMap::ranges) {
+            let Some(node) = self.announced_leader(facts, io, shard) else { continue };
+            if facts.share_of(first).is_none() {
                 primaries.push(Share { first, last, shard, node });
             }
             while let Some(share) = shares.next_if(|share| share.last <= last) {
-                primaries.push(if self.is_served(cx, share) {
+                primaries.push(if self.is_served(facts, io, share) {
                     share
                 } else {
                     Share { node, ..share }
@@ -71,27 +72,32 @@ impl Primaries<'_> {
     }
 
     /// The primaries and replicas that this node announces.
-    pub(super) fn roles(&self, cx: &Context) -> Roles {
-        let with_primary = |node| Some((node, self.primary_of_replica(cx, node)?));
-        let replicas = cx.node_ids().filter_map(with_primary).collect();
-        Roles { ranges: self.primaries(cx), replicas }
+    pub(super) fn roles(&self, facts: &Facts, io: &Io) -> Roles {
+        let with_primary = |node| Some((node, self.primary_of_replica(facts, io, node)?));
+        let replicas = io.node_ids(facts).filter_map(with_primary).collect();
+        Roles { ranges: self.primaries(facts, io), replicas }
     }
 
     /// The primary as whose replica a node appears: the first primary of the node's first shard.
-    pub(super) fn primary_of_replica(&self, cx: &Context, node: NodeId) -> Option<NodeId> {
-        let leads = |shard: &ShardId| self.announced_leader(cx, *shard) == Some(node);
-        if cx.members.state_of(node) != MemberState::Active
-            || is_meant_as_primary(cx, node)
-            || cx.data_shards.iter().any(leads)
+    pub(super) fn primary_of_replica(
+        &self,
+        facts: &Facts,
+        io: &Io,
+        node: NodeId,
+    ) -> Option<NodeId> {
+        let leads = |shard: &ShardId| self.announced_leader(facts, io, *shard) == Some(node);
+        if facts.members.state_of(node) != MemberState::Active
+            || is_meant_as_primary(facts, io, node)
+            || facts.data_shards.iter().any(leads)
         {
             return None;
         }
-        let ranges = cx.map.as_ref()?.ranges().iter();
-        let held = ranges.filter(|(.., shard)| cx.members.voters_of(*shard).contains(&node));
+        let ranges = facts.map.as_ref()?.ranges().iter();
+        let held = ranges.filter(|(.., shard)| facts.members.voters_of(*shard).contains(&node));
         let &(first, _, shard) = held.min_by_key(|(.., shard)| *shard)?;
-        match cx.share_of(first) {
-            Some(share) if self.is_served(cx, share) => Some(share.node),
-            _ => self.announced_leader(cx, shard),
+        match facts.share_of(first) {
+            Some(share) if self.is_served(facts, io, share) => Some(share.node),
+            _ => self.announced_leader(facts, io, shard),
         }
     }
 
@@ -100,11 +106,11 @@ impl Primaries<'_> {
     ///
     /// A shard with only pinned keys counts at the primary of slot 0. That shard's leader may have
     /// no slots, and then no client asks the leader.
-    pub(super) fn counted_slots(&self, cx: &Context) -> Vec<(ShardId, SlotSet)> {
-        let primaries = self.primaries(cx);
-        let listed = self.listed_primary(cx);
+    pub(super) fn counted_slots(&self, facts: &Facts, io: &Io) -> Vec<(ShardId, SlotSet)> {
+        let primaries = self.primaries(facts, io);
+        let listed = self.listed_primary(facts, io);
         let mut counted = Vec::new();
-        for &shard in &cx.data_shards {
+        for &shard in &facts.data_shards {
             let ranges = || primaries.iter().copied().filter(|range| range.shard == shard);
             let first = ranges().next().or(primaries.first().copied()).map(|range| range.node);
             // The first primary counts all slots but those of the shard's other primaries.
@@ -121,29 +127,29 @@ impl Primaries<'_> {
     }
 
     /// The ranges of this node or, if the node is a replica, of its primary.
-    pub(super) fn own_ranges(&self, cx: &Context) -> impl Iterator<Item = Share> + use<> {
-        let listed = self.listed_primary(cx);
-        self.primaries(cx).into_iter().filter(move |range| range.node == listed)
+    pub(super) fn own_ranges(&self, facts: &Facts, io: &Io) -> impl Iterator<Item = Share> + use<> {
+        let listed = self.listed_primary(facts, io);
+        self.primaries(facts, io).into_iter().filter(move |range| range.node == listed)
     }
 
     /// The slots that a tool which copies a Redis Cluster, node by node, expects from this node.
-    pub(super) fn copied_slots(&self, cx: &Context) -> SlotSet {
-        slots_of(self.own_ranges(cx))
+    pub(super) fn copied_slots(&self, facts: &Facts, io: &Io) -> SlotSet {
+        slots_of(self.own_ranges(facts, io))
     }
 
     /// Records this node's ranges, so that a cluster client's `SCAN` still covers them after they
-    /// have gone to another node (`context/led_slots.rs`).
-    pub(super) fn note_led_slots(&self, cx: &mut Context) {
-        let Some(map) = &cx.map else { return };
+    /// have gone to another node (`io/led_slots.rs`).
+    pub(super) fn note_led_slots(&self, facts: &Facts, io: &mut Io) {
+        let Some(map) = &facts.map else { return };
         // A scan can miss nothing in an empty shard, unless keys of its slots are pinned elsewhere.
-        let is_empty = |shard: ShardId| !map.has_pins() && self.is_known_empty(cx, shard);
-        let own = self.own_ranges(cx).filter(|share| !is_empty(share.shard));
+        let is_empty = |shard: ShardId| !map.has_pins() && self.is_known_empty(facts, io, shard);
+        let own = self.own_ranges(facts, io).filter(|share| !is_empty(share.shard));
         let ranges = own.map(|share| (share.first, share.last)).collect();
-        cx.led_slots.update(ranges, cx.last_now.time);
+        io.led_slots.update(ranges, facts.last_now.time);
     }
 
     /// Whether this node knows that a shard has no keys. An empty table alone may be outdated.
-    fn is_known_empty(&self, cx: &Context, shard: ShardId) -> bool {
+    fn is_known_empty(&self, facts: &Facts, io: &Io, shard: ShardId) -> bool {
         let Some(replica) = self.replicas.get(shard) else { return false };
         if replica.known_bytes() != Some(0) {
             return false;
@@ -151,47 +157,48 @@ impl Primaries<'_> {
         // Entries that are not applied yet may have keys, as after a restart.
         let has_applied_log = replica.applied >= replica.raft.last_index();
         // Without a leader, this node can't learn of the entries that its log lacks.
-        let has_leader = self.heard_leader(cx, shard).is_some();
+        let has_leader = self.heard_leader(facts, io, shard).is_some();
         let is_current = has_applied_log && has_leader;
-        is_current && !cx.has_reported_keys(shard)
+        is_current && !io.has_reported_keys(facts, shard)
     }
 
     /// The primary whose keys this node lists.
-    fn listed_primary(&self, cx: &Context) -> NodeId {
-        self.primary_of_replica(cx, cx.me).unwrap_or(cx.me)
+    fn listed_primary(&self, facts: &Facts, io: &Io) -> NodeId {
+        self.primary_of_replica(facts, io, facts.me).unwrap_or(facts.me)
     }
 
     /// Whether the holder of a share serves it.
-    fn is_served(&self, cx: &Context, Share { shard, node, .. }: Share) -> bool {
-        if !cx.takes_cluster_clients(node) {
+    fn is_served(&self, facts: &Facts, io: &Io, Share { shard, node, .. }: Share) -> bool {
+        if !io.takes_cluster_clients(facts, node) {
             return false;
         }
         // A holder always serves its own share. If it trusted a stale report of the leader, it
         // would send the client to the leader, and the leader would send the client back.
-        if node == cx.me {
+        if node == facts.me {
             return true;
         }
-        let by_leader = self.heard_leader(cx, shard).and_then(|it| cx.reports_hearing(it, node));
-        by_leader.unwrap_or_else(|| cx.hears(node, cx.last_now.time))
+        let by_leader =
+            self.heard_leader(facts, io, shard).and_then(|it| io.reports_hearing(it, node));
+        by_leader.unwrap_or_else(|| io.hears(facts, node, facts.last_now.time))
     }
 
     /// A shard's leader or else its first voter, so that no reply waits for an election.
-    fn announced_leader(&self, cx: &Context, shard: ShardId) -> Option<NodeId> {
-        self.heard_leader(cx, shard).or(cx.members.voters_of(shard).first().copied())
+    fn announced_leader(&self, facts: &Facts, io: &Io, shard: ShardId) -> Option<NodeId> {
+        self.heard_leader(facts, io, shard).or(facts.members.voters_of(shard).first().copied())
     }
 
     /// The leader of a shard, if this node hears it.
-    fn heard_leader(&self, cx: &Context, shard: ShardId) -> Option<NodeId> {
-        let (_, leader) = self.leaders.reachable(cx, self.replicas, shard)?;
-        cx.hears(leader, cx.last_now.time).then_some(leader)
+    fn heard_leader(&self, facts: &Facts, io: &Io, shard: ShardId) -> Option<NodeId> {
+        let (_, leader) = self.leaders.reachable(facts, io, self.replicas, shard)?;
+        io.hears(facts, leader, facts.last_now.time).then_some(leader)
     }
 }
 
 /// Whether a node has slots whenever the cluster is healthy.
-fn is_meant_as_primary(cx: &Context, node: NodeId) -> bool {
-    let is_preferred = |shard: &ShardId| cx.members.voters_of(*shard).first() == Some(&node);
-    let has_share = cx.slot_shares.iter().any(|share| share.node == node);
-    cx.has_cluster_port(node) && (has_share || cx.data_shards.iter().any(is_preferred))
+fn is_meant_as_primary(facts: &Facts, io: &Io, node: NodeId) -> bool {
+    let is_preferred = |shard: &ShardId| facts.members.voters_of(*shard).first() == Some(&node);
+    let has_share = facts.slot_shares.iter().any(|share| share.node == node);
+    io.has_cluster_port(facts, node) && (has_share || facts.data_shards.iter().any(is_preferred))
 }
 
 fn slots_of(shares: impl Iterator<Item = Share>) -> SlotSet {
@@ -213,13 +220,13 @@ mod tests {
     fn counted_shards(owner: ShardId) -> Vec<(ShardId, usize)> {
         let mut host = Host::with_shards(1, None, BTreeMap::new());
         host.ask("SET key value");
-        let cx = &mut host.node.cx;
-        let mut placement = cx.members.shards[1].clone();
+        let facts = &mut host.node.facts;
+        let mut placement = facts.members.shards[1].clone();
         placement.voters = vec![PEER];
-        cx.members.shards.push(placement);
-        cx.data_shards.push(PEER_SHARD);
-        cx.map = Some(SlotMap::from_owners(1, |_| Some(owner)));
-        let counted = host.node.shards.counted_slots(&host.node.cx);
+        facts.members.shards.push(placement);
+        facts.data_shards.push(PEER_SHARD);
+        facts.map = Some(SlotMap::from_owners(1, |_| Some(owner)));
+        let counted = host.node.shards.counted_slots(&host.node.facts, &host.node.io);
         counted.iter().map(|(shard, slots)| (*shard, slots.len())).collect()
     }
 

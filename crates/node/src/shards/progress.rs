@@ -12,7 +12,7 @@ use flotilla_shard::ShardId;
 
 use super::replica::Replica;
 use super::replicas::Replicas;
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::health::meters::Window;
 use crate::health::vitals::{LeadVitals, Unfit, Vitals};
 
@@ -57,8 +57,8 @@ impl Progress {
     }
 
     /// Adds the replicas' part to a node's report.
-    pub(crate) fn describe(&self, cx: &Context, replicas: &Replicas, vitals: &mut Vitals) {
-        for shard in cx.members.votes_of(cx.me) {
+    pub(crate) fn describe(&self, facts: &Facts, replicas: &Replicas, vitals: &mut Vitals) {
+        for shard in facts.members.votes_of(facts.me) {
             let unfit = match replicas.get(shard) {
                 Some(replica) if replica.is_halted() => Unfit::Halted,
                 Some(replica) if replica.is_loaded() && !self.applies_late(replica) => continue,

@@ -16,7 +16,7 @@ use flotilla_kv::{Args, Expiring, Machine, ReadOutcome};
 use flotilla_raft::Index;
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::probe;
 use crate::probe::{ReadId, Reply, Step};
 use crate::shards::replica::offload::ENTRY_PER_READ;
@@ -35,7 +35,7 @@ impl<'a> ReadGuard<'a> {
     /// Opens a table for reads, unless its shard has locks.
     #[inline]
     pub(crate) fn new(
-        cx: &Context,
+        facts: &Facts,
         shard: ShardId,
         machine: &'a Machine,
         may_wake_clients: bool,
@@ -46,7 +46,7 @@ impl<'a> ReadGuard<'a> {
             return Err(NeedsLeader::Locks);
         }
         // The option limits a log entry, which may take `ENTRY_PER_READ` times as long as a read.
-        let elements_max = cx.options.inline_elements_max(shard) / ENTRY_PER_READ;
+        let elements_max = facts.options.inline_elements_max(shard) / ENTRY_PER_READ;
         Ok(Self { shard, machine, may_wake_clients, elements_max })
     }
 

@@ -16,7 +16,7 @@ use flotilla_kv::index_catalog::Catalog;
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::shards::replica::Replica;
 use crate::shards::replicas::{Flags, Replicas};
 
@@ -78,7 +78,7 @@ impl Readiness {
     #[cold]
     pub(super) fn review(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         replicas: &mut Replicas,
         catalog: &Catalog,
         now: Time,
@@ -97,8 +97,8 @@ impl Readiness {
                 continue;
             }
             // No request waits for a replica that is being moved here.
-            let votes =
-                replica.raft.is_voter() || cx.members.voters_of(replica.shard).contains(&cx.me);
+            let votes = replica.raft.is_voter()
+                || facts.members.voters_of(replica.shard).contains(&facts.me);
             // An added shard starts without keys, and has nothing to build.
             let is_empty = replica.machine().map(Machine::key_count) == Some(0);
             let lacks = !has_indexes && !catalog.is_empty() && !is_empty;
@@ -123,8 +123,8 @@ impl Readiness {
     }
 
     /// Records that a leadership transfer has begun. The next ones wait for a heartbeat.
-    pub(super) fn on_transfer(&mut self, cx: &Context, now: Time) {
-        self.next_transfer_at = now + cx.options.heartbeat_ms * 1_000;
+    pub(super) fn on_transfer(&mut self, facts: &Facts, now: Time) {
+        self.next_transfer_at = now + facts.options.heartbeat_ms * 1_000;
     }
 
     /// Whether a replica may be recovering.

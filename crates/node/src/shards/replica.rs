@@ -36,8 +36,9 @@ use flotilla_kv::snapshot::{DetachedPart, Restorer};
 use flotilla_raft::{Effect, Entry, Index, Input, Raft, ReplicaId, SnapshotMeta, Term, Time};
 use flotilla_shard::{META, Membership, NodeId, ShardId};
 
-use crate::context::Context;
 use crate::event::SnapshotChunk;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::buffers::LogShare;
 use crate::shards::leader::LeaderState;
 use crate::shards::leader::trial::Trials;
@@ -293,13 +294,7 @@ impl Replica {
 
     /// Passes one input to the Raft core, and appends the core's effects to `effects`.
     #[inline]
-    pub(super) fn step(
-        &mut self,
-        cx: &mut Context,
-        input: Input,
-        effects: &mut Vec<Effect>,
-        now: Time,
-    ) {
+    pub(super) fn step(&mut self, io: &mut Io, input: Input, effects: &mut Vec<Effect>, now: Time) {
         // A finished write or a timer may have made room for a proposal that was refused.
         if let (Input::Written(_) | Input::Wake, Some(lead)) = (&input, &mut self.lead) {
             lead.unblock();
@@ -311,7 +306,7 @@ impl Replica {
         }
         self.raft.step(now, input, effects);
         if self.raft.has_signals() {
-            self.send_signals(cx);
+            self.send_signals(io);
         }
     }
 
@@ -330,11 +325,11 @@ impl Replica {
     /// and fit.
     pub(super) fn best_successor(
         &self,
-        cx: &Context,
+        io: &Io,
         wanted: impl Fn(ReplicaId) -> bool,
     ) -> Option<ReplicaId> {
         self.raft.best_successor_of(|id| {
-            let peer = self.node_of(id).and_then(|node| cx.peers.map.get(&node));
+            let peer = self.node_of(id).and_then(|node| io.peers.map.get(&node));
             wanted(id) && peer.is_some_and(|peer| peer.link.is_some() && peer.is_fit)
         })
     }
@@ -546,11 +541,17 @@ impl Replica {
 
     /// Begins to replace the table with the snapshot `meta`, which is durable here. A leader first
     /// gives up all that refers to the old table.
-    pub(super) fn restore(&mut self, cx: &mut Context, meta: SnapshotMeta, replies: &mut Replies) {
+    pub(super) fn restore(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        meta: SnapshotMeta,
+        replies: &mut Replies,
+    ) {
         if let Some(lead) = &mut self.lead {
             // The woken clients try their commands, and then register at the new table.
             let blocked = lead.wakeups.end(&mut self.state);
-            send_wakeups(cx, self.shard, blocked);
+            send_wakeups(facts, io, self.shard, blocked);
             // The checks of these reads were made on the table that goes.
             if lead.reads.heavy_reads().is_some() || lead.reads.has_waiting_heavy_reads() {
                 lead.refuse_waiting(self.shard, replies);

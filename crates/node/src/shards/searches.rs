@@ -19,7 +19,7 @@ use flotilla_lua::Interrupt;
 use flotilla_search::{Distances, Scan};
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::shards::leader::LeaderRead;
 use crate::shards::leader::heavy_reads::HeavyReads;
 use crate::shards::replicas::{Flags, Replicas};
@@ -98,7 +98,7 @@ impl Scans {
     /// meanwhile.
     pub(super) fn finish_search(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         replicas: &mut Replicas,
         shard: ShardId,
         search: HeavySearch,
@@ -114,7 +114,7 @@ impl Scans {
         if lead.reads.end_heavy_turn() {
             let read = key_of(shard, reads.first());
             let interrupt = lead.reads.begin_scan(reads.first().clone());
-            self.begin_scan(read, *scan, &interrupt, cx.options.job_threads);
+            self.begin_scan(read, *scan, &interrupt, facts.options.job_threads);
         }
         None
     }
@@ -136,8 +136,8 @@ impl Scans {
 
     /// Gives the free threads to the waiting heavy reads. The shards take turns.
     #[cold]
-    pub(super) fn share_threads(&mut self, cx: &Context, replicas: &mut Replicas) {
-        let threads = cx.options.job_threads;
+    pub(super) fn share_threads(&mut self, facts: &Facts, replicas: &mut Replicas) {
+        let threads = facts.options.job_threads;
         let leads = replicas.values().filter_map(|replica| replica.lead.as_ref());
         let mut free = threads.saturating_sub(leads.filter(|it| it.reads.has_heavy_turn()).count());
         let mut shards = replicas.shards_of(|it| it.has(Flags::BUSY));
@@ -153,7 +153,7 @@ impl Scans {
             let Some(lead) = &mut replica.lead else { continue };
             // This call also advances the queue's pause, so it runs even without a free
             // thread.
-            if lead.is_heavy_turn_due(applied, last, cx.last_now.time) && free > 0 {
+            if lead.is_heavy_turn_due(applied, last, facts.last_now.time) && free > 0 {
                 lead.reads.begin_heavy_turn();
                 free -= 1;
                 self.next_shard = ShardId(shard.0.wrapping_add(1));

@@ -7,8 +7,9 @@
 use flotilla_raft::{ReplicaId, Time};
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::health::Cause;
+use crate::io::Io;
 use crate::shards::replicas::Replicas;
 
 /// A node that uses this share of a processor may be slow from its own load.
@@ -35,34 +36,39 @@ pub(super) struct Handover {
 
 /// Ends a period of measurements. Returns the transfers of the shards for which this node has been
 /// a slow leader for some seconds, if those transfers are due.
-pub(super) fn end_period(cx: &mut Context, replicas: &Replicas, now: Time) -> Option<Handover> {
-    if cx.options.keeps_slow_leaders {
+pub(super) fn end_period(
+    facts: &Facts,
+    io: &mut Io,
+    replicas: &Replicas,
+    now: Time,
+) -> Option<Handover> {
+    if facts.options.keeps_slow_leaders {
         return None;
     }
     // A long value is in transit, which would slow any leader.
-    if cx.grace_period.is_active(now) {
+    if io.grace_period.is_active(now) {
         return None;
     }
-    let Comparison { is_slow, transfers } = compare_leaders(cx, replicas, now);
-    let is_due = cx.health.handover.end_period(is_slow, !transfers.is_empty(), now);
+    let Comparison { is_slow, transfers } = compare_leaders(facts, io, replicas, now);
+    let is_due = io.health.handover.end_period(is_slow, !transfers.is_empty(), now);
     if !is_due {
         return None;
     }
-    let reason = match cx.health.findings_about(cx.me).next() {
+    let reason = match io.health.findings_about(facts.me).next() {
         Some(finding) => finding.text.clone(),
         None => "writes are faster under another leader".to_owned(),
     };
-    let was_busy = cx.health.event_loop.cpu_percent(now) >= BUSY_PERCENT;
+    let was_busy = io.health.event_loop.cpu_percent(now) >= BUSY_PERCENT;
     Some(Handover { transfers, reason, was_busy })
 }
 
 /// Compares this node with the other voters of each shard.
-fn compare_leaders(cx: &Context, replicas: &Replicas, now: Time) -> Comparison {
-    let is_in_cooldown = cx.health.handover.is_in_cooldown(now);
+fn compare_leaders(facts: &Facts, io: &Io, replicas: &Replicas, now: Time) -> Comparison {
+    let is_in_cooldown = io.health.handover.is_in_cooldown(now);
     // A sick link or disk is worse than the load that may have put a peer into its cooldown.
     // But two nodes in cooldown must not pass a leadership back and forth.
     let has_sick_link_or_disk =
-        cx.health.findings_about(cx.me).any(|finding| finding.cause != Cause::StarvedOfCpu);
+        io.health.findings_about(facts.me).any(|finding| finding.cause != Cause::StarvedOfCpu);
     let ignores_cooldowns = has_sick_link_or_disk && !is_in_cooldown;
 
     let mut comparison = Comparison::default();
@@ -72,7 +78,7 @@ fn compare_leaders(cx: &Context, replicas: &Replicas, now: Time) -> Comparison {
         if !is_leader && !is_in_cooldown {
             continue;
         }
-        let better = cx.better_leaders(replica.shard, cx.me, now);
+        let better = io.better_leaders(facts, replica.shard, facts.me, now);
         comparison.is_slow |= !better.is_empty();
         // A long script would fail if its leader changed.
         if !is_leader || replica.leads_long_script() {
@@ -80,7 +86,7 @@ fn compare_leaders(cx: &Context, replicas: &Replicas, now: Time) -> Comparison {
         }
         let successors: Vec<_> = better
             .into_iter()
-            .filter(|node| ignores_cooldowns || !cx.is_in_cooldown(*node))
+            .filter(|node| ignores_cooldowns || !io.is_in_cooldown(*node))
             .flat_map(|node| replica.on_node(node))
             .collect();
         if !successors.is_empty() {

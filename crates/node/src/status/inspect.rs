@@ -107,7 +107,7 @@ impl Node {
     pub fn map_versions(&self) -> (u64, u64) {
         let meta = self.shards.replicas.get(META).and_then(Replica::machine);
         let applied = meta.and_then(flotilla_kv::Machine::cluster_map).map_or(0, |map| map.version);
-        (self.cx.map_version(), applied)
+        (self.facts.map_version(), applied)
     }
 
     /// Whether this node runs a script that is in no job now, since it waits for reads of shards.
@@ -117,12 +117,12 @@ impl Node {
 
     /// The memory budget, as of the last measurement.
     pub fn budget_bytes(&self) -> u64 {
-        self.cx.budget.bytes()
+        self.facts.budget.bytes()
     }
 
     /// The bytes of each buffer that draws from the budget, as of the last measurement.
     pub fn buffers(&self) -> impl Iterator<Item = (String, u64)> {
-        self.cx.budget.used.named()
+        self.facts.budget.used.named()
     }
 
     /// The reads that this node has answered by a read lease.
@@ -138,7 +138,7 @@ impl Node {
             return;
         }
         if let Some(spec) = entry_of(args) {
-            _ = self.shards.read_by_lease(&self.cx, shard, slot, spec, args, &mut Vec::new());
+            _ = self.shards.read_by_lease(&self.facts, shard, slot, spec, args, &mut Vec::new());
         }
     }
 
@@ -160,7 +160,7 @@ impl Node {
 
     /// Returns the newest such version that this node would acknowledge to a client.
     pub fn acknowledged_version(&self) -> u64 {
-        self.clients.metadata().acknowledged(&self.cx)
+        self.clients.metadata().acknowledged(&self.facts)
     }
 
     /// Returns the epoch of this node's seeds, which tells a cluster from its clones.
@@ -175,7 +175,7 @@ impl Node {
 
     /// Returns the origin of this node's requests: its number and its boot.
     pub fn origin(&self) -> Origin {
-        self.cx.origin
+        self.facts.origin
     }
 
     /// Returns the number that this node's next read of each shard gets.
@@ -185,7 +185,7 @@ impl Node {
 
     /// Returns this node's number.
     pub fn id(&self) -> NodeId {
-        self.cx.me
+        self.facts.me
     }
 
     /// Returns the node of a replica of a shard, if this node has a replica of that shard.
@@ -195,7 +195,7 @@ impl Node {
 
     /// Returns the nodes and placements of the newest map; empty before the founding.
     pub fn members(&self) -> &Membership {
-        &self.cx.members
+        &self.facts.members
     }
 
     /// Returns the writes of the Raft cores that are in no batch yet, in order within a shard.
@@ -205,7 +205,7 @@ impl Node {
 
     /// The seed of the tables' hashes; `None` before the founding.
     pub fn hash_seed(&self) -> Option<u64> {
-        self.cx.record.as_ref().map(|record| record.hash_seed)
+        self.facts.record.as_ref().map(|record| record.hash_seed)
     }
 
     /// Returns a hash of a replica's table and sessions; `None` while the table can't be read, or
@@ -220,7 +220,7 @@ impl Node {
     pub fn has_all_memberships(&self) -> Option<bool> {
         self.cluster
             .has_started()
-            .then(|| self.cluster.has_no_pending_replicas(&self.cx, &self.shards))
+            .then(|| self.cluster.has_no_pending_replicas(&self.facts, &self.shards))
     }
 
     /// Whether every replica that this node had at the founding, or its replacement, is a member in
@@ -230,7 +230,7 @@ impl Node {
             replica.has_table() && !replica.raft.lacks_state() && replica.raft.damaged() == 0
         };
         self.cluster.has_started()
-            && self.cluster.has_no_pending_replicas(&self.cx, &self.shards)
+            && self.cluster.has_no_pending_replicas(&self.facts, &self.shards)
             && self.shards.replicas.values().all(whole)
     }
 
@@ -245,7 +245,7 @@ impl Node {
         self.shards.replicas.check();
         self.requests.check();
         self.clients.check_invariants();
-        self.shards.check_copies(&self.cx);
+        self.shards.check_copies(&self.facts);
         for replica in self.shards.replicas.values() {
             replica.raft.check_invariants();
         }

@@ -21,8 +21,9 @@ use flotilla_shard::{META, MemberState, NodeId, Placement, ShardId, SlotMap};
 
 use crate::clients::Clients;
 use crate::cluster::Cluster;
-use crate::context::Context;
 use crate::event::Now;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::sharding::ShardingState;
 use crate::shards::Shards;
 use crate::shards::leader::clock::wall_shift_ms;
@@ -45,7 +46,8 @@ const SILENT_TIMEOUTS: u64 = 2;
 /// A read-only view of all parts of a node.
 #[derive(Clone, Copy)]
 pub(crate) struct Overview<'a> {
-    pub(crate) cx: &'a Context,
+    pub(crate) facts: &'a Facts,
+    pub(crate) io: &'a Io,
     pub(crate) shards: &'a Shards,
     pub(crate) cluster: &'a Cluster,
     pub(crate) sharding: &'a ShardingState,
@@ -67,21 +69,21 @@ impl Overview<'_> {
         let waiting_for = [unready.clone(), self.alerts()].concat();
         Status {
             cluster: self.cluster.founding.cluster().map(|id| id.to_string()).unwrap_or_default(),
-            epoch: self.cx.map_epoch(),
-            level: self.cx.level,
-            known_level: self.cx.options.known_level,
-            me: self.cx.me.0,
-            incarnation: self.cx.origin.incarnation,
+            epoch: self.facts.map_epoch(),
+            level: self.facts.level,
+            known_level: self.facts.options.known_level,
+            me: self.facts.me.0,
+            incarnation: self.facts.origin.incarnation,
             ready: waiting_for.is_empty(),
             waiting_for,
             unready,
             health: self.health(),
-            map_version: self.cx.map_version(),
-            settings: self.cx.members.settings,
+            map_version: self.facts.map_version(),
+            settings: self.facts.members.settings,
             moves: self.moves(),
             planner_notes: [
-                self.cluster.planner_notes(self.cx, now.time),
-                self.sharding.notes(self.cx),
+                self.cluster.planner_notes(self.facts, self.io, now.time),
+                self.sharding.notes(self.facts),
             ]
             .concat(),
             snapshots_received: self.shards.snapshots.receiver.received(),
@@ -96,15 +98,15 @@ impl Overview<'_> {
             used_memory_peak: self.shards.growth.memory_peak(),
             max_memory: self.shards.growth.memory().map_or(0, |memory| memory.max_bytes),
             data_memory: self.shards.growth.data_bytes(),
-            budget_bytes: self.cx.budget.bytes(),
-            buffers: self.cx.budget.used.named().collect(),
+            budget_bytes: self.facts.budget.bytes(),
+            buffers: self.facts.budget.used.named().collect(),
             cache: self.cache_status(),
             tracking: self.clients.tracking_status(),
             sentinel: self.clients.sentinel_status(),
             readers: self.readers(),
-            shortages: self.shards.shortages(self.cx, self.shards.growth.own()),
-            uptime_ms: now.time.since(self.cx.started.time) / 1_000,
-            wall_clock_shift_ms: wall_shift_ms(now, self.cx.started),
+            shortages: self.shards.shortages(self.io, self.shards.growth.own()),
+            uptime_ms: now.time.since(self.facts.started.time) / 1_000,
+            wall_clock_shift_ms: wall_shift_ms(now, self.facts.started),
             shard_clock_ahead_ms: self.shards.data_clocks_ahead_ms(),
             process: self.clients.stats().process.id,
             disk: self.cluster.founding.own_disk().0,
@@ -116,7 +118,7 @@ impl Overview<'_> {
             errors: self.clients.stats().commands.errors(),
             longest_turn_micros: self.clients.stats().turn_times.longest(),
             longest_turn_lately_micros: self.clients.stats().turn_times.longest_lately(now.time),
-            nodes: node_statuses(self.cx),
+            nodes: node_statuses(self.facts, self.io),
             shards: self.shard_statuses(),
             replicas: self.shards.replicas.values().map(|it| self.replica_status(it)).collect(),
         }
@@ -125,7 +127,7 @@ impl Overview<'_> {
     fn readers(&self) -> Vec<crate::ReaderStatus> {
         let mut readers = crate::ReaderStatus::all(self.shards, self.now.wall_ms);
         for reader in &mut readers {
-            let reports = self.cx.reports(self.now.time);
+            let reports = self.io.reports(self.facts, self.now.time);
             reader.find_failure(reports.values().flat_map(|report| &report.stopped_readers));
         }
         readers
@@ -140,7 +142,7 @@ impl Overview<'_> {
         };
         CacheStatus {
             evictable_bytes: self.shards.cache.evictable_bytes(),
-            uncounted_bytes: self.cx.budget.used.total(),
+            uncounted_bytes: self.facts.budget.used.total(),
             freeing: self.shards.replicas.shards_of(|it| it.has(Flags::GARBAGE)).len() as u64,
             policy: (settings.policy != Policy::default()).then(|| settings.policy.name().into()),
             databases: settings.budgets.iter().map(of_database).collect(),
@@ -153,9 +155,9 @@ impl Overview<'_> {
         let is_loaded = |shard| self.shards.replicas.get(shard).is_some_and(|it| !it.is_loading());
         let is_served = |shard: &ShardId| {
             let leader = self.leader_in_reach(*shard);
-            leader.is_some_and(|node| node != self.cx.me || is_loaded(*shard))
+            leader.is_some_and(|node| node != self.facts.me || is_loaded(*shard))
         };
-        self.cx.map.is_some() && self.cx.data_shards.iter().all(is_served)
+        self.facts.map.is_some() && self.facts.data_shards.iter().all(is_served)
     }
 
     /// Whether the node waits for nothing.
@@ -176,14 +178,14 @@ impl Overview<'_> {
     /// shard soon, and this node's clients would then get errors.
     fn missing_links(&self) -> Vec<String> {
         let line = |node| format!("node {node} has no link to this node yet");
-        self.cx.missing_first_links().into_iter().map(line).collect()
+        self.io.missing_first_links(self.facts).into_iter().map(line).collect()
     }
 
     /// The reason why a node that still serves wants no new clients, if it leaves the cluster. So a
     /// load balancer has time to act before the node drains.
     fn departure(&self) -> Vec<String> {
-        if self.cx.members.state_of(self.cx.me) != MemberState::Leaving
-            || self.cx.run_state.is_draining
+        if self.facts.members.state_of(self.facts.me) != MemberState::Leaving
+            || self.facts.run_state.is_draining
         {
             return Vec::new();
         }
@@ -193,27 +195,27 @@ impl Overview<'_> {
     /// Returns the reasons why this node does not serve clients, a line each.
     fn unready(&self, now: Time) -> Vec<String> {
         // A node has a slot map from the founding on.
-        if self.cx.map.is_none() {
+        if self.facts.map.is_none() {
             if let Some(obstacle) = self.cluster.founding.obstacle() {
                 return vec![obstacle];
             }
-            return self.cluster.unfounded_for(self.cx, now);
+            return self.cluster.unfounded_for(self.facts, self.io, now);
         }
-        if self.cx.is_migrating() {
-            return vec![self.cx.migration_notice()];
+        if self.facts.is_migrating() {
+            return vec![self.facts.migration_notice()];
         }
         let mut reasons = Vec::new();
-        if self.cx.run_state.is_stopping {
+        if self.facts.run_state.is_stopping {
             reasons.push("stopping".to_owned());
         }
-        if self.cx.run_state.is_draining {
+        if self.facts.run_state.is_draining {
             reasons.push("this node is leaving the cluster, or has left it".to_owned());
         }
         if self.cluster.started_at.is_none() {
             let unknown = || "waiting for the other nodes to confirm this disk's state".into();
             reasons.push(self.cluster.wait_reason.clone().unwrap_or_else(unknown));
         }
-        for (shard, living) in self.cluster.pending_replicas(self.cx, self.shards) {
+        for (shard, living) in self.cluster.pending_replicas(self.facts, self.shards) {
             reasons.push(match living {
                 None => {
                     format!("shard {shard}: the local replica is dead, a new one is requested")
@@ -224,11 +226,12 @@ impl Overview<'_> {
         let mut is_loading = false;
         // Requests do not wait for a replica that is being moved here.
         let counts = |replica: &&Replica| {
-            replica.shard == META || self.cx.members.voters_of(replica.shard).contains(&self.cx.me)
+            replica.shard == META
+                || self.facts.members.voters_of(replica.shard).contains(&self.facts.me)
         };
         for replica in self.shards.replicas.values().filter(counts) {
             // Without a leader the node does not know how much of the log to apply.
-            let is_led = self.shards.target_of(self.cx, replica.shard).is_some();
+            let is_led = self.shards.target_of(self.facts, self.io, replica.shard).is_some();
             let percent =
                 if is_led || replica.is_loading() { replica.loaded_percent() } else { None };
             is_loading |= percent.is_some();
@@ -304,7 +307,7 @@ impl Overview<'_> {
     /// Returns the shards without a leader, a line each. They are no reason to send clients
     /// elsewhere.
     fn alerts(&self) -> Vec<String> {
-        let shards = self.cx.members.placements().map(|(shard, _)| shard);
+        let shards = self.facts.members.placements().map(|(shard, _)| shard);
         let leaderless = shards.filter(|shard| self.leader_in_reach(*shard).is_none());
         leaderless.map(|shard| format!("shard {shard}: no leader within reach")).collect()
     }
@@ -319,18 +322,18 @@ impl Overview<'_> {
                 copied_percent: self.shards.snapshots.sender.copied_percent(shard),
             })
         };
-        self.cx.members.placements().filter_map(status).collect()
+        self.facts.members.placements().filter_map(status).collect()
     }
 
     fn shard_statuses(&self) -> Vec<ShardStatus> {
         let mut ranges: SmallMap<ShardId, Vec<(u16, u16)>> = SmallMap::default();
-        for &(first, last, shard) in self.cx.map.iter().flat_map(SlotMap::ranges) {
+        for &(first, last, shard) in self.facts.map.iter().flat_map(SlotMap::ranges) {
             ranges.get_or_default(shard).push((first.0, last.0));
         }
-        self.cx
+        self.facts
             .all_shards()
             .map(|shard| {
-                let members = &self.cx.members;
+                let members = &self.facts.members;
                 let voters = members.voters_of(shard);
                 let learns = |node: &NodeId| members.wants(shard, *node) && !voters.contains(node);
                 let (term, _) = self.shards.leaders.get(shard);
@@ -349,11 +352,11 @@ impl Overview<'_> {
 }
 
 /// Returns all nodes of the cluster, ascending.
-pub(crate) fn node_statuses(cx: &Context) -> Vec<NodeStatus> {
+pub(crate) fn node_statuses(facts: &Facts, io: &Io) -> Vec<NodeStatus> {
     let status = |node: NodeId| {
-        let mut address = cx.address_of(node);
-        let member = cx.members.member(node);
-        let peer = cx.peers.map.get(&node);
+        let mut address = io.address_of(facts, node);
+        let member = facts.members.member(node);
+        let peer = io.peers.map.get(&node);
         let hello = peer.and_then(|peer| peer.hello.as_ref());
         // A clone must not send its clients and tools to the original. As in Redis Cluster, a
         // node without a known address has an empty host and port 0.
@@ -363,7 +366,7 @@ pub(crate) fn node_statuses(cx: &Context) -> Vec<NodeStatus> {
         let (ip, port) = address.rsplit_once(':').unwrap_or((address, "0"));
         let port: u16 = port.parse().unwrap_or(0);
         let (cluster_port, http_port) = match hello {
-            _ if node == cx.me => (cx.ports.cluster, cx.ports.http),
+            _ if node == facts.me => (facts.ports.cluster, facts.ports.http),
             Some(hello) => (hello.cluster_port, hello.http_port),
             None if port == 0 => (0, 0),
             // A peer that has never sent a hello is assumed to use the default.
@@ -371,24 +374,24 @@ pub(crate) fn node_statuses(cx: &Context) -> Vec<NodeStatus> {
         };
         NodeStatus {
             id: node.0,
-            name: node_name(cx, node, address),
+            name: node_name(facts, node, address),
             ip: ip.trim_start_matches('[').trim_end_matches(']').to_string(),
             port,
             cluster_port,
             http_port,
-            linked: cx.hears(node, cx.last_now.time),
-            tls: cx.has_tls_link(node),
+            linked: io.hears(facts, node, facts.last_now.time),
+            tls: io.has_tls_link(node),
             state: member.map(|member| member.state).unwrap_or_default(),
             zone: member.map(|member| member.site.zone.clone()).unwrap_or_default(),
         }
     };
-    cx.node_ids().map(status).collect()
+    io.node_ids(facts).map(status).collect()
 }
 
 /// Returns 40 hex digits: from a member's first storage id; before the founding, from the
 /// address.
-fn node_name(cx: &Context, node: NodeId, address: &str) -> String {
-    if let Some(member) = cx.members.member(node) {
+fn node_name(facts: &Facts, node: NodeId, address: &str) -> String {
+    if let Some(member) = facts.members.member(node) {
         return member.storage_id.node_name();
     }
     // Any name that all nodes agree on will do: the address's bytes in hex, cut to length.
@@ -398,8 +401,8 @@ fn node_name(cx: &Context, node: NodeId, address: &str) -> String {
 }
 
 /// Returns a node's address for cluster clients; `None` if its cluster port is off.
-pub(crate) fn cluster_address(cx: &Context, node: NodeId) -> Option<(String, u16)> {
-    let status = node_statuses(cx).into_iter().find(|status| status.id == node.0)?;
+pub(crate) fn cluster_address(facts: &Facts, io: &Io, node: NodeId) -> Option<(String, u16)> {
+    let status = node_statuses(facts, io).into_iter().find(|status| status.id == node.0)?;
     (status.cluster_port > 0).then_some((status.ip, status.cluster_port))
 }
 
@@ -451,9 +454,9 @@ impl Overview<'_> {
         if raft.role != RoleName::Leader || replica.is_halted() {
             return None;
         }
-        let silence_max = SILENT_TIMEOUTS * self.cx.options.election_timeout_ms * 1_000;
+        let silence_max = SILENT_TIMEOUTS * self.facts.options.election_timeout_ms * 1_000;
         let voters = &replica.raft.configuration().voters;
-        let keeps_up = |node| self.cx.keeps_up(replica.shard, node);
+        let keeps_up = |node| self.io.keeps_up(replica.shard, node);
         let counts = |follower: &&FollowerStatus| {
             voters.contains(&follower.id)
                 && follower.state != FollowerState::Snapshot

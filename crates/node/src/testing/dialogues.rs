@@ -62,7 +62,7 @@ impl Dialogue {
             BTreeMap::new(),
         );
         host.may_warn = true;
-        let options = &mut host.node.cx.options;
+        let options = &mut host.node.facts.options;
         // No keys move unless a script asks for that, and a trial begins after a short run.
         options.recurrence_ms = 0;
         options.max_script_instructions = 10_000_000;

@@ -166,7 +166,7 @@ impl Host {
     pub(crate) fn with_peer() -> (Self, ConnId) {
         let mut host = Self::start(None, BTreeMap::new());
         host.may_warn = true;
-        host.node.cx.peers.map.insert(PEER, Peer::new("127.0.0.1:7002".to_owned(), true));
+        host.node.io.peers.map.insert(PEER, Peer::new("127.0.0.1:7002".to_owned(), true));
         host.wait(10_000);
         let &[conn] = &host.dialed[..] else { panic!("{:?}", host.dialed) };
         (host, conn)

@@ -19,8 +19,9 @@
 
 use flotilla_access::PROOF_BYTES;
 
-use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::transport::codec::{PREFACE, PacketKind};
 use crate::transport::links::Link;
 
@@ -34,12 +35,12 @@ pub(crate) struct Nonces {
     other: Vec<u8>,
 }
 
-impl Context {
+impl Io {
     /// Opens a link that this node has dialled. Returns whether the hello may follow at once.
     /// Otherwise this node has sent a challenge, and its hello waits for the other side's.
-    pub(crate) fn open_link(&mut self, conn: ConnId, now: Now) -> bool {
+    pub(crate) fn open_link(&mut self, facts: &Facts, conn: ConnId, now: Now) -> bool {
         self.outputs.push(Output::Send { conn, bytes: PREFACE.to_vec() });
-        let needs_challenge = self.options.link_secrets.challenges();
+        let needs_challenge = facts.options.link_secrets.challenges();
         if needs_challenge {
             self.challenge(conn, now);
         }
@@ -50,6 +51,7 @@ impl Context {
     /// for the dialling node. The other node answers with its own challenge here.
     pub(crate) fn on_challenge(
         &mut self,
+        facts: &Facts,
         conn: ConnId,
         nonce: &[u8],
         now: Now,
@@ -59,7 +61,7 @@ impl Context {
                         --secret-file"
                 .to_owned());
         }
-        if self.options.link_secrets.is_empty() {
+        if facts.options.link_secrets.is_empty() {
             return Err(self.refuse_link(
                 conn,
                 "the other node has a secret, but this node has none",
@@ -83,23 +85,24 @@ impl Context {
     }
 
     /// Appends this node's proof to its hello, if links need one.
-    pub(crate) fn sign_hello(&self, conn: ConnId, hello: &mut Vec<u8>) {
+    pub(crate) fn sign_hello(&self, facts: &Facts, conn: ConnId, hello: &mut Vec<u8>) {
         let link = self.links.get(conn).filter(|link| !link.nonces.other.is_empty());
         let Some(Link { nonces, dialed, .. }) = link else { return };
         // The role keeps an attacker from sending a node's own proof back to that node.
         let parts = [&[u8::from(*dialed)][..], &nonces.own, &nonces.other, hello];
-        hello.extend(self.options.link_secrets.prove(&parts).into_iter().flatten());
+        hello.extend(facts.options.link_secrets.prove(&parts).into_iter().flatten());
     }
 
     /// Checks the proof in the body of a packet, and returns the hello without the proof. A link
     /// that needs no proof has none.
     pub(crate) fn verify_hello<'a>(
         &mut self,
+        facts: &Facts,
         conn: ConnId,
         body: &'a [u8],
         now: Now,
     ) -> Result<&'a [u8], String> {
-        let secrets = &self.options.link_secrets;
+        let secrets = &facts.options.link_secrets;
         // Once this node has sent a challenge, the other side can't skip the proof.
         let needs_proof = |link: &&Link| secrets.are_required() || !link.nonces.own.is_empty();
         let link = self.links.get(conn).filter(needs_proof);

@@ -17,16 +17,18 @@ use flotilla_kv::rare::Branch;
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
-use crate::context::Context;
 use crate::event::{ConnId, Now, Output};
+use crate::facts::Facts;
+use crate::io::Io;
+use crate::timeouts::UNHEARD_MICROS;
 use crate::transport::codec::{
     Control, FrameWriter, MetadataLeaseMessage, PacketKind, Purpose, pulse,
 };
 use crate::transport::codec::{SnapshotReply, TrackingItem, put_tracking};
 use crate::transport::links::Link;
-use crate::transport::peers::{DIAL_MICROS_MAX, Peer, SILENT_MICROS, UNHEARD_MICROS};
+use crate::transport::peers::{DIAL_MICROS_MAX, Peer, SILENT_MICROS};
 
-impl Context {
+impl Io {
     /// Dials `node`; the answer is [`crate::Event::Dialed`]. Returns `None` if the node is no peer.
     pub(crate) fn dial(&mut self, node: NodeId, purpose: Purpose) -> Option<ConnId> {
         let address = self.peers.map.get(&node)?.address.clone();
@@ -35,8 +37,9 @@ impl Context {
 
     /// Dials whichever node is at an address, for an *introduction*: a short exchange of addresses
     /// and cluster maps (`cluster/addresses.rs`).
-    pub(crate) fn introduce_at(&mut self, address: String) -> ConnId {
-        let expected = self.peers.map.keys().copied().find(|it| self.address_of(*it) == address);
+    pub(crate) fn introduce_at(&mut self, facts: &Facts, address: String) -> ConnId {
+        let expected =
+            self.peers.map.keys().copied().find(|it| self.address_of(facts, *it) == address);
         self.dial_address(address, Link { expected, ..Link::new(None, Purpose::Introduction) })
     }
 
@@ -50,8 +53,8 @@ impl Context {
 
     /// Dials the peers that are due. The caller must wait until this boot is durable, since a hello
     /// names the boot.
-    pub(crate) fn dial_peers(&mut self, now: Time) {
-        let dials_all = self.dials_all(now);
+    pub(crate) fn dial_peers(&mut self, facts: &Facts, now: Time) {
+        let dials_all = facts.dials_all(now);
         let is_due = |peer: &Peer| {
             (peer.is_dialed || dials_all)
                 && peer.link.is_none()
@@ -75,9 +78,9 @@ impl Context {
     }
 
     /// Returns the time of the next dial or dial timeout.
-    pub(crate) fn next_dial_at(&self) -> Time {
+    pub(crate) fn next_dial_at(&self, facts: &Facts) -> Time {
         // A hello names this boot, which must be durable first.
-        if !self.run_state.booted {
+        if !facts.run_state.booted {
             return Time::NEVER;
         }
         let waiting = self.peers.map.values().filter(|peer| peer.link.is_none());
@@ -85,16 +88,10 @@ impl Context {
             Some(_) => peer.dial_until,
             None if peer.is_dialed => peer.redial_at,
             // Before the founding there is no slot map, and `dials_all` applies.
-            None if self.map.is_none() => peer.redial_at.max(self.started.time + UNHEARD_MICROS),
+            None if facts.map.is_none() => peer.redial_at.max(facts.started.time + UNHEARD_MICROS),
             None => Time::NEVER,
         };
         waiting.map(due).min().unwrap_or(Time::NEVER)
-    }
-
-    /// Whether this node also dials the peers that should dial it: before the founding, once they
-    /// have been silent for a while. Their list may have another address for this node, or none.
-    fn dials_all(&self, now: Time) -> bool {
-        self.map.is_none() && now.since(self.started.time) >= UNHEARD_MICROS
     }
 
     /// Sends a packet on a link, if the link still exists. The packet overtakes all that waits in
@@ -156,19 +153,19 @@ impl Context {
 
     /// Whether a packet from a peer is partly received: the peer's replies may be in that packet,
     /// or behind it.
-    pub(crate) fn is_receiving_from(&self, node: NodeId, now: Now) -> bool {
+    pub(crate) fn is_receiving_from(&self, facts: &Facts, node: NodeId, now: Now) -> bool {
         let link = |peer: &Peer| self.links.get(peer.link?);
         self.peers.map.get(&node).is_some_and(|peer| {
-            now.time.since(peer.heard_at) < self.options.beyond_election_micros(SILENT_MICROS)
+            now.time.since(peer.heard_at) < facts.options.beyond_election_micros(SILENT_MICROS)
                 && link(peer).is_some_and(|link| link.reader.unfinished() > 0)
         })
     }
 
     /// Returns the link of a peer that has been silent for too long. The caller decides whether the
     /// peer owes an answer, and whether to close the link.
-    pub(crate) fn silent_link(&self, node: NodeId, now: Now) -> Option<ConnId> {
+    pub(crate) fn silent_link(&self, facts: &Facts, node: NodeId, now: Now) -> Option<ConnId> {
         let peer = self.peers.map.get(&node)?;
-        if now.time.since(peer.heard_at) < self.options.beyond_election_micros(SILENT_MICROS) {
+        if now.time.since(peer.heard_at) < facts.options.beyond_election_micros(SILENT_MICROS) {
             return None;
         }
         peer.link
@@ -187,9 +184,9 @@ impl Context {
     }
 
     /// Whether the link to a node has no room for a long reply.
-    pub(crate) fn is_saturated(&self, node: NodeId) -> bool {
+    pub(crate) fn is_saturated(&self, facts: &Facts, node: NodeId) -> bool {
         let bytes = self.peers.map.get(&node).map_or(0, |peer| peer.unsent + peer.outbox.bytes());
-        Branch::LinkSaturated.or(bytes as u64 > 2 * self.budget.in_flight())
+        Branch::LinkSaturated.or(bytes as u64 > 2 * facts.budget.in_flight())
     }
 
     /// Answers the sender of a snapshot, unless its connection has broken.

@@ -35,6 +35,7 @@ use crate::event::ConnId;
 use crate::health::meters::LinkMeter;
 use crate::health::vitals::Vitals;
 use crate::small_map::SmallMap;
+use crate::timeouts::{REDIAL_MICROS_MAX, UNHEARD_MICROS};
 use crate::transport::codec::{
     Announcement, Capacities, Control, FrameNumber, FrameWriter, Hello, MapUpdate, PacketKind,
     RaftEncoder, begin_raft, length_of,
@@ -42,11 +43,8 @@ use crate::transport::codec::{
 
 /// The first pause before a peer is dialled again, microseconds; doubles up to the longest.
 const REDIAL_MICROS: u64 = 20_000;
-pub(crate) const REDIAL_MICROS_MAX: u64 = 300_000;
 /// The time limit for the hello on a dialled link, microseconds.
 pub(crate) const DIAL_MICROS_MAX: u64 = 3_000_000;
-/// The interval at which this node dials a peer that should dial but has not, microseconds.
-pub(crate) const UNHEARD_MICROS: u64 = 2_000_000;
 /// The silence after which a peer with outstanding replies counts as unreachable, microseconds.
 pub(crate) const SILENT_MICROS: u64 = 1_000_000;
 /// The size at which a packet's body is closed, bytes; the next item begins another packet.

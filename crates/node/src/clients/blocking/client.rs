@@ -15,8 +15,8 @@ use smallvec::SmallVec;
 
 use super::progress::{Finding, Progress};
 use super::stream_ends::StreamEnds;
-use crate::context::Context;
 use crate::coordinator::WaitingClient;
+use crate::facts::Facts;
 use crate::requests::queue::Submission;
 use crate::requests::shard_reply::{KEYS_MOVED, KeyType, is_error, is_unreachable};
 use crate::requests::{BlockedRequest, ReplyTo, Request, RequestKind, Requests};
@@ -44,7 +44,7 @@ pub(super) struct BlockedClient {
 impl BlockedClient {
     /// Creates a client that blocks without a timeout.
     pub(super) fn new(
-        cx: &Context,
+        facts: &Facts,
         id: BlockedId,
         client: WaitingClient,
         spec: &'static Spec,
@@ -54,14 +54,14 @@ impl BlockedClient {
         let progress = Progress::new();
         let mut it =
             Self { id, client, spec, args, until: None, shards: SmallVec::new(), ends, progress };
-        it.shards = it.owners(cx);
+        it.shards = it.owners(facts);
         it
     }
 
     /// The shards that own the awaited keys now.
-    pub(super) fn owners(&self, cx: &Context) -> SmallVec<[ShardId; 4]> {
+    pub(super) fn owners(&self, facts: &Facts) -> SmallVec<[ShardId; 4]> {
         let keys = awaited_keys(self.spec, self.args.as_args());
-        let owners = keys.filter_map(|key| cx.map.as_ref()?.owner_of(key));
+        let owners = keys.filter_map(|key| facts.map.as_ref()?.owner_of(key));
         let mut shards: SmallVec<[ShardId; 4]> = owners.collect();
         shards.sort_unstable();
         shards.dedup();
@@ -69,13 +69,13 @@ impl BlockedClient {
     }
 
     /// Reads the type of each awaited key, in the command's database.
-    pub(super) fn send_probes(&mut self, cx: &Context, requests: &mut Requests) {
+    pub(super) fn send_probes(&mut self, facts: &Facts, requests: &mut Requests) {
         let reply_to = ReplyTo::Blocked { number: self.id.number, request: BlockedRequest::Probe };
         let command = self.args.as_args();
-        let deadline = cx.request_deadline();
+        let deadline = facts.request_deadline();
         for key in awaited_keys(self.spec, command) {
             let slot = slot_of(key);
-            let Some(shard) = cx.map.as_ref().and_then(|map| map.owner_in(slot, key)) else {
+            let Some(shard) = facts.map.as_ref().and_then(|map| map.owner_in(slot, key)) else {
                 continue;
             };
             let args = ArgsBuf::from_slices(&[b"TYPE", key]).with_context_of(command);
@@ -91,7 +91,7 @@ impl BlockedClient {
     /// client, and that number shows which write ends the reservation.
     pub(super) fn send_attempt(
         &self,
-        cx: &Context,
+        facts: &Facts,
         requests: &mut Requests,
         request: Request,
     ) -> Option<u64> {
@@ -102,7 +102,7 @@ impl BlockedClient {
             ReplyTo::Blocked { number: self.id.number, request: BlockedRequest::Attempt };
         let kind = if is_write { RequestKind::Write } else { RequestKind::Read };
         // A write that timed out might still remove an element, which no client would get.
-        let deadline = if is_write { Time::NEVER } else { cx.request_deadline() };
+        let deadline = if is_write { Time::NEVER } else { facts.request_deadline() };
         let args = request.into_args();
         let submission = Submission::single(slot, args, reply_to, deadline);
         let is_sent = requests.submit_own(shard, kind, submission);

@@ -41,9 +41,10 @@ use flotilla_shard::NodeId;
 
 use crate::clients::connection::{Caller, Connections, Protocol};
 use crate::clients::plan::whole_request;
-use crate::context::Context;
 use crate::coordinator::WaitingClient;
 use crate::event::{ConnId, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::{Request, Requests};
 use crate::shards::Shards;
 use crate::transport::codec::BlockedId;
@@ -69,7 +70,8 @@ pub(crate) struct BlockedClients {
 
 /// The lower layers of the node, borrowed for one call.
 pub(crate) struct Env<'a> {
-    pub(crate) cx: &'a mut Context,
+    pub(crate) facts: &'a Facts,
+    pub(crate) io: &'a mut Io,
     pub(crate) shards: &'a mut Shards,
     pub(crate) requests: &'a mut Requests,
     pub(crate) connections: &'a mut Connections,
@@ -115,13 +117,13 @@ impl BlockedClients {
         caller.block(number);
         let waiting = caller.client.wait_for(conn, places, spec.is_write());
         let id = BlockedId { at_ms: now.wall_ms, number };
-        let mut client = Box::new(BlockedClient::new(env.cx, id, waiting, spec, args));
+        let mut client = Box::new(BlockedClient::new(env.facts, id, waiting, spec, args));
         client.until = wait_ms.map(|wait_ms| now.time + wait_ms.saturating_mul(1_000));
         if let Some(until) = client.until {
             self.timeouts.insert((until, number));
         }
-        self.registrations.follow(env.cx, env.shards, &client);
-        client.ends.request(env.cx, env.requests, number, client.args.as_args().database());
+        self.registrations.follow(env.facts, env.io, env.shards, &client);
+        client.ends.request(env.facts, env.requests, number, client.args.as_args().database());
         if !client.ends.are_resolved() {
             self.unresolved.insert(number);
         }
@@ -141,13 +143,13 @@ impl BlockedClients {
             return None;
         }
         let client = self.all.get_mut(&number).filter(|it| !it.progress.is_attempting())?;
-        let request = whole_request(client.spec, &client.args, env.cx.map.as_ref()?)?;
+        let request = whole_request(client.spec, &client.args, env.facts.map.as_ref()?)?;
         client.progress.on_attempt_sent();
         if request.spans_shards {
             return Some(Outcome::CrossShard(client.client.clone(), request));
         }
         let shard = request.shard;
-        if let Some(seq) = client.send_attempt(env.cx, env.requests, request) {
+        if let Some(seq) = client.send_attempt(env.facts, env.requests, request) {
             self.registrations.note_attempt(shard, client.id, seq);
         }
         None
@@ -163,7 +165,7 @@ impl BlockedClients {
         let (_, number) = self.timeouts.pop_first()?;
         let client = self.all.get_mut(&number)?;
         if client.progress.needs_probe() {
-            client.send_probes(env.cx, env.requests);
+            client.send_probes(env.facts, env.requests);
         }
         let step = client.progress.on_timeout(null_reply(env.connections, client.client.conn));
         self.take_step(env, number, step)
@@ -186,7 +188,8 @@ impl BlockedClients {
     /// Removes a blocked client and cancels its registrations.
     pub(crate) fn remove(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         number: u64,
     ) -> Option<WaitingClient> {
@@ -194,7 +197,7 @@ impl BlockedClients {
         self.unresolved.remove(&number);
         // A client without a timeout, or one that has timed out, has no entry here.
         self.timeouts.remove(&(client.until.unwrap_or(Time::NEVER), number));
-        self.registrations.cancel(cx, shards, &client);
+        self.registrations.cancel(facts, io, shards, &client);
         if self.all.is_empty() {
             self.registrations.forget_leaders();
         }
@@ -203,38 +206,44 @@ impl BlockedClients {
 
     /// Registers the blocked clients again wherever a shard has a new leader or a new link.
     #[inline]
-    pub(crate) fn follow_leaders(&mut self, cx: &mut Context, shards: &mut Shards) {
+    pub(crate) fn follow_leaders(&mut self, facts: &Facts, io: &mut Io, shards: &mut Shards) {
         if self.all.is_empty() {
             return;
         }
-        for shard in self.registrations.update_leaders(cx, shards) {
+        for shard in self.registrations.update_leaders(facts, io, shards) {
             // A client with an attempt in flight registers again after the attempt's reply.
             let waiting = self.all.values().filter(|it| !it.progress.is_attempting());
             for client in waiting.filter(|it| it.shards.contains(&shard)) {
-                self.registrations.register(cx, shards, client, &[shard]);
+                self.registrations.register(facts, io, shards, client, &[shard]);
             }
         }
     }
 
     /// Registers the clients whose keys have moved with their new shards. The clients keep their
     /// order. If the node `has_skipped` a slot map, any key may have moved away and back.
-    pub(crate) fn on_new_map(&mut self, cx: &mut Context, shards: &mut Shards, has_skipped: bool) {
+    pub(crate) fn on_new_map(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        has_skipped: bool,
+    ) {
         for client in self.all.values_mut() {
-            let owners = client.owners(cx);
+            let owners = client.owners(facts);
             if has_skipped || owners != client.shards {
-                self.registrations.cancel(cx, shards, client);
+                self.registrations.cancel(facts, io, shards, client);
                 client.shards = owners;
-                self.registrations.follow(cx, shards, client);
+                self.registrations.follow(facts, io, shards, client);
                 if !client.progress.is_attempting() {
-                    self.registrations.register(cx, shards, client, &client.shards);
+                    self.registrations.register(facts, io, shards, client, &client.shards);
                 }
             }
         }
     }
 
     /// Tells the leaders about the attempts of this pass.
-    pub(crate) fn announce_attempts(&mut self, cx: &mut Context, shards: &mut Shards) {
-        self.registrations.announce_attempts(cx, shards);
+    pub(crate) fn announce_attempts(&mut self, facts: &Facts, io: &mut Io, shards: &mut Shards) {
+        self.registrations.announce_attempts(facts, io, shards);
     }
 
     /// Forgets the registrations at a node whose link has closed.
@@ -253,11 +262,11 @@ impl BlockedClients {
                 if env.connections.get(client.client.conn).is_some_and(Caller::has_ended) {
                     return Some(Outcome::Close(client.client.conn));
                 }
-                self.registrations.register(env.cx, env.shards, client, &client.shards);
+                self.registrations.register(env.facts, env.io, env.shards, client, &client.shards);
                 None
             }
             Step::Reply(reply) => {
-                let client = self.remove(env.cx, env.shards, number)?;
+                let client = self.remove(env.facts, env.io, env.shards, number)?;
                 if let Some(caller) = env.connections.get_mut(client.conn) {
                     caller.unblock();
                 }

@@ -11,7 +11,8 @@
 use flotilla_shard::{NodeId, ShardId};
 
 use super::client::BlockedClient;
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{BlockedId, WakeupMessage};
@@ -28,11 +29,17 @@ pub(super) struct Registrations {
 
 impl Registrations {
     /// Begins to follow the leaders of a client's shards.
-    pub(super) fn follow(&mut self, cx: &Context, shards: &Shards, client: &BlockedClient) {
+    pub(super) fn follow(
+        &mut self,
+        facts: &Facts,
+        io: &Io,
+        shards: &Shards,
+        client: &BlockedClient,
+    ) {
         for shard in &client.shards {
             // A known entry must stay even if it is stale, or `update_leaders` would miss the
             // change.
-            self.leaders.get_or_insert(*shard, || shards.target_of(cx, *shard));
+            self.leaders.get_or_insert(*shard, || shards.target_of(facts, io, *shard));
         }
     }
 
@@ -51,11 +58,17 @@ impl Registrations {
     /// Adopts the present leaders. Returns the shards that have a new leader or a new link, and so
     /// lack the registrations.
     #[inline]
-    pub(super) fn update_leaders(&mut self, cx: &Context, shards: &Shards) -> Vec<ShardId> {
-        let is_new = |(shard, at): &(&ShardId, &Option<_>)| shards.target_of(cx, **shard) != **at;
+    pub(super) fn update_leaders(
+        &mut self,
+        facts: &Facts,
+        io: &Io,
+        shards: &Shards,
+    ) -> Vec<ShardId> {
+        let is_new =
+            |(shard, at): &(&ShardId, &Option<_>)| shards.target_of(facts, io, **shard) != **at;
         let new: Vec<_> = self.leaders.iter().filter(is_new).map(|(shard, _)| *shard).collect();
         for shard in &new {
-            self.leaders.insert(*shard, shards.target_of(cx, *shard));
+            self.leaders.insert(*shard, shards.target_of(facts, io, *shard));
         }
         new
     }
@@ -67,9 +80,9 @@ impl Registrations {
 
     /// Tells the leaders which requests are attempts. A leader reserves the keys for a woken
     /// client, and holds back other commands on these keys until the attempt arrives.
-    pub(super) fn announce_attempts(&mut self, cx: &mut Context, shards: &mut Shards) {
+    pub(super) fn announce_attempts(&mut self, facts: &Facts, io: &mut Io, shards: &mut Shards) {
         for (shard, id, seq) in std::mem::take(&mut self.unannounced) {
-            self.send(cx, shards, &[shard], id, WakeupMessage::Attempt { seq });
+            self.send(facts, io, shards, &[shard], id, WakeupMessage::Attempt { seq });
         }
     }
 
@@ -80,7 +93,8 @@ impl Registrations {
     /// Registers a client with the leaders of these shards, once its `$` ids are resolved.
     pub(super) fn register(
         &self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         client: &BlockedClient,
         to: &[ShardId],
@@ -88,18 +102,32 @@ impl Registrations {
         if client.ends.are_resolved() {
             let is_first = client.progress.is_first();
             let command = client.args.as_args().bytes();
-            self.send(cx, shards, to, client.id, WakeupMessage::Register { is_first, command });
+            self.send(
+                facts,
+                io,
+                shards,
+                to,
+                client.id,
+                WakeupMessage::Register { is_first, command },
+            );
         }
     }
 
     /// Cancels all registrations of a client.
-    pub(super) fn cancel(&self, cx: &mut Context, shards: &mut Shards, client: &BlockedClient) {
-        self.send(cx, shards, &client.shards, client.id, WakeupMessage::Cancel);
+    pub(super) fn cancel(
+        &self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        client: &BlockedClient,
+    ) {
+        self.send(facts, io, shards, &client.shards, client.id, WakeupMessage::Cancel);
     }
 
     fn send(
         &self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         to: &[ShardId],
         id: BlockedId,
@@ -107,7 +135,7 @@ impl Registrations {
     ) {
         for shard in to {
             if let Some((_, node)) = self.leaders.get(shard).copied().flatten() {
-                shards.send_wakeup_item(cx, node, (*shard, id, message));
+                shards.send_wakeup_item(facts, io, node, (*shard, id, message));
             }
         }
     }

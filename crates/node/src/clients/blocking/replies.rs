@@ -13,7 +13,8 @@
 use std::mem::take;
 
 use super::{BlockedClients, Env, Outcome};
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::shard_reply::{KEYS_MOVED, is_error};
 use crate::requests::{BlockedRequest, Requests};
 use crate::shards::Shards;
@@ -84,14 +85,15 @@ impl BlockedClients {
     /// have moved.
     pub(crate) fn register_resolved(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         requests: &mut Requests,
     ) {
         for number in take(&mut self.inbox.resolved) {
             let Some(client) = self.all.get_mut(&number) else { continue };
-            client.ends.request(cx, requests, number, client.args.as_args().database());
-            self.registrations.register(cx, shards, client, &client.shards);
+            client.ends.request(facts, requests, number, client.args.as_args().database());
+            self.registrations.register(facts, io, shards, client, &client.shards);
         }
     }
 

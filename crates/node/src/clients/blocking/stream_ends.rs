@@ -10,7 +10,7 @@ use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{stream_ends, with_args_replaced};
 use flotilla_shard::slot_of;
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::requests::queue::Submission;
 use crate::requests::shard_reply::bulk_in;
 use crate::requests::{BlockedRequest, ReplyTo, RequestKind, Requests, commands};
@@ -70,20 +70,20 @@ impl StreamEnds {
     /// reads waiting.
     pub(super) fn request(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         requests: &mut Requests,
         number: u64,
         database: u8,
     ) {
         for (end, index) in self.0.iter_mut().zip(0..).filter(|(end, _)| !end.is_asked) {
-            let Some(shard) = cx.map.as_ref().and_then(|map| map.owner_of(&end.key)) else {
+            let Some(shard) = facts.map.as_ref().and_then(|map| map.owner_of(&end.key)) else {
                 continue;
             };
             end.is_asked = true;
             let reply_to = ReplyTo::Blocked { number, request: BlockedRequest::StreamEnd(index) };
             let slot = slot_of(&end.key).0;
             let args = commands::last_id(database, &end.key);
-            let deadline = cx.request_deadline();
+            let deadline = facts.request_deadline();
             let submission = Submission::single(slot, args, reply_to, deadline);
             requests.submit_own(shard, RequestKind::Read, submission);
         }

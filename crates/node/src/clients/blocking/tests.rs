@@ -211,7 +211,10 @@ fn block_on_silent_peer(host: &mut Host, count: u64) {
     for number in 0..count {
         put_wakeup(&mut body, (ShardId(1), BlockedId { at_ms: 0, number }, news));
     }
-    host.node.shards.on_wakeup_packet(&mut host.node.cx, PEER, &body).expect("a valid packet");
+    host.node
+        .shards
+        .on_wakeup_packet(&host.node.facts, &mut host.node.io, PEER, &body)
+        .expect("a valid packet");
 }
 
 #[test]
@@ -320,24 +323,25 @@ fn registration_follows_its_key_to_another_shard() {
     let mut host = host(2);
     host.ask("BLPOP queue 0");
     host.wait(10_000);
-    let crate::Node { cx, shards, clients, .. } = &mut host.node;
+    let crate::Node { facts, io, shards, clients, .. } = &mut host.node;
     let has_clients = |shards: &Shards, shard: ShardId| {
         let replica = shards.replicas.get(shard).expect("the node has all shards");
         replica.lead.as_ref().expect("the node leads all shards").wakeups.has_clients()
     };
-    let old = cx.map.as_ref().and_then(|map| map.owner_of(b"queue")).expect("a shard has the key");
+    let old =
+        facts.map.as_ref().and_then(|map| map.owner_of(b"queue")).expect("a shard has the key");
     let new = if old == ShardId(1) { ShardId(2) } else { ShardId(1) };
     assert!(has_clients(shards, old) && !has_clients(shards, new));
-    cx.map = Some(SlotMap::from_owners(cx.map_epoch() + 1, |_| Some(new)));
+    facts.map = Some(SlotMap::from_owners(facts.map_epoch() + 1, |_| Some(new)));
     let has_skipped = false;
-    clients.blocked.on_new_map(cx, shards, has_skipped);
+    clients.blocked.on_new_map(facts, io, shards, has_skipped);
     assert!(!has_clients(shards, old) && has_clients(shards, new));
 }
 
 /// Hides the leader of the only data shard from the clients, and returns the leader's term.
 fn lose_leader(host: &mut Host) -> u64 {
     let leaders = &mut host.node.shards.leaders;
-    leaders.forget(ShardId(1), host.node.cx.me);
+    leaders.forget(ShardId(1), host.node.facts.me);
     leaders.get(ShardId(1)).0
 }
 
@@ -359,7 +363,7 @@ fn a_timeout_does_not_hide_data_that_was_there() {
         let term = lose_leader(&mut host);
         host.ask_as(OTHERS[0], command);
         host.wait(20_000);
-        host.node.shards.leaders.learn(ShardId(1), term, host.node.cx.me);
+        host.node.shards.leaders.learn(ShardId(1), term, host.node.facts.me);
         host.wait(100_000);
         let answer = host.take_answer_of(OTHERS[0]);
         assert!(answer.starts_with(expected), "{command}: {answer}");
@@ -373,7 +377,7 @@ fn a_reader_counts_as_blocked_once_the_end_of_its_stream_is_known() {
     let term = lose_leader(&mut host);
     host.ask_as(OTHERS[0], "XREAD BLOCK 0 STREAMS s $");
     assert_eq!(host.node.clients.blocked.clients().count(), 0);
-    host.node.shards.leaders.learn(ShardId(1), term, host.node.cx.me);
+    host.node.shards.leaders.learn(ShardId(1), term, host.node.facts.me);
     host.wait(100_000);
     assert_eq!(host.node.clients.blocked.clients().count(), 1);
 }
@@ -397,7 +401,7 @@ fn a_timeout_without_a_leader_is_an_error() {
     for (conn, command) in OTHERS.into_iter().zip(commands) {
         host.ask_as(conn, command);
     }
-    host.wait((host.node.cx.options.request_timeout_ms + 200) * 1_000);
+    host.wait((host.node.facts.options.request_timeout_ms + 200) * 1_000);
     for conn in OTHERS {
         let answer = host.take_answer_of(conn);
         assert!(answer.starts_with("-CLUSTERDOWN "), "{answer}");
@@ -464,10 +468,10 @@ fn a_command_behind_a_write_over_several_shards_blocks() {
 fn an_attempt_on_a_node_without_a_lease_is_kept_for_later() {
     let mut host = host(1);
     host.ask("BLPOP k 0");
-    let crate::Node { cx, shards, requests, clients, .. } = &mut host.node;
+    let crate::Node { facts, io, shards, requests, clients, .. } = &mut host.node;
     let crate::clients::Clients { blocked, connections, .. } = clients;
     let number = *blocked.all.keys().next().expect("the client is blocked");
-    let env = &mut Env { cx, shards, requests, connections, has_lease: false };
+    let env = &mut Env { facts, io, shards, requests, connections, has_lease: false };
     assert!(blocked.attempt(env, number).is_none());
     assert_eq!(blocked.take_delayed(), [number].into());
 }

@@ -61,12 +61,12 @@ mod tests {
     fn half_dead() -> (Host, &'static str, &'static str) {
         let mut host = Host::start(None, BTreeMap::new());
         let dead = ShardId(1);
-        let map = host.node.cx.map.as_ref().expect("the cluster is founded");
+        let map = host.node.facts.map.as_ref().expect("the cluster is founded");
         let is_dead = |key: &&str| map.owner(slot_of(key.as_bytes())) == Some(dead);
         let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
         let lost = keys.into_iter().find(is_dead).expect("a key is in the leaderless shard");
         let well = keys.into_iter().find(|key| !is_dead(key)).expect("a key is in the other shard");
-        host.node.shards.leaders.forget(dead, host.node.cx.me);
+        host.node.shards.leaders.forget(dead, host.node.facts.me);
         host.take_answer();
         (host, lost, well)
     }

@@ -12,8 +12,8 @@ use flotilla_raft::Time;
 use flotilla_resp::limits::REQUEST_BYTES_MAX;
 
 use super::Connections;
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
 use crate::requests::ReplyTo;
 
 /// The pause between two counts, for each client, microseconds. With 10,000 clients, the node
@@ -88,8 +88,8 @@ impl Connections {
 
     /// The bytes that more replies of this size may take. One reply may exceed the result, so
     /// callers go on while the result is above 0.
-    pub(crate) fn reply_room(&self, cx: &Context, bytes: usize) -> usize {
-        let share = cx.budget.readers_share() as usize;
+    pub(crate) fn reply_room(&self, facts: &Facts, bytes: usize) -> usize {
+        let share = facts.budget.readers_share() as usize;
         let buffers = &self.output_buffers;
         // A *huge* reply has more than half of `WAITING_BYTES_MAX`, and a client with more than
         // twice that limit unsent counts as its reader. Slow readers of huge replies must hold up
@@ -101,7 +101,7 @@ impl Connections {
         share.saturating_sub(used)
     }
     /// Whether the owner of a read has room for a long reply; `None` if that client has closed.
-    pub(crate) fn takes_long_reply(&self, cx: &Context, to: ReplyTo) -> Option<bool> {
+    pub(crate) fn takes_long_reply(&self, facts: &Facts, to: ReplyTo) -> Option<bool> {
         // The node has sent this read for itself.
         if to.conn() == ConnId::NOBODY {
             return Some(true);
@@ -113,7 +113,7 @@ impl Connections {
         let is_later = matches!(to, ReplyTo::Client { place, .. } if place > first);
         let waiting = if is_later { client.reply_bytes() } else { client.replies.ready_bytes() };
         // A client that has sent so far ahead may read only once it has sent its whole pipeline.
-        let is_sending = client.unread() >= cx.options.max_unread_bytes;
+        let is_sending = client.unread() >= facts.options.max_unread_bytes;
         Some(is_sending || waiting + client.unsent() < WAITING_BYTES_MAX)
     }
 }

@@ -17,8 +17,8 @@ use flotilla_raft::Time;
 
 use super::{Caller, Connections};
 use crate::clients::settings::Settings;
-use crate::context::Context;
 use crate::event::{ConnId, Now};
+use crate::io::Io;
 
 /// The interval between sweeps, microseconds. A sweep visits all clients, and `timeout` counts
 /// whole seconds.
@@ -92,14 +92,9 @@ impl Connections {
     }
 
     /// Sweeps if that is due, sets the timer again, and returns the connections that have timed
-    /// out. The caller must close each: those that are no clients yet have left `cx.links` already,
+    /// out. The caller must close each: those that are no clients yet have left `io.links` already,
     /// so no later sweep finds them.
-    pub(crate) fn timed_out(
-        &mut self,
-        cx: &mut Context,
-        settings: &Settings,
-        now: Time,
-    ) -> Vec<ConnId> {
+    pub(crate) fn timed_out(&mut self, io: &mut Io, settings: &Settings, now: Time) -> Vec<ConnId> {
         if self.idle.deadline() > now {
             return Vec::new();
         }
@@ -123,7 +118,7 @@ impl Connections {
         // Peers connect to the node's plain port too, so only the first bytes make a connection
         // there a client. Such a connection must also time out without them. On the other ports,
         // each connection is a client at once.
-        for conn in cx.links.new_connections.keys() {
+        for conn in io.links.new_connections.keys() {
             idle_since.insert(*conn, found_idle_at(conn));
         }
 
@@ -133,7 +128,7 @@ impl Connections {
         self.idle.sweep_at = Some(now + SWEEP_MICROS);
         self.idle.idle_since = idle_since;
         for conn in &timed_out {
-            cx.links.new_connections.remove(conn);
+            io.links.new_connections.remove(conn);
         }
         timed_out
     }

@@ -12,8 +12,9 @@
 use super::Connections;
 use crate::clients::settings::Settings;
 use crate::clients::stats::Stats;
-use crate::context::Context;
 use crate::event::{ConnId, Output};
+use crate::facts::Facts;
+use crate::io::Io;
 
 /// No limit on a client's unread bytes applies below this many, which every socket takes.
 const SOCKET_BYTES: usize = 4 << 10;
@@ -57,7 +58,8 @@ impl Connections {
     #[inline]
     pub(crate) fn flush(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         settings: &Settings,
         stats: &mut Stats,
     ) -> Option<Flushed> {
@@ -69,15 +71,15 @@ impl Connections {
                 self.conversions.push_back((conn, conversion));
             }
             let must_send = caller.client.has_output();
-            let mut bytes = if must_send { cx.pool.short() } else { Vec::new() };
+            let mut bytes = if must_send { io.pool.short() } else { Vec::new() };
             let is_over = caller.client.take_output(&mut bytes) || caller.should_close();
             let mut closing = is_over.then_some(Closing::Orderly);
             if caller.client.has_errors() {
                 stats.commands.add_errors(caller.client.take_errors());
             }
-            match caller.update_reading(&cx.options) {
-                Some(true) => cx.outputs.push(Output::Resume { conn }),
-                Some(false) => cx.outputs.push(Output::Pause { conn }),
+            match caller.update_reading(&facts.options) {
+                Some(true) => io.outputs.push(Output::Resume { conn }),
+                Some(false) => io.outputs.push(Output::Pause { conn }),
                 None => {}
             }
             if must_send {
@@ -91,7 +93,7 @@ impl Connections {
                     closing = Some(OVER_HARD_LIMIT);
                 } else {
                     stats.activity.add_output(bytes.len());
-                    cx.outputs.push(Output::Send { conn, bytes });
+                    io.outputs.push(Output::Send { conn, bytes });
                 }
             } else {
                 // Messages pile up behind a `SUBSCRIBE` whose reply waits, and the driver sees none

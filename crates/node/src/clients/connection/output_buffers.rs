@@ -21,8 +21,9 @@ use flotilla_raft::Time;
 
 use super::{Caller, Closing, Connections};
 use crate::clients::settings::Settings;
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::transport::peers::SILENT_MICROS;
 
 /// Beyond `maxmemory-clients`, a client that only has replies unread is closed after this long
@@ -136,7 +137,7 @@ impl Connections {
     /// socket has taken some bytes.
     pub(crate) fn on_unsent(
         &mut self,
-        cx: &Context,
+        io: &Io,
         conn: ConnId,
         bytes: usize,
         has_progressed: bool,
@@ -154,7 +155,7 @@ impl Connections {
             buffers.total = buffers.total + bytes - std::mem::replace(&mut backlog.bytes, bytes);
             backlog
         } else if bytes > LINK_CONGESTED_BYTES
-            && cx.peers.map.values().any(|it| it.link == Some(conn))
+            && io.peers.map.values().any(|it| it.link == Some(conn))
         {
             buffers.links.entry(conn).or_insert(new)
         } else {
@@ -172,7 +173,8 @@ impl Connections {
     /// Returns the connections to close. `max_memory` is the node's memory limit, bytes.
     pub(crate) fn check_output_buffers(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         settings: &Settings,
         max_memory: u64,
         now: Time,
@@ -192,9 +194,9 @@ impl Connections {
         }
         // Buffers that fill the share exactly leave no room for a long reply, so that counts as an
         // excess too.
-        let limit = cx.budget.readers_share() - 1;
+        let limit = facts.budget.readers_share() - 1;
         excess.clients.extend(self.take_over_total_limit(limit, BUDGET_STUCK_MICROS, now));
-        excess.links = self.take_stalled_links(cx, now);
+        excess.links = self.take_stalled_links(io, now);
         excess
     }
 
@@ -250,14 +252,14 @@ impl Connections {
     }
 
     /// Forgets and returns the links whose peers have stopped, or whose messages pile up.
-    fn take_stalled_links(&mut self, cx: &Context, now: Time) -> Vec<ConnId> {
+    fn take_stalled_links(&mut self, io: &Io, now: Time) -> Vec<ConnId> {
         let mut stalled = Vec::new();
         for (conn, backlog) in self.output_buffers.links.clone() {
-            if let Some(peer) = cx.peers.map.values().find(|peer| peer.link == Some(conn)) {
+            if let Some(peer) = io.peers.map.values().find(|peer| peer.link == Some(conn)) {
                 // A peer that still sends is alive. The grace period covers a peer that is busy
                 // with a long value.
                 let idle = now.since(backlog.progress_at.max(peer.heard_at));
-                if idle < SILENT_MICROS + cx.grace_period.micros(now)
+                if idle < SILENT_MICROS + io.grace_period.micros(now)
                     && backlog.bytes <= LINK_MESSAGE_BYTES_MAX
                 {
                     continue;

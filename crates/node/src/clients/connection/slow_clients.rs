@@ -14,8 +14,9 @@
 use flotilla_raft::Time;
 
 use super::Connections;
-use crate::context::Context;
 use crate::event::{ConnId, Output};
+use crate::facts::Facts;
+use crate::io::Io;
 
 /// The error for a client that is closed for too many unread replies.
 const OVERRUN: &str = "ERR this connection is closed, and later commands were not executed: too \
@@ -63,8 +64,8 @@ impl Connections {
     /// those that have finished, and those that are gone for the request timeout. A command must
     /// not start long after its client has given up.
     #[cold]
-    pub(crate) fn drop_output_of_gone(&mut self, cx: &mut Context) -> Vec<ConnId> {
-        cx.outputs.retain(|output| match output {
+    pub(crate) fn drop_output_of_gone(&mut self, facts: &Facts, io: &mut Io) -> Vec<ConnId> {
+        io.outputs.retain(|output| match output {
             Output::Send { conn, .. }
             | Output::Close { conn }
             | Output::Abort { conn }
@@ -72,8 +73,8 @@ impl Connections {
             | Output::Resume { conn } => !self.gone.contains_key(conn),
             _ => true,
         });
-        let now = cx.last_now.time;
-        let timeout_micros = cx.options.request_timeout_ms * 1_000;
+        let now = facts.last_now.time;
+        let timeout_micros = facts.options.request_timeout_ms * 1_000;
         let is_over = |conn: &ConnId, since: &mut Time| {
             now.since(*since) >= timeout_micros || self.callers.get(conn).is_none()
         };

@@ -15,7 +15,7 @@ use flotilla_kv::{Args, WatchCheck};
 use flotilla_raft::Time;
 use flotilla_shard::slot_of;
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::limits::{WATCH_AGE_MAX_MICROS, WATCHED_BYTES_MAX};
 use crate::requests::WatchChecks;
 
@@ -99,10 +99,10 @@ impl Watch {
     }
 
     /// The check that each shard must make at `EXEC`, under the node's present slot map.
-    pub(crate) fn checks(&self, cx: &Context) -> WatchChecks {
+    pub(crate) fn checks(&self, facts: &Facts) -> WatchChecks {
         let mut checks = WatchChecks::default();
         for shard in
-            self.keys.keys().filter_map(|(_, key)| cx.map.as_ref()?.owner_in(slot_of(key), key))
+            self.keys.keys().filter_map(|(_, key)| facts.map.as_ref()?.owner_in(slot_of(key), key))
         {
             let check = checks.get_or_insert(shard, || WatchCheck { number: self.number, keys: 0 });
             check.keys += 1;

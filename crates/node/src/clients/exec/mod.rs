@@ -34,11 +34,12 @@ use crate::buffer_pool::BufferPool;
 use crate::clients::connection::{Client, Queued};
 use crate::clients::plan::CommandPlanner;
 use crate::clients::scripts::{NodeView, Scripts, TransactionScripts, is_script};
-use crate::context::Context;
 use crate::coordinator::gather::{Gather, Member};
 use crate::coordinator::scan::count_of;
 use crate::coordinator::shards_of;
 use crate::event::PortKind;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::errors::{ABORTED, MIXED_KEYSPACE_COMMANDS, SEVERAL_SLOTS};
 use crate::requests::plan::{Plan, Planner, ScanScope};
 use crate::requests::shard_reply::{ErrorCode, error_text, is_refusal};
@@ -89,10 +90,10 @@ impl ExecPlan {
     }
 
     /// Whether the client's earlier commands must have their replies first.
-    pub(super) fn needs_idle_client(&self, cx: &Context) -> bool {
+    pub(super) fn needs_idle_client(&self, facts: &Facts) -> bool {
         // A `WATCH` may still wait for the locks of a transaction over several shards, or behind a
         // script.
-        let may_overtake = self.is_watched() && cx.data_shards.len() > 1;
+        let may_overtake = self.is_watched() && facts.data_shards.len() > 1;
         // The other paths take several steps, so the order of a shard's queue can't keep them
         // behind the earlier commands.
         may_overtake || !matches!(self.path, ExecPath::Node | ExecPath::Shard)
@@ -116,7 +117,8 @@ impl ExecPlan {
 
 /// Plans one client's queued commands. An `Err` is the reply that rejects the whole transaction.
 pub(super) struct ExecPlanner<'a> {
-    pub(super) cx: &'a Context,
+    pub(super) facts: &'a Facts,
+    pub(super) io: &'a Io,
     pub(super) shards: &'a Shards,
     pub(super) scripts: &'a Scripts,
     pub(super) view: NodeView<'a>,
@@ -150,8 +152,8 @@ impl ExecPlanner<'_> {
     /// Plans all commands into an empty draft. Begins again with an exclusive draft if the commands
     /// turn out to need one, since such a draft plans them differently.
     fn plan_as(&mut self, mut draft: Draft) -> Result<ExecPlan, Vec<u8>> {
-        let Self { cx, client, .. } = *self;
-        if client.watch.is_too_old(cx.last_now.time) {
+        let Self { facts, client, .. } = *self;
+        if client.watch.is_too_old(facts.last_now.time) {
             return Err(WATCH_FAILED.to_vec());
         }
         let mut rest = client.queued().unwrap_or_default();
@@ -161,7 +163,7 @@ impl ExecPlanner<'_> {
             && rest.len() >= Limit::PackedCommands.of(packing::TRANSACTION_MIN, 2);
         // The cluster port must look at each command's slot, which a packed run hides.
         let may_pack = is_large && client.port_kind() == PortKind::Plain;
-        let packing_map = if may_pack { cx.map.as_ref() } else { None };
+        let packing_map = if may_pack { facts.map.as_ref() } else { None };
         while let Some((queued, later)) = rest.split_first() {
             let member = if let Some(map) = packing_map
                 && let Some(run) = packing::leading_run(rest)
@@ -187,11 +189,11 @@ impl ExecPlanner<'_> {
     /// the transaction needs keys of several shards, and if the transaction does not both list and
     /// flush.
     fn must_lock_all(&self, Draft { requests, has_scripts, lists, flushes, .. }: &Draft) -> bool {
-        let Self { cx, client, .. } = *self;
+        let Self { facts, client, .. } = *self;
         let mut queued = client.queued().unwrap_or_default().iter();
         (*lists || *flushes)
             && client.port_kind() == PortKind::Plain
-            && (cx.data_shards.len() > 1 || requests.iter().any(|it| it.shard == META))
+            && (facts.data_shards.len() > 1 || requests.iter().any(|it| it.shard == META))
             && (*has_scripts
                 || (*lists && *flushes)
                 || requests.iter().any(|it| it.spans_shards)
@@ -256,30 +258,35 @@ impl ExecPlanner<'_> {
 
     /// Plans a command of the shards. A `SCAN` asks all shards at once if that is possible.
     fn plan_requests(&mut self, draft: &mut Draft, Queued { spec, args, .. }: &Queued) -> Plan {
-        let planner = Planner::of(self.cx, self.shards);
+        let planner = Planner::of(self.facts, self.io, self.shards);
         let args = args.as_args();
         // An exclusive call runs a command on all keys once, on this node. So the command stays
         // whole, and its shard is only a placeholder.
         if draft.is_exclusive
             && !spec.has_keys()
             && !spec.is_of_meta()
-            && let Some(&shard) = self.cx.data_shards.first()
+            && let Some(&shard) = self.facts.data_shards.first()
         {
             let mut request = Request::whole(shard, WHOLE_SHARD, args.into());
             request.spans_shards = true;
             return Plan::Requests([request].into_iter().collect(), None);
         }
         let is_wide = spec.route == Route::Scan
-            && *draft.scans_all.get_or_insert_with(|| may_scan_all_shards(self.cx, self.client));
+            && *draft.scans_all.get_or_insert_with(|| may_scan_all_shards(self.facts, self.client));
         if is_wide && let Some(count) = count_of(args) {
             return planner.plan_wide_scan(args, ScanScope::All, count, count);
         }
-        CommandPlanner::of(self.cx, self.shards).plan(self.client, spec, args, self.pool)
+        CommandPlanner::of(self.facts, self.io, self.shards).plan(
+            self.client,
+            spec,
+            args,
+            self.pool,
+        )
     }
 
     /// Decides how the planned commands run together.
     fn choose_path(&self, draft: Draft) -> Result<ExecPlan, Vec<u8>> {
-        let Self { cx, client, .. } = *self;
+        let Self { facts, client, .. } = *self;
         let Draft {
             mut requests, members, scripts, has_scripts, lists, flushes, is_exclusive, ..
         } = draft;
@@ -288,7 +295,7 @@ impl ExecPlanner<'_> {
         if client.port_kind() == PortKind::Cluster && !requests.array_windows().all(same_slot) {
             return Err(SEVERAL_SLOTS.to_vec());
         }
-        let watch = client.watch.checks(cx);
+        let watch = client.watch.checks(facts);
         let queued = client.queued().unwrap_or_default();
         let is_watched = !watch.is_empty();
         // The check of a watch and the call of a script are in the log, even if nothing is written.
@@ -301,7 +308,7 @@ impl ExecPlanner<'_> {
             if !is_exclusive && ((lists && flushes) || (is_borrowing && (lists || flushes))) {
                 return Err(MIXED_KEYSPACE_COMMANDS.to_vec());
             }
-            if !is_borrowing && cx.data_shards.len() > 1 {
+            if !is_borrowing && facts.data_shards.len() > 1 {
                 may_prepare_sorts(queued, flushes)?;
             }
             let commands = scripts.into_commands(requests);
@@ -320,7 +327,7 @@ impl ExecPlanner<'_> {
             // All watched keys are in the transaction's one shard. The check goes first in the
             // entry.
             if let Some((&shard, &check)) = watch.iter().next() {
-                let check = commands::untouched(cx, check);
+                let check = commands::untouched(facts, check);
                 requests.insert(0, Request::whole(shard, WHOLE_SHARD, check));
             }
             if requests.is_empty() { ExecPath::Node } else { ExecPath::Shard }
@@ -341,13 +348,13 @@ fn may_prepare_sorts(queued: &[Queued], flushes: bool) -> Result<(), Vec<u8>> {
 
 /// Whether a `SCAN` in the client's transaction can ask all shards. The transaction then locks
 /// whole shards, which rules out flushes and commands whose keys may be in several shards.
-fn may_scan_all_shards(cx: &Context, client: &Client) -> bool {
+fn may_scan_all_shards(facts: &Facts, client: &Client) -> bool {
     let fits = |Queued { spec, .. }: &Queued| {
         let is_listing = !spec.has_keys() && !spec.is_write();
         !is_script(spec)
             && (is_listing || spec.has_one_key() || spec.combine.is_some() && spec.has_keys())
     };
-    cx.data_shards.len() > 1
+    facts.data_shards.len() > 1
         && client.port_kind() == PortKind::Plain
         && client.queued().unwrap_or_default().iter().all(fits)
 }

@@ -10,8 +10,9 @@ use flotilla_shard::{ShardId, slot_of};
 
 use crate::clients::connection::Client;
 use crate::clients::plan::CommandPlanner;
-use crate::context::Context;
 use crate::event::PortKind;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::errors::{NOT_FOUNDED, NOT_SERVED};
 use crate::requests::{Request, RequestList, commands};
 use crate::shards::Shards;
@@ -25,12 +26,13 @@ const TOO_MANY: &[u8] =
 /// reply: an error, or `OK` if all keys are watched already.
 #[expect(clippy::indexing_slicing, reason = "a shard is listed together with its first key")]
 pub(crate) fn plan_watch(
-    cx: &Context,
+    facts: &Facts,
+    io: &Io,
     shards: &Shards,
     client: &Client,
 ) -> Result<RequestList, Vec<u8>> {
     let args = client.args();
-    let Some(map) = &cx.map else { return Err(NOT_FOUNDED.to_vec()) };
+    let Some(map) = &facts.map else { return Err(NOT_FOUNDED.to_vec()) };
     if !client.watch.has_room_for(args) {
         return Err(TOO_MANY.to_vec());
     }
@@ -39,7 +41,7 @@ pub(crate) fn plan_watch(
         let slot = slot_of(key);
         let shard = map.owner_in(slot, key).ok_or_else(|| NOT_SERVED.to_vec())?;
         if client.port_kind() == PortKind::Cluster
-            && let Some(moved) = CommandPlanner::of(cx, shards).moved(client, slot)
+            && let Some(moved) = CommandPlanner::of(facts, io, shards).moved(client, slot)
         {
             return Err(moved);
         }
@@ -53,7 +55,7 @@ pub(crate) fn plan_watch(
         return Err(encode::OK.to_vec());
     }
     let request = |(shard, keys): (ShardId, Vec<&[u8]>)| {
-        let watch = cx.transaction_id(client.watch.number());
+        let watch = facts.transaction_id(client.watch.number());
         let args = commands::watch(watch, &keys).with_context_of(args);
         let mut request = Request::whole(shard, slot_of(keys[0]).0, args);
         request.positions = (0..keys.len() as u32).collect();

@@ -26,7 +26,7 @@ use flotilla_shard::{META, NodeId, SLOTS, Slot, slot_of};
 
 use super::{View, error_about, integer, text};
 use crate::clients::connection::{Client, Protocol, reachable_ip};
-use crate::context::slot_shares::Share;
+use crate::facts::slot_shares::Share;
 use crate::shards::primaries::Roles;
 use crate::small_map::SmallMap;
 use crate::{NodeStatus, PortKind, ShardStatus, Status};

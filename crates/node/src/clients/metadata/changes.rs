@@ -18,8 +18,8 @@ use flotilla_shard::META;
 
 use super::{MetadataState, read_version, voters_of};
 use crate::clients::connection::Client;
-use crate::context::Context;
 use crate::event::{ConnId, PortKind};
+use crate::facts::Facts;
 use crate::requests::shard_reply::is_error;
 use crate::requests::{Requests, VersionRead};
 
@@ -82,9 +82,9 @@ pub(crate) fn awaits_confirmation(client: &Client, reply: &[u8]) -> bool {
 
 impl MetadataState {
     /// The newest version that counts on every node.
-    pub(crate) fn acknowledged(&self, cx: &Context) -> u64 {
-        let shards = cx.data_shards.iter().chain([&META]);
-        self.lease.acknowledged(cx.me, shards.map(|shard| voters_of(cx, *shard)))
+    pub(crate) fn acknowledged(&self, facts: &Facts) -> u64 {
+        let shards = facts.data_shards.iter().chain([&META]);
+        self.lease.acknowledged(facts.me, shards.map(|shard| voters_of(facts, *shard)))
     }
 
     /// Delays the reply to a client's committed change.
@@ -99,14 +99,14 @@ impl MetadataState {
     #[must_use]
     pub(crate) fn acknowledge_changes(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         requests: &mut Requests,
         now: Time,
     ) -> Vec<ChangeReply> {
         let mut replies = Vec::new();
         for mut change in std::mem::take(&mut self.changes) {
             match change.progress {
-                Progress::Spreads(version) if version <= self.acknowledged(cx) => {
+                Progress::Spreads(version) if version <= self.acknowledged(facts) => {
                     replies.push(ChangeReply { is_confirmed: true, ..change.reply });
                 }
                 progress if progress == Progress::Failed || change.deadline <= now => {
@@ -117,10 +117,10 @@ impl MetadataState {
                     replies.push(change.reply);
                 }
                 Progress::Committed => {
-                    let number = read_version(cx, requests, VersionRead::Change);
+                    let number = read_version(facts, requests, VersionRead::Change);
                     change.progress = Progress::Asked(number);
                     // A silent node delays the acknowledgement until its last grant ends.
-                    change.deadline = cx.request_deadline() + self.lease.grant_micros();
+                    change.deadline = facts.request_deadline() + self.lease.grant_micros();
                     self.changes.push(change);
                 }
                 _ => self.changes.push(change),

@@ -25,8 +25,9 @@ use flotilla_raft::Time;
 
 use super::{Freshness, MetadataState};
 use crate::clients::connection::{Caller, Connections, MetadataLeaseWait};
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::errors::{IF_NODES_ARE_LOST, NOT_FOUNDED};
 
 const LOADING: &[u8] = b"-LOADING this node has not loaded the cluster's users yet: shard 0 is \
@@ -48,52 +49,59 @@ pub(crate) enum Decision {
 impl MetadataState {
     /// Makes a client wait with its input, if the node is catching up. Returns whether it waits.
     #[cold]
-    pub(crate) fn delays_input(&mut self, cx: &Context, conn: ConnId, caller: &mut Caller) -> bool {
+    pub(crate) fn delays_input(
+        &mut self,
+        facts: &Facts,
+        conn: ConnId,
+        caller: &mut Caller,
+    ) -> bool {
         caller.has_input()
             && self.freshness == Freshness::CatchingUp
-            && self.delay(cx, conn, caller)
+            && self.delay(facts, conn, caller)
     }
 
     /// Decides on a client's decoded command.
     #[cold]
     pub(crate) fn decide(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         conn: ConnId,
         caller: &mut Caller,
         spec: &Spec,
     ) -> Decision {
-        let is_loading = cx.map.is_some() && !self.lease.is_loaded();
+        let is_loading = facts.map.is_some() && !self.lease.is_loaded();
         // The password that the node was started with may have been replaced since.
         let is_login = match spec.route {
             Route::Local(Local::Auth) => true,
             Route::Local(Local::Hello) => caller.client.args().len() > 2,
             _ => false,
         };
-        if is_login && !self.lease.is_loaded() && self.delay(cx, conn, caller) {
+        if is_login && !self.lease.is_loaded() && self.delay(facts, conn, caller) {
             return Decision::Wait;
         }
         // An `EXEC` that has started may have been applied, and must not be rejected afterwards.
         if caller.client.has_started(spec) || runs_when_cut_off(spec, is_loading) {
             return Decision::Run;
         }
-        if cx.map.is_none() {
+        if facts.map.is_none() {
             return Decision::Reject(NOT_FOUNDED.to_vec());
         }
-        if cx.run_state.is_draining {
+        if facts.run_state.is_draining {
             return Decision::TurnAway;
         }
-        let is_sent_away = cx.run_state.is_cut_off && !cx.hears_a_majority(cx.last_now.time);
-        if self.delay(cx, conn, caller) && !is_sent_away {
+        let is_sent_away =
+            facts.run_state.is_cut_off && !io.hears_a_majority(facts, facts.last_now.time);
+        if self.delay(facts, conn, caller) && !is_sent_away {
             return Decision::Wait;
         }
         // The node closes a refused client after its replies, so that it tries another node.
         if is_sent_away {
             caller.note_refusal();
         }
-        if cx.is_migrating() {
+        if facts.is_migrating() {
             return Decision::Reject(
-                format!("-LOADING {}\r\n", cx.migration_notice()).into_bytes(),
+                format!("-LOADING {}\r\n", facts.migration_notice()).into_bytes(),
             );
         }
         if is_loading {
@@ -105,7 +113,7 @@ impl MetadataState {
             wait.received_bytes == caller.client.received_bytes() && caller.has_changed_nothing()
         });
         let code = if is_all_rejected { "CLUSTERDOWN" } else { "UNAVAILABLE" };
-        let seconds = cx.options.request_timeout_ms as f64 / 1_000.0;
+        let seconds = facts.options.request_timeout_ms as f64 / 1_000.0;
         let reason = if is_sent_away {
             "this node is cut off, with no majority within reach: use another node".to_owned()
         } else {
@@ -121,11 +129,12 @@ impl MetadataState {
 
     /// Makes a client wait until the deadline of its next command. Returns false if that deadline
     /// has passed. The clients of a starting node share one deadline.
-    fn delay(&mut self, cx: &Context, conn: ConnId, caller: &mut Caller) -> bool {
+    fn delay(&mut self, facts: &Facts, conn: ConnId, caller: &mut Caller) -> bool {
         let client = &caller.client;
         let decoded_bytes = client.received_bytes() - client.unread() as u64;
-        let since = if self.lease.is_loaded() { client.last_input_at() } else { cx.started.time };
-        let until = since + cx.options.request_timeout_ms * 1_000;
+        let since =
+            if self.lease.is_loaded() { client.last_input_at() } else { facts.started.time };
+        let until = since + facts.options.request_timeout_ms * 1_000;
         let new = MetadataLeaseWait { until, received_bytes: client.received_bytes() };
         // One wait serves all commands that had arrived when it began, so that the timeouts of a
         // pipeline don't add up. While the node catches up, the next command is not decoded yet,
@@ -133,7 +142,7 @@ impl MetadataState {
         let next_byte = decoded_bytes + u64::from(self.freshness == Freshness::CatchingUp);
         let wait = caller.lease_wait.filter(|wait| next_byte <= wait.received_bytes).unwrap_or(new);
         caller.lease_wait = Some(wait);
-        let waits = cx.last_now.time < wait.until;
+        let waits = facts.last_now.time < wait.until;
         if waits {
             self.at_gate.insert((wait.until, conn));
         }

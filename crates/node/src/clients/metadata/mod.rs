@@ -28,9 +28,10 @@ use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::clients::connection::Connections;
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
 use crate::id_map::IdMap;
+use crate::io::Io;
 use crate::requests::shard_reply::version_in;
 use crate::requests::{ReplyTo, RequestKind, Requests, ShardReply, VersionRead, commands};
 use crate::shards::Shards;
@@ -95,10 +96,10 @@ enum Startup {
 
 impl MetadataState {
     /// Creates the state of a starting node.
-    pub(crate) fn new(cx: &Context) -> Self {
-        let tick_micros = cx.options.lease_tick_micros();
+    pub(crate) fn new(facts: &Facts) -> Self {
+        let tick_micros = facts.options.lease_tick_micros();
         Self {
-            lease: MetadataLease::new(tick_micros, cx.started.time),
+            lease: MetadataLease::new(tick_micros, facts.started.time),
             freshness: Freshness::CatchingUp,
             startup: Startup::Due,
             has_news: false,
@@ -113,21 +114,22 @@ impl MetadataState {
     /// Handles a peer's message about leases.
     pub(crate) fn on_message(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         from: NodeId,
         message: MetadataLeaseMessage,
         now: Time,
     ) {
-        cx.note_contact(now);
+        io.note_contact(facts, now);
         // While the meta shard's voters renew the leases, the grants of other nodes are only a
         // fallback. So such a grant needs no pass here, and no packet of its own.
         let is_routine = self.lease.is_routine(from, message, now);
-        let meta = cx.members.voters_of(META);
+        let meta = facts.members.voters_of(META);
         self.has_news |= !is_routine || meta.contains(&from);
         let Some(answer) = self.lease.on_message(from, message, now) else { return };
-        if !is_routine || meta.contains(&cx.me) {
-            cx.queue_lease(from, answer);
-        } else if let Some(outbox) = cx.peers.outbox(from) {
+        if !is_routine || meta.contains(&facts.me) {
+            io.queue_lease(from, answer);
+        } else if let Some(outbox) = io.peers.outbox(from) {
             // The grant leaves with this node's next request. A lease counts from the request, so a
             // late grant is safe.
             outbox.deferred.grant = answer.grants;
@@ -174,7 +176,8 @@ impl MetadataState {
     /// caller must act.
     pub(crate) fn update(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &Shards,
         requests: &mut Requests,
         connections: &mut Connections,
@@ -183,7 +186,7 @@ impl MetadataState {
         self.has_news = false;
         let is_tick = now >= self.lease.next_tick_at();
         if is_tick {
-            self.lease.tick(now, |node| cx.peers.map.get(&node).is_some());
+            self.lease.tick(now, |node| io.peers.map.get(&node).is_some());
         }
         // The replica has no metadata, or an older version, while it loads a snapshot.
         let stored = stored_version(shards);
@@ -193,17 +196,17 @@ impl MetadataState {
             self.follow_libraries(shards);
             // This read carries the commit index to the followers before the next heartbeat. The
             // change's reply waits for them.
-            if shards.target_of(cx, META).is_some_and(|(_, leader)| leader == cx.me) {
-                read_version(cx, requests, VersionRead::Commit);
+            if shards.target_of(facts, io, META).is_some_and(|(_, leader)| leader == facts.me) {
+                read_version(facts, requests, VersionRead::Commit);
             }
         }
-        let has_loaded = !self.lease.is_loaded() && self.load(cx, requests, is_tick);
-        self.exchange(cx, shards, is_tick || is_newer || has_loaded, now);
+        let has_loaded = !self.lease.is_loaded() && self.load(facts, requests, is_tick);
+        self.exchange(facts, io, shards, is_tick || is_newer || has_loaded, now);
         // A node that leaves the cluster may never catch up, so its commands must not wait for
         // that.
         let freshness = match &self.lease {
             lease if lease.is_valid(now) && stored == lease.version() => Freshness::Current,
-            lease if lease.is_cut_off() || cx.run_state.is_draining => Freshness::CutOff,
+            lease if lease.is_cut_off() || facts.run_state.is_draining => Freshness::CutOff,
             _ => Freshness::CatchingUp,
         };
         let has_changed = std::mem::replace(&mut self.freshness, freshness) != freshness;
@@ -220,8 +223,8 @@ impl MetadataState {
 
     /// Claims the changes of libraries that a command asks for. If all were [`unclaimed`], returns
     /// the reply of the command that has made them.
-    pub(crate) fn claim_libraries(&mut self, cx: &Context, args: Args<'_>) -> Option<Vec<u8>> {
-        self.libraries.claim(args, cx.level)
+    pub(crate) fn claim_libraries(&mut self, facts: &Facts, args: Args<'_>) -> Option<Vec<u8>> {
+        self.libraries.claim(args, facts.level)
     }
 
     /// Whether this node has loaded the metadata since its start.
@@ -294,9 +297,9 @@ impl MetadataState {
     }
 
     /// Takes the next step of a starting node. Returns whether that step has completed the loading.
-    fn load(&mut self, cx: &Context, requests: &mut Requests, is_tick: bool) -> bool {
+    fn load(&mut self, facts: &Facts, requests: &mut Requests, is_tick: bool) -> bool {
         match self.startup {
-            Startup::Due if cx.may_serve() => {}
+            Startup::Due if facts.may_serve() => {}
             Startup::Failed if is_tick => {}
             Startup::Loads(version) if self.lease.version() >= version => {
                 self.lease.on_loaded();
@@ -304,49 +307,49 @@ impl MetadataState {
             }
             _ => return false,
         }
-        read_version(cx, requests, VersionRead::Startup);
+        read_version(facts, requests, VersionRead::Startup);
         self.startup = Startup::Asked;
         false
     }
 
     /// Renews and settles the lease, and tells the peers. `asks` requests new grants.
-    fn exchange(&mut self, cx: &mut Context, shards: &Shards, asks: bool, now: Time) {
-        let me = cx.me;
+    fn exchange(&mut self, facts: &Facts, io: &mut Io, shards: &Shards, asks: bool, now: Time) {
+        let me = facts.me;
         // Before the founding, the node knows no voters.
-        if !cx.is_founded() {
+        if !facts.is_founded() {
             return;
         }
-        let data_shards = cx.data_shards.iter().map(|shard| grantors_of(cx, shards, *shard));
-        self.lease.renew(me, grantors_of(cx, shards, META), data_shards, now);
-        let has_settled = self.lease.settle(cx.peers.map.keys().copied(), now);
+        let data_shards = facts.data_shards.iter().map(|shard| grantors_of(facts, shards, *shard));
+        self.lease.renew(me, grantors_of(facts, shards, META), data_shards, now);
+        let has_settled = self.lease.settle(io.peers.map.keys().copied(), now);
         let is_valid = self.lease.is_valid(now);
         if is_valid || asks {
             self.asked_on.clear();
         }
-        for node in cx.linked_nodes() {
+        for node in io.linked_nodes() {
             // Without a lease, the node asks on a new link at once.
             let is_new =
-                !is_valid && cx.peers.link(node).is_some_and(|it| self.asked_on.insert(it));
+                !is_valid && io.peers.link(node).is_some_and(|it| self.asked_on.insert(it));
             if asks || is_new || has_settled {
                 let message = self.lease.message((asks || is_new).then_some(now));
-                cx.queue_lease(node, message);
+                io.queue_lease(node, message);
             }
         }
     }
 }
 
 /// The voters of a shard by this node's cluster map.
-fn voters_of(cx: &Context, shard: ShardId) -> Voters<'_> {
-    let Some(placement) = cx.members.placement(shard) else { return Voters::stable(&[]) };
+fn voters_of(facts: &Facts, shard: ShardId) -> Voters<'_> {
+    let Some(placement) = facts.members.placement(shard) else { return Voters::stable(&[]) };
     Voters { present: &placement.voters, future: placement.wanted() }
 }
 
 /// The voters of a shard whose grants renew this node's lease.
-fn grantors_of<'a>(cx: &'a Context, shards: &Shards, shard: ShardId) -> Voters<'a> {
-    let voters = voters_of(cx, shard);
+fn grantors_of<'a>(facts: &'a Facts, shards: &Shards, shard: ShardId) -> Voters<'a> {
+    let voters = voters_of(facts, shard);
     // A sole voter sees in its own log that no other node votes yet. That voter must not depend on
     // nodes which only receive a copy.
-    let is_sole_voter = voters.present == [cx.me]
+    let is_sole_voter = voters.present == [facts.me]
         && shards
             .replicas
             .get(shard)
@@ -355,10 +358,10 @@ fn grantors_of<'a>(cx: &'a Context, shards: &Shards, shard: ShardId) -> Voters<'
 }
 
 /// Asks the meta shard's leader for the version of the metadata. Returns the request's number.
-fn read_version(cx: &Context, requests: &mut Requests, purpose: VersionRead) -> u64 {
+fn read_version(facts: &Facts, requests: &mut Requests, purpose: VersionRead) -> u64 {
     let number = requests.next_number();
     let reply_to = ReplyTo::Metadata { number, purpose };
-    requests.submit_to_meta(cx, RequestKind::Read, commands::versions(), reply_to);
+    requests.submit_to_meta(facts, RequestKind::Read, commands::versions(), reply_to);
     number
 }
 

@@ -18,8 +18,8 @@ use flotilla_resp::encode;
 
 use super::{MetadataState, read_version, stored_metadata, stored_version};
 use crate::clients::connection::{Caller, Connections, VersionCheck};
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
 use crate::requests::{Requests, VersionRead};
 use crate::shards::Shards;
 
@@ -38,7 +38,7 @@ impl MetadataState {
     /// Answers a client's `SCRIPT LOAD` or `FUNCTION LOAD REPLACE` if that would change nothing.
     pub(crate) fn try_reload(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         shards: &Shards,
         requests: &mut Requests,
         caller: &mut Caller,
@@ -51,7 +51,7 @@ impl MetadataState {
             return Reload::Changes;
         };
         // Another node may still serve without this text.
-        if own > self.acknowledged(cx) {
+        if own > self.acknowledged(facts) {
             return Reload::Changes;
         }
         let received_bytes = client.received_bytes();
@@ -67,7 +67,7 @@ impl MetadataState {
                 encode::bulk(&mut reply, name);
                 // This client has asked for the load, so no later command may claim it
                 // (`unclaimed.rs`).
-                self.claim_libraries(cx, client.args());
+                self.claim_libraries(facts, client.args());
                 client.reply(&reply);
                 Reload::Answered
             }
@@ -77,7 +77,7 @@ impl MetadataState {
             Some(None) => Reload::Waits,
             None => {
                 caller.version_check = Some(VersionCheck { received_bytes, version: None });
-                let number = read_version(cx, requests, VersionRead::Reload);
+                let number = read_version(facts, requests, VersionRead::Reload);
                 self.version_checks.insert(number, ConnId(client.id()));
                 Reload::Waits
             }

@@ -29,10 +29,10 @@ fn starting_after(commands: &[&str]) -> (Host, impl FnOnce(&mut Host) + use<>) {
         host.ask(command);
     }
     let mut host = host.restart();
-    let (cx, clients) = (&mut host.node.cx, &mut host.node.clients);
-    cx.started = host.now;
-    clients.metadata = super::MetadataState::new(cx);
-    clients.acl = crate::clients::users::Acl::new(None, cx.secrets.clone());
+    let (facts, clients) = (&mut host.node.facts, &mut host.node.clients);
+    facts.started = host.now;
+    clients.metadata = super::MetadataState::new(facts);
+    clients.acl = crate::clients::users::Acl::new(None, host.node.io.secrets.clone());
     let meta = host.node.shards.replicas.remove(META).expect("every node has meta");
     (host, move |host: &mut Host| {
         host.node.shards.replicas.insert(META, meta);
@@ -42,9 +42,11 @@ fn starting_after(commands: &[&str]) -> (Host, impl FnOnce(&mut Host) + use<>) {
 
 /// Starts a client's commands outside a turn, so that the node does not renew its lease first.
 fn drain(node: &mut crate::Node, conn: ConnId, now: crate::Now) {
-    let crate::Node { cx, shards, cluster, requests, coordinator, sharding, clients, .. } = node;
+    let crate::Node {
+        facts, io, shards, cluster, requests, coordinator, sharding, clients, ..
+    } = node;
     let mut backend = crate::clients::Backend { shards, requests, coordinator, sharding };
-    clients.drain(cx, &mut backend, cluster, conn, now);
+    clients.drain(facts, io, &mut backend, cluster, conn, now);
 }
 
 #[test]
@@ -113,7 +115,7 @@ fn a_node_that_has_left_keeps_no_administrator_waiting() {
     let mut host = with_ann();
     let Host { node, now, .. } = &mut host;
     node.handle(*now, Event::Received { conn: ANN, bytes: b"CONFIG RESETSTAT\r\n" });
-    node.cx.run_state.is_draining = true;
+    node.facts.run_state.is_draining = true;
     node.clients.metadata.set_freshness(Freshness::CutOff);
     drain(node, ANN, *now);
     host.wait(10_000);
@@ -142,7 +144,7 @@ fn a_node_that_catches_up_does_not_claim_that_a_waiting_command_lacks_a_right() 
 fn hear_from_current_peer(host: &mut Host) {
     let metadata = &mut host.node.clients.metadata;
     let message = metadata.lease.message(Some(host.now.time));
-    metadata.on_message(&mut host.node.cx, PEER, message, host.now.time);
+    metadata.on_message(&host.node.facts, &mut host.node.io, PEER, message, host.now.time);
     host.wait(10_000);
 }
 
@@ -173,7 +175,7 @@ fn an_ended_lease_does_not_count_in_a_turn_without_a_pass() {
     let mut host = with_ann();
     let Host { node, now, .. } = &mut host;
     now.time = node.users_freshness().1;
-    node.cx.grace_period.has_unsent_request = true;
+    node.io.grace_period.has_unsent_request = true;
     assert!(node.end_turn(*now, &mut Vec::new()).is_none());
     assert_eq!(node.users_freshness().0, Freshness::CatchingUp);
     host.wait(10_000);

@@ -21,8 +21,9 @@ use flotilla_resp::encode;
 use super::PubSub;
 use super::delivery::channel_topic;
 use crate::clients::connection::{Caller, Connections};
-use crate::context::Context;
 use crate::event::{ConnId, PortKind};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::transport::codec::Topic;
 
@@ -35,12 +36,13 @@ impl PubSub {
     /// Executes a client's `PUBLISH` or `SPUBLISH`, and returns the reply.
     pub(crate) fn publish_command(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         connections: &mut Connections,
         message: Message,
     ) -> Vec<u8> {
         let reply = self.publish_reply(message.is_sharded, &message.channel);
-        self.publish(cx, connections, [message]);
+        self.publish(facts, io, connections, [message]);
         reply
     }
 

@@ -21,8 +21,9 @@ use super::PubSub;
 use super::notifications::key_of_event;
 use super::peers::{pubsub_peers, send_to};
 use crate::clients::connection::Connections;
-use crate::context::Context;
 use crate::event::PortKind;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::probe::{self, Step};
 use crate::transport::codec::{ChannelUpdate, Topic};
 
@@ -70,20 +71,26 @@ impl PubSub {
     /// Publishes messages to the subscribers on all nodes.
     pub(crate) fn publish(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         connections: &mut Connections,
         messages: impl IntoIterator<Item = Message>,
     ) {
         for message in messages {
-            self.broadcast(cx, connections, &message, |_| Audience::All);
+            self.broadcast(facts, io, connections, &message, |_| Audience::All);
         }
     }
 
     /// Publishes the messages of the transactions that have committed.
     #[inline]
-    pub(crate) fn publish_committed(&mut self, cx: &mut Context, connections: &mut Connections) {
+    pub(crate) fn publish_committed(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        connections: &mut Connections,
+    ) {
         if let Some(messages) = self.transactions.take_committed() {
-            self.publish(cx, connections, messages);
+            self.publish(facts, io, connections, messages);
         }
     }
 
@@ -119,21 +126,22 @@ impl PubSub {
     /// Skips the peers that are known to have no subscriber.
     pub(super) fn broadcast(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         connections: &mut Connections,
         message: &Message,
         audience_of: impl Fn(NodeId) -> Audience,
     ) {
-        self.deliver(connections, audience_of(cx.me), message);
+        self.deliver(connections, audience_of(facts.me), message);
         let Message { channel, message: payload, .. } = message;
         let topic = channel_topic(message.is_sharded);
         let subscribers = &self.subscribers;
         let patterns = LazyCell::new(|| subscribers.patterns_for(topic, channel));
-        for node in pubsub_peers(cx) {
+        for node in pubsub_peers(facts, io) {
             let is_wanted = subscribers.has_remote(node, topic, channel)
                 || patterns.iter().any(|it| subscribers.has_remote(node, Topic::Pattern, it));
             // The peer's counts may be late, so only a filter lease allows the skip (`filters.rs`).
-            if !is_wanted && self.counts.try_skip(cx, node) {
+            if !is_wanted && self.counts.try_skip(facts, io, node) {
                 // The simulator checks that no subscriber needed this message.
                 if let Some(probe) = probe::installed() {
                     probe(META, Step::Filtered(node, message));
@@ -144,8 +152,8 @@ impl PubSub {
                 Audience::All => ChannelUpdate::Message(payload),
                 Audience::PlainPort => ChannelUpdate::ForeignEvent(payload),
             };
-            send_to(cx, node, (topic, channel, update));
-            if let Some(link) = cx.peers.link(node) {
+            send_to(io, node, (topic, channel, update));
+            if let Some(link) = io.peers.link(node) {
                 // The node closes a congested link on which too many messages pile up.
                 connections.note_message(link, channel.len() + payload.len());
             }

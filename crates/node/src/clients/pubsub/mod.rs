@@ -37,8 +37,9 @@ use flotilla_kv::scripts::Message;
 use flotilla_raft::Time;
 
 use crate::clients::connection::{Connections, Subscription, Subscriptions};
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::transport::codec::Topic;
 pub(crate) use commands::{listed_topic, message_of};
 use delivery::Inbox;
@@ -83,7 +84,7 @@ impl PubSub {
     }
 
     /// Removes some subscriptions of closed clients, and sends some changed counts to the peers.
-    pub(crate) fn end_turn(&mut self, cx: &mut Context) {
+    pub(crate) fn end_turn(&mut self, facts: &Facts, io: &mut Io) {
         if let Some((conn, mut rest)) = self.abandoned.pop() {
             for subscription in iter::from_fn(|| rest.pop_first()).take(NAMES_PER_TURN) {
                 self.remove(conn, &subscription);
@@ -92,14 +93,14 @@ impl PubSub {
                 self.abandoned.push((conn, rest));
             }
         }
-        if self.counts.has_news(cx) {
+        if self.counts.has_news(facts) {
             self.update_wants_key_events();
-            self.counts.send_changes(cx, &self.subscribers);
+            self.counts.send_changes(facts, io, &self.subscribers);
         }
         // A grant or a request for an acknowledgement tells a peer that it has all counts. So
         // neither may leave before the last changed count.
         if self.grants.has_work() && self.counts.are_all_sent() {
-            self.grants.send_updates(cx.last_now.time, |node, update| signal(cx, node, update));
+            self.grants.send_updates(facts.last_now.time, |node, update| signal(io, node, update));
         }
     }
 
@@ -133,11 +134,11 @@ impl PubSub {
 
     /// The time of the next work: now, if a turn has left some. Messages from peers count only if
     /// the node `may_deliver` them.
-    pub(crate) fn deadline(&self, cx: &Context, may_deliver: bool) -> Time {
+    pub(crate) fn deadline(&self, facts: &Facts, may_deliver: bool) -> Time {
         let is_due = (may_deliver && !self.inbox.is_empty())
-            || self.counts.has_news(cx)
+            || self.counts.has_news(facts)
             || !self.abandoned.is_empty();
-        if is_due { cx.last_now.time } else { self.grants.deadline().max(cx.last_now.time) }
+        if is_due { facts.last_now.time } else { self.grants.deadline().max(facts.last_now.time) }
     }
 
     /// The number of clients on all nodes that receive a message to this channel.

@@ -22,7 +22,8 @@ use super::peers::send_to_peers;
 use super::subscribers::Subscribers;
 use crate::clients::connection::Connections;
 use crate::clients::settings::{Settings, table};
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::transport::codec::{ChannelItem, ChannelUpdate, Topic};
 
@@ -140,14 +141,14 @@ pub(super) fn key_of_event(message: &Message) -> Option<&[u8]> {
 
 impl PubSub {
     /// Makes this node's `notify-keyspace-events` the cluster's, after a `CONFIG SET`.
-    pub(crate) fn share_event_classes(&mut self, cx: &mut Context, settings: &Settings) {
+    pub(crate) fn share_event_classes(&mut self, facts: &Facts, io: &mut Io, settings: &Settings) {
         let letters = settings.text(SETTING);
-        if cx.is_founded() && letters != self.classes.letters {
+        if facts.is_founded() && letters != self.classes.letters {
             // With the time of day, a change also wins against a version that this node has not
             // heard of.
-            let version = self.classes.version.saturating_add(1).max(cx.last_now.wall_ms);
+            let version = self.classes.version.saturating_add(1).max(facts.last_now.wall_ms);
             self.classes = EventClasses { letters: letters.to_owned(), version };
-            self.classes.item().inspect(|item| send_to_peers(cx, *item));
+            self.classes.item().inspect(|item| send_to_peers(facts, io, *item));
             self.update_wants_key_events();
         }
     }
@@ -155,20 +156,21 @@ impl PubSub {
     /// Publishes waiting events on all nodes, within the turn's budget.
     pub(crate) fn publish_key_events(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &Shards,
         connections: &mut Connections,
     ) {
-        while self.has_budget() || cx.notifications.key_events.len() > WAITING_MAX {
-            let Some(event) = cx.notifications.key_events.pop_front() else { return };
+        while self.has_budget() || io.notifications.key_events.len() > WAITING_MAX {
+            let Some(event) = io.notifications.key_events.pop_front() else { return };
             // A cluster client subscribes on each primary, so on the cluster port only the primary
             // of the key's slot delivers the event.
-            let primary = shards.primary_of(cx, slot_of(&event.key)).unwrap_or(cx.me);
+            let primary = shards.primary_of(facts, io, slot_of(&event.key)).unwrap_or(facts.me);
             let audience_of = |node| {
                 if node == primary { Audience::All } else { Audience::PlainPort }
             };
             for message in self.classes.messages_of(event).into_iter().flatten() {
-                self.broadcast(cx, connections, &message, audience_of);
+                self.broadcast(facts, io, connections, &message, audience_of);
             }
         }
     }
@@ -257,8 +259,8 @@ mod tests {
     fn tell_of_peer(host: &mut Host, item: ChannelItem<'_>) {
         let mut body = Vec::new();
         put_channel(&mut body, item);
-        let crate::Node { cx, clients, .. } = &mut host.node;
-        clients.pubsub.on_packet(cx, &mut clients.settings, PEER, &body).expect("a valid packet");
+        let crate::Node { io, clients, .. } = &mut host.node;
+        clients.pubsub.on_packet(io, &mut clients.settings, PEER, &body).expect("a valid packet");
         host.tell(Event::Wake);
     }
 

@@ -22,7 +22,8 @@ use super::subscribers::Subscribers;
 use super::{NAMES_PER_TURN, PubSub};
 use crate::clients::connection::Subscription;
 use crate::clients::settings::Settings;
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{
     ChannelItem, ChannelItems, ChannelUpdate, LinkError, PacketKind, Topic, put_channel,
@@ -56,18 +57,18 @@ impl CountExchange {
 
     /// Whether changed counts are due. Before the founding the node keeps the changes: a peer may
     /// be founded first and have asked already.
-    pub(super) fn has_news(&self, cx: &Context) -> bool {
-        !self.changed.is_empty() && cx.is_founded()
+    pub(super) fn has_news(&self, facts: &Facts) -> bool {
+        !self.changed.is_empty() && facts.is_founded()
     }
 
     /// Sends a turn's share of the changed counts to all peers. The simulator may shrink that share
     /// to one count.
-    pub(super) fn send_changes(&mut self, cx: &mut Context, subscribers: &Subscribers) {
+    pub(super) fn send_changes(&mut self, facts: &Facts, io: &mut Io, subscribers: &Subscribers) {
         for (topic, name) in iter::from_fn(|| self.changed.pop_first())
             .take(Limit::SharedNames.of(NAMES_PER_TURN, 1))
         {
             let count = subscribers.local(topic).get(&name).map_or(0, |conns| conns.len() as u64);
-            send_to_peers(cx, (topic, &name, ChannelUpdate::Subscribers(count)));
+            send_to_peers(facts, io, (topic, &name, ChannelUpdate::Subscribers(count)));
         }
     }
 
@@ -77,17 +78,17 @@ impl CountExchange {
 
     /// Returns whether a peer need not get a message for which it has no known subscriber.
     /// Requests a lease when one is due.
-    pub(super) fn try_skip(&mut self, cx: &mut Context, node: NodeId) -> bool {
+    pub(super) fn try_skip(&mut self, facts: &Facts, io: &mut Io, node: NodeId) -> bool {
         // A script's messages come with a packet, which may be much later than the last turn. By
         // the turn's time, a filter lease that has ended could still look valid.
-        let now = cx.last_now.time.max(self.last_packet_at);
+        let now = facts.last_now.time.max(self.last_packet_at);
         let remote = self.request(node);
         // Without the peer's counts, no subscriber is known, and none is ruled out.
         if !remote.has_counts {
             return false;
         }
         if remote.lease.on_unwanted(now) {
-            signal(cx, node, ChannelUpdate::RequestFilter);
+            signal(io, node, ChannelUpdate::RequestFilter);
         }
         remote.lease.is_valid(now)
     }
@@ -101,7 +102,7 @@ impl PubSub {
     /// Handles a peer's packet of messages, subscriber counts and `notify-keyspace-events`.
     pub(crate) fn on_packet(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         settings: &mut Settings,
         node: NodeId,
         body: &[u8],
@@ -129,11 +130,11 @@ impl PubSub {
                     self.counts.request(node).has_counts = true;
                 }
                 ChannelUpdate::EventClasses(version) => self.classes.adopt(settings, name, version),
-                ChannelUpdate::RequestCounts => self.send_all_counts(cx, node),
+                ChannelUpdate::RequestCounts => self.send_all_counts(io, node),
                 ChannelUpdate::RequestFilter => self.grants.on_request(node),
                 ChannelUpdate::GrantFilter => self.counts.request(node).lease.on_granted(),
                 // The link keeps its order, so this node has all counts that preceded the request.
-                ChannelUpdate::RequestAck(round) => signal(cx, node, ChannelUpdate::Ack(round)),
+                ChannelUpdate::RequestAck(round) => signal(io, node, ChannelUpdate::Ack(round)),
                 ChannelUpdate::Ack(round) => self.grants.on_ack(node, round),
             }
         }
@@ -153,46 +154,46 @@ impl PubSub {
 
     /// Requests a node's subscriber counts until they arrive, at most once per election timeout.
     /// The node calls this for the packets that it receives, so the request needs no timer.
-    pub(crate) fn request_counts(&mut self, cx: &mut Context, node: NodeId, now: Time) {
+    pub(crate) fn request_counts(&mut self, facts: &Facts, io: &mut Io, node: NodeId, now: Time) {
         self.counts.last_packet_at = now;
         let remote = self.counts.request(node);
-        let pause = cx.options.election_timeout_ms * 1_000;
+        let pause = facts.options.election_timeout_ms * 1_000;
         if remote.has_counts || remote.requested_at.is_some_and(|at| now.since(at) < pause) {
             return;
         }
         remote.requested_at = Some(now);
-        signal(cx, node, ChannelUpdate::RequestCounts);
+        signal(io, node, ChannelUpdate::RequestCounts);
     }
 
     /// Answers a peer's request: replaces all that the peer knows of this node's subscribers.
-    fn send_all_counts(&self, cx: &mut Context, node: NodeId) {
-        signal(cx, node, ChannelUpdate::Reset);
-        self.classes.item().inspect(|item| send_to(cx, node, *item));
+    fn send_all_counts(&self, io: &mut Io, node: NodeId) {
+        signal(io, node, ChannelUpdate::Reset);
+        self.classes.item().inspect(|item| send_to(io, node, *item));
         for (topic, name, count) in self.subscribers.local_counts() {
-            send_to(cx, node, (topic, name, ChannelUpdate::Subscribers(count)));
+            send_to(io, node, (topic, name, ChannelUpdate::Subscribers(count)));
         }
     }
 }
 
 /// The connected peers, once the cluster is founded.
-pub(super) fn pubsub_peers(cx: &Context) -> Vec<NodeId> {
-    if cx.is_founded() { cx.linked_nodes() } else { Vec::new() }
+pub(super) fn pubsub_peers(facts: &Facts, io: &Io) -> Vec<NodeId> {
+    if facts.is_founded() { io.linked_nodes() } else { Vec::new() }
 }
 
-pub(super) fn send_to_peers(cx: &mut Context, item: ChannelItem<'_>) {
-    for node in pubsub_peers(cx) {
-        send_to(cx, node, item);
+pub(super) fn send_to_peers(facts: &Facts, io: &mut Io, item: ChannelItem<'_>) {
+    for node in pubsub_peers(facts, io) {
+        send_to(io, node, item);
     }
 }
 
 /// Sends an update that has no name.
-pub(super) fn signal(cx: &mut Context, node: NodeId, update: ChannelUpdate<'_>) {
-    send_to(cx, node, (Topic::Channel, b"", update));
+pub(super) fn signal(io: &mut Io, node: NodeId, update: ChannelUpdate<'_>) {
+    send_to(io, node, (Topic::Channel, b"", update));
 }
 
 /// Queues an update for a peer. Drops the update if the peer has no outbox.
-pub(super) fn send_to(cx: &mut Context, node: NodeId, item: ChannelItem<'_>) {
-    if let Some(outbox) = cx.peers.outbox(node) {
+pub(super) fn send_to(io: &mut Io, node: NodeId, item: ChannelItem<'_>) {
+    if let Some(outbox) = io.peers.outbox(node) {
         outbox.add(PacketKind::Channels, |out| put_channel(out, item));
     }
 }

@@ -209,12 +209,12 @@ fn a_client_that_listens_by_resp2_does_nothing_else() {
 #[test]
 fn a_peer_that_ignores_the_request_for_its_counts_is_asked_again() {
     let (mut host, link) = Host::with_peer();
-    let (cx, pubsub) = (&mut host.node.cx, &mut host.node.clients.pubsub);
-    cx.peers.map.get_mut(&PEER).expect("the host has a peer").link = Some(link);
-    let pause = cx.options.election_timeout_ms * 1_000;
+    let (facts, io, pubsub) = (&host.node.facts, &mut host.node.io, &mut host.node.clients.pubsub);
+    io.peers.map.get_mut(&PEER).expect("the host has a peer").link = Some(link);
+    let pause = facts.options.election_timeout_ms * 1_000;
     let asks = [0, pause - 1, pause].map(|micros| {
-        pubsub.request_counts(cx, PEER, host.now.time + micros);
-        cx.peers.outbox(PEER).and_then(|outbox| outbox.first.pop()).is_some()
+        pubsub.request_counts(facts, io, PEER, host.now.time + micros);
+        io.peers.outbox(PEER).and_then(|outbox| outbox.first.pop()).is_some()
     });
     assert_eq!(asks, [true, false, true]);
 }

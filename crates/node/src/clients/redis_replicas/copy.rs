@@ -32,14 +32,14 @@ use flotilla_raft::Time;
 use flotilla_rdb::{Problem, Writer};
 use flotilla_shard::ShardId;
 
-use super::TransferIo;
+use super::TransferEnv;
 use super::copy_filter::CopyFilter;
 use super::format::Format;
 use super::handshake::{Extent, Handshake};
 use super::losses::KeyLoss;
 use super::output::Output;
 use super::pager::Pager;
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::requests::Requests;
 
 /// A feed is acknowledged this often, and after `ACK_BYTES`.
@@ -96,7 +96,7 @@ enum Framing {
 impl RdbCopy {
     /// A copy of the keys that a replica has asked for, from all data shards.
     pub(super) fn new(
-        cx: &Context,
+        facts: &Facts,
         feed: &FeedRequests,
         handshake: &Handshake,
         format: Format,
@@ -110,14 +110,14 @@ impl RdbCopy {
         };
         Self {
             from,
-            pagers: cx.data_shards.iter().map(|shard| (*shard, Pager::new(from))).collect(),
+            pagers: facts.data_shards.iter().map(|shard| (*shard, Pager::new(from))).collect(),
             filter: slots.map(|slots| Box::new(CopyFilter::new(slots, feed))),
             file: None,
             framing: if has_marker { Framing::Marker } else { Framing::Counting(0) },
             format,
             has_indexes: handshake.extent == Extent::File,
             unread: Vec::new(),
-            ack_at: cx.last_now.time + ACK_EVERY_MICROS,
+            ack_at: facts.last_now.time + ACK_EVERY_MICROS,
             unacknowledged: 0,
         }
     }
@@ -153,7 +153,7 @@ impl RdbCopy {
     /// transfer, with that reason.
     pub(super) fn step(
         &mut self,
-        io: &mut TransferIo<'_>,
+        env: &mut TransferEnv<'_>,
         feed: &FeedRequests,
         metadata: &Metadata,
     ) -> Result<(Output, Progress), String> {
@@ -168,8 +168,8 @@ impl RdbCopy {
                 file.indexes(&definitions);
             }
         }
-        let is_copied = self.encode(io.cx, &mut out)?;
-        self.format.check(io.needed_versions)?;
+        let is_copied = self.encode(env.facts, &mut out)?;
+        self.format.check(env.needed_versions)?;
         let len = out.bytes.len() as u64;
         let progress = if len > 0 { Progress::Advanced } else { Progress::Waiting };
         match &mut self.framing {
@@ -208,7 +208,7 @@ impl RdbCopy {
     /// Appends the file's bytes for the items that have arrived. Returns whether the file ends.
     /// Fails at a key that would lose data.
     #[expect(clippy::expect_used, reason = "only writing could fail, and the file is in memory")]
-    fn encode(&mut self, cx: &Context, out: &mut Output) -> Result<bool, String> {
+    fn encode(&mut self, facts: &Facts, out: &mut Output) -> Result<bool, String> {
         let mut rest = &self.unread[..];
         while let Some((tag, words)) = take_item(&mut rest)
             && let Some(file) = &mut self.file
@@ -219,7 +219,11 @@ impl RdbCopy {
                 continue;
             }
             let lost = KeyLoss::of_item(words).ok_or("a page has an unknown item")?;
-            if self.format.on_loss(cx, lost.loss).map_err(|advice| format!("{lost}; {advice}"))? {
+            if self
+                .format
+                .on_loss(facts, lost.loss)
+                .map_err(|advice| format!("{lost}; {advice}"))?
+            {
                 out.losses.push(lost);
             }
         }
@@ -233,30 +237,30 @@ impl RdbCopy {
 
     /// Sends the next read of the first unfinished shard if that is due. Returns the time of the
     /// next read.
-    pub(super) fn request_pages(&mut self, io: &mut TransferIo<'_>, feed: &FeedRequests) -> Time {
+    pub(super) fn request_pages(&mut self, env: &mut TransferEnv<'_>, feed: &FeedRequests) -> Time {
         let next = self.pagers.iter_mut().find(|(_, pager)| pager.cursor != Cursor::END);
-        next.map_or(Time::NEVER, |(shard, pager)| pager.read(io, *shard, |at| feed.copy(at)))
+        next.map_or(Time::NEVER, |(shard, pager)| pager.read(env, *shard, |at| feed.copy(at)))
     }
 
     /// Renews the feeds if that is due, and frees what was read of their copies.
-    pub(super) fn acknowledge(&mut self, io: &mut TransferIo<'_>, feed: &FeedRequests) {
+    pub(super) fn acknowledge(&mut self, env: &mut TransferEnv<'_>, feed: &FeedRequests) {
         // The simulator may shrink `ACK_BYTES` to one byte.
         let bytes_max = Limit::FeedAckBytes.of(ACK_BYTES, 1).min(feed.bytes_max / ACKS_PER_LIMIT);
         // Writes may wait for the old values of a save, so each of its pages frees some.
-        let bytes_max = if io.client.is_dump_writer() { 0 } else { bytes_max };
-        if self.ack_at <= io.now() || self.unacknowledged > bytes_max {
-            self.ack_at = io.now() + ACK_EVERY_MICROS;
+        let bytes_max = if env.client.is_dump_writer() { 0 } else { bytes_max };
+        if self.ack_at <= env.now() || self.unacknowledged > bytes_max {
+            self.ack_at = env.now() + ACK_EVERY_MICROS;
             self.unacknowledged = 0;
             for (shard, pager) in &self.pagers {
                 // The second pass needs the whole copy again.
                 let copied = if self.is_counting() { self.from } else { pager.cursor };
-                io.requests.tell(io.cx, *shard, feed.ack(copied, Cursor::END));
+                env.requests.tell(env.facts, *shard, feed.ack(copied, Cursor::END));
             }
         }
     }
 
     /// Ends the feeds.
-    pub(super) fn close(self, cx: &Context, requests: &mut Requests, feed: &FeedRequests) {
-        self.pagers.keys().for_each(|shard| requests.tell(cx, *shard, feed.close()));
+    pub(super) fn close(self, facts: &Facts, requests: &mut Requests, feed: &FeedRequests) {
+        self.pagers.keys().for_each(|shard| requests.tell(facts, *shard, feed.close()));
     }
 }

@@ -23,7 +23,7 @@ use flotilla_kv::{Loss, Server};
 use flotilla_raft::Time;
 
 use super::handshake::{Extent, Handshake};
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::gate::Gate;
 
 /// A server that is too old for a version asks again at once, and would keep the shards busy.
@@ -112,13 +112,13 @@ pub(super) struct Format {
 impl Format {
     /// The format with which a reader's copy begins.
     pub(super) fn new(
-        cx: &Context,
+        facts: &Facts,
         handshake: &Handshake,
         is_save: bool,
         earlier: &mut NeededVersions,
     ) -> Self {
         let reader = kind_of(handshake);
-        let newest = if cx.has(Gate::LosslessCopies) { Server::Redis88 } else { Server::Redis8 };
+        let newest = if facts.has(Gate::LosslessCopies) { Server::Redis88 } else { Server::Redis8 };
         let begin = |server: Server, version: u16| Self {
             server,
             version,
@@ -145,19 +145,19 @@ impl Format {
 
     /// Handles a loss that a shard has named. Returns whether the file has that loss, which is then
     /// harmless. An `Err` says why no version that the reader may get avoids the loss.
-    pub(super) fn on_loss(&mut self, cx: &Context, loss: Loss) -> Result<bool, &'static str> {
+    pub(super) fn on_loss(&mut self, facts: &Facts, loss: Loss) -> Result<bool, &'static str> {
         let is_replica = self.reader.0 == Extent::Stream;
         let is_avoidable = match (self.server, loss) {
             (Server::Valkey9 | Server::Valkey90, _) if loss.changes_data() => {
                 return Err("Valkey has no format for that: use Redis 8.8, or delete the key");
             }
             (Server::Valkey9 | Server::Valkey90, _) => false,
-            (_, Loss::Producers | Loss::Releases) if !cx.has(Gate::LosslessCopies) => {
+            (_, Loss::Producers | Loss::Releases) if !facts.has(Gate::LosslessCopies) => {
                 return Err("run `flotilla upgrade --finish`, or use `flotilla export`");
             }
             // The commands after the copy lack these times too. Below that level, the next version
             // would be one that Valkey refuses.
-            (Server::Redis7, Loss::ActiveTimes) => !is_replica && cx.has(Gate::LosslessCopies),
+            (Server::Redis7, Loss::ActiveTimes) => !is_replica && facts.has(Gate::LosslessCopies),
             // A replica that has introduced itself as Redis 7 reads the older form.
             (Server::Redis7, Loss::Portability) => !is_replica,
             _ => true,

@@ -12,8 +12,8 @@ use flotilla_kv::{Args, Loss};
 use flotilla_lua::sha1;
 use flotilla_rdb::shown;
 
-use crate::context::Context;
 use crate::event::Notice;
+use crate::io::Io;
 
 /// After this many different warnings, a key may be named again.
 const REMEMBERED_MAX: usize = 100_000;
@@ -52,13 +52,13 @@ pub(super) struct Losses {
 
 impl Losses {
     /// Warns of a loss, unless the same warning was given before.
-    pub(super) fn warn(&mut self, cx: &mut Context, remote: &str, lost: &KeyLoss) {
+    pub(super) fn warn(&mut self, io: &mut Io, remote: &str, lost: &KeyLoss) {
         if self.hashes.len() == REMEMBERED_MAX {
             self.hashes.clear();
         }
         if self.hashes.insert(sha1(&[&[lost.database, lost.loss as u8][..], &lost.key].concat())) {
             self.count += 1;
-            cx.notice(Notice::Warning(format!("Redis replica {remote}: {lost}")));
+            io.notice(Notice::Warning(format!("Redis replica {remote}: {lost}")));
         }
     }
 }

@@ -55,10 +55,11 @@ use self::handshake::{Configured, Handshake, Resume};
 use self::slots::AnnouncedSlots;
 use self::transfer::Transfer;
 use crate::clients::connection::{Client, Connections};
-use crate::context::Context;
 use crate::event::{ConnId, Notice, PortKind};
+use crate::facts::Facts;
 use crate::gate::Gate;
 use crate::id_map::IdMap;
+use crate::io::Io;
 use crate::requests::queue::Submission;
 use crate::requests::{
     FeedRequest, ReplyTo, Request, RequestKind, RequestList, Requests, ShardReply,
@@ -82,8 +83,9 @@ pub(crate) struct RedisReplicas {
 }
 
 /// The parts of the node that a transfer uses.
-struct TransferIo<'a> {
-    cx: &'a mut Context,
+struct TransferEnv<'a> {
+    facts: &'a Facts,
+    io: &'a mut Io,
     shards: &'a Shards,
     announced: &'a AnnouncedSlots,
     requests: &'a mut Requests,
@@ -91,9 +93,9 @@ struct TransferIo<'a> {
     needed_versions: &'a mut NeededVersions,
 }
 
-impl TransferIo<'_> {
+impl TransferEnv<'_> {
     fn now(&self) -> Time {
-        self.cx.last_now.time
+        self.facts.last_now.time
     }
 
     /// Sends a request whose reply comes to the transfer. Returns false if this node has no queue
@@ -106,7 +108,7 @@ impl TransferIo<'_> {
         request: FeedRequest,
     ) -> bool {
         let to = ReplyTo::Feed { replica: ConnId(self.client.id()), request };
-        let submission = Submission::single(WHOLE_SHARD, args, to, self.cx.request_deadline());
+        let submission = Submission::single(WHOLE_SHARD, args, to, self.facts.request_deadline());
         self.requests.submit_own(shard, kind, submission)
     }
 }
@@ -169,7 +171,8 @@ impl RedisReplicas {
     /// `client-output-buffer-limit` for replicas. An `Err` is the client's error.
     pub(crate) fn begin(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         client: &Client,
         uses_psync: bool,
         bytes_max: u64,
@@ -179,7 +182,7 @@ impl RedisReplicas {
         let told = self.handshakes.get(&conn).cloned().unwrap_or_default();
         let mut handshake = Handshake { uses_psync, ..told };
         // Flotilla's importer takes the commands on the state of streams too.
-        if handshake.takes_any_version && cx.has(Gate::StreamStateCommands) {
+        if handshake.takes_any_version && facts.has(Gate::StreamStateCommands) {
             handshake.server = Server::Redis88;
         }
         if self.transfers.contains_key(&conn) {
@@ -188,7 +191,7 @@ impl RedisReplicas {
         if handshake.is_native {
             admit_native(client)?;
         } else if client.port_kind() == PortKind::Cluster && !handshake.wants_all_slots {
-            handshake.slots = Some(self.announced.admit(cx, shards, client)?);
+            handshake.slots = Some(self.announced.admit(facts, io, shards, client)?);
         }
         // A Redis replica gets a copy unless it can probably continue. Other readers get an error.
         // This node's replica of the meta shard may lag, so the transfer checks again at the
@@ -200,35 +203,36 @@ impl RedisReplicas {
         // The replication id also ends the file, so clients must not be able to guess it. Its last
         // digits name the replica's slots, and its start tells the shards that a feed is a save's.
         let hash =
-            flotilla_lua::sha1([cx.origin.nonce, conn.0].map(u64::to_le_bytes).as_flattened());
+            flotilla_lua::sha1([facts.origin.nonce, conn.0].map(u64::to_le_bytes).as_flattened());
         let mut id = hash.map(|byte| format!("{byte:02x}")).concat();
         let fingerprint = handshake.fingerprint();
         id.replace_range(id.len() - fingerprint.len().., &fingerprint);
         if client.is_dump_writer() {
             id.replace_range(..SAVE_ID_PREFIX.len(), SAVE_ID_PREFIX);
         }
-        let page_bytes = (cx.options.max_batch_bytes / 2).max(PAGE_BYTES_MIN) as u64;
+        let page_bytes = (facts.options.max_batch_bytes / 2).max(PAGE_BYTES_MIN) as u64;
         // `client-output-buffer-limit` applies only to Redis replicas.
         let is_redis = !handshake.is_native && !client.is_dump_writer();
         let bytes_max = if is_redis { bytes_max } else { u64::MAX };
         let mut format = None;
         if resume.is_none() && !handshake.is_native {
             let needed = &mut self.needed_versions;
-            needed.admit(&handshake, client.remote(), cx.last_now.time)?;
-            let begun = format.insert(Format::new(cx, &handshake, client.is_dump_writer(), needed));
+            needed.admit(&handshake, client.remote(), facts.last_now.time)?;
+            let begun =
+                format.insert(Format::new(facts, &handshake, client.is_dump_writer(), needed));
             handshake.loaded = CommandSet::of_version(begun.version);
         }
         let server = format.as_ref().map_or(handshake.server, |format| format.server);
         let feed = FeedRequests { id, bytes_max, page_bytes, server };
-        let transfer = Transfer::new(cx, feed, handshake, resume, format);
+        let transfer = Transfer::new(facts, feed, handshake, resume, format);
         self.due_at = Time(0);
-        Ok(self.transfers.entry(conn).or_insert(transfer).open_requests(cx))
+        Ok(self.transfers.entry(conn).or_insert(transfer).open_requests(facts))
     }
 
     /// Looks at the node's slots. The next [`RedisReplicas::advance`] ends the transfers that have
     /// begun with other slots.
-    pub(crate) fn note_slots(&mut self, cx: &Context, shards: &Shards) {
-        self.announced.update(cx, shards);
+    pub(crate) fn note_slots(&mut self, facts: &Facts, io: &Io, shards: &Shards) {
+        self.announced.update(facts, io, shards);
     }
 
     /// If a client waits for its feeds, returns the reply that replaces that of the shards. `None`
@@ -258,7 +262,8 @@ impl RedisReplicas {
     /// `metadata` is `None` while the node's users may be stale; no reader gets data then.
     pub(crate) fn advance(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         requests: &mut Requests,
         connections: &mut Connections,
         shards: &Shards,
@@ -270,26 +275,27 @@ impl RedisReplicas {
             // A transfer that still opens the shards outlasts its connection.
             let Some(caller) = connections.get_mut(*conn) else { continue };
             let client = &mut caller.client;
-            let io = &mut TransferIo {
-                cx,
+            let env = &mut TransferEnv {
+                facts,
+                io,
                 shards,
                 announced: &self.announced,
                 requests,
                 client,
                 needed_versions: &mut self.needed_versions,
             };
-            match transfer.advance(io, metadata) {
+            match transfer.advance(env, metadata) {
                 Ok(due_at) => self.due_at = self.due_at.min(due_at),
                 Err(why) if client.is_dump_writer() => {
                     // With such a value, every save takes a second attempt.
                     if !why.starts_with(NEWER_VERSION) {
-                        cx.notice(Notice::Warning(format!("ending an attempt to save: {why}")));
+                        io.notice(Notice::Warning(format!("ending an attempt to save: {why}")));
                     }
                     failed.push(*conn);
                 }
                 Err(why) => {
                     let remote = client.remote();
-                    cx.notice(Notice::Warning(format!(
+                    io.notice(Notice::Warning(format!(
                         "disconnecting the Redis replica or reader of changes {remote}: {why}"
                     )));
                     failed.push(*conn);
@@ -302,17 +308,17 @@ impl RedisReplicas {
 
     /// Handles the end of a connection. A transfer that still opens the shards stays until their
     /// reply, since its closing requests could overtake that transaction.
-    pub(crate) fn on_closed(&mut self, cx: &Context, requests: &mut Requests, conn: ConnId) {
+    pub(crate) fn on_closed(&mut self, facts: &Facts, requests: &mut Requests, conn: ConnId) {
         self.handshakes.remove(&conn);
         if !self.transfers.get(&conn).is_some_and(Transfer::is_opening) {
-            self.end_transfer(cx, requests, conn);
+            self.end_transfer(facts, requests, conn);
         }
     }
 
     /// Closes the feeds of a connection that has ended, if it has any.
-    pub(crate) fn end_transfer(&mut self, cx: &Context, requests: &mut Requests, conn: ConnId) {
+    pub(crate) fn end_transfer(&mut self, facts: &Facts, requests: &mut Requests, conn: ConnId) {
         if let Some(transfer) = self.transfers.remove(&conn) {
-            transfer.close(cx, requests);
+            transfer.close(facts, requests);
         }
     }
 

@@ -14,7 +14,7 @@ use flotilla_kv::feed::{Cursor, Page};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
-use super::TransferIo;
+use super::TransferEnv;
 use crate::requests::{FeedRequest, RequestKind};
 
 /// The pause after a short page. Each empty page doubles the pause.
@@ -48,17 +48,17 @@ impl Pager {
     /// each reply, and at the latest after `PAUSE_MAX_MICROS`.
     pub(super) fn read(
         &mut self,
-        io: &mut TransferIo<'_>,
+        env: &mut TransferEnv<'_>,
         shard: ShardId,
         request: impl FnOnce(Cursor) -> ArgsBuf,
     ) -> Time {
-        let now = io.now();
+        let now = env.now();
         let due_at = self.pause_micros.map_or(Time::NEVER, |pause| self.read_at + pause);
         if now < due_at {
             return due_at;
         }
         assert!(!self.is_reading(), "two reads from one cursor would bring the same bytes twice");
-        let is_sent = io.ask(shard, RequestKind::Read, request(self.cursor), FeedRequest::Page);
+        let is_sent = env.ask(shard, RequestKind::Read, request(self.cursor), FeedRequest::Page);
         self.read_at = now;
         // A tick may name a shard that this node does not know yet.
         self.pause_micros = if is_sent { None } else { Some(PAUSE_MAX_MICROS) };

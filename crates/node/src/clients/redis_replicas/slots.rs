@@ -21,7 +21,8 @@ use flotilla_raft::Time;
 use flotilla_shard::{SLOTS, Slot, slot_of};
 
 use crate::clients::connection::Client;
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::status::report::cluster_address;
 
@@ -42,32 +43,35 @@ pub(super) struct AnnouncedSlots {
 
 impl AnnouncedSlots {
     /// Records the node's present slots and, if they have changed, the time.
-    pub(super) fn update(&mut self, cx: &Context, shards: &Shards) {
-        let slots = shards.copied_slots(cx);
+    pub(super) fn update(&mut self, facts: &Facts, io: &Io, shards: &Shards) {
+        let slots = shards.copied_slots(facts, io);
         if slots != *self.slots {
-            *self = Self { slots: Arc::new(slots), changed_at: cx.last_now.time };
+            *self = Self { slots: Arc::new(slots), changed_at: facts.last_now.time };
         }
     }
 
     /// The slots for a new transfer to this client, or the error for the client.
     pub(super) fn admit(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         shards: &Shards,
         client: &Client,
     ) -> Result<ReplicaSlots, &'static str> {
-        self.update(cx, shards);
+        self.update(facts, io, shards);
         if client.connected_at() < self.changed_at {
             return Err(CHANGED);
         }
         let slots = ReplicaSlots(Arc::clone(&self.slots));
-        let primaries = shards.primaries(cx);
+        let primaries = shards.primaries(facts, io);
         let mut others: Vec<_> = primaries.iter().map(|range| range.node).collect();
-        others.retain(|node| *node != cx.me);
+        others.retain(|node| *node != facts.me);
         others.sort_unstable();
         others.dedup();
         // The map names such a node's plain port, which sends all keys.
-        if !slots.is_whole() && others.iter().any(|node| cluster_address(cx, *node).is_none()) {
+        if !slots.is_whole()
+            && others.iter().any(|node| cluster_address(facts, io, *node).is_none())
+        {
             return Err(PRIMARY_WITHOUT_PORT);
         }
         Ok(slots)

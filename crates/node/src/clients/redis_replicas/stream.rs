@@ -32,7 +32,7 @@ use flotilla_resp::encode_command;
 use flotilla_shard::sharding::to_json;
 use flotilla_shard::{META, ShardId};
 
-use super::TransferIo;
+use super::TransferEnv;
 use super::format::CommandSet;
 use super::handshake::Ack;
 use super::merge::{Merge, ReaderStart};
@@ -255,7 +255,7 @@ impl Stream {
     }
 
     /// Sends the reads that the next step needs, and returns the time of the next one.
-    pub(super) fn request_pages(&mut self, io: &mut TransferIo<'_>, page_bytes: u64) -> Time {
+    pub(super) fn request_pages(&mut self, env: &mut TransferEnv<'_>, page_bytes: u64) -> Time {
         // Without a tick, the stream reads the meta shard until one arrives.
         let meta = Indexes::from([(META.0, u64::MAX)]);
         let mut due_at = Time::NEVER;
@@ -270,14 +270,14 @@ impl Stream {
             // But the reply to a read in flight would bring the same bytes again.
             let take = &mut |bytes: &[u8]| self.merge.push(shard, bytes);
             if !pager.is_reading()
-                && let Some(machine) = io.shards.replicas.get(shard).and_then(Replica::machine)
+                && let Some(machine) = env.shards.replicas.get(shard).and_then(Replica::machine)
                 && let Some(next) =
                     machine.read_backlog((pager.cursor, *end), page_bytes as usize, take)
             {
                 pager.cursor = next;
-                due_at = io.now();
+                due_at = env.now();
             } else {
-                due_at = due_at.min(pager.read(io, shard, |at| changes::page(at, page_bytes)));
+                due_at = due_at.min(pager.read(env, shard, |at| changes::page(at, page_bytes)));
             }
         }
         due_at
@@ -285,14 +285,14 @@ impl Stream {
 
     /// Writes the acknowledged position to the meta shard, if that is due. A failed write is not
     /// repeated: the next one replaces it.
-    pub(super) fn store(&mut self, io: &mut TransferIo<'_>) {
+    pub(super) fn store(&mut self, env: &mut TransferEnv<'_>) {
         let pause_micros =
             if self.is_dirty { STORE_PAUSE_MIN_MICROS } else { STORE_PAUSE_MAX_MICROS };
         let is_first = self.stored_at == Time(0);
-        if !is_first && io.now() < self.stored_at + pause_micros {
+        if !is_first && env.now() < self.stored_at + pause_micros {
             return;
         }
-        self.stored_at = io.now();
+        self.stored_at = env.now();
         self.is_dirty = false;
         let report = Report { spooled: self.spooled.back().cloned(), archive: self.archive };
         let report = self.commands.is_none().then_some(&report);
@@ -303,7 +303,7 @@ impl Stream {
             self.delivered_tick,
             report,
         );
-        io.ask(META, RequestKind::Write, ack, FeedRequest::Position);
+        env.ask(META, RequestKind::Write, ack, FeedRequest::Position);
     }
 
     /// The write that declares the reader lost, unless another node has taken it beyond this

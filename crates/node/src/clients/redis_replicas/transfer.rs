@@ -40,9 +40,9 @@ use super::losses::Losses;
 use super::output::{Output, Step};
 use super::pager::{PAUSE_MAX_MICROS, PAUSE_MIN_MICROS};
 use super::stream::{Stream, progress_of};
-use super::{RedisReplicaStatus, TransferIo};
+use super::{RedisReplicaStatus, TransferEnv};
 use crate::clients::connection::Client;
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::requests::shard_reply::{
     ReplyKind, ShardReply, bulk_in, error_text, is_error, split_code,
 };
@@ -116,7 +116,7 @@ enum Effects {
 impl Transfer {
     /// A transfer that begins with a copy if it has a `format`.
     pub(super) fn new(
-        cx: &Context,
+        facts: &Facts,
         feed: FeedRequests,
         handshake: Handshake,
         resume: Option<Resume>,
@@ -131,20 +131,20 @@ impl Transfer {
         Self {
             name: handshake.name.as_ref().unwrap_or(unnamed).clone(),
             phase: if resume.is_some() { Phase::Opened } else { Phase::Opening },
-            copy: format.map(|format| RdbCopy::new(cx, &feed, &handshake, format)),
+            copy: format.map(|format| RdbCopy::new(facts, &feed, &handshake, format)),
             feed,
             handshake,
             resume,
             effects,
             losses: Losses::default(),
             acknowledged: 0,
-            advanced_at: cx.last_now.time,
-            heartbeat_at: cx.last_now.time,
+            advanced_at: facts.last_now.time,
+            heartbeat_at: facts.last_now.time,
         }
     }
 
     /// The writes that open the shards; none for a reader that continues.
-    pub(super) fn open_requests(&self, cx: &Context) -> RequestList {
+    pub(super) fn open_requests(&self, facts: &Facts) -> RequestList {
         let mut requests = RequestList::new();
         if self.resume.is_some() {
             return requests;
@@ -152,7 +152,7 @@ impl Transfer {
         let mark = &self.feed.id;
         let open = match self.effects {
             Effects::Backlogs(_) => {
-                let epoch = cx.map_epoch();
+                let epoch = facts.map_epoch();
                 let server = self.handshake.server_number();
                 let mut reader = Reader { mark: mark.clone(), epoch, server, ..Reader::default() };
                 if self.handshake.is_native {
@@ -168,7 +168,7 @@ impl Transfer {
             }
             Effects::Unwanted => self.feed.open(),
         };
-        let shards = cx.data_shards.iter();
+        let shards = facts.data_shards.iter();
         requests.extend(shards.map(|shard| Request::whole(*shard, WHOLE_SHARD, open.clone())));
         requests
     }
@@ -245,37 +245,37 @@ impl Transfer {
     /// Without current `metadata`, the reader may have lost its permissions, and gets nothing.
     pub(super) fn advance(
         &mut self,
-        io: &mut TransferIo<'_>,
+        env: &mut TransferEnv<'_>,
         metadata: Option<&Metadata>,
     ) -> Result<Time, String> {
-        if self.is_opening() || io.client.is_closing() {
+        if self.is_opening() || env.client.is_closing() {
             return Ok(Time::NEVER);
         }
         // Another primary now sends some of these keys, or no primary sends the new ones.
-        if self.handshake.slots.as_ref().is_some_and(|slots| !io.announced.are(slots)) {
+        if self.handshake.slots.as_ref().is_some_and(|slots| !env.announced.are(slots)) {
             return Err(OTHER_SLOTS.to_owned());
         }
-        self.acknowledge(io);
-        let mut due_at = io.now() + PAUSE_MAX_MICROS;
+        self.acknowledge(env);
+        let mut due_at = env.now() + PAUSE_MAX_MICROS;
         // The file's functions come from this node's replica of the meta shard. If that replica has
         // not applied the start point, a change of them could be in neither the file nor the
         // stream.
         let awaits_start_point = matches!(self.effects, Effects::Backlogs(_))
             && matches!(self.phase, Phase::Copying)
-            && !io.shards.readers().is_some_and(|readers| readers.all.contains_key(&self.name));
+            && !env.shards.readers().is_some_and(|readers| readers.all.contains_key(&self.name));
         if !awaits_start_point && let Some(metadata) = metadata {
-            self.send(io, metadata);
-            due_at = due_at.min(self.request_pages(io));
+            self.send(env, metadata);
+            due_at = due_at.min(self.request_pages(env));
         }
-        self.check(io)?;
+        self.check(env)?;
         Ok(due_at)
     }
 
     /// Ends the feeds, and gives up a reader that can't continue.
-    pub(super) fn close(self, cx: &Context, requests: &mut Requests) {
+    pub(super) fn close(self, facts: &Facts, requests: &mut Requests) {
         let is_file_incomplete = self.copy.is_some();
         if let Some(copy) = self.copy {
-            copy.close(cx, requests, &self.feed);
+            copy.close(facts, requests, &self.feed);
         }
         let is_nameless = self.handshake.is_native && self.handshake.name.is_none();
         match self.effects {
@@ -283,10 +283,10 @@ impl Transfer {
             Effects::Backlogs(_)
                 if is_file_incomplete || is_nameless || !self.handshake.uses_psync =>
             {
-                requests.tell(cx, META, changes::remove(&self.name));
+                requests.tell(facts, META, changes::remove(&self.name));
             }
             Effects::Backlogs(Some(stream)) if matches!(self.phase, Phase::Lost(_)) => {
-                requests.tell(cx, META, stream.loss());
+                requests.tell(facts, META, stream.loss());
             }
             _ => {}
         }
@@ -372,13 +372,13 @@ impl Transfer {
     }
 
     /// Fails with the reason if the connection must end.
-    fn check(&mut self, io: &TransferIo<'_>) -> Result<(), String> {
+    fn check(&mut self, env: &TransferEnv<'_>) -> Result<(), String> {
         let waiting = match &self.effects {
             Effects::Backlogs(Some(stream)) => stream.bytes(),
             _ => 0,
         };
         // A step is sent whole, so one that has no room now would never be sent.
-        if waiting as u64 > self.feed.bytes_max.min(io.cx.budget.feeds_share()) {
+        if waiting as u64 > self.feed.bytes_max.min(env.facts.budget.feeds_share()) {
             self.phase = Phase::Lost(ABOVE_LIMIT.to_owned());
         }
         if let Phase::Lost(why) = &self.phase {
@@ -386,10 +386,10 @@ impl Transfer {
         }
 
         // After the remaining errors, a reader with a position can resume at any node.
-        if io.cx.run_state.is_draining {
+        if env.facts.run_state.is_draining {
             return Err("this node leaves the cluster".to_owned());
         }
-        let is_silent = io.now().since(io.client.last_input_at()) > REPL_TIMEOUT_MICROS;
+        let is_silent = env.now().since(env.client.last_input_at()) > REPL_TIMEOUT_MICROS;
         // A reader that has sent `SYNC` never acknowledges, so its silence means nothing.
         if matches!(self.phase, Phase::Streaming) && is_silent && self.handshake.uses_psync {
             return Err("the reader has been silent for a minute".to_owned());
@@ -398,38 +398,38 @@ impl Transfer {
         if matches!(self.phase, Phase::Loading) && !is_silent {
             return Ok(());
         }
-        if io.now().since(self.advanced_at) > REPL_TIMEOUT_MICROS {
+        if env.now().since(self.advanced_at) > REPL_TIMEOUT_MICROS {
             return Err("the transfer has not advanced for a minute".to_owned());
         }
         Ok(())
     }
 
     /// Tells the shards what they may free, if that is due.
-    fn acknowledge(&mut self, io: &mut TransferIo<'_>) {
+    fn acknowledge(&mut self, env: &mut TransferEnv<'_>) {
         if let Some(copy) = &mut self.copy {
-            copy.acknowledge(io, &self.feed);
+            copy.acknowledge(env, &self.feed);
         }
         if let Effects::Backlogs(Some(stream)) = &mut self.effects {
             if !self.handshake.uses_psync {
                 // After `SYNC`, a reader neither acknowledges nor resumes.
                 stream.on_ack(Ack { progress: u64::MAX, ..Ack::default() });
             }
-            stream.store(io);
+            stream.store(env);
         }
     }
 
     /// Continues the file or the stream.
-    fn send(&mut self, io: &mut TransferIo<'_>, metadata: &Metadata) {
+    fn send(&mut self, env: &mut TransferEnv<'_>, metadata: &Metadata) {
         if matches!(self.phase, Phase::Copying) {
-            return self.send_copy(io, metadata);
+            return self.send_copy(env, metadata);
         }
-        while matches!(self.phase, Phase::Streaming) && io.client.unsent() < UNSENT_BYTES_MAX {
+        while matches!(self.phase, Phase::Streaming) && env.client.unsent() < UNSENT_BYTES_MAX {
             let Effects::Backlogs(Some(stream)) = &mut self.effects else { break };
             assert!(self.copy.is_none(), "the stream follows the whole file");
             // The settings include the users with their password hashes. The reader may lose the
             // permission at any time.
             stream.shows_settings =
-                self.handshake.is_native && io.client.may_run(&[b"acl", b"list"]);
+                self.handshake.is_native && env.client.may_run(&[b"acl", b"list"]);
             let Ok(step) = stream.step() else {
                 self.phase = Phase::Lost(REPLACED.to_owned());
                 return;
@@ -448,27 +448,27 @@ impl Transfer {
                 return;
             }
             if let Some(lost) = out.losses.iter().find(|it| it.loss.changes_data()) {
-                let version = io.needed_versions.note(&self.handshake, lost.loss);
+                let version = env.needed_versions.note(&self.handshake, lost.loss);
                 self.phase = Phase::Lost(format!(
                     "{lost}, so the replica needs a new copy of RDB version {version}, which an \
                      older server refuses"
                 ));
                 return;
             }
-            self.push(io, out, has_advanced);
+            self.push(env, out, has_advanced);
         }
         // A Redis replica would count a heartbeat in its offset, and gets `PING` with the ticks.
         let is_listening = self.handshake.is_native && matches!(self.phase, Phase::Streaming);
-        if is_listening && self.heartbeat_at <= io.now() && io.client.unsent() == 0 {
+        if is_listening && self.heartbeat_at <= env.now() && env.client.unsent() == 0 {
             let mut out = Output::default();
             push_item(Tag::Mark, 0, &[b""], &mut out.bytes);
-            self.push(io, out, false);
+            self.push(env, out, false);
         }
     }
 
-    fn send_copy(&mut self, io: &mut TransferIo<'_>, metadata: &Metadata) {
+    fn send_copy(&mut self, env: &mut TransferEnv<'_>, metadata: &Metadata) {
         let Some(copy) = &mut self.copy else { return };
-        let (mut out, progress) = match copy.step(io, &self.feed, metadata) {
+        let (mut out, progress) = match copy.step(env, &self.feed, metadata) {
             Ok(step) => step,
             Err(why) => {
                 self.phase = Phase::Lost(why);
@@ -476,19 +476,19 @@ impl Transfer {
             }
         };
         // Redis sends empty lines while it prepares a file.
-        if copy.is_counting() && self.heartbeat_at <= io.now() {
+        if copy.is_counting() && self.heartbeat_at <= env.now() {
             out.bytes.push(b'\n');
         }
-        self.push(io, out, progress != Progress::Waiting);
+        self.push(env, out, progress != Progress::Waiting);
         if progress == Progress::Complete {
             // Only a marker could be mixed up with the stream that follows.
             self.phase =
                 if self.handshake.supports_eof { Phase::Loading } else { Phase::Streaming };
             match self.effects {
-                Effects::Unwanted => io.client.close(),
+                Effects::Unwanted => env.client.close(),
                 Effects::Backlogs(_) => {
                     if let Some(copy) = self.copy.take() {
-                        copy.close(io.cx, io.requests, &self.feed);
+                        copy.close(env.facts, env.requests, &self.feed);
                     }
                 }
             }
@@ -496,35 +496,35 @@ impl Transfer {
     }
 
     /// Sends bytes to the reader, and logs their losses. `has_advanced` restarts the time limit.
-    fn push(&mut self, io: &mut TransferIo<'_>, out: Output, has_advanced: bool) {
+    fn push(&mut self, env: &mut TransferEnv<'_>, out: Output, has_advanced: bool) {
         for loss in &out.losses {
-            self.losses.warn(io.cx, io.client.remote(), loss);
+            self.losses.warn(env.io, env.client.remote(), loss);
         }
-        io.client.push_lines(&out.bytes);
+        env.client.push_lines(&out.bytes);
         if !out.bytes.is_empty() {
-            self.heartbeat_at = io.now() + HEARTBEAT_EVERY_MICROS;
+            self.heartbeat_at = env.now() + HEARTBEAT_EVERY_MICROS;
         }
         if has_advanced {
-            self.advanced_at = io.now();
+            self.advanced_at = env.now();
         }
     }
 
     /// Sends the reads that are due, and returns the time of the next one.
-    fn request_pages(&mut self, io: &mut TransferIo<'_>) -> Time {
+    fn request_pages(&mut self, env: &mut TransferEnv<'_>) -> Time {
         // Back pressure: a slow reader must not fill this node's memory. The simulator may also
         // force this pause.
-        if Branch::FeedCongested.or(io.client.unsent() >= UNSENT_BYTES_MAX) {
-            return io.now() + PAUSE_MIN_MICROS;
+        if Branch::FeedCongested.or(env.client.unsent() >= UNSENT_BYTES_MAX) {
+            return env.now() + PAUSE_MIN_MICROS;
         }
         match (&self.phase, &mut self.copy, &mut self.effects) {
             (Phase::Opened, ..) => {
-                io.ask(META, RequestKind::Read, changes::reader(&self.name), FeedRequest::Reader);
+                env.ask(META, RequestKind::Read, changes::reader(&self.name), FeedRequest::Reader);
                 self.phase = Phase::Finding;
                 Time::NEVER
             }
-            (Phase::Copying, Some(copy), _) => copy.request_pages(io, &self.feed),
+            (Phase::Copying, Some(copy), _) => copy.request_pages(env, &self.feed),
             (Phase::Streaming, _, Effects::Backlogs(Some(stream))) => {
-                stream.request_pages(io, self.feed.page_bytes)
+                stream.request_pages(env, self.feed.page_bytes)
             }
             _ => Time::NEVER,
         }

@@ -24,8 +24,8 @@ use super::history::Habits;
 use crate::clients::connection::Connections;
 use crate::clients::pubsub::PubSub;
 use crate::clients::stats::Stats;
-use crate::context::Context;
 use crate::coordinator::FetchedReplies;
+use crate::facts::Facts;
 use crate::requests::shard_reply::error_text;
 use crate::sharding::{Sampled, Samples};
 use crate::shards::Shards;
@@ -46,7 +46,7 @@ const FULL_THRESHOLD_MICROS: u64 = 5_000_000;
 
 /// The state of the node that planning and encoding a call depend on.
 pub(crate) struct NodeView<'a> {
-    pub(super) cx: &'a Context,
+    pub(super) facts: &'a Facts,
     pub(super) shards: &'a Shards,
     pubsub: &'a PubSub,
     /// The report that the shard gives of a script's commands: only their counts, or the commands
@@ -73,7 +73,7 @@ pub(super) struct CallEnvironment<'a> {
 impl<'a> NodeView<'a> {
     /// Creates the view of the node as it is now.
     pub(crate) fn new(
-        cx: &'a Context,
+        facts: &'a Facts,
         shards: &'a Shards,
         pubsub: &'a PubSub,
         connections: &Connections,
@@ -81,8 +81,8 @@ impl<'a> NodeView<'a> {
     ) -> Self {
         let report =
             if connections.has_monitors() { CallReport::Commands } else { CallReport::Counts };
-        let instructions_max = instruction_limit(cx, stats.timing.slow_script_micros);
-        Self { cx, shards, pubsub, report, samples: &stats.samples, instructions_max }
+        let instructions_max = instruction_limit(facts, stats.timing.slow_script_micros);
+        Self { facts, shards, pubsub, report, samples: &stats.samples, instructions_max }
     }
 
     /// Whether a script with these habits may need a reply of this node, and so a restart.
@@ -93,7 +93,7 @@ impl<'a> NodeView<'a> {
     /// The error for a script's commands that add data, if one of these shards has no room; or for
     /// all its writes, if these are reserved or lack replicas.
     pub(super) fn growth_error(&self, concerned: &[ShardId], flags: Flags) -> Option<String> {
-        if self.cx.importer > 0 {
+        if self.facts.importer > 0 {
             return Some(READ_ONLY.to_owned());
         }
         if self.shards.lacks_replicas {
@@ -156,7 +156,7 @@ impl<'a> CallEnvironment<'a> {
     /// Makes the script report its commands, and so its keys, if a sample is due. The node finds
     /// groups of keys from such samples.
     pub(super) fn sample(&mut self, kind: Sampled) {
-        if self.view.samples.take(self.view.cx, kind) {
+        if self.view.samples.take(self.view.facts, kind) {
             self.report_commands();
         }
     }
@@ -192,13 +192,13 @@ impl<'a> CallEnvironment<'a> {
 ///
 /// The script's *trial* begins at the limit: the leader alone runs the script, so that a client can
 /// kill it.
-fn instruction_limit(cx: &Context, threshold_micros: u64) -> Option<u64> {
+fn instruction_limit(facts: &Facts, threshold_micros: u64) -> Option<u64> {
     let full = UNTRIED_INSTRUCTIONS_MAX;
     // The limit is proportional to the threshold, but never below that of a short script.
     let instructions = threshold_micros.saturating_mul(full / FULL_THRESHOLD_MICROS);
     let limit = if instructions == 0 { full } else { instructions };
     // A node with a lower limit for trials begins them sooner. The option lowers `full` in the
     // proportion in which it lowers `LONG_INSTRUCTIONS_MAX`.
-    let limit = limit.min(cx.options.max_script_instructions / (LONG_INSTRUCTIONS_MAX / full));
+    let limit = limit.min(facts.options.max_script_instructions / (LONG_INSTRUCTIONS_MAX / full));
     (limit < full).then_some(limit.max(SHORT_INSTRUCTIONS_MAX))
 }

@@ -154,15 +154,15 @@ impl Job {
         history: &mut History,
         user: &User,
     ) -> RequestList {
-        self.map_epoch = Some(view.cx.map_epoch());
+        self.map_epoch = Some(view.facts.map_epoch());
         let shard = self.shard();
         let mut requests = RequestList::new();
         // A leading request makes the shard undo all commands together, and checks the watch.
         if self.gather.as_deref().is_some_and(Gather::begins_with_check) || self.is_batch() {
             let watch = self.client.as_ref().map(|it| it.watch_in(shard)).unwrap_or_default();
-            requests.push(Request::whole(shard, WHOLE_SHARD, commands::attempt(view.cx, watch)));
+            requests.push(Request::whole(shard, WHOLE_SHARD, commands::attempt(view.facts, watch)));
         }
-        let mut run = Run { sent_at: view.cx.last_now.time, ..Run::default() };
+        let mut run = Run { sent_at: view.facts.last_now.time, ..Run::default() };
         let mut encoder = Encoder { job: self, view, history, user, run: &mut run };
         for (request, script) in self.commands.iter() {
             requests.push(match script {
@@ -314,7 +314,7 @@ impl Job {
         let Self { client, commands, gather, place, .. } = self;
         let client = client?;
         let is_own = |(_, key): &(u8, Vec<u8>)| {
-            common_shard(view.cx.map.as_ref(), [&key[..]].into_iter()) == Some(shard)
+            common_shard(view.facts.map.as_ref(), [&key[..]].into_iter()) == Some(shard)
         };
         if extra_keys.iter().any(is_own) {
             extra_keys.retain(is_own);
@@ -325,7 +325,7 @@ impl Job {
         let is_write = true;
         let mut gather = gather.map_or_else(|| Gather::of_request(place, is_write), |it| *it);
         gather.remove_leading_check();
-        let commands = Commands::new(view.cx, client, requests, gather);
+        let commands = Commands::new(view.facts, client, requests, gather);
         Some(commands.with_extra_keys(extra_keys))
     }
 
@@ -356,7 +356,7 @@ impl Job {
 
     /// Whether keys have moved since the job's shard was chosen.
     pub(super) fn is_outdated(&self, view: &NodeView<'_>) -> bool {
-        self.map_epoch.is_some_and(|epoch| epoch != view.cx.map_epoch())
+        self.map_epoch.is_some_and(|epoch| epoch != view.facts.map_epoch())
     }
 
     pub(super) fn is_pipelined(&self) -> bool {
@@ -413,11 +413,11 @@ impl Encoder<'_> {
         let mut call = script.call(command, &mut words);
         let habits = self.history.habits(&call);
         // With one shard, undeclared keys can't cause a restart.
-        if self.view.cx.data_shards.len() > 1 {
+        if self.view.facts.data_shards.len() > 1 {
             self.history.record_text(&call);
         }
         // A replica with a read lease goes on reading beside an unapplied call that may not write.
-        if self.view.cx.cluster_settings.has_read_leases == Some(true) && !call.is_read_only {
+        if self.view.facts.cluster_settings.has_read_leases == Some(true) && !call.is_read_only {
             call.is_read_only =
                 script.flags.is_some_and(|flags| flags.no_writes) || self.history.only_reads(&call);
         }

@@ -20,7 +20,8 @@ use flotilla_kv::Origin;
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
 
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::requests::busy::report_interval;
 use crate::requests::{ReplyTo, errors};
 use crate::shards::Shards;
@@ -83,7 +84,8 @@ impl Kills {
     /// Sends a client's kill to all nodes.
     pub(crate) fn send(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &Shards,
         reply_to: ReplyTo,
         is_function: bool,
@@ -91,9 +93,9 @@ impl Kills {
         self.last_number += 1;
         let kill = Kill { number: self.last_number, is_function };
         // This node answers like any other.
-        cx.notifications.kills.push((cx.origin, kill));
+        io.notifications.kills.push((facts.origin, kill));
         let mut unanswered = 1;
-        for peer in cx.peers.map.values_mut().filter(|peer| peer.link.is_some()) {
+        for peer in io.peers.map.values_mut().filter(|peer| peer.link.is_some()) {
             RequestEncoder::new(&mut peer.outbox.requests).push(Request::Kill(kill));
             unanswered += 1;
         }
@@ -101,9 +103,9 @@ impl Kills {
             kill,
             reply_to,
             unanswered,
-            unreached: unreached_node(cx, shards),
+            unreached: unreached_node(facts, io, shards),
             outcome: KillOutcome::NotBusy,
-            deadline: cx.request_deadline(),
+            deadline: facts.request_deadline(),
         });
     }
 
@@ -141,21 +143,27 @@ impl Kills {
     }
 
     /// Counts a node's answer. After a success, a silent node delays the reply only briefly.
-    pub(crate) fn on_answer(&mut self, cx: &Context, number: u64, outcome: KillOutcome, now: Time) {
+    pub(crate) fn on_answer(
+        &mut self,
+        facts: &Facts,
+        number: u64,
+        outcome: KillOutcome,
+        now: Time,
+    ) {
         let Some(sent) = self.sent.iter_mut().find(|sent| sent.kill.number == number) else {
             return;
         };
         sent.unanswered = sent.unanswered.saturating_sub(1);
         sent.outcome = sent.outcome.max(outcome);
         if outcome == KillOutcome::Killed {
-            sent.deadline = now + report_interval(cx);
+            sent.deadline = now + report_interval(facts);
         }
     }
 
     /// Removes the clients' kills that have ended, and returns their replies.
-    pub(crate) fn take_replies(&mut self, cx: &Context) -> Vec<(ReplyTo, Vec<u8>)> {
-        let ended = self.sent.extract_if(.., |sent| sent.ends_at(cx) <= cx.last_now.time);
-        ended.map(|sent| (sent.reply_to, sent.reply(cx))).collect()
+    pub(crate) fn take_replies(&mut self, facts: &Facts, io: &Io) -> Vec<(ReplyTo, Vec<u8>)> {
+        let ended = self.sent.extract_if(.., |sent| sent.ends_at(facts) <= facts.last_now.time);
+        ended.map(|sent| (sent.reply_to, sent.reply(facts, io))).collect()
     }
 
     /// Whether a client's next kill must wait.
@@ -171,26 +179,26 @@ impl Kills {
 
     /// The time at which the next client gets its reply.
     #[inline]
-    pub(crate) fn deadline(&self, cx: &Context) -> Time {
-        self.sent.iter().map(|sent| sent.ends_at(cx)).min().unwrap_or(Time::NEVER)
+    pub(crate) fn deadline(&self, facts: &Facts) -> Time {
+        self.sent.iter().map(|sent| sent.ends_at(facts)).min().unwrap_or(Time::NEVER)
     }
 }
 
 impl SentKill {
     /// The time at which the client gets its reply, unless more answers arrive.
-    fn ends_at(&self, cx: &Context) -> Time {
+    fn ends_at(&self, facts: &Facts) -> Time {
         if self.unanswered == 0 {
-            return cx.last_now.time;
+            return facts.last_now.time;
         }
         match self.outcome {
             // A node that reports long work is alive, and may be waiting for its script's trial.
-            KillOutcome::NotBusy => self.deadline.max(cx.timeouts_from),
+            KillOutcome::NotBusy => self.deadline.max(facts.timeouts_from),
             _ => self.deadline,
         }
     }
 
     /// The client's reply, by the answers so far.
-    fn reply(&self, cx: &Context) -> Vec<u8> {
+    fn reply(&self, facts: &Facts, io: &Io) -> Vec<u8> {
         match self.outcome {
             KillOutcome::Killed => flotilla_resp::encode::OK.to_vec(),
             // As in Redis, the error names the command that would kill the script.
@@ -202,7 +210,7 @@ impl SentKill {
                 Some(node) => format!(
                     "-UNCERTAIN this node has no link to node {node}, which may have a busy \
                      script: send the kill to {}\r\n",
-                    cx.address_of(node)
+                    io.address_of(facts, node)
                 )
                 .into_bytes(),
             },
@@ -211,15 +219,15 @@ impl SentKill {
 }
 
 /// A node without a link that still runs, as far as this node knows.
-fn unreached_node(cx: &Context, shards: &Shards) -> Option<NodeId> {
+fn unreached_node(facts: &Facts, io: &Io, shards: &Shards) -> Option<NodeId> {
     let leads = |node| {
-        cx.data_shards.iter().any(|shard| {
+        facts.data_shards.iter().any(|shard| {
             let (_term, leader) = shards.leaders.get(*shard);
             leader == Some(node)
         })
     };
-    let mut unlinked = cx.peers.map.keys().copied().filter(|node| !cx.peers.is_linked(*node));
-    unlinked.find(|node| leads(*node) || cx.is_heard_by_any(*node))
+    let mut unlinked = io.peers.map.keys().copied().filter(|node| !io.peers.is_linked(*node));
+    unlinked.find(|node| leads(*node) || io.is_heard_by_any(facts, *node))
 }
 
 #[cfg(test)]

@@ -141,7 +141,7 @@ impl Scripts {
         self.running.insert(run, job);
         let reply_to = |part| ReplyTo::Script { conn, run, part };
         env.requests.submit_for_client(
-            env.view.cx,
+            env.view.facts,
             &mut caller.open,
             requests,
             Intent::Write,
@@ -191,7 +191,7 @@ impl Scripts {
             let is_write = true;
             job.set_client(caller.client.wait_for(conn, vec![job.reply_slot()], is_write));
         }
-        match job.restart(env.view.cx.map.as_ref()) {
+        match job.restart(env.view.facts.map.as_ref()) {
             Restart::Fail(error) => Some(Outcome::Finished(job.fail(error))),
             Restart::Resend => self.submit(env, job),
             Restart::CallNode(commands) => {

@@ -87,7 +87,7 @@ impl Scripts {
         let shard = self.choose_shard(view, client, &call, script.flags)?;
         let pipelining = match shard {
             Some(shard) if self.may_pipeline(view, &call, client.user(), shard) => {
-                let is_sharded = view.cx.data_shards.len() > 1;
+                let is_sharded = view.facts.data_shards.len() > 1;
                 Pipelining::Free {
                     feeds_queue: is_sharded && self.history.habits(&call).feeds_queue,
                 }
@@ -126,24 +126,24 @@ impl Scripts {
         call: &CallView<'_>,
         flags: Option<Flags>,
     ) -> Result<Option<ShardId>, ScriptError> {
-        let cx = view.cx;
-        let of_keys = common_shard(cx.map.as_ref(), call.keys.iter().copied());
+        let facts = view.facts;
+        let of_keys = common_shard(facts.map.as_ref(), call.keys.iter().copied());
         let shard = if call.keys.is_empty() {
             self.history
                 .last_shard(&call.sha1)
-                .filter(|it| cx.data_shards.contains(it))
-                .or(cx.data_shards.first().copied())
+                .filter(|it| facts.data_shards.contains(it))
+                .or(facts.data_shards.first().copied())
         } else {
             of_keys
         };
-        let concerned = shard.as_ref().map_or(&cx.data_shards[..], std::slice::from_ref);
+        let concerned = shard.as_ref().map_or(&facts.data_shards[..], std::slice::from_ref);
         check_flags(view, client, flags, concerned)?;
         Ok(shard)
     }
 
     /// Whether a call with undeclared keys will probably run in its shard without a restart.
     fn may_batch(&self, view: &NodeView<'_>, call: &CallView<'_>) -> bool {
-        view.cx.data_shards.len() > 1
+        view.facts.data_shards.len() > 1
             && self.history.has_stayed_in_shard(&call.sha1)
             && !view.may_be_called(self.history.habits(call))
     }
@@ -157,9 +157,9 @@ impl Scripts {
         shard: ShardId,
     ) -> bool {
         let history = &self.history;
-        let now = view.cx.last_now.time;
+        let now = view.facts.last_now.time;
         let may_lack = |text| history.sending(text, shard, now) == Sending::UnconfirmedName;
-        (view.cx.data_shards.len() == 1 || history.stays_in_shard(&call.sha1))
+        (view.facts.data_shards.len() == 1 || history.stays_in_shard(&call.sha1))
             && !may_lack(Named { sha1: call.sha1, text: call.text })
             && !user.permissions_of_scripts().is_some_and(may_lack)
             && !view.may_be_called(history.habits(call))
@@ -172,7 +172,7 @@ impl TransactionScripts {
         let stored = || stored_metadata(view.shards).cloned().unwrap_or_default();
         let (catalog, metadata) =
             self.preview.get_or_insert_with(|| (scripts.catalog.clone(), stored()));
-        *metadata = metadata_after(std::mem::take(metadata), args, view.cx.level);
+        *metadata = metadata_after(std::mem::take(metadata), args, view.facts.level);
         catalog.refresh(Some(metadata));
     }
 
@@ -191,7 +191,7 @@ impl TransactionScripts {
         let (script, shard) = if let Some((catalog, metadata)) = &mut self.preview {
             let sent = catalog.cache(spec, args);
             let script = catalog.resolve(Some(metadata), spec, args, sent)?;
-            check_flags(view, client, script.flags, &view.cx.data_shards)?;
+            check_flags(view, client, script.flags, &view.facts.data_shards)?;
             (script, None)
         } else {
             check_founded(view)?;
@@ -282,7 +282,7 @@ impl ScriptCommands {
                 let mut words = CallWords::new();
                 let call = script.call(args, &mut words);
                 let habits = history.habits(&call);
-                let shards = &view.cx.data_shards;
+                let shards = &view.facts.data_shards;
                 let mut environment =
                     CallEnvironment::new(view, &call, habits, script.flags, shards);
                 environment.sample(Sampled::CrossShardScripts);
@@ -316,7 +316,7 @@ fn request_to(shard: Option<ShardId>, args: ArgsBuf) -> Request {
 }
 
 fn check_founded(view: &NodeView<'_>) -> Result<(), ScriptError> {
-    view.cx.map.as_ref().map(drop).ok_or_else(|| ScriptError::Refused(NOT_FOUNDED.to_vec()))
+    view.facts.map.as_ref().map(drop).ok_or_else(|| ScriptError::Refused(NOT_FOUNDED.to_vec()))
 }
 
 /// Refuses a script whose flags rule out this port, or the lack of room in these shards. A script

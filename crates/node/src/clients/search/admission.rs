@@ -23,7 +23,7 @@ use flotilla_search::{Definition, Verb};
 
 use super::{CursorRef, Member, Search, error_reply, refusal};
 use crate::clients::connection::Client;
-use crate::context::Context;
+use crate::facts::Facts;
 
 /// An error repeats at most this many bytes of a name or of prefixes.
 const SHOWN_BYTES_MAX: usize = 512;
@@ -32,7 +32,7 @@ const READS: KeyUse = KeyUse { reads: true, writes: false };
 
 /// Admits a client's command that reads an index.
 pub(crate) fn admit_search(
-    cx: &Context,
+    facts: &Facts,
     catalog: &Catalog,
     client: &mut Client,
     spec: &Spec,
@@ -49,7 +49,7 @@ pub(crate) fn admit_search(
     })?;
     check_permissions(client, spec, command, &index.definition, READS)?;
     let options: Vec<&[u8]> = command.iter().skip(2).collect();
-    Member::parse(cx, index, verb, &options).map_err(refusal)
+    Member::parse(facts, index, verb, &options).map_err(refusal)
 }
 
 /// Admits the client's `FT.CURSOR` command. Returns the cursor with the command's `COUNT`, or

@@ -20,7 +20,8 @@ use flotilla_search::{Cursor, CursorCounts, CursorOptions};
 use flotilla_shard::NodeId;
 
 use super::Member;
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::limits::{CURSORS_MAX, FORWARDED_CURSOR_BYTES_MAX};
 use crate::transport::codec::{CursorAction, CursorAnswer, CursorPage, CursorQuestion};
 
@@ -73,7 +74,8 @@ impl Cursors {
     /// client's reply.
     pub(super) fn open(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         user: &[u8],
         member: Member,
         cursor: Cursor,
@@ -81,13 +83,14 @@ impl Cursors {
         let bytes = cursor.bytes() + member.words.iter().map(Vec::len).sum::<usize>();
         // One cursor may exceed the readers' share of the memory budget, so that every result that
         // fits a reply can be paged.
-        let has_room = bytes <= SMALL_BYTES_MAX || (self.bytes as u64) < cx.budget.readers_share();
+        let has_room =
+            bytes <= SMALL_BYTES_MAX || (self.bytes as u64) < facts.budget.readers_share();
         if !has_room || self.all.len() >= CURSORS_MAX {
             return Err(NO_ROOM.to_vec());
         }
-        let id = self.unused_id(cx);
+        let id = self.unused_id(facts, io);
         let options = member.gatherer.cursor_options().unwrap_or_default();
-        let expires_at = cx.last_now.time + options.idle_ms_max * 1_000;
+        let expires_at = facts.last_now.time + options.idle_ms_max * 1_000;
         let held = Held {
             user: user.to_vec(),
             index: member.index.id,
@@ -185,11 +188,11 @@ impl Cursors {
     }
 
     /// A random id, so that the id of an ended cursor is unlikely to name a later one.
-    fn unused_id(&self, cx: &mut Context) -> u64 {
+    fn unused_id(&self, facts: &Facts, io: &mut Io) -> u64 {
         loop {
             // The node's number counts from 1 here, so that no id is 0, which means "no more
             // pages".
-            let id = (u64::from(cx.me.0) + 1) << RANDOM_BITS | cx.jitter(1 << RANDOM_BITS);
+            let id = (u64::from(facts.me.0) + 1) << RANDOM_BITS | io.jitter(1 << RANDOM_BITS);
             if !self.all.contains_key(&id) {
                 return id;
             }

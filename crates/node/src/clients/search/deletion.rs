@@ -121,10 +121,10 @@ impl Deletion {
         };
         let count = page_len().to_string();
         let options = ["*", "NOCONTENT", "LIMIT", "0", &count].map(str::as_bytes);
-        let member = Member::parse(env.cx, index, Verb::Search, &options).map_err(refusal);
+        let member = Member::parse(env.facts, index, Verb::Search, &options).map_err(refusal);
         // `delete_keys` reads the flat array of RESP2.
         let is_resp3 = false;
-        self.stage = Stage::Listing(Box::new(Rounds::new(env.cx, vec![member], is_resp3)));
+        self.stage = Stage::Listing(Box::new(Rounds::new(env.facts, vec![member], is_resp3)));
         self.handle(env, Event::Start)
     }
 
@@ -148,7 +148,7 @@ impl Deletion {
             return Progress::Done(error_reply("ERR the keys of the index can't be listed"));
         };
         let unlink = |key: &[u8]| {
-            let shard = env.cx.map.as_ref()?.owner_of(key)?;
+            let shard = env.facts.map.as_ref()?.owner_of(key)?;
             Some(Request::whole(shard, slot_of(key).0, ArgsBuf::from_slices(&[b"UNLINK", key])))
         };
         // The total comes before the keys.
@@ -177,7 +177,7 @@ impl Deletion {
 
     /// Ends the deletion with an error, or repeats its page after keys have moved.
     fn fail(&mut self, env: &Env<'_>, error: Vec<u8>) -> Progress {
-        let now = env.cx.last_now.time;
+        let now = env.facts.last_now.time;
         if error == KEYS_MOVED && now.since(*self.refused_since.get_or_insert(now)) < MAP_MICROS_MAX
         {
             self.stage = Stage::Idle;

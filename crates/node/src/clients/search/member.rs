@@ -13,7 +13,7 @@ use flotilla_kv::indexes::{Query, guarded};
 use flotilla_kv::rare::{Limit, may_panic};
 use flotilla_search::{Error, Gatherer, Request, Verb};
 
-use crate::context::Context;
+use crate::facts::Facts;
 
 /// A shard loads all its hits at once if their documents have at most this size together, although
 /// other shards may have better hits. Another round would cost more.
@@ -33,7 +33,7 @@ pub(crate) struct Member {
 impl Member {
     /// Parses a command. `options` follow the index's name. A panic of the parser becomes an error.
     pub(super) fn parse(
-        cx: &Context,
+        facts: &Facts,
         index: &NamedIndex,
         verb: Verb,
         options: &[&[u8]],
@@ -44,14 +44,14 @@ impl Member {
             may_panic();
             Request::parse(verb, &index.definition, &words)
         })??;
-        request.allow_work(cx.cluster_settings.search_work_max);
+        request.allow_work(facts.cluster_settings.search_work_max);
         // The simulator may shrink this limit to 0.
         let eager_bytes = Limit::EagerBytes.of(EAGER_BYTES, 0);
         Ok(Self {
             index: index.clone(),
             verb,
             words: words.into_iter().map(<[u8]>::to_vec).collect(),
-            gatherer: Gatherer::new(request, cx.data_shards.len(), eager_bytes),
+            gatherer: Gatherer::new(request, facts.data_shards.len(), eager_bytes),
         })
     }
 

@@ -39,9 +39,9 @@ use flotilla_raft::Time;
 use flotilla_resp::encode;
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
 use crate::coordinator::WaitingClient;
 use crate::event::ConnId;
+use crate::facts::Facts;
 use crate::requests::{Intent, OpenByShard, ReplyTo, RequestList, Requests};
 
 pub(crate) use admission::{admit_change, admit_cursor, admit_search, request_for_change};
@@ -72,7 +72,7 @@ pub(crate) struct Searches {
 
 /// The parts of the node that a step of one client's search uses.
 pub(crate) struct Env<'a> {
-    pub(crate) cx: &'a Context,
+    pub(crate) facts: &'a Facts,
     pub(crate) catalog: &'a Catalog,
     pub(crate) requests: &'a mut Requests,
     pub(crate) conn: ConnId,
@@ -113,7 +113,7 @@ impl Env<'_> {
     fn send(&mut self, requests: RequestList, intent: Intent) -> usize {
         let count = requests.len();
         let reply_to = ReplyTo::Search { conn: self.conn };
-        self.requests.submit_for_client(self.cx, self.open, requests, intent, |_| reply_to);
+        self.requests.submit_for_client(self.facts, self.open, requests, intent, |_| reply_to);
         count
     }
 }
@@ -170,10 +170,10 @@ impl Searches {
 
     /// Whether a client's search may keep long parts. Its own parts don't count, so that one search
     /// can always go on.
-    pub(crate) fn has_room_for(&self, cx: &Context, conn: ConnId) -> bool {
+    pub(crate) fn has_room_for(&self, facts: &Facts, conn: ConnId) -> bool {
         let own_bytes = self.running.get(&conn).map_or(0, |(_, search)| search.part_bytes());
         // The simulator may shrink the share to one byte.
-        let bytes_max = Limit::Budget.of(cx.budget.readers_share() as usize, 1);
+        let bytes_max = Limit::Budget.of(facts.budget.readers_share() as usize, 1);
         self.part_bytes - own_bytes < bytes_max
     }
 

@@ -26,7 +26,7 @@ use flotilla_shard::ShardId;
 
 use super::merge::Merged;
 use super::{Env, Event, Member, MergeJob};
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::requests::shard_reply::{KEYS_MOVED, bulk_in, is_error};
 use crate::requests::{Intent, Request};
 use crate::shards::indexing::inline_search_work;
@@ -90,14 +90,18 @@ pub(super) struct Finished {
 
 impl Rounds {
     /// The rounds of commands that were parsed in this turn.
-    pub(super) fn new(cx: &Context, members: Vec<Result<Member, Vec<u8>>>, is_resp3: bool) -> Self {
+    pub(super) fn new(
+        facts: &Facts,
+        members: Vec<Result<Member, Vec<u8>>>,
+        is_resp3: bool,
+    ) -> Self {
         Self {
             members,
             asked: Vec::new(),
             is_resp3,
-            began_at: cx.last_now.time,
-            map_epoch: cx.map_epoch(),
-            shard_count: cx.data_shards.len(),
+            began_at: facts.last_now.time,
+            map_epoch: facts.map_epoch(),
+            shard_count: facts.data_shards.len(),
             parts: BTreeMap::new(),
             has_dropped_parts: false,
             open: 0,
@@ -124,7 +128,7 @@ impl Rounds {
         let is_due = |member: &Member| !gathers_statistics || member.gatherer.needs_statistics();
         let due = self.running().filter(|(_, member)| is_due(member));
         self.asked = due.map(|(position, _)| position).collect();
-        self.deadline = env.cx.request_deadline();
+        self.deadline = env.facts.request_deadline();
         if self.running().any(|(_, member)| member.gatherer.needs_shards()) {
             self.ask(env)
         } else {
@@ -136,15 +140,15 @@ impl Rounds {
     fn ask(&mut self, env: &mut Env<'_>) -> Step {
         let is_defined = self.running().all(|(_, member)| member.is_defined(env.catalog));
         // This reply makes the node plan the client's command again.
-        if !is_defined || env.cx.map_epoch() != self.map_epoch {
+        if !is_defined || env.facts.map_epoch() != self.map_epoch {
             return Step::Fails(KEYS_MOVED.to_vec());
         }
-        let shards = env.cx.data_shards.iter().enumerate();
+        let shards = env.facts.data_shards.iter().enumerate();
         let lacking = shards.filter(|(_, shard)| !self.parts.contains_key(shard));
         let reads = lacking.map(|(position, shard)| {
             let batch = Batch {
                 queries: self.asked_members().map(|member| member.query(position)).collect(),
-                work_max: env.cx.cluster_settings.search_work_max,
+                work_max: env.facts.cluster_settings.search_work_max,
             };
             Request::whole(*shard, WHOLE_SHARD, batch.encode())
         });
@@ -171,7 +175,7 @@ impl Rounds {
             return self.merge(env);
         }
         // A shard was not ready, or the parts were dropped.
-        let until = env.cx.last_now.time + self.pause_micros;
+        let until = env.facts.last_now.time + self.pause_micros;
         self.pause_micros = (2 * self.pause_micros).min(PAUSE_MICROS_MAX);
         Step::Pauses(until)
     }
@@ -231,15 +235,15 @@ impl Rounds {
             // A build of the index has no time limit, since the leader advances it in every turn.
             // Only a leader that lacks the index's definition may keep the search waiting in vain.
             if reason == NotReady::Busy {
-                self.deadline = env.cx.request_deadline();
-            } else if env.cx.last_now.time >= self.deadline {
+                self.deadline = env.facts.request_deadline();
+            } else if env.facts.last_now.time >= self.deadline {
                 return Err(LEADER_LAGS.to_vec());
             }
             return Ok(());
         }
         // The merge refuses the empty parts of any other reply.
         let parts = bulk_in(reply).unwrap_or_default();
-        let bytes_max = env.cx.reply_max();
+        let bytes_max = env.facts.reply_max();
         let bytes = self.part_bytes() + parts.len();
         if bytes > bytes_max {
             return Err(reply_too_long(bytes_max));
@@ -262,11 +266,11 @@ impl Rounds {
             part_bytes: replies.iter().map(Vec::len).sum(),
             replies,
             is_resp3: self.is_resp3,
-            elapsed_micros: env.cx.last_now.time.since(self.began_at),
-            reply_bytes_max: env.cx.reply_max(),
+            elapsed_micros: env.facts.last_now.time.since(self.began_at),
+            reply_bytes_max: env.facts.reply_max(),
             merged: Vec::new(),
         };
-        match job.try_within(inline_search_work(env.cx)) {
+        match job.try_within(inline_search_work(env.facts)) {
             Some(merged) => self.on_merged(env, merged),
             None => Step::Merges(Box::new(job)),
         }

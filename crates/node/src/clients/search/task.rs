@@ -15,7 +15,8 @@ use flotilla_search::{CursorUpdate, Verb};
 use super::deletion::Deletion;
 use super::rounds::{Finished, Rounds, Step};
 use super::{CursorRef, Cursors, Env, Event, Member, Progress, refusal};
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::transport::codec::CursorPage;
 
 /// A client's command that asks all shards.
@@ -58,34 +59,39 @@ pub(crate) struct PageRead {
 
 impl Search {
     /// A single command.
-    pub(crate) fn for_command(cx: &Context, member: Member, is_resp3: bool) -> Self {
-        Self::reading(cx, vec![Ok(member)], is_resp3, Goal::Command)
+    pub(crate) fn for_command(facts: &Facts, member: Member, is_resp3: bool) -> Self {
+        Self::reading(facts, vec![Ok(member)], is_resp3, Goal::Command)
     }
 
     /// A transaction. Each of its commands is admitted, or has its error reply.
     pub(crate) fn for_transaction(
-        cx: &Context,
+        facts: &Facts,
         members: Vec<Result<Member, Vec<u8>>>,
         is_resp3: bool,
     ) -> Self {
-        Self::reading(cx, members, is_resp3, Goal::Transaction)
+        Self::reading(facts, members, is_resp3, Goal::Transaction)
     }
 
     /// The next page of a cursor. Parses the aggregation again from the words that the cursor's
     /// holder has sent, and resumes it at the holder's position.
     pub(crate) fn for_page(
-        cx: &Context,
+        facts: &Facts,
         cursor: CursorRef,
         page: &CursorPage,
         is_resp3: bool,
     ) -> Self {
         let options: Vec<&[u8]> = page.words.iter().skip(1).map(Vec::as_slice).collect();
-        let member = Member::parse(cx, &cursor.index, Verb::Aggregate, &options);
+        let member = Member::parse(facts, &cursor.index, Verb::Aggregate, &options);
         let member = member.and_then(|mut member| {
             member.gatherer.resume(&page.portion)?;
             Ok(member)
         });
-        Self::reading(cx, vec![member.map_err(refusal)], is_resp3, Goal::Page(cursor, page.version))
+        Self::reading(
+            facts,
+            vec![member.map_err(refusal)],
+            is_resp3,
+            Goal::Page(cursor, page.version),
+        )
     }
 
     /// The deletion of all keys of an index, and then of the index.
@@ -94,12 +100,12 @@ impl Search {
     }
 
     fn reading(
-        cx: &Context,
+        facts: &Facts,
         members: Vec<Result<Member, Vec<u8>>>,
         is_resp3: bool,
         goal: Goal,
     ) -> Self {
-        Self(Task::Reading(Box::new(Rounds::new(cx, members, is_resp3)), goal))
+        Self(Task::Reading(Box::new(Rounds::new(facts, members, is_resp3)), goal))
     }
 
     /// Takes the step that follows an event.
@@ -155,13 +161,20 @@ impl Goal {
 
 impl Replies {
     /// The client's reply. Opens a cursor of `user` for each aggregation that has more pages.
-    pub(crate) fn finish(self, cx: &mut Context, cursors: &mut Cursors, user: &[u8]) -> Vec<u8> {
+    pub(crate) fn finish(
+        self,
+        facts: &Facts,
+        io: &mut Io,
+        cursors: &mut Cursors,
+        user: &[u8],
+    ) -> Vec<u8> {
         let mut out = Vec::new();
         if self.is_transaction {
             encode::array_header(&mut out, self.commands.len());
         }
         for command in self.commands {
-            let (Ok(reply) | Err(reply)) = command.and_then(|it| with_id(cx, cursors, user, it));
+            let (Ok(reply) | Err(reply)) =
+                command.and_then(|it| with_id(facts, io, cursors, user, it));
             // A single reply may be long, and needs no copy.
             if out.is_empty() {
                 out = reply;
@@ -175,7 +188,8 @@ impl Replies {
 
 /// A command's reply, with the id of its cursor if the client has asked for one.
 fn with_id(
-    cx: &mut Context,
+    facts: &Facts,
+    io: &mut Io,
     cursors: &mut Cursors,
     user: &[u8],
     finished: Finished,
@@ -184,7 +198,7 @@ fn with_id(
     let mut bytes = reply.bytes;
     let id = match reply.sequel {
         None => return Ok(bytes),
-        Some(CursorUpdate::Opens(cursor)) => cursors.open(cx, user, member, cursor)?,
+        Some(CursorUpdate::Opens(cursor)) => cursors.open(facts, io, user, member, cursor)?,
         Some(CursorUpdate::Advances(_) | CursorUpdate::Ends) => 0,
     };
     encode::integer(&mut bytes, id as i64);

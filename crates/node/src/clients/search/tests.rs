@@ -134,7 +134,7 @@ fn too_many_dirty_keys_make_a_new_build() {
 fn jobs_read_dirty_keys_in_slices() {
     simulate(None, &[Limit::DirtyBytes, Limit::IndexWork]);
     let host = &mut host(1, 0);
-    host.node.cx.options.max_inline_elements = 0;
+    host.node.facts.options.max_inline_elements = 0;
     host.holds_jobs = true;
     ask(host, "MULTI;HSET d0 t x;HSET d1 t x;HSET d2 t x;EXEC");
     host.tell(Event::Wake);
@@ -160,7 +160,7 @@ fn search_reads_the_dirty_keys_first() {
 fn search_waits_for_a_build_while_writes_go_on() {
     simulate(None, &[Limit::IndexWork]);
     let host = &mut host(1, 40);
-    host.node.cx.options.max_inline_elements = 0;
+    host.node.facts.options.max_inline_elements = 0;
     host.holds_jobs = true;
     assert_eq!(ask(host, &format!("FT.ALTER i SCHEMA ADD n NUMERIC;{COUNT} SORTBY n")), "+OK");
     for _ in 0..10 {
@@ -180,7 +180,7 @@ fn search_waits_for_a_build_while_writes_go_on() {
 #[test]
 fn build_of_one_shard_holds_up_no_write_of_another() {
     let host = &mut host(2, 600);
-    host.node.cx.options.max_inline_elements = 1_000;
+    host.node.facts.options.max_inline_elements = 1_000;
     host.holds_jobs = true;
     let writes: Vec<_> = (0..8).map(|number| format!("HSET d{number} t y")).collect();
     ask(host, &format!("FT.ALTER i SCHEMA ADD n NUMERIC;{}", writes.join(";")));
@@ -191,7 +191,7 @@ fn build_of_one_shard_holds_up_no_write_of_another() {
 fn build_advances_while_dirty_keys_are_left() {
     simulate(None, &[Limit::IndexWork]);
     let host = &mut host(1, 2);
-    host.node.cx.options.max_inline_elements = 0;
+    host.node.facts.options.max_inline_elements = 0;
     host.holds_jobs = true;
     // Each job reads one dirty key. The build skips those keys, and finds them in one table.
     ask(host, "FT.CREATE j PREFIX 2 d0 d1 SCHEMA t TAG");
@@ -229,11 +229,11 @@ fn shard_takes_writes_during_a_scan_of_vectors() {
     let host = &mut host(1, 0);
     ask(host, "FT.CREATE v SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2");
     ask(host, "HSET near v aab@;HSET far v aax@");
-    host.node.cx.options.max_inline_elements = 0;
+    host.node.facts.options.max_inline_elements = 0;
     host.holds_jobs = true;
     ask(host, "FT.SEARCH v '*=>[KNN 1 @v $v]' NOCONTENT PARAMS 2 v aaa@ DIALECT 2");
     assert!(!run_job(host));
-    host.node.cx.options.max_inline_elements = 10;
+    host.node.facts.options.max_inline_elements = 10;
     let scan = host.jobs.pop().filter(crate::Job::is_search);
     host.holds_jobs = false;
     host.ask_as(OTHER, "HSET near v aaz@");
@@ -250,7 +250,7 @@ fn search_waits_for_all_parts_of_its_scan() {
     for letter in 'b'..='m' {
         ask(host, &format!("HSET {letter} v aa{letter}@"));
     }
-    host.node.cx.options.max_inline_elements = 0;
+    host.node.facts.options.max_inline_elements = 0;
     host.holds_jobs = true;
     ask(host, "FT.SEARCH v '*=>[KNN 1 @v $v]' NOCONTENT PARAMS 2 v aaa@ DIALECT 2");
     assert!(!run_job(host));
@@ -269,7 +269,7 @@ fn search_waits_while_a_merge_has_the_memory_for_parts() {
     let host = &mut host(1, 3);
     let reply = ask(host, "FT.SEARCH i *");
     simulate(None, &[Limit::Budget, Limit::LongReplyBytes]);
-    host.node.cx.options.max_inline_elements = 0;
+    host.node.facts.options.max_inline_elements = 0;
     host.holds_jobs = true;
     host.ask_as(OTHER, "FT.SEARCH i *");
     assert!(!run_job(host));
@@ -285,7 +285,7 @@ fn search_waits_for_room_in_the_request_queue() {
     let host = &mut host(1, 1);
     host.coordinate("FLOTILLA HOLD 9 1 1 2 WAIT 0;HSET d1 t x");
     host.ask_as(OTHER, COUNT);
-    host.node.cx.options.max_pending_commands = 1;
+    host.node.facts.options.max_pending_commands = 1;
     let next_reads: Vec<_> = host.node.next_reads().collect();
     ask(host, COUNT);
     assert!(host.node.next_reads().eq(next_reads));
@@ -321,7 +321,7 @@ fn split(host: &mut Host, meanwhile: impl Fn(&mut Host)) {
     for _ in 0..100 {
         host.wait(100_000);
         meanwhile(host);
-        if host.node.cx.data_shards.len() == 2 {
+        if host.node.facts.data_shards.len() == 2 {
             return;
         }
     }
@@ -358,13 +358,13 @@ fn heavy_search_finds_the_keys_that_move_while_it_waits() {
     let all = ask(host, search);
     assert!(all.starts_with(":25 "), "{all}");
 
-    let inline_elements = host.node.cx.options.max_inline_elements;
-    host.node.cx.options.max_inline_elements = 0;
+    let inline_elements = host.node.facts.options.max_inline_elements;
+    host.node.facts.options.max_inline_elements = 0;
     host.holds_jobs = true;
     ask(host, search);
     assert!(!run_job(host));
     let scans = std::mem::take(&mut host.jobs);
-    host.node.cx.options.max_inline_elements = inline_elements;
+    host.node.facts.options.max_inline_elements = inline_elements;
     host.holds_jobs = false;
     split(host, |_| ());
     assert_eq!(replies(host), "");
@@ -376,7 +376,7 @@ fn heavy_search_finds_the_keys_that_move_while_it_waits() {
 fn new_index_has_no_rows_of_its_namesake() {
     let host = &mut host(1, 2);
     // The table is away, and so never sees the catalog without the index.
-    host.node.cx.options.max_inline_elements = 0;
+    host.node.facts.options.max_inline_elements = 0;
     host.holds_jobs = true;
     host.ask_as(OTHER, "HSET e t x");
     assert_eq!(ask(host, "FT.DROPINDEX i;FT.CREATE i PREFIX 1 e SCHEMA t TAG"), "+OK +OK");

@@ -27,8 +27,9 @@ use smallvec::SmallVec;
 
 use crate::clients::connection::{Caller, Client, Connections};
 use crate::clients::pubsub::encode_push;
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::small_map::SmallMap;
 use crate::status::report::node_statuses;
 use crate::status::{NodeStatus, SentinelStatus};
@@ -97,17 +98,17 @@ impl Sentinel {
 
     /// Replaces the masters that no longer serve, and tells the peers and the subscribers.
     #[inline]
-    pub(crate) fn end_turn(&mut self, cx: &mut Context, connections: &mut Connections) {
-        if self.is_used && cx.is_founded() {
-            self.update(cx, connections);
+    pub(crate) fn end_turn(&mut self, facts: &Facts, io: &mut Io, connections: &mut Connections) {
+        if self.is_used && facts.is_founded() {
+            self.update(facts, io, connections);
         }
     }
 
     /// The master of a client; none if this node is cut off.
-    pub(crate) fn master_of(&self, cx: &Context, client: &Client) -> Option<NodeId> {
+    pub(crate) fn master_of(&self, facts: &Facts, io: &Io, client: &Client) -> Option<NodeId> {
         let group = group_of(client.remote());
-        let serving = self.serving(cx);
-        Some(self.masters.choose((group, cx.me), &serving, |node| is_fit(cx, node))?.node)
+        let serving = self.serving(facts, io);
+        Some(self.masters.choose((group, facts.me), &serving, |node| is_fit(facts, io, node))?.node)
     }
 
     /// The counts for `INFO` and the metrics.
@@ -116,26 +117,28 @@ impl Sentinel {
     }
 
     #[inline(never)]
-    fn update(&mut self, cx: &mut Context, connections: &mut Connections) {
-        let heard = self.heard(cx);
+    fn update(&mut self, facts: &Facts, io: &mut Io, connections: &mut Connections) {
+        let heard = self.heard(facts, io);
         let has_changed = heard != self.reported;
-        let links = cx.peers.map.values().filter(|peer| peer.link.is_some()).count();
+        let links = io.peers.map.values().filter(|peer| peer.link.is_some()).count();
         let has_news = std::mem::take(&mut self.has_news);
         let has_uninformed_peer = links > self.informed.len();
         if !has_news && !has_changed && !has_uninformed_peer {
             return;
         }
-        let serving = self.serving(cx);
+        let serving = self.serving(facts, io);
         let of_clients = self.clients.values().map(|(group, _)| *group);
         let groups: BTreeSet<u16> =
             of_clients.chain(self.masters.all().map(|it| it.group)).collect();
-        let choose = |group| self.masters.choose((group, cx.me), &serving, |node| is_fit(cx, node));
+        let choose = |group| {
+            self.masters.choose((group, facts.me), &serving, |node| is_fit(facts, io, node))
+        };
         let chosen: BTreeMap<u16, Assignment> =
             groups.into_iter().filter_map(|group| Some((group, choose(group)?))).collect();
         // A group's first assignment has epoch 0, and rises to 1 once this node has the reports of
         // all peers that it hears. So the choice of a node that has just started loses to the
         // peers' choice.
-        let is_informed = !self.lacks_report(cx, &heard);
+        let is_informed = !self.lacks_report(facts, &heard);
         for assignment in chosen.values() {
             self.adopt(Assignment {
                 epoch: assignment.epoch.max(is_informed.into()),
@@ -143,8 +146,8 @@ impl Sentinel {
             });
         }
         self.reported = heard;
-        self.inform_peers(cx, has_changed);
-        self.inform_clients(cx, connections, &chosen);
+        self.inform_peers(io, has_changed);
+        self.inform_clients(facts, io, connections, &chosen);
     }
 
     /// Merges an assignment, and keeps it for the peers if it is new here.
@@ -156,14 +159,14 @@ impl Sentinel {
 
     /// Sends a new peer all assignments, and the others the new ones. `has_changed` says that this
     /// node hears other nodes than it has last reported.
-    fn inform_peers(&mut self, cx: &mut Context, has_changed: bool) {
+    fn inform_peers(&mut self, io: &mut Io, has_changed: bool) {
         let unsent = std::mem::take(&mut self.unsent);
-        for node in cx.linked_nodes() {
+        for node in io.linked_nodes() {
             let is_new = self.informed.insert(node);
             let assignments = if is_new { self.masters.all().collect() } else { unsent.clone() };
             if is_new || has_changed || !assignments.is_empty() {
                 let message = SentinelMessage { hears: self.reported.to_vec(), assignments };
-                cx.queue_control(node, &Control::Sentinel(message));
+                io.queue_control(node, &Control::Sentinel(message));
             }
         }
     }
@@ -171,11 +174,12 @@ impl Sentinel {
     /// Sends the events of a switch to each client whose master has changed.
     fn inform_clients(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         connections: &mut Connections,
         chosen: &BTreeMap<u16, Assignment>,
     ) {
-        let nodes = node_statuses(cx);
+        let nodes = node_statuses(facts, io);
         for (conn, (group, last)) in &mut self.clients {
             let id = chosen.get(group).map(|assignment| assignment.node.0);
             let Some(new) = nodes.iter().find(|node| Some(node.id) == id) else { continue };
@@ -185,7 +189,9 @@ impl Sentinel {
             // A client's first master is no switch.
             if let Some((old, caller)) = last.replace(new.clone()).zip(connections.get_mut(*conn)) {
                 self.switches += 1;
-                for event in events(&caller.client, &cx.cluster_settings.sentinel_name, &old, new) {
+                for event in
+                    events(&caller.client, &facts.cluster_settings.sentinel_name, &old, new)
+                {
                     deliver(caller, &event);
                 }
                 connections.schedule_flush(*conn);
@@ -194,55 +200,62 @@ impl Sentinel {
     }
 
     /// The serving nodes that this node hears, itself included; none if this node is cut off.
-    fn heard(&self, cx: &Context) -> Nodes {
+    fn heard(&self, facts: &Facts, io: &Io) -> Nodes {
         // A node does not serve if it is no active member, is stopping, or leaves itself out of its
         // own report, as a node does that is cut off.
         let serves = |node: &NodeId| {
-            let peer = cx.peers.map.get(node);
-            cx.members.member(*node).is_some_and(|member| member.state == MemberState::Active)
-                && peer.map_or(!cx.run_state.is_stopping, |peer| peer.stop_ticket.is_none())
+            let peer = io.peers.map.get(node);
+            facts.members.member(*node).is_some_and(|member| member.state == MemberState::Active)
+                && peer.map_or(!facts.run_state.is_stopping, |peer| peer.stop_ticket.is_none())
                 && self.reports.get(node).is_none_or(|heard| heard.contains(node))
         };
-        let mut nodes: Nodes =
-            cx.peers.map.keys().copied().chain([cx.me]).filter(|node| hears(cx, *node)).collect();
+        let mut nodes: Nodes = io
+            .peers
+            .map
+            .keys()
+            .copied()
+            .chain([facts.me])
+            .filter(|node| hears(facts, io, *node))
+            .collect();
         let has_majority = |voters: &[NodeId]| {
             2 * voters.iter().filter(|voter| nodes.contains(voter)).count() > voters.len()
         };
         // A node is in touch if it hears a majority of all nodes, or of each data shard's voters.
-        let is_in_touch = 2 * nodes.len() > cx.peers.map.keys().count() + 1
-            || cx.data_shards.iter().all(|shard| has_majority(cx.members.voters_of(*shard)));
+        let is_in_touch = 2 * nodes.len() > io.peers.map.keys().count() + 1
+            || facts.data_shards.iter().all(|shard| has_majority(facts.members.voters_of(*shard)));
         nodes.retain(|node| is_in_touch && serves(node));
         nodes
     }
 
     /// The nodes that may remain masters: those of `heard`, and the nodes that only they hear.
     /// Until its first report, a peer is presumed to hear any master.
-    fn serving(&self, cx: &Context) -> Nodes {
-        let heard = self.heard(cx);
+    fn serving(&self, facts: &Facts, io: &Io) -> Nodes {
+        let heard = self.heard(facts, io);
         let reported = heard.iter().filter_map(|node| self.reports.get(node)).flatten().copied();
         let mut unheard: BTreeSet<NodeId> = reported.collect();
-        if self.lacks_report(cx, &heard) {
+        if self.lacks_report(facts, &heard) {
             unheard.extend(self.masters.all().map(|it| it.node));
         }
         // For a node that this node hears itself, `heard` has decided already.
-        unheard.retain(|node| !hears(cx, *node));
+        unheard.retain(|node| !hears(facts, io, *node));
         heard.into_iter().chain(unheard).collect()
     }
 
     /// Whether a peer among `heard` has sent no report on its present link.
-    fn lacks_report(&self, cx: &Context, heard: &[NodeId]) -> bool {
-        heard.iter().any(|it| *it != cx.me && !self.reports.contains_key(it))
+    fn lacks_report(&self, facts: &Facts, heard: &[NodeId]) -> bool {
+        heard.iter().any(|it| *it != facts.me && !self.reports.contains_key(it))
     }
 }
 
 /// Whether a node is this one, or has a link on which it has spoken lately.
-fn hears(cx: &Context, node: NodeId) -> bool {
-    cx.hears(node, cx.last_now.time)
+fn hears(facts: &Facts, io: &Io, node: NodeId) -> bool {
+    io.hears(facts, node, facts.last_now.time)
 }
 
 /// Whether a node is a good choice: unlike one that loads its data or has a full disk.
-fn is_fit(cx: &Context, node: NodeId) -> bool {
-    hears(cx, node) && cx.peers.map.get(&node).map_or(cx.announcement.fit, |peer| peer.is_fit)
+fn is_fit(facts: &Facts, io: &Io, node: NodeId) -> bool {
+    hears(facts, io, node)
+        && io.peers.map.get(&node).map_or(io.announcement.fit, |peer| peer.is_fit)
 }
 
 /// The events that tell a client of a new master.
@@ -285,11 +298,11 @@ mod tests {
         let Host { node, .. } = &mut Host::start(None, BTreeMap::new());
         let mut sentinel = Sentinel::default();
         sentinel.on_connected(ConnId(9), CLIENT);
-        sentinel.end_turn(&mut node.cx, node.clients.connections_mut());
+        sentinel.end_turn(&node.facts, &mut node.io, node.clients.connections_mut());
         let of_peer = Masters::default().choose((group_of(CLIENT), PEER), &[PEER], |_| true);
         let assignments = vec![of_peer.expect("the peer serves")];
         sentinel.on_message(PEER, SentinelMessage { hears: vec![PEER], assignments });
         let masters: Vec<_> = sentinel.masters.all().map(|master| master.node).collect();
-        assert_eq!(masters, [node.cx.me]);
+        assert_eq!(masters, [node.facts.me]);
     }
 }

@@ -13,7 +13,7 @@ fn host() -> Host {
 
 /// A key that begins with `name`, in this data shard.
 fn key(host: &Host, name: &str, shard: u32) -> String {
-    let map = host.node.cx.map.as_ref().expect("the cluster is founded");
+    let map = host.node.facts.map.as_ref().expect("the cluster is founded");
     let is_there = |key: &String| map.owner(slot_of(key.as_bytes())) == Some(ShardId(shard));
     (0..1_000).map(|number| format!("{name}{number}")).find(is_there).expect("a key of each shard")
 }
@@ -159,7 +159,7 @@ fn an_exclusive_call_does_not_wait_for_a_woken_client_behind_its_lock() {
         let mut host = host();
         let pairs: Vec<String> = (0..600).map(|number| number.to_string()).collect();
         assert_eq!(ask(&mut host, &format!("MSET {}", pairs.join(" "))), "+OK");
-        host.node.cx.options.max_inline_elements = 100;
+        host.node.facts.options.max_inline_elements = 100;
         let jobs = key(&host, "jobs", 1);
         let workers = [2, 3, 4, 5].map(ConnId);
         for worker in workers {
@@ -388,7 +388,7 @@ fn a_sort_with_patterns_shares_a_transaction_with_a_swap() {
 /// refuses the commands that have waited.
 fn begin_stalled_move(host: &mut Host) {
     host.may_warn = true;
-    host.node.cx.options.recurrence_ms = 0;
+    host.node.facts.options.recurrence_ms = 0;
     host.wait(100_000);
     let [locked, stalled] = [2, 4].map(|shard| key(host, "k", shard));
     let moving = key(host, "moving", 1);

@@ -38,9 +38,10 @@ use flotilla_shard::{NodeId, ShardId, SlotMap};
 use crate::TrackingStatus;
 use crate::clients::connection::{Caller, Client, Connections, Queued, TrackingMode};
 use crate::clients::settings::Settings;
-use crate::context::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
 use crate::id_map::IdMap;
+use crate::io::Io;
 use crate::prefixes::prefixes_of;
 use crate::requests::ReplyTo;
 use crate::shards::Shards;
@@ -87,7 +88,8 @@ impl Tracking {
     /// Turns a client's tracking on, changes it, or turns it off.
     pub(crate) fn set_mode(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         client: &mut Client,
         mode: Option<TrackingMode>,
@@ -102,7 +104,7 @@ impl Tracking {
             self.clients.insert(conn);
             for prefix in mode.prefixes() {
                 if !self.prefixes.contains_key(prefix) {
-                    self.subscriptions.change_prefix(cx, shards, prefix, true);
+                    self.subscriptions.change_prefix(facts, io, shards, prefix, true);
                 }
                 self.prefixes.entry(prefix.clone()).or_default().insert(conn);
             }
@@ -116,14 +118,14 @@ impl Tracking {
                 conns.remove(&conn);
                 if conns.is_empty() {
                     self.prefixes.remove(prefix);
-                    self.subscriptions.change_prefix(cx, shards, prefix, false);
+                    self.subscriptions.change_prefix(facts, io, shards, prefix, false);
                 }
             }
         }
-        cx.notifications.has_tracking_clients = self.is_used();
+        io.notifications.has_tracking_clients = self.is_used();
         if !self.is_used() {
             self.table = Table::default();
-            self.subscriptions.end_all(cx, shards);
+            self.subscriptions.end_all(facts, io, shards);
         }
     }
 
@@ -248,25 +250,33 @@ impl Tracking {
     #[inline(never)]
     pub(crate) fn register(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         clients: &Connections,
     ) {
-        if self.subscriptions.has_lost_any(cx, shards) {
+        if self.subscriptions.has_lost_any(facts, io, shards) {
             self.lose_all(clients);
         }
         // A key that leaves a full table is no longer watched, so its readers must drop it.
         while let Some(key) = self.table.surplus_key(self.keys_max, self.bytes_max) {
             self.invalidate(clients, &key);
         }
-        self.subscriptions.update(cx, shards, self.prefixes.keys(), self.table.take_changes());
+        self.subscriptions.update(
+            facts,
+            io,
+            shards,
+            self.prefixes.keys(),
+            self.table.take_changes(),
+        );
     }
 
     /// Invalidates the keys that the `next` slot map gives to another shard, whose leader does not
-    /// track them. `cx` still has the former map.
+    /// track them. `facts` still has the former map.
     pub(crate) fn before_new_map(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         clients: &Connections,
         next: &SlotMap,
@@ -274,7 +284,7 @@ impl Tracking {
         if !self.is_used() {
             return;
         }
-        let Some(map) = cx.map.as_ref() else { return };
+        let Some(map) = facts.map.as_ref() else { return };
         // If the node has skipped a map, a key may have left and come back. A new shard has not
         // known the prefixes.
         let has_gap = next.epoch() > map.epoch() + 1
@@ -285,7 +295,7 @@ impl Tracking {
         for key in self.table.keys_where(|key| map.owner_of(key) != next.owner_of(key)) {
             self.invalidate(clients, &key);
         }
-        self.register(cx, shards, clients);
+        self.register(facts, io, shards, clients);
     }
 
     /// Drops the caches of all clients, since an invalidation may have been lost, and begins again.
@@ -322,21 +332,22 @@ impl Tracking {
     #[inline(never)]
     pub(crate) fn end_turn(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         clients: &mut Connections,
     ) {
         if self.table.needs_sweep() {
             self.table.sweep(|conn| self.clients.contains(&conn));
         }
-        self.register(cx, shards, clients);
-        self.send(cx, clients);
+        self.register(facts, io, shards, clients);
+        self.send(facts, clients);
     }
 
     /// Sends the invalidations that overtake no reply. Within a turn, they so precede the replies
     /// that follow their changes.
-    pub(crate) fn send(&mut self, cx: &Context, clients: &mut Connections) {
-        self.outbox.send(clients, cx.last_now.time);
+    pub(crate) fn send(&mut self, facts: &Facts, clients: &mut Connections) {
+        self.outbox.send(clients, facts.last_now.time);
     }
 
     /// Whether any client has turned tracking on.

@@ -16,7 +16,8 @@ use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
 
 use super::table::TableChange;
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::small_map::SmallMap;
 use crate::transport::codec::TrackingMessage;
@@ -53,36 +54,37 @@ impl Subscriptions {
     #[expect(clippy::indexing_slicing, reason = "`begin` has added the shard")]
     pub(super) fn update<'a>(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         prefixes: impl Iterator<Item = &'a Vec<u8>> + Clone,
         changes: Vec<TableChange>,
     ) {
         if std::mem::take(&mut self.must_restart) {
-            self.end_all(cx, shards);
+            self.end_all(facts, io, shards);
         }
         // Any shard may have a key with a prefix.
         if prefixes.clone().next().is_some()
-            && cx.data_shards.iter().any(|it| self.by_shard.get(it).is_none())
+            && facts.data_shards.iter().any(|it| self.by_shard.get(it).is_none())
         {
-            for shard in cx.data_shards.clone() {
-                self.begin(cx, shards, shard, prefixes.clone());
+            for shard in facts.data_shards.clone() {
+                self.begin(facts, io, shards, shard, prefixes.clone());
             }
         }
         for (key, message) in changes {
-            if let Some(shard) = cx.map.as_ref().and_then(|map| map.owner_of(&key)) {
-                self.begin(cx, shards, shard, prefixes.clone());
-                self.by_shard[&shard].send(cx, shards, shard, message);
+            if let Some(shard) = facts.map.as_ref().and_then(|map| map.owner_of(&key)) {
+                self.begin(facts, io, shards, shard, prefixes.clone());
+                self.by_shard[&shard].send(facts, io, shards, shard, message);
             }
         }
-        if cx.last_now.time >= self.renew_at {
-            let interval = cx.options.election_timeout_ms * 1_000 / RENEWALS_PER_TIMEOUT;
-            self.renew_at = cx.last_now.time + interval;
+        if facts.last_now.time >= self.renew_at {
+            let interval = facts.options.election_timeout_ms * 1_000 / RENEWALS_PER_TIMEOUT;
+            self.renew_at = facts.last_now.time + interval;
             for (shard, it) in self.by_shard.iter_mut() {
                 // No link lies between this node and its own leader.
-                if it.leader.is_some_and(|(_, node)| node != cx.me) {
+                if it.leader.is_some_and(|(_, node)| node != facts.me) {
                     it.unanswered = it.unanswered.saturating_add(1);
-                    it.send(cx, shards, *shard, TrackingMessage::Renew(it.number));
+                    it.send(facts, io, shards, *shard, TrackingMessage::Renew(it.number));
                 }
             }
         }
@@ -91,21 +93,22 @@ impl Subscriptions {
     /// Adds a prefix to the present subscriptions, or removes it.
     pub(super) fn change_prefix(
         &self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         prefix: &[u8],
         adds: bool,
     ) {
         let change = if adds { TrackingMessage::AddPrefix } else { TrackingMessage::RemovePrefix };
         for (shard, subscription) in self.by_shard.iter() {
-            subscription.send(cx, shards, *shard, change(prefix));
+            subscription.send(facts, io, shards, *shard, change(prefix));
         }
     }
 
     /// Ends all subscriptions.
-    pub(super) fn end_all(&mut self, cx: &mut Context, shards: &mut Shards) {
+    pub(super) fn end_all(&mut self, facts: &Facts, io: &mut Io, shards: &mut Shards) {
         for (shard, subscription) in std::mem::take(&mut self.by_shard) {
-            subscription.send(cx, shards, shard, TrackingMessage::End);
+            subscription.send(facts, io, shards, shard, TrackingMessage::End);
         }
     }
 
@@ -130,10 +133,10 @@ impl Subscriptions {
     }
 
     /// Whether a leader may have changed a tracked key without a word to this node.
-    pub(super) fn has_lost_any(&self, cx: &Context, shards: &Shards) -> bool {
+    pub(super) fn has_lost_any(&self, facts: &Facts, io: &Io, shards: &Shards) -> bool {
         self.by_shard.iter().any(|(shard, subscription)| {
             subscription.unanswered > UNANSWERED_MAX
-                || subscription.leader != shards.target_of(cx, *shard)
+                || subscription.leader != shards.target_of(facts, io, *shard)
         })
     }
 
@@ -145,7 +148,8 @@ impl Subscriptions {
     /// Subscribes at a shard's leader, unless the node has done so.
     fn begin<'a>(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         shard: ShardId,
         prefixes: impl Iterator<Item = &'a Vec<u8>>,
@@ -153,11 +157,11 @@ impl Subscriptions {
         self.by_shard.get_or_insert(shard, || {
             self.last_number += 1;
             let number = self.last_number;
-            let leader = shards.target_of(cx, shard);
+            let leader = shards.target_of(facts, io, shard);
             let subscription = Subscription { number, leader, unanswered: 0 };
             let prefixes = prefixes.map(|prefix| TrackingMessage::AddPrefix(prefix));
             for message in [TrackingMessage::Begin(number)].into_iter().chain(prefixes) {
-                subscription.send(cx, shards, shard, message);
+                subscription.send(facts, io, shards, shard, message);
             }
             subscription
         });
@@ -167,14 +171,17 @@ impl Subscriptions {
 impl Subscription {
     fn send(
         &self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shards: &mut Shards,
         shard: ShardId,
         message: TrackingMessage<'_>,
     ) {
         match self.leader {
-            Some((_, node)) if node == cx.me => shards.on_tracking_item(cx, node, (shard, message)),
-            Some((_, node)) => cx.queue_tracking(node, (shard, message)),
+            Some((_, node)) if node == facts.me => {
+                shards.on_tracking_item(facts, io, node, (shard, message))
+            }
+            Some((_, node)) => io.queue_tracking(node, (shard, message)),
             None => {}
         }
     }

@@ -86,7 +86,7 @@ fn a_broken_link_sends_the_null_invalidation_although_the_leader_stays() {
     let mut host = tracking("");
     assert_eq!(ask(&mut host, "GET k"), "_\r\n");
     // This node stands for a remote leader whose link is back before the next pass.
-    let leader = host.node.cx.me;
+    let leader = host.node.facts.me;
     host.node.clients.tracking.on_peer_lost(leader);
     host.wait(10_000);
     assert_eq!(host.take_answer(), ">2\r\n$10\r\ninvalidate\r\n_\r\n");
@@ -195,7 +195,7 @@ fn script_with_too_many_commands_for_its_report_drops_the_cache() {
 fn move_invalidates_only_the_keys_that_it_takes() {
     let mut host = tracking("");
     ask(&mut host, "MGET a b c d e f");
-    let owner = host.node.cx.map.as_ref().and_then(|map| map.owner_of(b"a")).expect("an owner");
+    let owner = host.node.facts.map.as_ref().and_then(|map| map.owner_of(b"a")).expect("an owner");
     let mut messages =
         after(&mut host, &format!("FLOTILLA CHANGE GROUP ADD g KEY a SHARD {}", owner.0 % 2 + 1));
     messages += &after(&mut host, "PING");

@@ -17,9 +17,9 @@ use flotilla_resp::encode;
 
 use super::{Acl, audit};
 use crate::clients::connection::{Caller, Connections};
-use crate::context::Context;
 use crate::coordinator::WaitingClient;
 use crate::event::{ConnId, PortKind};
+use crate::facts::Facts;
 use crate::log_line::LogLine;
 use crate::requests::errors::NOT_FOUNDED;
 use crate::requests::{ReplyKind, ReplyTo, RequestKind, Requests, ShardReply};
@@ -78,12 +78,12 @@ impl Acl {
     /// `None` if the change is in flight, or if the client has its refusal already.
     pub(crate) fn start_change(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         requests: &mut Requests,
         caller: &mut Caller,
         change: UserChange,
     ) -> Option<FinishedChange> {
-        if let Some(refusal) = refusal(cx) {
+        if let Some(refusal) = refusal(facts) {
             caller.client.reply(refusal);
             return None;
         }
@@ -91,14 +91,14 @@ impl Acl {
         let place = caller.client.defer_with_command();
         let is_write = true;
         let client = caller.client.wait_for(conn, vec![place], is_write);
-        self.change_for_waiting(cx, requests, caller, client, change)
+        self.change_for_waiting(facts, requests, caller, client, change)
     }
 
     /// Starts the change of a client that already waits for its reply. Returns `None` if the change
     /// is in flight.
     pub(crate) fn change_for_waiting(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         requests: &mut Requests,
         caller: &mut Caller,
         client: WaitingClient,
@@ -115,9 +115,9 @@ impl Acl {
             reply: Vec::new(),
             retry_at: None,
         };
-        match refusal(cx) {
+        match refusal(facts) {
             Some(refusal) => Some(pending.finish(refusal.to_vec())),
-            None => self.write(cx, requests, pending),
+            None => self.write(facts, requests, pending),
         }
     }
 
@@ -141,7 +141,7 @@ impl Acl {
     /// Recomputes the changes that a concurrent change has overtaken, once that one is applied.
     pub(crate) fn retry_changes(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         requests: &mut Requests,
         connections: &mut Connections,
     ) -> Vec<FinishedChange> {
@@ -152,7 +152,7 @@ impl Acl {
             // The overtaking change may have revoked the right to this one. The change of a client
             // that has gone can't be checked, and is dropped.
             match connections.get_mut(pending.client.conn)?.client.recheck() {
-                Ok(()) => self.write(cx, requests, pending),
+                Ok(()) => self.write(facts, requests, pending),
                 Err(reply) => Some(pending.finish(reply)),
             }
         };
@@ -163,7 +163,7 @@ impl Acl {
     /// effect finishes at once.
     fn write(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         requests: &mut Requests,
         pending: PendingChange,
     ) -> Option<FinishedChange> {
@@ -183,15 +183,15 @@ impl Acl {
         let changes: Vec<MetadataChange<'_>> = changes.collect();
         let args = change_metadata(MetadataKind::Users, Some(self.version), &changes);
         let number = requests.next_number();
-        requests.submit_to_meta(cx, RequestKind::Write, args, ReplyTo::Users { number });
+        requests.submit_to_meta(facts, RequestKind::Write, args, ReplyTo::Users { number });
         self.changes.insert(number, PendingChange { reply, retry_at: None, ..pending });
         None
     }
 }
 
 /// The error for a change that this node can't make now.
-fn refusal(cx: &Context) -> Option<&'static [u8]> {
-    cx.map.is_none().then_some(NOT_FOUNDED)
+fn refusal(facts: &Facts) -> Option<&'static [u8]> {
+    facts.map.is_none().then_some(NOT_FOUNDED)
 }
 
 impl UserChange {

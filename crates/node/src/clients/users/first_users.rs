@@ -17,7 +17,7 @@ use flotilla_raft::Time;
 use super::Acl;
 use super::reset::RETRY_MICROS;
 use super::revocations::users_in;
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::options::FirstUsers;
 use crate::requests::{ReplyKind, ReplyTo, RequestKind, Requests, ShardReply};
 
@@ -69,12 +69,12 @@ impl Acl {
     /// current.
     pub(crate) fn store_first_users(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         requests: &mut Requests,
         metadata: &Metadata,
     ) {
         let Some(first) = self.unstored.as_mut() else { return };
-        if !matches!(first.progress, Progress::DueAt(at) if at <= cx.last_now.time) {
+        if !matches!(first.progress, Progress::DueAt(at) if at <= facts.last_now.time) {
             return;
         }
         let stored = users_in(metadata);
@@ -96,20 +96,20 @@ impl Acl {
         let number = requests.next_number();
         let base = metadata.version(MetadataKind::Users);
         let args = change_metadata(MetadataKind::Users, Some(base), &changes);
-        requests.submit_to_meta(cx, RequestKind::Write, args, ReplyTo::Users { number });
+        requests.submit_to_meta(facts, RequestKind::Write, args, ReplyTo::Users { number });
         first.progress = Progress::Storing { number, base };
     }
 
     /// Handles the meta shard's reply to the request with the number `to`, if that is this write.
     /// An integer is the reply of a commit.
-    pub(crate) fn on_first_users_reply(&mut self, cx: &Context, to: u64, reply: ShardReply<'_>) {
+    pub(crate) fn on_first_users_reply(&mut self, facts: &Facts, to: u64, reply: ShardReply<'_>) {
         if let Some(first) = &mut self.unstored
             && let Progress::Storing { number, base } = first.progress
             && number == to
         {
             first.progress = match reply.kind {
                 ReplyKind::Integer(_) => Progress::Stored { base },
-                _ => Progress::DueAt(cx.last_now.time + RETRY_MICROS),
+                _ => Progress::DueAt(facts.last_now.time + RETRY_MICROS),
             };
         }
     }

@@ -26,7 +26,8 @@ use flotilla_access::{AccessLog, DenialContext, Denied, PasswordHash, Secrets, U
 use crate::clients::connection::Listed;
 use crate::clients::connection::{Client, reason_of};
 use crate::clients::metadata::unclaimed::Unclaimed;
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::options::{FirstUsers, Startup};
 use changes::PendingChange;
 pub(crate) use changes::{FinishedChange, UserChange};
@@ -83,29 +84,30 @@ impl Acl {
     }
 
     /// Moves a client's denials to the ACL log and the node's log.
-    pub(crate) fn log_denials(&mut self, cx: &mut Context, client: &mut Client) {
+    pub(crate) fn log_denials(&mut self, facts: &Facts, io: &mut Io, client: &mut Client) {
         let denials = client.take_denials();
         if denials.is_empty() {
             return;
         }
-        let description = client.description(Listed::Other, cx.last_now);
+        let description = client.description(Listed::Other, facts.last_now);
         for denial in denials {
-            cx.log(audit::denial(client, &denial, &self.users));
-            self.log.add(denial, description.clone(), cx.last_now.wall_ms);
+            io.log(audit::denial(client, &denial, &self.users));
+            self.log.add(denial, description.clone(), facts.last_now.wall_ms);
         }
     }
 
     /// Adds the denials of a client's script to the ACL log.
     pub(crate) fn log_script_denials(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         client: &mut Client,
         denials: Vec<(Denied, Vec<u8>)>,
     ) {
         if !denials.is_empty() {
             let denials = denials.into_iter().map(|(denied, object)| (reason_of(denied), object));
             client.note_denials(DenialContext::Lua, denials.collect());
-            self.log_denials(cx, client);
+            self.log_denials(facts, io, client);
         }
     }
 

@@ -12,7 +12,8 @@ use flotilla_kv::{MetadataChange, MetadataKind, change_metadata};
 use flotilla_raft::Time;
 
 use super::Acl;
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::log_line::{LogLine, LogTopic};
 use crate::requests::{ReplyKind, ReplyTo, RequestKind, Requests, ShardReply};
 
@@ -39,23 +40,28 @@ pub(super) enum FirstPassword {
 impl Acl {
     /// Resets the user `default` if the operator has asked for that, or else warns of a password
     /// without effect. The users must be current.
-    pub(crate) fn apply_first_password(&mut self, cx: &mut Context, requests: &mut Requests) {
+    pub(crate) fn apply_first_password(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        requests: &mut Requests,
+    ) {
         let is_due = match self.first_password {
             FirstPassword::Unchecked => true,
-            FirstPassword::RetriesAt(at) => at <= cx.last_now.time,
+            FirstPassword::RetriesAt(at) => at <= facts.last_now.time,
             FirstPassword::Resetting(_) | FirstPassword::Done => false,
         };
         if !is_due {
             return;
         }
-        let Some(password) = cx.options.password else { return };
-        if !cx.options.resets_default_user {
+        let Some(password) = facts.options.password else { return };
+        if !facts.options.resets_default_user {
             self.first_password = FirstPassword::Done;
             let user = self.users.default_user();
             let is_replaced = user.needs_no_password() || !user.accepts(&password);
             // The users of a configuration file replace the stored ones anyway (`first_users.rs`).
-            if is_replaced && cx.options.startup.users.is_none() {
-                cx.log(LogLine::warning(LogTopic::Access, HAS_NO_EFFECT));
+            if is_replaced && facts.options.startup.users.is_none() {
+                io.log(LogLine::warning(LogTopic::Access, HAS_NO_EFFECT));
             }
             return;
         }
@@ -64,22 +70,28 @@ impl Acl {
         let args =
             change_metadata(MetadataKind::Users, None, &[MetadataChange::Set(DEFAULT, &rules)]);
         let number = requests.next_number();
-        requests.submit_to_meta(cx, RequestKind::Write, args, ReplyTo::Users { number });
+        requests.submit_to_meta(facts, RequestKind::Write, args, ReplyTo::Users { number });
         self.first_password = FirstPassword::Resetting(number);
     }
 
     /// Handles the reply of the meta shard, if it answers the reset.
-    pub(crate) fn on_reset_reply(&mut self, cx: &mut Context, number: u64, reply: ShardReply<'_>) {
+    pub(crate) fn on_reset_reply(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        number: u64,
+        reply: ShardReply<'_>,
+    ) {
         if self.first_password != FirstPassword::Resetting(number) {
             return;
         }
         if matches!(reply.kind, ReplyKind::Integer(_)) {
             self.first_password = FirstPassword::Done;
-            cx.log(LogLine::warning(LogTopic::Audit, IS_RESET));
+            io.log(LogLine::warning(LogTopic::Audit, IS_RESET));
         } else {
-            self.first_password = FirstPassword::RetriesAt(cx.last_now.time + RETRY_MICROS);
+            self.first_password = FirstPassword::RetriesAt(facts.last_now.time + RETRY_MICROS);
             let line = LogLine::warning(LogTopic::Audit, "can't reset the user 'default' yet");
-            cx.log(line.with("reason", String::from_utf8_lossy(reply.bytes).trim_end()));
+            io.log(line.with("reason", String::from_utf8_lossy(reply.bytes).trim_end()));
         }
     }
 }

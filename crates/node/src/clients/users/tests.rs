@@ -34,7 +34,7 @@ impl Fixture {
 #[test]
 fn a_node_that_leaves_refuses_a_change_of_users_at_once() {
     let mut fixture = Fixture::new();
-    fixture.0.node.cx.run_state.is_draining = true;
+    fixture.0.node.facts.run_state.is_draining = true;
     assert_eq!(fixture.admin("CONFIG SET requirepass secret"), "");
     assert!(fixture.0.closed.contains(&crate::testing::CLIENT));
 }

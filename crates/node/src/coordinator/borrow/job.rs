@@ -15,7 +15,7 @@ use super::Computation;
 use super::exclusive::Exclusive;
 use super::execute::{Computed, Environment};
 use crate::coordinator::work::Class;
-use crate::coordinator::{Coordinator, CoordinatorIo, Outgoing};
+use crate::coordinator::{Coordinator, CoordinatorEnv, Outgoing};
 use crate::log_line::{LogLine, LogTopic};
 use crate::requests::{CoordinatorRequest, RequestKind, ShardReply};
 use crate::shards::leader::trial::{KILLED, KillSwitch};
@@ -70,55 +70,55 @@ impl Coordinator {
     /// Queues the first job of a computation that has all its locks.
     pub(super) fn offload(
         &mut self,
-        io: &CoordinatorIo<'_>,
+        env: &CoordinatorEnv<'_>,
         computation: Computation,
         environment: Environment,
     ) {
         let commands = &computation.commands;
         let call = commands.requests.iter().find_map(|request| ScriptCall::of(request.args()));
         let script = call.map(|call| RunningScript {
-            started_at: io.cx.last_now.time,
+            started_at: env.facts.last_now.time,
             switch: KillSwitch::new(call.function.is_some()),
         });
         let interrupt = script.as_ref().map(|script| script.switch.interrupt.clone());
-        let map = io.cx.map.clone().expect("commands are planned by a slot map");
+        let map = env.facts.map.clone().expect("commands are planned by a slot map");
         let exclusive = Exclusive::new(&computation, environment, interrupt.clone(), map);
         self.work.insert(computation.attempt.number(), Offloaded { script, parked: None });
         self.jobs.push_back(ComputationJob { computation, interrupt, exclusive, computed: None });
     }
 
     /// Continues a computation whose job has run.
-    pub(crate) fn finish_job(&mut self, io: &mut CoordinatorIo<'_>, mut job: ComputationJob) {
+    pub(crate) fn finish_job(&mut self, env: &mut CoordinatorEnv<'_>, mut job: ComputationJob) {
         let number = job.computation.attempt.number();
         // The kill has been answered, so the script must not commit, even if it has ended.
         if job.is_killed() {
             self.work.take::<Offloaded>(number);
-            io.cx.log(LogLine::warning(
+            env.io.log(LogLine::warning(
                 LogTopic::Client,
                 "script stopped: killed on its client's node",
             ));
-            self.send_decision(io, &job.computation.attempt);
-            return io.fail(job.computation.commands, KILLED);
+            self.send_decision(env, &job.computation.attempt);
+            return env.fail(job.computation.commands, KILLED);
         }
         let Some(computed) = job.computed.take() else {
-            return self.send_locked_reads(io, job);
+            return self.send_locked_reads(env, job);
         };
         // An exclusive run may outlast the request timeout, and still needs time for its commit.
         if computed.error.is_none() {
             let commands = &mut job.computation.commands;
-            commands.deadline = commands.deadline.max(io.cx.request_deadline());
+            commands.deadline = commands.deadline.max(env.facts.request_deadline());
         }
         self.work.take::<Offloaded>(number);
-        self.write_back(io, job.computation, computed);
+        self.write_back(env, job.computation, computed);
     }
 
     /// Sends the reads for which an exclusive call waits, and parks its job.
-    fn send_locked_reads(&mut self, io: &mut CoordinatorIo<'_>, job: ComputationJob) {
+    fn send_locked_reads(&mut self, env: &mut CoordinatorEnv<'_>, job: ComputationJob) {
         let number = job.computation.attempt.number();
-        let deadline = io.cx.request_deadline();
+        let deadline = env.facts.request_deadline();
         for (shard, args) in job.exclusive.reads() {
             let read = Outgoing::without_slot(CoordinatorRequest::LockedRead, args.clone());
-            io.submit(RequestKind::Read, *shard, number, [read], deadline);
+            env.submit(RequestKind::Read, *shard, number, [read], deadline);
         }
         let record = self.work.get_mut::<Offloaded>(number).expect("each job has a record");
         record.parked = Some(job);

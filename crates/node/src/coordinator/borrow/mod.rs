@@ -29,7 +29,7 @@ use flotilla_shard::{META, NodeId, ShardId};
 
 use super::first_phase::{FirstPhase, Step};
 use super::transaction::{Part, Results, Transaction};
-use super::{Commands, Coordinator, CoordinatorIo, Effect, Outgoing};
+use super::{Commands, Coordinator, CoordinatorEnv, Effect, Outgoing};
 use crate::limits::BORROWED_BYTES_MAX;
 use crate::requests::shard_reply::KEYS_MOVED;
 use crate::requests::{
@@ -65,7 +65,7 @@ pub(super) struct Computation {
 
 impl Computation {
     /// Asks a shard to lock its keys and to answer the queries about them.
-    fn borrow_from(&self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
+    fn borrow_from(&self, env: &mut CoordinatorEnv<'_>, shard: ShardId) {
         let hold = self.attempt.hold(self.commands.client.watch_in(shard));
         let mut requests = vec![Outgoing::without_slot(CoordinatorRequest::Borrow, hold)];
         // `HOLD` locks the keys of the commands that come with it.
@@ -85,7 +85,7 @@ impl Computation {
                 requests.push(Outgoing::of(CoordinatorRequest::KeyDetail(index), detail));
             }
         }
-        io.submit(
+        env.submit(
             RequestKind::Write,
             shard,
             self.attempt.number(),
@@ -172,29 +172,33 @@ impl Commands {
 
 impl Coordinator {
     /// Begins a computation: commands of which at least one has keys in several shards.
-    pub(crate) fn begin_computation(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
+    pub(crate) fn begin_computation(
+        &mut self,
+        env: &mut CoordinatorEnv<'_>,
+        mut commands: Commands,
+    ) {
         // After a move of keys, the requests may address the former owners.
-        if commands.are_outdated(io.cx) {
-            return io.fail(commands, KEYS_MOVED);
+        if commands.are_outdated(env.facts) {
+            return env.fail(commands, KEYS_MOVED);
         }
         // The simulator sends ordinary calls down the exclusive path too.
         if !commands.is_batch() && Branch::CallIsExclusive.is_forced() && commands.runs_at_home() {
             commands.is_exclusive = true;
         }
         if commands.runs_at_home() {
-            self.begin_at_home(io, commands);
+            self.begin_at_home(env, commands);
         } else {
-            self.begin_on_node(io, commands);
+            self.begin_on_node(env, commands);
         }
     }
 
     /// Begins a computation on this node.
-    pub(super) fn begin_on_node(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
-        let Some(map) = &io.cx.map else { return io.fail(commands, errors::NOT_FOUNDED) };
+    pub(super) fn begin_on_node(&mut self, env: &mut CoordinatorEnv<'_>, mut commands: Commands) {
+        let Some(map) = &env.facts.map else { return env.fail(commands, errors::NOT_FOUNDED) };
         let method = Method::of(&commands.requests).filter(|_| !commands.is_exclusive);
         let mut keys = keys_of(&commands, map);
         let mut shards: Vec<ShardId> = if commands.is_exclusive {
-            io.cx.data_shards.clone()
+            env.facts.data_shards.clone()
         } else {
             keys.iter().map(|borrowed| borrowed.shard).collect()
         };
@@ -214,20 +218,20 @@ impl Coordinator {
         shards.dedup();
         let primary = of_key.or(shards.first().copied()).unwrap_or(META);
         // Locks in the healthy shards would stall their clients until the timeout.
-        if let Some(shard) = io.unreachable_among(&shards) {
-            return self.delay(io, shard, commands, Self::begin_computation);
+        if let Some(shard) = env.unreachable_among(&shards) {
+            return self.delay(env, shard, commands, Self::begin_computation);
         }
         commands.reset();
-        let id = io.new_attempt_id();
+        let id = env.new_attempt_id();
         let attempt = FirstPhase::new(id, primary, shards, commands.is_sequential);
-        let records_events = io.wants_key_events;
+        let records_events = env.wants_key_events;
         let mut computation =
             Computation { attempt, commands, method, keys, bytes: 0, records_events };
         let Step::Lock(shards) = computation.attempt.advance() else {
             unreachable!("commands have keys, lock all shards, or include the meta shard");
         };
         for shard in shards {
-            computation.borrow_from(io, shard);
+            computation.borrow_from(env, shard);
         }
         self.work.insert(id.number, computation);
     }
@@ -235,7 +239,7 @@ impl Coordinator {
     /// Handles a shard's reply to `HOLD` or to a query about a key.
     pub(super) fn on_borrow_reply(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         shards: &Shards,
         number: u64,
         request: CoordinatorRequest,
@@ -245,70 +249,71 @@ impl Coordinator {
         match computation.on_reply(request, reply) {
             Step::Lock(next) => {
                 for shard in next {
-                    computation.borrow_from(io, shard);
+                    computation.borrow_from(env, shard);
                 }
             }
             Step::Retry => {
-                let commands = self.abort_computation(io, number);
-                self.begin_computation(io, Commands { is_sequential: true, ..commands });
+                let commands = self.abort_computation(env, number);
+                self.begin_computation(env, Commands { is_sequential: true, ..commands });
             }
             Step::TimedOut(shard) => {
-                let error = errors::not_locked(io.cx, shard);
-                let commands = self.abort_computation(io, number);
-                io.fail(commands, error);
+                let error = errors::not_locked(env.facts, shard);
+                let commands = self.abort_computation(env, number);
+                env.fail(commands, error);
             }
             Step::Failed(error) => {
-                let commands = self.abort_computation(io, number);
-                io.fail(commands, error);
+                let commands = self.abort_computation(env, number);
+                env.fail(commands, error);
             }
             Step::Wait | Step::Locked | Step::Committed => {
                 // A shard's values follow its reply to `HOLD`, so the locks alone don't suffice.
                 if computation.is_ready() {
                     let computation = self.work.take(number);
                     // Times to live count by the cluster's clock, since this node's may be wrong.
-                    self.compute(io, computation, shards.clock.of_cluster_ms(io.cx));
+                    self.compute(env, computation, shards.clock.of_cluster_ms(env.facts, env.io));
                 }
             }
         }
     }
 
     /// Removes a computation that still borrows, and releases its locks.
-    fn abort_computation(&mut self, io: &mut CoordinatorIo<'_>, number: u64) -> Commands {
+    fn abort_computation(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) -> Commands {
         let Computation { attempt, commands, .. } = self.work.take(number);
-        self.send_decision(io, &attempt);
+        self.send_decision(env, &attempt);
         commands
     }
 
     /// Plans the writes of a method, or else begins to execute the commands at `now_ms`.
-    fn compute(&mut self, io: &mut CoordinatorIo<'_>, mut computation: Computation, now_ms: u64) {
+    fn compute(&mut self, env: &mut CoordinatorEnv<'_>, mut computation: Computation, now_ms: u64) {
         assert!(computation.is_ready(), "commands run only with all locks and all values");
         if let Some(method) = &computation.method {
             if let Some(writes) = method.plan(&computation.keys, &mut computation.commands) {
                 return self.write_back(
-                    io,
+                    env,
                     computation,
                     Computed { writes, ..Computed::default() },
                 );
             }
             // Only an execution can tell what is wrong with such a command.
-            self.send_decision(io, &computation.attempt);
+            self.send_decision(env, &computation.attempt);
             for commands in computation.commands.into_all() {
-                self.begin_computation(io, Commands { is_exclusive: true, ..commands });
+                self.begin_computation(env, Commands { is_exclusive: true, ..commands });
             }
             return;
         }
-        let cx = &mut *io.cx;
+        let facts = env.facts;
+        let io = &mut *env.io;
         let count = computation.commands.requests.len();
         let environment = Environment {
-            hash_seed: cx.record.as_ref().map_or(0, |record| record.hash_seed),
-            seed: cx.jitter(u64::MAX),
+            hash_seed: facts.record.as_ref().map_or(0, |record| record.hash_seed),
+            seed: io.jitter(u64::MAX),
             now_ms,
-            after_micros: self.reserve_times(cx.me, now_ms, count),
-            level: cx.level,
-            instructions_max: cx.options.max_script_instructions,
+            after_micros: self.reserve_times(facts.me, now_ms, count),
+            level: facts.level,
+            instructions_max: facts.options.max_script_instructions,
             records_events: computation.records_events,
         };
-        self.offload(io, computation, environment);
+        self.offload(env, computation, environment);
     }
 
     /// Reserves a microsecond for each of `count` scripts, which no earlier script on this node has
@@ -324,32 +329,32 @@ impl Coordinator {
     /// Commits a computation's writes, or restarts the computation with the input that it lacks.
     fn write_back(
         &mut self,
-        io: &mut CoordinatorIo<'_>,
+        env: &mut CoordinatorEnv<'_>,
         mut computation: Computation,
         mut computed: Computed,
     ) {
         if let Some(error) = computed.error {
-            self.send_decision(io, &computation.attempt);
+            self.send_decision(env, &computation.attempt);
             let commands = computation.commands;
             // Recovery has released the locks, so the values may have changed.
             if ReplyKind::of(&error) == ReplyKind::Aborted {
-                return self.begin_computation(io, Commands { is_sequential: true, ..commands });
+                return self.begin_computation(env, Commands { is_sequential: true, ..commands });
             }
             // The run has found the keys to gather, so the declared ones don't count.
             let commands = Commands { is_exclusive: true, ..commands };
-            return io.fail(commands.with_extra_keys(computed.to_gather), error);
+            return env.fail(commands.with_extra_keys(computed.to_gather), error);
         }
         // A script has lacked a shard or an answer, so its writes are void.
         if !computed.missing.is_empty() {
-            self.send_decision(io, &computation.attempt);
-            return self.restart(io, computation.commands, computed.missing);
+            self.send_decision(env, &computation.attempt);
+            return self.restart(env, computation.commands, computed.missing);
         }
         for (part, reply) in std::mem::take(&mut computed.replies) {
             computation.commands.gather.answer(part, &reply);
         }
         let notes = std::mem::take(&mut computed.missing.notes);
-        io.effects.push(Effect::Notes(computation.commands.client.conn, notes));
-        self.begin_transaction(io, computation.into_transaction(computed));
+        env.effects.push(Effect::Notes(computation.commands.client.conn, notes));
+        self.begin_transaction(env, computation.into_transaction(computed));
     }
 }
 

@@ -10,9 +10,10 @@ use flotilla_shard::{FEATURE_LEVEL, ShardId, SlotMap, slot_of};
 use crate::clients::batch::Batch;
 use crate::clients::connection::{Client, Connections, Next};
 use crate::clients::plan::plan_command;
-use crate::context::Context;
-use crate::coordinator::{Coordinator, CoordinatorIo, Effect};
+use crate::coordinator::{Coordinator, CoordinatorEnv, Effect};
 use crate::event::{ConnId, Connected, Now, PortKind};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::log_writes::LogWrites;
 use crate::requests::plan::Plan;
 use crate::requests::{ReplyTo, Requests, ShardReply};
@@ -23,7 +24,8 @@ use crate::testing::first_boot;
 pub(super) struct Rig {
     coordinator: Coordinator,
     pub(super) connections: Connections,
-    cx: Context,
+    facts: Facts,
+    io: Io,
     requests: Requests,
     /// Without replicas: the coordinator reads only the clock.
     shards: Shards,
@@ -37,16 +39,18 @@ impl Rig {
         let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
         let layout = boot.layout.clone();
         let writes = LogWrites::new(vec![], vec![]);
-        let mut cx = Context::new(&boot, layout, boot.me, String::new(), origin, now);
+        let mut facts = Facts::new(&boot, layout, boot.me, String::new(), origin, now);
+        let io = Io::new(&boot, &facts);
         let owner = |slot| Some(ShardId(if slot == slot_of(b"a") { 1 } else { 2 }));
-        cx.map = Some(SlotMap::from_owners(1, owner));
-        (cx.data_shards, cx.level) = (vec![ShardId(1), ShardId(2)], FEATURE_LEVEL);
+        facts.map = Some(SlotMap::from_owners(1, owner));
+        (facts.data_shards, facts.level) = (vec![ShardId(1), ShardId(2)], FEATURE_LEVEL);
         let mut requests = Requests::default();
-        requests.open_queues(&cx);
+        requests.open_queues(&facts);
         Self {
             coordinator: Coordinator::default(),
             connections: Connections::new(now.time),
-            cx,
+            facts,
+            io,
             requests,
             shards: Shards::new(boot, false, writes, now),
             answers: Vec::new(),
@@ -55,27 +59,30 @@ impl Rig {
 
     /// Adds shard 3, and pins the keys that begin with `prefix` to that shard.
     pub(super) fn pin_to_third_shard(&mut self, prefix: &str) {
-        let mut map = serde_json::to_value(&self.cx.map).expect("a map is JSON");
+        let mut map = serde_json::to_value(&self.facts.map).expect("a map is JSON");
         map["pins"] =
             serde_json::json!([{ "prefix": prefix.as_bytes(), "owners": [[0, 16_383, 3]] }]);
-        self.cx.map = serde_json::from_value(map).expect("the map is valid");
-        self.cx.data_shards.push(ShardId(3));
-        self.requests.open_queues(&self.cx);
+        self.facts.map = serde_json::from_value(map).expect("the map is valid");
+        self.facts.data_shards.push(ShardId(3));
+        self.requests.open_queues(&self.facts);
     }
 
     /// Connects the client `id`, and begins its command.
     pub(super) fn begin(&mut self, id: u64, line: &str) {
-        let Self { cx, connections, .. } = self;
+        let Self { facts, io, connections, .. } = self;
         let (remote, local, conn) = (String::new(), String::new(), ConnId(id));
         let connected = Connected { id, port_kind: PortKind::Plain, remote, local };
-        connections
-            .insert(conn, Client::new(connected, &cx.options, &Users::default(), cx.last_now));
+        connections.insert(
+            conn,
+            Client::new(connected, &facts.options, &Users::default(), facts.last_now),
+        );
         let caller = connections.get_mut(conn).expect("the client was just added");
-        caller.client.feed(format!("{line}\n").as_bytes(), cx.last_now);
-        let Next::Command(spec) = caller.client.next(&cx.options, cx.level) else {
+        caller.client.feed(format!("{line}\n").as_bytes(), facts.last_now);
+        let Next::Command(spec) = caller.client.next(&facts.options, facts.level) else {
             panic!("{line} is no valid command");
         };
-        let Plan::Requests(requests, merge) = plan_command(cx, &self.shards, &caller.client, spec)
+        let Plan::Requests(requests, merge) =
+            plan_command(facts, io, &self.shards, &caller.client, spec)
         else {
             panic!("{line} needs no shard");
         };
@@ -85,14 +92,14 @@ impl Rig {
         let mut batch = Batch::new(spec);
         batch.add(&mut caller.client, requests, merge);
         let begin = if batch.needs_locks() { Coordinator::begin } else { Coordinator::begin_read };
-        let commands = batch.into_commands(cx, &mut caller.client, conn);
-        self.drive(|coordinator, io, _| begin(coordinator, io, commands));
+        let commands = batch.into_commands(facts, &mut caller.client, conn);
+        self.drive(|coordinator, env, _| begin(coordinator, env, commands));
     }
 
     /// Asserts the coordinator's new writes to a shard, and gives a reply to each.
     #[track_caller]
     pub(super) fn exchange(&mut self, shard: u32, expected: &str, replies: &[&str]) {
-        self.drive(|coordinator, io, _| coordinator.send_shared(io));
+        self.drive(|coordinator, env, _| coordinator.send_shared(env));
         // The call only empties the queue: its errors go to nobody.
         let writes = self.requests.fail_writes(ShardId(shard));
         let lines: Vec<String> = writes.iter().map(|write| line_of(&write.request.args)).collect();
@@ -107,7 +114,7 @@ impl Rig {
     /// Each part is a mark and a reply.
     #[track_caller]
     pub(super) fn answer_read_batch(&mut self, shard: u32, index: u8, parts: &[(u8, &str)]) {
-        self.drive(|coordinator, io, _| coordinator.send_shared(io));
+        self.drive(|coordinator, env, _| coordinator.send_shared(env));
         let reads = self.requests.take_reads(ShardId(shard));
         assert_eq!(reads.len(), 1, "the reads of shard {shard}");
         let bulk = |&(number, reply): &(u8, &str)| {
@@ -121,24 +128,24 @@ impl Rig {
         let ReplyTo::Coordinator { number, request } = owner else { panic!("{owner:?}") };
         let bytes = format!("{reply}\r\n");
         let reply = ShardReply::parse(ShardId(shard), bytes.as_bytes());
-        self.drive(|coordinator, io, shards| {
-            coordinator.on_reply(io, shards, number, request, reply);
+        self.drive(|coordinator, env, shards| {
+            coordinator.on_reply(env, shards, number, request, reply);
         });
     }
 
     /// Lets the time pass until the coordinator repeats its undelivered decisions.
     pub(super) fn await_retry(&mut self) {
         let time = self.coordinator.next_second_phase_at();
-        self.cx.last_now.time = time;
-        self.drive(|coordinator, io, _| coordinator.retry_second_phases(io, time));
+        self.facts.last_now.time = time;
+        self.drive(|coordinator, env, _| coordinator.retry_second_phases(env, time));
     }
 
     /// Lets so many microseconds pass.
     pub(super) fn wait(&mut self, micros: u64) {
-        let time = self.cx.last_now.time + micros;
-        self.cx.last_now.time = time;
-        if self.coordinator.next_expiry_at(&self.cx) <= time {
-            self.drive(|coordinator, io, _| coordinator.expire_waiting(io, time));
+        let time = self.facts.last_now.time + micros;
+        self.facts.last_now.time = time;
+        if self.coordinator.next_expiry_at(&self.facts) <= time {
+            self.drive(|coordinator, env, _| coordinator.expire_waiting(env, time));
         }
     }
 
@@ -158,7 +165,7 @@ impl Rig {
 
     /// Fails all new reads of a shard with one error.
     pub(super) fn fail_reads(&mut self, shard: u32, error: &str) {
-        self.drive(|coordinator, io, _| coordinator.send_shared(io));
+        self.drive(|coordinator, env, _| coordinator.send_shared(env));
         for read in self.requests.take_reads(ShardId(shard)) {
             self.reply(shard, read.reply_to, error);
         }
@@ -178,18 +185,19 @@ impl Rig {
         assert!(self.coordinator.is_idle(), "{:?}", self.coordinator);
     }
 
-    fn drive(&mut self, work: impl FnOnce(&mut Coordinator, &mut CoordinatorIo<'_>, &Shards)) {
-        let mut io = CoordinatorIo {
-            cx: &mut self.cx,
+    fn drive(&mut self, work: impl FnOnce(&mut Coordinator, &mut CoordinatorEnv<'_>, &Shards)) {
+        let mut env = CoordinatorEnv {
+            facts: &self.facts,
+            io: &mut self.io,
             requests: &mut self.requests,
             callers: &self.connections,
             wants_key_events: false,
             effects: Vec::new(),
             ended: Vec::new(),
         };
-        work(&mut self.coordinator, &mut io, &self.shards);
-        self.coordinator.begin_waiting(&mut io);
-        for effect in io.effects {
+        work(&mut self.coordinator, &mut env, &self.shards);
+        self.coordinator.begin_waiting(&mut env);
+        for effect in env.effects {
             if let Effect::Reply { client, replies, .. } = effect {
                 let reply = String::from_utf8_lossy(&replies.concat()).replace("\r\n", " ");
                 self.answers.push(format!("{} {}", client.conn.0, reply.trim_end()));

@@ -30,7 +30,8 @@ use flotilla_kv::rare::{Branch, Limit};
 use flotilla_raft::{Index, Time};
 
 use super::{Read, ReadToSend, RequestQueue};
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::probe::ReadId;
 use crate::requests::ReplyTo;
 use crate::shards::leader::hot_keys::MEAN_GAP;
@@ -124,17 +125,18 @@ impl RequestQueue {
     /// than forwarding. Without a `replica`, all reads are left to [`Self::send_reads`].
     pub(crate) fn read_at_follower(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         replica: Option<&Replica>,
         replies: &mut Replies,
     ) {
-        let now = cx.last_now.time;
+        let now = facts.last_now.time;
         // A tracking client must get each reply in order with the leader's invalidations (P28).
-        let replica = if cx.notifications.has_tracking_clients { None } else { replica };
+        let replica = if io.notifications.has_tracking_clients { None } else { replica };
         if let Some(IndexReply { request_id, read_index }) = self.local.answer.take() {
             let is_refused = match (replica, read_index) {
                 (Some(replica), Some(read_index)) => {
-                    self.serve(cx, replica, request_id, read_index, replies).is_err()
+                    self.serve(facts, replica, request_id, read_index, replies).is_err()
                 }
                 _ => true,
             };
@@ -150,7 +152,7 @@ impl RequestQueue {
         if self.unsent_reads.is_empty() && self.held_reads.is_empty() {
             return;
         }
-        match replica.filter(|replica| self.is_cheaper_at(cx, replica) && self.may_keep(now)) {
+        match replica.filter(|replica| self.is_cheaper_at(facts, replica) && self.may_keep(now)) {
             Some(replica) => self.keep_unsent(replica.applied, now),
             // The new reads go to the leader, and must not overtake the kept ones (P8).
             None => self.release_kept(),
@@ -167,8 +169,8 @@ impl RequestQueue {
     }
 
     /// Whether a request for a read index costs less than forwarding the unsent reads.
-    fn is_cheaper_at(&mut self, cx: &Context, replica: &Replica) -> bool {
-        let now = cx.last_now.time;
+    fn is_cheaper_at(&mut self, facts: &Facts, replica: &Replica) -> bool {
+        let now = facts.last_now.time;
         let local = &mut self.local;
         let last_index = replica.raft.last_index();
         if local.last_index != last_index {
@@ -182,7 +184,7 @@ impl RequestQueue {
         let has_writes = now.since(local.last_index_changed_at) < BUSY_MICROS;
         let factor = if has_writes { BUSY_FACTOR } else { 1 };
         let forwarded_bytes = self.unsent_reads.len() * (READ_BYTES + local.reply_bytes);
-        forwarded_bytes >= factor * cx.options.follower_read_bytes
+        forwarded_bytes >= factor * facts.options.follower_read_bytes
     }
 
     /// Whether the local replica may serve all unsent reads.
@@ -250,7 +252,7 @@ impl RequestQueue {
     /// Fails at the first read that the leader must serve. The unserved reads stay kept.
     fn serve(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         replica: &Replica,
         end: u64,
         read_index: ReadIndex,
@@ -262,7 +264,7 @@ impl RequestQueue {
         if replica.applied < index {
             return Err(NeedsLeader::Stale);
         }
-        let guard = ReadGuard::new(cx, replica.shard, machine, has_blocked_clients)?;
+        let guard = ReadGuard::new(facts, replica.shard, machine, has_blocked_clients)?;
         // Keys expire by the leader's clock, as they would for a forwarded read.
         let mut clock = ReadClock { now_ms: clock_ms, expiring: machine.expiring_by(clock_ms) };
         // A read that arrived after the request may have to see a write above the index.
@@ -303,12 +305,12 @@ impl RequestQueue {
                 outcome = Err(result.err().unwrap_or(NeedsLeader::Forced));
                 break;
             }
-            let read_id = ReadId::Queued(cx.origin, id);
+            let read_id = ReadId::Queued(facts.origin, id);
             guard.probe(read_id, index, local, clock_ms, &replies.bytes[start..]);
             let reply = Some(start..replies.bytes.len());
             replies.push(
                 replica.shard,
-                cx.origin,
+                facts.origin,
                 ShardAnswer::Read { id, epoch: self.epoch, reply },
             );
             if !read.joined {

@@ -517,8 +517,8 @@ fn parts_of_one_command_are_never_separated() {
 fn keeping_two_reads() -> (Host, RequestQueue) {
     let (mut host, mut queue) = (Host::with_shards(1, None, [].into()), started());
     host.wait(100_000);
-    host.node.cx.options.follower_read_bytes = 0;
-    let map = host.node.cx.map.as_ref().expect("the node is founded");
+    host.node.facts.options.follower_read_bytes = 0;
+    let map = host.node.facts.map.as_ref().expect("the node is founded");
     for request in [2, 4] {
         read_of_generation(&mut queue, map.generation(flotilla_shard::ShardId(1)), 0);
         assert_eq!(served_and_sent(&host, &mut queue), (0, vec![request]));
@@ -530,7 +530,7 @@ fn keeping_two_reads() -> (Host, RequestQueue) {
 fn served_and_sent(host: &Host, queue: &mut RequestQueue) -> (usize, Vec<u64>) {
     let (mut replies, mut sent) = (Replies::default(), Vec::new());
     let replica = host.node.shards.replicas.get(flotilla_shard::ShardId(1));
-    queue.read_at_follower(&host.node.cx, replica, &mut replies);
+    queue.read_at_follower(&host.node.facts, &host.node.io, replica, &mut replies);
     queue.send_reads(host.now.time, |_, read| sent.push(read.id));
     (replies.items.len(), sent)
 }

@@ -85,17 +85,17 @@ impl Measuring {
         candidates: &Candidates,
     ) -> bool {
         let mut members = sharding.measured();
-        let now = env.cx.last_now.time;
+        let now = env.facts.last_now.time;
         // A new candidate must not hold up the decisions about the existing groups.
         let is_covered = self.sizes.covers(&members);
         members.pins.extend(candidates.pins().cloned());
-        self.update_uses(&members, second(env.cx));
+        self.update_uses(&members, second(env.facts));
         // One shard without groups has nothing to balance.
         let has_use = members != Members::default() || sharding.shards > 1;
         if self.round.is_none() && has_use && (!self.sizes.covers(&members) || now >= self.due_at) {
-            self.due_at = now + ROUND_TICKS * tick_micros(env.cx);
+            self.due_at = now + ROUND_TICKS * tick_micros(env.facts);
             let number = env.requests.next_number();
-            let shards = env.cx.data_shards.clone();
+            let shards = env.facts.data_shards.clone();
             for shard in &shards {
                 submit(env, *shard, number, moves::sizes(&members));
             }

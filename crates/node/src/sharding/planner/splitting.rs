@@ -15,7 +15,7 @@ use flotilla_shard::sharding::Sharding;
 use flotilla_shard::{Growth, Life, META, MemberState, Membership, NodeId, ShardId, Site, Survey};
 
 use crate::cluster::planning::running_sites;
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::sharding::Env;
 
 /// A node is short of room once its data fills this much of its capacity. A cache reports its
@@ -49,24 +49,28 @@ struct Machines {
 impl Splitting {
     /// Raises the number of shards if that is due.
     pub(super) fn advance(&mut self, env: &mut Env<'_>, sharding: &mut Sharding) {
-        let cx = &*env.cx;
-        let nodes: Vec<_> =
-            cx.members.node_ids().map(|it| (it, it == cx.me || cx.peers.is_linked(it))).collect();
-        let is_leaving = cx.members.nodes.iter().any(|it| it.state == MemberState::Leaving);
+        let facts = env.facts;
+        let io = &*env.io;
+        let nodes: Vec<_> = facts
+            .members
+            .node_ids()
+            .map(|it| (it, it == facts.me || io.peers.is_linked(it)))
+            .collect();
+        let is_leaving = facts.members.nodes.iter().any(|it| it.state == MemberState::Leaving);
         if nodes != self.nodes || is_leaving {
             self.nodes = nodes;
-            self.since = cx.last_now.time;
+            self.since = facts.last_now.time;
         }
         let target = self.choose_target(env, sharding);
         // A higher target begins the wait again: a disk that is full for a moment must not split
         // the cluster for good.
         if self.target.is_some() && target > self.target {
-            self.since = env.cx.last_now.time;
+            self.since = env.facts.last_now.time;
         }
         self.target = target;
         if let Some(target) = self.target
             && !is_leaving
-            && self.wait_ms(env.cx, sharding) == 0
+            && self.wait_ms(env.facts, sharding) == 0
         {
             sharding.shards = target;
         }
@@ -74,22 +78,22 @@ impl Splitting {
 
     /// The most running nodes with which no split is known to be due; 0 if one is due. With more
     /// nodes than that, replicas don't move for balance.
-    pub(super) fn nodes_without_split(&self, cx: &Context, sharding: &Sharding) -> usize {
+    pub(super) fn nodes_without_split(&self, facts: &Facts, sharding: &Sharding) -> usize {
         match self.target {
-            None => replicas(cx).max(sharding.shards as usize),
+            None => replicas(facts).max(sharding.shards as usize),
             Some(target) if target > sharding.shards => 0,
             Some(_) => self.machines.sites.len(),
         }
     }
 
     /// A line on the next split: its time, or the machines that it lacks.
-    pub(super) fn note(&self, cx: &Context, sharding: &Sharding) -> Option<String> {
+    pub(super) fn note(&self, facts: &Facts, sharding: &Sharding) -> Option<String> {
         let target = self.target?;
         if target > sharding.shards {
             return Some(format!(
                 "splitting into {target} shards in {} s, unless a node joins, leaves or fails; \
                  `flotilla set split-after` changes the wait",
-                self.wait_ms(cx, sharding).div_ceil(1_000)
+                self.wait_ms(facts, sharding).div_ceil(1_000)
             ));
         }
         if self.machines.sites.len() <= target as usize * self.machines.replicas {
@@ -109,46 +113,47 @@ impl Splitting {
     /// The number of shards for the present machines; `None` if the setting is not `auto`, no node
     /// is spare, or a node's report is missing.
     fn choose_target(&mut self, env: &mut Env<'_>, sharding: &Sharding) -> Option<u32> {
-        let cx = &*env.cx;
-        let replicas = replicas(cx);
+        let facts = env.facts;
+        let io = &*env.io;
+        let replicas = replicas(facts);
         if !sharding.is_auto || self.nodes.len() <= replicas.max(sharding.shards as usize) {
             return None;
         }
-        env.planning.start_reports(cx);
-        let survey = env.planning.survey(cx, cx.last_now.time)?;
-        let sites = running_sites(&cx.members, &survey).cloned().collect();
+        env.planning.start_reports(facts);
+        let survey = env.planning.survey(facts, io, facts.last_now.time)?;
+        let sites = running_sites(&facts.members, &survey).cloned().collect();
         let machines =
-            Machines { sites, replicas, leader_zone: cx.cluster_settings.leader_zone.clone() };
+            Machines { sites, replicas, leader_zone: facts.cluster_settings.leader_zone.clone() };
         if machines != self.machines {
             self.growth = Growth::of(&machines.sites, replicas, machines.leader_zone.as_deref());
             self.machines = machines;
         }
         let compact = self.growth.compact(sharding.shards);
-        let bytes: u64 = cx.data_shards.iter().map(|shard| survey.bytes_of(*shard)).sum();
+        let bytes: u64 = facts.data_shards.iter().map(|shard| survey.bytes_of(*shard)).sum();
         // The data that the fullest machine would hold after a compact split.
         let fullest_bytes = bytes / u64::from(compact) * u64::from(self.growth.fullest(compact));
-        let is_short = is_short_of_room(&cx.members, &survey, fullest_bytes);
+        let is_short = is_short_of_room(&facts.members, &survey, fullest_bytes);
         Some(if is_short { self.growth.even(compact) } else { compact })
     }
 
     /// The time that is left before a split may begin.
-    fn wait_ms(&self, cx: &Context, sharding: &Sharding) -> u64 {
-        sharding.split_after_ms.saturating_sub(cx.last_now.time.since(self.since) / 1_000)
+    fn wait_ms(&self, facts: &Facts, sharding: &Sharding) -> u64 {
+        sharding.split_after_ms.saturating_sub(facts.last_now.time.since(self.since) / 1_000)
     }
 }
 
 /// The voters that a shard should have: the setting, or else those of the first data shard.
-fn replicas(cx: &Context) -> usize {
-    let founded = cx.members.voters_of(ShardId(1)).len();
-    cx.members.settings.replicas.map_or(founded, usize::from)
+fn replicas(facts: &Facts) -> usize {
+    let founded = facts.members.voters_of(ShardId(1)).len();
+    facts.members.settings.replicas.map_or(founded, usize::from)
 }
 
 /// Whether any node that has data would be short of room with `bytes` instead.
 fn is_short_of_room(members: &Membership, survey: &Survey, bytes: u64) -> bool {
-    survey.nodes.iter().filter(|(_, facts)| facts.life == Life::Up).any(|(node, facts)| {
+    survey.nodes.iter().filter(|(_, known)| known.life == Life::Up).any(|(node, known)| {
         let shards = members.votes_of(*node).filter(|shard| *shard != META);
         let held: u64 = shards.map(|shard| survey.bytes_of(shard)).sum();
-        let capacity = u128::from(held) + u128::from(facts.room_bytes);
+        let capacity = u128::from(held) + u128::from(known.room_bytes);
         held > 0 && 100 * u128::from(bytes) > SHORT_PERCENT * capacity
     })
 }

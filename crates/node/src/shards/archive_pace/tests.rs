@@ -23,7 +23,7 @@ impl Scene {
     fn new(shards: usize) -> Self {
         let mut host = Host::with_shards(shards, None, BTreeMap::new());
         host.may_warn = true;
-        host.node.cx.options.snapshot_log_bytes = u64::MAX;
+        host.node.facts.options.snapshot_log_bytes = u64::MAX;
         host.ask_as(ARCHIVER, "REPLCONF reader archive place 1");
         host.ask_as(ARCHIVER, "PSYNC ? -1");
         host.wait(200_000);
@@ -71,7 +71,7 @@ impl Scene {
     }
 
     fn assert_bounded_memory(&self) {
-        assert!(self.feed_bytes_max <= self.host.node.cx.budget.feeds_share() + MIB);
+        assert!(self.feed_bytes_max <= self.host.node.facts.budget.feeds_share() + MIB);
     }
 }
 

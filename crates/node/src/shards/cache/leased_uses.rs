@@ -10,7 +10,8 @@ use flotilla_kv::Machine;
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::cache::Cache;
 use crate::shards::leader_table::Leaders;
 use crate::shards::read_guard::NeedsLeader;
@@ -44,7 +45,7 @@ impl Cache {
     /// Records a follower's leased read of these keys. Fails if the leader can't be told.
     pub(in crate::shards) fn note_leased_uses<'a>(
         &self,
-        cx: &Context,
+        facts: &Facts,
         shard: ShardId,
         machine: &Machine,
         database: u8,
@@ -59,7 +60,7 @@ impl Cache {
             uses.hashes.entry((shard, database)).or_default().push(machine.key_hash(key));
             uses.count += 1;
             let delay = if uses.count < BATCH_USES { DELAY_MICROS } else { 0 };
-            uses.due_at = uses.due_at.min(cx.last_now.time + delay);
+            uses.due_at = uses.due_at.min(facts.last_now.time + delay);
         }
         Ok(())
     }
@@ -67,7 +68,8 @@ impl Cache {
     /// Sends the collected uses to the leaders, if a report is due.
     pub(in crate::shards) fn report_uses(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         replicas: &Replicas,
         leaders: &Leaders,
         now: Time,
@@ -79,8 +81,8 @@ impl Cache {
             // The leader, too, counts uses in quick succession once.
             hashes.sort_unstable();
             hashes.dedup();
-            if let Some((_, leader)) = leaders.reachable(cx, replicas, shard) {
-                cx.queue_control(leader, &Control::Uses(shard, database, hashes));
+            if let Some((_, leader)) = leaders.reachable(facts, io, replicas, shard) {
+                io.queue_control(leader, &Control::Uses(shard, database, hashes));
             }
         }
     }

@@ -6,7 +6,7 @@ use flotilla_kv::Args;
 use flotilla_kv::cache_settings::Policy;
 use flotilla_kv::command::{Family, Spec};
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::shards::growth::Growth;
 
 /// An empty node needs more memory than this, so a lower limit leaves room for no key.
@@ -16,7 +16,7 @@ const EVICTING_LIMIT_MIN: u64 = 1 << 20;
 /// also for a malformed command, which gets its error when it is executed.
 #[cold]
 pub(crate) fn refusal_of_change(
-    cx: &Context,
+    facts: &Facts,
     growth: &Growth,
     spec: &Spec,
     args: Args<'_>,
@@ -25,7 +25,7 @@ pub(crate) fn refusal_of_change(
     let subject = args.get(2).filter(|_| spec.family == Family::Server)?;
     let evicts = if subject.eq_ignore_ascii_case(b"database") {
         let budget: u64 = str::from_utf8(args.get(4)?).ok()?.parse().ok()?;
-        let least = cx.options.cache_bytes_min;
+        let least = facts.options.cache_bytes_min;
         if (1..least).contains(&budget) {
             return Some(format!(
                 "a budget of {budget} bytes would evict nearly all keys: give at least {least} \

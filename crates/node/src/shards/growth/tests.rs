@@ -167,9 +167,9 @@ fn a_full_node_repeats_its_report_until_it_has_room() {
     let mut host = host();
     for (used_bytes, repeats) in [(1 << 30, true), (0, false)] {
         host.tell(memory(used_bytes));
-        let before = host.node.cx.announcement.generation;
+        let before = host.node.io.announcement.generation;
         host.wait(SILENT_MICROS / 2);
-        assert_eq!(host.node.cx.announcement.generation > before, repeats);
+        assert_eq!(host.node.io.announcement.generation > before, repeats);
     }
 }
 
@@ -177,7 +177,10 @@ fn a_full_node_repeats_its_report_until_it_has_room() {
 fn the_report_of_a_full_peer_ends_when_the_peer_falls_silent() {
     let Host { node, now, .. } = host();
     let mut peer = Peer::new(String::new(), true);
-    peer.on_up(ConnId(9), node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), now));
+    peer.on_up(
+        ConnId(9),
+        node.cluster.hello(&node.facts, &node.io, (node.facts.me, Purpose::Main), now),
+    );
     (peer.heard_at, peer.capacities.memory) = (now.time, Capacity::Full);
     peer.announcement_received = 1;
     let counts = |peer: &Peer, micros| report_of(peer, now.time + micros).is_some();
@@ -187,7 +190,7 @@ fn the_report_of_a_full_peer_ends_when_the_peer_falls_silent() {
 #[test]
 fn the_report_of_a_full_peer_ends_with_its_link() {
     let Host { node, now, .. } = host();
-    let hello = || node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), now);
+    let hello = || node.cluster.hello(&node.facts, &node.io, (node.facts.me, Purpose::Main), now);
     let full_disk = Capacities { disk: Capacity::Full, memory: Capacity::Ample };
     let full_memory = Capacities { disk: Capacity::Ample, memory: Capacity::Full };
     for capacities in [full_disk, full_memory] {
@@ -253,29 +256,29 @@ fn log_budget_is_a_quarter_of_the_nodes_share_of_the_space_left() {
     let Host { mut node, .. } = host();
     let replicas = Replicas::default();
     let mut growth = Growth::default();
-    growth.after_measurement(&mut node.cx, &replicas);
+    growth.after_measurement(&mut node.io, &replicas);
     assert_eq!(growth.log_budget(), None);
 
-    growth.on_disk_space(&node.cx, &replicas, space(504 * MIB));
-    growth.after_measurement(&mut node.cx, &replicas);
+    growth.on_disk_space(&node.io, &replicas, space(504 * MIB));
+    growth.after_measurement(&mut node.io, &replicas);
     assert_eq!(growth.log_budget(), Some(125 * MIB));
 
     // Only the first peer shares the file system. Two nodes keep 8 MiB, and share the other 496.
     for (id, place) in [(2, 7), (3, 8)] {
         let mut peer = Peer::new(String::new(), true);
         peer.place = place;
-        node.cx.peers.map.insert(NodeId(id), peer);
+        node.io.peers.map.insert(NodeId(id), peer);
     }
-    growth.after_measurement(&mut node.cx, &replicas);
+    growth.after_measurement(&mut node.io, &replicas);
     assert_eq!(growth.log_budget(), Some(62 * MIB));
-    assert_eq!(growth.reserved_disk_bytes(&node.cx, &replicas), 4 * MIB);
+    assert_eq!(growth.reserved_disk_bytes(&node.io, &replicas), 4 * MIB);
 }
 
 #[test]
 fn large_segments_reserve_at_most_a_32nd_of_the_disk_for_deletes() {
     let Host { node, .. } = host();
     let disk = DiskSpace { total_bytes: 320 * MIB, segment_bytes: 64 * MIB, ..space(112 * MIB) };
-    assert_eq!(growth_bytes_left(&node.cx, &Replicas::default(), &disk), 100 * MIB);
+    assert_eq!(growth_bytes_left(&node.io, &Replicas::default(), &disk), 100 * MIB);
 }
 
 #[test]
@@ -297,7 +300,7 @@ fn disk_and_memory_are_tight_with_a_tenth_left() {
     for (spare_bytes, level) in [(1, Capacity::Ample), (0, Capacity::Tight)] {
         let mut growth = Growth { data_bytes: 900 * MIB - spare_bytes, ..Growth::default() };
         growth.on_memory_use(MemoryUse { max_bytes: 1000 * MIB, ..MemoryUse::default() }, false);
-        growth.on_disk_space(&node.cx, &Replicas::default(), space(104 * MIB + spare_bytes));
+        growth.on_disk_space(&node.io, &Replicas::default(), space(104 * MIB + spare_bytes));
         assert_eq!(growth.own(), Capacities { disk: level, memory: level });
     }
 }

@@ -33,8 +33,9 @@ use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId};
 use smallvec::SmallVec;
 
-use crate::context::Context;
 use crate::event::{Notice, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::leader::clock::estimate::{Bounds, Estimate, offset_ms};
 use crate::shards::replica::Replica;
 use crate::shards::replicas::Replicas;
@@ -90,7 +91,13 @@ impl Clock {
 
     /// Checks the shards led here for wall-clock jumps, about once a second. Replicates a jump at
     /// once, since absolute expiry times depend on it, and warns the operator.
-    pub(in crate::shards) fn watch(&mut self, cx: &mut Context, replicas: &mut Replicas, now: Now) {
+    pub(in crate::shards) fn watch(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        replicas: &mut Replicas,
+        now: Now,
+    ) {
         let since = now.time.since(self.checked_at);
         if since < CHECK_MICROS {
             return;
@@ -100,7 +107,8 @@ impl Clock {
         let shards = replicas.shards_of(|_| true);
         // The meta shard has no keys.
         for shard in shards.into_iter().filter(|shard| *shard != META) {
-            let reading = replicas.get(shard).and_then(|replica| self.of_shard(cx, replica, now));
+            let reading =
+                replicas.get(shard).and_then(|replica| self.of_shard(facts, replica, now));
             let Some(reading) = reading else { continue };
             let Some(replica) = replicas.get_mut(shard) else { continue };
             let known_ms = replica.machine().map(Machine::ahead_ms);
@@ -115,21 +123,21 @@ impl Clock {
         }
         for (text, shards) in warnings {
             let are = if shards.len() == 1 { "shard" } else { "shards" };
-            cx.notice(Notice::Warning(format!("{are} {}: {text}", shards.join(", "))));
+            io.notice(Notice::Warning(format!("{are} {}: {text}", shards.join(", "))));
         }
     }
 
     /// The clock of a shard, if this replica leads it and knows enough of its voters' clocks.
     pub(in crate::shards) fn of_shard(
         &self,
-        cx: &Context,
+        facts: &Facts,
         replica: &Replica,
         now: Now,
     ) -> Option<Reading> {
         if !replica.is_open() {
             return None;
         }
-        let median = self.median(replica.voters(), cx.me, now)?;
+        let median = self.median(replica.voters(), facts.me, now)?;
         Some(replica.lead.as_ref()?.clock.read(replica.machine()?, median, now))
     }
 
@@ -175,9 +183,9 @@ impl Clock {
 
     /// The median of all nodes' wall clocks, for commands that run on this node and not in a shard.
     /// This node's own clock while fewer than a majority are known.
-    pub(crate) fn of_cluster_ms(&self, cx: &Context) -> u64 {
-        let nodes = cx.peers.map.keys().copied().chain([cx.me]);
-        self.median_ms(nodes, cx.me, cx.last_now).unwrap_or(cx.last_now.wall_ms)
+    pub(crate) fn of_cluster_ms(&self, facts: &Facts, io: &Io) -> u64 {
+        let nodes = io.peers.map.keys().copied().chain([facts.me]);
+        self.median_ms(nodes, facts.me, facts.last_now).unwrap_or(facts.last_now.wall_ms)
     }
 }
 

@@ -18,7 +18,8 @@ use flotilla_kv::entry::Chunk;
 use flotilla_raft::{Index, ReplicaId, Time};
 use smallvec::SmallVec;
 
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::leased_reads::changed_keys;
 use crate::shards::replica::{Replica, State};
 use crate::transport::codec::Control;
@@ -40,10 +41,11 @@ impl Replica {
     #[inline(never)]
     pub(super) fn early_followers(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         now: Time,
     ) -> SmallVec<[ReplicaId; 2]> {
-        self.note_waking(cx, now);
+        self.note_waking(io, now);
         let mut followers = SmallVec::new();
         let Some(lead) = &self.lead else { return followers };
         // A client that knew of its push early could take the element before a blocked client.
@@ -53,7 +55,7 @@ impl Replica {
         }
         for &id in &self.raft.configuration().voters {
             let Some(node) = self.node_of(id) else { continue };
-            if node != cx.me && lead.staged.iter().any(|batch| batch.origin.node == node.0) {
+            if node != facts.me && lead.staged.iter().any(|batch| batch.origin.node == node.0) {
                 followers.push(id);
             }
         }
@@ -66,7 +68,7 @@ impl Replica {
     }
 
     /// Records whether the staged batches, as the next entry, may wake a blocked client.
-    fn note_waking(&mut self, cx: &mut Context, now: Time) {
+    fn note_waking(&mut self, io: &mut Io, now: Time) {
         let Some(lead) = &mut self.lead else { return };
         let State::Serving(machine) = &self.state else { return };
         if !lead.wakeups.has_clients() {
@@ -84,13 +86,13 @@ impl Replica {
         if has_locks || batches.any(|batch| batch.commands().any(|command| may_wake(command.args)))
         {
             lead.waking.last = self.raft.last_index().next();
-            self.warn_holders(cx, now);
+            self.warn_holders(io, now);
         }
     }
 
     /// Tells the lease holders to leave the keys of blocked clients to the leader. A warning
     /// expires, so the leader repeats it until the push is applied and no element is reserved.
-    pub(in crate::shards) fn warn_holders(&mut self, cx: &mut Context, now: Time) {
+    pub(in crate::shards) fn warn_holders(&mut self, io: &mut Io, now: Time) {
         let Some(lead) = &mut self.lead else { return };
         let is_waking = lead.waking.last > self.applied || !lead.wakeups.reservations.is_empty();
         let has_leases = self.raft.configuration().lease > 0;
@@ -110,7 +112,7 @@ impl Replica {
         self.unapplied.warnings.add(&buckets, now);
         let warning = Control::WakingKeys(self.shard, buckets);
         for node in members.into_iter().filter_map(|id| self.node_of(id)) {
-            cx.queue_control(node, &warning);
+            io.queue_control(node, &warning);
         }
     }
 }

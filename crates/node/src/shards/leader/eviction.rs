@@ -16,7 +16,7 @@ use flotilla_kv::eviction::{Choice, Evictor, Excess};
 use flotilla_raft::{Index, Payload, RequestId, Time};
 use flotilla_shard::{NodeId, ShardId};
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::shards::cache::Cache;
 use crate::shards::replica::{Replica, State};
 use crate::shards::replicas::Replicas;
@@ -59,8 +59,8 @@ impl Eviction {
 
     /// The lowest recent allowance; `u64::MAX` without any. The report of a silent node expires, so
     /// that a dead node evicts no keys.
-    fn allowance(&self, cx: &Context, now: Time) -> u64 {
-        let lifetime = ALLOWANCE_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
+    fn allowance(&self, facts: &Facts, now: Time) -> u64 {
+        let lifetime = ALLOWANCE_TIMEOUTS * facts.options.election_timeout_ms * 1_000;
         let recent = self.allowances.values().filter(|(_, at)| now.since(*at) < lifetime);
         recent.map(|(bytes, _)| *bytes).min().unwrap_or(u64::MAX)
     }
@@ -93,7 +93,7 @@ pub(in crate::shards) fn on_allowances(
 /// Takes the next step in a shard that this node leads. Unless the result is `Nothing`, the caller
 /// must follow with [`end_step`].
 pub(in crate::shards) fn step(
-    cx: &Context,
+    facts: &Facts,
     replicas: &mut Replicas,
     cache: &Cache,
     shard: ShardId,
@@ -106,7 +106,7 @@ pub(in crate::shards) fn step(
     // With outdated settings, a database that is no cache any more would lose keys. A leader with a
     // full disk proposes no eviction either.
     let may_evict = cache.has_current_settings(now) && !lead.is_refusing();
-    let allowance = lead.eviction.allowance(cx, now);
+    let allowance = lead.eviction.allowance(facts, now);
     let excess = if may_evict { machine.excess(cache.settings(), allowance) } else { None };
     let Eviction { low_water, holds_writes, .. } = lead.eviction;
     if excess.is_none() && low_water.is_none() && !holds_writes {
@@ -169,11 +169,11 @@ mod tests {
     #[test]
     fn allowance_of_a_silent_node_expires() {
         let host = Host::with_shards(1, None, <_>::default());
-        let cx = &host.node.cx;
+        let facts = &host.node.facts;
         let mut eviction = Eviction::default();
         eviction.allowances.insert(PEER, (100, Time(0)));
-        let lifetime = ALLOWANCE_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
-        assert_eq!(eviction.allowance(cx, Time(lifetime - 1)), 100);
-        assert_eq!(eviction.allowance(cx, Time(lifetime)), u64::MAX);
+        let lifetime = ALLOWANCE_TIMEOUTS * facts.options.election_timeout_ms * 1_000;
+        assert_eq!(eviction.allowance(facts, Time(lifetime - 1)), 100);
+        assert_eq!(eviction.allowance(facts, Time(lifetime)), u64::MAX);
     }
 }

@@ -18,8 +18,9 @@ use flotilla_raft::{Index, Payload, ReplicaId, RequestId, Time};
 use smallvec::SmallVec;
 
 use crate::Durations;
-use crate::context::Context;
 use crate::event::Now;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::disk_full::Shortage;
 use crate::shards::growth::Growth;
 use crate::shards::leader::LeaderState;
@@ -77,12 +78,13 @@ impl Replica {
     #[inline]
     pub(in crate::shards) fn next_entry(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         clock: &Clock,
         growth: &Growth,
         now: Now,
     ) -> Option<Proposal> {
-        let clock = clock.of_shard(cx, self, now);
+        let clock = clock.of_shard(facts, self, now);
         let needs_clock_entry = self.clock_entry_is_due(clock.map(|clock| clock.clock_ms), now);
         let room = growth.room_of_batches(self.shard);
         let lead = self.lead.as_mut()?;
@@ -92,11 +94,11 @@ impl Replica {
             return None;
         }
         assert!(lead.open, "a leader proposes only once its term's first entry is applied");
-        let (id, payload) = lead.entry(clock, machine, cx.level, room);
+        let (id, payload) = lead.entry(clock, machine, facts.level, room);
         let before = self.raft.last_index();
         // With read leases, this call also warns the holders of an entry that may wake a client.
         let early = if self.saves_round_trips() || self.raft.configuration().lease > 0 {
-            self.early_followers(cx, now.time)
+            self.early_followers(facts, io, now.time)
         } else {
             SmallVec::new()
         };
@@ -152,21 +154,21 @@ impl Replica {
 
 /// The time at which the next expiry may need a clock entry.
 pub(in crate::shards) fn next_clock_entry_at(
-    cx: &Context,
+    facts: &Facts,
     replicas: &Replicas,
     clock: &Clock,
 ) -> Time {
     if !replicas.summary().has(Flags::EXPIRIES) {
         return Time::NEVER;
     }
-    let now = cx.last_now;
+    let now = facts.last_now;
     let at = |replica: &Replica| {
         if !replica.is_open() {
             return None;
         }
         let lead = replica.lead.as_ref()?;
         let expiry_ms = replica.machine()?.next_expiry_ms()?;
-        let clock_ms = clock.of_shard(cx, replica, now)?.clock_ms;
+        let clock_ms = clock.of_shard(facts, replica, now)?.clock_ms;
         // An entry in flight advances the clock anyway, and a full disk gets no entry for expiries.
         if replica.applied != replica.raft.last_index() || lead.shortage != Shortage::None {
             return None;

@@ -6,7 +6,7 @@
 
 use flotilla_raft::Time;
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::options::Options;
 use crate::shards::replicas::Replicas;
 
@@ -31,14 +31,14 @@ impl IdleCheck {
     /// Requests a no-op entry in every shard led here whose log has not grown since the last check.
     pub(in crate::shards) fn run_if_due(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         replicas: &mut Replicas,
         now: Time,
     ) {
         if now < self.at {
             return;
         }
-        *self = Self::new(&cx.options, now);
+        *self = Self::new(&facts.options, now);
         for replica in replicas.values_mut() {
             if let Some(lead) = &mut replica.lead {
                 lead.request_noop_if_idle(replica.raft.last_index());

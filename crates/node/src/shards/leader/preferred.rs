@@ -12,8 +12,9 @@ use flotilla_kv::index_catalog::Catalog;
 use flotilla_raft::{Input, Time};
 use flotilla_shard::{Membership, ShardId};
 
-use crate::context::Context;
 use crate::event::Notice;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::replica::Replica;
 use crate::shards::replicas::Replicas;
 use crate::small_map::SmallMap;
@@ -53,28 +54,29 @@ impl Handbacks {
     /// definitions of the search indexes.
     pub(in crate::shards) fn on_elected(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         replica: &Replica,
         catalog: &Catalog,
         was_handed: bool,
         now: Time,
     ) {
-        let first = cx.options.preferred_leader_delay_ms * 1_000;
+        let first = facts.options.preferred_leader_delay_ms * 1_000;
         let Some(preferred_leader) = replica
-            .preferred_leader(&cx.members)
+            .preferred_leader(&facts.members)
             .filter(|preferred_leader| *preferred_leader != replica.id)
         else {
             return;
         };
         // A transfer usually means that the preferred node should not lead. But a node that has
         // given its shards away because it stops wants them back after its restart.
-        let peer = replica.node_of(preferred_leader).and_then(|node| cx.peers.map.get(&node));
+        let peer = replica.node_of(preferred_leader).and_then(|node| io.peers.map.get(&node));
         let has_stopped = peer.is_some_and(|peer| peer.stop_ticket.is_some());
         // So does a node that is unfit to lead only while it rebuilds its search indexes.
         let may_recover = !catalog.is_empty() && peer.is_some_and(|it| !it.is_fit);
         // Where leaders are spread, one stall must not unbalance the cluster for long.
         let stays =
-            was_handed && !has_stopped && !may_recover && !cx.members.settings.spreads_leaders;
+            was_handed && !has_stopped && !may_recover && !facts.members.settings.spreads_leaders;
         // A delay of 0 turns the transfers off.
         if first > 0 {
             self.begin(replica.shard, stays, first, now);
@@ -84,14 +86,14 @@ impl Handbacks {
     /// After a map change, schedules early transfers for the shards with a new placement.
     pub(in crate::shards) fn follow_placements(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         replicas: &Replicas,
         before: &Membership,
         now: Time,
     ) {
-        let soon = cx.options.preferred_leader_delay_ms * 1_000 / SOON_PARTS;
+        let soon = facts.options.preferred_leader_delay_ms * 1_000 / SOON_PARTS;
         for shard in replicas.shards_with_lead() {
-            if soon > 0 && cx.members.voters_of(shard) != before.voters_of(shard) {
+            if soon > 0 && facts.members.voters_of(shard) != before.voters_of(shard) {
                 // The delays of earlier attempts concern the former placement.
                 self.0.remove(&shard);
                 self.begin(shard, false, soon, now);
@@ -103,20 +105,21 @@ impl Handbacks {
     /// needless. The leader `is_copying` while it keeps its log for a replica that catches up.
     pub(in crate::shards) fn attempt(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         replica: &mut Replica,
         is_copying: bool,
         now: Time,
     ) -> Option<Input> {
         let shard = replica.shard;
-        let preferred = replica.preferred_leader(&cx.members).filter(|id| *id != replica.id);
+        let preferred = replica.preferred_leader(&facts.members).filter(|id| *id != replica.id);
         let node = preferred.and_then(|id| replica.node_of(id));
         let (Some(to), Some(lead)) = (preferred, &mut replica.lead) else {
             self.end(shard);
             return None;
         };
-        let node = node.filter(|node| cx.may_hand_back(shard, *node, now));
-        let peer = node.and_then(|node| cx.peers.map.get(&node));
+        let node = node.filter(|node| io.may_hand_back(facts, shard, *node, now));
+        let peer = node.and_then(|node| io.peers.map.get(&node));
         // Another leader would keep no log for a replica that this one is copying to (P24), and a
         // long script would fail with its leader (P34).
         let must_stay = is_copying || lead.trials.place().is_some();
@@ -125,7 +128,7 @@ impl Handbacks {
         }
         let id = lead.next_id();
         self.note_attempt(shard, now);
-        cx.notice(Notice::TransfersToPreferred { shard });
+        io.notice(Notice::TransfersToPreferred { shard });
         Some(Input::TransferLeadership { id, to })
     }
 

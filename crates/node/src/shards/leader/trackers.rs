@@ -14,7 +14,8 @@ use flotilla_kv::keyspace::{ChangeKind, ChangedKey, ChangedKeys};
 use flotilla_shard::{NodeId, ShardId};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::prefixes::prefixes_of;
 use crate::shards::replicas::Replicas;
 use crate::small_map::SmallMap;
@@ -140,17 +141,18 @@ impl Trackers {
 
 /// Handles a message of this node or a peer about its subscription to a shard led here.
 pub(in crate::shards) fn on_item(
-    cx: &mut Context,
+    facts: &Facts,
+    io: &mut Io,
     replicas: &mut Replicas,
     node: NodeId,
     item: TrackingItem<'_>,
 ) {
     let (shard, message) = item;
     // The map of peers lacks this node, whose messages have its own origin.
-    let origin = cx.peers.map.get(&node).and_then(Peer::origin).unwrap_or(cx.origin);
+    let origin = io.peers.map.get(&node).and_then(Peer::origin).unwrap_or(facts.origin);
     let lead = replicas.lead_mut(shard);
     if let Some(answer) = lead.and_then(|it| it.trackers.on_message((node, origin.nonce), message))
     {
-        cx.queue_tracking(node, (shard, answer));
+        io.queue_tracking(node, (shard, answer));
     }
 }

@@ -38,7 +38,8 @@ use flotilla_lua::Interrupt;
 use flotilla_raft::{Index, Payload, RequestId, Time};
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::log_line::{LogLine, LogTopic};
 use crate::shards::replica::{Replica, panic_text};
 use crate::shards::replies::Replies;
@@ -223,16 +224,16 @@ impl CurrentScript {
     }
 
     /// Makes the trial wait for a job, and tells the operator how to end it.
-    fn begin_trial(&mut self, cx: &mut Context, shard: ShardId) {
+    fn begin_trial(&mut self, facts: &Facts, io: &mut Io, shard: ShardId) {
         assert!(self.script.is_suspended, "only a suspended script gets a trial");
         self.phase = Phase::Ready(TrialRun {
             place: self.script.place,
-            level: cx.level,
-            instructions_max: cx.options.max_script_instructions,
+            level: facts.level,
+            instructions_max: facts.options.max_script_instructions,
             interrupt: self.switch.interrupt.clone(),
         });
         let command = kill_command(self.switch.is_function);
-        cx.log(self.log_line(shard, &format!("busy script: its shard waits; {command} ends it")));
+        io.log(self.log_line(shard, &format!("busy script: its shard waits; {command} ends it")));
     }
 
     fn log_line(&self, shard: ShardId, message: &str) -> LogLine {
@@ -292,7 +293,8 @@ impl Replica {
     /// Takes the next step for the long script. Returns whether the nodes need a new report.
     pub(in crate::shards) fn advance_trial(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         replies: &mut Replies,
         now: Time,
     ) -> bool {
@@ -305,11 +307,11 @@ impl Replica {
         if current.is_undecided() {
             // An earlier leader may have answered a kill of this script, and a stopping node can't
             // wait for a script that may never end.
-            if current.script.index <= lead.trials.inherited.0 || cx.run_state.is_stopping {
+            if current.script.index <= lead.trials.inherited.0 || facts.run_state.is_stopping {
                 current.phase = Phase::Decided(TrialVerdict::Fail(LEADER_CHANGED.to_vec()));
             } else if matches!(current.phase, Phase::Waiting) && *applied == raft.last_index() {
                 // An unapplied entry could change the state between the trial and its repetition.
-                current.begin_trial(cx, shard);
+                current.begin_trial(facts, io, shard);
             }
         }
         let activity = current.activity();
@@ -324,7 +326,7 @@ impl Replica {
     /// Returns the entry of a decided verdict, which the caller must propose.
     pub(in crate::shards) fn verdict_to_propose(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
     ) -> Option<VerdictProposal> {
         let shard = self.shard;
         let lead = self.lead.as_mut()?;
@@ -347,7 +349,7 @@ impl Replica {
                 current.log_line(shard, "script stopped").with("reply", reply.trim_end())
             }
         };
-        let payload = Payload::new(verdict.to_entry(current.script.place, cx.level));
+        let payload = Payload::new(verdict.to_entry(current.script.place, facts.level));
         let index = self.raft.last_index().next();
         Some(VerdictProposal { id: lead.next_id(), payload, index, line })
     }
@@ -356,7 +358,7 @@ impl Replica {
     /// proposal. A later turn then tries again.
     pub(in crate::shards) fn after_verdict_proposal(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         index: Index,
         line: LogLine,
     ) {
@@ -367,7 +369,7 @@ impl Replica {
             && let Some(current) = &mut lead.trials.current
         {
             current.phase = Phase::Proposed(index);
-            cx.log(line);
+            io.log(line);
         }
     }
 

@@ -47,8 +47,9 @@ use flotilla_kv::{Args, ArgsBuf, AwaitedKey, Machine, Readiness, awaited_keys};
 use flotilla_raft::{Index, Time};
 use flotilla_shard::{NodeId, ShardId};
 
-use crate::context::Context;
 use crate::event::Now;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::probe;
 use crate::shards::leader::reservations::{Claim, Reservations};
 use crate::shards::replica::offload::TableChange;
@@ -476,13 +477,14 @@ impl WakeupRegistry {
 /// `since` identifies the client. A node that does not lead the shard ignores the news: the
 /// client's node registers again with the next leader.
 pub(in crate::shards) fn on_item(
-    cx: &mut Context,
+    facts: &Facts,
+    io: &mut Io,
     replicas: &mut Replicas,
     node: NodeId,
     (shard, since, news): WakeupItem<'_>,
 ) {
     if news == WakeupMessage::Wake {
-        return cx.notifications.woken.push((shard, since));
+        return io.notifications.woken.push((shard, since));
     }
     let client = (since, node);
     let replica = replicas.get_mut(shard).filter(|replica| replica.lead.is_some());
@@ -490,7 +492,7 @@ pub(in crate::shards) fn on_item(
     lead.wakeups.on_heard(node);
     let is_woken = match (news, state) {
         (WakeupMessage::Attempt { seq }, _) => {
-            lead.wakeups.on_attempt(client, seq, cx.last_now.time);
+            lead.wakeups.on_attempt(client, seq, facts.last_now.time);
             false
         }
         (WakeupMessage::Register { is_first, command }, State::Serving(machine)) => {
@@ -512,13 +514,18 @@ pub(in crate::shards) fn on_item(
         _ => false,
     };
     if is_woken {
-        send_wakeups(cx, shard, vec![client]);
+        send_wakeups(facts, io, shard, vec![client]);
     }
 }
 
 /// Wakes the clients whose keys now have data.
 #[inline]
-pub(in crate::shards) fn wake_clients(cx: &mut Context, replicas: &mut Replicas, now: Time) {
+pub(in crate::shards) fn wake_clients(
+    facts: &Facts,
+    io: &mut Io,
+    replicas: &mut Replicas,
+    now: Time,
+) {
     let summary = replicas.summary();
     if !summary.has(Flags::WAKEUPS) && summary.wakeups_at > now {
         return;
@@ -526,10 +533,10 @@ pub(in crate::shards) fn wake_clients(cx: &mut Context, replicas: &mut Replicas,
     for shard in replicas.shards_of(|it| it.has(Flags::WAKEUPS) || it.wakeups_at <= now) {
         let Some(replica) = replicas.get_mut(shard) else { continue };
         if let Replica { lead: Some(lead), state: State::Serving(machine), applied, .. } = replica {
-            let when = Now { time: now, ..cx.last_now };
-            send_wakeups(cx, shard, lead.wakeups.collect_wakeups(machine, when));
-            send_wakeups(cx, shard, lead.wakeups.take_late_errors(machine, *applied));
-            cx.notifications.key_events.extend(machine.take_key_events());
+            let when = Now { time: now, ..facts.last_now };
+            send_wakeups(facts, io, shard, lead.wakeups.collect_wakeups(machine, when));
+            send_wakeups(facts, io, shard, lead.wakeups.take_late_errors(machine, *applied));
+            io.notifications.key_events.extend(machine.take_key_events());
         }
     }
 }
@@ -581,11 +588,16 @@ pub(in crate::shards) fn set_key_events(
 }
 
 /// Sends wakeups to the nodes of these clients.
-pub(crate) fn send_wakeups(cx: &mut Context, shard: ShardId, clients: Vec<BlockedClient>) {
+pub(crate) fn send_wakeups(
+    facts: &Facts,
+    io: &mut Io,
+    shard: ShardId,
+    clients: Vec<BlockedClient>,
+) {
     for (since, node) in clients {
-        if node == cx.me {
-            cx.notifications.woken.push((shard, since));
-        } else if let Some(outbox) = cx.peers.outbox(node) {
+        if node == facts.me {
+            io.notifications.woken.push((shard, since));
+        } else if let Some(outbox) = io.peers.outbox(node) {
             outbox.has_wakeups = true;
             outbox.add(PacketKind::Wakeups, |out| {
                 put_wakeup(out, (shard, since, WakeupMessage::Wake));

@@ -26,12 +26,12 @@ fn stores_index_bytes(host: &Host) -> bool {
 #[test]
 fn first_build_is_shown_and_leaves_the_node_ready() {
     let mut host = host(FEATURE_LEVEL);
-    host.node.cx.options.max_inline_elements = 0;
+    host.node.facts.options.max_inline_elements = 0;
     host.holds_jobs = true;
     host.ask(CREATE);
     let status = host.status();
     assert!(status.data_replicas().all(|it| it.index_builds[0].name == "i"), "{status:?}");
-    assert!(status.ready && host.node.cx.announcement.fit);
+    assert!(status.ready && host.node.io.announcement.fit);
 }
 
 #[test]

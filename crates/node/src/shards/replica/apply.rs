@@ -19,7 +19,8 @@ use flotilla_raft::{Entry, EntryKind, Index};
 use flotilla_shard::ShardId;
 
 use super::{Replica, State};
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::probe::{self, Step};
 use crate::shards::leader::trial::Trials;
 use crate::shards::replies::{NO_WRITE, Replies, ShardAnswer};
@@ -65,11 +66,12 @@ impl Replica {
     /// replica has halted, and the caller must end its leadership.
     pub(crate) fn apply_some(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         budget: &mut usize,
         replies: &mut Replies,
     ) -> Result<Option<Index>, Halt> {
-        let elements_max = cx.options.inline_elements_max(self.shard);
+        let elements_max = facts.options.inline_elements_max(self.shard);
         let leads = self.lead.is_some();
         // The number of entries that are prefetched and not applied yet.
         let mut ahead = 0;
@@ -87,7 +89,7 @@ impl Replica {
                 self.heavy_entry = Some(entry);
                 break;
             }
-            let is_answered = |origin| gets_replies(cx, leads, origin);
+            let is_answered = |origin| gets_replies(facts, io, leads, origin);
             // Only a leader with subscribers for client-side caching needs the changed keys.
             let is_tracked = self.lead.as_ref().is_some_and(|lead| lead.trackers.has_any());
             if is_tracked {
@@ -115,7 +117,8 @@ impl Replica {
     /// Records an entry that a job has applied, and queues its replies.
     pub(crate) fn finish_heavy_entry(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         entry: &Entry,
         (applied, answers): (Applied, &Answers),
         replies: &mut Replies,
@@ -127,7 +130,12 @@ impl Replica {
             lead.wakeups.on_answers(answers);
         }
         let leads = self.lead.is_some();
-        queue_replies(self.shard, answers, |origin| gets_replies(cx, leads, origin), replies);
+        queue_replies(
+            self.shard,
+            answers,
+            |origin| gets_replies(facts, io, leads, origin),
+            replies,
+        );
         Ok(())
     }
 
@@ -244,9 +252,9 @@ pub(crate) fn payload_of(entry: &Entry) -> &[u8] {
 /// The leader and the origin's own replica produce the replies for an origin. Past incarnations, as
 /// in a replayed log, get no replies. A node with tracking clients waits for the leader's reply,
 /// which follows the invalidations (P28).
-fn gets_replies(cx: &Context, leads: bool, origin: Origin) -> bool {
-    (leads || (origin.node == cx.me.0 && !cx.notifications.has_tracking_clients))
-        && (origin == cx.origin || cx.peers.is_present(origin))
+fn gets_replies(facts: &Facts, io: &Io, leads: bool, origin: Origin) -> bool {
+    (leads || (origin.node == facts.me.0 && !io.notifications.has_tracking_clients))
+        && (origin == facts.origin || io.peers.is_present(origin))
 }
 
 /// Queues the replies of an entry for the origins that `is_answered` accepts.
@@ -321,7 +329,7 @@ mod tests {
         };
         replica.on_committed(vec![entry(first, clock_entry), entry(first.next(), broken)]);
         let (mut budget, mut replies) = (usize::MAX, Replies::default());
-        let halted = replica.apply_some(&host.node.cx, &mut budget, &mut replies);
+        let halted = replica.apply_some(&host.node.facts, &host.node.io, &mut budget, &mut replies);
         assert_eq!(halted.expect_err("the entry is broken").index, first.next());
         assert!(replica.is_halted());
     }

@@ -17,7 +17,8 @@ use flotilla_lua::Interrupt;
 use flotilla_raft::{Entry, Index, Time};
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::disk_full::Shortage;
 use crate::shards::indexing::update_in_job;
 use crate::shards::leader::heavy_reads::HeavyReads;
@@ -215,7 +216,8 @@ impl Replica {
     /// Takes the table back from the job that has it, and queues the replies of the job's entry.
     pub(in crate::shards) fn finish_job(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
+        io: &Io,
         job: TableJob,
         replies: &mut Replies,
         now: Time,
@@ -232,7 +234,7 @@ impl Replica {
         match task {
             Task::Apply { entry, answers, applied } => {
                 let applied = applied.expect(HAS_RUN);
-                let done = self.finish_heavy_entry(cx, &entry, (applied, &answers), replies);
+                let done = self.finish_heavy_entry(facts, io, &entry, (applied, &answers), replies);
                 JobResult::Applied(done.map(|()| entry.index))
             }
             Task::Trial(_, result) => match result.expect(HAS_RUN) {

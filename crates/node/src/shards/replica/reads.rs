@@ -8,7 +8,8 @@
 
 use flotilla_raft::{RequestId, Time};
 
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::indexing::inline_search_work;
 use crate::shards::replica::offload::ENTRY_PER_READ;
 use crate::shards::replica::{Replica, State};
@@ -36,17 +37,18 @@ impl Replica {
     #[inline]
     pub(in crate::shards) fn serve_reads(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         clock_ms: Option<u64>,
         replies: &mut Replies,
-        has_room: impl Fn(&Context) -> bool,
+        has_room: impl Fn(&Facts, &Io) -> bool,
     ) {
         let shard = self.shard;
         let State::Serving(machine) = &mut self.state else { return };
         // A table learns the feature level from its entries. An idle shard has no recent one, and
         // must still serve the reads of the present level.
-        machine.set_read_level(cx.level);
-        let elements_max = cx.options.inline_elements_max(shard) / ENTRY_PER_READ;
+        machine.set_read_level(facts.level);
+        let elements_max = facts.options.inline_elements_max(shard) / ENTRY_PER_READ;
         let Some(lead) = &mut self.lead else { return };
         // The leader does not see the reads of lease holders.
         if self.raft.configuration().lease > 0 {
@@ -57,10 +59,14 @@ impl Replica {
         lead.serve(shard, self.applied, machine, limits, replies);
         if let Some(heavy) = lead.reads.heavy_reads_mut() {
             let origin = heavy.origin();
-            heavy.bytes_max = cx.reply_max();
-            heavy.scan_work_max = inline_search_work(cx);
+            heavy.bytes_max = facts.reply_max();
+            heavy.scan_work_max = inline_search_work(facts);
             // A job must not build a long reply for which its origin has no room.
-            let is_full = if origin == cx.me { !has_room(cx) } else { cx.is_saturated(origin) };
+            let is_full = if origin == facts.me {
+                !has_room(facts, io)
+            } else {
+                io.is_saturated(facts, origin)
+            };
             if is_full {
                 lead.postpone_heavy_reads(shard, replies);
             }
@@ -68,7 +74,7 @@ impl Replica {
         // This message keeps the read's node from resending it during the job, which would start
         // the job anew.
         if let Some(heavy) = lead.reads.heavy_reads() {
-            cx.queue_control(heavy.origin(), &Control::LongRead(shard));
+            io.queue_control(heavy.origin(), &Control::LongRead(shard));
         }
     }
 }

@@ -125,7 +125,7 @@ mod tests {
         let shard = ShardId(1);
         let entry = host.disk[&shard].entries.last().expect("the write is logged").clone();
         host.node.handle(host.now, Event::Damaged { shard, indexes: vec![entry.index] });
-        let repair = host.node.cx.outputs.iter().find_map(|output| match output {
+        let repair = host.node.io.outputs.iter().find_map(|output| match output {
             Output::Repair { shard, entries } => Some((*shard, entries.clone())),
             _ => None,
         });

@@ -9,7 +9,8 @@
 use flotilla_raft::{Effect, Signal, Time};
 use flotilla_shard::META;
 
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::replica::Replica;
 use crate::transport::codec::RaftEncoder;
 
@@ -18,26 +19,27 @@ const OPEN_ROUNDS_MAX: usize = 16;
 
 impl Replica {
     /// Sets the Raft core's options by the shard's voters and this node's health.
-    pub(in crate::shards) fn tune(&mut self, cx: &mut Context) {
-        let has_leases = cx.cluster_settings.has_read_leases == Some(true);
-        self.saves_round_trips = self.shard != META && cx.members.voters_of(self.shard).len() > 1;
+    pub(in crate::shards) fn tune(&mut self, facts: &Facts, io: &mut Io) {
+        let has_leases = facts.cluster_settings.has_read_leases == Some(true);
+        self.saves_round_trips =
+            self.shard != META && facts.members.voters_of(self.shard).len() > 1;
         self.raft.set_open_rounds_max(if self.saves_round_trips { OPEN_ROUNDS_MAX } else { 1 });
         // Commits would wait for a holder that is slow, has halted, or is about to stop.
         let leader = self.raft.leader().and_then(|id| self.node_of(id));
         self.raft.set_lease_wanted(
-            !cx.run_state.is_stopping && !cx.would_delay(leader) && !self.is_halted(),
+            !facts.run_state.is_stopping && !io.would_delay(facts, leader) && !self.is_halted(),
         );
-        self.send_signals(cx);
+        self.send_signals(io);
         // Leased reads can't change the table, so the table learns the feature level here.
         if let Some(machine) = self.machine_mut().filter(|_| has_leases) {
-            machine.set_read_level(cx.level);
+            machine.set_read_level(facts.level);
         }
     }
 
     /// Passes a signal from a replica to the Raft core, and appends the core's effects.
     pub(in crate::shards) fn on_signal(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         signal: Signal,
         effects: &mut Vec<Effect>,
         now: Time,
@@ -45,7 +47,7 @@ impl Replica {
         // A follower that has stalled commits gets no lease for a while.
         let signal = self.lease_backoff.screen(signal, now);
         self.raft.on_signal(now, signal, effects);
-        self.send_signals(cx);
+        self.send_signals(io);
     }
 
     /// Whether followers commit early, and read rounds overlap (P36).
@@ -55,9 +57,9 @@ impl Replica {
 
     /// Queues the core's signals for their nodes. A signal for a node without a link is dropped.
     #[inline(never)]
-    pub(super) fn send_signals(&mut self, cx: &mut Context) {
+    pub(super) fn send_signals(&mut self, io: &mut Io) {
         for signal in self.raft.take_signals() {
-            if let Some(outbox) = self.node_of(signal.to).and_then(|node| cx.peers.outbox(node)) {
+            if let Some(outbox) = self.node_of(signal.to).and_then(|node| io.peers.outbox(node)) {
                 RaftEncoder::new(&mut outbox.signals).push_signal(self.shard, &signal);
             }
         }

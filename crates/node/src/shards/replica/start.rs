@@ -9,14 +9,16 @@ use flotilla_kv::Machine;
 use flotilla_raft::{Config, Configuration, Raft, Recovered, ReplicaId};
 use flotilla_shard::{FoundingRecord, META, ShardId};
 
-use crate::context::Context;
 use crate::event::Now;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::replica::{Member, Replica, node_in};
 
 impl Replica {
     /// Creates the replica `id` from its recovered state. Only an added shard has `first_voters`.
     pub(in crate::shards) fn start(
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         record: &FoundingRecord,
         shard: ShardId,
         id: ReplicaId,
@@ -42,18 +44,18 @@ impl Replica {
             recovered.snapshot.configuration = founding_configuration(&members);
         }
         // Each shard draws its own election timeouts.
-        let mut config = Config::new(id, cx.seed ^ u64::from(shard.0) << 32);
-        config.election_timeout = cx.options.election_timeout_ms * 1_000;
-        config.heartbeat_interval = cx.options.heartbeat_ms * 1_000;
-        config.stall_timeout = cx.options.beyond_election_micros(config.stall_timeout);
-        config.max_message_bytes = cx.options.max_append_bytes;
-        config.max_held_bytes = cx.held_bytes_per_shard();
+        let mut config = Config::new(id, facts.seed ^ u64::from(shard.0) << 32);
+        config.election_timeout = facts.options.election_timeout_ms * 1_000;
+        config.heartbeat_interval = facts.options.heartbeat_ms * 1_000;
+        config.stall_timeout = facts.options.beyond_election_micros(config.stall_timeout);
+        config.max_message_bytes = facts.options.max_append_bytes;
+        config.max_held_bytes = facts.held_bytes_per_shard();
         // The entries that a leader keeps in memory below its snapshot stay a small part of the log
         // that it may hold for a lagging follower.
         config.max_trailing_bytes = config.max_trailing_bytes.min(config.max_held_bytes / 8);
         // One voter of a new shard campaigns at once, so that the shard soon has a leader: for an
         // added shard the voter on the map's first node, and otherwise the first voter.
-        let first = cx.members.voters_of(shard).first().filter(|_| !first_voters.is_empty());
+        let first = facts.members.voters_of(shard).first().filter(|_| !first_voters.is_empty());
         let preferred =
             members.iter().find(|it| it.voter && first.is_none_or(|node| *node == it.node));
         config.campaign_at_start = preferred.is_some_and(|member| member.replica == id);
@@ -62,7 +64,7 @@ impl Replica {
         let snapshot = recovered.snapshot.clone();
         // A data shard keeps only its share of applied entries in memory.
         if shard != META {
-            config.max_window_bytes = cx.budget.log_tail() as usize;
+            config.max_window_bytes = facts.budget.log_tail() as usize;
         }
         let mut raft = Raft::new(config, recovered, now.time);
         // The log's recovery has left most payloads on the disk.
@@ -71,7 +73,7 @@ impl Replica {
         // No learner becomes a voter before its node has reported that its table is loaded.
         raft.set_promotable(Some(Vec::new()));
         let mut replica = Self::new(shard, id, members, raft, snapshot, machine, record.hash_seed);
-        replica.tune(cx);
+        replica.tune(facts, io);
         replica
     }
 }

@@ -14,8 +14,9 @@ use flotilla_raft::{Input, Time};
 use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::budget::{Buffer, Buffers};
-use crate::context::Context;
 use crate::event::{DiskSpace, MemoryUse, Now};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::leader::eviction;
 use crate::shards::leader::eviction::EvictionStep;
 use crate::shards::replica::Replica;
@@ -25,86 +26,101 @@ use crate::transport::codec::{Capacities, Control};
 
 impl Shards {
     /// Handles a disk space measurement.
-    pub(crate) fn on_disk_space(&mut self, cx: &mut Context, disk: DiskSpace, now: Now) {
-        self.growth.on_disk_space(cx, &self.replicas, disk);
-        self.growth.after_measurement(cx, &self.replicas);
-        self.update_growth_limits(cx, now);
+    pub(crate) fn on_disk_space(&mut self, facts: &Facts, io: &mut Io, disk: DiskSpace, now: Now) {
+        self.growth.on_disk_space(io, &self.replicas, disk);
+        self.growth.after_measurement(io, &self.replicas);
+        self.update_growth_limits(facts, io, now);
     }
 
     /// Handles a memory measurement.
-    pub(crate) fn on_memory_use(&mut self, cx: &mut Context, memory: MemoryUse, now: Now) {
+    pub(crate) fn on_memory_use(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        memory: MemoryUse,
+        now: Now,
+    ) {
         let eviction_suffices =
             self.cache.measure(&self.replicas, memory, self.growth.data_bytes(), now.time);
         self.growth.on_memory_use(memory, eviction_suffices);
         self.indexing.limit(&mut self.replicas, &self.growth);
-        self.growth.after_measurement(cx, &self.replicas);
-        self.update_growth_limits(cx, now);
+        self.growth.after_measurement(io, &self.replicas);
+        self.update_growth_limits(facts, io, now);
     }
 
     /// Applies a client's new memory limit at once. 0 means the limit at startup. Any other limit
     /// counts, however low: test suites provoke `OOM` with 1.
-    pub(crate) fn change_max_memory(&mut self, cx: &mut Context, max_bytes: u64, now: Now) {
+    pub(crate) fn change_max_memory(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        max_bytes: u64,
+        now: Now,
+    ) {
         if let Some(memory) = self.growth.set_max_memory(max_bytes) {
-            self.on_memory_use(cx, memory, now);
+            self.on_memory_use(facts, io, memory, now);
         }
     }
 
     /// Takes the tables' growth since the last measurement into account, before a leader proposes
     /// more writes.
-    pub(super) fn follow_growth(&mut self, cx: &mut Context) {
+    pub(super) fn follow_growth(&mut self, facts: &Facts, io: &mut Io) {
         if self.growth.memory().is_none() {
             return;
         }
         let data_bytes = self.growth.present_data_bytes(&self.replicas);
-        self.on_data_growth(cx, data_bytes);
+        self.on_data_growth(facts, io, data_bytes);
         self.growth.plan_batch_room(&self.replicas, data_bytes);
     }
 
     /// Refuses writes at once if the data has reached its limit since the last measurement.
-    fn on_data_growth(&mut self, cx: &mut Context, data_bytes: u64) {
+    fn on_data_growth(&mut self, facts: &Facts, io: &mut Io, data_bytes: u64) {
         if self.growth.on_data_growth(data_bytes, self.cache.settings().evicts()) {
             // The next measurement warns the operator, with its figures.
-            self.update_growth_limits(cx, cx.last_now);
+            self.update_growth_limits(facts, io, facts.last_now);
         }
     }
 
     /// Recomputes the shards that can't grow, after a capacity update of this node or a peer.
-    pub(crate) fn update_growth_limits(&mut self, cx: &mut Context, now: Now) {
-        for shard in self.growth.update_limits(cx, now.time) {
-            self.transfer_from_full_disk(cx, shard, now);
+    pub(crate) fn update_growth_limits(&mut self, facts: &Facts, io: &mut Io, now: Now) {
+        for shard in self.growth.update_limits(facts, io, now.time) {
+            self.transfer_from_full_disk(facts, io, shard, now);
         }
     }
 
     /// Repeats this node's report if the node is full, and drops the reports of silent peers.
-    pub(crate) fn review_capacities(&mut self, cx: &mut Context, now: Now) {
-        if self.growth.begin_review(cx, now.time) {
-            self.update_growth_limits(cx, now);
+    pub(crate) fn review_capacities(&mut self, facts: &Facts, io: &mut Io, now: Now) {
+        if self.growth.begin_review(io, now.time) {
+            self.update_growth_limits(facts, io, now);
         }
     }
 
     /// Puts the settings of caches in force. They are current until the time given.
     pub(crate) fn set_cache_settings(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         settings: CacheSettings,
         current_until: Time,
     ) {
         let has_changed = self.cache.set_settings(&mut self.replicas, settings, current_until);
         if has_changed && let Some(memory) = self.growth.memory() {
-            self.on_memory_use(cx, memory, cx.last_now);
+            self.on_memory_use(facts, io, memory, facts.last_now);
         }
     }
 
     /// Makes a plan for eviction if one is due, and sends each shard's allowance to its leader.
-    pub(crate) fn plan_memory(&mut self, cx: &mut Context, now: Time) {
+    pub(crate) fn plan_memory(&mut self, facts: &Facts, io: &mut Io, now: Time) {
         if !self.cache.is_plan_due(now) {
             return;
         }
-        for (leader, allowances) in self.cache.plan(cx, &mut self.replicas, &self.leaders, now) {
-            if leader == cx.me {
+        for (leader, allowances) in
+            self.cache.plan(facts, io, &mut self.replicas, &self.leaders, now)
+        {
+            if leader == facts.me {
                 self.on_allowances(leader, &allowances, now);
             } else {
-                cx.queue_control(leader, &Control::Allowances(allowances));
+                io.queue_control(leader, &Control::Allowances(allowances));
             }
         }
     }
@@ -116,23 +132,23 @@ impl Shards {
 
     /// Evicts keys from the shards led here that exceed a limit.
     #[inline]
-    pub(crate) fn evict(&mut self, cx: &mut Context, now: Now) {
+    pub(crate) fn evict(&mut self, facts: &Facts, io: &mut Io, now: Now) {
         if self.cache.settings().evicts() {
-            self.evict_from_all(cx, now);
+            self.evict_from_all(facts, io, now);
         }
     }
 
     #[inline(never)]
-    fn evict_from_all(&mut self, cx: &mut Context, now: Now) {
+    fn evict_from_all(&mut self, facts: &Facts, io: &mut Io, now: Now) {
         self.cache.cancel_search();
         for shard in
             self.replicas.shards_of(|it| it.has(Flags::LEADS)).into_iter().filter(|it| *it != META)
         {
-            match eviction::step(cx, &mut self.replicas, &self.cache, shard, now.time) {
+            match eviction::step(facts, &mut self.replicas, &self.cache, shard, now.time) {
                 EvictionStep::Nothing => continue,
                 EvictionStep::Searching => {}
                 EvictionStep::Propose(id, payload) => {
-                    self.step(cx, shard, Input::Propose { id, payload }, now);
+                    self.step(facts, io, shard, Input::Propose { id, payload }, now);
                 }
             }
             if let Some(at) = self.replicas.get_mut(shard).and_then(eviction::end_step) {
@@ -142,8 +158,8 @@ impl Shards {
     }
 
     /// Tells the leaders which keys this node has read by its read leases, if a report is due.
-    pub(crate) fn report_uses(&mut self, cx: &mut Context, now: Time) {
-        self.cache.report_uses(cx, &self.replicas, &self.leaders, now);
+    pub(crate) fn report_uses(&mut self, facts: &Facts, io: &mut Io, now: Time) {
+        self.cache.report_uses(facts, io, &self.replicas, &self.leaders, now);
     }
 
     /// Counts the reads that a follower has reported, by the hashes of their keys, for eviction.
@@ -155,26 +171,27 @@ impl Shards {
 
     /// Puts in force the index definitions that the local replica of the meta shard has. The
     /// catalog so far `is_current` if it has every acknowledged change.
-    pub(crate) fn follow_catalog(&mut self, cx: &mut Context, is_current: bool) {
+    pub(crate) fn follow_catalog(&mut self, facts: &Facts, io: &mut Io, is_current: bool) {
         if self.indexing.follow_catalog(&mut self.replicas, &self.growth, is_current) {
-            self.work_on_indexes(cx);
+            self.work_on_indexes(facts, io);
         }
     }
 
     /// Does one turn's work on the indexes.
     #[inline]
-    pub(crate) fn update_indexes(&mut self, cx: &mut Context) {
+    pub(crate) fn update_indexes(&mut self, facts: &Facts, io: &mut Io) {
         if self.indexing.begin_turn() {
-            self.work_on_indexes(cx);
+            self.work_on_indexes(facts, io);
         }
     }
 
     #[inline(never)]
-    fn work_on_indexes(&mut self, cx: &mut Context) {
+    fn work_on_indexes(&mut self, facts: &Facts, io: &mut Io) {
         let evicts = self.cache.settings().evicts();
-        if let Some(data_bytes) = self.indexing.update(cx, &mut self.replicas, &self.growth, evicts)
+        if let Some(data_bytes) =
+            self.indexing.update(facts, &mut self.replicas, &self.growth, evicts)
         {
-            self.on_data_growth(cx, data_bytes);
+            self.on_data_growth(facts, io, data_bytes);
         }
     }
 
@@ -184,17 +201,17 @@ impl Shards {
     }
 
     /// Applies the shares of a new budget to the logs and the feeds.
-    pub(crate) fn spend_budget(&mut self, cx: &mut Context) {
-        buffers::spend(cx, &mut self.replicas, &self.archive_pace);
+    pub(crate) fn spend_budget(&mut self, facts: &Facts) {
+        buffers::spend(facts, &mut self.replicas, &self.archive_pace);
     }
 
     /// Lets leaders stop proposing, and followers stop applying, while snapshots must catch up.
     /// Leaders also wait for archivers.
     #[inline]
-    pub(crate) fn pace_writes(&mut self, cx: &mut Context, now: Time) {
+    pub(crate) fn pace_writes(&mut self, facts: &Facts, io: &mut Io, now: Time) {
         let is_creating = self.snapshots.creator.is_creating();
-        self.snapshot_pace.pace_writes(cx, &mut self.replicas, is_creating, now);
-        self.archive_pace.pace_writes(cx, &mut self.replicas, now);
+        self.snapshot_pace.pace_writes(facts, &mut self.replicas, is_creating, now);
+        self.archive_pace.pace_writes(facts, io, &mut self.replicas, now);
     }
 
     /// Begins a measurement with the shards' buffers.
@@ -229,13 +246,13 @@ impl Shards {
 
     /// The disk space reserved for snapshots, bytes, including those of other nodes on the same
     /// file system.
-    pub(crate) fn reserved_disk_bytes(&self, cx: &Context) -> u64 {
-        self.growth.reserved_disk_bytes(cx, &self.replicas)
+    pub(crate) fn reserved_disk_bytes(&self, io: &Io) -> u64 {
+        self.growth.reserved_disk_bytes(io, &self.replicas)
     }
 
     /// Describes this node's disk and memory shortages.
-    pub(crate) fn shortages(&self, cx: &Context, capacities: Capacities) -> Vec<String> {
-        self.growth.shortages(cx, &self.replicas, capacities)
+    pub(crate) fn shortages(&self, io: &Io, capacities: Capacities) -> Vec<String> {
+        self.growth.shortages(io, &self.replicas, capacities)
     }
 
     /// The additional data that this node can hold, bytes.

@@ -6,8 +6,9 @@
 
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
 use crate::event::Now;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::shards::leader::heavy_reads::HeavyReads;
 use crate::shards::replica::offload::{JobResult, TableJob};
@@ -27,24 +28,26 @@ impl Shards {
     }
 
     /// Takes a table back, and delivers the results of its job.
-    pub(crate) fn finish_job(&mut self, cx: &mut Context, job: TableJob, now: Now) {
+    pub(crate) fn finish_job(&mut self, facts: &Facts, io: &mut Io, job: TableJob, now: Now) {
         let shard = job.shard();
         let Some(replica) = self.replicas.get_mut(shard).filter(|replica| job.is_of(replica))
         else {
             // The replica was deleted or has received a snapshot.
             return self.garbage.add(job.into_garbage());
         };
-        match replica.finish_job(cx, job, &mut self.replies, now.time) {
+        match replica.finish_job(facts, io, job, &mut self.replies, now.time) {
             JobResult::Applied(applied) => {
                 let mut effects = self.effect_pool.pop().unwrap_or_default();
-                self.on_applied(cx, shard, applied.map(Some), &mut effects, now);
-                self.execute_effects(cx, shard, effects, now);
+                self.on_applied(facts, io, shard, applied.map(Some), &mut effects, now);
+                self.execute_effects(facts, io, shard, effects, now);
             }
-            JobResult::Halted(halt) => self.on_applied(cx, shard, Err(halt), &mut Vec::new(), now),
+            JobResult::Halted(halt) => {
+                self.on_applied(facts, io, shard, Err(halt), &mut Vec::new(), now)
+            }
             JobResult::Reads(reads) => self.finish_reads(shard, reads),
             JobResult::Search(search) => {
                 if let Some(reads) =
-                    self.scans.finish_search(cx, &mut self.replicas, shard, *search)
+                    self.scans.finish_search(facts, &mut self.replicas, shard, *search)
                 {
                     self.finish_reads(shard, reads);
                 }
@@ -72,9 +75,9 @@ impl Shards {
     /// Gives the waiting heavy reads their turns, as far as threads are free: a table that waits
     /// for a thread serves nothing.
     #[inline]
-    pub(crate) fn begin_heavy_turns(&mut self, cx: &Context) {
+    pub(crate) fn begin_heavy_turns(&mut self, facts: &Facts) {
         if self.replicas.summary().has(Flags::BUSY) {
-            self.scans.share_threads(cx, &mut self.replicas);
+            self.scans.share_threads(facts, &mut self.replicas);
         }
     }
 }

@@ -10,8 +10,9 @@ use flotilla_kv::snapshot::DetachedPart;
 use flotilla_raft::{Entry, Index, Input, ReplicaId};
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
 use crate::event::{Notice, Now, Output, ReadChunk};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 
@@ -19,34 +20,37 @@ impl Shards {
     /// Starts a replica with its recovered state. Only an added shard has `first_voters`.
     pub(crate) fn start_replica(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shard: ShardId,
         (id, first_voters): (ReplicaId, &[u64]),
         now: Now,
     ) {
-        let Some(record) = cx.record.clone() else { return };
+        let Some(record) = facts.record.clone() else { return };
         let recovered = self.dormant.take_state(&mut self.log_writes, shard);
-        let mut replica = Replica::start(cx, &record, shard, id, first_voters, recovered, now);
+        let mut replica =
+            Replica::start(facts, io, &record, shard, id, first_voters, recovered, now);
         replica.unapplied.warnings = self.peer_warnings.for_new_replica();
         self.replicas.insert(shard, replica);
         self.readiness.on_new_replica();
         if self.dormant.take_stateless(shard) {
-            self.lose_state(cx, shard, "its file can't be used", now);
+            self.lose_state(facts, io, shard, "its file can't be used", now);
         }
         if let Some(indexes) = self.dormant.take_holes(shard) {
-            self.on_damaged(cx, shard, indexes, now);
+            self.on_damaged(facts, io, shard, indexes, now);
         }
-        self.loading.load_next(cx, &mut self.replicas);
+        self.loading.load_next(facts, io, &mut self.replicas);
         // These links came up before the core existed.
-        for peer in cx.linked_nodes() {
-            self.notify_raft_of_peer(cx, shard, (peer, Input::PeerAlive), now);
+        for peer in io.linked_nodes() {
+            self.notify_raft_of_peer(facts, io, shard, (peer, Input::PeerAlive), now);
         }
     }
 
     /// Loads a chunk that the driver has read, or gives the snapshot up after an error.
     pub(super) fn load_chunk(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shard: ShardId,
         index: Index,
         number: u32,
@@ -58,15 +62,15 @@ impl Shards {
             replica.load(index, number, read.chunks, read.chunk, &mut self.loading)
         });
         match loaded {
-            Ok(Some(_)) => self.loading.request_chunks(cx, &mut self.replicas, shard),
+            Ok(Some(_)) => self.loading.request_chunks(facts, io, &mut self.replicas, shard),
             // Later turns apply the entries that were committed meanwhile.
             Ok(None) => {
-                self.on_loaded(cx, shard, now);
-                self.loading.load_next(cx, &mut self.replicas);
+                self.on_loaded(facts, io, shard, now);
+                self.loading.load_next(facts, io, &mut self.replicas);
             }
             Err(reason) => {
-                self.lose_state(cx, shard, &reason, now);
-                self.loading.load_next(cx, &mut self.replicas);
+                self.lose_state(facts, io, shard, &reason, now);
+                self.loading.load_next(facts, io, &mut self.replicas);
             }
         }
     }
@@ -74,51 +78,53 @@ impl Shards {
     /// Adds the keys that a job has built to the table that is being loaded.
     pub(crate) fn attach_part(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shard: ShardId,
         part: DetachedPart,
         now: Now,
     ) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         match replica.attach_part(part) {
-            Ok(true) => self.loading.request_chunks(cx, &mut self.replicas, shard),
+            Ok(true) => self.loading.request_chunks(facts, io, &mut self.replicas, shard),
             Ok(false) => {}
             Err(reason) => {
-                self.lose_state(cx, shard, &reason, now);
-                self.loading.load_next(cx, &mut self.replicas);
+                self.lose_state(facts, io, shard, &reason, now);
+                self.loading.load_next(facts, io, &mut self.replicas);
             }
         }
     }
 
     /// Handles a completely loaded table. If the table restores a lost state, the core resumes.
-    fn on_loaded(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
+    fn on_loaded(&mut self, facts: &Facts, io: &mut Io, shard: ShardId, now: Now) {
         // The table may be that of the meta shard, which holds the cluster map.
-        cx.notifications.map_may_change = true;
+        io.notifications.map_may_change = true;
         let Some(replica) = self.replicas.get(shard) else { return };
         if replica.raft.lacks_state() {
             let index = replica.snapshot.index;
-            cx.notice(Notice::Warning(format!(
+            io.notice(Notice::Warning(format!(
                 "the snapshot of shard {shard} at index {index} was loaded on a later attempt"
             )));
-            self.step(cx, shard, Input::StateFound, now);
+            self.step(facts, io, shard, Input::StateFound, now);
         }
     }
 
     /// Rejects queued requests and notifies the operator if loading takes long.
-    pub(crate) fn watch_loading(&mut self, cx: &mut Context, now: Now) {
-        self.loading.watch(cx, &mut self.replicas, &mut self.replies, now.time);
+    pub(crate) fn watch_loading(&mut self, io: &mut Io, now: Now) {
+        self.loading.watch(io, &mut self.replicas, &mut self.replies, now.time);
     }
 
     /// Writes payloads to the log that were found at a peer or are still in memory.
-    pub(super) fn repair(&mut self, cx: &mut Context, shard: ShardId, entries: Vec<Entry>) {
+    pub(super) fn repair(&mut self, io: &mut Io, shard: ShardId, entries: Vec<Entry>) {
         self.repaired += entries.len() as u64;
-        cx.outputs.push(Output::Repair { shard, entries });
+        io.outputs.push(Output::Repair { shard, entries });
     }
 
     /// Handles payloads that the log has lost. A replica that has not started is told at its start.
     pub(crate) fn on_damaged(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shard: ShardId,
         indexes: Vec<Index>,
         now: Now,
@@ -127,7 +133,7 @@ impl Shards {
             return self.dormant.add_holes(shard, indexes);
         };
         replica.note_lost_entries(&indexes);
-        self.step(cx, shard, Input::Damaged { indexes }, now);
+        self.step(facts, io, shard, Input::Damaged { indexes }, now);
     }
 
     /// Handles a snapshot that has become unreadable while its state is in memory.
@@ -138,7 +144,7 @@ impl Shards {
     }
 
     /// Handles a replica whose initial snapshot is unreadable.
-    fn lose_state(&mut self, cx: &mut Context, shard: ShardId, reason: &str, now: Now) {
+    fn lose_state(&mut self, facts: &Facts, io: &mut Io, shard: ShardId, reason: &str, now: Now) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         replica.lose_state(now.time);
         // The core knows of the loss already, and a retry has failed.
@@ -146,31 +152,31 @@ impl Shards {
             return;
         }
         let index = replica.snapshot.index;
-        cx.notice(Notice::Warning(format!(
+        io.notice(Notice::Warning(format!(
             "the snapshot of shard {shard} at index {index} can't be loaded ({reason}): this \
              replica still votes and acknowledges writes, and fetches another snapshot from its \
              peers"
         )));
         // The replay begins again, and needs the entries that were lost meanwhile.
         let indexes = replica.lost_entries().to_vec();
-        self.step(cx, shard, Input::StateLost, now);
-        self.step(cx, shard, Input::Damaged { indexes }, now);
+        self.step(facts, io, shard, Input::StateLost, now);
+        self.step(facts, io, shard, Input::Damaged { indexes }, now);
     }
 
     /// Retries loading the unreadable snapshots whose retry is due.
-    pub(crate) fn retry_lost_states(&mut self, cx: &mut Context, now: Now) {
+    pub(crate) fn retry_lost_states(&mut self, facts: &Facts, io: &mut Io, now: Now) {
         let mut tried = false;
         for replica in self.replicas.values_mut() {
             tried |= replica.retry_load_if_due(now.time);
         }
         if tried {
-            self.loading.load_next(cx, &mut self.replicas);
+            self.loading.load_next(facts, io, &mut self.replicas);
         }
     }
 
     /// Stops a replica for good. Its table is freed in slices; its data stays on disk for now.
-    pub(crate) fn retire(&mut self, cx: &mut Context, shard: ShardId) {
-        self.snapshots.abort_all(cx, shard);
+    pub(crate) fn retire(&mut self, facts: &Facts, io: &mut Io, shard: ShardId) {
+        self.snapshots.abort_all(io, shard);
         if let Some(mut replica) = self.replicas.remove(shard) {
             if let Some(lead) = replica.lead.take() {
                 lead.give_up(shard, &mut self.replies);
@@ -179,9 +185,9 @@ impl Shards {
                 self.garbage.add(table);
             }
         }
-        self.leaders.forget(shard, cx.me);
+        self.leaders.forget(shard, facts.me);
         self.dormant.on_retired(shard);
-        self.loading.load_next(cx, &mut self.replicas);
+        self.loading.load_next(facts, io, &mut self.replicas);
     }
 
     /// Removes a shard from the log, unless one of its snapshot files is still being finished.

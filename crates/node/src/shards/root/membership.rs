@@ -8,8 +8,9 @@
 use flotilla_raft::{Input, ReplicaId, Time};
 use flotilla_shard::{META, Membership, NodeId, Placement, ShardId};
 
-use crate::context::Context;
 use crate::event::Now;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 
@@ -18,16 +19,17 @@ pub(crate) const REQUEST_EVERY: u64 = 200_000;
 
 impl Shards {
     /// Whether this node, as leader, may add a replica of a shard on a node that has none.
-    pub(crate) fn may_add(&self, cx: &Context, shard: ShardId, node: NodeId) -> bool {
-        let placement = self.replicas.get(shard).and_then(|it| current_placement(cx, it));
+    pub(crate) fn may_add(&self, facts: &Facts, shard: ShardId, node: NodeId) -> bool {
+        let placement = self.replicas.get(shard).and_then(|it| current_placement(facts, it));
         // Every node has a replica of the meta shard, whatever the voters are.
-        cx.members.wants(shard, node) && (shard == META || placement.is_some())
+        facts.members.wants(shard, node) && (shard == META || placement.is_some())
     }
 
     /// Adds a learner to a shard that this node leads.
     pub(crate) fn add_learner(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shard: ShardId,
         id: ReplicaId,
         now: Now,
@@ -35,14 +37,14 @@ impl Shards {
         let Some(replica) = self.replicas.get(shard) else { return };
         let configuration = replica.raft.configuration();
         let learners = [&configuration.learners[..], &[id]].concat();
-        self.change_members(cx, shard, (configuration.voters.clone(), learners), now);
+        self.change_members(facts, io, shard, (configuration.voters.clone(), learners), now);
     }
 
     /// Forgets the members' reports in the shards whose placement has changed: a member may have
     /// died between its report for one goal and the next goal.
-    pub(crate) fn forget_reports(&mut self, cx: &Context, before: &Membership) {
+    pub(crate) fn forget_reports(&mut self, facts: &Facts, before: &Membership) {
         let changed =
-            cx.members.placements().filter(|(it, now)| before.placement(*it) != Some(now));
+            facts.members.placements().filter(|(it, now)| before.placement(*it) != Some(now));
         for (shard, _) in changed {
             if let Some(replica) = self.replicas.get_mut(shard) {
                 replica.ready_at.clear();
@@ -52,21 +54,29 @@ impl Shards {
 
     /// Takes the next step towards the goal of a shard that this node leads, or removes learners
     /// that the map does not want.
-    pub(crate) fn approach_goal(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
+    pub(crate) fn approach_goal(&mut self, facts: &Facts, io: &mut Io, shard: ShardId, now: Now) {
         let Some(replica) = self.replicas.get(shard) else { return };
-        let Some(placement) = current_placement(cx, replica) else { return };
+        let Some(placement) = current_placement(facts, replica) else { return };
         let configuration = replica.raft.configuration();
         let voters = placement.goal.as_ref().and_then(|it| ready_voters(replica, &it.voters));
-        let Some(voters) = voters.filter(|voters| are_alive(cx, replica, voters, now.time)) else {
+        let Some(voters) = voters.filter(|voters| are_alive(facts, io, replica, voters, now.time))
+        else {
             let mut learners = configuration.learners.clone();
-            learners.retain(|id| !is_surplus(cx, replica, *id));
+            learners.retain(|id| !is_surplus(facts, replica, *id));
             if learners != configuration.learners {
-                self.change_members(cx, shard, (configuration.voters.clone(), learners), now);
+                self.change_members(
+                    facts,
+                    io,
+                    shard,
+                    (configuration.voters.clone(), learners),
+                    now,
+                );
             }
             return;
         };
-        let is_wanted =
-            |id: &ReplicaId| replica.node_of(*id).is_some_and(|node| cx.members.wants(shard, node));
+        let is_wanted = |id: &ReplicaId| {
+            replica.node_of(*id).is_some_and(|node| facts.members.wants(shard, node))
+        };
         // An old voter stays as a learner if the map still wants a replica there, as in the meta
         // shard.
         let mut learners = configuration.members();
@@ -79,9 +89,9 @@ impl Shards {
         // After a transfer, the successor makes the change. If no transfer can begin, this leader
         // does.
         if !is_leader_leaving
-            || !self.transfer_leadership(cx, shard, |id| voters.contains(&id), now)
+            || !self.transfer_leadership(facts, io, shard, |id| voters.contains(&id), now)
         {
-            self.change_members(cx, shard, (voters, learners), now);
+            self.change_members(facts, io, shard, (voters, learners), now);
         }
     }
 
@@ -89,7 +99,8 @@ impl Shards {
     /// and a later report then repeats the step.
     fn change_members(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shard: ShardId,
         (voters, learners): (Vec<ReplicaId>, Vec<ReplicaId>),
         now: Now,
@@ -98,14 +109,14 @@ impl Shards {
             return;
         };
         let id = lead.next_id();
-        self.step(cx, shard, Input::ChangeMembership { id, voters, learners }, now);
+        self.step(facts, io, shard, Input::ChangeMembership { id, voters, learners }, now);
     }
 }
 
 /// Returns the placement of a shard that this node leads, if it was made for the current voters.
-fn current_placement<'a>(cx: &'a Context, replica: &Replica) -> Option<&'a Placement> {
+fn current_placement<'a>(facts: &'a Facts, replica: &Replica) -> Option<&'a Placement> {
     let configuration = replica.raft.configuration();
-    let placement = cx.members.placement(replica.shard)?;
+    let placement = facts.members.placement(replica.shard)?;
     let is_current = configuration.voters.iter().map(|id| &id.0).eq(&placement.replicas);
     (replica.raft.is_leader() && !configuration.is_joint() && is_current).then_some(placement)
 }
@@ -122,9 +133,9 @@ fn ready_voters(replica: &Replica, nodes: &[NodeId]) -> Option<Vec<ReplicaId>> {
 /// Whether a majority of the next voters runs now. The planner takes a dead node for alive during
 /// some seconds. A joint configuration can't be taken back, and commits nothing without that
 /// majority.
-fn are_alive(cx: &Context, replica: &Replica, voters: &[ReplicaId], now: Time) -> bool {
+fn are_alive(facts: &Facts, io: &Io, replica: &Replica, voters: &[ReplicaId], now: Time) -> bool {
     let is_alive = |id: &&ReplicaId| {
-        let is_here = |node| node == cx.me || cx.peers.is_linked(node);
+        let is_here = |node| node == facts.me || io.peers.is_linked(node);
         // A report counts for two intervals, since the next one may be late.
         replica.ready_at.get(id).is_some_and(|at| now.since(*at) < 2 * REQUEST_EVERY)
             && replica.node_of(**id).is_some_and(is_here)
@@ -137,8 +148,8 @@ fn are_alive(cx: &Context, replica: &Replica, voters: &[ReplicaId], now: Time) -
 }
 
 /// Whether a learner is on a node that the map does not want, and replaces no voter there.
-pub(crate) fn is_surplus(cx: &Context, replica: &Replica, learner: ReplicaId) -> bool {
+pub(crate) fn is_surplus(facts: &Facts, replica: &Replica, learner: ReplicaId) -> bool {
     replica.node_of(learner).is_some_and(|node| {
-        !cx.members.wants(replica.shard, node) && !replica.voters().any(|voter| voter == node)
+        !facts.members.wants(replica.shard, node) && !replica.voters().any(|voter| voter == node)
     })
 }

@@ -8,9 +8,10 @@
 use flotilla_raft::{Input, ReplicaId, Signal, Time};
 use flotilla_shard::{META, NodeId, ShardId};
 
-use crate::context::Context;
 use crate::event::{Now, Output};
+use crate::facts::Facts;
 use crate::health::monitor::Tick;
+use crate::io::Io;
 use crate::shards::replica::Replica;
 use crate::shards::replicas::Flags;
 use crate::shards::snapshots::rounds::strip_entries;
@@ -21,14 +22,15 @@ impl Shards {
     /// Passes an input about the replicas on `node` to the Raft cores of all local replicas.
     pub(crate) fn notify_rafts_of_peer(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         node: NodeId,
         input: fn(ReplicaId) -> Input,
         now: Now,
     ) {
         let shards: Vec<ShardId> = self.replicas.keys().copied().collect();
         for shard in shards {
-            self.notify_raft_of_peer(cx, shard, (node, input), now);
+            self.notify_raft_of_peer(facts, io, shard, (node, input), now);
         }
     }
 
@@ -37,10 +39,11 @@ impl Shards {
     ///
     /// That counts only in the shards that this node or `node` leads. Otherwise a leader that has
     /// stepped down would keep its followers from electing another.
-    pub(crate) fn on_partial_packet(&mut self, cx: &mut Context, node: NodeId, now: Now) {
+    pub(crate) fn on_partial_packet(&mut self, facts: &Facts, io: &mut Io, node: NodeId, now: Now) {
         for shard in self.replicas.shards_of(|_| true) {
-            if self.leaders.get(shard).1.is_some_and(|leader| leader == node || leader == cx.me) {
-                self.notify_raft_of_peer(cx, shard, (node, Input::Arriving), now);
+            if self.leaders.get(shard).1.is_some_and(|leader| leader == node || leader == facts.me)
+            {
+                self.notify_raft_of_peer(facts, io, shard, (node, Input::Arriving), now);
             }
         }
     }
@@ -48,21 +51,23 @@ impl Shards {
     /// Passes an input about the replicas on `node` to one shard's Raft core.
     pub(super) fn notify_raft_of_peer(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shard: ShardId,
         (node, input): (NodeId, fn(ReplicaId) -> Input),
         now: Now,
     ) {
         let Some(replica) = self.replicas.get(shard) else { return };
         for replica in replica.on_node(node) {
-            self.step(cx, shard, input(replica), now);
+            self.step(facts, io, shard, input(replica), now);
         }
     }
 
     /// Delivers the Raft messages from the replicas on `node` to the local replicas.
     pub(crate) fn on_messages(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         node: NodeId,
         packet: RaftPacket,
         now: Now,
@@ -76,11 +81,11 @@ impl Shards {
                     strip_entries(&mut message.body);
                     self.decline_lease(shard);
                 }
-                self.step(cx, shard, Input::Message(message), now);
+                self.step(facts, io, shard, Input::Message(message), now);
             }
         }
         for (shard, signal) in packet.signals {
-            self.on_signal(cx, (shard, node), signal, now);
+            self.on_signal(facts, io, (shard, node), signal, now);
         }
     }
 
@@ -95,7 +100,8 @@ impl Shards {
     #[inline(never)]
     fn on_signal(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         (shard, sender): (ShardId, NodeId),
         signal: Signal,
         now: Now,
@@ -103,35 +109,41 @@ impl Shards {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         if !replica.is_halted() && replica.node_of(signal.from) == Some(sender) {
             let mut effects = self.effect_pool.pop().unwrap_or_default();
-            replica.on_signal(cx, signal, &mut effects, now.time);
-            self.execute_effects(cx, shard, effects, now);
+            replica.on_signal(io, signal, &mut effects, now.time);
+            self.execute_effects(facts, io, shard, effects, now);
         }
     }
 
     /// Adapts the replicas to the nodes' places and health, and to the setting `reads`.
-    pub(crate) fn tune_replicas(&mut self, cx: &mut Context, now: Now) {
-        let micros = cx.options.read_lease_micros();
+    pub(crate) fn tune_replicas(&mut self, facts: &Facts, io: &mut Io, now: Now) {
+        let micros = facts.options.read_lease_micros();
         let wanted =
-            cx.cluster_settings.has_read_leases.map(|is_on| if is_on { micros } else { 0 });
+            facts.cluster_settings.has_read_leases.map(|is_on| if is_on { micros } else { 0 });
         for shard in self.replicas.shards_of(|_| true) {
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
-            replica.tune(cx);
-            replica.warn_holders(cx, now.time);
+            replica.tune(facts, io);
+            replica.warn_holders(io, now.time);
             // The lease's length is part of a shard's configuration, which only its leader changes.
             // The meta shard has no read leases.
             if let Some(lease) = wanted.filter(|it| *it != replica.raft.configuration().lease)
                 && let Some(lead) = replica.lead.as_mut().filter(|_| shard != META)
             {
                 let id = lead.next_id();
-                self.step(cx, shard, Input::SetLease { id, lease }, now);
+                self.step(facts, io, shard, Input::SetLease { id, lease }, now);
             }
         }
         self.log_writes.may_overlap = self.replicas.values().any(Replica::saves_round_trips);
     }
 
     /// Begins the backoff of each holder that stalls a shard led here. Runs at each health tick.
-    pub(crate) fn watch_lease_holders(&mut self, cx: &mut Context, tick: Tick, now: Time) {
-        lease_backoff::watch_holders(cx, &mut self.replicas, tick, now);
+    pub(crate) fn watch_lease_holders(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        tick: Tick,
+        now: Time,
+    ) {
+        lease_backoff::watch_holders(facts, io, &mut self.replicas, tick, now);
     }
 
     /// Records that woken clients may be about to change any key of the shards that `concerns`
@@ -148,26 +160,27 @@ impl Shards {
     /// Applies a peer's leader announcement, unless a newer one has already arrived.
     pub(crate) fn on_announcement(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         node: NodeId,
         announcement: &Announcement,
         now: Now,
     ) {
-        let Some(peer) = cx.peers.map.get_mut(&node) else { return };
+        let Some(peer) = io.peers.map.get_mut(&node) else { return };
         if announcement.generation >= peer.announcement_received {
             peer.announcement_received = announcement.generation;
             peer.is_fit = announcement.fit;
             peer.capacities = announcement.capacities;
             peer.place = announcement.place;
             self.leaders.on_announcement(node, announcement);
-            self.update_growth_limits(cx, now);
+            self.update_growth_limits(facts, io, now);
         }
     }
 
     /// Sends every peer its packets of this turn.
-    pub(crate) fn flush_peers(&mut self, cx: &mut Context, now: Now) {
+    pub(crate) fn flush_peers(&mut self, facts: &Facts, io: &mut Io, now: Now) {
         // The announcement below must know whether this node can search.
-        self.watch_recoveries(cx, now);
+        self.watch_recoveries(facts, io, now);
         let lead = |replica: &Replica| Some((replica.shard, replica.lead.as_ref()?.term));
         let leads = || self.replicas.values().filter_map(lead);
         let capacities = self.growth.own();
@@ -176,33 +189,38 @@ impl Shards {
         let has_indexes = self.readiness.shards_without_indexes().is_empty();
         let fit = has_room
             && has_indexes
-            && !cx.run_state.is_stopping
+            && !facts.run_state.is_stopping
             && !self.replicas.summary().has(Flags::PARTIAL);
         // Only a changed announcement gets a new generation, and is sent to the peers.
-        let announced = (cx.announcement.fit, cx.announcement.capacities, cx.announcement.place);
+        let announced = (io.announcement.fit, io.announcement.capacities, io.announcement.place);
         if (fit, capacities, place) != announced
-            || !leads().eq(cx.announcement.leads.iter().copied())
+            || !leads().eq(io.announcement.leads.iter().copied())
         {
-            let generation = cx.announcement.generation + 1;
+            let generation = io.announcement.generation + 1;
             let leads = leads().collect();
-            cx.announcement = Announcement { generation, fit, capacities, place, leads };
+            io.announcement = Announcement { generation, fit, capacities, place, leads };
         }
-        let first = cx.outputs.len();
-        for peer in cx.peers.map.values_mut() {
-            let Some(conn) = peer.link.filter(|_| peer.has_output(&cx.announcement)) else {
+        let first = io.outputs.len();
+        for peer in io.peers.map.values_mut() {
+            let Some(conn) = peer.link.filter(|_| peer.has_output(&io.announcement)) else {
                 continue;
             };
-            let Some(link) = cx.links.get_mut(conn) else { continue };
+            let Some(link) = io.links.get_mut(conn) else { continue };
             let next_frame = &mut link.next_frame;
-            let memory = cx.pool.bytes(peer.outbox.bytes());
-            let bytes =
-                peer.flush(memory, next_frame, &cx.announcement, cx.durable_through, now.wall_ms);
-            cx.outputs.push(Output::Send { conn, bytes });
+            let memory = io.pool.bytes(peer.outbox.bytes());
+            let bytes = peer.flush(
+                memory,
+                next_frame,
+                &io.announcement,
+                facts.durable_through,
+                now.wall_ms,
+            );
+            io.outputs.push(Output::Send { conn, bytes });
             if std::mem::take(&mut peer.outbox.has_wakeups) {
                 // This packet wakes a blocked client, and so goes before the packets to other
                 // peers. The wakeup should be there before any node has acknowledged the push
                 // (P17).
-                cx.outputs[first..].rotate_right(1);
+                io.outputs[first..].rotate_right(1);
             }
         }
     }

@@ -8,8 +8,9 @@
 use flotilla_raft::{Effect, Index, Input, Note, Refusal};
 use flotilla_shard::{META, ShardId};
 
-use crate::context::Context;
 use crate::event::{Notice, Now, Output};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::Shards;
 use crate::shards::apply_budget::APPLIED_PER_TURN;
 use crate::shards::disk_full::Shortage;
@@ -19,20 +20,28 @@ use crate::shards::replicas::Flags;
 
 impl Shards {
     /// Passes one input to a Raft core and executes all resulting effects.
-    pub(crate) fn step(&mut self, cx: &mut Context, shard: ShardId, input: Input, now: Now) {
+    pub(crate) fn step(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shard: ShardId,
+        input: Input,
+        now: Now,
+    ) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         if replica.is_halted() {
             return;
         }
         let mut effects = self.effect_pool.pop().unwrap_or_default();
-        replica.step(cx, input, &mut effects, now.time);
-        self.execute_effects(cx, shard, effects, now);
+        replica.step(io, input, &mut effects, now.time);
+        self.execute_effects(facts, io, shard, effects, now);
     }
 
     /// Executes effects, and the effects that these cause.
     pub(super) fn execute_effects(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shard: ShardId,
         mut effects: Vec<Effect>,
         now: Now,
@@ -40,7 +49,7 @@ impl Shards {
         let mut more = self.effect_pool.pop().unwrap_or_default();
         while !effects.is_empty() {
             for effect in effects.drain(..) {
-                self.execute_effect(cx, shard, effect, &mut more, now);
+                self.execute_effect(facts, io, shard, effect, &mut more, now);
             }
             std::mem::swap(&mut effects, &mut more);
         }
@@ -51,7 +60,8 @@ impl Shards {
     /// Executes one effect, and appends the effects that it causes to `more`.
     fn execute_effect(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shard: ShardId,
         effect: Effect,
         more: &mut Vec<Effect>,
@@ -66,7 +76,7 @@ impl Shards {
             // Raft tolerates lost messages, so one for a node without a link is dropped.
             Effect::Send(message) => {
                 if let Some(node) = replica.node_of(message.to)
-                    && let Some(outbox) = cx.peers.outbox(node)
+                    && let Some(outbox) = io.peers.outbox(node)
                 {
                     outbox.push_raft(shard, message);
                 }
@@ -77,8 +87,8 @@ impl Shards {
                 // A replica with a backlog waits for `apply_backlog`, where the shards take turns.
                 // Entries beyond this turn's budget join that backlog.
                 if !behind {
-                    let applied = self.apply_budget.apply(cx, replica, &mut self.replies);
-                    self.on_applied(cx, shard, applied, more, now);
+                    let applied = self.apply_budget.apply(facts, io, replica, &mut self.replies);
+                    self.on_applied(facts, io, shard, applied, more, now);
                 }
             }
             Effect::Proposed { id, index, .. } => {
@@ -98,12 +108,12 @@ impl Shards {
             }
             Effect::SendSnapshot { to, at_least, term } => {
                 if replica.snapshot.index >= at_least {
-                    self.send_snapshot(cx, shard, to, term, now);
+                    self.send_snapshot(facts, io, shard, to, term, now);
                 } else {
-                    self.schedule_snapshot_for(cx, shard, to, now);
+                    self.schedule_snapshot_for(facts, io, shard, to, now);
                 }
             }
-            Effect::Repair { entries } => self.repair(cx, shard, entries),
+            Effect::Repair { entries } => self.repair(io, shard, entries),
             // A loss of leadership has its own note, which rejects all queued requests. All other
             // refusals answer leadership transfers and membership changes, which are retried.
             Effect::Refuse { id, .. } => {
@@ -119,20 +129,20 @@ impl Shards {
                 {
                     self.snapshots.catch_up.begin_from_disk((shard, follower.id), now.time);
                 }
-                let bytes = cx.budget.log_read().min(cx.options.max_entry_bytes as u64);
-                cx.outputs.push(Output::ReadEntries { shard, from, bytes });
+                let bytes = facts.budget.log_read().min(facts.options.max_entry_bytes as u64);
+                io.outputs.push(Output::ReadEntries { shard, from, bytes });
             }
             Effect::Restore(meta) => {
-                replica.restore(cx, *meta, &mut self.replies);
-                self.loading.load_next(cx, &mut self.replicas);
+                replica.restore(facts, io, *meta, &mut self.replies);
+                self.loading.load_next(facts, io, &mut self.replicas);
             }
-            Effect::Note(note) => self.on_note(cx, shard, note, now),
+            Effect::Note(note) => self.on_note(facts, io, shard, note, now),
         }
     }
 
     /// Applies a slice of the backlog of earlier turns, shard by shard. The first shard that gets
     /// no budget now goes first next time.
-    pub(crate) fn apply_backlog(&mut self, cx: &mut Context, now: Now) {
+    pub(crate) fn apply_backlog(&mut self, facts: &Facts, io: &mut Io, now: Now) {
         if !self.replicas.summary().has(Flags::BACKLOG) {
             return;
         }
@@ -144,9 +154,9 @@ impl Shards {
             }
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
             let mut effects = self.effect_pool.pop().unwrap_or_default();
-            let applied = replica.apply_some(cx, &mut budget, &mut self.replies);
-            self.on_applied(cx, shard, applied, &mut effects, now);
-            self.execute_effects(cx, shard, effects, now);
+            let applied = replica.apply_some(facts, io, &mut budget, &mut self.replies);
+            self.on_applied(facts, io, shard, applied, &mut effects, now);
+            self.execute_effects(facts, io, shard, effects, now);
         }
     }
 
@@ -155,7 +165,8 @@ impl Shards {
     /// no further input.
     pub(super) fn on_applied(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         shard: ShardId,
         applied: Result<Option<Index>, Halt>,
         more: &mut Vec<Effect>,
@@ -173,7 +184,7 @@ impl Shards {
                 }
                 // The meta shard holds the cluster map.
                 if shard == META {
-                    cx.notifications.map_may_change = true;
+                    io.notifications.map_may_change = true;
                 }
             }
             Ok(None) => {}
@@ -183,26 +194,27 @@ impl Shards {
                 {
                     lead.give_up(shard, &mut self.replies);
                 }
-                self.leaders.forget(shard, cx.me);
-                cx.notice(Notice::Halted { shard, index, reason });
+                self.leaders.forget(shard, facts.me);
+                io.notice(Notice::Halted { shard, index, reason });
             }
         }
     }
 
     /// Follows a change of leadership.
-    fn on_note(&mut self, cx: &mut Context, shard: ShardId, note: Note, now: Now) {
+    fn on_note(&mut self, facts: &Facts, io: &mut Io, shard: ShardId, note: Note, now: Now) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
-        self.election_log.on_note(cx, replica, &note, now.time);
+        self.election_log.on_note(facts, io, replica, &note, now.time);
         match note {
             Note::BecameLeader { term, was_handed } => {
-                let mut lead = LeaderState::new(term, cx.options.max_entry_bytes);
+                let mut lead = LeaderState::new(term, facts.options.max_entry_bytes);
                 if self.full_disk.is_full() {
                     lead.shortage = Shortage::Refuses;
                 }
                 replica.become_leader(lead);
-                self.leaders.learn(shard, term.0, cx.me);
+                self.leaders.learn(shard, term.0, facts.me);
                 self.handbacks.on_elected(
-                    cx,
+                    facts,
+                    io,
                     replica,
                     self.indexing.catalog(),
                     was_handed,
@@ -215,14 +227,14 @@ impl Shards {
                     lead.wakeups.end(&mut replica.state);
                     lead.give_up(shard, &mut self.replies);
                 }
-                self.leaders.forget(shard, cx.me);
+                self.leaders.forget(shard, facts.me);
             }
             // The core transfers the leadership by itself.
             Note::Stalled { .. } => {}
             Note::LeaderChanged { term, leader } => {
                 let leader = leader.and_then(|id| replica.node_of(id));
                 // This node's own leadership counts only from `BecameLeader` on.
-                if let Some(node) = leader.filter(|node| *node != cx.me) {
+                if let Some(node) = leader.filter(|node| *node != facts.me) {
                     self.leaders.learn(shard, term.0, node);
                 }
             }

@@ -17,8 +17,9 @@ use flotilla_kv::{Args, Origin};
 use flotilla_raft::{Input, Time};
 use flotilla_shard::{META, NodeId, ShardId};
 
-use crate::context::Context;
 use crate::event::Now;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::leader::group_commit::Proposal;
 use crate::shards::leader::trial::VerdictProposal;
 use crate::shards::leader::{LeaderState, group_commit, trackers, wakeups};
@@ -37,67 +38,68 @@ impl Shards {
     /// Handles the requests that a peer has forwarded. Returns an error if they are malformed.
     pub(crate) fn on_requests(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         from: NodeId,
         body: &[u8],
     ) -> Result<(), LinkError> {
-        forwarded::on_requests(cx, &mut self.replicas, &mut self.replies, from, body)
+        forwarded::on_requests(facts, io, &mut self.replicas, &mut self.replies, from, body)
     }
 
     /// Queues a replica's answer for the node that has forwarded the request.
     pub(crate) fn send_answer(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         shard: ShardId,
         (node, is_saturated): (NodeId, bool),
         answer: &ShardAnswer,
         bytes: &[u8],
     ) {
-        forwarded::send_answer(cx, &self.leaders, shard, (node, is_saturated), answer, bytes);
+        forwarded::send_answer(io, &self.leaders, shard, (node, is_saturated), answer, bytes);
     }
 
     /// Proposes one entry per shard for its staged batches, or a clock entry if one is due. Then
     /// confirms the reads of this turn.
-    pub(crate) fn propose(&mut self, cx: &mut Context, now: Now) {
+    pub(crate) fn propose(&mut self, facts: &Facts, io: &mut Io, now: Now) {
         let is_busy = |it: &Summary| it.has(Flags::WORK | Flags::STAGED | Flags::EXPIRIES);
         if !is_busy(&self.replicas.summary()) {
             return;
         }
         if self.replicas.summary().has(Flags::STAGED) {
-            self.follow_growth(cx);
+            self.follow_growth(facts, io);
         }
         for shard in self.replicas.shards_of(is_busy) {
             if self.replicas.get(shard).is_some_and(Replica::may_propose) {
-                self.propose_entry(cx, shard, now);
+                self.propose_entry(facts, io, shard, now);
             }
             // After the proposal, so that a read need not wait a turn for the write before it.
-            self.confirm_reads(cx, shard, now);
+            self.confirm_reads(facts, io, shard, now);
         }
     }
 
     /// Proposes a shard's staged batches, or a clock entry.
-    fn propose_entry(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
+    fn propose_entry(&mut self, facts: &Facts, io: &mut Io, shard: ShardId, now: Now) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         let Some(Proposal { id, payload, before, early }) =
-            replica.next_entry(cx, &self.clock, &self.growth, now)
+            replica.next_entry(facts, io, &self.clock, &self.growth, now)
         else {
             return;
         };
-        self.step(cx, shard, Input::Propose { id, payload }, now);
+        self.step(facts, io, shard, Input::Propose { id, payload }, now);
         if let Some(replica) = self.replicas.get_mut(shard) {
             replica.after_propose(before, &early);
         }
     }
 
     /// Confirms this turn's unblocked reads, by their confirming terms or a new quorum round.
-    fn confirm_reads(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
+    fn confirm_reads(&mut self, facts: &Facts, io: &mut Io, shard: ShardId, now: Now) {
         let lead = self.replicas.get(shard).and_then(|replica| replica.lead.as_ref());
         if !lead.is_some_and(LeaderState::has_reads_to_confirm) {
             return;
         }
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         if let Some(id) = replica.confirm_reads(now.time) {
-            self.step(cx, shard, Input::Read { id }, now);
+            self.step(facts, io, shard, Input::Read { id }, now);
         }
     }
 
@@ -105,9 +107,10 @@ impl Shards {
     /// take a long reply.
     pub(crate) fn serve_reads(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         now: Now,
-        has_room: impl Fn(&Context) -> bool,
+        has_room: impl Fn(&Facts, &Io) -> bool,
     ) {
         if !self.replicas.summary().has(Flags::WORK) {
             return;
@@ -120,8 +123,8 @@ impl Shards {
                 continue;
             }
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
-            let clock_ms = self.clock.of_shard(cx, replica, now).map(|clock| clock.clock_ms);
-            replica.serve_reads(cx, clock_ms, &mut self.replies, &has_room);
+            let clock_ms = self.clock.of_shard(facts, replica, now).map(|clock| clock.clock_ms);
+            replica.serve_reads(facts, io, clock_ms, &mut self.replies, &has_room);
             // A follower that has got a read index needs the entries up to there at once.
             if let Some(lead) =
                 replica.lead.as_mut().filter(|lead| !lead.lagging_readers.is_empty())
@@ -130,7 +133,7 @@ impl Shards {
                 for follower in lead.lagging_readers.drain(..) {
                     replica.raft.update_follower(follower, &mut effects);
                 }
-                self.execute_effects(cx, shard, effects, now);
+                self.execute_effects(facts, io, shard, effects, now);
             }
         }
     }
@@ -143,44 +146,53 @@ impl Shards {
     }
 
     /// Takes the next step for a shard's long script. Returns whether the nodes need a new report.
-    pub(crate) fn advance_trial(&mut self, cx: &mut Context, shard: ShardId, now: Now) -> bool {
+    pub(crate) fn advance_trial(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shard: ShardId,
+        now: Now,
+    ) -> bool {
         let Some(replica) = self.replicas.get_mut(shard) else { return false };
-        let has_changed = replica.advance_trial(cx, &mut self.replies, now.time);
-        if let Some(VerdictProposal { id, payload, index, line }) = replica.verdict_to_propose(cx) {
-            self.step(cx, shard, Input::Propose { id, payload }, now);
+        let has_changed = replica.advance_trial(facts, io, &mut self.replies, now.time);
+        if let Some(VerdictProposal { id, payload, index, line }) =
+            replica.verdict_to_propose(facts)
+        {
+            self.step(facts, io, shard, Input::Propose { id, payload }, now);
             if let Some(replica) = self.replicas.get_mut(shard) {
-                replica.after_verdict_proposal(cx, index, line);
+                replica.after_verdict_proposal(io, index, line);
             }
         }
         has_changed
     }
 
     /// Checks the shards led here for jumps of the wall clocks, about once a second.
-    pub(crate) fn watch_clocks(&mut self, cx: &mut Context, now: Now) {
-        self.clock.watch(cx, &mut self.replicas, now);
+    pub(crate) fn watch_clocks(&mut self, facts: &Facts, io: &mut Io, now: Now) {
+        self.clock.watch(facts, io, &mut self.replicas, now);
     }
 
     /// Requests a no-op entry in every shard led here whose log has not grown since the last check.
-    pub(crate) fn check_idle_shards(&mut self, cx: &mut Context, now: Now) {
-        self.idle_check.run_if_due(cx, &mut self.replicas, now.time);
+    pub(crate) fn check_idle_shards(&mut self, facts: &Facts, now: Now) {
+        self.idle_check.run_if_due(facts, &mut self.replicas, now.time);
     }
 
     /// Fences the sessions of nodes that have left, in each shard led here.
-    pub(crate) fn fence_left_nodes(&mut self, cx: &Context) {
-        left_nodes::fence(cx, &mut self.replicas, &mut self.replies);
+    pub(crate) fn fence_left_nodes(&mut self, facts: &Facts) {
+        left_nodes::fence(facts, &mut self.replicas, &mut self.replies);
     }
 
     /// Sends the news of a blocked client, such as its registration, to a local or remote leader.
     /// Without a link the news is dropped, and the client registers again later.
     pub(crate) fn send_wakeup_item(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         node: NodeId,
         item: WakeupItem<'_>,
     ) {
-        if node == cx.me {
-            wakeups::on_item(cx, &mut self.replicas, node, item);
-        } else if let Some(outbox) = cx.peers.outbox(node) {
+        if node == facts.me {
+            wakeups::on_item(facts, io, &mut self.replicas, node, item);
+        } else if let Some(outbox) = io.peers.outbox(node) {
             outbox.add(PacketKind::Wakeups, |out| put_wakeup(out, item));
         }
     }
@@ -188,19 +200,20 @@ impl Shards {
     /// Handles a peer's packet: its registrations here, and wakeups for this node's clients.
     pub(crate) fn on_wakeup_packet(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         node: NodeId,
         body: &[u8],
     ) -> Result<(), LinkError> {
         for item in WakeupItems::new(body) {
-            wakeups::on_item(cx, &mut self.replicas, node, item?);
+            wakeups::on_item(facts, io, &mut self.replicas, node, item?);
         }
         Ok(())
     }
 
     /// Wakes the clients whose keys now have data.
-    pub(crate) fn wake_blocked_clients(&mut self, cx: &mut Context, now: Time) {
-        wakeups::wake_clients(cx, &mut self.replicas, now);
+    pub(crate) fn wake_blocked_clients(&mut self, facts: &Facts, io: &mut Io, now: Time) {
+        wakeups::wake_clients(facts, io, &mut self.replicas, now);
     }
 
     /// Holds back the staged commands that would overtake the attempts of woken clients.
@@ -216,11 +229,12 @@ impl Shards {
     /// Handles a message of this node or a peer about its subscription to a shard led here.
     pub(crate) fn on_tracking_item(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         node: NodeId,
         item: TrackingItem<'_>,
     ) {
-        trackers::on_item(cx, &mut self.replicas, node, item);
+        trackers::on_item(facts, io, &mut self.replicas, node, item);
     }
 
     /// Drops the registrations of an unreachable node in all shards.
@@ -236,7 +250,7 @@ impl Shards {
     /// Writes the reply to a read into the empty `out`, if this node's lease allows that.
     pub(crate) fn read_by_lease(
         &self,
-        cx: &Context,
+        facts: &Facts,
         shard: ShardId,
         slot: u16,
         spec: &Spec,
@@ -245,7 +259,7 @@ impl Shards {
     ) -> Result<(), NeedsLeader> {
         let reader =
             LeasedReader { replicas: &self.replicas, cache: &self.cache, clock: &self.clock };
-        reader.read(cx, shard, slot, spec, args, out)
+        reader.read(facts, shard, slot, spec, args, out)
     }
 
     /// The confirming term that the local replica of a shard sends with forwarded reads (P6).
@@ -277,12 +291,12 @@ impl Shards {
     }
 
     /// The time at which staged commands are proposed: now, if there are any.
-    pub(crate) fn next_entry_at(&self, cx: &Context) -> Time {
-        if self.replicas.summary().has(Flags::STAGED) { cx.last_now.time } else { Time::NEVER }
+    pub(crate) fn next_entry_at(&self, facts: &Facts) -> Time {
+        if self.replicas.summary().has(Flags::STAGED) { facts.last_now.time } else { Time::NEVER }
     }
 
     /// The time at which the next expiry may need a clock entry.
-    pub(crate) fn next_clock_entry_at(&self, cx: &Context) -> Time {
-        group_commit::next_clock_entry_at(cx, &self.replicas, &self.clock)
+    pub(crate) fn next_clock_entry_at(&self, facts: &Facts) -> Time {
+        group_commit::next_clock_entry_at(facts, &self.replicas, &self.clock)
     }
 }

@@ -23,8 +23,9 @@ use flotilla_raft::{FollowerState, Index, ReplicaId, Time};
 use flotilla_shard::{NodeId, ShardId};
 
 use crate::Durations;
-use crate::context::Context;
 use crate::event::Notice;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::replica::Replica;
 use crate::shards::replicas::Replicas;
 use crate::shards::snapshots::log_size::{FULL_FACTOR, LogMeter};
@@ -123,7 +124,8 @@ impl CatchUp {
     #[inline]
     pub(in crate::shards) fn watch(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         replicas: &mut Replicas,
         sender: &Sender,
         log: &LogMeter,
@@ -139,18 +141,18 @@ impl CatchUp {
         // Collected before the check, so that a shard whose last copy ends is released below.
         let mut shards: Vec<ShardId> = self.copies.keys().map(|key| key.0).collect();
         shards.dedup();
-        let (left, budget) = self.budget(cx, replicas, log);
+        let (left, budget) = self.budget(facts, replicas, log);
         // The budget is the whole node's, so its end gives up the copies of all shards.
         if left == 0 && self.copies.values().any(|copy| !copy.is_given_up) {
             let text = "a replica does not catch up: the leader drops the log kept for it, and \
                         sends another snapshot";
-            cx.notice(Notice::Warning(text.to_owned()));
+            io.notice(Notice::Warning(text.to_owned()));
             self.copies.values_mut().for_each(|copy| copy.is_given_up = true);
         } else if now >= self.check_at {
-            self.check_at = now + cx.options.election_timeout_ms * 1_000 / 2;
-            self.check_progress(cx, replicas, sender, now);
+            self.check_at = now + facts.options.election_timeout_ms * 1_000 / 2;
+            self.check_progress(facts, io, replicas, sender, now);
         }
-        let timeout = MOVING_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
+        let timeout = MOVING_TIMEOUTS * facts.options.election_timeout_ms * 1_000;
         for shard in shards {
             let is_moving =
                 self.of(shard).any(|it| !it.is_given_up && now.since(it.moved_at) < timeout);
@@ -161,7 +163,7 @@ impl CatchUp {
             let held = |copy: &Copy| if copy.is_given_up { 0 } else { usize::MAX };
             let held = self.of(shard).map(held).max();
             if let Some(replica) = replicas.get_mut(shard) {
-                replica.raft.set_max_held_bytes(held.unwrap_or(cx.held_bytes_per_shard()));
+                replica.raft.set_max_held_bytes(held.unwrap_or(facts.held_bytes_per_shard()));
             }
         }
     }
@@ -186,19 +188,20 @@ impl CatchUp {
     /// Ends the copies whose replica keeps up or is gone, and gives up those that have stalled.
     fn check_progress(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         replicas: &Replicas,
         sender: &Sender,
         now: Time,
     ) {
-        let timeout = STALLED_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
+        let timeout = STALLED_TIMEOUTS * facts.options.election_timeout_ms * 1_000;
         let Self { copies, stalled, .. } = self;
         copies.retain(|&(shard, to), copy| {
             let Some(replica) = replicas.get(shard) else { return false };
             copy.appended.get_or_insert(replica.raft.appended_bytes());
             let status = replica.raft.status();
             let follower = status.followers.iter().find(|follower| follower.id == to);
-            let node = replica.node_of(to).filter(|node| cx.peers.is_linked(*node));
+            let node = replica.node_of(to).filter(|node| io.peers.is_linked(*node));
             // The copy ends if this node has stopped leading, or the receiver is no member or has
             // no link.
             let (Some(follower), Some(node)) = (follower, node) else { return false };
@@ -207,7 +210,7 @@ impl CatchUp {
                 && follower.matched >= std::mem::replace(&mut copy.commit, status.commit);
             // The copy of a learner that the map wants as a voter lasts until that learner votes.
             let is_to_vote =
-                cx.members.placement(shard).is_some_and(|it| it.wanted().contains(&node));
+                facts.members.placement(shard).is_some_and(|it| it.wanted().contains(&node));
             if keeps_up && (replica.raft.configuration().is_voter(to) || !is_to_vote) {
                 return false;
             }
@@ -221,7 +224,7 @@ impl CatchUp {
                 stalled.insert(node, now + timeout);
                 let text =
                     format!("shard {shard}: the copy to node {node} has stalled and was aborted");
-                cx.notice(Notice::Warning(text));
+                io.notice(Notice::Warning(text));
             }
             true
         });
@@ -258,11 +261,11 @@ impl CatchUp {
 
     /// The remaining bytes of the budget, and the whole budget: the amount by which the log may
     /// exceed its size without any copy.
-    pub(super) fn budget(&self, cx: &Context, replicas: &Replicas, log: &LogMeter) -> (u64, u64) {
+    pub(super) fn budget(&self, facts: &Facts, replicas: &Replicas, log: &LogMeter) -> (u64, u64) {
         let data: u64 = replicas.values().filter_map(Replica::known_bytes).sum();
-        let budget = cx.options.catch_up_bytes.max(data / 2);
+        let budget = facts.options.catch_up_bytes.max(data / 2);
         // Without a copy, the log may reach this multiple of the snapshot threshold.
-        let usual = FULL_FACTOR * cx.options.snapshot_log_bytes.max(data / 2);
+        let usual = FULL_FACTOR * facts.options.snapshot_log_bytes.max(data / 2);
         let kept: u64 = replicas.values().map(|it| it.raft.kept_log_bytes()).sum();
         let kept = kept.max(self.kept_on_disk(replicas, log));
         ((usual + budget).saturating_sub(kept), budget)
@@ -284,8 +287,8 @@ impl CatchUp {
 
     /// Panics unless only the writes of shards that are being copied are delayed, and stalled
     /// copies are given up.
-    pub(in crate::shards) fn check(&self, cx: &Context, replicas: &Replicas) {
-        let stalled_micros_max = (STALLED_TIMEOUTS + 1) * cx.options.election_timeout_ms * 1_000;
+    pub(in crate::shards) fn check(&self, facts: &Facts, replicas: &Replicas) {
+        let stalled_micros_max = (STALLED_TIMEOUTS + 1) * facts.options.election_timeout_ms * 1_000;
         for copy in self.copies.values().filter(|copy| !copy.is_given_up) {
             let stalled_micros = self.check_at.since(copy.moved_at);
             assert!(stalled_micros <= stalled_micros_max, "no log is kept for a stalled copy");
@@ -315,7 +318,7 @@ impl CatchUp {
     /// last copy releases its writes and its log here.
     pub(super) fn forget(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         replicas: &mut Replicas,
         key: (ShardId, ReplicaId),
         now: Time,
@@ -326,7 +329,7 @@ impl CatchUp {
         }
         self.delay_writes(replicas, shard, None, now);
         if let Some(replica) = replicas.get_mut(shard) {
-            replica.raft.set_max_held_bytes(cx.held_bytes_per_shard());
+            replica.raft.set_max_held_bytes(facts.held_bytes_per_shard());
         }
     }
 
@@ -362,16 +365,16 @@ mod tests {
         let node = &mut host.node;
         assert_eq!(
             node.shards.snapshots.sending_rate(
-                &node.cx,
+                &node.facts,
                 &node.shards.replicas,
                 &node.shards.growth
             ),
-            node.cx.options.snapshot_bytes_per_second
+            node.facts.options.snapshot_bytes_per_second
         );
-        node.cx.options.snapshot_log_bytes = 90_000;
+        node.facts.options.snapshot_log_bytes = 90_000;
         assert_eq!(
             node.shards.snapshots.sending_rate(
-                &node.cx,
+                &node.facts,
                 &node.shards.replicas,
                 &node.shards.growth
             ),
@@ -384,15 +387,15 @@ mod tests {
         let mut host = Host::start(None, BTreeMap::new());
         host.ask("SET key value");
         let now = host.now.time;
-        let cx = &host.node.cx;
+        let facts = &host.node.facts;
         let replicas = &mut host.node.shards.replicas;
-        let shard = cx.data_shards[0];
+        let shard = facts.data_shards[0];
         let key = (shard, ReplicaId(9));
         let mut catch_up = CatchUp::default();
         catch_up.begin(key, now);
         catch_up.delay_writes(replicas, shard, Some(1), now);
         replicas.lead_mut(shard).expect("the only node leads").is_delayed = true;
-        catch_up.forget(cx, replicas, key, now);
+        catch_up.forget(facts, replicas, key, now);
         assert!(!replicas.lead_mut(shard).expect("the only node leads").is_delayed);
     }
 
@@ -400,21 +403,21 @@ mod tests {
     fn copy_without_progress_is_given_up_after_its_timeout() {
         let (mut host, link) = Host::with_peer();
         let now = host.now;
-        let Node { cx, shards, .. } = &mut host.node;
-        let shard = cx.data_shards[0];
+        let Node { facts, io, shards, .. } = &mut host.node;
+        let shard = facts.data_shards[0];
         let learner = later_id(Term(1), 1, PEER).expect("these numbers are small");
-        shards.add_learner(cx, shard, learner, now);
-        cx.peers.map.get_mut(&PEER).expect("the node has this peer").link = Some(link);
+        shards.add_learner(facts, io, shard, learner, now);
+        io.peers.map.get_mut(&PEER).expect("the node has this peer").link = Some(link);
         let sender = Sender::default();
         let mut catch_up = CatchUp::default();
         catch_up.begin((shard, learner), now.time);
-        let timeout = STALLED_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
+        let timeout = STALLED_TIMEOUTS * facts.options.election_timeout_ms * 1_000;
 
-        catch_up.check_progress(cx, &shards.replicas, &sender, now.time + (timeout - 1));
+        catch_up.check_progress(facts, io, &shards.replicas, &sender, now.time + (timeout - 1));
         assert!(catch_up.keeps_log_of(shard));
 
         let stalled_at = now.time + timeout;
-        catch_up.check_progress(cx, &shards.replicas, &sender, stalled_at);
+        catch_up.check_progress(facts, io, &shards.replicas, &sender, stalled_at);
         assert!(!catch_up.keeps_log_of(shard));
         assert_eq!(catch_up.stalled(stalled_at + (timeout - 1)), [PEER]);
         assert!(catch_up.stalled(stalled_at + timeout).is_empty(), "the report expires");

@@ -13,8 +13,9 @@ use flotilla_kv::rare::Limit;
 use flotilla_raft::{Index, SnapshotMeta, Time};
 use flotilla_shard::{ShardId, Slot};
 
-use crate::context::Context;
 use crate::event::{Output, SnapshotChunk, Unchanged};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::replica::Replica;
 use crate::shards::replica::offload::TableChange;
 use crate::shards::replicas::Replicas;
@@ -44,14 +45,14 @@ impl Creator {
     /// driver may reuse.
     pub(super) fn begin(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         shard: ShardId,
         meta: SnapshotMeta,
         upon: Option<Unchanged>,
     ) {
         assert!(self.creating.is_none(), "a node creates one snapshot at a time");
         self.creating = Some(Creating::new(shard, meta.clone(), upon.is_some()));
-        cx.outputs.push(Output::SnapshotBegin { shard, meta: Box::new(meta), upon });
+        io.outputs.push(Output::SnapshotBegin { shard, meta: Box::new(meta), upon });
     }
 
     /// Lifts the rate limit, or puts it in force again.
@@ -74,7 +75,8 @@ impl Creator {
     /// whether the slice has ended a part of the table, and more parts follow.
     pub(super) fn serialize_slice(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         replicas: &mut Replicas,
         now: Time,
     ) -> bool {
@@ -89,7 +91,7 @@ impl Creator {
         }
         // The replica has halted, or loads another table.
         let Some(machine) = replicas.get_mut(shard).and_then(Replica::machine_mut) else {
-            self.abort(cx, shard);
+            self.abort(io, shard);
             return false;
         };
         let walked = machine.walk_snapshot(
@@ -98,7 +100,7 @@ impl Creator {
         );
         if let Some(part) = walked.part {
             let content = std::mem::take(&mut creating.chunk);
-            let rate = cx.options.snapshot_write_bytes_per_second;
+            let rate = facts.options.snapshot_write_bytes_per_second;
             // Parts written above the rate limit cause no pause afterwards.
             let from = if creating.is_unthrottled { now } else { creating.next_slice_at };
             creating.next_slice_at = paced(from, content.len() as u64, rate, now);
@@ -106,11 +108,11 @@ impl Creator {
             creating.appends_open += 1;
             creating.append_bytes = content.capacity();
             let chunk = SnapshotChunk { slots: part.slots, content };
-            cx.outputs.push(Output::SnapshotAppend { shard, chunk });
+            io.outputs.push(Output::SnapshotAppend { shard, chunk });
         }
         if walked.complete {
             creating.finishing = true;
-            cx.outputs.push(Output::SnapshotFinish { shard });
+            io.outputs.push(Output::SnapshotFinish { shard });
             return false;
         }
         walked.part.is_some()
@@ -150,7 +152,7 @@ impl Creator {
     /// shard's snapshot.
     pub(super) fn on_failed(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         replicas: &mut Replicas,
         shard: ShardId,
     ) -> bool {
@@ -166,7 +168,7 @@ impl Creator {
             self.creating = None;
         } else {
             creating.appends_open -= 1;
-            self.abort(cx, shard);
+            self.abort(io, shard);
             replicas.change_table(shard, TableChange::CancelSnapshot);
         }
         true
@@ -174,12 +176,12 @@ impl Creator {
 
     /// Aborts the file of a shard's snapshot, unless that file is being finished. Returns whether
     /// a file was aborted. The table's copy on write is the caller's to end.
-    pub(super) fn abort(&mut self, cx: &mut Context, shard: ShardId) -> bool {
+    pub(super) fn abort(&mut self, io: &mut Io, shard: ShardId) -> bool {
         let Some(creating) = self.creating.take_if(|it| it.shard == shard && !it.finishing) else {
             return false;
         };
         self.stale_answers.add(shard, creating.appends_open);
-        cx.outputs.push(Output::SnapshotAbort { shard });
+        io.outputs.push(Output::SnapshotAbort { shard });
         true
     }
 

@@ -16,8 +16,9 @@ use flotilla_kv::snapshot::DetachedPart;
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
 use crate::event::{Notice, Output};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::replica::Replica;
 use crate::shards::replicas::{Flags, Replicas};
 use crate::shards::replies::Replies;
@@ -48,7 +49,12 @@ pub(crate) struct Loading {
 
 impl Loading {
     /// Begins to load the next pending snapshot, unless one is being loaded.
-    pub(in crate::shards) fn load_next(&mut self, cx: &mut Context, replicas: &mut Replicas) {
+    pub(in crate::shards) fn load_next(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        replicas: &mut Replicas,
+    ) {
         // One load at a time bounds the memory of chunks that are read ahead.
         if replicas.values().any(Replica::is_reading) {
             return;
@@ -57,20 +63,21 @@ impl Loading {
             return;
         };
         let shard = replica.shard;
-        self.request_chunks(cx, replicas, shard);
+        self.request_chunks(facts, io, replicas, shard);
     }
 
     /// Requests the read-ahead chunks of the snapshot being loaded.
     pub(in crate::shards) fn request_chunks(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         replicas: &mut Replicas,
         shard: ShardId,
     ) {
         let Some(replica) = replicas.get_mut(shard) else { return };
-        self.detached_max = PARTS_OF_THREAD * cx.options.job_threads;
+        self.detached_max = PARTS_OF_THREAD * facts.options.job_threads;
         while let Some((index, number)) = replica.next_chunk_to_read(READ_AHEAD) {
-            cx.outputs.push(Output::SnapshotRead { shard, index, number });
+            io.outputs.push(Output::SnapshotRead { shard, index, number });
         }
     }
 
@@ -78,7 +85,7 @@ impl Loading {
     #[inline]
     pub(in crate::shards) fn watch(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         replicas: &mut Replicas,
         replies: &mut Replies,
         now: Time,
@@ -101,7 +108,7 @@ impl Loading {
         if self.reported_at.is_none_or(|last| now.since(last) >= NOTICE_MICROS) {
             self.reported_at = Some(now);
             let percent = replicas.loaded_percent().unwrap_or(100);
-            cx.notice(Notice::Loading { percent });
+            io.notice(Notice::Loading { percent });
         }
     }
 

@@ -6,7 +6,7 @@
 
 use flotilla_raft::Time;
 
-use crate::context::Context;
+use crate::facts::Facts;
 use crate::shards::growth::Growth;
 use crate::shards::replica::Replica;
 use crate::shards::replicas::Replicas;
@@ -56,13 +56,13 @@ impl LogMeter {
     #[inline]
     pub(super) fn due_size(
         &self,
-        cx: &Context,
+        facts: &Facts,
         replicas: &Replicas,
         growth: &Growth,
     ) -> Option<LogSize> {
         let summary = replicas.summary();
         let log = summary.log_bytes.max(self.on_disk.grown());
-        let least = cx.options.snapshot_log_bytes;
+        let least = facts.options.snapshot_log_bytes;
         let room = growth.log_budget().unwrap_or(u64::MAX);
         // With low capacity, deleted data that snapshots still hold counts too. This quick test
         // takes all their bytes for deleted, and `size_of_long_log` then subtracts the tables.

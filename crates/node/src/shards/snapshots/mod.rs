@@ -33,8 +33,9 @@ mod stale_answers;
 use flotilla_raft::{Index, ReplicaId, SnapshotMeta};
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
 use crate::event::Now;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::growth::Growth;
 use crate::shards::replicas::Replicas;
 use crate::shards::snapshots::catch_up::CatchUp;
@@ -62,8 +63,8 @@ pub(crate) struct Snapshots {
 
 impl Snapshots {
     /// Handles the driver's answer that a chunk is in a shard's file.
-    pub(super) fn on_appended(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
-        if !self.take_stale_answer(shard) && !self.receiver.on_appended(cx, shard, now) {
+    pub(super) fn on_appended(&mut self, io: &mut Io, shard: ShardId, now: Now) {
+        if !self.take_stale_answer(shard) && !self.receiver.on_appended(io, shard, now) {
             self.creator.on_appended(shard);
         }
     }
@@ -90,20 +91,21 @@ impl Snapshots {
     /// replaces the answer that was due.
     pub(super) fn on_failed(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         replicas: &mut Replicas,
         growth: &Growth,
         shard: ShardId,
         now: Now,
     ) {
-        if self.take_stale_answer(shard) || self.receiver.on_failed(cx, shard, now) {
+        if self.take_stale_answer(shard) || self.receiver.on_failed(io, shard, now) {
             return;
         }
-        if !self.creator.on_failed(cx, replicas, shard) {
+        if !self.creator.on_failed(io, replicas, shard) {
             return;
         }
         // A requester that still needs the snapshot asks again.
-        if self.log.due_size(cx, replicas, growth).is_some() {
+        if self.log.due_size(facts, replicas, growth).is_some() {
             self.schedule.add_first(shard);
         }
         self.schedule.on_full_disk(now.time);
@@ -118,7 +120,7 @@ impl Snapshots {
     /// has.
     pub(super) fn schedule_for(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         replicas: &mut Replicas,
         shard: ShardId,
         to: ReplicaId,
@@ -126,17 +128,17 @@ impl Snapshots {
     ) {
         // While the peer catches up from the log, this node defers its snapshots to keep that log.
         // The peer needs a snapshot instead, so that wait must end.
-        self.catch_up.forget(cx, replicas, (shard, to), now.time);
+        self.catch_up.forget(facts, replicas, (shard, to), now.time);
         if !self.is_due(shard) {
             self.schedule.add(shard);
         }
     }
 
     /// Aborts all work on a shard's snapshots, except for a file that is being finished.
-    pub(super) fn abort_all(&mut self, cx: &mut Context, shard: ShardId) {
-        self.creator.abort(cx, shard);
-        self.receiver.abort_unless_finishing(cx, shard);
-        self.sender.close_all(cx, shard);
+    pub(super) fn abort_all(&mut self, io: &mut Io, shard: ShardId) {
+        self.creator.abort(io, shard);
+        self.receiver.abort_unless_finishing(io, shard);
+        self.sender.close_all(io, shard);
     }
 
     /// Whether the node writes a snapshot file of this shard.
@@ -151,12 +153,13 @@ impl Snapshots {
 
     /// The rate at which this node sends snapshots, bytes per second. There is no limit once the
     /// next snapshots are due or the budget is being used.
-    pub(super) fn sending_rate(&self, cx: &Context, replicas: &Replicas, growth: &Growth) -> u64 {
-        let (left, budget) = self.catch_up.budget(cx, replicas, &self.log);
-        if self.log.due_size(cx, replicas, growth).is_some() || left < budget {
+    pub(super) fn sending_rate(&self, facts: &Facts, replicas: &Replicas, growth: &Growth) -> u64 {
+        let (left, budget) = self.catch_up.budget(facts, replicas, &self.log);
+        if self.log.due_size(facts, replicas, growth).is_some() || left < budget {
             return u64::MAX;
         }
-        let rate = cx.members.settings.copy_rate.unwrap_or(cx.options.snapshot_bytes_per_second);
+        let rate =
+            facts.members.settings.copy_rate.unwrap_or(facts.options.snapshot_bytes_per_second);
         self.catch_up.slowed(rate)
     }
 }

@@ -17,7 +17,8 @@
 use flotilla_raft::Index;
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::replicas::Replicas;
 use crate::shards::snapshots::Snapshots;
 
@@ -43,7 +44,8 @@ impl Snapshots {
     /// The snapshot contains only entries applied on this node, hence only committed ones.
     pub(in crate::shards) fn request(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         replicas: &Replicas,
         shard: ShardId,
         from: Index,
@@ -64,7 +66,7 @@ impl Snapshots {
         }
         // After a snapshot has failed on a full disk, none begins for some seconds. The backup can
         // turn to another replica meanwhile.
-        if cx.last_now.time < self.schedule.not_before() {
+        if facts.last_now.time < self.schedule.not_before() {
             return not_now(shard, "the disk was too full for the last snapshot");
         }
         // A snapshot is queued or being written. If that one ends below `from`, or leaves the queue
@@ -78,7 +80,7 @@ impl Snapshots {
         }
         // A shard has one open snapshot file. The call aborts an incoming snapshot that has
         // stalled, which would else block backups for ever, and returns whether no file is left.
-        if !self.receiver.abort_abandoned(cx, replicas, shard, cx.last_now.time) {
+        if !self.receiver.abort_abandoned(io, replicas, shard, facts.last_now.time) {
             return not_now(shard, "the local replica is receiving a snapshot");
         }
         self.schedule.add(shard);
@@ -98,7 +100,8 @@ impl Snapshots {
     /// then gets a later snapshot from `request`, and checks its copies for split transactions.
     pub(in crate::shards) fn pin_index(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         replicas: &mut Replicas,
         shard: ShardId,
     ) -> Result<Index, String> {
@@ -114,8 +117,8 @@ impl Snapshots {
         }
         // A table copies on write for one snapshot at a time, so the older one gives way. A file
         // that is being finished needs the table no more, and is not aborted.
-        self.creator.abort(cx, shard);
-        replica.begin_cut(cx.options.snapshot_part_bytes);
+        self.creator.abort(io, shard);
+        replica.begin_cut(facts.options.snapshot_part_bytes);
         self.schedule.add(shard);
         Ok(applied)
     }

@@ -15,8 +15,8 @@
 use flotilla_raft::{Index, Input, ReplicaId, SnapshotMeta, Term, Time};
 use flotilla_shard::{NodeId, ShardId};
 
-use crate::context::Context;
 use crate::event::{ConnId, Notice, Now, Output, SnapshotChunk};
+use crate::io::Io;
 use crate::shards::replica::Replica;
 use crate::shards::replica::offload::TableChange;
 use crate::shards::replicas::Replicas;
@@ -55,7 +55,7 @@ impl Receiver {
     /// sender waits for an answer, so it gets one even if the replica does not exist, or not yet.
     pub(in crate::shards) fn on_chunk(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         replicas: &mut Replicas,
         creator: &mut Creator,
         (conn, node): (ConnId, NodeId),
@@ -84,19 +84,19 @@ impl Receiver {
             return Some((number, SnapshotOutcome::Busy));
         }
         let arrival = if number == 0 {
-            self.on_first_chunk(cx, replicas, creator, conn, packet, now)
+            self.on_first_chunk(io, replicas, creator, conn, packet, now)
         } else {
             Arrival::Begins
         };
         match arrival {
-            Arrival::Begins if self.store_chunk(cx, conn, packet) => None,
+            Arrival::Begins if self.store_chunk(io, conn, packet) => None,
             Arrival::Begins | Arrival::Refused => Some((number, SnapshotOutcome::Refused)),
             Arrival::Resumes(number) => Some((number, SnapshotOutcome::Next)),
         }
     }
 
     /// Stores a chunk if it is the next one. Returns whether the chunk was accepted.
-    fn store_chunk(&mut self, cx: &mut Context, conn: ConnId, packet: &Snapshot<'_>) -> bool {
+    fn store_chunk(&mut self, io: &mut Io, conn: ConnId, packet: &Snapshot<'_>) -> bool {
         let shard = packet.shard;
         let receiving = self.receiving.get_mut(&shard);
         let Some(receiving) = receiving.filter(|r| r.expects(conn, packet)) else { return false };
@@ -107,10 +107,10 @@ impl Receiver {
             }
             receiving.number += 1;
             let chunk = SnapshotChunk { slots: chunk.slots, content: chunk.content.to_vec() };
-            cx.outputs.push(Output::SnapshotAppend { shard, chunk });
+            io.outputs.push(Output::SnapshotAppend { shard, chunk });
         } else {
             receiving.finishing = true;
-            cx.outputs.push(Output::SnapshotFinish { shard });
+            io.outputs.push(Output::SnapshotFinish { shard });
         }
         true
     }
@@ -118,7 +118,7 @@ impl Receiver {
     /// Handles the offer of a snapshot.
     fn on_first_chunk(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         replicas: &mut Replicas,
         creator: &mut Creator,
         conn: ConnId,
@@ -146,36 +146,36 @@ impl Receiver {
             if old.conn.is_some() && now.since(old.moved_at) < STALLED_MICROS {
                 return Arrival::Refused;
             }
-            self.abort(cx, shard);
+            self.abort(io, shard);
         }
         // A shard has one file at a time. The received snapshot replaces the node's own.
         if creator.is_finishing(shard) {
             return Arrival::Refused;
         }
-        if creator.abort(cx, shard) {
+        if creator.abort(io, shard) {
             replicas.change_table(shard, TableChange::CancelSnapshot);
         }
         assert!(creator.meta_of(shard).is_none(), "a shard has one snapshot file at a time");
         let meta = Box::new(packet.meta.clone());
-        cx.outputs.push(Output::SnapshotBegin { shard, meta, upon: None });
+        io.outputs.push(Output::SnapshotBegin { shard, meta, upon: None });
         self.receiving.insert(shard, Receiving::new(conn, packet, now));
         Arrival::Begins
     }
 
     /// Acknowledges a chunk that is in the file. Returns false if no snapshot of the shard arrives.
-    pub(super) fn on_appended(&mut self, cx: &mut Context, shard: ShardId, now: Now) -> bool {
+    pub(super) fn on_appended(&mut self, io: &mut Io, shard: ShardId, now: Now) -> bool {
         let Some(receiving) = self.receiving.get_mut(&shard) else { return false };
         receiving.stored += 1;
         receiving.moved_at = now.time;
         let reply = receiving.reply(shard, receiving.stored, SnapshotOutcome::Next);
-        cx.reply_snapshot(receiving.conn, &reply, now);
+        io.reply_snapshot(receiving.conn, &reply, now);
         true
     }
 
     /// Ends the transfer whose file the driver reports durable. Returns `None` for any other file.
     pub(in crate::shards) fn take_stored(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         shard: ShardId,
         index: Index,
     ) -> Option<Received> {
@@ -186,22 +186,22 @@ impl Receiver {
         let reply = receiving.reply(shard, receiving.number, SnapshotOutcome::Durable);
         let Receiving { conn, from, term, meta, .. } = receiving;
         self.received += 1;
-        cx.notice(Notice::Info(format!("shard {shard}: received a snapshot at {index}")));
+        io.notice(Notice::Info(format!("shard {shard}: received a snapshot at {index}")));
         let input = Input::SnapshotReceived { from, term, meta: Box::new(meta) };
         Some(Received { input, conn, reply })
     }
 
     /// Refuses a snapshot whose file has failed on a full disk. Returns false if no snapshot of the
     /// shard arrives.
-    pub(super) fn on_failed(&mut self, cx: &mut Context, shard: ShardId, now: Now) -> bool {
+    pub(super) fn on_failed(&mut self, io: &mut Io, shard: ShardId, now: Now) -> bool {
         let Some(receiving) = self.receiving.get(&shard) else { return false };
         let conn = receiving.conn;
         let reply = receiving.reply(shard, receiving.number, SnapshotOutcome::Refused);
-        self.abort(cx, shard);
+        self.abort(io, shard);
         // The abort has counted all open operations on the file, which fail as well. This failure
         // is the first of their answers.
         self.stale_answers.take(shard);
-        cx.reply_snapshot(conn, &reply, now);
+        io.reply_snapshot(conn, &reply, now);
         true
     }
 
@@ -218,7 +218,7 @@ impl Receiver {
     /// has caught up by the log meanwhile. Returns true if no snapshot is being received any more.
     pub(super) fn abort_abandoned(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         replicas: &Replicas,
         shard: ShardId,
         now: Time,
@@ -231,25 +231,25 @@ impl Receiver {
             && !receiving.finishing
             && now.since(receiving.moved_at) >= kept;
         if abandoned {
-            self.abort(cx, shard);
+            self.abort(io, shard);
         }
         abandoned
     }
 
     /// Aborts a shard's incoming snapshot, unless its file is being finished.
-    pub(super) fn abort_unless_finishing(&mut self, cx: &mut Context, shard: ShardId) {
+    pub(super) fn abort_unless_finishing(&mut self, io: &mut Io, shard: ShardId) {
         if self.receiving.get(&shard).is_some_and(|it| !it.finishing) {
-            self.abort(cx, shard);
+            self.abort(io, shard);
         }
     }
 
     /// Aborts a shard's incoming snapshot, if there is one.
-    fn abort(&mut self, cx: &mut Context, shard: ShardId) {
+    fn abort(&mut self, io: &mut Io, shard: ShardId) {
         let Some(receiving) = self.receiving.remove(&shard) else { return };
         // The driver still answers each chunk that is not stored, and the finish.
         let open = receiving.number - receiving.stored + u32::from(receiving.finishing);
         self.stale_answers.add(shard, open);
-        cx.outputs.push(Output::SnapshotAbort { shard });
+        io.outputs.push(Output::SnapshotAbort { shard });
     }
 
     /// Consumes an answer of the driver, if that answer is about a file that was aborted here.
@@ -390,13 +390,13 @@ mod tests {
     #[test]
     fn a_snapshot_is_never_made_and_received_at_once() {
         let ((mut host, conn), shard) = (Host::with_peer(), ShardId(1));
-        let Node { cx, shards, .. } = &mut host.node;
+        let Node { facts, io, shards, .. } = &mut host.node;
         shards.snapshots.schedule.add(shard);
-        shards.walk_snapshot(cx, host.now);
+        shards.walk_snapshot(facts, io, host.now);
         assert!(shards.snapshots.creator.is_creating());
         let Snapshots { receiver, creator, .. } = &mut shards.snapshots;
         receiver.on_first_chunk(
-            cx,
+            io,
             &mut shards.replicas,
             creator,
             conn,
@@ -414,8 +414,8 @@ mod tests {
         let mut body = Vec::new();
         offer(ShardId(7)).encode(&mut body);
         assert_eq!(host.sent.get(&conn), None);
-        let Node { cx, shards, .. } = &mut host.node;
-        shards.on_snapshot(cx, conn, PEER, &body, host.now).expect("the packet is valid");
+        let Node { io, shards, .. } = &mut host.node;
+        shards.on_snapshot(io, conn, PEER, &body, host.now).expect("the packet is valid");
         host.wait(10_000);
         assert!(host.sent.contains_key(&conn));
     }
@@ -452,17 +452,17 @@ mod tests {
     /// `arriving` has last made progress.
     fn answer_beside(arriving: ShardId, micros: u64) -> Option<SnapshotOutcome> {
         let mut host = Host::with_shards(2, None, <_>::default());
-        let Node { cx, shards, .. } = &mut host.node;
+        let Node { facts, io, shards, .. } = &mut host.node;
         let mut receiver = Receiver::default();
         receiver.pretend(Some(ConnId(8)), &needed_offer(arriving), Time(0));
         let shard = ShardId(1);
         let id = shards.replicas.get(shard).expect("the node has all shards").id;
         let packet =
             Snapshot { from_replica: id, to_replica: id, digest: 10, ..needed_offer(shard) };
-        let link = (ConnId(9), cx.me);
+        let link = (ConnId(9), facts.me);
         let mut creator = Creator::default();
         let answer =
-            receiver.on_chunk(cx, &mut shards.replicas, &mut creator, link, &packet, Time(micros));
+            receiver.on_chunk(io, &mut shards.replicas, &mut creator, link, &packet, Time(micros));
         answer.map(|(_, outcome)| outcome)
     }
 
@@ -481,12 +481,12 @@ mod tests {
     #[test]
     fn needed_snapshot_without_a_connection_is_kept_and_then_aborted() {
         let mut host = Host::with_shards(1, None, <_>::default());
-        let Node { cx, shards, .. } = &mut host.node;
+        let Node { io, shards, .. } = &mut host.node;
         let shard = ShardId(1);
         let mut receiver = Receiver::default();
         receiver.pretend(None, &needed_offer(shard), Time(0));
-        assert!(!receiver.abort_abandoned(cx, &shards.replicas, shard, Time(KEPT_MICROS - 1)));
-        assert!(receiver.abort_abandoned(cx, &shards.replicas, shard, Time(KEPT_MICROS)));
+        assert!(!receiver.abort_abandoned(io, &shards.replicas, shard, Time(KEPT_MICROS - 1)));
+        assert!(receiver.abort_abandoned(io, &shards.replicas, shard, Time(KEPT_MICROS)));
         assert!(!receiver.has_file(shard));
     }
 }

@@ -18,8 +18,9 @@ use flotilla_kv::rare::Branch;
 use flotilla_raft::{Body, Index, Term, Time};
 use flotilla_shard::ShardId;
 
-use crate::context::Context;
 use crate::event::Unchanged;
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::growth::Growth;
 use crate::shards::replica::Replica;
 use crate::shards::replicas::{Flags, Replicas};
@@ -36,13 +37,14 @@ impl Snapshots {
     #[inline]
     pub(in crate::shards) fn walk(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         replicas: &mut Replicas,
         growth: &Growth,
         now: Time,
     ) {
         self.log.end_turn(replicas, now);
-        let size = self.log.due_size(cx, replicas, growth);
+        let size = self.log.due_size(facts, replicas, growth);
         let waits = !self.creator.is_creating() && now < self.schedule.not_before();
         // While snapshots lack disk space, the log keeps growing: a quorum may need this node.
         let full_from =
@@ -51,9 +53,9 @@ impl Snapshots {
         if !self.creator.is_creating() && !waits {
             // A round ends when the queue is empty. A replacement that can't begin is queued again
             // in every turn, so the round is planned first.
-            self.plan_round(cx, replicas, growth, size, now);
+            self.plan_round(facts, replicas, growth, size, now);
             self.plan_replacements(replicas);
-            self.begin_next(cx, replicas, growth, now);
+            self.begin_next(facts, io, replicas, growth, now);
         }
         if !self.creator.is_creating() {
             return;
@@ -65,10 +67,10 @@ impl Snapshots {
         // A turn usually has one slice. The snapshot *hurries* while the old values that it keeps
         // for changed keys near their limit, at which writes would have to wait.
         for _ in 0..HURRIED_SLICES {
-            let is_hurried = replicas.old_value_bytes() > cx.budget.old_values_soft_limit();
+            let is_hurried = replicas.old_value_bytes() > facts.budget.old_values_soft_limit();
             self.creator.set_hurried(is_hurried);
-            if self.creator.serialize_slice(cx, replicas, now) {
-                self.review_rate(cx, replicas, growth, now);
+            if self.creator.serialize_slice(facts, io, replicas, now) {
+                self.review_rate(facts, replicas, growth, now);
             }
             if !is_hurried || !self.creator.is_creating() {
                 return;
@@ -77,8 +79,8 @@ impl Snapshots {
     }
 
     /// Decides after each part of a table whether the next part is written at full speed.
-    fn review_rate(&mut self, cx: &Context, replicas: &Replicas, growth: &Growth, now: Time) {
-        let is_urgent = self.log.due_size(cx, replicas, growth).is_some_and(|size| {
+    fn review_rate(&mut self, facts: &Facts, replicas: &Replicas, growth: &Growth, now: Time) {
+        let is_urgent = self.log.due_size(facts, replicas, growth).is_some_and(|size| {
             size.is_early
                 || size.outruns(self.schedule.log_before_round(), self.unwritten_bytes(replicas))
         });
@@ -89,7 +91,7 @@ impl Snapshots {
     /// Queues every shard with new entries, once the log of all shards together has grown enough.
     fn plan_round(
         &mut self,
-        cx: &Context,
+        facts: &Facts,
         replicas: &Replicas,
         growth: &Growth,
         size: Option<LogSize>,
@@ -106,7 +108,7 @@ impl Snapshots {
         let Some(size) = size.or_else(|| self.log.idle_size(replicas, now)) else { return };
         for replica in replicas.values() {
             let shard = replica.shard;
-            let is_deferred = self.waits_for_transfer(cx, replicas, growth, shard, size, now);
+            let is_deferred = self.waits_for_transfer(facts, replicas, growth, shard, size, now);
             let grown = replica.applied > replica.snapshot.index;
             // A snapshot during the replay of the log would copy each key that the replay changes.
             let is_urgent = size.is_early || size.is_times(UNTHROTTLE_FACTOR);
@@ -132,7 +134,8 @@ impl Snapshots {
     /// before it from the queue.
     fn begin_next(
         &mut self,
-        cx: &mut Context,
+        facts: &Facts,
+        io: &mut Io,
         replicas: &mut Replicas,
         growth: &Growth,
         now: Time,
@@ -140,14 +143,14 @@ impl Snapshots {
         if self.schedule.is_empty() {
             return;
         }
-        let size = self.log.due_size(cx, replicas, growth);
+        let size = self.log.due_size(facts, replicas, growth);
         while !self.waits_for_job(replicas)
             && let Some(shard) = self.schedule.take_next()
         {
             let is_deferred = size.is_some_and(|size| {
-                self.waits_for_transfer(cx, replicas, growth, shard, size, now)
+                self.waits_for_transfer(facts, replicas, growth, shard, size, now)
             });
-            let is_free = !is_deferred && self.receiver.abort_abandoned(cx, replicas, shard, now);
+            let is_free = !is_deferred && self.receiver.abort_abandoned(io, replicas, shard, now);
             let Some(replica) = replicas.get_mut(shard) else { continue };
             // A transfer is in the way, and the shard has left the queue. A backup's pending
             // snapshot (`on_request.rs`) ends too, or its table would keep old values for no file.
@@ -158,10 +161,10 @@ impl Snapshots {
             assert!(!self.receiver.has_file(shard), "a shard has one snapshot file at a time");
             // A backup has fixed this snapshot's index earlier, and its copy on write has begun.
             if let Some(meta) = replica.take_cut() {
-                return self.creator.begin(cx, shard, meta, None);
+                return self.creator.begin(io, shard, meta, None);
             }
             let since = replica.snapshot.index;
-            let Some(machine) = replica.begin_snapshot(cx.options.snapshot_part_bytes) else {
+            let Some(machine) = replica.begin_snapshot(facts.options.snapshot_part_bytes) else {
                 continue;
             };
             // An incremental snapshot also retains the obsolete data in the files that it reuses.
@@ -171,7 +174,7 @@ impl Snapshots {
                 Unchanged { since, slots }
             });
             let meta = replica.raft.snapshot_meta(replica.applied);
-            self.creator.begin(cx, shard, meta, upon);
+            self.creator.begin(io, shard, meta, upon);
             self.creator.set_unthrottled(size.is_some_and(|size| size.is_early));
             return;
         }
@@ -198,7 +201,7 @@ impl Snapshots {
     /// is about to be. The snapshot waits while the copy budget and the disk space last.
     fn waits_for_transfer(
         &self,
-        cx: &Context,
+        facts: &Facts,
         replicas: &Replicas,
         growth: &Growth,
         shard: ShardId,
@@ -208,7 +211,7 @@ impl Snapshots {
         if self.catch_up.keeps_log_of(shard) {
             return !growth.is_out_of_space();
         }
-        let has_room = || !size.is_early && self.catch_up.budget(cx, replicas, &self.log).0 > 0;
+        let has_room = || !size.is_early && self.catch_up.budget(facts, replicas, &self.log).0 > 0;
         (self.sender.is_sending(shard) || self.sender.is_awaited(shard, now))
             && (!size.is_times(SENDING_FACTOR) || has_room())
     }

@@ -18,8 +18,9 @@
 use flotilla_raft::{Index, ReplicaId, SnapshotMeta, Term, Time};
 use flotilla_shard::{NodeId, ShardId};
 
-use crate::context::Context;
 use crate::event::{ConnId, Notice, Now, Output, ReadChunk, SnapshotChunk};
+use crate::facts::Facts;
+use crate::io::Io;
 use crate::shards::replica::Replica;
 use crate::shards::snapshots::create::Creator;
 use crate::shards::snapshots::pace::Pace;
@@ -67,7 +68,7 @@ impl Sender {
     /// no transfer can begin now; the caller then tells the Raft core, which asks again.
     pub(in crate::shards) fn begin(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         replica: &Replica,
         creator: &Creator,
         to: ReplicaId,
@@ -80,9 +81,9 @@ impl Sender {
             // A snapshot is already being sent, and serves the repair as well.
             return true;
         }
-        let node = replica.node_of(to).filter(|node| cx.peers.is_linked(*node));
+        let node = replica.node_of(to).filter(|node| io.peers.is_linked(*node));
         // The core has asked again, so an earlier transfer is obsolete.
-        self.close(cx, (shard, to));
+        self.close(io, (shard, to));
         let Some(node) = node else { return false };
         // A repair does not wait for its turn.
         if !repairs && !self.may_send(creator, shard, node, now) {
@@ -92,7 +93,7 @@ impl Sender {
         if refused.is_some_and(|at| now.since(*at) < REFUSED_PAUSE_MICROS) {
             return false;
         }
-        let Some(conn) = cx.dial(node, Purpose::Snapshots) else { return false };
+        let Some(conn) = io.dial(node, Purpose::Snapshots) else { return false };
         self.awaited.take_if(|(awaited, _)| *awaited == shard);
         let sending = Sending::new(conn, replica.id, term, replica.snapshot.clone(), now);
         self.sending.insert((shard, to), sending);
@@ -136,7 +137,7 @@ impl Sender {
     /// Requests chunk reads, as far as the window and the `rate` in bytes per second allow.
     pub(in crate::shards) fn read_ahead(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         key: (ShardId, ReplicaId),
         rate: u64,
         now: Time,
@@ -151,7 +152,7 @@ impl Sender {
             let index = sending.meta.index;
             let number = sending.next_read;
             sending.next_read += 1;
-            cx.outputs.push(Output::SnapshotRead { shard, index, number });
+            io.outputs.push(Output::SnapshotRead { shard, index, number });
         }
     }
 
@@ -159,7 +160,7 @@ impl Sender {
     /// transfer must end.
     pub(in crate::shards) fn send_chunk(
         &mut self,
-        cx: &mut Context,
+        io: &mut Io,
         key: (ShardId, ReplicaId),
         result: &Result<ReadChunk, String>,
         now: Now,
@@ -183,11 +184,11 @@ impl Sender {
                         .as_ref()
                         .map(|chunk| ChunkView { slots: chunk.slots, content: &chunk.content }),
                 };
-                cx.send_packet(conn, PacketKind::Snapshot, now, |out| packet.encode(out));
+                io.send_packet(conn, PacketKind::Snapshot, now, |out| packet.encode(out));
                 true
             }
             Err(reason) => {
-                cx.notice(Notice::Warning(format!(
+                io.notice(Notice::Warning(format!(
                     "a snapshot of shard {shard} can't be sent: {reason}"
                 )));
                 false
@@ -198,7 +199,7 @@ impl Sender {
     /// Handles a receiver's answer. Returns `None` if the answer is about an earlier transfer.
     pub(in crate::shards) fn on_reply(
         &mut self,
-        cx: &Context,
+        io: &Io,
         conn: ConnId,
         reply: &SnapshotReply,
         now: Time,
@@ -216,7 +217,7 @@ impl Sender {
             }
             SnapshotOutcome::Durable => TransferStep::End { delivered: Some(reply.index) },
             SnapshotOutcome::Busy => {
-                let node = cx.links.get(conn).and_then(|link| link.node);
+                let node = io.links.get(conn).and_then(|link| link.node);
                 self.busy.extend(node.map(|node| (node, now)));
                 TransferStep::End { delivered: None }
             }
@@ -228,24 +229,24 @@ impl Sender {
     }
 
     /// Ends a transfer and closes its connection. Returns whether there was such a transfer.
-    pub(in crate::shards) fn close(&mut self, cx: &mut Context, key: (ShardId, ReplicaId)) -> bool {
+    pub(in crate::shards) fn close(&mut self, io: &mut Io, key: (ShardId, ReplicaId)) -> bool {
         let Some(sending) = self.sending.remove(&key) else { return false };
-        cx.links.remove(sending.conn);
-        cx.outputs.push(Output::Close { conn: sending.conn });
+        io.links.remove(sending.conn);
+        io.outputs.push(Output::Close { conn: sending.conn });
         true
     }
 
     /// Ends all transfers of a shard.
-    pub(super) fn close_all(&mut self, cx: &mut Context, shard: ShardId) {
+    pub(super) fn close_all(&mut self, io: &mut Io, shard: ShardId) {
         for (_, sending) in self.sending.take_where(|key| key.0 == shard) {
-            cx.links.remove(sending.conn);
-            cx.outputs.push(Output::Close { conn: sending.conn });
+            io.links.remove(sending.conn);
+            io.outputs.push(Output::Close { conn: sending.conn });
         }
     }
 
     /// The time at which a transfer may continue, or its receiver times out.
-    pub(in crate::shards) fn deadline(&self, cx: &Context) -> Time {
-        let timeout = answer_timeout(cx);
+    pub(in crate::shards) fn deadline(&self, facts: &Facts) -> Time {
+        let timeout = answer_timeout(facts);
         let late = self.sending.values().map(|sending| sending.late_at(timeout)).min();
         self.pace.deadline().min(late.unwrap_or(Time::NEVER))
     }
@@ -258,10 +259,10 @@ impl Sender {
     /// The transfers whose answer is overdue.
     pub(in crate::shards) fn late_transfers(
         &self,
-        cx: &Context,
+        facts: &Facts,
         now: Time,
     ) -> Vec<(ShardId, ReplicaId)> {
-        let timeout = answer_timeout(cx);
+        let timeout = answer_timeout(facts);
         let late = self.sending.iter().filter(|(_, sending)| sending.late_at(timeout) <= now);
         late.map(|(key, _)| *key).collect()
     }
@@ -401,8 +402,8 @@ impl Sending {
 }
 
 /// The timeout for a receiver's answer, microseconds.
-fn answer_timeout(cx: &Context) -> u64 {
-    ANSWER_TIMEOUTS * cx.options.election_timeout_ms * 1_000
+fn answer_timeout(facts: &Facts) -> u64 {
+    ANSWER_TIMEOUTS * facts.options.election_timeout_ms * 1_000
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@
 //! | `Sentinel` | `clients/sentinel/` |
 //! | `Found` | `sharding/sampling.rs` |
 //! | `GroupCalls` | `sharding/sampling.rs` |
-//! | `LongTurns` | `context/grace_period.rs` |
+//! | `LongTurns` | `io/grace_period.rs` |
 //! | `Probe`, `Echo`, `Vitals` | `health_checks.rs`; the echo in `link_events.rs` |
 //! | `WakingKeys` | `shards/leader/early_replies.rs` |
 //! | `Uses` | `shards/cache/leased_uses.rs` |

@@ -19,7 +19,7 @@ use crate::clients::redis_replicas::RedisReplicaStatus;
 use crate::clients::settings::Settings;
 use crate::clients::stats::command_counts::{CommandCount, CommandCounts};
 use crate::clients::stats::timing::Timing;
-use crate::context::slot_shares::Share;
+use crate::facts::slot_shares::Share;
 use crate::shards::primaries::Roles;
 use crate::{
     Durability, NodeStatus, Now, Options, PortKind, Process, ReplicaStatus, ShardStatus, Status,

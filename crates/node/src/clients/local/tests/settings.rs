@@ -112,7 +112,7 @@ fn node_without_a_file_reports_no_dump() {
     for save in ["BGSAVE", "BGSAVE SCHEDULE", "SAVE"] {
         assert!(answers(&mut host, save).starts_with("-ERR this node has no file"), "{save}");
     }
-    let started = host.node.cx.started.wall_ms / 1_000;
+    let started = host.node.facts.started.wall_ms / 1_000;
     assert_eq!(answers(&mut host, "CONFIG RESETSTAT\nLASTSAVE"), format!("+OK :{started} "));
     let info = answers(&mut host, "INFO persistence");
     let fields = format!(" rdb_last_save_time:{started} rdb_last_bgsave_status:err rdb_saves:0 ");

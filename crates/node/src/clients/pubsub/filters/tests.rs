@@ -12,7 +12,7 @@ const LISTENER: ConnId = ConnId(2);
 fn receive(host: &mut Host, item: ChannelItem<'_>) {
     let mut body = Vec::new();
     put_channel(&mut body, item);
-    host.node.clients.on_channels(&mut host.node.cx, PEER, &body).expect("a valid packet");
+    host.node.clients.on_channels(&mut host.node.io, PEER, &body).expect("a valid packet");
 }
 
 fn signal(host: &mut Host, update: ChannelUpdate<'_>) {
@@ -21,10 +21,10 @@ fn signal(host: &mut Host, update: ChannelUpdate<'_>) {
 
 /// Publishes a message, and returns whether the peer gets the message, and a request for a lease.
 fn publish(host: &mut Host, is_sharded: bool, channel: &str) -> [bool; 2] {
-    let crate::Node { cx, clients, .. } = &mut host.node;
+    let crate::Node { facts, io, clients, .. } = &mut host.node;
     let message = Message { is_sharded, channel: channel.into(), message: Vec::new() };
-    clients.pubsub.publish(cx, &mut clients.connections, [message]);
-    let packets = &mut cx.peers.outbox(PEER).expect("the peer is linked").first;
+    clients.pubsub.publish(facts, io, &mut clients.connections, [message]);
+    let packets = &mut io.peers.outbox(PEER).expect("the peer is linked").first;
     let body: Vec<u8> = packets.drain(..).flat_map(|(_, body)| body).collect();
     [ChannelUpdate::Message(b""), ChannelUpdate::RequestFilter]
         .map(|update| ChannelItems::new(&body).flatten().any(|item| item.2 == update))
@@ -32,7 +32,7 @@ fn publish(host: &mut Host, is_sharded: bool, channel: &str) -> [bool; 2] {
 
 fn holder() -> Host {
     let (mut host, link) = Host::with_peer();
-    host.node.cx.peers.map.get_mut(&PEER).expect("the host has a peer").link = Some(link);
+    host.node.io.peers.map.get_mut(&PEER).expect("the host has a peer").link = Some(link);
     signal(&mut host, ChannelUpdate::Reset);
     for number in 1..=3 * UNWANTED_MIN {
         assert_eq!(publish(&mut host, false, "other"), [true, number == UNWANTED_MIN]);
@@ -67,10 +67,10 @@ fn holder_sends_only_messages_with_a_subscriber() {
 #[test]
 fn holder_renews_early_and_sends_everything_without_a_lease() {
     let mut host = holder();
-    let began = host.node.cx.last_now.time;
-    host.node.cx.last_now.time = began + LEASE_MICROS / 2;
+    let began = host.node.facts.last_now.time;
+    host.node.facts.last_now.time = began + LEASE_MICROS / 2;
     assert_eq!(publish(&mut host, false, "other"), [false, true]);
-    host.node.cx.last_now.time = began + LEASE_MICROS;
+    host.node.facts.last_now.time = began + LEASE_MICROS;
     assert_eq!(publish(&mut host, false, "other"), [true, false]);
 
     let mut host = holder();

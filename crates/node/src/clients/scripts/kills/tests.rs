@@ -8,22 +8,23 @@ fn send(host: &mut Host) -> Kills {
     let mut kills = Kills::default();
     let node = &mut host.node;
     assert!(kills.is_empty());
-    kills.send(&mut node.cx, &node.shards, ReplyTo::Ticker, false);
+    kills.send(&node.facts, &mut node.io, &node.shards, ReplyTo::Ticker, false);
     assert!(!kills.is_empty());
     kills
 }
 
 fn linked_host() -> Host {
     let (mut host, link) = Host::with_peer();
-    host.node.cx.peers.map.get_mut(&PEER).expect("the host has a peer").link = Some(link);
+    host.node.io.peers.map.get_mut(&PEER).expect("the host has a peer").link = Some(link);
     host
 }
 
 /// The reply that the client gets at the deadline.
 fn reply(host: &mut Host, kills: &mut Kills) -> String {
-    let cx = &mut host.node.cx;
-    cx.last_now.time = kills.deadline(cx);
-    String::from_utf8_lossy(&kills.take_replies(cx).remove(0).1).into_owned()
+    let facts = &mut host.node.facts;
+    let io = &mut host.node.io;
+    facts.last_now.time = kills.deadline(facts);
+    String::from_utf8_lossy(&kills.take_replies(facts, io).remove(0).1).into_owned()
 }
 
 #[test]
@@ -32,15 +33,15 @@ fn a_kill_waits_for_a_silent_peer_until_the_timeout_and_after_a_success_briefly(
     {
         let host = &mut linked_host();
         let mut kills = send(host);
-        let cx = &mut host.node.cx;
-        let now = cx.last_now.time;
-        kills.on_answer(cx, 1, outcome, now);
+        let facts = &mut host.node.facts;
+        let now = facts.last_now.time;
+        kills.on_answer(facts, 1, outcome, now);
         if outcome == KillOutcome::Killed {
-            assert_eq!(kills.deadline(cx), now + report_interval(cx));
+            assert_eq!(kills.deadline(facts,), now + report_interval(facts,));
         } else {
-            assert_eq!(kills.deadline(cx), cx.request_deadline());
-            cx.timeouts_from = cx.request_deadline() + 1;
-            assert_eq!(kills.deadline(cx), cx.timeouts_from);
+            assert_eq!(kills.deadline(facts,), facts.request_deadline());
+            facts.timeouts_from = facts.request_deadline() + 1;
+            assert_eq!(kills.deadline(facts,), facts.timeouts_from);
         }
         assert!(reply(host, &mut kills).starts_with(expected));
     }
@@ -54,7 +55,7 @@ fn a_kill_names_a_peer_without_a_link_only_if_that_peer_leads() {
             host.node.shards.leaders.learn(ShardId(1), 99, PEER);
         }
         let mut kills = send(&mut host);
-        kills.on_answer(&host.node.cx, 1, KillOutcome::NotBusy, host.now.time);
+        kills.on_answer(&host.node.facts, 1, KillOutcome::NotBusy, host.now.time);
         assert!(reply(&mut host, &mut kills).starts_with(expected));
     }
 }
@@ -65,7 +66,7 @@ fn kills_in_progress_have_a_limit() {
     let mut kills = send(host);
     for _ in 1..SENT_MAX {
         assert!(!kills.is_full());
-        kills.send(&mut host.node.cx, &host.node.shards, ReplyTo::Ticker, false);
+        kills.send(&host.node.facts, &mut host.node.io, &host.node.shards, ReplyTo::Ticker, false);
     }
     assert!(kills.is_full());
 }

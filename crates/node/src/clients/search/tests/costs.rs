@@ -39,7 +39,7 @@ fn merge_counts_work_for_each_value_of_its_parts() {
     for search in ["FT.TAGVALS i t", groups] {
         let host = &mut host(1, 0);
         ask(host, &format!("HSET d0 t {};{COUNT}", words(TAGS)));
-        host.node.cx.options.max_inline_elements = 0;
+        host.node.facts.options.max_inline_elements = 0;
         host.holds_jobs = true;
         ask(host, search);
         assert!(!super::run_job(host));

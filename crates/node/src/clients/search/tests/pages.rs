@@ -41,7 +41,7 @@ fn late_page_reads_only_the_documents_near_the_page() {
 #[test]
 fn late_page_ends_although_each_round_meets_other_documents() {
     let host = &mut host_with_pages(3);
-    host.node.cx.options.max_inline_elements = 0;
+    host.node.facts.options.max_inline_elements = 0;
     host.holds_jobs = true;
     ask(host, "FT.SEARCH p * SORTBY n RETURN 1 n LIMIT 30 2");
     let mut lowest = 0;
@@ -84,7 +84,7 @@ fn transaction_of_searches_has_a_reply_or_an_error_for_each() {
 #[test]
 fn shard_answers_a_transaction_of_searches_in_one_job() {
     let host = &mut host(1, 3);
-    host.node.cx.options.max_inline_elements = 0;
+    host.node.facts.options.max_inline_elements = 0;
     host.holds_jobs = true;
     ask(host, &format!("MULTI;{COUNT};{COUNT};EXEC"));
     host.ask_as(OTHER, "DEL d0");
@@ -116,7 +116,7 @@ fn timeout_raises_the_limit_on_work_up_to_the_setting() {
         let index = host.node.shards.indexing.catalog().find(b"v").expect("the index exists");
         let words: Vec<&[u8]> = options.split(' ').map(str::as_bytes).collect();
         let verb = flotilla_search::Verb::Search;
-        let member = super::super::Member::parse(&host.node.cx, index, verb, &words);
+        let member = super::super::Member::parse(&host.node.facts, index, verb, &words);
         member.expect("the search is valid").gatherer.request().work_max() / 1_000_000
     };
     let timeouts = ["*", "* TIMEOUT 7", "* TIMEOUT 4000", "* TIMEOUT 99000", "* TIMEOUT 0"];
@@ -130,7 +130,7 @@ fn timeout_raises_the_limit_on_work_up_to_the_setting() {
 fn panic_in_any_step_fails_only_that_search() {
     for inline_elements in [0, 10_000] {
         let host = &mut host(2, 3);
-        host.node.cx.options.max_inline_elements = inline_elements;
+        host.node.facts.options.max_inline_elements = inline_elements;
         // The steps are the parser, two shards, and the merge.
         let outcomes = [0, 1, 2, 3, 4].map(|steps| {
             panic_after(Some(steps));

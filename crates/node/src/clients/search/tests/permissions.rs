@@ -115,7 +115,7 @@ fn deletion_goes_on_after_a_split() {
     simulate(None, &[Limit::DroppedKeys]);
     let host = &mut super::host(1, 40);
     ask(host, "FT.CREATE other PREFIX 1 e SCHEMA t TAG;HSET e0 t x;FT.ALIASADD a i");
-    host.node.cx.options.max_inline_elements = 0;
+    host.node.facts.options.max_inline_elements = 0;
     host.holds_jobs = true;
     host.ask_as(OTHER, "FT.DROPINDEX a DD");
     for _ in 0..6 {

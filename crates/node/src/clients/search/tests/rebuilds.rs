@@ -20,14 +20,14 @@ fn slow_host(shards: usize) -> Host {
 }
 
 fn slow_down(host: &mut Host) {
-    host.node.cx.options.max_inline_elements = 100;
+    host.node.facts.options.max_inline_elements = 100;
 }
 
 /// A node with the index `i`, whose builds advance only by [`run_job`].
 fn stepping_host() -> Host {
     let mut host = host(1, DOCUMENTS);
     simulate(None, &[Limit::IndexWork]);
-    host.node.cx.options.max_inline_elements = 0;
+    host.node.facts.options.max_inline_elements = 0;
     host.holds_jobs = true;
     host
 }
@@ -187,7 +187,7 @@ fn costly_document_enters_its_index_when_the_level_rises_to_6() {
     host.ask_args(&["HSET", "large", "s", &format!("POLYGON(({}))", vertices.join(","))]);
     let search = "FT.SEARCH i * NOCONTENT";
     assert_eq!(ask(host, search), ":1 :0");
-    host.node.cx.level = 6;
+    host.node.facts.level = 6;
     after_ms(host, 1);
     assert_eq!(ask(host, search), ":1 large");
 }

@@ -77,8 +77,8 @@ fn commands_that_share_their_time_are_one_entry() {
 fn a_timed_out_command_is_recorded_as_slow() {
     let mut host = Host::start(None, BTreeMap::new());
     answer(&mut host, "CONFIG SET latency-monitor-threshold 100");
-    let me = host.node.cx.me;
-    for shard in host.node.cx.data_shards.clone() {
+    let me = host.node.facts.me;
+    for shard in host.node.facts.data_shards.clone() {
         host.node.shards.leaders.forget(shard, me);
     }
     answer(&mut host, "GET a");

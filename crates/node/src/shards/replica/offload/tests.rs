@@ -14,14 +14,14 @@ const OTHER: ConnId = ConnId(77);
 /// key `{c}small` is in the other shard.
 fn host() -> Host {
     let mut host = Host::start(None, BTreeMap::new());
-    let map = host.node.cx.map.as_ref().expect("the node is founded");
+    let map = host.node.facts.map.as_ref().expect("the node is founded");
     let owners = [b"a", b"c"].map(|tag| map.owner(flotilla_shard::slot_of(tag)));
     assert_ne!(owners[0], owners[1]);
     let members: Vec<String> = (0..1_000).map(|number| number.to_string()).collect();
     host.ask(&format!("SADD {{a}}set {}", members.join(" ")));
     host.ask("SET {c}small x");
     assert_eq!(host.take_answer(), ":1000\r\n+OK\r\n");
-    (host.node.cx.options.max_inline_elements, host.holds_jobs) = (100, true);
+    (host.node.facts.options.max_inline_elements, host.holds_jobs) = (100, true);
     host
 }
 
@@ -83,7 +83,7 @@ fn a_command_over_two_shards_takes_a_job_for_each_step() {
 #[test]
 fn a_change_to_a_table_that_is_away_is_made_on_its_return() {
     let mut host = host();
-    let map = host.node.cx.map.as_ref().expect("the node is founded");
+    let map = host.node.facts.map.as_ref().expect("the node is founded");
     let shard = map.owner_of(b"a").expect("every key has a shard");
     let table = host.node.shards.replicas.get_mut(shard).and_then(Replica::machine_mut);
     table.expect("the table is here").start_snapshot();

@@ -53,7 +53,7 @@ fn a_log_of_small_writes_counts_with_what_it_takes_on_disk() {
 #[test]
 fn a_long_log_is_replaced_at_full_speed_once_writes_stop() {
     let mut host = host();
-    let options = &mut host.node.cx.options;
+    let options = &mut host.node.facts.options;
     (options.snapshot_log_bytes, options.snapshot_write_bytes_per_second) = (1 << 30, 1);
     options.snapshot_part_bytes = 1;
     for megabytes in 300..305 {
@@ -93,7 +93,8 @@ fn short_entries_with_much_work_make_snapshots_due() {
         host.wait(1_000_000);
         assert_eq!(made(&host), SHARDS, "{command}");
         let shards = &host.node.shards;
-        let size = shards.snapshots.log.due_size(&host.node.cx, &shards.replicas, &shards.growth);
+        let size =
+            shards.snapshots.log.due_size(&host.node.facts, &shards.replicas, &shards.growth);
         assert!(size.is_none(), "{command}");
     }
 }
@@ -140,7 +141,7 @@ fn a_full_log_grows_only_where_no_snapshot_would_free_space() {
     host.node.shards.snapshots.schedule.set_not_before(Time(0));
     let mut outputs = Vec::new();
     let write = host.node.end_turn(host.now, &mut outputs);
-    let owner = host.node.cx.map.as_ref().and_then(|map| map.owner(slot_of(b"key")));
+    let owner = host.node.facts.map.as_ref().and_then(|map| map.owner(slot_of(b"key")));
     assert_eq!(full(&host), SHARDS.map(|shard| Some(shard) == owner), "three times the limit");
     let owner = owner.expect("every slot has an owner");
     begin_arrival(&mut host, owner, Index(1), OPEN);
@@ -155,7 +156,7 @@ fn a_full_log_grows_only_where_no_snapshot_would_free_space() {
 #[test]
 fn a_pause_between_two_parts_ends_when_the_log_is_twice_as_long() {
     let mut host = host();
-    let options = &mut host.node.cx.options;
+    let options = &mut host.node.facts.options;
     (options.snapshot_write_bytes_per_second, options.snapshot_part_bytes) = (1, 1);
     let due = options.snapshot_log_bytes;
     host.node.note_log_on_disk(due);
@@ -219,7 +220,7 @@ fn a_pause_ends_while_the_replacement_of_a_damaged_snapshot_can_not_begin() {
     let replica = shards.replicas.get_mut(SHARDS[0]).expect("the node has all shards");
     replica.on_snapshot_damaged(replica.snapshot.index);
     shards.snapshots.schedule.pause_until(host.now.time);
-    shards.walk_snapshot(&mut host.node.cx, host.now);
+    shards.walk_snapshot(&host.node.facts, &mut host.node.io, host.now);
     assert!(!shards.snapshots.creator.is_creating());
     assert!(shards.next_snapshot_slice_at() > host.now.time, "the node would spin");
 }

@@ -94,23 +94,23 @@ fn what_the_receiver_has_is_not_sent_again() {
 fn begins_after(outcome: SnapshotOutcome, micros: u64) -> bool {
     let (mut host, link) = Host::with_peer();
     let now = host.now.time;
-    let Node { cx, shards, .. } = &mut host.node;
-    cx.peers.map.get_mut(&PEER).expect("the node has this peer").link = Some(link);
+    let Node { io, shards, .. } = &mut host.node;
+    io.peers.map.get_mut(&PEER).expect("the node has this peer").link = Some(link);
     let shard = ShardId(1);
     let replica = shards.replicas.get(shard).expect("the node has all shards");
     let to_replica = later_id(Term(1), 1, PEER).expect("these numbers are small");
     let creator = Creator::default();
     let mut sender = Sender::default();
-    assert!(sender.begin(cx, replica, &creator, to_replica, Term(1), now));
+    assert!(sender.begin(io, replica, &creator, to_replica, Term(1), now));
 
     let key = (shard, to_replica);
     let conn = sender.sending[&key].conn;
     let index = replica.snapshot.index;
     let reply = SnapshotReply { shard, to_replica, index, number: 0, outcome };
-    let step = sender.on_reply(cx, conn, &reply, now);
+    let step = sender.on_reply(io, conn, &reply, now);
     assert!(matches!(step, Some(TransferStep::End { delivered: None })));
-    sender.close(cx, key);
-    sender.begin(cx, replica, &creator, to_replica, Term(1), now + micros)
+    sender.close(io, key);
+    sender.begin(io, replica, &creator, to_replica, Term(1), now + micros)
 }
 
 #[test]

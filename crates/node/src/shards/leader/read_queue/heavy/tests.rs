@@ -14,7 +14,7 @@ fn busy_host() -> Host {
     host.ask(&format!("RPUSH {{a}}list{}", " a-longer-element".repeat(200)));
     host.ask("SET {a}key 1");
     host.take_answer();
-    host.node.cx.options.max_inline_elements = 100;
+    host.node.facts.options.max_inline_elements = 100;
     host.holds_jobs = true;
     for reader in READERS {
         host.ask_as(reader, HEAVY);

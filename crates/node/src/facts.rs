@@ -1,29 +1,16 @@
-//! The state that all parts of a node share: its identity, its view of the cluster, its links to
-//! other nodes, and its pending outputs.
+//! The facts that all parts of a node read: its identity, its options, the time, and its copies of
+//! the cluster's state.
 //!
-//! The parts are layered: clients, cluster, shards, and the context at the bottom. Each part
-//! borrows the lower ones for a call and knows none above it. A part leaves notifications for
-//! higher parts here, and the node dispatches them after the call.
-//!
-//! The context also holds the results that several parts read: the memory budget, the peers'
-//! [`health`], the [`grace_period`] and the [`quorum_checks`]. The node keeps these current.
+//! Only the node and its part `cluster` change them. The other parts borrow them immutably.
 //!
 //! Nothing here is replicated. The maps, the feature level and the cluster's settings are this
-//! node's copies of replicated state, and may lag. The *founding* is the cluster's first start;
-//! before it, those copies are empty.
+//! node's copies of replicated state, and may lag. Before the founding, those copies are empty.
 
-mod grace_period;
-mod health;
-pub(crate) mod led_slots;
 pub(crate) mod slot_shares;
 
-use std::collections::VecDeque;
-
-use flotilla_access::Secrets;
-use flotilla_kv::KeyEvent;
 use flotilla_kv::TransactionId;
 use flotilla_kv::entry::Origin;
-use flotilla_raft::{SplitMix64, Time};
+use flotilla_raft::Time;
 use flotilla_search::limits::WORK_PER_MS;
 use flotilla_shard::MemberState;
 use flotilla_shard::sharding::SEARCH_TIMEOUT_MS_MAX;
@@ -31,26 +18,22 @@ use flotilla_shard::{
     ClusterMap, FoundingRecord, Layout, Membership, NodeId, OLDEST_SERVED_LEVEL, ShardId, SlotMap,
 };
 
-use self::grace_period::GracePeriod;
-use self::led_slots::LedSlots;
 use self::slot_shares::Share;
 use crate::boot::{Boot, Durability};
 use crate::budget::Budget;
-use crate::buffer_pool::BufferPool;
-use crate::event::{ConnId, Notice, Now, Output};
+use crate::event::Now;
 use crate::gate::Gate;
-use crate::health::monitor::Monitor;
-use crate::log_line::{LogLevel, LogLine};
 use crate::options::Options;
-use crate::transport::codec::{Announcement, BlockedId, Kill};
-use crate::transport::links::Links;
-use crate::transport::peers::Peers;
-use crate::transport::peers::REDIAL_MICROS_MAX;
+use crate::timeouts::{REDIAL_MICROS_MAX, UNHEARD_MICROS};
 
-/// The state that all parts of a node share.
+/// A peer is silent after it has missed this many of its regular requests for the metadata lease
+/// (P19).
+const MISSED_LEASE_REQUESTS: u64 = 5;
+
+/// A node's identity, its options, and its copies of the cluster's state.
 #[derive(Debug)]
-pub(crate) struct Context {
-    /// The options of the start, with the changes of `CONFIG SET` and of the memory budget.
+pub(crate) struct Facts {
+    /// The options of the start, with the changes of the memory budget.
     pub(crate) options: Options,
     /// The layout in force: the founding record's, once that exists.
     pub(crate) layout: Layout,
@@ -92,20 +75,6 @@ pub(crate) struct Context {
     /// The ranges of slots that each voter serves to cluster clients, ascending by slot; only for
     /// the shards that are divided so.
     pub(crate) slot_shares: Vec<Share>,
-    /// The slots that the scans of cluster clients cover.
-    pub(crate) led_slots: LedSlots,
-    /// The connections to other nodes, and those that have not said what they are.
-    pub(crate) links: Links,
-    /// The other members, each with its main link and its unsent packets.
-    pub(crate) peers: Peers,
-    /// This node's measurements, and its findings about all nodes.
-    pub(crate) health: Monitor,
-    /// The leader announcement that this node sends to its peers.
-    pub(crate) announcement: Announcement,
-    /// The id of the next connection that this node dials.
-    pub(crate) next_dial: u64,
-    /// The source of nonces.
-    pub(crate) secrets: Secrets,
     /// Every frame of the log up to this one was found durable at this boot.
     pub(crate) recovered_through: u64,
     /// Every frame of the log up to this one is durable.
@@ -114,18 +83,6 @@ pub(crate) struct Context {
     pub(crate) budget: Budget,
     /// The option `max_pending_bytes`, before the budget has lowered it.
     pub(crate) pending_bytes_at_start: usize,
-    pub(crate) grace_period: GracePeriod,
-    /// Reusable buffers for commands and outgoing bytes.
-    pub(crate) pool: BufferPool,
-    /// The state of the jitter's generator.
-    random: SplitMix64,
-    /// The outputs of this turn so far, in the order in which the driver executes them.
-    pub(crate) outputs: Vec<Output>,
-    pub(crate) notifications: Notifications,
-    /// The lowest level that is logged, with the change of `CONFIG SET`.
-    pub(crate) log_level: LogLevel,
-    /// Set by a fatal notice: the node no longer participates.
-    pub(crate) is_stopped: bool,
 }
 
 /// The ports that the driver has opened beside the plain port; 0 for one that is off.
@@ -171,23 +128,8 @@ pub(crate) struct ClusterSettings {
     pub(crate) has_read_leases: Option<bool>,
 }
 
-/// Notifications that one part of the node leaves for a higher part.
-#[derive(Debug, Default)]
-pub(crate) struct Notifications {
-    /// Whether the cluster map or its feature level may need an update.
-    pub(crate) map_may_change: bool,
-    /// Wakeups for blocked clients whose keys now have data.
-    pub(crate) woken: Vec<(ShardId, BlockedId)>,
-    /// Keyspace events of the shards led here, if any client subscribes to them.
-    pub(crate) key_events: VecDeque<KeyEvent>,
-    /// The kills that have arrived in this turn, with their senders.
-    pub(crate) kills: Vec<(Origin, Kill)>,
-    /// Whether a client of this node has turned `CLIENT TRACKING` on.
-    pub(crate) has_tracking_clients: bool,
-}
-
-impl Context {
-    /// Creates the context of a starting node, which is `me` in `layout`.
+impl Facts {
+    /// Creates the facts of a starting node, which is `me` in `layout`.
     pub(crate) fn new(
         boot: &Boot,
         layout: Layout,
@@ -198,9 +140,6 @@ impl Context {
     ) -> Self {
         Self {
             options: boot.options.clone(),
-            log_level: boot.options.log_level,
-            is_stopped: false,
-            peers: Peers::of(&layout, me),
             layout,
             me,
             address,
@@ -234,38 +173,11 @@ impl Context {
                 has_read_leases: None,
             },
             slot_shares: Vec::new(),
-            led_slots: LedSlots::default(),
-            links: Links::default(),
-            health: Monitor::new(boot.seed, now.time),
-            announcement: Announcement { generation: 1, ..Announcement::default() },
-            next_dial: ConnId::FIRST_DIALED.0,
-            secrets: boot.secrets.fork("links"),
             recovered_through: boot.durable_through,
             durable_through: boot.durable_through,
-            pool: BufferPool::default(),
             budget: Budget::default(),
             pending_bytes_at_start: boot.options.max_pending_bytes,
-            grace_period: GracePeriod::default(),
-            random: SplitMix64::new(boot.seed),
-            outputs: Vec::new(),
-            notifications: Notifications::default(),
         }
-    }
-
-    /// Asks the driver to report a notice to the operator; a fatal notice stops the node.
-    pub(crate) fn notice(&mut self, notice: Notice) {
-        self.is_stopped |= matches!(notice, Notice::Fatal(_) | Notice::Restart(_));
-        self.outputs.push(Output::Notice(notice));
-    }
-
-    /// Asks the driver to log a line.
-    pub(crate) fn log(&mut self, line: LogLine) {
-        self.notice(Notice::Log(Box::new(line)));
-    }
-
-    /// Whether debug lines are wanted. Frequent events ask before they build a line.
-    pub(crate) fn logs_details(&self) -> bool {
-        self.log_level == LogLevel::Debug
     }
 
     /// Whether the cluster's feature level has this behaviour.
@@ -327,21 +239,6 @@ impl Context {
         (0..with_keys.max(self.members.shards.len() as u32)).map(ShardId)
     }
 
-    /// This node and its peers, ascending.
-    pub(crate) fn node_ids(&self) -> impl Iterator<Item = NodeId> + use<> {
-        let mut nodes: Vec<NodeId> = self.peers.map.keys().copied().chain([self.me]).collect();
-        nodes.sort_unstable();
-        nodes.into_iter()
-    }
-
-    /// The present address of a node; empty if the node is not known.
-    pub(crate) fn address_of(&self, node: NodeId) -> &str {
-        match self.peers.map.get(&node) {
-            None if node == self.me => &self.address,
-            peer => peer.map_or("", |peer| &peer.address),
-        }
-    }
-
     /// The log bytes that a leader keeps for lagging followers that get no snapshot.
     pub(crate) fn held_bytes_per_shard(&self) -> usize {
         self.options.catch_up_bytes as usize / self.data_shards.len().max(1)
@@ -363,11 +260,6 @@ impl Context {
         self.options.request_timeout_ms * 1_000 / 8
     }
 
-    /// Returns a uniform random number below `bound`: splitmix64 over this boot's seed.
-    pub(crate) fn jitter(&mut self, bound: u64) -> u64 {
-        self.random.below(bound)
-    }
-
     /// Whether this node is leaving or has left, and votes in no shard.
     pub(crate) fn has_no_voters_left(&self) -> bool {
         self.members.state_of(self.me) != MemberState::Active
@@ -382,5 +274,33 @@ impl Context {
     /// The id under which shards know this node's transaction or watch with this number.
     pub(crate) fn transaction_id(&self, number: u64) -> TransactionId {
         TransactionId { node: self.me.0, incarnation: self.origin.incarnation, number }
+    }
+
+    /// The shard in which an importer stores its progress; `None` unless the cluster follows a
+    /// server.
+    pub(crate) fn shard_of_import_marker(&self) -> Option<ShardId> {
+        if self.importer == 0 {
+            return None;
+        }
+        self.map.as_ref()?.owner(flotilla_shard::slot_of(flotilla_kv::following::MARKER))
+    }
+
+    /// The longest silence of a running peer; a second by default.
+    pub(crate) fn silence_micros_max(&self) -> u64 {
+        // A node asks for its lease twice per election timeout, or at a configured interval.
+        let usual_micros = self.election_timeouts_micros(1) / 2;
+        let configured_micros = self.options.lease_tick_ms.unwrap_or(0) * 1_000;
+        MISSED_LEASE_REQUESTS * usual_micros.max(configured_micros)
+    }
+
+    /// The length of so many election timeouts.
+    pub(crate) fn election_timeouts_micros(&self, count: u64) -> u64 {
+        count * self.options.election_timeout_ms * 1_000
+    }
+
+    /// Whether this node also dials the peers that should dial it: before the founding, once they
+    /// have been silent for a while. Their list may have another address for this node, or none.
+    pub(crate) fn dials_all(&self, now: Time) -> bool {
+        self.map.is_none() && now.since(self.started.time) >= UNHEARD_MICROS
     }
 }

@@ -14,7 +14,7 @@ use flotilla_kv::rare::Limit;
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
-use crate::context::Context;
+use crate::io::Io;
 use crate::transport::codec::Control;
 
 /// A shorter value needs no grace period.
@@ -63,7 +63,7 @@ impl GracePeriod {
     }
 }
 
-impl Context {
+impl Io {
     /// Asks all nodes for a grace period, if a value of this size needs one.
     #[inline]
     pub(crate) fn expect_long_turns(&mut self, bytes: usize, now: Time) {
@@ -115,6 +115,6 @@ mod tests {
         encode_command(&[b"SET", b"k", &vec![0; LONG_VALUE_BYTES]], &mut bytes);
         host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: &bytes });
         let _never_durable = host.node.end_turn(host.now, &mut Vec::new());
-        assert!(host.node.cx.grace_period.is_active(host.now.time));
+        assert!(host.node.io.grace_period.is_active(host.now.time));
     }
 }

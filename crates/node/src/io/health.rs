@@ -12,23 +12,20 @@
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
 
-use super::Context;
 use crate::event::ConnId;
+use crate::facts::Facts;
 use crate::health::Finding;
 use crate::health::assessment::dead_link;
 use crate::health::meters::TcpState;
 use crate::health::slowness::Voters;
 use crate::health::vitals::{Reports, Vitals};
+use crate::io::Io;
 
 /// A report counts for this long. A peer sends about ten in that time.
 const REPORT_AGE_MICROS_MAX: u64 = 5_000_000;
 /// A report is overdue early enough for a dead link to be confirmed before the last report expires.
 const REPORT_OVERDUE_MICROS: u64 = REPORT_AGE_MICROS_MAX / 2;
-/// A peer is silent after it has missed this many of its regular requests for the metadata lease
-/// (P19).
-const MISSED_LEASE_REQUESTS: u64 = 5;
-
-impl Context {
+impl Io {
     /// Handles the echo of this node's probe.
     pub(crate) fn on_echo(&mut self, node: NodeId, sent_at: u64, now: Time) {
         if let Some(peer) = self.peers.map.get_mut(&node) {
@@ -56,8 +53,8 @@ impl Context {
 
     /// The peers that other nodes hear, but that have had no link to this node since its start.
     /// There are none once this node has stopped waiting for such links.
-    pub(crate) fn missing_first_links(&self) -> Vec<NodeId> {
-        if self.health.has_first_links || !self.is_founded() {
+    pub(crate) fn missing_first_links(&self, facts: &Facts) -> Vec<NodeId> {
+        if self.health.has_first_links || !facts.is_founded() {
             return Vec::new();
         }
         let peers = &self.peers.map;
@@ -67,38 +64,39 @@ impl Context {
     }
 
     /// Whether a node is this one, or has a link on which it has spoken lately.
-    pub(crate) fn hears(&self, node: NodeId, now: Time) -> bool {
-        let Some(peer) = self.peers.map.get(&node) else { return node == self.me };
+    pub(crate) fn hears(&self, facts: &Facts, node: NodeId, now: Time) -> bool {
+        let Some(peer) = self.peers.map.get(&node) else { return node == facts.me };
         // Before the founding, nodes have nothing to say to each other, so silence is normal.
-        let speaks = !self.is_founded() || now.since(peer.heard_at) < self.silence_micros_max();
+        let speaks = !facts.is_founded() || now.since(peer.heard_at) < facts.silence_micros_max();
         peer.link.is_some() && speaks
     }
 
     /// Whether a recent report says that its sender hears a node.
-    pub(crate) fn is_heard_by_any(&self, node: NodeId) -> bool {
-        let reports = self.reports(self.last_now.time);
+    pub(crate) fn is_heard_by_any(&self, facts: &Facts, node: NodeId) -> bool {
+        let reports = self.reports(facts, facts.last_now.time);
         reports.iter().any(|(sender, report)| *sender != node && report.hears(node))
     }
 
     /// Whether this node hears a majority of the voters of any shard.
-    pub(crate) fn hears_a_majority(&self, now: Time) -> bool {
-        self.members.placements().any(|(_, placement)| {
-            let heard = placement.voters.iter().filter(|node| self.hears(**node, now)).count();
+    pub(crate) fn hears_a_majority(&self, facts: &Facts, now: Time) -> bool {
+        facts.members.placements().any(|(_, placement)| {
+            let heard =
+                placement.voters.iter().filter(|node| self.hears(facts, **node, now)).count();
             2 * heard > placement.voters.len()
         })
     }
 
     /// Ends the time without a majority, if this node hears one. The ticks of the health checks
     /// alone would miss a link that lasts only for a moment.
-    pub(crate) fn note_contact(&mut self, now: Time) {
-        if self.health.without_majority.micros > Some(0) && self.hears_a_majority(now) {
+    pub(crate) fn note_contact(&mut self, facts: &Facts, now: Time) {
+        if self.health.without_majority.micros > Some(0) && self.hears_a_majority(facts, now) {
             self.health.without_majority.micros = Some(0);
         }
     }
 
     /// The links on which this node hears a peer, but the peer does not hear this node.
-    pub(crate) fn one_way_links(&self, now: Time) -> Vec<Finding> {
-        if !self.is_founded() {
+    pub(crate) fn one_way_links(&self, facts: &Facts, now: Time) -> Vec<Finding> {
+        if !facts.is_founded() {
             return Vec::new();
         }
         let dead = self.peers.map.iter().filter(|(node, peer)| {
@@ -107,9 +105,9 @@ impl Context {
                 .vitals
                 .as_ref()
                 .is_none_or(|(received_at, _)| now.since(*received_at) > REPORT_OVERDUE_MICROS);
-            is_overdue && self.hears(**node, now)
+            is_overdue && self.hears(facts, **node, now)
         });
-        dead.map(|(node, _)| dead_link(self.me, *node)).collect()
+        dead.map(|(node, _)| dead_link(facts.me, *node)).collect()
     }
 
     /// Whether no report speaks against a follower of a shard that this node leads.
@@ -126,22 +124,22 @@ impl Context {
     }
 
     /// Whether a node has a cluster port, is not stopping, and has no hung disk.
-    pub(crate) fn takes_cluster_clients(&self, node: NodeId) -> bool {
+    pub(crate) fn takes_cluster_clients(&self, facts: &Facts, node: NodeId) -> bool {
         let is_hung = |report: &Vitals| report.hung_sync_micros.is_some();
-        if !self.has_cluster_port(node) {
+        if !self.has_cluster_port(facts, node) {
             return false;
         }
-        if node == self.me {
-            return !self.run_state.is_stopping && !is_hung(&self.health.own_report);
+        if node == facts.me {
+            return !facts.run_state.is_stopping && !is_hung(&self.health.own_report);
         }
         let Some(peer) = self.peers.map.get(&node) else { return false };
         peer.stop_ticket.is_none() && !self.report_of(node).is_some_and(is_hung)
     }
 
     /// Whether a node has a cluster port, as a node does by default.
-    pub(crate) fn has_cluster_port(&self, node: NodeId) -> bool {
-        if node == self.me {
-            return self.ports.cluster > 0;
+    pub(crate) fn has_cluster_port(&self, facts: &Facts, node: NodeId) -> bool {
+        if node == facts.me {
+            return facts.ports.cluster > 0;
         }
         let hello = self.peers.map.get(&node).and_then(|peer| peer.hello.as_ref());
         hello.is_none_or(|hello| hello.cluster_port > 0)
@@ -153,18 +151,10 @@ impl Context {
         Some(peer == voter || report.links.contains_key(&voter))
     }
 
-    /// The shard in which an importer stores its progress; `None` unless the cluster follows a
-    /// server.
-    pub(crate) fn shard_of_import_marker(&self) -> Option<ShardId> {
-        if self.importer == 0 {
-            return None;
-        }
-        self.map.as_ref()?.owner(flotilla_shard::slot_of(flotilla_kv::following::MARKER))
-    }
-
     /// Whether a peer has reported that it leads a shard with keys.
-    pub(crate) fn has_reported_keys(&self, shard: ShardId) -> bool {
-        let reports = self.members.voters_of(shard).iter().filter_map(|node| self.report_of(*node));
+    pub(crate) fn has_reported_keys(&self, facts: &Facts, shard: ShardId) -> bool {
+        let reports =
+            facts.members.voters_of(shard).iter().filter_map(|node| self.report_of(*node));
         reports.filter_map(|report| report.leads.get(&shard)).any(|lead| lead.keys > 0)
     }
 
@@ -175,22 +165,28 @@ impl Context {
 
     /// Whether the commits of a `leader` would be slower if they waited for this node, as they do
     /// for the holder of a read lease (P37).
-    pub(crate) fn would_delay(&self, leader: Option<NodeId>) -> bool {
+    pub(crate) fn would_delay(&self, facts: &Facts, leader: Option<NodeId>) -> bool {
         // Only the link to the leader carries entries and receipts.
-        let remote_leader = leader.filter(|node| *node != self.me);
-        self.health.findings_about(self.me).any(|finding| {
+        let remote_leader = leader.filter(|node| *node != facts.me);
+        self.health.findings_about(facts.me).any(|finding| {
             // A finding without a peer is about this node itself, and slows it under any leader.
             finding.peer.is_none() || remote_leader.is_some_and(|node| finding.concerns(node))
         })
     }
 
     /// Whether this node may transfer a shard's leadership to its preferred leader on `node`.
-    pub(crate) fn may_hand_back(&self, shard: ShardId, node: NodeId, now: Time) -> bool {
+    pub(crate) fn may_hand_back(
+        &self,
+        facts: &Facts,
+        shard: ShardId,
+        node: NodeId,
+        now: Time,
+    ) -> bool {
         if self.is_in_cooldown(node) {
             return false;
         }
         // A much slower node would only return the leadership.
-        !self.better_leaders(shard, node, now).contains(&self.me)
+        !self.better_leaders(facts, shard, node, now).contains(&facts.me)
     }
 
     /// Whether a peer has given up a leadership for slowness, and wants none yet.
@@ -199,14 +195,20 @@ impl Context {
     }
 
     /// The voters of a shard under which writes would be much faster than under `leader`.
-    pub(crate) fn better_leaders(&self, shard: ShardId, leader: NodeId, now: Time) -> Vec<NodeId> {
+    pub(crate) fn better_leaders(
+        &self,
+        facts: &Facts,
+        shard: ShardId,
+        leader: NodeId,
+        now: Time,
+    ) -> Vec<NodeId> {
         // A leader in the operator's chosen zone yields only if it is sick, not for its distance.
-        let zone = self.members.member(leader).map(|member| &member.site.zone);
-        if zone == self.cluster_settings.leader_zone.as_ref() && !self.is_sick(leader) {
+        let zone = facts.members.member(leader).map(|member| &member.site.zone);
+        if zone == facts.cluster_settings.leader_zone.as_ref() && !self.is_sick(leader) {
             return Vec::new();
         }
-        let nodes = self.members.voters_of(shard);
-        let reports = self.reports(now);
+        let nodes = facts.members.voters_of(shard);
+        let reports = self.reports(facts, now);
         let voters = Voters { nodes, reports: &reports, findings: &self.health.lasting };
         let rivals = nodes.iter().copied().filter(|node| *node != leader);
         rivals.filter(|rival| voters.is_better(*rival, leader)).collect()
@@ -219,28 +221,15 @@ impl Context {
     }
 
     /// The recent reports of this node and the peers that it hears.
-    pub(crate) fn reports(&self, now: Time) -> Reports<'_> {
+    pub(crate) fn reports(&self, facts: &Facts, now: Time) -> Reports<'_> {
         let of_peers = self.peers.map.iter().filter_map(|(node, peer)| {
             let (received_at, report) = peer.vitals.as_ref()?;
             // The last report of a peer that has since failed would show that peer as healthy.
-            if !self.hears(*node, now) || now.since(*received_at) >= REPORT_AGE_MICROS_MAX {
+            if !self.hears(facts, *node, now) || now.since(*received_at) >= REPORT_AGE_MICROS_MAX {
                 return None;
             }
             Some((*node, &**report))
         });
-        of_peers.chain([(self.me, &self.health.own_report)]).collect()
-    }
-
-    /// The longest silence of a running peer; a second by default.
-    pub(crate) fn silence_micros_max(&self) -> u64 {
-        // A node asks for its lease twice per election timeout, or at a configured interval.
-        let usual_micros = self.election_timeouts_micros(1) / 2;
-        let configured_micros = self.options.lease_tick_ms.unwrap_or(0) * 1_000;
-        MISSED_LEASE_REQUESTS * usual_micros.max(configured_micros)
-    }
-
-    /// The length of so many election timeouts.
-    pub(crate) fn election_timeouts_micros(&self, count: u64) -> u64 {
-        count * self.options.election_timeout_ms * 1_000
+        of_peers.chain([(facts.me, &self.health.own_report)]).collect()
     }
 }

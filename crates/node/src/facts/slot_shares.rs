@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use flotilla_shard::{MemberState, Membership, NodeId, ShardId, Slot, SlotMap};
 
-use super::Context;
+use crate::facts::Facts;
 
 /// A range of one shard's slots, both ends included, and a node that serves it to cluster clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(crate) struct Share {
     pub(crate) node: NodeId,
 }
 
-impl Context {
+impl Facts {
     /// Computes the shares again, after a change of a map or the leader zone.
     pub(crate) fn divide_slots(&mut self) {
         if let Some(map) = &self.map {
