@@ -173,7 +173,7 @@ Resize(goal) ==
   /\ SetGoal(goal, "size") /\ UNCHANGED events
 
 \* The map does not show a cancelled goal that a leader still follows, so the shard must confirm
-\* (crates/node/src/cluster/planning.rs): its leader and a majority have the present map on disk,
+\* (crates/node-cluster/src/planning.rs): its leader and a majority have the present map on disk,
 \* and the node is no member. Any later leader gets that map ahead of a vote from that majority,
 \* so older maps are void for leaders. Other nodes may still act on them.
 EndLeave(n) ==
@@ -187,7 +187,7 @@ EndLeave(n) ==
   /\ UNCHANGED <<reports, events>>
 
 -----------------------------------------------------------------------------
-(* The shard's leader (crates/node/src/shards/root/membership.rs) *)
+(* The shard's leader (crates/node-shards/src/root/membership.rs) *)
 
 Follows(p) == ~p.void /\ conf.outgoing = {} /\ (p.voters = conf.voters \/ "any_map" \in Mut)
 
@@ -237,7 +237,7 @@ LeaveJoint ==
   /\ UNCHANGED <<given, strayed>>
 
 -----------------------------------------------------------------------------
-(* A node and its replica (crates/node/src/cluster/replace_replica.rs) *)
+(* A node and its replica (crates/node-cluster/src/replace_replica.rs) *)
 
 diskRest ==
   <<mapVars, reports, conf, confs, given, gone, stopVars, writeVars, events, excused, strayed>>
@@ -269,7 +269,7 @@ Delete(n) ==
   /\ UNCHANGED <<ready, diskRest>>
 
 -----------------------------------------------------------------------------
-(* A late write, and the fence of a node that has left (crates/node/src/shards/left_nodes.rs) *)
+(* A late write, and the fence of a node that has left (crates/node-shards/src/left_nodes.rs) *)
 
 writeRest == <<mapVars, reports, shardVars, diskVars, stopVars, events, excused, strayed>>
 
@@ -285,7 +285,7 @@ Fence ==
   /\ UNCHANGED <<applied, writeRest>>
 
 -----------------------------------------------------------------------------
-(* Crashes, and permission to stop (crates/node/src/cluster/stopping.rs) *)
+(* Crashes, and permission to stop (crates/node-cluster/src/stopping.rs) *)
 
 lifeRest == <<mapVars, reports, shardVars, diskVars, writeVars, strayed>>
 Linked(n) == Running \ {n}

@@ -1,7 +1,7 @@
 ------------------------------- MODULE Levels -------------------------------
 (***************************************************************************)
 (* The feature level rises from 0 to 1 in two phases (P12 in               *)
-(* docs/internals/protocols.md, crates/node/src/cluster/feature_level.rs). *)
+(* docs/internals/protocols.md, crates/node-cluster/src/feature_level.rs). *)
 (*                                                                         *)
 (* Nodes stop at any time, and start with the old program or the new one.  *)
 (* A question and a promise are facts: each may arrive late, again, or     *)

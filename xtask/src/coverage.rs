@@ -13,7 +13,7 @@ pub(crate) fn run(is_of_simulator: bool) -> anyhow::Result<()> {
     llvm_cov("clean --profraw-only")?;
     llvm_cov("run --no-report --profile quick -p xtask -- sim-worker 0 5046 1 3600 --shorts 10")?;
     llvm_cov(
-        "report --profile quick -p flotilla-node -p flotilla-kv -p flotilla-raft \
+        "report --profile quick -p flotilla-node* -p flotilla-kv -p flotilla-raft \
          --show-missing-lines",
     )
 }

@@ -5,7 +5,7 @@
 //! the rules of `ACL SETUSER`, and [`User::check`] authorizes a request.
 //!
 //! The meta shard stores each user as the text of its rules. Every node parses that text
-//! (`node/clients/users`), and checks its own clients' commands. Rules resolve to the permissions
+//! (`node-clients/users`), and checks its own clients' commands. Rules resolve to the permissions
 //! of `flotilla_kv::permissions`, which a script's call carries to its shard.
 //!
 //! ```

@@ -1,7 +1,7 @@
 //! The shared secret with which the nodes of a cluster authenticate their links.
 //!
 //! A node proves that it knows a secret by an HMAC, so the secret never travels. This file only
-//! makes and checks such *proofs*. `node/transport/authentication.rs` has the handshake, and
+//! makes and checks such *proofs*. `node-io/transport/authentication.rs` has the handshake, and
 //! chooses the signed bytes, with fresh nonces as a *challenge*.
 //!
 //! An operator changes the secret without a stop: all nodes first accept the old and the new one,

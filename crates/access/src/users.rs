@@ -1,6 +1,6 @@
 //! All ACL users by name, the check of a login, and the format of an ACL file.
 //!
-//! Each node builds its [`Users`] from the records of the meta shard (`node/clients/users`). A user
+//! Each node builds its [`Users`] from the records of the meta shard (`node-clients/users`). A user
 //! is shared with the connections that have logged in, and a change replaces it.
 //!
 //! # Invariants

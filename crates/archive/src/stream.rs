@@ -2,7 +2,7 @@
 //!
 //! A *reader* is an archiver or `flotilla changes`. The stream advances in *ticks* with rising ids,
 //! and a *chain* is one unbroken stream. The socket is in `crates/tools/src/archive/link.rs`, and
-//! the node's side in `crates/node/src/clients/redis_replicas/handshake.rs`.
+//! the node's side in `crates/node-clients/src/redis_replicas/handshake.rs`.
 //!
 //! | sender | message | here |
 //! |---|---|---|

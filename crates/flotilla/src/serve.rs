@@ -3,7 +3,7 @@
 //! Every machine runs the same command. The *seeds* are the addresses in `--seeds`. A process whose
 //! own address is a seed may found the cluster together with the other seeds; any other process can
 //! only join. This file finds that address, and builds the configurations. The node decides by its
-//! disk and its peers whether it resumes, founds or joins (`node/cluster`).
+//! disk and its peers whether it resumes, founds or joins (`node-cluster`).
 //!
 //! With `--lanes`, a process runs several nodes on consecutive ports, and `lane` numbers them
 //! from 0. `redis_server` uses [`configs`] too.

@@ -18,7 +18,7 @@ const SECTIONS: [(&str, &str); 9] = [
     ("kv", "Commands and shards"),
     ("resp", "Requests"),
     ("json", "JSON documents"),
-    ("node", "Clients"),
+    ("node-base", "Clients"),
     ("server", "Connections"),
     ("lua", "Inside Lua"),
     ("access", "ACLs"),

@@ -11,8 +11,6 @@ mod command_table;
 mod figures;
 #[path = "tidy/layers.rs"]
 mod layers;
-#[path = "tidy/node_layers.rs"]
-mod node_layers;
 #[path = "tidy/simulator.rs"]
 mod simulator;
 
@@ -54,20 +52,6 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "flotilla-raft-host",
         &["flotilla-disk", "flotilla-raft", "flotilla-shard", "flotilla-storage"],
-    ),
-    (
-        "flotilla-node",
-        &[
-            "flotilla-search",
-            "flotilla-raft",
-            "flotilla-kv",
-            "flotilla-lua",
-            "flotilla-rdb",
-            "flotilla-access",
-            "flotilla-histogram",
-            "flotilla-shard",
-            "flotilla-resp",
-        ],
     ),
     (
         "flotilla-sim",
@@ -149,9 +133,53 @@ const EDGES: &[(&str, &[&str])] = &[
     ("flotilla-testkit", &["flotilla-resp", "flotilla-shard"]),
 ];
 
+/// The layers of a node, from the bottom. Each may know the earlier ones, and [`BELOW_NODE`].
+const NODE_LAYERS: [&str; 9] = [
+    "flotilla-node-base",
+    "flotilla-node-io",
+    "flotilla-node-shards",
+    "flotilla-node-cluster",
+    "flotilla-node-requests",
+    "flotilla-node-coordinator",
+    "flotilla-node-sharding",
+    "flotilla-node-clients",
+    "flotilla-node",
+];
+
+/// The other crates of ours that a node may know. It returns writes, and so needs no `storage`.
+const BELOW_NODE: [&str; 9] = [
+    "flotilla-access",
+    "flotilla-histogram",
+    "flotilla-kv",
+    "flotilla-lua",
+    "flotilla-raft",
+    "flotilla-rdb",
+    "flotilla-resp",
+    "flotilla-search",
+    "flotilla-shard",
+];
+
 /// Crates in which everything is a function of the inputs.
-const PURE: [&str; 12] = [
-    "raft", "resp", "json", "search", "rdb", "shard", "kv", "access", "archive", "storage", "node",
+const PURE: &[&str] = &[
+    "raft",
+    "resp",
+    "json",
+    "search",
+    "rdb",
+    "shard",
+    "kv",
+    "access",
+    "archive",
+    "storage",
+    "node",
+    "node-base",
+    "node-io",
+    "node-shards",
+    "node-cluster",
+    "node-requests",
+    "node-coordinator",
+    "node-sharding",
+    "node-clients",
     "sim",
 ];
 
@@ -220,7 +248,11 @@ const COMMANDS: [&str; 2] = ["cargo run -- up", "cargo test --workspace"];
 
 #[test]
 fn crates_know_only_what_is_below_them() {
-    let allowed: BTreeMap<&str, &[&str]> = EDGES.iter().copied().collect();
+    let mut allowed: BTreeMap<&str, Vec<&str>> =
+        EDGES.iter().map(|(name, known)| (*name, known.to_vec())).collect();
+    for (height, layer) in NODE_LAYERS.iter().enumerate() {
+        allowed.insert(layer, [&NODE_LAYERS[..height], &BELOW_NODE].concat());
+    }
     let mut wrong = Vec::new();
     for package in packages() {
         let Some(allowed) = allowed.get(package.name.as_str()) else {

@@ -8,7 +8,7 @@
 //! A call that no shard can run for another reason locks only the shards of its declared keys. It
 //! fails at the first command that needs a further shard, and the caller then locks all.
 //!
-//! The caller is the node's coordinator (`node/src/coordinator`). Nothing here is replicated: the
+//! The caller is the node's coordinator (`node-coordinator/src`). Nothing here is replicated: the
 //! shards log only the locks and the final writes.
 //!
 //! | module | job |

@@ -2,7 +2,7 @@
 //!
 //! An *origin* is one start of a node that sends its clients' commands: the node's *incarnation*
 //! counts its starts, and a random *nonce* tells two starts with the same count apart. The origin
-//! begins a new *epoch* whenever it resends (`node/src/requests/queue.rs`). Sessions are replicated
+//! begins a new *epoch* whenever it resends (`node-requests/src/queue.rs`). Sessions are replicated
 //! state: every replica passes each batch's header to `admit`, and asks for each command's
 //! `position`.
 //!

@@ -11,18 +11,19 @@
 use std::sync::Arc;
 
 use flotilla_access::Users;
+use flotilla_node_base::event::Now;
+use flotilla_node_base::options::Options;
+use flotilla_node_clients::Clients;
+use flotilla_node_clients::connection::Paused;
+use flotilla_node_clients::metadata::Freshness;
+use flotilla_node_clients::status::{Process, Status};
+use flotilla_node_sharding::ShardingReport;
+use flotilla_node_shards::snapshots::on_request::SnapshotAnswer;
 use flotilla_raft::{Index, Time};
 use flotilla_shard::sharding::Edit;
 use flotilla_shard::{NodeId, Request, ShardId, Slot, SlotMap};
 
-use crate::clients::Clients;
-use crate::clients::connection::Paused;
-use crate::clients::metadata::Freshness;
-use crate::event::Now;
 use crate::node::Node;
-use crate::sharding::ShardingReport;
-use crate::shards::snapshots::on_request::SnapshotAnswer;
-use crate::{Options, Process, Status};
 
 impl Node {
     /// This node's view of itself and the cluster.
@@ -56,19 +57,22 @@ impl Node {
         self.is_founded() && others.all(|node| self.io.has_tls_link(node) == Some(true))
     }
 
-    /// Takes the outcome of the oldest [`Notice::WriteFile`](crate::Notice::WriteFile).
-    pub fn finish_file_task(&mut self, outcome: Result<crate::FileOutcome, String>) {
+    /// Takes the outcome of the oldest [`Notice::WriteFile`](flotilla_node_base::event::Notice::WriteFile).
+    pub fn finish_file_task(
+        &mut self,
+        outcome: Result<flotilla_node_base::event::FileOutcome, String>,
+    ) {
         self.with_clients(|clients, facts, io, backend| {
             clients.finish_file_task(facts, io, backend, outcome)
         });
     }
 
     /// Registers a connection of the driver itself, which may send `SYNC` without a login.
-    pub fn connect_dump_writer(&mut self, conn: crate::ConnId) {
+    pub fn connect_dump_writer(&mut self, conn: flotilla_node_base::event::ConnId) {
         self.clients.connect_dump_writer(&self.facts, &mut self.io, conn);
     }
 
-    /// Takes the outcome of a [`Notice::Save`](crate::Notice::Save).
+    /// Takes the outcome of a [`Notice::Save`](flotilla_node_base::event::Notice::Save).
     pub fn finish_save(&mut self, outcome: Result<(), String>) {
         self.with_clients(|clients, facts, io, backend| {
             clients.finish_save(facts, io, backend, outcome)
@@ -181,7 +185,7 @@ impl Node {
             .collect()
     }
 
-    /// Returns the buffer of a completed [`Output::Send`](crate::Output::Send) to the buffer pool.
+    /// Returns the buffer of a completed [`Output::Send`](flotilla_node_base::event::Output::Send) to the buffer pool.
     /// A driver that skips this call only pays one allocation per reply.
     pub fn reuse(&mut self, bytes: Vec<u8>) {
         self.io.pool.put_bytes(bytes);
@@ -210,7 +214,7 @@ impl Node {
     }
 
     /// The lowest level that is logged, which `CONFIG SET` may change.
-    pub fn log_level(&self) -> crate::LogLevel {
+    pub fn log_level(&self) -> flotilla_node_base::log_line::LogLevel {
         self.io.log_level
     }
 

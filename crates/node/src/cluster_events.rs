@@ -8,13 +8,13 @@
 //! A lower part never calls a higher one, and leaves a notification instead. The
 //! node calls [`Node::dispatch_notifications`] after each step that may have left one.
 
+use flotilla_node_base::event::{Notice, Now};
+use flotilla_node_clients::leaving::LastMap;
+use flotilla_node_cluster::founding::Output as FoundingOutput;
+use flotilla_node_io::transport::peers::{Peer, Peers};
 use flotilla_shard::{FoundingRecord, Layout, META, Membership, NodeId};
 
-use crate::clients::leaving::LastMap;
-use crate::cluster::founding::Output as FoundingOutput;
-use crate::event::{Notice, Now};
 use crate::node::Node;
-use crate::transport::peers::{Peer, Peers};
 
 impl Node {
     /// Dispatches the notifications that parts have left for higher parts.

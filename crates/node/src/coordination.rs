@@ -1,4 +1,4 @@
-//! Drives the [coordinator](crate::coordinator) of commands over several shards: passes it replies,
+//! Drives the [coordinator](flotilla_node_coordinator) of commands over several shards: passes it replies,
 //! finished jobs and timers.
 //!
 //! The coordinator calls no higher part. It returns *effects*, such as a client's reply, which the
@@ -15,13 +15,13 @@
     )
 )]
 
+use flotilla_node_base::event::Now;
+use flotilla_node_coordinator::{Coordinator, CoordinatorEnv};
+use flotilla_node_requests::{CoordinatorRequest, ShardReply};
+use flotilla_node_shards::Shards;
 use flotilla_raft::Time;
 
-use crate::coordinator::{Coordinator, CoordinatorEnv};
-use crate::event::Now;
 use crate::node::Node;
-use crate::requests::{CoordinatorRequest, ShardReply};
-use crate::shards::Shards;
 
 impl Node {
     /// Lets the coordinator do some work, and then has the clients carry out the effects.

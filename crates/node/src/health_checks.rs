@@ -6,28 +6,28 @@
 //! | `Echo` | at once for a probe | that reading; the frame also bounds the wall clock (P9) |
 //! | `Vitals` | after each period of four ticks, and when a replica's state changes | the report |
 //!
-//! Only a node's [neighbours](crate::health::neighbours) get packets for all of these. The other
+//! Only a node's [neighbours](flotilla_node_base::health::neighbours) get packets for all of these. The other
 //! peers take turns for one probe a tick, and a regular report shares the next packet of the
 //! metadata lease.
 //!
 //! A node acts only on itself: it transfers its leaderships if it is slow, and closes its clients
-//! if it is cut off. Neither affects safety. [`crate::health`] has the state and the pure
+//! if it is cut off. Neither affects safety. [`flotilla_node_base::health`] has the state and the pure
 //! functions.
 
 use std::sync::Arc;
 
+use flotilla_node_base::event::Now;
+use flotilla_node_base::health::assessment::dead_links;
+use flotilla_node_base::health::import::ImportWatch;
+use flotilla_node_base::health::monitor::Tick;
+use flotilla_node_base::health::neighbours::neighbours;
+use flotilla_node_base::health::{HealthState, slowness};
+use flotilla_node_base::log_line::{LogLine, LogTopic};
+use flotilla_node_clients::metadata::Freshness;
+use flotilla_node_io::transport::codec::Control;
 use flotilla_shard::NodeId;
 
-use crate::clients::metadata::Freshness;
-use crate::event::Now;
-use crate::health::assessment::dead_links;
-use crate::health::import::ImportWatch;
-use crate::health::monitor::Tick;
-use crate::health::neighbours::neighbours;
-use crate::health::{HealthState, slowness};
-use crate::log_line::{LogLine, LogTopic};
 use crate::node::Node;
-use crate::transport::codec::Control;
 
 /// After its start, a node is unready for at most this long while it lacks a link to a running
 /// peer. That peer may get the node's former address from a DNS cache, for 30 s on Kubernetes.
@@ -45,7 +45,7 @@ struct Audience {
 
 impl Node {
     /// Records the CPU time that the event loop's thread has used so far, microseconds. The driver
-    /// calls this every few milliseconds, and before a late [`Event::Wake`](crate::Event::Wake).
+    /// calls this every few milliseconds, and before a late [`Event::Wake`](flotilla_node_base::event::Event::Wake).
     pub fn note_cpu_time(&mut self, now: Now, micros: u64) {
         let is_timer_due = self.io.health.tick_at <= now.time;
         self.io.health.event_loop.note_cpu(micros, is_timer_due);

@@ -4,28 +4,24 @@
 //! to other nodes. A node does no IO. A driver passes it [`Event`]s and executes its [`Output`]s.
 //! The real driver and the simulated driver both run this same code.
 //!
-//! # The parts
-//! | part | contents |
+//! # The layers
+//! Each layer is a crate that knows only those below it. `ARCHITECTURE.md` draws them, and follows
+//! a write, a transaction and a script through them.
+//!
+//! | layer | contents |
 //! |---|---|
-//! | [`clients`](crate::client) | connections and their open commands |
-//! | `sharding` | the placement of keys, and the planner of moves |
-//! | `ticker` | the ticks that order the stream of changes |
-//! | `coordinator` | commands over several shards |
-//! | `requests` | the request queue of each shard |
-//! | `cluster` | founding, addresses, joins, stops, planner, new replicas, feature level |
-//! | `shards` | replicas, leader state, snapshots, disk and memory limits |
-//! | `context`, `transport` | shared state: options, links to other nodes, outputs |
+//! | [`flotilla_node_clients`] | connections and their open commands |
+//! | [`flotilla_node_sharding`] | the placement of keys, and the planner of moves |
+//! | [`flotilla_node_coordinator`] | commands over several shards |
+//! | [`flotilla_node_requests`] | the request queue of each shard |
+//! | [`flotilla_node_cluster`] | founding, addresses, joins, stops, new replicas, feature level |
+//! | [`flotilla_node_shards`] | replicas, leader state, snapshots, disk and memory limits |
+//! | [`flotilla_node_io`] | links to other nodes, and the outputs for the driver |
+//! | [`flotilla_node_base`] | events, options, limits, and the facts that all layers read |
 //!
-//! A part borrows the lower parts for a call. Results for a higher part are returned, or left as
-//! notifications for [`Node`], which knows all parts (`node`, `link_events`). `ARCHITECTURE.md`
-//! gives the layer of every module.
-//!
-//! # The path of a write
-//! a client's bytes → its front end (`clients/connection`) → per-shard requests
-//! (`clients/dispatch`) → the shard's request queue (`requests`) → the leader, locally or
-//! over a link (`shards/forwarded`) → the epoch gate and one Raft entry for all waiting batches
-//! (`shards/leader`) → applied by each replica (`shards/replica`) → the reply to the request queue,
-//! by sequence number (`replies`) → the client's reply slot (`clients/answers`).
+//! A layer borrows lower ones for a call. It returns its results for a higher one, or leaves them
+//! as notifications. This crate has only [`Node`], which owns all layers: each module is a step of
+//! a turn that needs several of them.
 //!
 //! # Invariants
 //! - A write stays in its request queue until its reply arrives, or until its client is told that
@@ -39,25 +35,12 @@
 //! explains our own words. A boot's *incarnation* is the durable count of the node's starts.
 
 mod api;
-mod boot;
-mod budget;
-mod buffer_pool;
-mod clients;
-mod cluster;
 mod cluster_events;
 mod coordination;
-mod coordinator;
-mod event;
-mod facts;
-mod gate;
-mod health;
+mod figures;
 mod health_checks;
-mod id_map;
-mod io;
-pub mod limits;
+mod inspect;
 mod link_events;
-mod log_line;
-mod log_writes;
 mod long_turns;
 mod long_work;
 mod memory;
@@ -65,75 +48,68 @@ mod metadata;
 mod moves;
 mod node;
 mod offload;
-mod options;
-mod prefixes;
-pub mod probe;
 mod quorum_checks;
 mod replies;
-mod requests;
-pub mod salvage;
-mod sharding;
-mod shards;
-mod small_map;
 mod startup;
-mod status;
 #[cfg(test)]
 mod testing;
-mod ticker;
-mod timeouts;
+#[cfg(test)]
+mod tests;
 mod timers;
-mod transport;
 
 /// Properties that hold for any bytes from other nodes, for the fuzz targets.
 #[cfg(fuzzing)]
 pub mod laws {
     /// Checks that frames yield the same packets however their bytes are split.
     pub fn frames(input: &[u8]) {
-        crate::transport::codec::laws::frames(input);
+        flotilla_node_io::transport::codec::laws::frames(input);
     }
 
     /// Checks that a decoded packet encodes to the same bytes.
     pub fn packets(input: &[u8]) {
-        crate::transport::codec::laws::packets(input);
+        flotilla_node_io::transport::codec::laws::packets(input);
     }
 }
 
-pub use boot::{Boot, BootError, Durability};
-pub use clients::connection as client;
-pub use clients::metadata::Freshness;
-pub use clients::settings::table::{SETTINGS, Setting, SettingScope};
-pub use clients::stats::activity::Traffic;
-pub use clients::stats::command_counts::CommandCount;
-pub use cluster::settings::{
-    ClusterSetting, SettingBackup, SettingRisk, SettingStore, SettingUnit,
-};
-pub use event::*;
+pub use figures::{Figures, SlowCommand};
 pub use flotilla_access::{
     HttpDenial, HttpResource, LinkSecrets, NO_PROOF, PasswordHash, Renames, Secrets, Users,
 };
 pub use flotilla_kv::Relocation;
 pub use flotilla_lua::REDIS_VERSION;
-pub use health::meters::TcpState;
-pub use health::tolerance::{Tolerance, Voter};
-pub use health::{Cause, Finding, Health, HealthState, NodeHealth, ShardHealth};
-pub use log_line::{LogLevel, LogLine, LogTopic};
-pub use log_writes::OPEN_WRITES_MAX;
-pub use node::Node;
-pub use offload::Job;
-pub use options::{FORMER_DISK_IS_LOST, FirstUsers, Options, SENTINEL_MASTER_NAME, Serve, Startup};
-pub use sharding::{ShardingReport, sharding_edit};
-pub use shards::cache::tiny_sizes::refusal_of_limit;
-pub use shards::max_memory::memory_bytes;
-pub use shards::snapshots::on_request::SnapshotAnswer;
-pub use status::figures::{Figures, SlowCommand};
-pub use status::inspect::Inspection;
-pub use status::readers::ReaderStatus;
-pub use status::{
+pub use flotilla_node_base::boot::{Boot, BootError, Durability};
+pub use flotilla_node_base::event::*;
+pub use flotilla_node_base::health::meters::TcpState;
+pub use flotilla_node_base::health::tolerance::{Tolerance, Voter};
+pub use flotilla_node_base::health::{
+    Cause, Finding, Health, HealthState, NodeHealth, ShardHealth,
+};
+pub use flotilla_node_base::log_line::{LogLevel, LogLine, LogTopic};
+pub use flotilla_node_base::log_writes::OPEN_WRITES_MAX;
+pub use flotilla_node_base::options::{
+    FORMER_DISK_IS_LOST, FirstUsers, Options, SENTINEL_MASTER_NAME, Serve, Startup,
+};
+pub use flotilla_node_base::timeouts::Timeouts;
+pub use flotilla_node_base::{Durations, limits, probe};
+pub use flotilla_node_clients::connection as client;
+pub use flotilla_node_clients::metadata::Freshness;
+pub use flotilla_node_clients::settings::table::{SETTINGS, Setting, SettingScope};
+pub use flotilla_node_clients::stats::activity::Traffic;
+pub use flotilla_node_clients::stats::command_counts::CommandCount;
+pub use flotilla_node_clients::status::readers::ReaderStatus;
+pub use flotilla_node_clients::status::{
     CacheDatabase, CacheStatus, IndexBuildStatus, IoActivity, MoveStatus, NodeStatus, Process,
     ReplicaStatus, SentinelStatus, ShardStatus, Status, TrackingStatus,
 };
-pub use timeouts::Timeouts;
-pub use transport::codec::{PREFACE as LINK_PREFACE, describe_link};
-
-/// Counts of durations in microseconds, in the buckets of the Prometheus metrics.
-pub type Durations = flotilla_histogram::Histogram<flotilla_histogram::Decimal>;
+pub use flotilla_node_cluster::salvage;
+pub use flotilla_node_cluster::settings::{
+    ClusterSetting, SettingBackup, SettingRisk, SettingStore, SettingUnit,
+};
+pub use flotilla_node_io::transport::codec::{PREFACE as LINK_PREFACE, describe_link};
+pub use flotilla_node_sharding::{ShardingReport, sharding_edit};
+pub use flotilla_node_shards::cache::tiny_sizes::refusal_of_limit;
+pub use flotilla_node_shards::max_memory::memory_bytes;
+pub use flotilla_node_shards::snapshots::on_request::SnapshotAnswer;
+pub use inspect::Inspection;
+pub use node::Node;
+pub use offload::Job;

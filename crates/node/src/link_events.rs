@@ -17,18 +17,18 @@
 //! - Whenever a main link ends or is replaced, all parts learn of that ([`Node::link_lost`]).
 //!   Packets may have been lost, and each part relies on this to resend or to register again.
 
-use flotilla_raft::{Input, ReplicaId, Time};
-use flotilla_shard::{NodeId, Request};
-
-use crate::clients::connection::{Closing, Connected};
-use crate::event::{ConnId, Notice, Now, Output, PortKind};
-use crate::node::Node;
-use crate::transport::codec::{
+use flotilla_node_base::event::{ConnId, Notice, Now, Output, PortKind};
+use flotilla_node_clients::connection::{Closing, Connected};
+use flotilla_node_io::transport::codec::{
     Announcement, AssignmentRequest, Control, Directory, Hello, LinkError, MapUpdate, PREFACE,
     Packet, PacketKind, Purpose, ReplicaAssignment, Sniff, decode_raft, pulse, sniff,
 };
-use crate::transport::links::{Link, NewConnection};
-use crate::transport::peers::Peer;
+use flotilla_node_io::transport::links::{Link, NewConnection};
+use flotilla_node_io::transport::peers::Peer;
+use flotilla_raft::{Input, ReplicaId, Time};
+use flotilla_shard::{NodeId, Request};
+
+use crate::node::Node;
 
 /// The most bytes that a link may send before its hello is complete. A stranger must not fill the
 /// node's memory.

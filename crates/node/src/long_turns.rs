@@ -5,7 +5,8 @@
 //! the request for a period leaves before the long work begins, and applies the period to Raft and
 //! to the clients' requests. Only liveness depends on either.
 
-use crate::event::Now;
+use flotilla_node_base::event::Now;
+
 use crate::node::Node;
 
 /// The usual time after which a leader with a stalled disk transfers its leadership.

@@ -20,14 +20,14 @@
     )
 )]
 
+use flotilla_node_base::event::Now;
+use flotilla_node_io::transport::codec::{Activity, BusyReport, Control, Reply, ReplyEncoder};
+use flotilla_node_requests::RequestKind;
+use flotilla_node_shards::replicas::Flags;
 use flotilla_raft::{Term, Time};
 use flotilla_shard::{META, NodeId, ShardId};
 
-use crate::event::Now;
 use crate::node::Node;
-use crate::requests::RequestKind;
-use crate::shards::replicas::Flags;
-use crate::transport::codec::{Activity, BusyReport, Control, Reply, ReplyEncoder};
 
 impl Node {
     /// Advances the trials and the kills, in each pass.
@@ -175,9 +175,9 @@ mod tests {
 
     use std::collections::BTreeMap;
 
+    use flotilla_node_base::event::{ConnId, Event};
     use flotilla_shard::ShardId;
 
-    use crate::event::{ConnId, Event};
     use crate::testing::{CLIENT, Host};
 
     const OTHER: ConnId = ConnId(900);

@@ -1,21 +1,21 @@
-//! Measures a node's memory, tells data from buffers, and hands out the [budget](crate::budget).
+//! Measures a node's memory, tells data from buffers, and hands out the [budget](flotilla_node_base::budget).
 //!
 //! The driver reports the allocated bytes of the whole process several times a second. The nodes
 //! of one process share one limit: each estimates the data of all, and takes an equal part of the
 //! limit and of that data for its own budget.
 //!
-//! *Data* is the tables and their [overhead](crate::budget::overhead); only data causes eviction or
+//! *Data* is the tables and their [overhead](flotilla_node_base::budget::overhead); only data causes eviction or
 //! `OOM`. *Buffers* are all other memory that grows with load, and a full buffer slows its producer
 //! instead (P35).
 
 use flotilla_kv::Relocation;
+use flotilla_node_base::budget::overhead::Overhead;
+use flotilla_node_base::budget::{Budget, Buffer, Buffers};
+use flotilla_node_base::buffer_pool::BufferPool;
+use flotilla_node_base::event::{MemoryShare, MemoryUse, Now};
+use flotilla_node_shards::replica::Replica;
 
-use crate::budget::overhead::Overhead;
-use crate::budget::{Budget, Buffer, Buffers};
-use crate::buffer_pool::BufferPool;
-use crate::event::{MemoryShare, MemoryUse, Now};
 use crate::node::Node;
-use crate::shards::replica::Replica;
 
 /// At most this many request queues divide one stage of writes, so that no queue gets too little.
 const SHARING_QUEUES_MAX: usize = 8;

@@ -17,11 +17,11 @@
 )]
 
 use flotilla_kv::Metadata;
+use flotilla_node_clients::Backend;
+use flotilla_node_clients::metadata::stored_metadata;
 use flotilla_raft::Time;
 use flotilla_search::limits::WORK_PER_MS;
 
-use crate::clients::Backend;
-use crate::clients::metadata::stored_metadata;
 use crate::node::Node;
 
 impl Node {

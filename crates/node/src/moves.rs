@@ -1,5 +1,5 @@
 //! Follows the placement of keys (P14): puts each new slot map in force in all parts, and has the
-//! coordinator carry out the moves that the [planner](crate::sharding) orders.
+//! coordinator carry out the moves that the [planner](flotilla_node_sharding) orders.
 //!
 //! A *move* gives keys to another shard, and yields a slot map with the next *epoch*. A node learns
 //! that map from its replica of the meta shard, or sooner from a shard that has refused a request.
@@ -18,14 +18,14 @@
     )
 )]
 
+use flotilla_node_clients::Clients;
+use flotilla_node_clients::metadata::stored_metadata;
+use flotilla_node_requests::shard_reply::{ShardReply, bulk_in};
+use flotilla_node_sharding::{Env, Order};
 use flotilla_shard::SlotMap;
 use flotilla_shard::sharding::from_json;
 
-use crate::clients::Clients;
-use crate::clients::metadata::stored_metadata;
 use crate::node::Node;
-use crate::requests::shard_reply::{ShardReply, bulk_in};
-use crate::sharding::{Env, Order};
 
 impl Node {
     /// Puts the placement of the local replica of the meta shard in force.

@@ -18,22 +18,20 @@
 
 use flotilla_kv::execute::{WORK_PER_BYTE, charge};
 use flotilla_kv::rare::Branch;
+use flotilla_node_base::event::{Connected, Event, Now, Output, WriteBatch};
+use flotilla_node_base::facts::Facts;
+use flotilla_node_base::options::SERVED_BYTES_PER_TURN;
+use flotilla_node_clients::status::report::Overview;
+use flotilla_node_clients::{Backend, Clients};
+use flotilla_node_cluster::Cluster;
+use flotilla_node_coordinator::Coordinator;
+use flotilla_node_io::Io;
+use flotilla_node_requests::Requests;
+use flotilla_node_requests::busy::BusyMeter;
+use flotilla_node_sharding::ShardingState;
+use flotilla_node_sharding::ticker::Ticker;
+use flotilla_node_shards::Shards;
 use flotilla_raft::Input;
-
-use crate::Connected;
-use crate::clients::{Backend, Clients};
-use crate::cluster::Cluster;
-use crate::coordinator::Coordinator;
-use crate::event::{Event, Now, Output, WriteBatch};
-use crate::facts::Facts;
-use crate::io::Io;
-use crate::options::SERVED_BYTES_PER_TURN;
-use crate::requests::Requests;
-use crate::requests::busy::BusyMeter;
-use crate::sharding::ShardingState;
-use crate::shards::Shards;
-use crate::status::report::Overview;
-use crate::ticker::Ticker;
 
 /// The maximum number of passes in a turn. Further work waits, so that sockets are not starved.
 const PASSES_MAX: usize = 32;

@@ -20,15 +20,15 @@
 
 use flotilla_kv::snapshot::DetachedPart;
 use flotilla_lua::Interrupt;
+use flotilla_node_base::event::{ConnId, Now};
+use flotilla_node_clients::connection::Conversion;
+use flotilla_node_clients::search::MergeJob;
+use flotilla_node_coordinator::ComputationJob;
+use flotilla_node_shards::replica::offload::TableJob;
+use flotilla_node_shards::searches::ScanJob;
 use flotilla_shard::ShardId;
 
-use crate::clients::connection::Conversion;
-use crate::clients::search::MergeJob;
-use crate::coordinator::ComputationJob;
-use crate::event::{ConnId, Now};
 use crate::node::Node;
-use crate::shards::replica::offload::TableJob;
-use crate::shards::searches::ScanJob;
 
 /// Work that may take long. The driver calls [`Job::run`] on any thread, and then returns the job
 /// through [`Node::finish_job`].

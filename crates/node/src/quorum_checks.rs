@@ -12,11 +12,11 @@
 //! keeps the results, and `cluster` decides by them.
 
 use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_node_requests::queue::Submission;
+use flotilla_node_requests::{ReplyTo, RequestKind, commands};
 use flotilla_raft::Time;
 
 use crate::node::Node;
-use crate::requests::queue::Submission;
-use crate::requests::{ReplyTo, RequestKind, commands};
 
 /// The interval between two reads of a shard.
 const CHECK_INTERVAL_MICROS: u64 = 100_000;

@@ -1,6 +1,6 @@
 //! Sends this node's requests to the shards, and routes each reply or failure to its owner.
 //!
-//! The [request queues](crate::requests) know neither clients nor the coordinator, so the node
+//! The [request queues](flotilla_node_requests) know neither clients nor the coordinator, so the node
 //! connects them. In each pass of a turn it calls [`Node::flush_queues`], and later
 //! [`Node::deliver_replies`] for the replies of its own replicas. The replies of other nodes come
 //! through [`Node::on_replies`]. Both kinds take the same path from there on.
@@ -24,20 +24,22 @@
     )
 )]
 
+use flotilla_node_base::event::Now;
+use flotilla_node_base::facts::Facts;
+use flotilla_node_base::log_line::{LogLine, LogTopic};
+use flotilla_node_base::probe::{self, Delivery, RequestId, Step};
+use flotilla_node_clients::Backend;
+use flotilla_node_io::transport::codec::{LinkError, Replies};
+use flotilla_node_requests::queue::FailedRequest;
+use flotilla_node_requests::shard_reply::{KEYS_MOVED, is_error};
+use flotilla_node_requests::{
+    Due, Failure, OpenRequests, ReplyTo, RequestKind, ShardReply, to_answer,
+};
+use flotilla_node_shards::forwarded::saturated_nodes;
+use flotilla_node_shards::replies::{ShardAnswer, is_long_or_postponed};
 use flotilla_shard::{NodeId, ShardId};
 
-use crate::clients::Backend;
-use crate::event::Now;
-use crate::facts::Facts;
-use crate::log_line::{LogLine, LogTopic};
 use crate::node::Node;
-use crate::probe::{self, Delivery, RequestId, Step};
-use crate::requests::queue::FailedRequest;
-use crate::requests::shard_reply::{KEYS_MOVED, is_error};
-use crate::requests::{Due, Failure, OpenRequests, ReplyTo, RequestKind, ShardReply, to_answer};
-use crate::shards::forwarded::saturated_nodes;
-use crate::shards::replies::{ShardAnswer, is_long_or_postponed};
-use crate::transport::codec::{LinkError, Replies};
 
 impl Node {
     /// Sends queued requests to the leaders that are known and connected. If a leader's node has

@@ -10,25 +10,25 @@
 //! incarnation.
 
 use flotilla_kv::entry::Origin;
+use flotilla_node_base::boot::{Boot, BootError};
+use flotilla_node_base::event::Now;
+use flotilla_node_base::facts::Facts;
+use flotilla_node_base::log_writes::LogWrites;
+use flotilla_node_clients::Clients;
+use flotilla_node_clients::users::Acl;
+use flotilla_node_cluster::Cluster;
+use flotilla_node_cluster::founding::{Founding, NodeState, Start};
+use flotilla_node_coordinator::Coordinator;
+use flotilla_node_io::Io;
+use flotilla_node_requests::Requests;
+use flotilla_node_requests::busy::BusyMeter;
+use flotilla_node_sharding::ShardingState;
+use flotilla_node_sharding::ticker::Ticker;
+use flotilla_node_shards::Shards;
+use flotilla_node_shards::readiness::Readiness;
 use flotilla_shard::{FoundingRecord, MemberState, StorageId};
 
-use crate::boot::{Boot, BootError};
-use crate::clients::Clients;
-use crate::clients::users::Acl;
-use crate::cluster::Cluster;
-use crate::cluster::founding::{Founding, NodeState, Start};
-use crate::coordinator::Coordinator;
-use crate::event::Now;
-use crate::facts::Facts;
-use crate::io::Io;
-use crate::log_writes::LogWrites;
 use crate::node::Node;
-use crate::requests::Requests;
-use crate::requests::busy::BusyMeter;
-use crate::sharding::ShardingState;
-use crate::shards::Shards;
-use crate::shards::readiness::Readiness;
-use crate::ticker::Ticker;
 
 impl Node {
     /// Starts a node. Fails if the disk or the layout can't be used, or if the node has left its

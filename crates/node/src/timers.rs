@@ -7,14 +7,14 @@
 //! Invariant: work that waits for a time, or that a turn has left, appears in the deadline.
 //! Otherwise that work would stall on an idle node.
 
+use flotilla_node_base::event::Now;
+use flotilla_node_shards::replicas::Flags;
 use flotilla_raft::{Input, Time};
 
-use crate::event::Now;
 use crate::node::Node;
-use crate::shards::replicas::Flags;
 
 impl Node {
-    /// The time at which the node next needs an [`Event::Wake`](crate::Event::Wake).
+    /// The time at which the node next needs an [`Event::Wake`](flotilla_node_base::event::Event::Wake).
     pub fn deadline(&self) -> Time {
         let Self { facts, io, shards, cluster, requests, sharding, ticker, clients, .. } = self;
         if io.is_stopped {

@@ -14,7 +14,7 @@
 //! | [`Index::search`] | each shard | in each round |
 //! | [`Gatherer::gather`] | the origin | in each round, until the result is a [`Reply`] |
 //!
-//! The caller of the origin's steps is `node/clients/search`, and that of the shard's steps is
+//! The caller of the origin's steps is `node-clients/search`, and that of the shard's steps is
 //! `kv/indexes`.
 //!
 //! # Reading order

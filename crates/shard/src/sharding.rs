@@ -9,7 +9,7 @@
 //! The meta shard stores one [`Sharding`]. Its leader applies [`Edit`]s, and asks for the [next
 //! move](Sharding::next_move) until there is none. The leader stores a move in `moving` before any
 //! key moves, and replaces `map` once the move has committed
-//! (`crates/node/src/sharding/planner.rs`).
+//! (`crates/node-sharding/src/planner.rs`).
 //!
 //! Invariants: an edit changes settings and groups, but never the map; only a committed move
 //! changes the map, so a wrong group costs time and never a result; one move runs at a time.

@@ -91,7 +91,7 @@ fn too_small(view: &ClusterView, bytes: u64) -> Option<(&NodeView, u64)> {
                 * it.replicas.iter().filter(|it| it.voter && is_here(it.node)).count() as u64
         });
         let needed = bytes / u64::from(SLOTS) * copies.sum::<u64>();
-        // A node keeps a sixteenth of its limit for buffers (`crates/node/src/budget.rs`).
+        // A node keeps a sixteenth of its limit for buffers (`crates/node-base/src/budget.rs`).
         (needed > node.max_memory - node.max_memory / 16).then_some((node, needed))
     })
 }

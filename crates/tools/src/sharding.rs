@@ -4,7 +4,7 @@
 //! The meta shard's leader accepts a `FLOTILLA CHANGE` before the change is committed, and may lose
 //! it in a failover. So [`store`] repeats each request until the leader says that it is in force.
 //! The cluster then moves the keys by itself (P14), and [`settle`] only watches: ending the tool
-//! stops no move. The node's side is `crates/node/src/sharding/edits.rs`.
+//! stops no move. The node's side is `crates/node-sharding/src/edits.rs`.
 
 use std::io::Write as _;
 use std::process::ExitCode;

@@ -5,7 +5,14 @@ use anyhow::ensure;
 use super::run::Test;
 use super::{Mutant, list};
 
-const PACKAGES: [&str; 3] = ["flotilla-raft", "flotilla-kv", "flotilla-node"];
+const PACKAGES: [&str; 6] = [
+    "flotilla-raft",
+    "flotilla-kv",
+    "flotilla-node-shards",
+    "flotilla-node-coordinator",
+    "flotilla-node-sharding",
+    "flotilla-node-clients",
+];
 
 /// A part of the safety code.
 pub(super) struct Area {
@@ -19,19 +26,23 @@ pub(super) struct Area {
 pub(super) static AREAS: [Area; 5] = [
     Area {
         name: "coordinator",
-        files: &["node/src/coordinator/**"],
-        tests: &[("node/flotilla_node", &["coordinator", "over_shards::", "five_shards"])],
+        files: &["node-coordinator/src/**"],
+        tests: &[
+            ("node-coordinator/flotilla_node_coordinator", &[]),
+            ("node/flotilla_node", &["coordinator", "over_shards::", "five_shards"]),
+        ],
     },
     Area {
         name: "leases",
         files: &[
             "raft/src/{read_lease,early_commit}.rs",
             "raft/src/read_lease/**",
-            "node/src/shards/{leased_reads,read_guard,leader/early_replies}.rs",
+            "node-shards/src/{leased_reads,read_guard,leader/early_replies}.rs",
         ],
         tests: &[
             ("raft/distant", &[]),
             ("raft/random", &[]),
+            ("node-shards/flotilla_node_shards", &["leased_reads::"]),
             ("node/flotilla_node", &["leased_reads::", "dialogues::leases"]),
             ("sim/flotilla_sim", &["round_trips::"]),
         ],
@@ -48,23 +59,29 @@ pub(super) static AREAS: [Area; 5] = [
         name: "trials",
         files: &[
             "kv/src/machine/trial.rs",
-            "node/src/{shards/leader/trial,clients/scripts/kills}.rs",
+            "node-shards/src/leader/trial.rs",
+            "node-clients/src/scripts/kills.rs",
         ],
         tests: &[
             ("kv/lua", &["trials::"]),
-            ("node/flotilla_node", &["scripts::", "offload::", "long_work::", "dialogues::trials"]),
+            ("node-clients/flotilla_node_clients", &["scripts::"]),
+            (
+                "node/flotilla_node",
+                &["scripts::", "scripts_kills::", "offload::", "long_work::", "dialogues::trials"],
+            ),
         ],
     },
     Area {
         name: "stream of changes",
         files: &[
             "kv/src/{changes,keyspace/feeds,keyspace/feeds/backlog}.rs",
-            "node/src/clients/redis_replicas/**",
-            "node/src/ticker.rs",
+            "node-clients/src/redis_replicas/**",
+            "node-sharding/src/ticker.rs",
         ],
         tests: &[
             ("kv/flotilla_kv", &["changes::", "feeds::"]),
-            ("node/flotilla_node", &["redis_replicas::", "ticker::", "dialogues::changes"]),
+            ("node-clients/flotilla_node_clients", &["redis_replicas::"]),
+            ("node/flotilla_node", &["redis_replicas", "ticker::", "dialogues::changes"]),
         ],
     },
 ];

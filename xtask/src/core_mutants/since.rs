@@ -16,7 +16,7 @@ use crate::root;
 
 /// The folders of the product's crates and of the simulator, each after its dependencies. The
 /// simulator contains exactly the crates before it.
-const CRATES: [&str; 21] = [
+const CRATES: [&str; 29] = [
     "raft",
     "resp",
     "shard",
@@ -29,6 +29,14 @@ const CRATES: [&str; 21] = [
     "access",
     "archive",
     "storage",
+    "node-base",
+    "node-io",
+    "node-shards",
+    "node-cluster",
+    "node-requests",
+    "node-coordinator",
+    "node-sharding",
+    "node-clients",
     "node",
     SIMULATOR,
     "disk",
@@ -44,7 +52,7 @@ const SIMULATOR: &str = "sim";
 /// The prefixes of test support that `cargo mutants` takes for product code.
 const SUPPORT: [&str; 4] = [
     "crates/node/src/lib.rs",
-    "crates/node/src/transport/codec/laws",
+    "crates/node-io/src/transport/codec/laws",
     "crates/server/src/threads",
     "crates/storage/src/testing",
 ];

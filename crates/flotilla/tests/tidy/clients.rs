@@ -15,8 +15,11 @@ const LAYERS: [&str; 7] = [
     "exec",
 ];
 
+/// The report on the whole node. It reads every part, and every part may use its types.
+const STATUS: &str = "status";
+
 fn source() -> PathBuf {
-    root().join("crates/node/src/clients")
+    root().join("crates/node-clients/src")
 }
 
 fn layer_of(module: &str) -> Option<usize> {
@@ -31,11 +34,11 @@ fn first_name(path: &str) -> &str {
 /// The modules of `clients` that a line of code names. `depth` is 1 in the top file of a part.
 fn modules_in(line: &str, depth: usize) -> Vec<&str> {
     let relative = "super::".repeat(depth);
-    let paths = line.split("crate::clients::").skip(1).chain(line.split(&relative).skip(1));
+    let paths = line.split("crate::").skip(1).chain(line.split(&relative).skip(1));
     paths.map(first_name).collect()
 }
 
-pub(super) fn is_test(file: &Path) -> bool {
+fn is_test(file: &Path) -> bool {
     file.iter().any(|name| name == "tests" || name == "tests.rs")
 }
 
@@ -48,7 +51,7 @@ fn parts_use_only_lower_layers() {
         let (name, levels) = (path.to_string_lossy(), path.iter().count());
         let part = first_name(&name);
         let Some(own) = layer_of(part) else {
-            if levels > 1 && !is_test(path) {
+            if levels > 1 && part != STATUS && !is_test(path) {
                 wrong.push(format!("{name}: a new part; add {part} to LAYERS"));
             }
             continue;
@@ -57,7 +60,9 @@ fn parts_use_only_lower_layers() {
         let lines = if is_test(path) { Vec::new() } else { code_lines(&file) };
         for (number, line) in lines.iter().take_while(|(_, line)| line != "mod tests {") {
             for used in modules_in(line, depth) {
-                if used != part && layer_of(used).is_none_or(|layer| layer >= own) {
+                if ![part, STATUS].contains(&used)
+                    && layer_of(used).is_none_or(|layer| layer >= own)
+                {
                     wrong.push(format!("{}: {part} must not use {used}", at(&file, *number)));
                 }
             }
@@ -67,7 +72,8 @@ fn parts_use_only_lower_layers() {
 }
 
 /// The files that read RESP: one decodes the shards' replies, and one converts replies to RESP2.
-const DECODERS: [&str; 2] = ["requests/shard_reply.rs", "clients/connection/replies.rs"];
+const DECODERS: [&str; 2] =
+    ["node-requests/src/shard_reply.rs", "node-clients/src/connection/replies.rs"];
 
 /// Whether a line compares bytes with the beginning of a reply, or matches on one.
 fn compares_reply(line: &str) -> bool {
@@ -85,10 +91,11 @@ fn compares_reply(line: &str) -> bool {
 #[test]
 fn one_module_decodes_replies() {
     let mut wrong = Vec::new();
-    let parts = ["clients", "coordinator", "requests", "sharding"];
-    let folders = parts.iter().flat_map(|part| rust_files(&source().with_file_name(part)));
-    let files = ["coordination.rs", "long_work.rs", "moves.rs", "replies.rs", "ticker.rs"];
-    for file in folders.chain(files.map(|file| source().with_file_name(file))) {
+    let layers = ["node-clients", "node-coordinator", "node-requests", "node-sharding"];
+    let folders =
+        layers.iter().flat_map(|layer| rust_files(&root().join("crates").join(layer).join("src")));
+    let files = ["coordination.rs", "long_work.rs", "moves.rs", "replies.rs"];
+    for file in folders.chain(files.map(|file| root().join("crates/node/src").join(file))) {
         if is_test(&file) || DECODERS.iter().any(|decoder| file.ends_with(decoder)) {
             continue;
         }

@@ -1,9 +1,9 @@
 //! Only the command table knows commands by their names.
 
-use super::{at, code_lines, none, root, rust_files, shown};
+use super::{NODE_LAYERS, at, code_lines, none, root, rust_files, shown};
 
-/// The crates whose code asks the table how a command runs.
-const CRATES: [&str; 6] = ["kv", "access", "node", "server", "cli", "flotilla"];
+/// The crates whose code asks the table how a command runs, besides the layers of a node.
+const CRATES: [&str; 5] = ["kv", "access", "server", "cli", "flotilla"];
 
 /// The files that find a row by its name, or derive the released fields.
 const TABLE: [&str; 2] = ["crates/kv/src/command.rs", "crates/kv/src/command/table.rs"];
@@ -29,8 +29,9 @@ const COMPARISONS: [&str; 10] = [
 #[test]
 fn only_the_table_compares_names_of_commands() {
     let mut wrong = Vec::new();
-    let files =
-        CRATES.iter().flat_map(|name| rust_files(&root().join("crates").join(name).join("src")));
+    let layers = NODE_LAYERS.iter().map(|layer| layer.trim_start_matches("flotilla-"));
+    let crates = CRATES.into_iter().chain(layers);
+    let files = crates.flat_map(|name| rust_files(&root().join("crates").join(name).join("src")));
     for file in files {
         let path = shown(&file);
         if TABLE.contains(&path.as_str()) || path.contains("/tests") {

@@ -2,7 +2,7 @@
 //! needs (P17).
 //!
 //! On a shard, a blocking command is a single *attempt* that never waits. The client's node
-//! (`node/clients/blocking`) repeats the attempt while [`found_nothing`] holds for the reply, until
+//! (`node-clients/blocking`) repeats the attempt while [`found_nothing`] holds for the reply, until
 //! [`blocking_timeout`] has passed. Between two attempts, the node waits for a notice from the
 //! leader of a key's shard.
 

@@ -1,7 +1,7 @@
 //! The command table's column that says where a command may have passwords.
 //!
 //! The node redacts these arguments wherever it shows a command, as in the slow log
-//! (`node/clients/stats/timing/shown.rs`). A rule may cover more than the passwords, but never
+//! (`node-clients/stats/timing/shown.rs`). A rule may cover more than the passwords, but never
 //! less.
 
 use super::find;

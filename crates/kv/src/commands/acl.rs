@@ -1,8 +1,8 @@
 //! The rows of `ACL` in the command table. This file has no behaviour.
 //!
-//! The client's node answers every subcommand (`node/clients/local/acl.rs`), so all routes are
+//! The client's node answers every subcommand (`node-clients/local/acl.rs`), so all routes are
 //! `Local`. `SETUSER`, `DELUSER` and `LOAD` still change the whole cluster: the node proposes the
-//! new users to the meta shard (`node/clients/users/changes.rs`). That needs feature level 1. For
+//! new users to the meta shard (`node-clients/users/changes.rs`). That needs feature level 1. For
 //! `LOAD`, the node checks the level only when it proposes.
 //!
 //! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
@@ -10,8 +10,8 @@
 //! default columns, and the rules for rows.
 //!
 //! The node enforces the differences. The node refuses `SETUSER` and `DELUSER` when they are queued
-//! after `MULTI` (`node/clients/connection/transaction.rs`), and `LOAD` and `SAVE` at `EXEC`
-//! (`node/clients/multi.rs`). `access/limits.rs` has the limits on rules and on the log.
+//! after `MULTI` (`node-clients/connection/transaction.rs`), and `LOAD` and `SAVE` at `EXEC`
+//! (`node-clients/multi.rs`). `access/limits.rs` has the limits on rules and on the log.
 //! `passwords` names the arguments that logs must not show.
 
 use super::NODE;

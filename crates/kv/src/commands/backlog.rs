@@ -6,7 +6,7 @@
 //! one order. A reader begins at its *start point*, an item with the reader's id that one
 //! transaction writes into all backlogs. The argument `mark` is that id.
 //!
-//! The rows are in `internal.rs`, and `node/clients/redis_replicas` sends the commands. No client
+//! The rows are in `internal.rs`, and `node-clients/redis_replicas` sends the commands. No client
 //! can name them. Structures travel as JSON.
 //!
 //! Invariant: no reply in the log depends on the effects that a backlog has. A replica that is

@@ -1,5 +1,5 @@
 //! The rows of the commands of Redis Cluster. This file has no behaviour: the client's node answers
-//! from its copy of the slot map (`node/clients/local/cluster.rs`).
+//! from its copy of the slot map (`node-clients/local/cluster.rs`).
 //!
 //! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
 //! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the

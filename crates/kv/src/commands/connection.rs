@@ -1,5 +1,5 @@
 //! The rows of the commands about a client's connection. This file has no behaviour: the client's
-//! node answers (`node/clients/local`), and no shard sees these commands.
+//! node answers (`node-clients/local`), and no shard sees these commands.
 //!
 //! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
 //! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the

@@ -4,7 +4,7 @@
 //! *effects* of later entries, plain commands that repeat their writes. The node reads both in
 //! pages, and acknowledges them so that the shard can free them. A feed ends if it takes more than
 //! `limit` bytes, or is not acknowledged for a while. `keyspace/feeds.rs` stores the feeds, the
-//! rows are in `internal.rs`, and `node/clients/redis_replicas` sends the commands.
+//! rows are in `internal.rs`, and `node-clients/redis_replicas` sends the commands.
 //!
 //! Invariant: no reply in the log depends on a feed, since a replica may lack a feed or drop it on
 //! its own. So the writes reply `OK` whatever they find, and the reads refuse to run in the log.

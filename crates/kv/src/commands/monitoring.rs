@@ -1,6 +1,6 @@
 //! The rows of the commands with which tools and operators monitor a node: `DEBUG`, `LATENCY`,
 //! `MONITOR` and `SLOWLOG`, and also `LOLWUT`. This file has no behaviour: the client's node
-//! answers from its own statistics (`node/clients/local`), and asks no other node.
+//! answers from its own statistics (`node-clients/local`), and asks no other node.
 //!
 //! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
 //! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the

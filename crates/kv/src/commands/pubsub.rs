@@ -1,5 +1,5 @@
 //! The rows of the pub/sub commands. This file has no behaviour: the nodes keep the subscriptions
-//! and pass messages to each other (`node/clients/pubsub`), without a log.
+//! and pass messages to each other (`node-clients/pubsub`), without a log.
 //!
 //! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
 //! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the

@@ -1,6 +1,6 @@
 //! The rows of the commands that a Redis replica sends to its master. This file has no behaviour:
 //! the connected node acts as the master, for the keys of all shards
-//! (`node/clients/redis_replicas`).
+//! (`node-clients/redis_replicas`).
 //!
 //! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
 //! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the

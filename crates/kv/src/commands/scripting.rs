@@ -2,7 +2,7 @@
 //!
 //! | route | who executes the command |
 //! |---|---|
-//! | `Script` | the client's node finds the script's text, and sends it as `FLOTILLA EVAL` (`node/clients/scripts`); so these rows have no function |
+//! | `Script` | the client's node finds the script's text, and sends it as `FLOTILLA EVAL` (`node-clients/scripts`); so these rows have no function |
 //! | `Meta` | the meta shard, which stores libraries and loaded scripts for all nodes (`functions.rs`) |
 //! | `Local` | the client's node |
 //!

@@ -1,6 +1,6 @@
 //! The rows of the commands about the server as a whole, such as `CONFIG`, `INFO` and `FLUSHALL`.
 //!
-//! The client's node answers the rows with a `Local` route (`node/clients/local`). The other rows
+//! The client's node answers the rows with a `Local` route (`node-clients/local`). The other rows
 //! name a function in `generic`, which shards execute. `Route::EveryShard` sends the command to all
 //! data shards, and names the rule that merges their replies.
 //!

@@ -2,7 +2,7 @@
 //!
 //! A script, or a command that can't be split, runs in its *home*: the shard of its largest values.
 //! The other shards, the *secondaries*, lock their keys and lend copies of the values. The client's
-//! node encodes the call (`node/src/coordinator/home.rs`), and `machine/home.rs` executes it. Logs
+//! node encodes the call (`node-coordinator/src/home.rs`), and `machine/home.rs` executes it. Logs
 //! and sessions store both formats, so neither may change.
 //!
 //! `FLOTILLA compute node incarnation number home WAIT|TRY watch flags dumps command ...`

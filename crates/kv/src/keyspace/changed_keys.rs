@@ -3,7 +3,7 @@
 //!
 //! A leader with caching clients turns the recording on before it applies an entry, and takes the
 //! list afterwards (`machine/awaited.rs`). The leader then tells the clients' nodes, whose clients
-//! drop these keys (`node/src/shards/leader/trackers.rs`). The list is local to the replica, and no
+//! drop these keys (`node-shards/src/leader/trackers.rs`). The list is local to the replica, and no
 //! reply depends on the list.
 //!
 //! The list must have each key that the entry writes, removes or locks for a change. A key too many

@@ -3,7 +3,7 @@
 //! A script, or a command such as `SUNIONSTORE`, needs all its values in one place. The call runs
 //! in its *home*, the shard of its largest values. The other shards lock their keys, and *lend*
 //! copies of their values, which the request carries as *dumps*. The coordinator's half is
-//! `node/src/coordinator/home.rs`.
+//! `node-coordinator/src/home.rs`.
 //!
 //! The home stores the lent values beside its own keys, runs the commands as one *attempt* under an
 //! undo log, and removes the lent values again, all in one entry. That entry is the commit of the

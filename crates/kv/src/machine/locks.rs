@@ -8,7 +8,7 @@
 //!
 //! A read is in no log, and takes no place. The leader keeps the read in memory, and asks the
 //! methods of [`Machine`] here whether the read must wait
-//! (`node/src/shards/leader/read_queue/locked.rs`). Those methods change nothing.
+//! (`node-shards/src/leader/read_queue/locked.rs`). Those methods change nothing.
 //!
 //! Beside real keys, a group locks *pseudo keys*, which only order groups:
 //!

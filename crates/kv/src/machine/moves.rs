@@ -2,7 +2,7 @@
 //! commands that were routed by an older map.
 //!
 //! The leader of the meta shard drives one numbered move at a time, with the requests of
-//! [`crate::moves`] (`node/src/coordinator/transfer`). Every replica takes these steps:
+//! [`crate::moves`] (`node-coordinator/src/transfer`). Every replica takes these steps:
 //!
 //! 1. `begin`: the *sender* starts to record changes of the moving keys, and the *receiver* starts
 //!    a hidden copy ([`incoming`]).

@@ -1,6 +1,6 @@
 //! A participant's steps in two-phase commit: prepare, then commit or abort (P16).
 //!
-//! The client's node coordinates (`node/src/coordinator`). One shard, the *primary*, decides by an
+//! The client's node coordinates (`node-coordinator/src`). One shard, the *primary*, decides by an
 //! entry in its own log (`commands/transactions/two_phase.rs`). Each other shard gets two requests
 //! through its log, so all its replicas take these steps alike. The primary also gets a `HOLD` if
 //! the coordinator must read its keys first.

@@ -1,7 +1,7 @@
 //! A shard's answer to a script call: the script's reply, or a request for missing input.
 //!
 //! A replica encodes the answer while it applies the call, and the client's node decodes it
-//! (`node/src/clients/scripts/job.rs`). A script can't return a RESP3 push. So every answer other
+//! (`node-clients/src/scripts/job.rs`). A script can't return a RESP3 push. So every answer other
 //! than the bare reply is a push: a tag, then the tag's data.
 //!
 //! | tag | data | meaning |

@@ -1,6 +1,6 @@
 //! A shard's state for cross-shard transactions, which use two-phase commit (P16).
 //!
-//! The client's node is the *coordinator*, and stores nothing (`node/src/coordinator`). One shard
+//! The client's node is the *coordinator*, and stores nothing (`node-coordinator/src`). One shard
 //! of a transaction is the *primary*, whose log decides the transaction. All other shards, the
 //! *secondaries*, prepare: they lock the transaction's keys and compute the replies, but change
 //! nothing yet. The primary then executes its own part and records the transaction as committed,

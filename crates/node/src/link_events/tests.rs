@@ -1,17 +1,19 @@
 //! Tests with one link: its first bytes, and a peer that has vanished without breaking it.
 
+use flotilla_node_base::boot::Boot;
+use flotilla_node_base::event::{ConnId, Event, Now};
+use flotilla_node_base::timeouts::REDIAL_MICROS_MAX;
+use flotilla_node_io::Io;
+use flotilla_node_io::transport::codec::{
+    Announcement, FrameNumber, FrameWriter, Hello, PacketKind, Purpose,
+};
+use flotilla_node_io::transport::peers::{DIAL_MICROS_MAX, SILENT_MICROS};
 use flotilla_raft::Time;
 use flotilla_shard::{ClusterId, FEATURE_LEVEL, Layout, NodeId, ShardId, StorageId};
 
 use super::HELLO_BYTES_MAX;
-use crate::boot::Boot;
-use crate::event::{ConnId, Event, Now};
-use crate::io::Io;
 use crate::node::Node;
 use crate::testing::{Host, PEER, first_boot};
-use crate::timeouts::REDIAL_MICROS_MAX;
-use crate::transport::codec::{Announcement, FrameNumber, FrameWriter, Hello, PacketKind, Purpose};
-use crate::transport::peers::{DIAL_MICROS_MAX, SILENT_MICROS};
 
 #[test]
 fn an_attempt_that_comes_to_nothing_is_given_up_for_another_one() {

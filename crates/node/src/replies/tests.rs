@@ -3,10 +3,11 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use flotilla_node_base::event::{Event, WriteBatch};
+use flotilla_node_io::transport::codec::RefusalReason;
+
 use super::*;
-use crate::event::{Event, WriteBatch};
 use crate::testing::{CLIENT, Host};
-use crate::transport::codec::RefusalReason;
 
 const SHARD: ShardId = ShardId(1);
 /// The epoch of a queue that has not restarted since its first request.

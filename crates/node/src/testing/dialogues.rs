@@ -28,12 +28,12 @@ use std::ops::RangeInclusive;
 
 use flotilla_golden::Command;
 use flotilla_kv::rare::{Branch, Limit, simulate};
+use flotilla_node_base::event::{ConnId, Event, Now, PortKind};
 use flotilla_raft::Time;
 use flotilla_shard::{FEATURE_LEVEL, ShardId};
 
 use super::transcript::Transcript;
 use super::{Host, WALL_MS};
-use crate::event::{ConnId, Event, Now, PortKind};
 
 /// The connection of client 0. The node numbers its own connections from 1.
 pub(super) const FIRST_CONN: u64 = 1_000;
@@ -67,7 +67,8 @@ impl Dialogue {
         options.recurrence_ms = 0;
         options.max_script_instructions = 10_000_000;
         // The work of such a script makes no snapshot due, so a restart replays the log.
-        options.snapshot_log_bytes = crate::Options::default().snapshot_log_bytes;
+        options.snapshot_log_bytes =
+            flotilla_node_base::options::Options::default().snapshot_log_bytes;
         options.max_batch_bytes = number("batch").unwrap_or(options.max_batch_bytes);
         options.max_inline_elements = number("inline").unwrap_or(options.max_inline_elements);
         options.busy_commands = number("busy").unwrap_or(options.busy_commands);

@@ -6,18 +6,20 @@ mod transcript;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use flotilla_access::Secrets;
 use flotilla_kv::{ArgsBuf, WHOLE_SHARD};
+use flotilla_node_base::boot::{Boot, Durability};
+use flotilla_node_base::event::{
+    ConnId, Event, Notice, Now, Output, PortKind, ReadChunk, SnapshotChunk, WriteBatch,
+};
+use flotilla_node_base::options::Options;
+use flotilla_node_clients::status::Status;
+use flotilla_node_io::transport::peers::Peer;
+use flotilla_node_requests::{CoordinatorRequest, ReplyTo, RequestKind};
 use flotilla_raft::{Entry, HardState, Index, Recovered, SnapshotMeta, Time};
 use flotilla_shard::{FEATURE_LEVEL, Layout, NodeId, ShardId, slot_of};
 
-use crate::event::{
-    ConnId, Event, Notice, Now, Output, PortKind, ReadChunk, SnapshotChunk, WriteBatch,
-};
 use crate::node::Node;
-use crate::options::Options;
-use crate::requests::{CoordinatorRequest, ReplyTo, RequestKind};
-use crate::transport::peers::Peer;
-use crate::{Boot, Durability, Secrets, Status};
 
 pub(crate) const CLIENT: ConnId = ConnId(1);
 pub(crate) const PEER: NodeId = NodeId(2);
@@ -77,7 +79,7 @@ pub(crate) struct Host {
     /// Reads that wait for the test, in their order.
     pub(crate) reads: VecDeque<(ShardId, Index, u32)>,
     /// The jobs that the node has handed out, and whether they wait for the test.
-    pub(crate) jobs: Vec<crate::Job>,
+    pub(crate) jobs: Vec<crate::offload::Job>,
     pub(crate) holds_jobs: bool,
     /// The connections that the node dialled, and those that it closed.
     pub(crate) dialed: Vec<ConnId>,
@@ -94,7 +96,7 @@ pub(crate) struct Host {
     pub(crate) may_warn: bool,
     /// The warnings reported to the operator.
     pub(crate) warnings: Vec<String>,
-    log_lines: Vec<crate::LogLine>,
+    log_lines: Vec<flotilla_node_base::log_line::LogLine>,
 }
 
 impl Host {

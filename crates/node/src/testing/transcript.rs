@@ -16,13 +16,13 @@ use std::collections::BTreeMap;
 
 use flotilla_kv::Args;
 use flotilla_kv::entry::EntryView;
+use flotilla_node_base::log_line::LogLevel;
+use flotilla_node_base::probe::{self, ReadId, Step};
+use flotilla_node_shards::replica::payload_of;
 use flotilla_shard::ShardId;
 
 use super::Host;
 use super::dialogues::FIRST_CONN;
-use crate::LogLevel;
-use crate::probe::{self, ReadId, Step};
-use crate::shards::replica::payload_of;
 
 /// The internal commands whose first three arguments are an id.
 const WITH_ID: &str = "HOLD RUN RESOLVE FINISH deliver CLOSE WATCH UNWATCH read_locked compute";

@@ -5,7 +5,7 @@
 //! remaining rows, without the values that only the reply shows.
 //!
 //! The *holder*, the node that has answered `FT.AGGREGATE`, keeps the [`Cursor`] in its memory
-//! (`node/clients/search/cursors.rs`). `FT.CURSOR READ` may reach any node:
+//! (`node-clients/search/cursors.rs`). `FT.CURSOR READ` may reach any node:
 //!
 //! 1. The holder hands a *portion* to that node, and does not change the cursor. So a read that
 //!    fails can be repeated.

@@ -1,6 +1,6 @@
 //! The rounds of one request, as its *origin*, the node of the client, sees them.
 //!
-//! In each round, the caller (`node/clients/search`) sends [`Gatherer::fetch`] to every shard, and
+//! In each round, the caller (`node-clients/search`) sends [`Gatherer::fetch`] to every shard, and
 //! passes the shards' *parts* to [`Gatherer::gather`]. The result is the reply, or the state for
 //! another round. A gatherer is not changed by a round, so the caller can repeat one. Shards keep
 //! no state between rounds.

@@ -14,7 +14,7 @@
 //! announce exactly the elements that follow, or the client would lose its place among the replies.
 //!
 //! `resp3` selects only the shape. A null is that of RESP3 in both shapes, and the connection of a
-//! RESP2 client converts it (`node/clients/connection/replies.rs`). The golden scripts in
+//! RESP2 client converts it (`node-clients/connection/replies.rs`). The golden scripts in
 //! `tests/scripts/replies` show whole replies.
 
 use std::collections::BTreeSet;

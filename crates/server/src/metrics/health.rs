@@ -1,5 +1,5 @@
 //! The metrics of the node's *health assessment*: its view of which nodes are sick, and why
-//! (`node/health`).
+//! (`node-base/health`).
 //!
 //! Each node reports all nodes and shards, so queries take the `max` over instances, and no sum.
 //! `metrics.rs` calls [`write()`] for each scrape, and `docs/metrics.md` lists the names.

@@ -4,7 +4,7 @@
 //! dialling node can't ask: it tries TLS, and after a handshake that failed for any reason it makes
 //! the *next* connection to that address without TLS. The attempt after that uses TLS again, so a
 //! peer that restarts with a certificate gets an encrypted link. If that peer's start has failed
-//! the handshake too, the node closes the plain link again (`node/cluster/start_options.rs`).
+//! the handshake too, the node closes the plain link again (`node-cluster/start_options.rs`).
 //!
 //! The network consults this type only if the operator has allowed links without TLS.
 

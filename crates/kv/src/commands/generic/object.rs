@@ -7,7 +7,7 @@
 //! All four subcommands only read. A script can call them, and then every replica must reply alike.
 //! So the replies here depend only on the value. The accesses to keys are not replicated: for
 //! `FREQ` and `IDLETIME` these functions reply with an error, which the leader replaces if it
-//! serves the read outside the log (`node/shards/leader/reads.rs`).
+//! serves the read outside the log (`node-shards/leader/reads.rs`).
 //!
 //! A *listpack* is Redis's compact encoding of a small collection. The limits below are the
 //! defaults of its settings.

@@ -2,7 +2,7 @@
 //!
 //! An attempt is a write in the log. If all its lists are empty, the attempt replies null and
 //! changes nothing. The client's node then waits for a key, and repeats the attempt until the
-//! timeout (`node/clients/blocking`).
+//! timeout (`node-clients/blocking`).
 //!
 //! So a shard only checks that the timeout is valid. The node also keeps the order of the waiting
 //! clients. In a transaction or a script nobody repeats the attempt, and its null is the reply.

@@ -3,7 +3,7 @@
 //! The meta shard stores definitions, aliases and synonyms as records of metadata
 //! ([`crate::index_catalog`]), and each of its replicas runs these writes from the log. No function
 //! here touches an index or a key: every node reads the records, and builds the indexes of its own
-//! shards. Searches are in `node/clients/search` and [`crate::indexes`].
+//! shards. Searches are in `node-clients/search` and [`crate::indexes`].
 //!
 //! The errors without a code are those of Redis's module: libraries compare their whole texts.
 //!

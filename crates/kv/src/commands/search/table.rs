@@ -6,7 +6,7 @@
 //!
 //! | route | who executes the command |
 //! |---|---|
-//! | `Search`, `Cursor` | the client's node asks the indexes of all shards, and merges the parts (`node/clients/search`) |
+//! | `Search`, `Cursor` | the client's node asks the indexes of all shards, and merges the parts (`node-clients/search`) |
 //! | `Meta` | the meta shard, which stores the definitions of indexes (`mod.rs`) |
 //! | `Local` | the client's node |
 //!

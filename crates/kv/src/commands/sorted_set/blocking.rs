@@ -2,7 +2,7 @@
 //!
 //! An attempt is a write in the log. If all its sorted sets are empty, the attempt replies null and
 //! changes nothing. The client's node then waits for a key, and repeats the attempt until the
-//! timeout (`node/clients/blocking`). So a shard only checks that the timeout is valid. In a
+//! timeout (`node-clients/blocking`). So a shard only checks that the timeout is valid. In a
 //! transaction or a script nobody repeats the attempt, and its null is the reply.
 //!
 //! The client's node refuses invalid arguments before it sends the command. Both sides must give

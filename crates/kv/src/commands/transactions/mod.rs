@@ -1,7 +1,7 @@
 //! The rows of `MULTI`, `EXEC`, `WATCH` and their relatives.
 //!
 //! No shard sees these commands. The client's node queues a transaction
-//! (`node/clients/connection/transaction.rs`), and plans it at `EXEC` (`node/clients/exec`). The
+//! (`node-clients/connection/transaction.rs`), and plans it at `EXEC` (`node-clients/exec`). The
 //! node then sends internal commands to the shards, which [`two_phase`] and [`watch`] execute.
 //!
 //! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.

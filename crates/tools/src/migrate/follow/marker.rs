@@ -48,7 +48,7 @@ pub(super) struct Superseded;
 pub(super) struct Rejected(String);
 
 /// The value of the marker, as JSON. The nodes read some fields for their health
-/// (`node/health/import.rs`), and a marker of 0.5.0 lacks those with a default.
+/// (`node-base/health/import.rs`), and a marker of 0.5.0 lacks those with a default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Marker {
     /// The importer that has written the marker.

@@ -1,0 +1,31 @@
+//! The feature gates of a node: each behaviour that needs all nodes to know the newest level.
+//!
+//! A node serves two feature levels: its own, and that of the previous release. So each release
+//! deletes the gates of the one before. The gates of commands, which old logs need for ever, are
+//! private to `flotilla-kv`.
+
+use flotilla_shard::FEATURE_LEVEL;
+
+/// A behaviour that begins at [`FEATURE_LEVEL`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gate {
+    /// Flotilla's importer gets the commands that set the whole state of a stream.
+    StreamStateCommands,
+    /// A node stores its seeds and their epoch, which keep a cluster apart from its clones.
+    StoredSeeds,
+    /// A node without a password starts even if its operator has not chosen a `protected-mode`.
+    ProtectedByDefault,
+    /// A shard's copy for an RDB file may have the state of `XADD IDMP` and `XNACK`, and names the
+    /// format versions that its values need.
+    LosslessCopies,
+    /// A search index holds documents of any cost, and those with an invalid shape or vector.
+    CompleteIndexes,
+}
+
+impl Gate {
+    /// Whether a cluster of this level has the behaviour.
+    #[expect(clippy::unused_self, reason = "the name is there to be searched for")]
+    pub const fn is_open(self, level: u8) -> bool {
+        level >= FEATURE_LEVEL
+    }
+}

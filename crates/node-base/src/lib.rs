@@ -1,0 +1,30 @@
+//! What all layers of a node share, and what a driver passes to a node.
+//!
+//! | modules | contents |
+//! |---|---|
+//! | [`event`], [`boot`], [`options`], [`timeouts`] | a node's inputs, outputs and parameters |
+//! | [`facts`], [`gate`] | what a node knows about itself and the cluster; every layer reads it |
+//! | [`limits`], [`budget`], [`log_writes`] | limits, the memory budget, pending writes of the log |
+//! | [`health`] | meters, and pure functions from the nodes' reports to the cluster's health |
+//! | [`log_line`], [`probe`] | lines for the operator, and steps for the simulator |
+//! | [`buffer_pool`], [`id_map`], [`small_map`], [`prefixes`] | containers |
+
+pub mod boot;
+pub mod budget;
+pub mod buffer_pool;
+pub mod event;
+pub mod facts;
+pub mod gate;
+pub mod health;
+pub mod id_map;
+pub mod limits;
+pub mod log_line;
+pub mod log_writes;
+pub mod options;
+pub mod prefixes;
+pub mod probe;
+pub mod small_map;
+pub mod timeouts;
+
+/// Counts of durations in microseconds, in the buckets of the Prometheus metrics.
+pub type Durations = flotilla_histogram::Histogram<flotilla_histogram::Decimal>;

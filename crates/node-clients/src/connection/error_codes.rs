@@ -1,0 +1,49 @@
+//! Errors that mean "not applied", and when a client may be invited to retry.
+//!
+//! In Redis, `LOADING` and `CLUSTERDOWN` mean that the whole server has done nothing, so client
+//! libraries resend the *whole pipeline* after one such reply. Here these errors concern one shard,
+//! and other shards may have applied the rest. A client therefore gets them only if no other
+//! command since it was last idle has changed data or still may. Otherwise the code becomes
+//! `UNAVAILABLE`, which no library retries automatically.
+//!
+//! A client is *idle* while it has neither an outstanding reply nor undecoded input. The rule holds
+//! only for replies that pass [`Caller::fill`], so each reply of a shard must go through that
+//! function.
+
+use flotilla_node_requests::shard_reply::{is_error, is_unreachable, split_code};
+
+use crate::connection::Caller;
+use crate::stats::timing::TimedCommand;
+
+impl Caller {
+    /// Sets the reply in the reply slot `place`, and returns the command that the reply belongs to.
+    #[inline(always)]
+    pub(crate) fn fill(&mut self, place: u64, reply: &[u8]) -> TimedCommand {
+        if is_error(reply) {
+            return self.fill_error(place, reply);
+        }
+        self.client.answer(place, reply)
+    }
+
+    #[cold]
+    fn fill_error(&mut self, place: u64, error: &[u8]) -> TimedCommand {
+        if is_unreachable(error) && !self.may_retry() {
+            return self.client.answer(place, &[b"-UNAVAILABLE", split_code(error).1].concat());
+        }
+        self.client.answer(place, error)
+    }
+
+    /// Whether the client can safely repeat everything it has sent since it was last idle.
+    fn may_retry(&self) -> bool {
+        // Requests that have not started will still be executed.
+        let has_started_all = self.parked.is_none_or(|spec| self.client.has_started(spec));
+        self.has_changed_nothing() && self.client.unread() == 0 && has_started_all
+    }
+
+    /// Whether no write since the client was last idle was applied, or still may be.
+    pub(crate) fn has_changed_nothing(&self) -> bool {
+        // `has_written` covers the answered writes, and the open ones are those logged requests
+        // that are no reads.
+        !self.has_written && !self.open.values().any(|open| open.logged > open.logged_reads)
+    }
+}

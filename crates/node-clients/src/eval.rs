@@ -1,0 +1,336 @@
+//! Drives the [`scripts`](super::scripts) of clients, and carries out their outcomes.
+//!
+//! `EVAL`, `FCALL` and their variants start here. A call whose declared keys are in one shard goes
+//! to that shard's log as a *job*, and every replica runs the script. A call on keys of several
+//! shards goes to the coordinator.
+//!
+//! A shard may undo a script and send it back: the script has used a key of another shard, or a
+//! command such as `INFO` that only the client's node can answer. The call then *restarts*, in the
+//! coordinator or with that reply (P16). The client's later commands must not overtake a restart.
+//! So unless the script is known to keep to its declared keys, the call waits for all earlier
+//! replies, and the later commands wait for the call. [`Pipelining`] has that decision.
+
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::{Local, Route, ScriptVerb, Spec, SubscriptionKind, find, resolve};
+use flotilla_kv::scripts::ScriptNotes;
+use flotilla_node_base::event::{ConnId, Now};
+use flotilla_node_base::facts::Facts;
+use flotilla_node_cluster::Cluster;
+use flotilla_node_coordinator::gather::{Gather, Member};
+use flotilla_node_io::Io;
+use flotilla_node_requests::ReplyTo;
+use flotilla_node_sharding::ShardingState;
+use flotilla_node_shards::Shards;
+
+use crate::connection::{Next, Queued, Start, Wait};
+use crate::scripts::{
+    Env, Finished, Job, NodeCalls, NodeView, Outcome, Pipelining, ScriptCommands, Scripts,
+    Suspended, is_script,
+};
+use crate::users::audit;
+use crate::{Backend, Clients};
+
+/// The most calls of a batch, and the most bytes behind its first call.
+const BATCH_CALLS_MAX: usize = 64;
+const BATCH_BYTES_MAX: usize = 256 << 10;
+
+const CLIENT_IS_GONE: &[u8] = b"-ERR the script's client has closed its connection\r\n";
+
+impl Clients {
+    /// Starts a client's call of a script or function, outside a transaction.
+    ///
+    /// `was_pipelined` marks a pipelined call that starts again after a move of keys. The client's
+    /// later commands may have run, so the call stays pipelined whatever the new prediction is.
+    pub(crate) fn start_script(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        conn: ConnId,
+        spec: &'static Spec,
+        was_pipelined: bool,
+    ) -> Start {
+        let Self { scripts, connections, pubsub, stats, .. } = self;
+        let Some(client) = connections.get(conn).map(|it| &it.client) else { return Start::Done };
+        let view = NodeView::new(facts, backend.shards, pubsub, connections, stats);
+        let (call, pipelining) = match scripts.plan(&view, client, spec) {
+            Ok(planned) => planned,
+            Err(error) => {
+                connections.reply(conn, &error.into_reply());
+                return Start::Done;
+            }
+        };
+        // A script that may add to a queue is a push, and follows its client's writes in other
+        // shards.
+        let must_be_idle = match pipelining {
+            Pipelining::Free { feeds_queue } => {
+                feeds_queue
+                    && connections
+                        .get(conn)
+                        .is_some_and(|it| it.has_writes_outside(call.first_request().shard))
+            }
+            Pipelining::Batched | Pipelining::Alone => true,
+        };
+        if must_be_idle && client.pending() > 0 {
+            return Start::Wait(Wait::Replies);
+        }
+        if call.first_request().spans_shards {
+            let requests = scripts.for_node(&view, client.user(), call);
+            return self.start_cross_shard(facts, io, backend, conn, spec, requests, None);
+        }
+        // A script goes through the log, even if it only reads.
+        let is_write = true;
+        if let Some(why) = self.prepare_to_submit(
+            facts,
+            backend.shards,
+            backend.requests,
+            conn,
+            is_write,
+            call.requests(),
+        ) {
+            return Start::Wait(why);
+        }
+        self.start_job(facts, io, backend, conn, call, pipelining, was_pipelined)
+    }
+
+    /// Starts a client's `SCRIPT KILL` or `FUNCTION KILL`.
+    pub(super) fn start_kill(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &Shards,
+        conn: ConnId,
+        spec: &Spec,
+    ) -> Start {
+        if self.kills.is_full() {
+            return Start::Wait(Wait::Capacity);
+        }
+        if let Some(caller) = self.connections.get_mut(conn) {
+            io.log(audit::action(&caller.client, spec, "requested"));
+            let is_function = spec.route == Route::Local(Local::Script(ScriptVerb::KillFunction));
+            let place = caller.client.defer();
+            self.kills.send(facts, io, shards, ReplyTo::Client { conn, place }, is_function);
+        }
+        Start::Done
+    }
+
+    /// Reserves a call's reply slot, and sends the call with those that join its batch.
+    fn start_job(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        conn: ConnId,
+        mut calls: ScriptCommands,
+        pipelining: Pipelining,
+        was_pipelined: bool,
+    ) -> Start {
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        let place = caller.client.defer_with_command();
+        if was_pipelined || matches!(pipelining, Pipelining::Free { .. }) {
+            // A single shard that refuses this call refuses all later commands too.
+            if facts.data_shards.len() > 1 {
+                caller.client.note_pipelined_script(place);
+            }
+            let job = Job::pipelined(conn, calls, place);
+            self.submit_job(facts, io, backend, job);
+            return Start::Done;
+        }
+        let mut places = vec![place];
+        let next = if pipelining == Pipelining::Batched {
+            self.add_calls(facts, backend.shards, conn, &mut calls, &mut places)
+        } else {
+            None
+        };
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        let members = places.iter().map(|_| Member::Parts(1, None)).collect();
+        let is_write = true;
+        let gather = Gather::of_batch(place, is_write, members, vec![Vec::new(); places.len()]);
+        let client = caller.client.wait_for(conn, places, is_write);
+        self.submit_job(facts, io, backend, Job::awaited(client, calls, gather));
+        next.map_or(Start::Done, Start::Next)
+    }
+
+    /// Adds the client's next calls in the same shard to a batch, and reserves their reply slots.
+    /// Returns the first decoded command that has not joined, which the caller must park.
+    ///
+    /// These calls skip `check_node` in `dispatch.rs`, which the first call has just passed. Only
+    /// `CLIENT PAUSE` is checked for each, since a pause of writes may let the first call through.
+    /// A node that takes no writes fails a script at the script's first write.
+    fn add_calls(
+        &mut self,
+        facts: &Facts,
+        shards: &Shards,
+        conn: ConnId,
+        calls: &mut ScriptCommands,
+        places: &mut Vec<u64>,
+    ) -> Option<&'static Spec> {
+        let Self { scripts, connections, pubsub, stats, tracking, .. } = self;
+        let shard = calls.first_request().shard;
+        let mut bytes = 0;
+        while places.len() < BATCH_CALLS_MAX {
+            let mut caller = connections.connection(conn)?;
+            let next =
+                caller.decode(&facts.options, facts.level_for_clients(), stats, facts.last_now);
+            let Next::Command(spec) = next else { break };
+            tracking.on_command(&mut caller.client, spec);
+            bytes += caller.client.args().bytes().len();
+            if !is_script(spec) || caller.is_paused(spec) || bytes > BATCH_BYTES_MAX {
+                return Some(spec);
+            }
+            let view = NodeView::new(facts, shards, pubsub, connections, stats);
+            // A call with an error stays out, and gets that error when it starts by itself.
+            let planned = scripts.plan(&view, &connections.get(conn)?.client, spec).ok();
+            let joins = |(call, how): &(ScriptCommands, Pipelining)| {
+                *how != Pipelining::Alone && call.first_request().shard == shard
+            };
+            let Some((call, _)) = planned.filter(joins) else { return Some(spec) };
+            places.push(connections.get_mut(conn)?.client.defer_with_command());
+            calls.push(call);
+        }
+        None
+    }
+
+    /// Sends commands with scripts to the one shard that has all their keys.
+    pub(super) fn submit_job(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        job: Box<Job>,
+    ) {
+        self.drive_scripts(facts, io, backend, |scripts, env| scripts.submit(env, job));
+    }
+
+    /// Executes the node-local commands that scripts have called, and restarts these scripts.
+    #[inline]
+    pub(super) fn answer_scripts(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        cluster: &mut Cluster,
+        now: Now,
+    ) {
+        while let Some(NodeCalls { conn, commands, suspended }) = self.scripts.next_node_calls() {
+            let execute = |command: ArgsBuf| {
+                let reply =
+                    self.execute_for_script(facts, io, backend, cluster, conn, &command, now);
+                (command, reply.unwrap_or_else(|| CLIENT_IS_GONE.to_vec()))
+            };
+            let replies = commands.into_iter().map(execute).collect();
+            match suspended {
+                Suspended::OnNode(mut commands) => {
+                    commands.add_answers(replies);
+                    self.begin_computation(facts, io, backend, *commands);
+                }
+                Suspended::InShard(job) => {
+                    self.drive_scripts(facts, io, backend, |it, env| it.resume(env, job, replies));
+                }
+            }
+        }
+    }
+
+    /// Passes the notes of finished scripts to the statistics, the monitors, client-side caching
+    /// and the ACL log. The scripts' replies follow.
+    pub(crate) fn record_notes(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        sharding: &mut ShardingState,
+        conn: ConnId,
+        mut notes: ScriptNotes,
+    ) {
+        let mut administrative = Vec::new();
+        self.stats.commands.add_calls_of_scripts(&notes.calls, |spec| {
+            if audit::is_administrative(spec) {
+                administrative.push(spec);
+            }
+        });
+        for args in &notes.calls.shown {
+            self.connections.show_script_command(args.as_args(), facts.last_now);
+        }
+        if let Some(caller) = self.connections.get(conn) {
+            self.tracking.on_script_calls(&caller.client, &notes.calls);
+        }
+        // The keys of the script's commands show which keys should share a shard (P32).
+        sharding.note_script(conn, std::mem::take(&mut notes.calls.shown));
+        if let Some(caller) = self.connections.get_mut(conn) {
+            self.acl.log_script_denials(facts, io, &mut caller.client, notes.denials);
+            for spec in administrative {
+                io.log(audit::action(&caller.client, spec, "called by a script"));
+            }
+        }
+    }
+
+    /// Calls the scripts with the lower layers, and carries out the outcome.
+    pub(super) fn drive_scripts(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        call: impl FnOnce(&mut Scripts, &mut Env<'_>) -> Option<Outcome>,
+    ) {
+        let Self { scripts, connections, pubsub, stats, .. } = self;
+        let view = NodeView::new(facts, backend.shards, pubsub, connections, stats);
+        match call(scripts, &mut Env { view, requests: backend.requests, connections }) {
+            None => {}
+            Some(Outcome::Finished(finished)) => self.finish_job(facts, io, backend, finished),
+            Some(Outcome::Relocated(commands)) => {
+                self.begin_computation(facts, io, backend, commands)
+            }
+        }
+    }
+
+    /// Publishes the messages of a job that has ended, and answers its client.
+    fn finish_job(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        finished: Finished,
+    ) {
+        let Finished { conn, place, client, replies, notes, messages } = finished;
+        self.tracking.on_script_end(conn, &notes.calls);
+        self.record_notes(facts, io, backend.sharding, conn, notes);
+        self.pubsub.publish(facts, io, &mut self.connections, messages);
+        match client {
+            Some(client) => self.answer_waiting(facts, io, backend, &client, &replies),
+            // A pipelined job has one call.
+            None => replies
+                .iter()
+                .for_each(|reply| self.answer_combined(facts, io, backend, conn, place, reply)),
+        }
+    }
+
+    /// Executes a node-local command for a client's script, which has checked the permissions.
+    /// Returns the reply, or `None` if the client is gone.
+    fn execute_for_script(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        cluster: &mut Cluster,
+        conn: ConnId,
+        command: &ArgsBuf,
+        now: Now,
+    ) -> Option<Vec<u8>> {
+        let args = command.as_args();
+        let Ok(spec) = resolve(args) else {
+            // A `PUBLISH` without its message asks for the number of receivers.
+            let route = find(args.name()?)?.route;
+            let is_sharded = route == Route::Publish(SubscriptionKind::ShardChannel);
+            return Some(self.pubsub.publish_reply(is_sharded, args.get(1)?));
+        };
+        // A node-local command runs as its client's current command. The client's next command may
+        // be decoded already, and so is put back afterwards.
+        let client = &mut self.connections.get_mut(conn)?.client;
+        let next_spec = client.timed_command().spec?;
+        let next_args = ArgsBuf::from(client.args());
+        client.put_command(Queued { spec, args: command.clone(), denied: None, reply: None });
+        let answered = self.answer_local(facts, io, backend, cluster, conn, spec, now);
+        let client = &mut self.connections.get_mut(conn)?.client;
+        client.put_command(Queued { spec: next_spec, args: next_args, denied: None, reply: None });
+        answered.map(|(_, reply)| reply)
+    }
+}

@@ -1,0 +1,344 @@
+//! Starts the commands that use search indexes, and drives their [searches](super::search) (P39).
+//!
+//! The meta shard stores the definitions of the indexes, and each replica of a data shard indexes
+//! its own keys. So a change of an index is a write to the meta shard, while a *search* reads all
+//! data shards, in one or more rounds, and merges their parts on this node. The node checks the
+//! client's permissions first, by its own copy of the definitions: the *catalog*.
+//!
+//! A client has at most one search, and starts no other command meanwhile. A search takes no locks,
+//! and sees each shard at a different moment.
+
+use flotilla_kv::command::{IndexChange, Role, Route, Spec, entry_of};
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::{ArgsBuf, internal};
+use flotilla_node_base::event::{ConnId, Now};
+use flotilla_node_base::facts::Facts;
+use flotilla_node_coordinator::WaitingClient;
+use flotilla_node_io::Io;
+use flotilla_node_requests::plan::Plan;
+use flotilla_node_requests::{Intent, ReplyTo, Request, RequestList, Requests};
+use flotilla_node_shards::Shards;
+use flotilla_resp::encode;
+use flotilla_search::Verb;
+use flotilla_shard::META;
+use smallvec::smallvec;
+
+use crate::connection::{Protocol, Queued, Start, StartedCommand, Wait};
+use crate::plan::plan_command;
+use crate::search::{
+    Env, Event, MergeJob, Progress, Search, admit_change, admit_search, request_for_change,
+};
+use crate::{Backend, Clients};
+
+const INDEXES_MAY_REMAIN: &[u8] =
+    b"-UNCERTAIN the keys are deleted, but shard 0 has not confirmed \
+    that the search indexes are dropped: repeat the command\r\n";
+
+const WATCHED_SEARCHES: &[u8] = b"-EXECABORT Transaction discarded because of: a transaction of \
+    searches can't check watched keys: send UNWATCH first\r\n";
+
+impl Clients {
+    /// Starts a command that reads an index in every shard.
+    pub(super) fn start_search(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        conn: ConnId,
+        spec: &'static Spec,
+        verb: Verb,
+    ) -> Start {
+        if lacks_capacity_for_search(facts, backend.requests) {
+            return Start::Wait(Wait::Capacity);
+        }
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        let client = &mut caller.client;
+        let command = ArgsBuf::from(client.args());
+        let is_resp3 = client.protocol() == Protocol::Resp3;
+        match admit_search(
+            facts,
+            backend.shards.indexing.catalog(),
+            client,
+            spec,
+            verb,
+            command.as_args(),
+        ) {
+            Ok(member) => {
+                let member = self.searches.cursors.shown_to(member);
+                self.begin_search(
+                    facts,
+                    io,
+                    backend,
+                    conn,
+                    Search::for_command(facts, member, is_resp3),
+                )
+            }
+            Err(error) => self.reply_locally(conn, &error),
+        }
+    }
+
+    /// Starts the `EXEC` of a transaction that has only searches. Such a transaction takes no lock.
+    pub(super) fn start_searches(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        conn: ConnId,
+    ) -> Start {
+        if lacks_capacity_for_search(facts, backend.requests) {
+            return Start::Wait(Wait::Capacity);
+        }
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        if caller.client.pending() > 0 {
+            return Start::Wait(Wait::Replies);
+        }
+        // Only an entry of the log can check a watch, and searches are reads.
+        if caller.client.watch.keys() > 0 {
+            self.discard_transaction(facts, backend.requests, conn, WATCHED_SEARCHES);
+            return Start::Done;
+        }
+        // The client's user may have changed since the commands were queued.
+        caller.client.check_queued();
+        let catalog = backend.shards.indexing.catalog();
+        let queued = caller.client.queued().unwrap_or_default().to_vec();
+        let mut admit = |queued: &Queued| match (&queued.denied, queued.spec.route) {
+            (None, Route::Search(verb)) => {
+                let command = queued.args.as_args();
+                admit_search(facts, catalog, &mut caller.client, queued.spec, verb, command)
+                    .map(|member| self.searches.cursors.shown_to(member))
+            }
+            (denial, _) => {
+                let mut reply = Vec::new();
+                encode::error(&mut reply, denial.as_deref().unwrap_or_default());
+                Err(reply)
+            }
+        };
+        let members = queued.iter().map(&mut admit).collect();
+        // Monitors have seen a transaction that starts again.
+        if !self.connections.is_replanning(conn) {
+            self.connections.show_transaction(conn, facts.last_now);
+        }
+        for command in &queued {
+            self.note_queued(io, conn, command);
+        }
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        let client = &mut caller.client;
+        let place = client.defer_exec();
+        let queued = client.take_queued();
+        client.store_queued(place, queued);
+        let search = Search::for_transaction(facts, members, client.protocol() == Protocol::Resp3);
+        let is_write = false;
+        let client = client.wait_for(conn, vec![place], is_write);
+        self.run_search(facts, io, backend, client, search);
+        Start::Done
+    }
+
+    /// Starts a command that changes an index or an alias.
+    pub(super) fn start_index_change(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        conn: ConnId,
+        spec: &'static Spec,
+        change: IndexChange,
+    ) -> Start {
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        match admit_change(backend.shards.indexing.catalog(), &mut caller.client, spec, change) {
+            Ok(None) => self.send_index_change(
+                facts,
+                io,
+                backend.shards,
+                backend.requests,
+                conn,
+                spec,
+                change,
+            ),
+            Ok(Some(_)) if lacks_capacity_for_search(facts, backend.requests) => {
+                Start::Wait(Wait::Capacity)
+            }
+            // The command also deletes the index's keys, which it finds like a search.
+            Ok(Some(deletion)) => self.begin_search(facts, io, backend, conn, deletion),
+            Err(error) => self.reply_locally(conn, &error),
+        }
+    }
+
+    /// Sends a change that needs no search to the meta shard.
+    fn send_index_change(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &Shards,
+        queues: &mut Requests,
+        conn: ConnId,
+        spec: &'static Spec,
+        change: IndexChange,
+    ) -> Start {
+        let Some(caller) = self.connections.get(conn) else { return Start::Done };
+        // The plan is made only for its refusals, such as a full disk.
+        if let Plan::Reply(refusal) = plan_command(facts, io, shards, &caller.client, spec) {
+            return self.reply_locally(conn, &refusal);
+        }
+        let request = request_for_change(&caller.client, change);
+        let requests: RequestList = smallvec![Request::whole(META, WHOLE_SHARD, request)];
+        if let Some(why) =
+            self.prepare_to_submit(facts, shards, queues, conn, spec.is_write(), &requests)
+        {
+            return Start::Wait(why);
+        }
+        self.send_requests(facts, queues, conn, spec, requests, None);
+        Start::Done
+    }
+
+    /// Reserves the reply slot of a search, pauses its client, and takes the first step.
+    fn begin_search(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        conn: ConnId,
+        search: Search,
+    ) -> Start {
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        let places = vec![caller.client.defer_with_command()];
+        let client = caller.client.wait_for(conn, places, search.deletes_keys());
+        self.run_search(facts, io, backend, client, search);
+        Start::Done
+    }
+
+    /// Takes the first step of a search whose client waits.
+    pub(super) fn run_search(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        client: WaitingClient,
+        search: Search,
+    ) {
+        let conn = client.conn;
+        self.searches.insert(client, search);
+        self.drive_search(facts, io, backend, conn, Event::Start);
+    }
+
+    /// Lets a client's search take a step, and answers the client after the last one. Does nothing
+    /// for a client that has closed, since that has ended its search.
+    pub(super) fn drive_search(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        conn: ConnId,
+        event: Event<'_>,
+    ) {
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        let catalog = backend.shards.indexing.catalog();
+        let has_room = self.searches.has_room_for(facts, conn);
+        let mut env = Env {
+            facts,
+            catalog,
+            requests: backend.requests,
+            conn,
+            open: &mut caller.open,
+            has_room,
+        };
+        let Some(outcome) = self.searches.drive(&mut env, event) else {
+            // Another pass sends the requests of the next round.
+            return self.connections.wake(conn);
+        };
+        let Some(client) = self.searches.end(conn) else { return };
+        let reply = match outcome {
+            Progress::Done(reply) => reply,
+            Progress::Replies(replies) => {
+                replies.finish(facts, io, &mut self.searches.cursors, client.user.name())
+            }
+            Progress::Page(page) => return self.advance_cursor(facts, io, backend, client, *page),
+            // These are no outcomes: `drive` has returned `None` for them.
+            Progress::Waits | Progress::Pauses(_) | Progress::Merges(_) => return,
+        };
+        self.answer_waiting(facts, io, backend, &client, &[reply]);
+    }
+
+    /// Asks the shards again that were not ready for a search.
+    pub(super) fn resume_searches(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        now: Now,
+    ) {
+        while let Some(conn) = self.searches.take_due(now.time) {
+            self.drive_search(facts, io, backend, conn, Event::PauseEnded);
+        }
+    }
+
+    /// Takes the next merge that is too long for the event loop.
+    #[inline]
+    pub fn take_merge_job(&mut self) -> Option<Box<MergeJob>> {
+        self.searches.take_merge_job()
+    }
+
+    /// Continues the search whose parts a job has merged.
+    pub fn finish_merge_job(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        job: MergeJob,
+    ) {
+        self.searches.on_merged(&job);
+        self.drive_search(facts, io, backend, job.conn(), Event::Merged(job.into_merged()));
+    }
+
+    /// Drops all indexes as the second step of a client's flush, whose reply waits.
+    pub(super) fn drop_indexes(
+        &mut self,
+        facts: &Facts,
+        queues: &mut Requests,
+        conn: ConnId,
+        place: u64,
+    ) {
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        let requests = smallvec![Request::whole(META, WHOLE_SHARD, internal::drop_indexes())];
+        let reply_to = |_| ReplyTo::Flush { conn, place };
+        queues.submit_for_client(facts, &mut caller.open, requests, Intent::Write, reply_to);
+        // Another pass sends the request.
+        self.connections.wake(conn);
+    }
+
+    /// Handles the meta shard's reply to [`Self::drop_indexes`]. The keys are deleted by then, so
+    /// any error becomes `UNCERTAIN`.
+    pub(super) fn on_indexes_dropped(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        conn: ConnId,
+        place: u64,
+        reply: &[u8],
+    ) {
+        if reply == encode::OK {
+            // Like any change of metadata, the drop is acknowledged once all nodes have it.
+            self.metadata.delay_reply(conn, place, reply);
+        } else {
+            self.answer_combined(facts, io, backend, conn, place, INDEXES_MAY_REMAIN);
+        }
+    }
+}
+
+/// Whether the request queue of any data shard is full. A search needs them all.
+pub(super) fn lacks_capacity_for_search(facts: &Facts, queues: &Requests) -> bool {
+    facts.data_shards.iter().any(|shard| queues.is_full(facts, *shard))
+}
+
+/// Whether a command outside a transaction has flushed database 0, which in Redis drops indexes.
+pub(super) fn drops_indexes(command: Option<&StartedCommand>, reply: &[u8]) -> bool {
+    let Some(command) = command else { return false };
+    if reply != encode::OK || command.is_transaction() {
+        return false;
+    }
+    command.commands().any(|args| match entry_of(args).map(|spec| spec.role) {
+        Some(Role::FlushAll) => true,
+        Some(Role::FlushDatabase) => args.database() == 0,
+        _ => false,
+    })
+}

@@ -1,0 +1,284 @@
+//! Plans a command: turns it into requests to shards, by this node's slot map.
+//!
+//! A command with one key becomes one request. A command such as `MSET` over several slots is split
+//! by slot, and its replies are combined. A read is split only by shard. A
+//! command such as `RENAME` can't be split: its one request is marked `spans_shards` if the
+//! coordinator must run it. `requests/plan.rs` plans the commands without keys.
+//!
+//! On the *cluster port* the node behaves like a primary of a Redis Cluster: a command must keep to
+//! one slot, and gets `MOVED` for a slot of another node. A redirect only spreads the load, since
+//! every node can forward every command. A *pin* gives the keys of a prefix to another shard than
+//! their slot's.
+//!
+//! # Invariants
+//! - The requests of a plan are grouped by shard, so that one shard's parts join into one atomic
+//!   entry (P8).
+//! - A plan sends nothing. If the map is outdated, the shard refuses the request (P14).
+//! - A node sends no `MOVED` if the other node might send the client back.
+
+use flotilla_kv::args::{Args, ArgsBuf};
+use flotilla_kv::command::{Merge, Part, Route, Spec, split_by, split_read};
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::execute::may_leave_slot;
+use flotilla_node_base::buffer_pool::BufferPool;
+use flotilla_node_base::event::PortKind;
+use flotilla_node_base::facts::Facts;
+use flotilla_node_io::Io;
+use flotilla_node_requests::errors::{NOT_FOUNDED, NOT_SERVED, SEVERAL_SLOTS};
+use flotilla_node_requests::plan::{Plan, Planner, ScanScope};
+use flotilla_node_requests::{Request, RequestList};
+use flotilla_node_shards::Shards;
+use flotilla_node_shards::cache::tiny_sizes::refusal_of_change;
+use flotilla_shard::{META, ShardId, Slot, SlotMap, slot_of};
+use smallvec::smallvec;
+
+use crate::connection::Client;
+use crate::status::report::cluster_address;
+
+/// Plans a client's current command, which stands outside a transaction. Refuses a command that may
+/// grow a shard without space.
+pub fn plan_command(
+    facts: &Facts,
+    io: &mut Io,
+    shards: &Shards,
+    client: &Client,
+    spec: &'static Spec,
+) -> Plan {
+    // A cluster client's scan must also cover the slots that this node has lost lately.
+    if spec.route == Route::Scan && client.port_kind() == PortKind::Cluster {
+        shards.note_led_slots(facts, io);
+        io.led_slots.on_scan(facts.last_now.time);
+    }
+    // The planner changes the pool while it borrows the rest of `io`.
+    let mut pool = std::mem::take(&mut io.pool);
+    let plan = CommandPlanner::of(facts, io, shards).plan(client, spec, client.args(), &mut pool);
+    io.pool = pool;
+    let Plan::Requests(requests, _) = &plan else { return plan };
+    let concerned = requests.iter().map(|request| request.shard);
+    shards.growth.refusal(spec, concerned).map_or(plan, Plan::Reply)
+}
+
+/// The slots that a client's `SCAN` covers.
+pub(crate) fn scan_scope(client: &Client) -> ScanScope {
+    match client.port_kind() {
+        PortKind::Plain | PortKind::Sentinel => ScanScope::All,
+        PortKind::Cluster => ScanScope::OfNode { connected_at: client.connected_at() },
+    }
+}
+
+/// Plans a client's commands, by its port and its session.
+#[derive(Clone, Copy)]
+pub(crate) struct CommandPlanner<'a> {
+    facts: &'a Facts,
+    io: &'a Io,
+    shards: &'a Shards,
+}
+
+impl<'a> CommandPlanner<'a> {
+    pub(crate) fn of(facts: &'a Facts, io: &'a Io, shards: &'a Shards) -> Self {
+        Self { facts, io, shards }
+    }
+
+    /// Plans a client's command. A command that the node executes itself gets an empty reply.
+    pub(crate) fn plan(
+        self,
+        client: &Client,
+        spec: &'static Spec,
+        args: Args<'_>,
+        pool: &mut BufferPool,
+    ) -> Plan {
+        let port_kind = client.port_kind();
+        let Some(map) = &self.facts.map else {
+            return Plan::Reply(NOT_FOUNDED.to_vec());
+        };
+        match spec.route {
+            Route::Keyed => self.plan_keyed(spec, client, args, map, pool),
+            Route::Meta => {
+                if let Some(error) = refusal_of_change(self.facts, &self.shards.growth, spec, args)
+                {
+                    return Plan::Reply(format!("-ERR {error}\r\n").into_bytes());
+                }
+                let request = Request::whole(META, WHOLE_SHARD, pool.copy(args));
+                Plan::Requests(smallvec![request], None)
+            }
+            Route::EveryShard(merge) => {
+                // Primaries change without notice to clients, so a write goes to every shard:
+                // flushing a shard twice is harmless, but missing one is not.
+                let port_kind = if spec.is_write() { PortKind::Plain } else { port_kind };
+                Plan::Requests(
+                    Planner::of(self.facts, self.io, self.shards).to_every_shard(args, port_kind),
+                    Some(merge),
+                )
+            }
+            Route::Scan => Planner::of(self.facts, self.io, self.shards).plan_scan(
+                args,
+                scan_scope(client),
+                map,
+            ),
+            // The node itself executes all other commands.
+            _ => Plan::Reply(Vec::new()),
+        }
+    }
+
+    /// Plans a command with keys: one request if they share a slot, else one per part.
+    fn plan_keyed(
+        self,
+        spec: &'static Spec,
+        client: &Client,
+        args: Args<'_>,
+        map: &SlotMap,
+        pool: &mut BufferPool,
+    ) -> Plan {
+        let port_kind = client.port_kind();
+        let one_slot = match spec.one_slot(args) {
+            Ok(one_slot) => one_slot,
+            Err(error) => return Plan::Reply(format!("-{error}\r\n").into_bytes()),
+        };
+        if port_kind == PortKind::Plain && self.may_sort_over_shards(spec, args) {
+            return self.plan_whole(spec, args, map, pool);
+        }
+        if let Some(slot) = one_slot {
+            let Some(shard) = map.owner(slot) else { return Plan::Reply(NOT_SERVED.to_vec()) };
+            // A replica serves a `READONLY` client as on the plain port, so no read is stale.
+            let may_stay = self.may_read_replica(client, spec, shard, slot);
+            if port_kind == PortKind::Cluster
+                && !may_stay
+                && let Some(moved) = self.moved(client, slot)
+            {
+                return Plan::Reply(moved);
+            }
+            // Pins can put two keys of one slot into different shards.
+            let pinned = if map.has_pins() { shard_of(spec, args, map) } else { None };
+            let (shard, has_all_keys) =
+                pinned.map_or((shard, true), |(shard, _, all)| (shard, all));
+            if has_all_keys {
+                let request = Request::whole(shard, slot.0, pool.copy(args));
+                return Plan::Requests(smallvec![request], None);
+            }
+        } else if port_kind == PortKind::Cluster {
+            return Plan::Reply(SEVERAL_SLOTS.to_vec());
+        }
+        match spec.combine {
+            Some(combine) => plan_split(spec, args, map, Merge::Combine(combine)),
+            None => self.plan_whole(spec, args, map, pool),
+        }
+    }
+
+    /// Plans a command over several slots that cannot be split.
+    fn plan_whole(self, spec: &Spec, args: Args<'_>, map: &SlotMap, pool: &mut BufferPool) -> Plan {
+        let Some((shard, slot, is_common)) = shard_of(spec, args, map) else {
+            return Plan::Reply(NOT_SERVED.to_vec());
+        };
+        let mut request = Request::whole(shard, slot.0, pool.copy(args));
+        request.spans_shards = !is_common || self.may_sort_over_shards(spec, args);
+        Plan::Requests(smallvec![request], None)
+    }
+
+    /// Whether a command is a `SORT` whose patterns may name keys of other shards.
+    fn may_sort_over_shards(self, spec: &Spec, args: Args<'_>) -> bool {
+        spec.reads_pattern_keys(args) && self.facts.data_shards.len() > 1 && may_leave_slot(args)
+    }
+
+    /// Whether a command reads, after `READONLY`, a shard or a primary that this node replicates.
+    fn may_read_replica(self, client: &Client, spec: &Spec, shard: ShardId, slot: Slot) -> bool {
+        if spec.is_write() || !client.is_read_only() {
+            return false;
+        }
+        let Self { facts, io, shards } = self;
+        let has_slot = |primary| shards.primary_of(facts, io, slot) == Some(primary);
+        shards.replicas.get(shard).is_some()
+            || shards.primary_of_replica(facts, io, facts.me).is_some_and(has_slot)
+    }
+
+    /// Whether a cluster client's command has one key, and has come to the right node.
+    #[inline(never)]
+    pub(super) fn is_well_routed(self, client: &Client, spec: &Spec) -> bool {
+        let Some(key) = client.args().first() else { return false };
+        let slot = slot_of(key);
+        let Some(shard) = self.facts.map.as_ref().and_then(|map| map.owner(slot)) else {
+            return false;
+        };
+        spec.has_one_key()
+            && (self.shards.primary_of(self.facts, self.io, slot) == Some(self.facts.me)
+                || self.may_read_replica(client, spec, shard, slot))
+    }
+
+    /// The `MOVED` reply, if the slot's primary is known, remote and reachable. Otherwise this node
+    /// queues the request. Cluster clients know only slots, so a node forwards their pinned keys.
+    pub(crate) fn moved(self, client: &Client, slot: Slot) -> Option<Vec<u8>> {
+        let primary = self.shards.primary_of(self.facts, self.io, slot)?;
+        if !self.io.peers.is_linked(primary) || self.may_have_new_primary(slot) {
+            return None;
+        }
+        let (ip, port) = cluster_address(self.facts, self.io, primary)?;
+        let ip = client.reachable_ip(&ip);
+        Some(format!("-MOVED {slot} {ip}:{port}\r\n").into_bytes())
+    }
+
+    /// Whether a slot's primary may have another view, by which it would send a client back.
+    fn may_have_new_primary(self, slot: Slot) -> bool {
+        let Some(map) = &self.facts.map else { return false };
+        let next = self.facts.next_map.as_ref();
+        // The slot's primary is its leader. A recorded move may have changed the owner already.
+        let Some(share) = self.facts.share_of(slot) else {
+            return next.is_some_and(|next| next.owner(slot) != map.owner(slot));
+        };
+        // The leader may not know yet that this node has given up its share.
+        if share.node == self.facts.me {
+            return true;
+        }
+        // A move of other slots, or of a replica, shifts the shares too.
+        next.is_some_and(|next| next.epoch() != map.epoch())
+            || self.facts.members.placement(share.shard).is_some_and(|it| it.goal.is_some())
+    }
+}
+
+/// Splits a command over several slots into one request per slot, or a read into one per shard. The
+/// requests are grouped by shard, and keep their order within a shard.
+fn plan_split(spec: &'static Spec, args: Args<'_>, map: &SlotMap, combine: Merge) -> Plan {
+    let owner = |slot, key: &[u8]| map.owner_in(slot, key);
+    let parts =
+        if spec.is_write() { split_by(spec, args, owner) } else { split_read(spec, args, owner) };
+    let parts = parts.unwrap_or_default();
+    let request = |part: Part| {
+        let shard = map.owner_in(part.slot, part.args.as_args().get(spec.first_key as usize)?)?;
+        let mut request = Request::whole(shard, part.slot.0, part.args);
+        // Only the values of a read must be put back in the order of its keys.
+        if !spec.is_write() {
+            request.positions = part.positions;
+        }
+        Some(request)
+    };
+    let count = parts.len();
+    let mut requests = RequestList::with_capacity(count);
+    requests.extend(parts.into_iter().map_while(request));
+    // The loop has stopped at a key without an owner.
+    if requests.len() < count {
+        return Plan::Reply(NOT_SERVED.to_vec());
+    }
+    // Group the parts by shard, so that each shard's parts join into one entry.
+    requests.sort_by_key(|request| request.shard);
+    Plan::Requests(requests, Some(combine))
+}
+
+/// Makes an unsplit command one request to the shard of its first key.
+pub(crate) fn whole_request(spec: &Spec, args: &ArgsBuf, map: &SlotMap) -> Option<Request> {
+    let (shard, slot, is_common) = shard_of(spec, args.as_args(), map)?;
+    let mut request = Request::whole(shard, slot.0, args.clone());
+    request.spans_shards = !is_common;
+    Some(request)
+}
+
+/// The shard and the slot of a command's first key, and whether that shard has all its keys.
+/// Returns `None` for a command without keys, or if the first key has no owner.
+pub(super) fn shard_of(
+    spec: &Spec,
+    args: Args<'_>,
+    map: &SlotMap,
+) -> Option<(ShardId, Slot, bool)> {
+    let mut keys = spec.keys(args).ok()?.map(|(_, key)| key);
+    let first = keys.next()?;
+    let slot = slot_of(first);
+    let shard = map.owner_in(slot, first)?;
+    Some((shard, slot, keys.all(|key| map.owner_of(key) == Some(shard))))
+}

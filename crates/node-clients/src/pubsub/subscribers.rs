@@ -1,0 +1,123 @@
+//! The subscribers of all nodes, by channel and by pattern.
+//!
+//! A node knows its own subscribers by their connections, and those of a peer only as a count for
+//! each name (`peers.rs`). A *topic* is the kind of a name: channel, pattern or shard channel. No
+//! table keeps a name without subscribers, so a key in a table means that somebody listens.
+//!
+//! Invariant: `totals` holds the sums of the counts in `local` and `remote`, and `patterns` indexes
+//! the patterns in `totals`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_node_base::event::ConnId;
+use flotilla_node_base::small_map::SmallMap;
+use flotilla_node_io::transport::codec::Topic;
+use flotilla_shard::NodeId;
+
+use super::patterns::Patterns;
+
+/// A value for each name of each topic.
+type ByName<V> = [BTreeMap<Vec<u8>, V>; 3];
+
+/// The local subscribers, and the subscriber counts of other nodes.
+#[derive(Debug, Default)]
+pub(super) struct Subscribers {
+    local: ByName<BTreeSet<ConnId>>,
+    remote: SmallMap<NodeId, ByName<u64>>,
+    totals: ByName<u64>,
+    patterns: Patterns,
+}
+
+#[expect(clippy::indexing_slicing, reason = "the arrays have an element for each topic")]
+impl Subscribers {
+    /// Adds a local subscriber.
+    pub(super) fn add(&mut self, topic: Topic, name: &[u8], conn: ConnId) {
+        if self.local[topic.index()].entry(name.to_vec()).or_default().insert(conn) {
+            self.change_total(topic, name, 0, 1);
+        }
+    }
+
+    /// Removes a local subscriber.
+    pub(super) fn remove(&mut self, topic: Topic, name: &[u8], conn: ConnId) {
+        let local = &mut self.local[topic.index()];
+        let Some(conns) = local.get_mut(name) else { return };
+        let was_there = conns.remove(&conn);
+        if conns.is_empty() {
+            local.remove(name);
+        }
+        self.change_total(topic, name, u64::from(was_there), 0);
+    }
+
+    /// Sets another node's number of subscribers.
+    pub(super) fn set_remote(&mut self, node: NodeId, topic: Topic, name: &[u8], count: u64) {
+        // A bound far above any real count keeps the sums from overflowing.
+        let count = count.min(u32::MAX.into());
+        let counts = &mut self.remote.get_or_insert(node, ByName::default)[topic.index()];
+        let old =
+            if count == 0 { counts.remove(name) } else { counts.insert(name.to_vec(), count) };
+        self.change_total(topic, name, old.unwrap_or(0), count);
+    }
+
+    /// Drops all counts of another node.
+    pub(super) fn forget(&mut self, node: NodeId) {
+        let counts = self.remote.remove(&node).unwrap_or_default();
+        for (topic, counts) in Topic::ALL.into_iter().zip(counts) {
+            for (name, count) in counts {
+                self.change_total(topic, &name, count, 0);
+            }
+        }
+    }
+
+    /// Replaces one share of a name's total: `old` becomes `new`. `old` must be a part of the
+    /// total.
+    fn change_total(&mut self, topic: Topic, name: &[u8], old: u64, new: u64) {
+        let before = self.count(topic, name);
+        let after = before + new - old;
+        let totals = &mut self.totals[topic.index()];
+        if after == 0 {
+            totals.remove(name);
+        } else {
+            totals.insert(name.to_vec(), after);
+        }
+        match (topic, before, after) {
+            (Topic::Pattern, _, 0) => self.patterns.remove(name),
+            (Topic::Pattern, 0, _) => self.patterns.insert(name),
+            _ => {}
+        }
+    }
+
+    /// The number of subscribers of a name on all nodes.
+    pub(super) fn count(&self, topic: Topic, name: &[u8]) -> u64 {
+        self.totals[topic.index()].get(name).copied().unwrap_or(0)
+    }
+
+    /// Whether another node has a subscriber of a name.
+    pub(super) fn has_remote(&self, node: NodeId, topic: Topic, name: &[u8]) -> bool {
+        self.remote.get(&node).is_some_and(|counts| counts[topic.index()].contains_key(name))
+    }
+
+    /// The names that have a subscriber on any node, with their counts.
+    pub(super) fn totals(&self, topic: Topic) -> &BTreeMap<Vec<u8>, u64> {
+        &self.totals[topic.index()]
+    }
+
+    /// The names that have a local subscriber, with those subscribers.
+    pub(super) fn local(&self, topic: Topic) -> &BTreeMap<Vec<u8>, BTreeSet<ConnId>> {
+        &self.local[topic.index()]
+    }
+
+    /// All local names with their numbers of subscribers.
+    pub(super) fn local_counts(&self) -> impl Iterator<Item = (Topic, &[u8], u64)> {
+        Topic::ALL.into_iter().flat_map(|topic| {
+            self.local(topic)
+                .iter()
+                .map(move |(name, conns)| (topic, &name[..], conns.len() as u64))
+        })
+    }
+
+    /// The subscribed patterns that match a channel of this topic. As in Redis, no pattern matches
+    /// a shard channel.
+    pub(super) fn patterns_for(&self, topic: Topic, channel: &[u8]) -> Vec<&[u8]> {
+        if topic == Topic::Channel { self.patterns.matching(channel) } else { Vec::new() }
+    }
+}

@@ -1,0 +1,154 @@
+//! Redis's replication in both directions, and the setting `min-replicas-to-write`.
+//!
+//! **Outwards.** A Redis server or an archiver connects as a replica, and gets a copy and then all
+//! changes. This module starts and drives those *transfers*;
+//! [`redis_replicas`](super::redis_replicas) has their state. One transaction over all shards opens
+//! a transfer, so that the copy is of one moment (P30).
+//!
+//! **Inwards.** While the cluster follows a Redis, the meta shard *reserves* all writes for the
+//! importer's token (P31). The node copies the token to its facts, and `dispatch.rs` refuses
+//! the writes of other connections.
+
+use flotilla_kv::command::{Combine, Flag, Merge, ReplicaVerb, Route, Spec, entry_of};
+use flotilla_node_base::event::ConnId;
+use flotilla_node_base::facts::Facts;
+use flotilla_node_coordinator::Commands;
+use flotilla_node_coordinator::gather::Gather;
+use flotilla_node_io::Io;
+use flotilla_node_requests::{Requests, positions_of};
+use flotilla_node_shards::Shards;
+use flotilla_raft::Time;
+
+use crate::connection::{Caller, Client, Closing, Start, Wait};
+use crate::metadata::stored_metadata;
+use crate::settings::table::MIN_REPLICAS;
+use crate::users::audit;
+use crate::{Backend, Clients};
+
+const UNBLOCKED: &[u8] = b"-UNBLOCKED force unblock from blocking operation, instance state \
+    changed (master -> replica?)\r\n";
+
+impl Clients {
+    /// Starts `REPLCONF`, `SYNC` or `PSYNC`.
+    pub(super) fn start_for_replica(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        conn: ConnId,
+        verb: ReplicaVerb,
+    ) -> Start {
+        let Some(Caller { client, .. }) = self.connections.get_mut(conn) else {
+            return Start::Done;
+        };
+        let requests = if verb == ReplicaVerb::Configure {
+            self.redis_replicas.configure(conn, client)
+        } else if client.pending() > 0 {
+            return Start::Wait(Wait::Replies);
+        } else {
+            let uses_psync = verb == ReplicaVerb::PartialSync;
+            let bytes_max = self.settings.replica_bytes_max();
+            match self.redis_replicas.begin(
+                facts,
+                io,
+                client,
+                uses_psync,
+                bytes_max,
+                backend.shards,
+            ) {
+                Ok(requests) => requests,
+                Err(text) => {
+                    client.reply_error(text);
+                    return Start::Done;
+                }
+            }
+        };
+        let commands = (!requests.is_empty()).then(|| {
+            let place = client.defer_with_command();
+            let merge = Merge::Combine(Combine::AllOk);
+            let is_write = true;
+            let gather = Gather::new(place, is_write, merge, positions_of(&requests));
+            Commands::new(facts, client.wait_for(conn, vec![place], is_write), requests, gather)
+        });
+        if verb != ReplicaVerb::Configure {
+            client.become_replica();
+            io.log(audit::from_client(client, "a Redis replica or an archiver reads all data"));
+        }
+        if let Some(commands) = commands {
+            self.begin_cross_shard(facts, io, backend, commands);
+        }
+        Start::Done
+    }
+
+    /// Tells the transfers on the cluster port of this node's present slots. Such a transfer has
+    /// only those slots, and ends when they change.
+    pub fn note_copied_slots(&mut self, facts: &Facts, io: &Io, shards: &Shards) {
+        self.redis_replicas.note_slots(facts, io, shards);
+    }
+
+    /// Continues the transfers, if one is due.
+    pub(super) fn serve_redis_replicas(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        queues: &mut Requests,
+        now: Time,
+    ) {
+        if self.redis_replicas.deadline() <= now {
+            let connections = &mut self.connections;
+            let none = flotilla_kv::Metadata::default();
+            // Without the metadata lease, a reader may have lost its permissions unnoticed. The
+            // transfers then get `None`, and send no data.
+            let current =
+                self.metadata.is_current().then(|| stored_metadata(shards).unwrap_or(&none));
+            let failed =
+                self.redis_replicas.advance(facts, io, queues, connections, shards, current);
+            for conn in failed {
+                // An abort logs a warning, but a save that begins again is no news.
+                let is_save =
+                    self.connections.get(conn).is_some_and(|it| it.client.is_dump_writer());
+                let closing = if is_save {
+                    Closing::Orderly
+                } else {
+                    Closing::Abort("its replication has ended")
+                };
+                self.close(facts, io, shards, queues, conn, closing);
+            }
+        }
+    }
+
+    /// Decides whether `min-replicas-to-write` forbids writes. A commit proves that a majority has
+    /// the write, so the number of voters counts, and not the number of live ones.
+    pub(super) fn check_min_replicas(&self, facts: &Facts, shards: &mut Shards) {
+        let needed = self.settings.number(MIN_REPLICAS) as usize;
+        // A majority of 2n or 2n + 1 voters is one node and n others.
+        shards.lacks_replicas = needed > 0
+            && facts
+                .data_shards
+                .iter()
+                .any(|shard| facts.members.voters_of(*shard).len() / 2 < needed);
+    }
+
+    /// Unblocks the clients that wait to pop, since an import has begun: they would take imported
+    /// elements. Redis unblocks its clients likewise when it becomes a replica.
+    pub fn on_import(&mut self, facts: &Facts, io: &mut Io, backend: &mut Backend<'_>) {
+        let pops = |it: &Caller| entry_of(it.client.args()).is_some_and(Spec::is_write);
+        for conn in self.connections.ids_where(|it| it.blocked_id().is_some() && pops(it)) {
+            self.interrupt_blocked(facts, io, backend, conn, UNBLOCKED.to_vec());
+        }
+    }
+}
+
+/// Whether a command changes keys or functions, alone or as a transaction. A script gets its error
+/// at its first write.
+#[cold]
+pub(super) fn changes_data(client: &Client, spec: &Spec) -> bool {
+    // Our own commands for the meta shard stay allowed: one of them ends the reservation.
+    let changes = |spec: &Spec| spec.has(Flag::Write) && !(spec.is_own() && spec.is_of_meta());
+    if changes(spec) {
+        return true;
+    }
+    let mut queued = client.queued().unwrap_or_default().iter();
+    spec.route == Route::Exec && queued.any(|queued| changes(queued.spec))
+}

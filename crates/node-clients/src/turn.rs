@@ -1,0 +1,190 @@
+//! The client side's share of a turn, in order: its passes, its end, and its timers.
+//!
+//! A *turn* is one iteration of the node's event loop, and `node.rs` has its order. In each *pass*
+//! of a turn, the clients start commands, and the shards then serve those that they can. Passes
+//! repeat while there is work and the turn's budgets last. The replies leave once, at the end.
+//!
+//! A node delivers messages to subscribers only while the part `metadata` allows that: without the
+//! current users, the node can't tell who may still receive them (P19).
+
+use flotilla_node_base::event::{Notice, Now};
+use flotilla_node_base::facts::Facts;
+use flotilla_node_cluster::Cluster;
+use flotilla_node_io::Io;
+use flotilla_node_requests::Requests;
+use flotilla_node_shards::Shards;
+use flotilla_raft::Time;
+
+use crate::{Backend, Clients};
+
+impl Clients {
+    /// Starts the commands of the clients that are ready.
+    #[inline]
+    pub fn start_commands(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        cluster: &mut Cluster,
+        now: Now,
+    ) {
+        self.pubsub.confirm_subscriptions(&mut self.connections, now.time);
+        self.pace_for_saves(facts, backend.shards, now.time);
+        while let Some(conn) = self.connections.next_ready() {
+            // A very long request blocks each node that copies it, so the node asks for a grace
+            // period (P35). The sum over all queues is taken only while such a request exists.
+            let queued_bytes =
+                self.connections.has_long_requests().then(|| backend.requests.bytes());
+            self.drain(facts, io, backend, cluster, conn, now);
+            if let Some(earlier_bytes) = queued_bytes {
+                self.connections.account_long_request(conn);
+                let arriving = self.connections.get(conn).filter(|caller| !caller.is_waiting());
+                let arriving_bytes = arriving.map_or(0, |it| it.client.unread());
+                // A request may have waited for longer than the period that its arrival has begun.
+                let started_bytes = backend.requests.bytes().saturating_sub(earlier_bytes);
+                io.expect_long_turns(arriving_bytes.max(started_bytes), now.time);
+            }
+        }
+    }
+
+    /// Publishes messages, and continues the blocked commands and the scripts that can go on.
+    #[inline]
+    pub fn continue_commands(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        cluster: &mut Cluster,
+        now: Now,
+    ) {
+        if self.metadata.may_deliver_messages() {
+            self.pubsub.publish_key_events(facts, io, backend.shards, &mut self.connections);
+        }
+        self.pubsub.publish_committed(facts, io, &mut self.connections);
+        self.process_wakeups(facts, io, backend);
+        self.answer_scripts(facts, io, backend, cluster, now);
+    }
+
+    /// Tells the leaders of the keys that tracking clients are about to read. This must precede the
+    /// flush of the request queues, or a change between the read and the registration would go
+    /// unreported (P28).
+    #[inline]
+    pub fn register_tracked_keys(&mut self, facts: &Facts, io: &mut Io, shards: &mut Shards) {
+        if self.tracking.is_used() {
+            self.tracking.register(facts, io, shards, &self.connections);
+        }
+    }
+
+    /// Whether another pass has work to do now.
+    #[inline]
+    pub fn has_work(&self, io: &Io) -> bool {
+        self.connections.has_ready()
+            || self.blocked.has_work()
+            || self.metadata.has_news()
+            || !io.notifications.woken.is_empty()
+            || (!io.notifications.key_events.is_empty() && self.metadata.may_deliver_messages())
+    }
+
+    /// Whether this turn may deliver more messages, and so make another pass.
+    #[inline]
+    pub fn has_budget(&self) -> bool {
+        self.pubsub.has_budget()
+    }
+
+    /// Renews the budgets after the last pass, and emits the clients' replies and messages.
+    #[inline]
+    pub fn end_turn(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        queues: &mut Requests,
+        now: Now,
+    ) {
+        self.connections.end_passes();
+        self.connections.release_idle_buffers(now);
+        self.pubsub.publish_committed(facts, io, &mut self.connections);
+        self.pubsub.renew_budget();
+        // The peers' messages come after this turn's commands, so a `SUBSCRIBE` of this turn gets
+        // them.
+        if self.metadata.may_deliver_messages() {
+            self.pubsub.deliver_peer_messages(&mut self.connections);
+        }
+        if self.tracking.is_used() {
+            self.tracking.end_turn(facts, io, shards, &mut self.connections);
+        }
+        self.sentinel.end_turn(facts, io, &mut self.connections);
+        self.flush(facts, io, shards, queues);
+        if facts.run_state.is_draining || facts.run_state.is_cut_off {
+            self.close_idle(facts, io, shards, queues);
+        }
+    }
+
+    /// Tells the peers and the shards of changed subscriptions.
+    #[inline]
+    pub fn share_subscriptions(&mut self, facts: &Facts, io: &mut Io, shards: &mut Shards) {
+        self.pubsub.end_turn(facts, io);
+        shards.set_key_events(self.pubsub.wants_key_events(), self.pubsub.wants_new_key_events());
+    }
+
+    /// Records the duration of a turn in the statistics, microseconds.
+    #[inline]
+    pub fn note_turn(&mut self, io: &mut Io, now: Now, micros: u64) {
+        let stats = &mut self.stats;
+        stats.turn_times.note(now.time, micros);
+        stats.commands.end_turn(micros);
+        stats.activity.note_turn(now.time, stats.commands.total());
+        let client_of = |conn| {
+            let client = &self.connections.get(conn)?.client;
+            Some((client.remote().to_owned(), client.name().to_owned()))
+        };
+        stats.timing.end_turn(now, micros, client_of, |args| io.pool.put_command(args));
+        if let Some(warning) = stats.timing.take_warning(now.time) {
+            io.notice(Notice::Warning(warning));
+        }
+    }
+
+    /// The time of the next timer.
+    #[inline]
+    pub fn deadline(&self, facts: &Facts) -> Time {
+        self.kills
+            .deadline(facts)
+            .min(self.searches.deadline())
+            .min(self.blocked.deadline())
+            .min(self.pubsub.deadline(facts, self.metadata.may_deliver_messages()))
+            .min(self.connections.deadline())
+            .min(self.metadata.deadline())
+            .min(self.tracking.deadline())
+            .min(self.redis_replicas.deadline())
+            .min(self.saves.deadline())
+    }
+
+    /// Runs the timers of searches, cursors and blocked commands that are due.
+    pub fn run_command_timers(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        now: Now,
+    ) {
+        self.resume_searches(facts, io, backend, now);
+        self.expire_cursors(facts, io, backend, now.time);
+        self.expire_blocked(facts, io, backend, now.time);
+    }
+
+    /// Runs the timers of Redis replicas, save points, idle clients and `CLIENT PAUSE` that are
+    /// due.
+    pub fn run_connection_timers(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        shards: &mut Shards,
+        queues: &mut Requests,
+        now: Time,
+    ) {
+        self.serve_redis_replicas(facts, io, shards, queues, now);
+        self.check_save_points(facts, io, shards, now);
+        self.close_timed_out(facts, io, shards, queues, now);
+        self.connections.expire_pause(now);
+    }
+}

@@ -1,0 +1,275 @@
+//! Drives a transaction whose writes are known through its [first phase](super::first_phase).
+//!
+//! The writes are a client's commands, split by shard, or the results of a
+//! [computation](super::borrow). Each *secondary shard* gets its writes together with `HOLD`, the
+//! prepare: the shard locks their keys, and replies from a dry run. Then the *primary shard* gets
+//! its writes together with `RUN`, and its entry commits the transaction.
+//!
+//! Invariants: replies, messages and keyspace events leave only after the primary shard has
+//! committed; a retry follows only an attempt that is certainly aborted.
+
+use flotilla_kv::KeyEvent;
+use flotilla_kv::scripts::Message;
+use flotilla_node_requests::shard_reply::KEYS_MOVED;
+use flotilla_node_requests::{CoordinatorRequest, Request, RequestKind, ShardReply, errors};
+use flotilla_raft::Time;
+use flotilla_shard::ShardId;
+
+use super::commands::ScriptInput;
+use super::first_phase::{FirstPhase, Step};
+use super::{Commands, Coordinator, CoordinatorEnv, Effect, Outgoing, shards_of};
+
+/// A client's transaction and the progress of its current attempt.
+#[derive(Debug)]
+pub struct Transaction {
+    attempt: FirstPhase,
+    commands: Commands,
+    /// The requests of all clients of the batch, kept for a retry.
+    parts: Vec<Part>,
+    /// Set if the transaction writes back the results of a computation.
+    results: Option<Results>,
+}
+
+/// A request that a shard executes in the transaction.
+#[derive(Debug)]
+pub(super) struct Part {
+    /// The index under which [`Commands::store_reply`] stores the shard's reply.
+    pub(super) reply_index: u32,
+    pub(super) request: Request,
+}
+
+/// The results of a computation that count only once its writes are committed.
+#[derive(Debug, Default)]
+pub(super) struct Results {
+    /// The client's replies, unless the shards supply them.
+    pub(super) replies: Option<Vec<Vec<u8>>>,
+    /// The messages of scripts.
+    pub(super) to_publish: Vec<Message>,
+    pub(super) events: Vec<KeyEvent>,
+}
+
+impl Transaction {
+    pub(super) fn new(
+        attempt: FirstPhase,
+        commands: Commands,
+        parts: Vec<Part>,
+        results: Option<Results>,
+    ) -> Self {
+        Self { attempt, commands, parts, results }
+    }
+
+    /// Sends a shard `HOLD` or `RUN`, and then the shard's parts.
+    fn send(&self, env: &mut CoordinatorEnv<'_>, shard: ShardId, first: Outgoing, deadline: Time) {
+        let parts = self.parts.iter().filter(|part| part.request.shard == shard).map(|part| {
+            Outgoing::copy_of(CoordinatorRequest::Command(part.reply_index), &part.request)
+        });
+        let requests = std::iter::once(first).chain(parts);
+        env.submit(RequestKind::Write, shard, self.attempt.number(), requests, deadline);
+    }
+
+    /// Asks a secondary shard to prepare.
+    fn prepare(&self, env: &mut CoordinatorEnv<'_>, shard: ShardId) {
+        let hold = self.attempt.hold(self.commands.client.watch_in(shard));
+        let hold = Outgoing::without_slot(CoordinatorRequest::Prepare, hold);
+        self.send(env, shard, hold, self.commands.deadline);
+    }
+
+    /// Asks the primary shard to commit.
+    fn commit(&self, env: &mut CoordinatorEnv<'_>) {
+        // A blocked client must learn the primary shard's outcome, or a popped element could be
+        // lost.
+        let is_blocked =
+            self.commands.all().any(|member| env.callers.is_blocked(member.client.conn));
+        let deadline = if is_blocked { Time::NEVER } else { self.commands.deadline };
+        let primary = self.attempt.primary();
+        let run = self.attempt.run(self.commands.client.watch_in(primary));
+        self.send(env, primary, Outgoing::without_slot(CoordinatorRequest::Commit, run), deadline);
+    }
+
+    /// Whether all clients of the batch have all their replies.
+    fn has_all_replies(&self) -> bool {
+        // Replies arrive in the order of the commands, so a search from the end stops soonest.
+        self.commands.batched.iter().rev().all(|member| member.gather.is_complete())
+            && self.commands.gather.is_complete()
+    }
+}
+
+/// Moves the requests of a whole batch into one numbered list.
+fn take_parts(commands: &mut Commands) -> Vec<Part> {
+    let mut requests = std::mem::take(&mut commands.requests);
+    for member in &mut commands.batched {
+        requests.extend(std::mem::take(&mut member.requests));
+    }
+    (0..).zip(requests).map(|(reply_index, request)| Part { reply_index, request }).collect()
+}
+
+impl Coordinator {
+    /// Begins a transaction in which each shard executes its own commands.
+    pub(super) fn begin_split(&mut self, env: &mut CoordinatorEnv<'_>, mut commands: Commands) {
+        let mut shards = shards_of(&commands.requests, &commands.client.watch);
+        // The batched commands have the same slots, but a pin puts keys of one slot into different
+        // shards (P32). The transaction would commit without the parts of a missing shard.
+        for request in commands.batched.iter().flat_map(|member| &member.requests) {
+            if let Err(at) = shards.binary_search(&request.shard) {
+                shards.insert(at, request.shard);
+            }
+        }
+        // Locks in the healthy shards would stall their clients until the timeout.
+        if let Some(shard) = env.unreachable_among(&shards) {
+            return self.delay(env, shard, commands, Self::begin_split);
+        }
+        let parts = take_parts(&mut commands);
+        self.attempt_split(env, &shards, commands, parts);
+    }
+
+    /// Begins an attempt of a split transaction, under a new number.
+    fn attempt_split(
+        &mut self,
+        env: &mut CoordinatorEnv<'_>,
+        shards: &[ShardId],
+        mut commands: Commands,
+        parts: Vec<Part>,
+    ) {
+        // After a move of keys, the parts may address the former owners.
+        if commands.are_outdated(env.facts) {
+            return env.fail(commands, KEYS_MOVED);
+        }
+        let attempt = FirstPhase::split(env.new_attempt_id(), shards, commands.is_sequential);
+        commands.reset();
+        self.begin_transaction(env, Transaction::new(attempt, commands, parts, None));
+    }
+
+    /// Takes a transaction's first step.
+    pub(super) fn begin_transaction(
+        &mut self,
+        env: &mut CoordinatorEnv<'_>,
+        mut transaction: Transaction,
+    ) {
+        let number = transaction.attempt.number();
+        let step = transaction.attempt.advance();
+        self.work.insert(number, transaction);
+        self.take_step(env, number, step);
+    }
+
+    /// Handles a shard's reply to `HOLD` or `RUN`.
+    pub(super) fn on_vote(
+        &mut self,
+        env: &mut CoordinatorEnv<'_>,
+        number: u64,
+        reply: ShardReply<'_>,
+    ) {
+        if let Some(transaction) = self.work.get_mut::<Transaction>(number) {
+            let step = transaction.attempt.on_reply(reply);
+            self.take_step(env, number, step);
+        }
+    }
+
+    /// Stores a shard's reply to one of the transaction's commands.
+    pub(super) fn on_command_reply(
+        &mut self,
+        env: &mut CoordinatorEnv<'_>,
+        number: u64,
+        part: u32,
+        reply: ShardReply<'_>,
+    ) {
+        if let Some(transaction) = self.work.get_mut::<Transaction>(number) {
+            transaction.commands.store_reply(part as usize, reply.bytes);
+            self.conclude(env, number);
+        }
+    }
+
+    /// Carries out a step of the first phase.
+    fn take_step(&mut self, env: &mut CoordinatorEnv<'_>, number: u64, step: Step<'_>) {
+        let Some(transaction) = self.work.get::<Transaction>(number) else { return };
+        match step {
+            Step::Wait => {}
+            Step::Lock(shards) => {
+                for shard in shards {
+                    transaction.prepare(env, shard);
+                }
+            }
+            // Close to the deadline, a sure abort serves the client better than an unknown outcome.
+            Step::Locked if !transaction.commands.has_time_to_commit(env.facts) => {
+                let error = errors::not_locked(env.facts, transaction.attempt.primary());
+                self.fail_transaction(env, number, error.as_bytes());
+            }
+            Step::Locked => transaction.commit(env),
+            Step::Committed => self.conclude(env, number),
+            Step::Retry => self.retry_transaction(env, number),
+            Step::TimedOut(shard) => {
+                let error = errors::not_locked(env.facts, shard);
+                self.fail_transaction(env, number, error.as_bytes());
+            }
+            Step::Failed(reply) => self.fail_transaction(env, number, reply),
+        }
+    }
+
+    /// Answers the clients once the transaction is committed and all commands have replies.
+    fn conclude(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) {
+        let Some(transaction) = self.work.get::<Transaction>(number) else { return };
+        // A secondary shard's replies come from a dry run, and count only once the primary shard
+        // has committed.
+        if !transaction.attempt.is_committed() {
+            return;
+        }
+        // The replies to the primary shard's parts follow its reply to `RUN`.
+        if !transaction.has_all_replies() {
+            return;
+        }
+        let Transaction { mut commands, results, .. } = self.end_transaction(env, number);
+        let Results { mut replies, to_publish, events } = results.unwrap_or_default();
+        env.io.notifications.key_events.extend(events);
+        env.effects.push(Effect::Publish(to_publish));
+
+        let batch_key = commands.batch_key.take();
+        let mut empty_pops = Vec::new();
+        for member in commands.into_all() {
+            if member.expects_element && member.gather.is_null() {
+                // The key has expired under its lock, and a later key may have an element. The pop
+                // has changed nothing, and so may run again.
+                empty_pops.push(Commands { is_sequential: true, ..member });
+            } else {
+                let replies = replies.take().unwrap_or_else(|| member.gather.answers());
+                env.answer(member, replies);
+            }
+        }
+        if let Some(batch_key) = batch_key {
+            // These clients keep their turn before the clients that have waited meanwhile.
+            self.queue_again(&batch_key, empty_pops);
+            env.ended.push(batch_key);
+        } else {
+            for pop in empty_pops {
+                self.begin_computation(env, pop);
+            }
+        }
+    }
+
+    /// Releases all locks and retries in shard order, which cannot deadlock.
+    fn retry_transaction(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) {
+        let Transaction { attempt, mut commands, parts, results } =
+            self.end_transaction(env, number);
+        assert!(attempt.is_aborted(), "commands that may have committed never run again");
+        commands.is_sequential = true;
+        if results.is_some() {
+            // Without the locks the borrowed values may change, so the writes are void. Scripts may
+            // take another path on the next values, and need other input.
+            commands.scripts = ScriptInput::default();
+            return self.begin_computation(env, commands);
+        }
+        let shards: Vec<ShardId> = attempt.participants().collect();
+        self.attempt_split(env, &shards, commands, parts);
+    }
+
+    /// Ends a transaction's attempt, and gives all its clients this error.
+    fn fail_transaction(&mut self, env: &mut CoordinatorEnv<'_>, number: u64, error: &[u8]) {
+        let transaction = self.end_transaction(env, number);
+        env.fail(transaction.commands, error);
+    }
+
+    /// Removes a transaction, and sends the decision of its attempt.
+    fn end_transaction(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) -> Transaction {
+        let transaction: Transaction = self.work.take(number);
+        self.send_decision(env, &transaction.attempt);
+        transaction
+    }
+}

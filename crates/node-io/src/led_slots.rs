@@ -1,0 +1,115 @@
+//! The slots whose primary this node was lately, which the `SCAN` of a cluster client must cover.
+//!
+//! A cluster client scans each primary that it knows, in any order. A slot may meanwhile go to a
+//! node that the client has finished, or does not know. So a node also lists the slots that it has
+//! lost since the client may have read the map, and asks their shards for the keys.
+//!
+//! No cursor has room for that time, and the client may have begun at another node. So the time is
+//! the earlier of two: when the client connected, and since when any node has been scanned without
+//! a long pause. Too early a time only repeats keys, which `SCAN` may do.
+//!
+//! A *primary* is the node to which cluster clients send a slot. `requests/plan.rs` asks for the
+//! slots of each page.
+
+use std::collections::VecDeque;
+
+use flotilla_kv::SlotSet;
+use flotilla_raft::Time;
+use flotilla_shard::Slot;
+
+/// A lost slot is forgotten after this long, so that its keys don't repeat for ever.
+const KEPT_MICROS: u64 = 3_600_000_000;
+/// All scans have ended if no node has served a page for this long.
+const PAUSE_MICROS_MAX: u64 = 300_000_000;
+/// Within this time all nodes have the report of a scan.
+const REPORT_MICROS: u64 = 2_000_000;
+/// With more former sets of slots, the oldest two become one.
+const FORMER_MAX: usize = 64;
+
+/// This node's present and former slots, and the times of scans.
+#[derive(Debug, Default)]
+pub struct LedSlots {
+    /// This node's ranges at the last look.
+    ranges: Vec<(Slot, Slot)>,
+    /// The earlier sets of slots, each with the time of its end, oldest first.
+    former: VecDeque<(Time, SlotSet)>,
+    /// The last page that this node has served.
+    scanned_at: Option<Time>,
+    /// The first and the last page at any node since the last long pause.
+    scans: Option<(Time, Time)>,
+}
+
+impl LedSlots {
+    /// Records the ranges whose primary, or whose primary's replica, this node is now.
+    pub fn update(&mut self, ranges: Vec<(Slot, Slot)>, now: Time) {
+        if ranges == self.ranges {
+            return;
+        }
+        self.former.push_back((now, SlotSet::from_ranges(&self.ranges)));
+        // The union ends with the later set, so no slot is forgotten too early.
+        if self.former.len() > FORMER_MAX {
+            let both = [self.former[0].1.ranges(), self.former[1].1.ranges()].concat();
+            self.former[1].1 = SlotSet::from_ranges(&both);
+            self.former.pop_front();
+        }
+        self.ranges = ranges;
+    }
+
+    /// Records that a cluster client asks this node for a page.
+    pub fn on_scan(&mut self, now: Time) {
+        self.scanned_at = Some(now);
+        self.on_any_scan(now);
+    }
+
+    /// Records that this node or another one is being scanned.
+    pub(crate) fn on_any_scan(&mut self, now: Time) {
+        self.scans = Some((self.scanned_since(now), now));
+    }
+
+    /// Whether this node's report must tell of a scan.
+    pub fn is_scanned(&self, now: Time) -> bool {
+        self.scanned_at.is_some_and(|at| now.since(at) < REPORT_MICROS)
+    }
+
+    /// The ranges that a client may expect at this node: the present ones, and those lost since its
+    /// scan may have begun. They may overlap.
+    pub fn expected(&self, connected_at: Time, now: Time) -> Vec<(Slot, Slot)> {
+        let age_max = now.since(connected_at.min(self.scanned_since(now))) + REPORT_MICROS;
+        let recent =
+            self.former.iter().filter(|(end, _)| now.since(*end) < age_max.min(KEPT_MICROS));
+        recent.flat_map(|(_, slots)| slots.ranges()).chain(self.ranges.iter().copied()).collect()
+    }
+
+    /// The start of the present series of scans at any node; `now` if there is none.
+    fn scanned_since(&self, now: Time) -> Time {
+        match self.scans {
+            Some((first, last)) if now.since(last) < PAUSE_MICROS_MAX => first,
+            _ => now,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINUTE: u64 = 60_000_000;
+
+    #[test]
+    fn a_lost_slot_is_listed_only_while_a_client_may_expect_it() {
+        let [lost, other] = [0, 200].map(|first| (Slot(first), Slot(first + 99)));
+        let mut led = LedSlots::default();
+        led.update(vec![lost], Time(0));
+        led.on_any_scan(Time(MINUTE));
+        for change in 0..2 * FORMER_MAX {
+            led.update(vec![other; change % 2], Time(2 * MINUTE));
+        }
+        let is_listed = |connected: u64, now: u64| {
+            led.expected(Time(connected * MINUTE), Time(now * MINUTE)).contains(&lost)
+        };
+        assert!(is_listed(3, 3), "the scan may have begun at another node");
+        assert!(!is_listed(3, 9), "that scan has ended");
+        assert!(is_listed(1, 9), "the client may have the old map");
+        assert!(!is_listed(1, 70));
+    }
+}

@@ -1,0 +1,62 @@
+//! Limits the rate at which a node samples calls, to find groups of keys (P32).
+//!
+//! Keys that calls often use together should share a shard. Looking at each call's keys would be
+//! too slow, so the clients ask here which calls to pass to `sampling.rs`. Each kind of call has a
+//! leaky bucket. A sample stands for all calls since the one before, so the rates of calls can
+//! still be estimated.
+
+use std::cell::Cell;
+
+use flotilla_node_base::facts::Facts;
+use flotilla_raft::Time;
+
+/// The most samples of each kind in one unit of recurrence, by default a second.
+const SAMPLES_MAX: u64 = 100;
+
+/// After a rest, about this many calls in a row are sampled.
+const BURST_SAMPLES: u64 = 8;
+
+/// The kinds of calls, each with a rate of its own, so that quick calls don't hide slow ones.
+#[derive(Clone, Copy, Debug)]
+pub enum Sampled {
+    /// A command over several shards.
+    Commands,
+    /// A transaction over several shards.
+    Transactions,
+    /// A call of a script or function.
+    Scripts,
+    /// A call whose keys lie in several shards.
+    CrossShardScripts,
+}
+
+/// The buckets of all kinds. They are cells, since the planners of commands borrow them shared.
+#[derive(Debug, Default)]
+pub struct Samples {
+    /// For each kind, the time up to which its samples are used up. Each sample moves that time on
+    /// by one interval, and it may run [`BURST_SAMPLES`] intervals ahead of the clock.
+    used: [Cell<Time>; 4],
+    /// The calls of each kind since its last sample.
+    skipped: [Cell<u64>; 4],
+    /// The number of calls for which the latest sample stands.
+    pub(super) weight: Cell<u64>,
+}
+
+impl Samples {
+    /// Counts a call, and returns whether the node samples it.
+    ///
+    /// The caller passes a sampled call on before it asks again, since all kinds share `weight`.
+    pub fn take(&self, facts: &Facts, kind: Sampled) -> bool {
+        let used = &self.used[kind as usize];
+        let now = facts.last_now.time;
+        let interval = facts.options.recurrence_ms * 1_000 / SAMPLES_MAX;
+        let finds_groups = interval > 0;
+        let is_due = finds_groups && used.get() < now + BURST_SAMPLES * interval;
+        let skipped = &self.skipped[kind as usize];
+        skipped.set(skipped.get() + 1);
+        if is_due {
+            self.weight.set(skipped.take());
+            used.set(used.get().max(now) + interval);
+        }
+        is_due
+    }
+}

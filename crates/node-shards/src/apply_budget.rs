@@ -1,0 +1,68 @@
+//! Bounds the entries that one turn applies, so that a long log does not stall the event loop.
+//!
+//! A turn applies entries as they are committed, until its budget is used. The other committed
+//! entries are the *backlog*. The next turn applies a slice of the backlog from a second budget of
+//! the same size. The shards take turns at that budget, so that none starves.
+
+use flotilla_node_base::facts::Facts;
+use flotilla_node_io::Io;
+use flotilla_raft::Index;
+use flotilla_shard::ShardId;
+use smallvec::SmallVec;
+
+use crate::replica::{Halt, Replica};
+use crate::replicas::Replicas;
+use crate::replies::Replies;
+
+/// The bytes of entries applied per turn as they are committed. The same amount again is applied
+/// from the backlog of earlier turns.
+pub(super) const APPLIED_PER_TURN: usize = 1 << 20;
+
+/// The rest of a turn's budget, and the order of the backlog.
+#[derive(Debug)]
+pub struct ApplyBudget {
+    /// Bytes of entries that may still be applied in this turn as soon as they are committed.
+    bytes_left: usize,
+    /// The shard whose backlog is applied next.
+    next_backlog: ShardId,
+}
+
+impl Default for ApplyBudget {
+    fn default() -> Self {
+        Self { bytes_left: APPLIED_PER_TURN, next_backlog: ShardId(0) }
+    }
+}
+
+impl ApplyBudget {
+    /// Restores the whole budget, once in each turn.
+    pub fn renew(&mut self) {
+        self.bytes_left = APPLIED_PER_TURN;
+    }
+
+    /// Applies a replica's newly committed entries, as far as the budget lasts. Returns the last
+    /// applied index, if any.
+    #[inline]
+    pub(super) fn apply(
+        &mut self,
+        facts: &Facts,
+        io: &Io,
+        replica: &mut Replica,
+        replies: &mut Replies,
+    ) -> Result<Option<Index>, Halt> {
+        replica.apply_some(facts, io, &mut self.bytes_left, replies)
+    }
+
+    /// Makes the next slice of the backlog begin at this shard.
+    pub(super) fn resume_backlog_at(&mut self, shard: ShardId) {
+        self.next_backlog = shard;
+    }
+
+    /// The shards with a backlog, in the order in which they take turns.
+    pub(super) fn backlog_order(&self, replicas: &Replicas) -> SmallVec<[ShardId; 16]> {
+        let behind = replicas.values().filter(|replica| replica.has_backlog());
+        let mut shards: SmallVec<[ShardId; 16]> = behind.map(|replica| replica.shard).collect();
+        let first = shards.partition_point(|shard| *shard < self.next_backlog);
+        shards.rotate_left(first);
+        shards
+    }
+}

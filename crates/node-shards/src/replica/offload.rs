@@ -1,0 +1,320 @@
+//! Lends a shard's table to a job for one heavy entry or read (P15), or for its indexes (P39).
+//!
+//! While the table is away, the replica applies, serves and proposes nothing; its Raft core keeps
+//! voting, acknowledging and sending heartbeats. A table leaves only after the end of a turn, so
+//! between two jobs snapshots and blocked clients get a turn with the table.
+//!
+//! Invariant: nothing is applied between the checks of a read and the job that serves the read.
+//!
+//! A *job* is work on another thread, so that the event loop goes on. A *trial* is a leader's run
+//! of a long script, which a client can kill. `shards/root/jobs.rs` hands out the jobs, and
+//! delivers their results.
+
+use flotilla_kv::indexes::BuildProgress;
+use flotilla_kv::machine::{Answers, TrialVerdict};
+use flotilla_kv::{AwaitedKey, Machine, SlotSet};
+use flotilla_lua::Interrupt;
+use flotilla_node_base::facts::Facts;
+use flotilla_node_io::Io;
+use flotilla_raft::{Entry, Index, Time};
+use flotilla_shard::ShardId;
+
+use crate::disk_full::Shortage;
+use crate::indexing::update_in_job;
+use crate::leader::heavy_reads::HeavyReads;
+use crate::leader::trial::TrialRun;
+use crate::replica::{Applied, Halt, Replica, State, apply_entry};
+use crate::replies::Replies;
+use crate::searches::{HeavySearch, Scans};
+
+/// An entry may hold the event loop this many times as long as a read. Beyond that, each is
+/// *heavy*.
+pub(crate) const ENTRY_PER_READ: usize = 5;
+
+const HAS_RUN: &str = "the driver runs a job before it returns the job";
+
+/// A table with the work to be done on it.
+#[derive(Debug)]
+pub struct TableJob {
+    shard: ShardId,
+    /// Tells this job from the jobs of a replica or table that has been replaced meanwhile.
+    number: u64,
+    machine: Box<Machine>,
+    task: Task,
+    /// Whether the indexes need another job before the next entry.
+    is_behind: bool,
+}
+
+/// The work of a job. The options are empty until the job has run.
+#[derive(Debug)]
+enum Task {
+    Apply { entry: Entry, answers: Answers, applied: Option<Applied> },
+    Read(HeavyReads),
+    Search(Box<HeavySearch>),
+    Index,
+    Trial(TrialRun, Option<Result<TrialVerdict, String>>),
+}
+
+/// The result of a job, once its replica has the table back.
+pub(crate) enum JobResult {
+    /// The job has applied an entry: its index, or the reason why the replica has halted.
+    Applied(Result<Index, Halt>),
+    /// A trial has panicked, and the replica has halted.
+    Halted(Halt),
+    Reads(HeavyReads),
+    Search(Box<HeavySearch>),
+    /// The replica has taken the whole result.
+    Done,
+}
+
+/// The stand-in for a table that is away.
+#[derive(Debug)]
+pub struct Offloaded {
+    /// The number of the job that has the table.
+    job: u64,
+    /// The table's figures when the table left.
+    pub(crate) figures: TableStats,
+    /// The changes to make when the table returns.
+    deferred: Vec<TableChange>,
+}
+
+/// The sizes and counters of a table, for status reports and for planning.
+#[derive(Clone, Debug, Default)]
+pub struct TableStats {
+    /// The number of keys.
+    pub keys: u64,
+    /// The number of keys with an expiry time.
+    pub expiring_keys: u64,
+    /// Number, keys and expiring keys of each non-empty database above 0.
+    pub databases: Vec<(u8, u64, u64)>,
+    /// The size of the keys and values.
+    pub bytes: u64,
+    /// The memory that they take, bytes.
+    pub memory: u64,
+    /// The part of `memory` that search indexes take.
+    pub index_bytes: u64,
+    /// The unfinished builds of search indexes.
+    pub index_builds: Vec<BuildProgress>,
+    /// The key lookups by reads, and the hits.
+    pub(crate) lookups: (u64, u64),
+    /// The changes to keys since the last snapshot began.
+    pub changes: u64,
+    /// The lead of the shard's clock over the wall clock, milliseconds.
+    pub(crate) ahead_ms: u64,
+}
+
+/// A change to a table's local state, which can wait while the table is away.
+#[derive(Debug)]
+pub enum TableChange {
+    /// Ends the snapshot that is being written.
+    CancelSnapshot,
+    /// Leaves these slots out of that snapshot.
+    ReuseSlots(SlotSet),
+    /// Stops reporting the changes of a key.
+    Unawait(AwaitedKey),
+}
+
+impl TableJob {
+    /// Applies the entry, executes the reads, updates the indexes, or tries the script.
+    pub fn run(&mut self) {
+        match &mut self.task {
+            Task::Apply { entry, answers, applied } => {
+                // The job can't know who will need replies when it ends, so it keeps all.
+                *applied = Some(apply_entry(&mut self.machine, entry, |_| true, answers));
+                // Entries go before the indexes, so a series of heavy entries would starve them.
+                // Hence this job updates the indexes too.
+                if applied.as_ref().is_some_and(|applied| applied.failure.is_none()) {
+                    self.is_behind = update_in_job(&mut self.machine);
+                }
+            }
+            Task::Read(reads) => reads.execute(&self.machine),
+            Task::Search(search) => search.execute(&mut self.machine),
+            Task::Index => self.is_behind = update_in_job(&mut self.machine),
+            Task::Trial(trial, result) => *result = Some(trial.execute(&mut self.machine)),
+        }
+    }
+
+    /// The shard whose table the job has.
+    pub(crate) fn shard(&self) -> ShardId {
+        self.shard
+    }
+
+    /// Whether this replica waits for the job. A replica that was deleted and has started again, or
+    /// has received a snapshot, does not.
+    pub(crate) fn is_of(&self, replica: &Replica) -> bool {
+        replica.job() == Some(self.number)
+    }
+
+    /// Returns the cleared table of a job for which no replica waits.
+    pub(crate) fn into_garbage(mut self) -> Machine {
+        self.machine.clear();
+        *self.machine
+    }
+
+    /// The means to stop the job, which only a trial has.
+    pub fn interrupt(&self) -> Option<&Interrupt> {
+        match &self.task {
+            Task::Trial(trial, _) => Some(&trial.interrupt),
+            Task::Apply { .. } | Task::Read(_) | Task::Search(_) | Task::Index => None,
+        }
+    }
+}
+
+impl Replica {
+    /// Whether the table is here, and a heavy read or entry, a trial or an index waits for a job.
+    pub fn needs_job(&self) -> bool {
+        let has_trial = self.lead.as_ref().is_some_and(|lead| lead.trials.needs_job());
+        (self.heavy_entry.is_some() || self.has_heavy_reads() || has_trial || self.needs_index_job)
+            && self.machine().is_some()
+    }
+
+    /// Whether the replica leads and has long work, of which its node then tells the others: a job,
+    /// heavy reads, a trial, or scripts that wait for the next entry. On a full disk those scripts
+    /// get no entry, and so don't count.
+    #[inline]
+    pub(crate) fn is_busy(&self) -> bool {
+        let Some(lead) = &self.lead else { return false };
+        let has_deferred = |it: &Machine| it.has_deferred() && lead.shortage == Shortage::None;
+        self.is_offloaded()
+            || self.needs_job()
+            || lead.reads.has_waiting_heavy_reads()
+            || lead.trials.blocks_proposals()
+            || self.machine().is_some_and(has_deferred)
+    }
+
+    /// The number of the job that has the table, if one has.
+    pub fn job(&self) -> Option<u64> {
+        if let State::Offloaded(away) = &self.state { Some(away.job) } else { None }
+    }
+
+    /// Whether the leader has checked heavy reads, which must see the present state.
+    pub(crate) fn has_heavy_reads(&self) -> bool {
+        self.lead.as_ref().is_some_and(|lead| lead.reads.heavy_reads().is_some())
+    }
+
+    /// The figures of the table; all 0 while the table is loading or halted.
+    pub fn table_figures(&self) -> TableStats {
+        match &self.state {
+            State::Serving(machine) => TableStats {
+                keys: machine.key_count(),
+                expiring_keys: machine.expiring_count(),
+                databases: machine.other_databases(),
+                bytes: machine.bytes(),
+                memory: machine.memory(),
+                index_bytes: machine.index_bytes(),
+                index_builds: machine.index_builds(),
+                lookups: machine.lookups(),
+                changes: machine.key_changes(),
+                ahead_ms: machine.ahead_ms(),
+            },
+            State::Offloaded(away) => away.figures.clone(),
+            State::Loading { .. } | State::Halted => TableStats::default(),
+        }
+    }
+
+    /// Records whether the search indexes have more work than the event loop may do.
+    pub(crate) fn set_needs_index_job(&mut self, needs_job: bool) {
+        self.needs_index_job = needs_job;
+    }
+
+    /// Takes the table back from the job that has it, and queues the replies of the job's entry.
+    pub(crate) fn finish_job(
+        &mut self,
+        facts: &Facts,
+        io: &Io,
+        job: TableJob,
+        replies: &mut Replies,
+        now: Time,
+    ) -> JobResult {
+        assert!(job.is_of(self), "a table returns only to the replica that waits for it");
+        let TableJob { machine, task, is_behind, .. } = job;
+        // The job's time must not count as a stall of the apply loop.
+        self.raft.report_applying(now);
+        self.needs_index_job |= is_behind;
+        if let State::Offloaded(away) = std::mem::replace(&mut self.state, State::Serving(machine))
+        {
+            away.deferred.into_iter().for_each(|change| self.state.change_table(change));
+        }
+        match task {
+            Task::Apply { entry, answers, applied } => {
+                let applied = applied.expect(HAS_RUN);
+                let done = self.finish_heavy_entry(facts, io, &entry, (applied, &answers), replies);
+                JobResult::Applied(done.map(|()| entry.index))
+            }
+            Task::Trial(_, result) => match result.expect(HAS_RUN) {
+                Ok(verdict) => {
+                    if let Some(lead) = &mut self.lead {
+                        lead.trials.on_tried(verdict);
+                    }
+                    JobResult::Done
+                }
+                Err(reason) => {
+                    self.state = State::Halted;
+                    JobResult::Halted(Halt { index: self.applied, reason })
+                }
+            },
+            Task::Read(reads) => JobResult::Reads(reads),
+            Task::Search(search) => JobResult::Search(search),
+            Task::Index => JobResult::Done,
+        }
+    }
+
+    /// Gives the table to a new job, for the most urgent waiting work; `None` if no work waits.
+    /// Reads go first. They can't starve the entry: later reads wait until it is applied.
+    ///
+    /// The caller must have checked [`Replica::needs_job`], and never uses a `number` twice.
+    pub(crate) fn start_table_job(
+        &mut self,
+        number: u64,
+        scans: &mut Scans,
+    ) -> Option<Box<TableJob>> {
+        let task = self.take_task(scans)?;
+        let away = Offloaded { job: number, figures: self.table_figures(), deferred: Vec::new() };
+        let State::Serving(mut machine) =
+            std::mem::replace(&mut self.state, State::Offloaded(away))
+        else {
+            unreachable!("only a replica with its table needs a job")
+        };
+        let is_tracked = self.lead.as_ref().is_some_and(|lead| lead.trackers.has_any());
+        if is_tracked && matches!(task, Task::Apply { .. }) {
+            machine.record_changed_keys();
+        }
+        Some(Box::new(TableJob { shard: self.shard, number, machine, task, is_behind: false }))
+    }
+
+    /// Returns the most urgent work that waits for a job.
+    fn take_task(&mut self, scans: &mut Scans) -> Option<Task> {
+        // The leader keeps a copy, so that it can reject the reads while the job runs.
+        if let Some(reads) = self.lead.as_ref().and_then(|lead| lead.reads.heavy_reads().cloned()) {
+            if reads.is_search() {
+                return Some(Task::Search(Box::new(scans.begin_search(self.shard, reads))));
+            }
+            return Some(Task::Read(reads));
+        }
+        if let Some(entry) = self.heavy_entry.take() {
+            return Some(Task::Apply { entry, answers: Answers::default(), applied: None });
+        }
+        if let Some(trial) = self.lead.as_mut().and_then(|lead| lead.trials.take_run()) {
+            return Some(Task::Trial(trial, None));
+        }
+        std::mem::take(&mut self.needs_index_job).then_some(Task::Index)
+    }
+}
+
+impl State {
+    /// Makes a change to the table now, or when the table returns from its job.
+    pub(crate) fn change_table(&mut self, change: TableChange) {
+        match (self, change) {
+            (Self::Serving(machine), TableChange::CancelSnapshot) => machine.cancel_snapshot(),
+            (Self::Serving(machine), TableChange::ReuseSlots(slots)) => {
+                if machine.is_writing_snapshot() {
+                    machine.leave_out(&slots);
+                }
+            }
+            (Self::Serving(machine), TableChange::Unawait(key)) => machine.set_awaited(key, false),
+            (Self::Offloaded(away), change) => away.deferred.push(change),
+            // The table that the change concerns is gone.
+            (Self::Loading { .. } | Self::Halted, _) => {}
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Tests of the layer `sharding` in a whole node.
+
+mod planner;
+mod ticker;
