@@ -79,7 +79,7 @@ fn hunt_core(options: &Options) -> anyhow::Result<()> {
     let mutants = list(&[PACKAGE], &options.files, options.only.as_deref())?;
     ensure!(
         !mutants.is_empty(),
-        "no mutation is selected: name files such as crates/raft/src/log.rs"
+        "no mutation is selected: name files such as libraries/raft/src/log.rs"
     );
     let edits: Vec<Edit> = mutants.iter().map(|mutant| mutant.edit.clone()).collect();
     let joined = Joined::new(root(), &edits)?;
@@ -99,7 +99,7 @@ fn list(packages: &[&str], files: &[String], only: Option<&str>) -> anyhow::Resu
     command.arg(CHECKS);
     command.args(packages.iter().flat_map(|package| ["--package", package]));
     command.args(only.into_iter().flat_map(|names| ["--re", names]));
-    command.args(["--exclude", "crates/raft/src/invariants.rs"]);
+    command.args(["--exclude", "libraries/raft/src/invariants.rs"]);
     for file in files {
         command.args(["--file", file]);
     }

@@ -28,7 +28,7 @@ pub(crate) use memory::{Options as MemoryOptions, run as memory};
 /// The option that every gate has.
 #[derive(Debug, PartialEq, Eq, clap::Args)]
 pub(crate) struct Update {
-    /// Record the result in crates/node/benches/bounds.txt instead of checking it
+    /// Record the result in product/node/benches/bounds.txt instead of checking it
     #[arg(long)]
     pub(crate) write: bool,
 }

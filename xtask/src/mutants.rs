@@ -1,6 +1,6 @@
 //! `cargo xtask mutants`: reintroduces known bugs, and checks that the simulator catches each.
 //!
-//! The entries of `mutants/*.txt` go into one copy of the tree behind a switch ([`crate::joined`]),
+//! The entries of `checks/mutants/*.txt` go into one copy of the tree behind a switch ([`crate::joined`]),
 //! so the simulator is built once. Each mutant then runs with its own seeds, until a seed fails
 //! only with the mutant or the time limit is reached. With `--hints`, a mutant that names a test
 //! faces that test instead.
@@ -29,7 +29,7 @@ pub(crate) use hunt::{Outcome, Prey, hunt};
 pub(crate) use worker::{WorkerOptions, worker};
 
 /// The directory of the entries, and that of their build in the target directory.
-const FOLDER: &str = "mutants";
+const FOLDER: &str = "checks/mutants";
 /// The step with which a sample walks through the mutants, since neighbours in a file are similar.
 const STRIDE: usize = 61;
 

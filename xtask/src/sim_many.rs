@@ -116,7 +116,7 @@ struct Kind {
 fn family(name: &str) -> Result<String, &'static str> {
     is_family(name)
         .then(|| name.to_owned())
-        .ok_or("no such family: see crates/sim/src/families/mod.rs")
+        .ok_or("no such family: see checks/sim/src/families/mod.rs")
 }
 
 impl Kind {

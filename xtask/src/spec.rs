@@ -174,7 +174,7 @@ fn check_reachable_states(tlc: &Tlc) -> anyhow::Result<()> {
 
 /// The directory of the specifications.
 fn directory() -> PathBuf {
-    root().join("spec")
+    root().join("checks/spec")
 }
 
 /// Creates an empty scratch directory below the target directory.

@@ -11,7 +11,7 @@ from harness.servers import Machine
 from harness.session import PROGRAMS, ROOT, Failure, Session, run, spawn
 
 ZONES = (1, 2, 3)
-SHIM = ROOT / "crates/testkit/src/ailments/shim.c"
+SHIM = ROOT / "checks/testkit/src/ailments/shim.c"
 COMPILER = ("cc", "-O2", "-Wall", "-Wextra", "-Werror")
 SYNC_MS = 1
 

@@ -11,7 +11,7 @@ from harness.session import ROOT, Failure, Session, run
 
 # A single package would get other features, and so a build of its own.
 TESTS = ("cargo", "test", "--quiet", "--workspace", "--test", "e2e", "--")
-# The limit of each case, and its test in crates/flotilla/tests/e2e/memory/sizing.rs.
+# The limit of each case, and its test in product/flotilla/tests/e2e/memory/sizing.rs.
 CASES = {
     "477 MiB in values of 2,000 bytes, overwritten twice; then a restart and a new replica": (
         "ample",

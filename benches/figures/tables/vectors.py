@@ -1,6 +1,6 @@
 """The CPU time of finding the ten nearest vectors, by the search crate's benchmark and by faiss.
 
-The rows of embeddings need `--embeddings FILE`, which crates/search/benches/embed_lines.py writes.
+The rows of embeddings need `--embeddings FILE`, which product/search/benches/embed_lines.py writes.
 """
 
 import re
@@ -14,7 +14,7 @@ from harness.rounds import Figures, interleave
 from harness.session import ROOT, Session, run
 
 BENCH = ("cargo", "bench", "--quiet", "--package", "flotilla-search", "--bench", "nearest")
-FAISS = ROOT / "crates/search/benches/nearest_in_faiss.py"
+FAISS = ROOT / "product/search/benches/nearest_in_faiss.py"
 # The index of faiss that does the work of each metric.
 FAISS_INDEXES = {"COSINE": "IndexFlatIP", "L2": "IndexFlatL2"}
 MILLISECONDS = {"s": 1e3, "ms": 1, "µs": 1e-3, "ns": 1e-6}

@@ -17,7 +17,7 @@ const PACKAGES: [&str; 6] = [
 /// A part of the safety code.
 pub(super) struct Area {
     pub(super) name: &'static str,
-    /// Patterns of its files below `crates`.
+    /// Patterns of its files below `product` or `libraries`.
     files: &'static [&'static str],
     /// The [names](Test::name) of its test binaries, each with its filters.
     tests: &'static [(&'static str, &'static [&'static str])],
@@ -89,7 +89,7 @@ pub(super) static AREAS: [Area; 5] = [
 impl Area {
     /// The area's mutations whose names match `only`.
     pub(super) fn mutants(&self, only: Option<&str>) -> anyhow::Result<Vec<Mutant>> {
-        let files: Vec<String> = self.files.iter().map(|file| format!("crates/{file}")).collect();
+        let files: Vec<String> = self.files.iter().map(|file| format!("*/{file}")).collect();
         list(&PACKAGES, &files, only)
     }
 

@@ -51,13 +51,14 @@ const SIMULATOR: &str = "sim";
 
 /// The prefixes of test support that `cargo mutants` takes for product code.
 const SUPPORT: [&str; 4] = [
-    "crates/node/src/lib.rs",
-    "crates/node-io/src/transport/codec/laws",
-    "crates/server/src/threads",
-    "crates/storage/src/testing",
+    "product/node/src/lib.rs",
+    "product/node-io/src/transport/codec/laws",
+    "product/server/src/threads",
+    "product/storage/src/testing",
 ];
 /// The files that can't call the switch, which is a part of a library and allocates.
-const WITHOUT_SWITCH: [&str; 2] = ["crates/flotilla/src/main.rs", "crates/server/src/allocator.rs"];
+const WITHOUT_SWITCH: [&str; 2] =
+    ["product/flotilla/src/main.rs", "product/server/src/allocator.rs"];
 
 const END_TO_END: &str = "flotilla/e2e";
 /// These tests read the sources, and would reject the switch.
@@ -135,7 +136,7 @@ fn crate_of(binary: &str) -> &str {
 fn product_at(commit: &str) -> anyhow::Result<String> {
     let mut git = Command::new("git");
     git.args(["grep", "-h", "-I", "--no-line-number", "--no-color", "-e", "", commit, "--"]);
-    git.args(product().map(|folder| format!("crates/{folder}/src")));
+    git.args(product().map(|folder| format!(":(glob)*/{folder}/src/**")));
     let output = git.current_dir(root()).output().context("can't run git")?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "can't read the sources of {commit}: {errors}");
@@ -182,7 +183,8 @@ mod tests {
     #[test]
     fn crates_and_excluded_files_exist() {
         for folder in CRATES {
-            assert!(root().join("crates").join(folder).is_dir(), "{folder}");
+            let is_in = |top: &&str| root().join(top).join(folder).is_dir();
+            assert!(["product", "libraries", "checks"].iter().any(is_in), "{folder}");
         }
         for prefix in SUPPORT.into_iter().chain(WITHOUT_SWITCH) {
             let path = root().join(prefix);

@@ -167,7 +167,7 @@ pub(super) fn number(value: f64) -> String {
 }
 
 fn path() -> PathBuf {
-    root().join("crates/node/benches/bounds.txt")
+    root().join("product/node/benches/bounds.txt")
 }
 
 #[cfg(test)]

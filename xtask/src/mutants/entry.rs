@@ -1,5 +1,5 @@
-//! The files in `mutants/`: known bugs, each with the smallest change that reintroduces it, or with
-//! the reason why no change can. `mutants/README.md` describes the format.
+//! The files in `checks/mutants/`: known bugs, each with the smallest change that reintroduces it, or with
+//! the reason why no change can. `checks/mutants/README.md` describes the format.
 
 use std::fs;
 use std::iter::Peekable;
@@ -262,7 +262,7 @@ mod tests {
     /// Checks the mutants against the current sources.
     #[test]
     fn every_anchor_is_there_once() {
-        let entries = read(&root().join("mutants")).expect("they are well formed");
+        let entries = read(&root().join("checks/mutants")).expect("they are well formed");
         let mut ids = BTreeSet::new();
         let mut wrong = Vec::new();
         for entry in &entries {
@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn every_known_bug_and_every_rule_has_an_entry() {
-        let entries = read(&root().join("mutants")).expect("they are well formed");
+        let entries = read(&root().join("checks/mutants")).expect("they are well formed");
         let ids: BTreeSet<&str> = entries.iter().map(Entry::id).collect();
         let of_kind = |(kind, count): (&str, usize)| {
             (1..=count).map(|number| format!("{kind}-{number:02}")).collect::<Vec<_>>()

@@ -17,7 +17,7 @@ use super::hunt::{Outcome, Prey, hunt};
 use super::{FOLDER, join, tell};
 use crate::{cores, none_failed, root};
 
-const SCRIPTS: &str = "crates/sim/tests/scripts";
+const SCRIPTS: &str = "checks/sim/tests/scripts";
 
 /// The options after the verb.
 #[derive(Debug, clap::Args)]

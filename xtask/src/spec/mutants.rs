@@ -12,7 +12,7 @@ use super::{
     scratch,
 };
 
-/// A text that occurs once in `spec/Raft.tla`, its replacement, and the model that exposes it.
+/// A text that occurs once in `checks/spec/Raft.tla`, its replacement, and the model that exposes it.
 struct Mutant {
     name: &'static str,
     model: &'static str,

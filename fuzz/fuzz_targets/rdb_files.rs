@@ -1,8 +1,0 @@
-//! RDB files of Redis and Valkey.
-#![no_main]
-
-#[path = "../../crates/rdb/tests/laws/mod.rs"]
-#[allow(dead_code)]
-mod laws;
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| laws::snapshots(bytes));

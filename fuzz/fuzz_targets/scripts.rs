@@ -1,7 +1,0 @@
-//! Lua source, and the input of `cjson`, `cmsgpack` and `struct`.
-#![no_main]
-
-#[path = "../../crates/lua/tests/laws/mod.rs"]
-mod laws;
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| drop(laws::scripts(bytes)));
