@@ -47,7 +47,7 @@ const COSTS_HEAD: &str = "
 The [cost sweep](testing.md#the-cost-sweep) holds every command to the
 [promises on costs](guarantees.md#costs), except in these cases.
 
-| scenes of the sweep | requests | effect | cause |
+| case | requests | effect | cause |
 |---|---|---|---|
 ";
 

@@ -31,18 +31,23 @@
 //! A number such as P7 names a rule in `docs/internals/protocols.md`. The *feature level* of a
 //! cluster selects its commands and formats. Each entry names its level, and replays as it ran.
 //!
-//! # The parts
-//! - [`args`]: one encoding of a command for the wire, the log and apply.
-//! - [`mod@entry`]: the payload of a Raft entry, batches of commands for one shard.
-//! - [`command`], [`execute`]: the command table, and the execution of a command.
-//! - [`keyspace`]: the per-slot hash tables, with expiry, SCAN and copy on write for snapshots.
-//! - [`session`]: exactly-once execution (P7).
-//! - [`snapshot`]: serializing and restoring a machine (P11).
-//! - [`cluster`], [`metadata`]: the extra state of the meta shard: the cluster map, functions and
-//!   users.
-//! - [`scripts`]: Lua scripts and functions, which every replica runs.
-//! - [`permissions`]: the commands, keys and channels that a user may use.
-//! - [`machine`]: the state machine that combines these parts.
+//! # The layers
+//! A module uses only its own layer and those below it.
+//!
+//! | layer | modules | contents |
+//! |---|---|---|
+//! | machine | `machine`, `snapshot`, `cluster`, `replay`, `eviction`, `indexes` | applying entries, reads, waiting for locks, the state hash; snapshots; the cluster map; the replay of an append-only file; the choice of keys to evict; a replica's search indexes |
+//! | sessions | `session` | the replies that make a retried command run once |
+//! | commands | `command`, `commands`, `execute` | the table's columns; rows and functions by family; the call of a row's function |
+//! | | `state`, `transactions`, `entry` | `ShardState`, on which commands run; its lock queue and decisions; the format of entries and of waiting commands |
+//! | | `scripts`, `exclusive`, `functions`, `permissions` | Lua calls and the script cache; calls that lock all shards; stored libraries; ACL checks |
+//! | keys | `keyspace`, `metadata`, `cache_settings`, `following`, `index_catalog`, `feed`, `changes`, `moves` | hash tables, expiry, watches, the undo log; functions, scripts, users, settings and the definitions of indexes; the formats of effects, of their readers and of moves |
+//! | values | `values` | lists, sets, hashes, sorted sets and streams, packed or as trees; JSON documents |
+//! | base | `args`, `internal`, `parse`, `hashing`, `scope`, `prefix_set`, `level`, `limits` | encoded commands, those that nodes send to shards, numbers and globs, hash functions, owned slots, prefixes of keys, the running command's feature level, limits |
+//!
+//! The layer of commands is one cycle by nature: `EVAL` is a command that runs commands, and the
+//! lock queue stores commands. A [`Machine`] owns the sessions and a `ShardState`. That state owns
+//! the `Keyspace`, the transactions, metadata and scripts, and the running entry's context.
 //!
 //! # Invariants
 //! - The applied index and the entry timestamp never decrease.

@@ -2,7 +2,17 @@
 //!
 //! All of this state is local to the node, and owned by its event loop. Each folder is a *part*
 //! with private state, and uses only the parts below it. A part gets those as parameters, and
-//! returns whatever it needs from a higher part as a value. `ARCHITECTURE.md` lists the parts.
+//! returns whatever it needs from a higher part as a value.
+//!
+//! | part | owns |
+//! |---|---|
+//! | `exec` | the plan of `EXEC` and `WATCH` |
+//! | `blocking`, `scripts`, `local` | blocked clients; scripts and functions; `INFO`, `CLIENT`, `CONFIG` and the other node-local commands |
+//! | `batch`, `redis_replicas`, `sentinel`, `users` | pipelined commands that share a transaction; the stream of changes for Redis servers and archivers; the node that Sentinel names, and its events; ACL users |
+//! | `plan`, `metadata`, `pubsub`, `search`, `tracking` | a command's split by shard; the metadata lease; subscriptions; the rounds of searches; the keys that clients cache |
+//! | `connection` | each client's protocol state and permissions; the table of clients, and why each waits |
+//! | `stats` | command counters, latencies, the slow log |
+//! | `settings` | the table of settings, and their values |
 //!
 //! The files beside this one are the *root*. They route commands ([`dispatch`]), replies
 //! ([`answers`]), timers ([`turn`]) and closed connections ([`lifecycle`]) to the parts, and carry

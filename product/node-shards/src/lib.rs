@@ -5,6 +5,15 @@
 //! core's effects may reach any other part. The part returns the input instead. Only [`root`] joins
 //! the parts, steps the cores, and has the methods that the rest of the node calls.
 //!
+//! | part | owns |
+//! |---|---|
+//! | `replicas`, `replica`, `leader` | the local replicas; one shard's Raft core and table; a leader's queues, clock and blocked clients |
+//! | `dormant`, `garbage`, `apply_budget`, `replies` | the data of shards without a running replica; tables that are being freed; a turn's limit on applied entries; the replies of a turn |
+//! | `snapshots` | the log's size, the queue of due shards, and the snapshots that are created, sent, received or loaded |
+//! | `growth`, `disk_full`, `cache`, `buffers`, `archive_pace` | the measured disk and memory, and the shards that can't grow; a log that rejects writes; the plan for eviction; the shards' share of the memory budget; the writes that wait for an archiver |
+//! | `indexing`, `readiness`, `searches` | the catalog and upkeep of search indexes; their recovery; the scans of vectors |
+//! | `leader_table`, `election_log`, `progress`, `wake_warnings` | each shard's known leader; the log lines of elections; the replicas' lag; the warnings to lease holders |
+//!
 //! The shards use these terms throughout. A *table* is a replica's state machine, a `Machine`. A
 //! *core* is its Raft state machine, which does no IO. A *turn* is one iteration of the event loop,
 //! and a *job* is heavy work on another thread. An *origin* is one start of the node that a client

@@ -1,4 +1,4 @@
-//! The parts of a node's client side; `ARCHITECTURE.md` describes them.
+//! The parts of a node's client side; `node-clients/lib.rs` describes them.
 
 use std::path::{Path, PathBuf};
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{at, code_lines, none, root, rust_files};
 
-/// The modules of each layer of `kv`, from the bottom; `ARCHITECTURE.md` describes them.
+/// The modules of each layer of `kv`, from the bottom; `kv/lib.rs` describes them.
 const KV: [&str; 7] = [
     "args hashing internal level limits parse prefix_set rare scope",
     "values",

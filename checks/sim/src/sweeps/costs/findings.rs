@@ -44,6 +44,8 @@ impl Rule {
 /// Commands that may break some rules. In a flood, the manner stands for the command.
 /// `cargo xtask update` copies them to `docs/limits.md`.
 struct Exception {
+    /// The scenes, in words for users.
+    case: &'static str,
     scenes: &'static str,
     commands: &'static str,
     rules: &'static [Rule],
@@ -52,12 +54,14 @@ struct Exception {
 
 const EXCEPTIONS: &[Exception] = &[
     Exception {
+        case: "a long string",
         scenes: "string",
         commands: "rename renamenx set",
         rules: &[Rule::Growth],
         reason: "the replicas' digest hashes each string that a command moves or replaces",
     },
     Exception {
+        case: "many commands that each build a large value or reply, such as `SETRANGE` or `COPY`",
         scenes: "padding copies bitmaps replies unions",
         commands: "transaction script",
         rules: &[Rule::Memory, Rule::Turn, Rule::Work],
@@ -65,15 +69,15 @@ const EXCEPTIONS: &[Exception] = &[
     },
 ];
 
-/// The exceptions as the rows of a Markdown table: scenes, requests, broken rules and reason.
+/// The exceptions as the rows of a Markdown table: case, requests, broken rules and reason.
 pub fn exception_rows() -> String {
     let code = |list: &str| {
         let names = list.split_whitespace().map(|name| format!("`{}`", name.replace('|', " ")));
         names.collect::<Vec<_>>().join(", ")
     };
-    let row = |Exception { scenes, commands, rules, reason }: &Exception| {
+    let row = |Exception { case, commands, rules, reason, .. }: &Exception| {
         let rules: Vec<_> = rules.iter().map(|rule| rule.breach()).collect();
-        format!("| {} | {} | {} | {reason} |\n", code(scenes), code(commands), rules.join("; "))
+        format!("| {case} | {} | {} | {reason} |\n", code(commands), rules.join("; "))
     };
     EXCEPTIONS.iter().map(row).collect::<Vec<_>>().concat()
 }
