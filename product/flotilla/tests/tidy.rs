@@ -13,6 +13,8 @@ mod figures;
 mod layers;
 #[path = "tidy/simulator.rs"]
 mod simulator;
+#[path = "tidy/terms.rs"]
+mod terms;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
