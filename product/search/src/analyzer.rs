@@ -2,8 +2,8 @@
 //!
 //! The stem lets `shoe` find `shoes`, and the phonetic code lets `jon` find `john`. A dictionary
 //! (`index/dictionary.rs`) analyzes each distinct word of its documents, and the query parser
-//! (`query/terms.rs`) computes the forms of the query's words. All words arrive *folded*: in small
-//! letters, from the tokenizer in `text.rs`.
+//! (`query/terms.rs`) computes the forms of the query's words. All words arrive folded by the
+//! tokenizer in `text.rs`.
 //!
 //! Invariant: the forms depend only on the word and the field's options. A dictionary computes them
 //! again to remove a word, and must get the same result.

@@ -1,12 +1,12 @@
 //! Extracts a document's searchable *content*: its values in each field of a schema, parsed by
 //! type.
 //!
-//! The index (`index/mod.rs`) calls this for each changed key, on each replica. The *matcher*
-//! (`matcher.rs`), the search without indexes that tests compare with, begins here too. So both
-//! leave out the same documents. Highlights and `matched_terms` read content again during a search.
+//! The index (`index/mod.rs`) calls this for each changed key, on each replica. The matcher
+//! (`matcher.rs`) begins here too. So both leave out the same documents. Highlights and
+//! `matched_terms` read content again during a search.
 //!
 //! A document *fails*, and matches no search, if one of its values has the wrong type, as in Redis.
-//! No document fails for its cost: the caller's limits on *work* and memory (`work.rs`) only tell
+//! No document fails for its cost: the caller's limits on work and memory (`work.rs`) only tell
 //! that caller to try again with more. The estimates assume the worst case, in which every word is
 //! new to the index.
 
@@ -65,8 +65,7 @@ pub(crate) struct Values<'a> {
     /// See [`Content::skipped`].
     skipped: Option<Error>,
     pub(crate) vectors: Vec<Vector>,
-    /// The *sort value*, by which `SORTBY` orders, if the field is `SORTABLE` or numeric. Never
-    /// null.
+    /// The sort value, if the field is `SORTABLE` or numeric. Never null.
     pub(crate) rank: Option<Value>,
 }
 

@@ -1,13 +1,11 @@
 //! A read-only view of a key's value, and the selection of a field's values in that view.
 //!
-//! A *document* is a hash or a JSON value. The crate knows no keyspace, so the caller lends each
-//! document through [`Documents`] (`kv/indexes/live_documents.rs`). A [`Source`] is the identifier
-//! of a field: the name of a hash's field, or a JSON path. Each value that a source selects is an
-//! [`Item`].
+//! The crate knows no keyspace, so the caller lends each document through [`Documents`]
+//! (`kv/indexes/live_documents.rs`). A [`Source`] is the identifier of a field: the name of a
+//! hash's field, or a JSON path. Each value that a source selects is an [`Item`].
 //!
 //! Indexing (`content.rs`) and the loading of rows (`request/load.rs`, `aggregate/input.rs`) both
-//! read documents only through this module. Each read counts its *work*, the unit of time of
-//! `work.rs`.
+//! read documents only through this module. Each read counts its work.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -4,8 +4,8 @@
 //! on each replica of a shard, and reports every changed key to that index. An index is local
 //! state: no log entry reads an index, and no file holds one.
 //!
-//! The *origin*, the node of the client, answers a [`Request`] in *rounds*. In each round the
-//! origin asks all shards, and each shard returns a [`Part`], its share of the reply:
+//! The origin answers a [`Request`] in *rounds*. In each round the origin asks all shards, and each
+//! shard returns a *part* ([`Part`]), its share of the reply:
 //!
 //! | step | where | needed |
 //! |---|---|---|
@@ -32,8 +32,7 @@
 //!
 //! - A result depends only on the live documents: not on their shards, the order of earlier
 //!   writes, or the processor. Ties go by key. [`reply_without_index`] defines that result.
-//! - No limit shortens a result. *Work* is a count of about a nanosecond a unit (`work.rs`), for
-//!   which no clock is read. Too much work is an error.
+//! - No limit shortens a result. Too much work (`work.rs`) is an error.
 //! - No input panics, whether from a client or from another node.
 //!
 //! Approximate vector search, payloads and some scorers are left out.

@@ -1,8 +1,7 @@
 //! The fixed limits of indexes and searches.
 //!
 //! `cargo xtask update` generates `docs/limits.md` from the comments and values here. So each
-//! comment names the limited thing, and then says what happens beyond the limit, and why. The
-//! *origin* of a search is the node of its client.
+//! comment names the limited thing, and then says what happens beyond the limit, and why.
 
 /// Indexes of a cluster.
 ///

@@ -1,4 +1,4 @@
-//! The encoding of a *part*: the bytes that a shard sends to the origin of a search.
+//! The encoding of a shard's part of a reply.
 //!
 //! The origin is the node of the client, and merges the parts of all shards (`request/`). This
 //! module has the items of which all parts consist. Nodes of different versions exchange parts, so

@@ -5,7 +5,7 @@
 //! that prefix. The caller has already folded the case on both sides, unless a tag is
 //! `CASESENSITIVE`.
 //!
-//! A client chooses both pattern and text, so a match counts its steps as *work* (`work.rs`), and
+//! A client chooses both pattern and text, so a match counts its steps as work (`work.rs`), and
 //! fails only when the work runs out.
 
 use crate::error::Result;

@@ -1,9 +1,9 @@
 //! The scoring formulas: BM25 with Lucene's constants, which Redis calls `BM25STD`, TF-IDF and
 //! DisMax.
 //!
-//! A query's word with its stem and synonyms, or a pattern with all its expansions, is one *term*.
-//! The *term frequency* in a document is the sum of the term's occurrences, each times the weight
-//! of its field. The *document frequency* is the number of documents that have the term.
+//! A query's word with its stem and synonyms, or a pattern with all its expansions, counts as one
+//! term. The *term frequency* in a document is the sum of the term's occurrences, each times the
+//! weight of its field. The *document frequency* is the number of documents that have the term.
 //!
 //! Scores must not depend on the shards. So the node of the client first collects the
 //! [`Statistics`] of all shards, and sends their sum back (`request/gatherer.rs`). The statistics

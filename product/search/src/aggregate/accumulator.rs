@@ -1,13 +1,13 @@
 //! The state of one reducer of `FT.AGGREGATE … GROUPBY`, such as `SUM`, in one group.
 //!
-//! Each shard adds its rows, and writes the states into its *part* of the reply. The node of the
-//! client merges the states of all shards, and finishes each into a value (`group.rs`).
+//! Each shard adds its rows, and writes the states into its part. The origin merges the states of
+//! all shards, and finishes each into a value (`group.rs`).
 //!
 //! Invariant: adding rows and merging states are commutative and associative, so a result depends
 //! neither on the order of rows nor on their shards. Sums are exact for that reason. Where a
-//! reducer must choose among rows, it goes by each row's *position*: bytes that are unique, and the
-//! same on any number of shards. The position is the document's key, or the row's index after an
-//! earlier sort or group.
+//! reducer must choose among rows, it goes by each row's position: the document's key, or the row's
+//! index after an earlier sort or group. Positions are unique, and the same on any number of
+//! shards.
 //!
 //! Each call must pass the reducer that made the accumulator. Each call counts its time and its new
 //! memory in a [`Budget`]. After an error the aggregation fails, and the state is of no use.

@@ -1,9 +1,8 @@
 //! `SORTBY` and `LIMIT` in an aggregation: the order of rows, and the top rows of a stream.
 //!
-//! A row is an array of *slots*, one for each property. Each shard streams its matches through
-//! [`TopRows`], and sends the rows up to the page's end. The node of the client puts the rows of
-//! all shards into the order of their documents' keys, and then [applies](Arrange::apply) the step
-//! to them.
+//! Each shard streams its matches through [`TopRows`], and sends the rows up to the page's end. The
+//! origin puts the rows of all shards into the order of their documents' keys, and then
+//! [applies](Arrange::apply) the step to them.
 //!
 //! Invariant: both sides use the same total order, so a shard drops no row of the page. The shard
 //! breaks ties by the document's key, and the client's node does so by a stable sort.

@@ -1,7 +1,7 @@
 //! The limits on the work and the memory of an aggregation, on one shard or at the client's node.
 //!
-//! *Work* is counted time (`work.rs`), and usually bounds the memory too. But a `TIMEOUT` can allow
-//! far more work, so each step also counts the bytes that it keeps. Beyond either limit, the whole
+//! The limit on work (`work.rs`) usually bounds the memory too. But a `TIMEOUT` can allow far more
+//! work, so each step also counts the bytes that it keeps. Beyond either limit, the whole
 //! aggregation fails.
 //!
 //! A step may release only bytes that it has allocated. To drop temporary values, a step notes

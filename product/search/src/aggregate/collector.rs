@@ -3,7 +3,7 @@
 //! The *row-wise* steps are the leading `APPLY` and `FILTER`, which see one row at a time. The next
 //! step, `GROUPBY` or `SORTBY` with `LIMIT`, *collects*. `index/aggregate.rs` feeds the collector
 //! with the matches, in an order that no result may depend on. The collector writes the shard's
-//! *part*, which the node of the client merges in `run.rs`. `part.rs` defines the items:
+//! part, which the origin merges in `run.rs`. `part.rs` defines the items:
 //!
 //! | part | bytes |
 //! |---|---|

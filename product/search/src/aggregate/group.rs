@@ -1,9 +1,8 @@
 //! `GROUPBY` of an aggregation: a hash table of groups, each with an accumulator for each reducer.
 //!
-//! Each shard adds its rows, and writes its *partial* groups. The node of the client merges those
-//! of all shards, and finishes each group into a row (`run.rs`). A later `GROUPBY` runs only on
-//! that node. Here a *key* is a property to group by, and a *slot* is the index of a property in a
-//! row.
+//! Each shard adds its rows, and writes its *partial* groups. The origin merges those of all
+//! shards, and finishes each group into a row (`run.rs`). A later `GROUPBY` runs only on the
+//! origin. Here a *key* is a property to group by.
 //!
 //! The encoding is the number of groups, and for each group the values of its keys and then its
 //! accumulators (`accumulator.rs`).

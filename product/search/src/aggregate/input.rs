@@ -1,11 +1,10 @@
 //! The *inputs* of an aggregation: the values that each row takes from its match.
 //!
-//! `resolve.rs` decides which inputs a pipeline has, and gives each a *slot*, its index in a row. A
-//! shard fills the slots (`index/aggregate.rs`). Reading a document is slow, so the shard prefers
-//! the *sort values*: the first value of each numeric or `SORTABLE` field, which the index keeps.
+//! `resolve.rs` decides which inputs a pipeline has, and gives each a slot of the row. A shard
+//! fills the slots (`index/aggregate.rs`). Reading a document is slow, so the shard prefers the
+//! index's sort values.
 //!
-//! A value may have a *spelling*, the text that a reply shows for it, such as all digits of a long
-//! number. Sort values lack the spelling.
+//! Sort values lack the spelling of a value (`value.rs`).
 //!
 //! Invariant: where [`Input::field_in_index`] lets a sort value stand in, the reply is the same as
 //! with [`Stored::read`], which defines each value.

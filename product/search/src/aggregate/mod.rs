@@ -5,8 +5,8 @@
 //! index or the document, and each `APPLY` fills a slot of its own. So no value is overwritten, and
 //! an input can be read at any time before its first use.
 //!
-//! Each shard and the *origin*, the node of the client, resolve the same words into the same
-//! pipeline. The pipeline then runs in three sections:
+//! Each shard and the origin resolve the same words into the same pipeline. The pipeline then runs
+//! in three sections:
 //!
 //! | section | steps | where |
 //! |---|---|---|

@@ -1,9 +1,8 @@
 //! Parses the `REDUCE` clauses of `GROUPBY` in an aggregation.
 //!
 //! A [`Reduce`] names its properties. `resolve.rs` turns it into a [`Reducer`], which has their
-//! *slots*, the indexes of these properties in a row. `accumulator.rs` computes the results, and
-//! relies on the checks here: each reducer but `COUNT` has a property, a quantile is from 0 to 1,
-//! and a sample is small.
+//! slots. `accumulator.rs` computes the results, and relies on the checks here: each reducer but
+//! `COUNT` has a property, a quantile is from 0 to 1, and a sample is small.
 
 use super::arrange::SortKey;
 use super::stages::{SortBy, parse_direction, property};

@@ -1,9 +1,9 @@
 //! Turns the stages of an aggregation into a pipeline: finds the source of each property, and gives
-//! that source a *slot*, its index in a row.
+//! that source a slot of the row.
 //!
 //! The resolver walks the stages in their order, and keeps the meaning of each name at that place.
-//! A value from the match is an *input* (`input.rs`). Each `APPLY` gets a new slot, so no value is
-//! ever overwritten. A `GROUPBY` forgets all names, and begins the slots at 0 again.
+//! Each `APPLY` gets a new slot, so no value is ever overwritten. A `GROUPBY` forgets all names,
+//! and begins the slots at 0 again.
 //!
 //! The node of the client and each shard resolve the same words, and exchange rows as bare slots.
 //! So the slots must depend only on the words and the schema.
@@ -92,8 +92,8 @@ enum Binding {
 }
 
 /// The facts about a value that its reader needs. The index keeps the values of numeric and
-/// `SORTABLE` fields, but not their *spelling*, the text that a reply shows. So a reader that needs
-/// less may spare the read of the document.
+/// `SORTABLE` fields, but not their spelling. So a reader that needs less may spare the read of the
+/// document.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Usage {
     /// Only the number, if there is one.

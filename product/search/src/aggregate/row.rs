@@ -1,8 +1,8 @@
 //! The rows of an aggregation, and their encoding between nodes.
 //!
-//! A row holds its properties in *slots*, whose numbers the pipeline has chosen (`resolve.rs`), so
-//! no name travels with a row. A *part* is one shard's share of the reply. Parts and the rows that
-//! a cursor holds use these encodings, whose items `part.rs` defines:
+//! A row holds its properties in slots, whose numbers the pipeline has chosen (`resolve.rs`), so no
+//! name travels with a row. Parts and the rows that a cursor holds use these encodings, whose items
+//! `part.rs` defines:
 //!
 //! | item | bytes |
 //! |---|---|
@@ -68,8 +68,7 @@ impl Row {
     }
 }
 
-/// The values of a row by their slots. A slot without a value is *missing*, which differs from
-/// null.
+/// The values of a row by their slots. An empty slot is a missing value, not null.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Slots(Vec<Option<Value>>);
 

@@ -1,8 +1,8 @@
 //! The origin's share of an aggregation: the merge of the shards' parts, and the steps on all rows.
 //!
-//! The *origin* is the node of the client. Each shard has run the leading `APPLY` and `FILTER`
-//! steps, and has sent a *part* with its partial groups or its top rows (`collector.rs`).
-//! [`Pipeline::merge`] joins these parts, and runs the remaining steps.
+//! Each shard has run the leading `APPLY` and `FILTER` steps, and has sent a part with its partial
+//! groups or its top rows (`collector.rs`). [`Pipeline::merge`] joins these parts, and runs the
+//! remaining steps.
 //!
 //! [`Pipeline::run`] instead takes all rows through all steps. `FT.HYBRID` and the
 //! reference search (`matcher.rs`) use that way. Invariant: both ways give the same output.

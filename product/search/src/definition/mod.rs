@@ -1,9 +1,9 @@
 //! The definition of an index: which keys the index covers, and its fields.
 //!
-//! The meta shard stores a definition as its *words*, the arguments of `FT.CREATE` after the name,
-//! and its synonyms (`kv/index_catalog.rs`). Every node parses these words again into a [`Schema`].
-//! `FT.ALTER` appends words, and so only adds fields at the end. Queries and indexes name a field
-//! by its position in the schema.
+//! The meta shard stores a definition as the arguments of `FT.CREATE` after the name, and its
+//! synonyms (`kv/index_catalog.rs`). Every node parses these arguments again into a [`Schema`].
+//! `FT.ALTER` appends arguments, and so only adds fields at the end. Queries and indexes name a
+//! field by its position in the schema.
 //!
 //! All replicas of the meta shard apply `FT.CREATE` and `FT.ALTER` with this code, also when they
 //! replay an old log. So these rules hold for every change here:

@@ -1,9 +1,8 @@
 //! Chooses the terms that `HIGHLIGHT` and `SUMMARIZE` mark: those by which a document matches its
 //! query.
 //!
-//! A *term* is a word or a pattern of the query. The index only tells that the document passes the
-//! whole query. So this module evaluates the clauses again on the document itself, and must agree
-//! with `matcher.rs`, which defines them.
+//! The index only tells that the document passes the whole query. So this module evaluates the
+//! clauses again on the document itself, and must agree with `matcher.rs`, which defines them.
 //!
 //! A term under a negation is not marked. Neither is a term of an alternative that the document
 //! fails, whether by a missing word, by the positions of its words, or by a value.

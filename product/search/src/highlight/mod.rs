@@ -5,8 +5,7 @@
 //! tokenizes the document's texts again, so the index stores no offsets, and the result depends
 //! only on the document and the query. The steps are:
 //!
-//! 1. `clauses.rs` chooses the *terms*, the query's words or patterns, by which the document
-//!    matches.
+//! 1. `clauses.rs` chooses the query's terms by which the document matches.
 //! 2. [`Finder`] finds the words of these terms in each returned text.
 //! 3. `fragments.rs` writes the text with tags around these words, or only the fragments around
 //!    them.

@@ -1,11 +1,11 @@
 //! A shard's side of `FT.AGGREGATE`: streams the matches into the collector, and writes the shard's
 //! part of the reply.
 //!
-//! The *collector* (`aggregate/collector.rs`) runs the first steps, and keeps partial groups or the
-//! top rows. The *inputs* are the values that a row takes from its match, each in a *slot*
-//! (`aggregate/input.rs`). Numbers and `SORTABLE` values come from the index. The shard reads the
-//! document only for other values, or for the digits of a long number. Inputs that only later steps
-//! need are read last, and only for the rows that the collector has kept.
+//! The collector (`aggregate/collector.rs`) runs the first steps, and keeps partial groups or the
+//! top rows. Each row takes its inputs from its match (`aggregate/input.rs`). Numbers and
+//! `SORTABLE` values come from the index. The shard reads the document only for other values, or
+//! for the digits of a long number. Inputs that only later steps need are read last, and only for
+//! the rows that the collector has kept.
 //!
 //! | path | serves |
 //! |---|---|
@@ -15,7 +15,7 @@
 //! | one row after the other, in the order of ids | all that is left |
 //!
 //! Invariant: the collector gets each match at most once, and misses none that could change the
-//! part. So the path changes only the counted *work* (`work.rs`), not the result.
+//! part. So the path changes only the counted work, not the result.
 
 use std::borrow::Cow;
 use std::ops::Bound;

@@ -2,9 +2,8 @@
 //! (`sort_values.rs`).
 //!
 //! The values are packed in the order of their ids, so a pass over many ids reads adjacent memory.
-//! A *block* covers 64 adjacent ids. The block has a mask of the ids that have a value, and stores
-//! only those values. So an id without a value costs about half a byte, and a rare field stays
-//! cheap.
+//! Each block of 64 adjacent ids has a mask of the ids that have a value, and stores only those
+//! values. So an id without a value costs about half a byte, and a rare field stays cheap.
 
 /// The ids of a block: one for each bit of its mask.
 const BLOCK_IDS: u32 = u64::BITS;

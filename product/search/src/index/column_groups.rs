@@ -1,9 +1,8 @@
 //! A fast path of `GROUPBY` on a shard: straight from the index, without a row for each match.
 //!
-//! The [sort values](super::sort_values) are the first value of each document in a numeric or
-//! `SORTABLE` field. This path serves a first step whose *keys*, the properties to group by, are
-//! sort values, and whose reducers count or read numeric fields. Each key's value has a *code*, an
-//! integer that stands for that value. A small cache finds a group by the codes alone.
+//! This path serves a first step that groups by [sort values](super::sort_values), and whose
+//! reducers count or read numeric fields. An integer code stands for each value to group by. A
+//! small cache finds a group by the codes alone.
 //!
 //! A match that lacks one of these values is returned to `aggregate.rs`, and takes the path of
 //! rows. So is a match whose key is a number with more digits than a reply shows. Both paths fill

@@ -1,10 +1,8 @@
 //! Sets of document ids: the storage of a posting list, and the operations that a search needs on
 //! such sets.
 //!
-//! A short set is a sorted list, and a long one a roaring bitmap. A search evaluates each clause
-//! *within* its candidates, the documents that earlier clauses have left. For each set, the search
-//! either reads the whole set, or *probes* it once for each candidate, whichever is less *work*
-//! (`work.rs`).
+//! A short set is a sorted list, and a long one a roaring bitmap. For each set, a search either
+//! reads the whole set, or probes it once for each candidate, whichever is less work.
 //!
 //! The form of a set depends on its history, and changes only the work, never a result.
 

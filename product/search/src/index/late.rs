@@ -1,10 +1,9 @@
 //! A shard's side of *late loading*: the parts in which the shard loads only some of its hits.
 //!
-//! A *hit* is one of the shard's best matches, up to the end of the page. Most hits of several
-//! shards lie outside the page, and reading their documents would be wasted. So a shard sends the
-//! key and the sort value of each hit, but *rows*, with the documents' values, only for the
-//! positions that the *origin*, the node of the client, has asked for. If those rows are too large,
-//! the shard sends none. The origin then finds the page, and asks again (`request/gatherer.rs`).
+//! Most hits of several shards lie outside the page, and reading their documents would be wasted.
+//! So a shard sends the key and the sort value of each hit, but rows only for the positions that
+//! the origin has asked for. If those rows are too large, the shard sends none. The origin then
+//! finds the page, and asks again (`request/gatherer.rs`).
 //!
 //! A position counts in the shard's own order of hits. The origin computes positions, so both must
 //! use the same order: by sort value, and then by key.
@@ -115,8 +114,7 @@ impl QueryEvaluation<'_> {
     }
 }
 
-/// Appends the *late values* of an aggregation's rows: those that no step reads, and only the reply
-/// shows.
+/// Appends the late values of an aggregation's rows.
 pub(super) struct LateLoader<'a> {
     pub(super) index: &'a Index,
     pub(super) query: &'a Query,

@@ -3,15 +3,15 @@
 //!
 //! The index is local state, and only in memory. Between log entries, the replica passes each
 //! changed key to [`Index::put_within`] or [`Index::remove`] (`kv/indexes/local_index.rs`). A
-//! search only reads the index, and begins in `search.rs`. *Work* is counted time (`work.rs`), by
-//! which the caller keeps each step short.
+//! search only reads the index, and begins in `search.rs`. The caller keeps each step short by a
+//! limit on work (`work.rs`).
 //!
 //! | structure | one for each | leads |
 //! |---|---|---|
 //! | *entry* | covered key, under a small *id* | from the id to the key and its cells |
-//! | *column*, the inverted index | field | from a value to the ids with that value |
-//! | *cell*, the forward index | entry and field | from the id to its values |
-//! | *sort values* | numeric or `SORTABLE` field | from the id to its first value |
+//! | column, the inverted index | field | from a value to the ids with that value |
+//! | cell, the forward index | entry and field | from the id to its values |
+//! | sort values | numeric or `SORTABLE` field | from the id to its first value |
 //!
 //! With the cells, a removal needs no old document and leaves no garbage, and a search can test a
 //! few candidates directly.

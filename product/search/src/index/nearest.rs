@@ -1,9 +1,8 @@
 //! Evaluates a query's vector clauses on one shard: `KNN` and `VECTOR_RANGE`.
 //!
-//! A *probe* is a vector of the query with its field and its radius, and is named by its position
-//! in the query. Each clause is evaluated *within* the candidates that the other clauses have left,
-//! and is exact. The field's column does the scan (`vectors/mod.rs`). If another thread has scanned
-//! the column before (`scan.rs`), the column reuses that result where it still holds.
+//! Each vector clause is evaluated within the candidates that the other clauses have left, and is
+//! exact. The field's column does the scan (`vectors/mod.rs`). If another thread has scanned the
+//! column before (`scan.rs`), the column reuses that result where it still holds.
 //!
 //! The distances that a clause finds are kept for the rest of the search, which sorts by them and
 //! shows them.

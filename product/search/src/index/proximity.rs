@@ -1,14 +1,13 @@
 //! Tests whether the words of a query stand close enough in a document: phrases, `SLOP` and
 //! `INORDER`.
 //!
-//! Posting lists hold no positions. But a document's *cell*, its share of the forward index
-//! (`cell.rs`), has the numbers of its words in their order. An intersection evaluates this clause
-//! after its words (`select.rs`), so the candidates are few, and the test reads one short string of
-//! bytes for each.
+//! Posting lists hold no positions. But a document's cell (`cell.rs`) has the numbers of its words
+//! in their order. An intersection evaluates this clause after its words (`select.rs`), so the
+//! candidates are few, and the test reads one short string of bytes for each.
 //!
-//! The clause has a *group* of terms for each word of the query, and a word of any term in the
-//! group will do. An *expansion* has the words that a term matches in one field. All groups must be
-//! found in the same text: no phrase spans two fields, or two elements of an array.
+//! The clause has a group of terms for each word of the query, and a word of any term in the group
+//! will do. All groups must be found in the same text: no phrase spans two fields, or two elements
+//! of an array.
 
 use memchr::memmem::Finder;
 use roaring::RoaringBitmap;

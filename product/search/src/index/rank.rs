@@ -1,7 +1,7 @@
 //! Chooses a shard's best matches for `FT.SEARCH` and `FT.HYBRID`: by distance, score, a field or
 //! the key.
 //!
-//! The node of the client cuts the page from the *hits* of all shards. So each shard needs its best
+//! The origin cuts the page from the hits of all shards. So each shard needs its best
 //! [`Search::rows_per_shard`] matches, and [`QueryEvaluation::best`] finds them in three steps:
 //!
 //! 1. In the order of keys, a walk through the sorted keys may meet enough matches early.
@@ -10,8 +10,8 @@
 //!    `top_scores.rs` skips the matches that can't be among those.
 //!
 //! Invariant: the hits are exactly the first matches in the order of the reply, in which ties go by
-//! key. The first two steps only save *work*, the counted time of `work.rs`. No step may break a
-//! tie by id, since ids depend on history.
+//! key. The first two steps only save work. No step may break a tie by id, since ids depend on
+//! history.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;

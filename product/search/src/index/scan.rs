@@ -3,15 +3,14 @@
 //! The caller (`kv/indexes/searching.rs`) uses an [`Estimate`] to keep heavy searches off the event
 //! loop. A long comparison of vectors then takes three steps, so that writes can go on:
 //!
-//! 1. [`Index::scan`] *plans*: it evaluates the search's filter without computing distances, and
-//!    takes a copy-on-write snapshot of the candidates' vectors.
+//! 1. [`Index::scan`] evaluates the search's filter without computing distances, and takes a
+//!    copy-on-write snapshot of the candidates' vectors.
 //! 2. Other threads [run](Scan::run) the scan, which gives [`Distances`].
 //! 3. [`Index::search`] evaluates the filter again, and computes only the distances that the scan
 //!    has not seen (`vectors/mod.rs`).
 //!
 //! So a scan only fills a cache, and the search reads one state of the shard, whatever was written
-//! meanwhile. No estimate and no scan changes a result. *Work* is counted time, about a nanosecond
-//! a unit, and a *probe* is one of the query's vectors.
+//! meanwhile. No estimate and no scan changes a result.
 
 use roaring::RoaringBitmap;
 

@@ -2,8 +2,7 @@
 //! `score.rs`.
 //!
 //! The filter has already chosen the documents (`select.rs`), and `top_scores.rs` decides which of
-//! them need a score. A *term* is a word or a pattern of the query, and its *expansion* has the
-//! words that the term matches in one field.
+//! them need a score.
 //!
 //! Scoring goes term at a time through a batch of documents, so a term costs nothing for a document
 //! without that term.
@@ -176,7 +175,8 @@ impl QueryEvaluation<'_> {
     }
 }
 
-/// Documents that are scored together: at least one. A document's *slot* is its position.
+/// Documents that are scored together: at least one. A document's position in the batch is its
+/// slot.
 struct Batch {
     /// Ascending ids.
     ids: Vec<u32>,

@@ -1,9 +1,9 @@
 //! A shard's answer to one round of a request: filter, keep the nearest, rank, and load the best
 //! rows.
 //!
-//! The *origin*, the node of the client, asks each shard for a *part* of the reply, and a [`Fetch`]
-//! says which content that part has (`request/gatherer.rs`). The replica calls [`Index::search`] on
-//! its event loop or in a job (`kv/indexes/searching.rs`). A search changes nothing.
+//! The origin asks each shard for a part of the reply, and a [`Fetch`] says which content that part
+//! has (`request/gatherer.rs`). The replica calls [`Index::search`] on its event loop or in a job
+//! (`kv/indexes/searching.rs`). A search changes nothing.
 //!
 //! The caller must first bring the index up to date, so that the index and the [`Documents`] show
 //! the same state. The fetch and the statistics come from another node: if those don't fit the
@@ -15,8 +15,6 @@
 //! | choose the best matches of `FT.SEARCH` and `FT.HYBRID` | `rank.rs` |
 //! | run the first steps of `FT.AGGREGATE` | `aggregate.rs` |
 //! | load only some rows | `late.rs` |
-//!
-//! A *hit* is one of the shard's best matches, and its *row* has the values that the reply shows.
 
 use roaring::RoaringBitmap;
 

@@ -1,13 +1,12 @@
 //! Evaluates the filter of a query on one shard's index, to a set of document ids.
 //!
 //! A [`QueryEvaluation`] is the state of one search. This file has the filter, and other files add
-//! the later steps as methods: vectors, ranking, scoring and loading. A *term* is a word or a
-//! pattern of the query. A *cell* has one document's values in one field (`cell.rs`).
+//! the later steps as methods: vectors, ranking, scoring and loading.
 //!
-//! Each clause is evaluated *within* the candidates that are left, and an intersection begins with
+//! Each clause is evaluated within the candidates that are left, and an intersection begins with
 //! its most selective operand. A clause then either reads its posting lists, or tests each
-//! candidate, whichever is less *work*, the counted time of `work.rs`. So the cost follows the most
-//! selective operand, not the size of the index.
+//! candidate, whichever is less work. So the cost follows the most selective operand, not the size
+//! of the index.
 //!
 //! # Invariants
 //!
@@ -72,9 +71,9 @@ pub(super) struct QueryEvaluation<'a> {
     /// Scoring counts the others.
     pub(super) doc_freqs: Vec<Option<u64>>,
     /// `Some` while the filter runs as a *plan*, which finds the vectors to scan outside the shard
-    /// (`scan.rs`). Each vector clause then notes its *probe*, the position of its vector in the
-    /// query, and its candidates here, and passes all candidates. So a plan's matches are a
-    /// superset of the search's, and cost no distance.
+    /// (`scan.rs`). Each vector clause then notes its probe's position and its candidates here, and
+    /// passes all candidates. So a plan's matches are a superset of the search's, and cost no
+    /// distance.
     pub(super) planned: Option<Vec<(usize, RoaringBitmap)>>,
 }
 

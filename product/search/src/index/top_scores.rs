@@ -1,9 +1,8 @@
 //! Finds a shard's highest scores without scoring every match: MaxScore, over tiers of term
 //! frequencies.
 //!
-//! `rank.rs` calls this for a search in the order of BM25 or TF-IDF. The [posting
-//! list](super::postings) of a word has *tiers*: first all its documents, and then those with ever
-//! more repetitions of the word.
+//! `rank.rs` calls this for a search in the order of BM25 or TF-IDF. The search uses the tiers of
+//! each word's [posting list](super::postings).
 //!
 //! The search goes in rounds. The smallest tiers hold the rare words and the high frequencies, so
 //! their matches are scored first. A match that is left lacks all these tiers, which bounds its
@@ -40,8 +39,7 @@ const ROUND_GROWTH: u64 = 4;
 /// Covers the rounding of a score's sums, which is below 1e-12 for the longest query.
 const ROUNDING_FACTOR: f64 = 1.0 + 1e-9;
 
-/// A *term* of the query, which is a word or a pattern, with the indexed words that it matches.
-/// Only a term that scores is listed.
+/// A term of the query, with the indexed words that it matches. Only a term that scores is listed.
 struct Tiers<'a> {
     scorer: TermScorer,
     words: Vec<Word<'a>>,

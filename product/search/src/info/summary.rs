@@ -1,8 +1,8 @@
 //! The figures of an index for `FT.INFO`: their encoding by each shard, and their sum at the node
 //! of the client.
 //!
-//! A *part* is one shard's share of the reply. A shard that still builds the index sends the short
-//! part. The detailed part puts further figures in front of that.
+//! A shard that still builds the index sends the short part of the reply. The detailed part puts
+//! further figures in front of that.
 //!
 //! | part | items, as `part.rs` encodes them |
 //! |---|---|

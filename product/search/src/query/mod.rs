@@ -1,9 +1,8 @@
 //! A parsed query: a tree of filters, the terms that score, and the vectors to compare with.
 //!
 //! A *term* is a word or a pattern to find in text fields. A *probe* is a vector to compare with a
-//! vector field. The node of the client and each shard parse the same text (`parser.rs`). A shard
-//! evaluates the tree on its index (`index/select.rs`), and `matcher.rs` defines the tree's
-//! meaning.
+//! vector field. The origin and each shard parse the same text (`parser.rs`). A shard evaluates the
+//! tree on its index (`index/select.rs`), and `matcher.rs` defines the tree's meaning.
 //!
 //! The tree names fields by their position in the schema, and terms and probes by their position in
 //! the query. Both evaluators rely on the parser for these invariants:

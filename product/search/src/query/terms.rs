@@ -2,8 +2,8 @@
 //! phrases.
 //!
 //! These are methods of the parser in `parser.rs`. Each word or pattern becomes a [`Term`] for the
-//! text fields in the parser's *scope*. A query's word must be split and *folded* into small
-//! letters as the words of documents are (`text.rs`), or it could not be found.
+//! text fields in the parser's *scope*. A query's word must be split and folded as the words of
+//! documents are (`text.rs`), or it could not be found.
 //!
 //! Only a plain word is *expanded*: it also finds words with the same stem or phonetic code, and
 //! its synonyms. A stop word gives no term, unless it has a `*` or is fuzzy.

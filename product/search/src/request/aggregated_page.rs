@@ -1,16 +1,14 @@
 //! Makes a page of `FT.AGGREGATE` from the shards' parts of one round, at the node of the client.
 //!
-//! A *late value* is one that no stage reads, and only the reply shows. Shards load late values
-//! only for the rows that `gatherer.rs` has asked for. If a row of the page lacks them, this module
-//! returns the page's positions in each shard's part, and another round follows.
+//! Shards load late values (`aggregate/mod.rs`) only for the rows that `gatherer.rs` has asked for.
+//! If a row of the page lacks them, this module returns the page's positions in each shard's part,
+//! and another round follows.
 //!
-//! With `WITHCURSOR`, this module also decides how the cursor goes on (`cursor.rs`). A cursor
-//! either remembers only the last key of its page, or holds all remaining rows without their late
-//! values. A later page gets that key or its rows as the cursor's *portion*. The *sequel* of a page
-//! is the change that it makes to the cursor.
+//! With `WITHCURSOR`, this module also decides how the cursor goes on (`cursor.rs`). A later page
+//! is made from the cursor's portion. The *sequel* of a page is the change that it makes to the
+//! cursor.
 //!
-//! The *collector* runs a shard's stages (`aggregate/collector.rs`), and `part.rs` defines the
-//! items:
+//! `aggregate/collector.rs` writes the collector's part, and `part.rs` defines the items:
 //!
 //! | part for a fetch of | bytes |
 //! |---|---|

@@ -1,14 +1,14 @@
 //! The state of an aggregation with `WITHCURSOR` between two of its pages, and its encoding.
 //!
-//! Where rows need no sort, limit or group, a cursor is a *position*: the last key of its page. The
-//! next page runs the aggregation again, on the keys after that one. Any other cursor holds the
+//! Where rows need no sort, limit or group, a cursor is only a position: the last key of its page.
+//! The next page runs the aggregation again, on the keys after that one. Any other cursor holds the
 //! remaining rows, without the values that only the reply shows.
 //!
 //! The *holder*, the node that has answered `FT.AGGREGATE`, keeps the [`Cursor`] in its memory
 //! (`node-clients/search/cursors.rs`). `FT.CURSOR READ` may reach any node:
 //!
-//! 1. The holder hands a *portion* to that node, and does not change the cursor. So a read that
-//!    fails can be repeated.
+//! 1. The holder hands a *portion*, the last key or a page's rows, to that node, and does not
+//!    change the cursor. So a read that fails can be repeated.
 //! 2. That node makes the page (`aggregated_page.rs`), and returns the *progress* past the page.
 //! 3. The holder [advances](Cursor::advance) the cursor by that progress.
 //!

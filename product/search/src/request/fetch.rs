@@ -1,9 +1,8 @@
 //! The content that one round of a search asks a shard for.
 //!
-//! The node of the client chooses a [`Fetch`] for each shard (`gatherer.rs`), and the shard answers
-//! with a *part* (`index/search.rs`). A *hit* is one of a shard's best matches, up to the end of
-//! the page. Its *row* has the values that the reply shows, and usually costs a read of the
-//! document.
+//! The origin chooses a [`Fetch`] for each shard (`gatherer.rs`), and the shard answers with a part
+//! (`index/search.rs`). A *hit* is one of a shard's best matches, up to the end of the page. A
+//! hit's row has the values that the reply shows, and usually costs a read of the document.
 //!
 //! The encoding crosses the network from feature level 5 on, and is never stored. `part.rs` defines
 //! its items:
@@ -25,7 +24,7 @@ const PAGE: u8 = 2;
 const HITS: u8 = 3;
 const KEYS: u8 = 4;
 
-/// The content of a shard's part. A *hit* is a match that may lie on the page, or before the page.
+/// The content of a shard's part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fetch {
     /// The collection statistics on which scores depend, such as document frequencies.

@@ -1,10 +1,9 @@
 //! Finds the page of `FT.SEARCH` among the hits of all shards, and decodes only that page's rows.
 //!
-//! This runs at the node of the client, on the *parts* of one round, one from each shard
-//! (`index/late.rs` writes them). A *hit* is one of a shard's best matches, with its key and its
-//! sort value. Only some hits have their *rows*, the values that the reply shows. If a row of the
-//! page is missing, the result names the page's positions in each shard's order, and `gatherer.rs`
-//! asks again.
+//! This runs at the origin, on the parts of one round, one from each shard (`index/late.rs` writes
+//! them). Each hit has its key and its sort value, but only some hits have their rows. If a row of
+//! the page is missing, the result names the page's positions in each shard's order, and
+//! `gatherer.rs` asks again.
 //!
 //! Invariant: shards and this module order hits alike, by sort value and then by key. Otherwise the
 //! next round would load other rows. `part.rs` defines the items of the encoding:

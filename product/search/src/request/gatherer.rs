@@ -1,14 +1,14 @@
-//! The rounds of one request, as its *origin*, the node of the client, sees them.
+//! The rounds of one request, as its origin sees them.
 //!
 //! In each round, the caller (`node-clients/search`) sends [`Gatherer::fetch`] to every shard, and
-//! passes the shards' *parts* to [`Gatherer::gather`]. The result is the reply, or the state for
+//! passes the shards' parts to [`Gatherer::gather`]. The result is the reply, or the state for
 //! another round. A gatherer is not changed by a round, so the caller can repeat one. Shards keep
 //! no state between rounds.
 //!
 //! | round | each shard sends | needed |
 //! |---|---|---|
 //! | statistics | its document frequencies | to score on several shards |
-//! | hits | the keys and sort values of its best matches, and their *rows* if those are small | always |
+//! | hits | the keys and sort values of its best matches, and their rows if those are small | always |
 //! | rows | the same from its present state, with the rows at given positions | while a row of the page is missing |
 //!
 //! A row has the values that the reply shows. A round of hits tells which positions of each shard's
@@ -52,8 +52,8 @@ pub struct Gatherer {
     loaded: Vec<Range<usize>>,
     /// The positions that are added on both sides of the page, if a row of this round is missing.
     margin: usize,
-    /// The *portion* of a cursor: the last key or the held rows from which a later page is made
-    /// (`cursor.rs`). `None` for a first page, and without a cursor.
+    /// The cursor's portion from which a later page is made (`cursor.rs`). `None` for a first page,
+    /// and without a cursor.
     pub(super) portion: Option<Arc<PageInput>>,
 }
 

@@ -1,5 +1,5 @@
-//! Loads the *row* of a match: the named values that `FT.SEARCH` returns, by `RETURN` or as the
-//! whole document.
+//! Loads the row of a match: the named values that `FT.SEARCH` returns, by `RETURN` or as the whole
+//! document.
 //!
 //! A shard loads each row that it sends (`index/search.rs`), and the reference search
 //! (`matcher.rs`) uses the same code. Values come from the document, not from the index, so they

@@ -1,14 +1,13 @@
 //! A parsed command that reads an index, and the simplest merge of the shards' answers.
 //!
-//! The *origin*, the node of the client, parses the command, and sends its words to every shard.
-//! Each shard parses the words again, and answers with a *part* (`index/search.rs`). Both sides
-//! must therefore get the same [`Request`], from the same words and definition.
+//! The origin parses the command, and sends its words to every shard. Each shard parses the words
+//! again, and answers with a part (`index/search.rs`). Both sides must therefore get the same
+//! [`Request`], from the same words and definition.
 //!
 //! [`Request::merge`] makes a reply from parts that have all their rows. [`Gatherer`] adds the
 //! rounds in which shards load only the rows of the page.
 //!
-//! Each step fails beyond a limit on *work*, the counted time of `work.rs`: see
-//! [`Request::work_max`].
+//! Each step fails beyond a limit on work: see [`Request::work_max`].
 
 mod aggregated_page;
 mod arguments;
@@ -60,8 +59,7 @@ pub enum Verb {
     Info,
 }
 
-/// A parsed command. The *origin*, the node of the client, and each shard parse the same words with
-/// the same definition.
+/// A parsed command. The origin and each shard parse the same words with the same definition.
 #[derive(Clone, Debug)]
 pub struct Request {
     pub(crate) definition: Definition,

@@ -1,7 +1,7 @@
 //! A valid polygon with an R-tree of its edges, and its relations to points and other polygons.
 //!
 //! A relation reads only the edges that lie near the other shape. So one large polygon can be
-//! compared with many small ones. Each step counts as *work* (`work.rs`).
+//! compared with many small ones. Each step counts as work.
 //!
 //! Invariant: the polygon's interior lies to the left of each edge.
 

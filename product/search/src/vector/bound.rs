@@ -1,11 +1,11 @@
 //! A lower bound of the distance between a query and a vector, from the vector's codes alone.
 //!
 //! A scan (`index/vectors/block.rs`) skips each vector whose bound is beyond the distance that it
-//! still accepts. The *codes* are a quantized vector, far shorter than its elements (`codes.rs`).
-//! So a bound that is too low only costs time, but one that is too high loses a neighbour.
+//! still accepts. A bound that is too low only costs time, but one that is too high loses a
+//! neighbour.
 //!
-//! The vector is `x = m + r`, where `m` is the *centre*, the mean of the vector's block, and `r`
-//! the *residual*. The query is `q = a m + u`. Under `IP`, `a m` is the query's projection onto the
+//! The vector is `x = m + r`, where `m` is the centre of the vector's block, and `r` the residual
+//! (`codes.rs`). The query is `q = a m + u`. Under `IP`, `a m` is the query's projection onto the
 //! centre, and otherwise `a` is 1. Then each distance needs only one product of both sides, `u·r`:
 //!
 //! | metric | distance | *offset*, which is stored with the vector |

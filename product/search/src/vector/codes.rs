@@ -1,8 +1,7 @@
 //! Scalar quantization: two *codes* of four bits an element for each vector.
 //!
 //! A scan reads these short codes in place of the elements, and gets a lower bound of each distance
-//! from them (`bound.rs`). The vectors of a *block* (`index/vectors/block.rs`) are encoded
-//! together.
+//! from them (`bound.rs`). The vectors of a block (`index/vectors/block.rs`) are encoded together.
 //!
 //! Embeddings share a large common part, which would waste the few bits. So the codes describe the
 //! *residual* `r = x − m` of a vector `x`, where `m` is the [`Centre`] of its block. The coarse

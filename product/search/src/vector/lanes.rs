@@ -1,9 +1,9 @@
 //! Sums over the elements of two vectors, in a fixed order, for distances and their bounds.
 //!
 //! Floating-point addition is not associative, and a distance must have the same bits on every
-//! processor. So a sum runs in 16 *lanes*, each with every 16th term, without fused multiply-add.
-//! Then the lanes are added from first to last. The compiler can use SIMD of any width for the
-//! lanes, and can't change the result.
+//! processor. So a sum runs in 16 SIMD lanes, each with every 16th term, without fused
+//! multiply-add. Then the lanes are added from first to last. The compiler can use SIMD of any
+//! width for the lanes, and can't change the result.
 //!
 //! A change of that order changes the last bits of replies, and the error in [`relative_error`].
 

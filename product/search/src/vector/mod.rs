@@ -8,8 +8,6 @@
 //! every processor. A scan (`index/vectors`) avoids most of these computations: it reads short
 //! quantized [`codes`] of the vectors, and skips a vector whose lower [`bound`] proves that the
 //! vector is too far away.
-//!
-//! *Work* is counted time, about a nanosecond a unit (`work.rs`).
 
 pub(crate) mod bound;
 pub(crate) mod codes;

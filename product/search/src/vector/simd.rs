@@ -8,8 +8,8 @@
 #[cfg(target_arch = "x86_64")]
 use fearless_simd::{Level, Simd};
 
-/// The bytes of one register of AVX2. A *code*, a vector quantized to four bits an element
-/// (`codes.rs`), is padded to a whole number of such groups.
+/// The bytes of one register of AVX2. A code (`codes.rs`) is padded to a whole number of such
+/// groups.
 pub(super) const GROUP_BYTES: usize = 32;
 
 /// Runs a loop with the widest vector instructions. Mark the closure `#[inline(always)]`, since

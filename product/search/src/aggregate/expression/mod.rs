@@ -1,10 +1,10 @@
 //! Evaluates the expressions of `APPLY` and `FILTER` in an aggregation.
 //!
 //! `parser.rs` makes a [`Syntax`], a tree whose properties are still names. `aggregate/resolve.rs`
-//! binds each name to a *slot*, its index in a row, which gives an [`Expression`]. A shard or the
-//! node of the client then evaluates the expression on each row, with the same result on either.
-//! Each node of the tree counts its time and its memory in a [`Budget`]. The parser bounds the
-//! depth of the tree, and so the recursion here.
+//! binds each name to a slot of the row, which gives an [`Expression`]. A shard or the origin then
+//! evaluates the expression on each row, with the same result on either. Each node of the tree
+//! counts its time and its memory in a [`Budget`]. The parser bounds the depth of the tree, and so
+//! the recursion here.
 //!
 //! A missing property makes the result of arithmetic and of functions missing too. A missing value
 //! equals null, is false, and is neither less nor greater than a value. Differs: Redis fails, or

@@ -7,7 +7,7 @@
 //! So mathematics comes from `libm`, and times are in UTC.
 //!
 //! Each function treats an argument of the wrong type as Redis does. Differs: where Redis fails on
-//! a null, the result is *missing*, like a property that the row lacks.
+//! a null, the result is missing.
 
 mod calendar;
 mod parse_time;

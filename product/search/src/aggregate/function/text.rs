@@ -2,9 +2,9 @@
 //! offsets count bytes.
 //!
 //! The table in `mod.rs` calls these, and has checked the number of arguments. The caller counts
-//! *work*, the time of `work.rs`, for each byte of the arguments, and counts the result as memory
-//! afterwards. A function counts only what it needs beyond that. A function whose result can be far
-//! larger than its arguments also counts that result while it grows.
+//! work for each byte of the arguments, and counts the result as memory afterwards. A function
+//! counts only what it needs beyond that. A function whose result can be far larger than its
+//! arguments also counts that result while it grows.
 
 use std::borrow::Cow;
 

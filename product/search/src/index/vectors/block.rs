@@ -1,8 +1,8 @@
 //! A *block* of up to 1,024 vectors of one field, and the scan over them.
 //!
-//! A scan is bound by the speed of memory. So each vector also has two short *codes*, which
-//! quantize its offset from the block's *centre*, the mean of its vectors (`vector/codes.rs`). The
-//! codes give a lower bound of the vector's distance (`vector/bound.rs`).
+//! A scan is bound by the speed of memory. So each vector also has two short codes
+//! (`vector/codes.rs`), measured from the block's *centre*, the mean of its vectors. The codes give
+//! a lower bound of the vector's distance (`vector/bound.rs`).
 //!
 //! A scan has three passes, each over the vectors that the pass before could not exclude: the
 //! coarse codes, the fine codes, and the elements. Most vectors of 32-bit floats end after an
@@ -28,7 +28,7 @@ use crate::vector::{Vector, VectorView, prefetch};
 /// A pass asks for the code of the vector this far ahead, to hide the latency of memory.
 const PREFETCH_DISTANCE: usize = 8;
 
-/// The vectors of some adjacent slots. A *row* is the position of a slot in its block.
+/// The vectors of some adjacent slots. Each slot is one row of the block.
 #[derive(Clone, Debug)]
 pub(super) struct Block {
     layout: Layout,

@@ -1,9 +1,7 @@
 //! The sizes and thresholds by which a field stores and scans its vectors. No reply depends on
 //! them.
 //!
-//! Each vector has a *slot*, and adjacent slots form a *block* (`block.rs`). The vectors of a block
-//! share a *centre*, from which their short *codes* are measured. A scan uses the codes for a lower
-//! *bound* of each distance, and so skips most vectors.
+//! `block.rs` explains blocks, their centres, and how a scan skips most vectors by their codes.
 
 use crate::vector::Space;
 

@@ -1,8 +1,8 @@
 //! The vectors of one field on one replica, and the exact search for the nearest.
 //!
-//! Each vector has a *slot*, its number in the [`Store`], which is copied on write. The
-//! *candidates* of a search are the documents that its other clauses have left. A long search takes
-//! these steps, so that writes can go on (`index/scan.rs`):
+//! The vectors lie in numbered slots of the [`Store`], which is copied on write. The *candidates*
+//! of a search are the documents that its other clauses have left. A long search takes these steps,
+//! so that writes can go on (`index/scan.rs`):
 //!
 //! 1. A [`Snapshot`] shares the store, and notes the column's version.
 //! 2. Another thread scans the snapshot. The result, [`Measured`], has the nearest candidates with

@@ -1,7 +1,7 @@
-//! The vectors of a field in numbered *slots*, and the way from a document to its slots.
+//! The vectors of a field in numbered slots, and the way from a document to its slots.
 //!
-//! Adjacent slots form a *block* (`block.rs`). A document may have several vectors, whose slots
-//! form a linked list. The caller (`mod.rs`) chooses the free slots.
+//! The slots lie in blocks (`block.rs`). A document may have several vectors, whose slots form a
+//! linked list. The caller (`mod.rs`) chooses the free slots.
 //!
 //! A scan on another thread reads a clone of the store. Blocks and links are copied on write, so
 //! later writes don't change that clone.

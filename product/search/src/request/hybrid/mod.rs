@@ -1,9 +1,9 @@
 //! `FT.HYBRID`: ranks the documents by a text query and by a vector query, and fuses both lists.
 //!
-//! Each shard sends its best rows of each list in one *part* (`index/search.rs`). The node of the
-//! client merges each list, cuts it to its window, and only then gives each row its rank. So the
-//! fused scores are the same on any number of shards. Ties go by key. The fused rows then pass the
-//! stages of an aggregation (`aggregate/`), all on that node.
+//! Each shard sends its best rows of each list in one part (`index/search.rs`). The origin merges
+//! each list, cuts it to its window, and only then gives each row its rank. So the fused scores are
+//! the same on any number of shards. Ties go by key. The fused rows then pass the stages of an
+//! aggregation (`aggregate/`), all on the origin.
 //!
 //! `arguments.rs` has the parser, and `part.rs` defines the items of this encoding:
 //!
