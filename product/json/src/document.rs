@@ -1,4 +1,4 @@
-//! Turns a client's JSON into the *compact text*, the form in which a document is stored.
+//! Turns a client's JSON into compact text.
 //!
 //! The compact text has no white space, one spelling for each string and number, and distinct names
 //! in each object. All other modules rely on that, and compare values by their bytes.

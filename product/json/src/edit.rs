@@ -2,9 +2,9 @@
 //!
 //! A writing `JSON.*` command selects values by a path, and changes each through one [`Edit`], on
 //! every replica. The edit collects splices that refer to the old text, and then makes a new
-//! document. A *flat* text is copied once. Of a long text in *pieces*, only those that the splices
-//! touch are rewritten (`pieces/rewrite.rs`). So the matches of a path stay valid while they are
-//! changed, and a failed edit has changed nothing.
+//! document. A flat text is copied once. Of a long text, only the pieces that the splices touch are
+//! rewritten (`pieces/rewrite.rs`). So the matches of a path stay valid while they are changed, and
+//! a failed edit has changed nothing.
 //!
 //! Matches may repeat or contain each other. A repeated splice counts once, and a splice inside a
 //! replaced or removed value is dropped.

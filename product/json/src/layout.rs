@@ -1,8 +1,7 @@
 //! Pretty-prints a JSON document, for `JSON.GET` with `INDENT`, `NEWLINE` and `SPACE`.
 //!
-//! The input is a *compact text*: valid JSON without white space. Strings stay as they are, and an
-//! empty array or object stays on one line. The client chooses the white space, so the result is
-//! measured before it is allocated.
+//! The input is compact text. Strings stay as they are, and an empty array or object stays on one
+//! line. The client chooses the white space, so the result is measured before it is allocated.
 
 use crate::scan;
 

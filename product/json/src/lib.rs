@@ -1,6 +1,6 @@
 //! JSON documents as compact text: parsing, paths and edits.
 //!
-//! A document has no tree. [`Document::parse`] turns a client's text into the *compact text*, and
+//! A document has no tree. [`Document::parse`] turns a client's text into the compact text, and
 //! everything else works on those bytes: a [`Json`] is a value inside them, and a [`Path`] selects
 //! such values. An [`Edit`] splices them into a new text. So a store keeps, hashes and copies a
 //! short document like any string.

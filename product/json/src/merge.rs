@@ -1,9 +1,8 @@
 //! Merge patches [RFC 7396], for `JSON.MERGE`: an object changes the members that it names, and
 //! `null` removes one. Any other patch replaces the value.
 //!
-//! There are two ways, which give the same text. A *flat* value, which lies in one contiguous text,
-//! is written anew in one pass. In a long object that is *spread* over several pieces
-//! (`pieces.rs`), a small patch looks up its names, and changes only those members.
+//! There are two ways, which give the same text. A flat value is written anew in one pass. In a
+//! spread object (`node.rs`), a small patch looks up its names, and changes only those members.
 //!
 //! Every replica applies the patch. Both ways count the bytes that they read in a [`Budget`], and
 //! the choice depends only on replicated state. The depth of the patch bounds the recursion.

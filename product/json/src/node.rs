@@ -1,8 +1,8 @@
 //! A [`Node`]: a value in a stored JSON document. Paths and edits work on nodes.
 //!
-//! A short document is one *compact text*, which is JSON without white space. A long one is cut
-//! into pieces (`pieces.rs`). A value that lies in one contiguous text is *flat*, and a container
-//! that crosses pieces is *spread*. This module gives both the same methods, with the same results.
+//! A short document is one compact text. A long one is cut into pieces (`pieces.rs`). A value that
+//! lies in one contiguous text is *flat*, and a container that crosses pieces is *spread*. This
+//! module gives both the same methods, with the same results.
 //!
 //! Only the costs differ. A *walk* to an item reads a flat container from its start, but skips most
 //! pieces of a spread one. The caller counts [`Node::walk_bytes`] in its budget for each walk.
@@ -13,7 +13,7 @@ use std::ops::Range;
 use crate::pieces::SpanItems;
 use crate::{Budget, Elements, Error, Json, Kind, Span};
 
-/// A value with its place in a document: a *node* of RFC 9535.
+/// A value with its place in a document: a node of RFC 9535.
 #[derive(Clone, Copy, Debug)]
 pub enum Node<'a> {
     /// A value in one text: any value of a flat document, and every scalar.

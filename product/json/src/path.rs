@@ -5,7 +5,7 @@
 //! only on the path and the stored document.
 //!
 //! A path is a list of steps, and each step maps the values selected so far to the next ones. A
-//! *legacy* path lacks the leading `$`. Such a path selects the same values.
+//! legacy path selects the same values as the path with a leading `$`.
 //!
 //! | step | selects |
 //! |---|---|

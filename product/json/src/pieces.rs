@@ -1,9 +1,8 @@
-//! A long JSON document in *pieces* of about 4 KiB, so that a path or an edit reads only a few of
+//! A long JSON document in pieces of about 4 KiB, so that a path or an edit reads only a few of
 //! them.
 //!
-//! The document is a *compact text*, which is JSON without white space. The keyspace stores a long
-//! one in this form (`kv/values/json.rs`). The *depth* at an offset is the number of arrays and
-//! objects that are open there.
+//! The keyspace stores a long compact text in this form (`kv/values/json.rs`). The *depth* at an
+//! offset is the number of arrays and objects that are open there.
 //!
 //! Each [piece](piece) has a summary of its structure. A [walk](walk) through an array or object
 //! skips pieces by their summaries, and opens only those in which it begins and ends. An edit

@@ -1,4 +1,4 @@
-//! Finds the ends of values and the tokens in a *compact text*: valid JSON without white space.
+//! Finds the ends of values and the tokens in a compact text.
 //!
 //! Paths and edits have no tree, and find their way by these scans. The text was checked when it
 //! was stored, so nothing here checks the syntax. Any other text gives some offset within that

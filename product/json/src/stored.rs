@@ -1,9 +1,8 @@
 //! The two forms in which a store keeps a JSON document.
 //!
-//! Both hold the same *compact text*, which is JSON without white space. A short document is
-//! *flat*: one slice, which each edit copies. A long one is cut into [`Pieces`], most of which an
-//! edit shares with the old version. The store chooses the form (`kv/values/json.rs`), and an edit
-//! keeps it.
+//! Both hold the same compact text. A short document is one slice, which each edit copies. A long
+//! one is cut into [`Pieces`], most of which an edit shares with the old version. The store chooses
+//! the form (`kv/values/json.rs`), and an edit keeps it.
 
 use crate::{Document, Json, Node, Pieces};
 

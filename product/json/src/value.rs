@@ -1,4 +1,4 @@
-//! A view of one JSON value inside a *compact text*: valid JSON without white space.
+//! A view of one JSON value inside a compact text.
 //!
 //! A [`Json`] is only a slice and its offset. Nothing is parsed in advance: the first byte gives
 //! the type, and each iteration scans the text again (`scan.rs`). So reaching an item costs the

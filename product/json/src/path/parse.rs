@@ -4,7 +4,7 @@
 //! replica parses the path of a write, also from an old log. So whatever this parser accepts or
 //! refuses is fixed for a feature level: `compat.rs` lists the differences of [`Rules`].
 //!
-//! A path is `$` and `steps`. A *legacy* path lacks the `$`, and may lack the first dot.
+//! A path is `$` and `steps`. A legacy path may lack the first dot as well as the `$`.
 //!
 //! ```text
 //! steps    = { ".." selector | "." selector | bracket }

@@ -1,8 +1,7 @@
 //! Applies the steps of a JSON path to a document. `path.rs` has the meaning of each step.
 //!
 //! Each step maps the values selected so far to the next ones, in order and with repetitions. A
-//! value is a [`Node`]: *flat* if it lies in one contiguous text, or *spread* over the pieces of a
-//! long document. A *walk* finds the items of a container, and costs [`Node::walk_bytes`].
+//! value is a [`Node`], flat or spread. Each walk through a container costs [`Node::walk_bytes`].
 //!
 //! Every replica evaluates the path of a write, so the matches and the counted work must depend
 //! only on the path and the stored document. Every byte that is read counts against the [`Budget`].

@@ -1,12 +1,12 @@
-//! One *piece* of a long JSON document's text: where the piece ends, and the summary by which a
-//! *walk* through an array or object can skip it (`walk.rs`).
+//! One piece of a long JSON document's text: where the piece ends, and the summary by which a walk
+//! through an array or object can skip it (`walk.rs`).
 //!
 //! A piece ends after a comma or a colon, or on either side of a long string, or with the text that
 //! is cut. So no token is split, and neither is `[]` or `{}`. The cuts are replicated state
 //! (`pieces.rs`), so these rules may not change without a new feature level.
 //!
-//! The *depth* at an offset is the number of arrays and objects that are open there. Take a walk
-//! through the items of a container, which are at depth `d`, and a later piece:
+//! Take a walk through the items of a container, which are at depth `d` (`pieces.rs`), and a later
+//! piece:
 //!
 //! | the piece's least depth | the piece has |
 //! |---|---|

@@ -1,9 +1,8 @@
-//! Makes the next version of a long JSON document, which is stored in *pieces* (`pieces.rs`).
+//! Makes the next version of a long JSON document in pieces (`pieces.rs`).
 //!
-//! An edit (`edit.rs`) gives *splices*: new texts for ranges of the old text. The pieces that a
-//! splice touches are joined with the new text, and cut again. The new version shares all other
-//! pieces, and all *groups* of pieces without a change. The old version stays as it is, and removed
-//! pieces are never read.
+//! An edit (`edit.rs`) gives splices. The pieces that a splice touches are joined with the new
+//! text, and cut again. The new version shares all other pieces, and all groups of pieces without a
+//! change. The old version stays as it is, and removed pieces are never read.
 //!
 //! A shared piece keeps its summary, which counts the depth of nesting from the document's start.
 //! So each splice must be balanced: it closes as many brackets as it opens, less those of the text

@@ -1,11 +1,10 @@
-//! Finds the items of an array or object that is *spread* over several pieces of a long JSON
+//! Finds the items of an array or object that is spread over several pieces of a long JSON
 //! document.
 //!
-//! The *depth* at an offset is the number of arrays and objects that are open there. A container's
-//! own commas and names are those at the depth of its items, and the container ends where the depth
-//! falls below that.
+//! A container's own commas and names are those at the depth (`pieces.rs`) of its items, and the
+//! container ends where the depth falls below that.
 //!
-//! A *walk* reads the tokens of the piece in which it begins. Each later piece has a summary
+//! A walk reads the tokens of the piece in which it begins. Each later piece has a summary
 //! (`piece.rs`): its least depth, its commas at that depth, and a Bloom filter of its names at that
 //! depth. So the walk skips every piece that has neither the wanted item nor the container's end,
 //! and skips whole groups of pieces in the same way.
