@@ -1,5 +1,5 @@
-//! The behaviour of the engine at a *feature level*: the cluster's version, which each log entry
-//! names.
+//! A *dialect* is the behaviour of the engine at a group of feature levels. Each log entry names
+//! its level.
 //!
 //! All replicas of a shard run a script, perhaps with different releases of this program, and must
 //! get the same result. So a change of behaviour needs a new dialect, which only a new level

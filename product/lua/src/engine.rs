@@ -1,8 +1,8 @@
 //! The engine: an interpreter for each dialect, and the limits of a run.
 //!
-//! This is the crate's public interface; `kv/scripts/run.rs` is the caller. A *dialect* is the
-//! behaviour of a group of feature levels (`dialect.rs`). Each call names its level, so one engine
-//! replays old log entries and runs new ones. `interpreter.rs` does the work.
+//! This is the crate's public interface; `kv/scripts/run.rs` is the caller. Each call names its
+//! feature level, which selects a dialect (`dialect.rs`). So one engine replays old log entries and
+//! runs new ones. `interpreter.rs` does the work.
 //!
 //! *Work* is counted in instructions of Lua's VM, and never in time. So all replicas stop a script
 //! at the same point. Nothing that a run leaves in the engine can change a later run's reply or

@@ -5,10 +5,10 @@
 //! cases apart, nor the states. Short scripts share the first state. Long ones are spread over the
 //! others, where their byte code stays in place between calls.
 //!
-//! `engine.rs` has one interpreter for each *dialect*, the behaviour of a group of feature levels.
-//! A *state* is a [`Machine`] with its own heap, and an image is a [`MachineSnapshot`]. A *text* is
-//! a script or the code of a function library. A run takes three steps: [`Interpreter::begin`]
-//! restores or compiles, the machine executes, and [`Replies`] converts the result.
+//! `engine.rs` has one interpreter for each dialect. A *state* is a [`Machine`] with its own heap,
+//! and an image is a [`MachineSnapshot`]. A *text* is a script or the code of a function library. A
+//! run takes three steps: [`Interpreter::begin`] restores or compiles, the machine executes, and
+//! [`Replies`] converts the result.
 //!
 //! Invariant: a run has the same reply and the same counted work, whether or not its text was
 //! cached. Replicas cache different texts, and must agree. So an image also stores the work that

@@ -101,7 +101,7 @@ impl Default for Settings {
 }
 
 /// The settings of the library that the running function belongs to. A function from `cjson.new`
-/// has a *tag*, the index of its library's settings.
+/// has the index of its library's settings as its tag.
 fn settings(lua: &mut Lua) -> &mut Settings {
     match lua.tag() {
         Some(index) => &mut lua.session().new_json[index],

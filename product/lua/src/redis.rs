@@ -6,9 +6,9 @@
 //! keys and permissions. `convert.rs` turns the reply into Lua values.
 //!
 //! The error texts are those of Redis. All replicas of a shard run these functions, so none may
-//! read a clock or any state of the node. A *dialect* is the behaviour of a group of feature
-//! levels: `Level1` follows Redis 7.0, and `Level2` Redis 7.4. Old log entries are replayed, so the
-//! results, the charges and the allocations of a released dialect must not change.
+//! read a clock or any state of the node. The dialect `Level1` follows Redis 7.0, and `Level2`
+//! Redis 7.4. Old log entries are replayed, so the results, the charges and the allocations of a
+//! released dialect must not change.
 
 use std::cell::Cell;
 use std::ffi::CStr;

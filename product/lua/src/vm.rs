@@ -12,11 +12,10 @@
 //! [`Machine::execute`] and [`Machine::release_memory`]. The [`Host`] is the state's data in Rust.
 //! `vm/stack.rs` has the methods of [`Lua`], and `vm/callbacks.rs` the functions that Lua calls.
 //!
-//! *Work* is counted in instructions, so that all replicas stop a script at the same point. The
-//! total has four sources: the VM's instructions, the allocations, the counters of the patched C
-//! code (`patch/README.md`), and the charges of library functions. A *dialect* is the behaviour of
-//! a group of feature levels. Old log entries are replayed, so the work of a released dialect must
-//! not change, nor the points at which it is added up.
+//! The work of a script (`engine.rs`) has four sources: the VM's instructions, the allocations, the
+//! counters of the patched C code (`patch/README.md`), and the charges of library functions. Old
+//! log entries are replayed, so the work of a released dialect must not change, nor the points at
+//! which it is added up.
 //!
 //! # Invariants
 //! - No reference to the host lives across a call into Lua, which may call back.

@@ -1,8 +1,7 @@
 //! Card marking: restores a region of memory by copying only the parts that may differ.
 //!
-//! The region is divided into *cards* of [`CARD_BYTES`]. Each write marks its cards as dirty. The
-//! region's first snapshot is the *base*, and each snapshot knows the cards in which it differs
-//! from the base.
+//! The region is divided into *cards* of [`CARD_BYTES`]. Each write marks its cards as dirty. Each
+//! snapshot knows the cards in which it differs from the base, the region's first snapshot.
 //!
 //! | a restore of | copies |
 //! |---|---|

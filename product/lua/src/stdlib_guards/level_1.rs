@@ -3,10 +3,9 @@
 //! These levels estimate the work of a call in advance. The estimates must not change for old log
 //! entries, even where they are far too high.
 //!
-//! A *feature level* is the cluster's version, which each log entry names. A wrapper charges work
-//! in instructions, and then returns `Original`, after which Lua's own function runs. The parent
-//! module explains the wrappers, and has those that all levels share. The numbers here are frozen
-//! estimates, and no measurements.
+//! A wrapper charges work in instructions, and then returns `Original`, after which Lua's own
+//! function runs. The parent module explains the wrappers, and has those that all levels share. The
+//! numbers here are frozen estimates, and no measurements.
 
 use std::ffi::CStr;
 
