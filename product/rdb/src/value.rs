@@ -4,7 +4,7 @@
 //! A value begins with a *type*, a number that names its kind and its encoding; `lib.rs` lists the
 //! types. Redis and Valkey use some numbers differently, so the *dialect* decides which types
 //! exist. A *quicklist* is a sequence of compact strings (`compact.rs`). The parser passes a value
-//! to a *sink* in pieces, such as single elements, and does not check that members or fields are
+//! to a sink in pieces, such as single elements, and does not check that members or fields are
 //! distinct.
 //!
 //! # Invariants
