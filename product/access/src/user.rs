@@ -1,10 +1,9 @@
 //! An ACL user: passwords and permissions, and the rules that change and describe them.
 //!
 //! A *selector* is a set of commands with the keys and channels that they may use. A user has a
-//! root selector and any number of others, and one of them must allow a request as a whole. A
-//! *grant* is a selector in the form in which requests are checked. A node checks each command of a
-//! client against the client's user. A script runs on a shard's replicas, so its call carries the
-//! user's permissions in an encoded form.
+//! root selector and any number of others, and one of them must allow a request as a whole. A node
+//! checks each command of a client against the client's user. A script runs on a shard's replicas,
+//! so its call carries the user's permissions in an encoded form.
 //!
 //! # Invariants
 //! - A user never changes in place. Rules are applied to a copy, so a faulty rule leaves no trace.
