@@ -1,13 +1,13 @@
 //! Measures systems in interleaved runs.
 //!
 //! Compared systems alternate within one session, A B B A …, because a machine's performance
-//! changes from minute to minute; the CPU time per operation changes least. One run of each system
-//! is a *round*, or a pair if there are two systems.
+//! changes from minute to minute; the CPU time per operation changes least. A round of two systems
+//! is a pair.
 //!
 //! `lib.rs` fills the systems with keys, and then measures each workload (a [`Mix`]). A run has new
 //! connections, a warm-up, and then the measured load. With `--gate`, `noise.rs` judges each run,
-//! and a *disturbed* round is repeated. A round is kept or repeated as a whole, so its runs stay
-//! paired.
+//! and a round is repeated if noise has *disturbed* a run. A round is kept or repeated as a whole,
+//! so its runs stay paired.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

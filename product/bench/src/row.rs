@@ -1,15 +1,14 @@
 //! The results of one run of one system, and the summary of several runs.
 //!
-//! `measure.rs` builds a [`Row`] from each run's counters and two samples of CPU time. A *round*
-//! has one run of each system. In a *closed loop* each connection waits for its replies, and in an
-//! *open loop* requests are due at a given rate. A row is also the JSON of the report, whose fields
-//! are a released interface.
+//! `measure.rs` builds a [`Row`] from each run's counters and two samples of CPU time. In a *closed
+//! loop* each connection waits for its replies; `arrivals.rs` has the open loop. A row is also the
+//! JSON of the report, whose fields are a released interface.
 //!
 //! Invariant: a summary takes its speed from one real run, but hides no error or disturbance of any
 //! run.
 //!
-//! *Steal time* is the CPU time that a hypervisor has given to other machines. A run is *disturbed*
-//! if `--gate` has found the machine noisy (`noise.rs`).
+//! *Steal time* is the CPU time that a hypervisor has given to other machines. `noise.rs` decides
+//! whether a run is disturbed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

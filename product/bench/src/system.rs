@@ -1,8 +1,8 @@
 //! The system under test: a Flotilla cluster, another server that speaks RESP, or etcd.
 //!
 //! Before any load, `lib.rs` asks the servers what they are, and finds their processes for the CPU
-//! times. A server whose acknowledged writes may not be durable gets a *caveat*, which the report
-//! prints: its figures can't be compared with those of a durable one.
+//! times. A server whose acknowledged writes may not be durable gets a caveat in the report: its
+//! figures can't be compared with those of a durable one.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
