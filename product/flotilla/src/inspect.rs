@@ -4,14 +4,14 @@
 //!
 //! - a *segment*, one file of the log that a node's shards share. A *frame* is one write to that
 //!   log.
-//! - a snapshot file. An incremental snapshot keeps some chunks in older files, its *bases*.
+//! - a snapshot file. An incremental snapshot keeps some chunks in its base snapshots.
 //! - a data directory, with the result that the node's next recovery would have.
 //!
 //! Each reader returns a [`Report`], and whether the data is whole. In the text, `!` marks damage.
 //! The fields of the JSON are a released interface. All reads go through [`ReadOnly`].
 //!
-//! A *lane* is the storage's name for one node's log, with all its shards. A *lost* shard is one
-//! whose replica may have forgotten a term, a vote or an acknowledged entry.
+//! The storage calls one node's log a lane. A *lost* shard is one whose replica may have forgotten
+//! a term, a vote or an acknowledged entry.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,9 +1,8 @@
 //! `flotilla run`, the nodes of `flotilla up`, and the part of a node's configuration that `serve`
 //! shares with `run`.
 //!
-//! Each function here builds a [`Config`] for the crate `server`, which runs the nodes. A *layout*
-//! lists the nodes and shards of a cluster at its founding. `run` takes it from *partitions*: one
-//! list of addresses for each shard.
+//! Each function here builds a [`Config`] for the crate `server`, which runs the nodes. `run` takes
+//! the cluster's layout (`cluster_file.rs`) from the partitions in its argument.
 //!
 //! With `--lanes`, a process runs several nodes, and `lane` numbers them from 0. Such a node adds
 //! `lane` to each port of the first node, and has a data directory beside the first node's.

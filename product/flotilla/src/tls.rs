@@ -1,7 +1,7 @@
 //! The flags for TLS, and the certificates of `flotilla up --tls`.
 //!
 //! The doc comments of [`TlsFlags`] are help texts. This file checks that the flags fit each other;
-//! the crate `server` reads the files. A *link* is a connection between nodes.
+//! the crate `server` reads the files.
 
 use std::path::{Path, PathBuf};
 

@@ -5,7 +5,7 @@
 //! the data, and the users' rules don't hinder the import.
 //!
 //! # Invariants
-//! - A node never serves a partial import. A *marker* file is durable before the import writes
+//! - A node never serves a partial import. A marker file is durable before the import writes
 //!   anything, and is removed last. After a crash, the marker makes the next start delete the
 //!   node's files and begin anew.
 //! - Without a marker, a directory that has a log or a snapshot is left alone.

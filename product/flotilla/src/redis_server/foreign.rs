@@ -1,5 +1,5 @@
 //! The directives of Redis and Valkey that a node's table of settings lacks, or has with a fixed
-//! value. A *directive* is a line of `redis.conf`, or the flag of the same name.
+//! value.
 //!
 //! `plan.rs` sorts such a directive by these lists. A known one has no effect, and is named in the
 //! log. An unknown one is a typo, and ends the start. A directive with a [`refusal`] ends the start

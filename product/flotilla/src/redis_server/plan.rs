@@ -1,9 +1,8 @@
 //! Translates the directives of Redis into the configuration of a node of `serve`.
 //!
-//! A *directive* is a line of `redis.conf`, or the flag of the same name. `mod.rs` calls three
-//! steps: [`Plan::new`] checks and sorts the directives, [`Plan::serve`] derives the flags of
-//! `serve`, and [`Plan::config`] adds all for which `serve` has no flag: addresses, users and
-//! settings.
+//! `mod.rs` calls three steps: [`Plan::new`] checks and sorts the directives, [`Plan::serve`]
+//! derives the flags of `serve`, and [`Plan::config`] adds all for which `serve` has no flag:
+//! addresses, users and settings.
 //!
 //! # Invariants
 //! - The node opens no port, and grants no login or command, that Redis would deny with the same

@@ -1,6 +1,5 @@
-//! The words that each *directive* of Redis and Valkey takes. A directive is a line of
-//! `redis.conf`, or the flag of the same name. `plan.rs` calls [`check`] for those that have no
-//! other parser.
+//! The words that each directive of Redis and Valkey takes. `plan.rs` calls [`check`] for those
+//! that have no other parser.
 //!
 //! A directive that none of the lists below names takes one number, or `yes` or `no`.
 //!
