@@ -3,10 +3,9 @@
 //! Such an entry is *unloaded*: the log keeps its index and term, and an empty payload. So a long
 //! log or a slow state machine costs little memory. The core loads unloaded entries in batches as
 //! the host applies them, and keeps none of these payloads. Damage turns an unloaded entry into a
-//! *hole*, which peers [repair](crate::repair).
+//! hole, which peers [repair](crate::repair).
 //!
-//! `commit.rs` asks this module before it *emits* committed entries, that is, passes them to the
-//! host in an `Apply`.
+//! `commit.rs` asks this module before it emits committed entries.
 //!
 //! Invariants: only durable, normal entries are unloaded; entries are emitted in order, and never
 //! without their payload; one load is in flight at a time; the host has at most two loaded batches.

@@ -4,8 +4,7 @@
 //! group. That heartbeat lists *claims*. A claim says that a leader still leads a term, and has
 //! nothing left to send to a follower. An accepted claim counts as contact on both sides: it holds
 //! off the follower's election, and counts for the leader's CheckQuorum. A claim carries no entries
-//! and confirms no read. *Leader stickiness* is a follower's refusal to vote while it has recent
-//! contact with its leader (`election.rs`).
+//! and confirms no read. `election.rs` explains leader stickiness.
 //!
 //! Invariants: a leader suppresses its own heartbeats only to a follower that has the entire log,
 //! and only until that follower rejects the claim. A follower accepts a claim only from its current

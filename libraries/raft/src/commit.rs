@@ -13,8 +13,8 @@
 //! - A leader commits no entry that a holder of a read lease lacks (`read_lease.rs`).
 //! - The commit index never decreases.
 //! - Entries are *emitted* (passed to the host in an `Apply`) in order, and in the step that
-//!   commits them. Only three things delay an entry: a *hole*, which is a damaged payload
-//!   (`repair.rs`); a lost state (`lost_state.rs`); and flow control (`backlog.rs`).
+//!   commits them. Only three things delay an entry: a hole (`repair.rs`); a lost state
+//!   (`lost_state.rs`); and flow control (`backlog.rs`).
 
 use alloc::vec::Vec;
 

@@ -1,7 +1,7 @@
 //! Early commits: a follower commits by itself, so that its clients wait for one round trip.
 //!
-//! Announcements travel as signals (`signal.rs`). A *holder* is a follower with a read lease, which
-//! must receive every entry before its commit (`read_lease.rs`).
+//! Announcements travel as signals (`signal.rs`). The holder of a read lease must receive every
+//! entry before its commit (`read_lease.rs`).
 //!
 //! A write at a follower normally takes two round trips: the follower forwards the write and gets
 //! the entry, then acknowledges the entry and gets the commit index. But of three voters, the

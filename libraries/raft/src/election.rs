@@ -25,9 +25,9 @@
 //! has heard from its leader within an election timeout. A leadership transfer overrides that rule.
 //!
 //! Three things beyond the papers restrict a replica. A *promise* for a leader lease forbids votes
-//! for others for a while (`lease.rs`). A replica whose disk or state machine is *stalled* avoids
-//! the leadership (`transfer.rs`). A replica with a *hole*, a damaged entry, may not know its
-//! configuration, and as a new leader appends nothing before the repair (`repair.rs`).
+//! for others for a while (`lease.rs`). A replica whose disk or state machine is stalled avoids the
+//! leadership (`transfer.rs`). A replica with a hole may not know its configuration, and as a new
+//! leader appends nothing before the repair (`repair.rs`).
 //!
 //! Invariants: a replica casts at most one vote per term, durable before it is sent or counted; the
 //! term never decreases. Only the term's leader, a granted vote and the replica's own campaign
@@ -59,7 +59,7 @@ impl Raft {
         let durable = self.log.writes().holds(self.hard_state);
         match &self.role {
             // The candidate's own vote is not durable yet, and a new term would only add disk work.
-            // A candidate shows the end of that write by asking for votes. An *inquiry* (see
+            // A candidate shows the end of that write by asking for votes. An inquiry (see
             // `campaign`) never asks, so the durable state tells instead.
             Role::Candidate(candidate) if !(candidate.asked || candidate.inquires && durable) => {}
             _ if self.should_skip_election() => {}

@@ -2,10 +2,9 @@
 //!
 //! An idle group sends only heartbeats, and a thousand idle groups send a thousand times as many. A
 //! host with many groups instead sends one [`Heartbeat`] to each other host. The heartbeat carries
-//! *claims*. A claim states that a leader on the sending host still leads an up-to-date follower on
-//! the receiving host. The list of claims is sent only when it has changed. While the list's
-//! generation stays the same, each heartbeat renews all its claims. The reply lists the rejected
-//! claims.
+//! claims (`claim.rs`) of the sending host's leaders about their followers on the receiving host.
+//! The list of claims is sent only when it has changed. While the list's generation stays the same,
+//! each heartbeat renews all its claims. The reply lists the rejected claims.
 //!
 //! A follower has contact with its leader if the leader's host sent a heartbeat **and** claims this
 //! group in this term. A leader has contact with a follower if the follower's host replied **and**

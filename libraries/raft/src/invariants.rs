@@ -2,10 +2,7 @@
 //! also in release builds. The rest are checked on demand.
 //!
 //! The terms are those of the modules that keep each invariant:
-//! - The *base* is the index before the first entry in memory (`log.rs`).
-//! - An entry is *emitted* once the host has got it for applying (`commit.rs`).
-//! - A *hole* is an entry with a damaged payload. In an *inquiry*, a candidate whose configuration
-//!   may be in a hole asks for no votes (`repair.rs`).
+//! - `log.rs` defines the base, `commit.rs` emitted entries, and `repair.rs` holes and inquiries.
 //! - A follower's `agreed` index ends the prefix that matches the leader's log. A vote or an
 //!   acknowledgement is *owed* while it waits for the disk (`role.rs`).
 

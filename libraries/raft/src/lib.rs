@@ -53,7 +53,7 @@
 //!   reorder messages.
 //! - The host performs each [`Write`] in order, and atomically as seen by recovery, and reports
 //!   [`Input::Written`] only once the write is durable. The host sends messages immediately: the
-//!   *core* holds back every message that depends on a write, so the leader's and the followers'
+//!   core holds back every message that depends on a write, so the leader's and the followers'
 //!   disks work in parallel.
 //! - The commit index is not persisted. After a restart it equals the snapshot's index until a
 //!   leader announces a higher one.
@@ -112,7 +112,7 @@
 //! on clocks. A read forwarded by another replica's host needs no round if that replica and the
 //! leader form a quorum ([`Raft::confirmed_by`]). If the configuration enables leases
 //! ([`Input::SetLease`]), the leader serves reads locally. The host must then check
-//! [`Raft::lease_until`] *after* reading the value.
+//! [`Raft::lease_until`] after reading the value.
 //!
 //! # Between distant replicas
 //!

@@ -14,9 +14,9 @@
 //! unknown term is `None` and equals no term. Byte sizes are stored as running sums, so every byte
 //! count is a difference and no counter needs to be decremented.
 //!
-//! An entry above the base may lack its payload in two ways. A *hole* is damaged on disk, and waits
-//! for a copy from another replica (`repair.rs`). An *unloaded* entry is intact on disk, and waits
-//! for the host to apply earlier entries (`backlog.rs`). Both keep their index and term.
+//! An entry above the base may lack its payload in two ways. A hole waits for a copy from another
+//! replica (`repair.rs`), and an unloaded entry for the host to apply earlier entries
+//! (`backlog.rs`). Both keep their index and term.
 //!
 //! Each change takes effect in memory at once. [`Writes`] collects the changes of a step into one
 //! write, and knows how far the log is durable. The callers keep Raft's rules: they never truncate

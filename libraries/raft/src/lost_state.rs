@@ -4,10 +4,9 @@
 //! With the longest log, the replica may be the only one that can win an election. The replica then
 //! leads until a follower has caught up, and transfers the leadership (`transfer.rs`).
 //!
-//! But the replica has no state to apply entries to, so it *emits* none: the host gets no `Apply`.
-//! The replica asks the members in turn for a snapshot with a higher index than the lost one. The
-//! log on disk starts at the lost snapshot, and a new file with the same index would be
-//! indistinguishable from it.
+//! But the replica has no state to apply entries to, so it emits none. The replica asks the members
+//! in turn for a snapshot with a higher index than the lost one. The log on disk starts at the lost
+//! snapshot, and a new file with the same index would be indistinguishable from it.
 //!
 //! An idle group may have no entry above the lost snapshot, and so can't take a later one. The
 //! leader then appends an empty entry. `repair.rs` has the timer of the requests, and restores the

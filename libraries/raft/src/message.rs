@@ -2,9 +2,8 @@
 //!
 //! The network may lose, repeat, delay and reorder any message. `raft.rs` dispatches them by term
 //! and role, and `codec.rs` has a wire format. `FetchEntries` and `FetchSnapshot` repair damaged
-//! disks (`repair.rs`, `lost_state.rs`). A *read round* is a number that the leader puts into its
-//! appends: a quorum of replies with that number confirms the leadership for the round's reads
-//! (`read.rs`).
+//! disks (`repair.rs`, `lost_state.rs`). `read.rs` explains the read round that each append
+//! carries.
 
 use alloc::vec::Vec;
 

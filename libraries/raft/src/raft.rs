@@ -1,18 +1,18 @@
 //! The replica's state, and the dispatch of inputs to their handlers.
 //!
-//! A *step* handles one input, and the *host* (the program that embeds the replica) carries out the
-//! step's effects. Handlers change only memory. [`Raft::end_step`] then asks the host for one write
-//! with all changes of the step, and checks the invariants. A message that depends on a write waits
-//! for [`Input::Written`]. The handlers are methods of [`Raft`] in the other files, one for each
-//! topic; `lib.rs` has the map and the host's contract.
+//! A *step* handles one input, and the host carries out the step's effects. Handlers change only
+//! memory. [`Raft::end_step`] then asks the host for one write with all changes of the step, and
+//! checks the invariants. A message that depends on a write waits for [`Input::Written`]. The
+//! handlers are methods of [`Raft`] in the other files, one for each topic; `lib.rs` has the map
+//! and the host's contract.
 //!
 //! Invariants:
 //! - The time, the term and the commit index never decrease.
 //! - A replica enters a message's later term before it handles the message. The exceptions are
 //!   pre-vote requests and grants, and vote requests that would disrupt a live leader.
 //! - A vote or an acknowledgement counts only in its own term.
-//! - `applied_index ≤ emitted_index ≤ commit_index`: the core *emits* committed entries to the
-//!   host, and the host reports them as applied.
+//! - `applied_index ≤ emitted_index ≤ commit_index`: the core emits committed entries to the host,
+//!   and the host reports them as applied.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

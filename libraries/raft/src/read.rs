@@ -21,7 +21,7 @@
 //! latest when the role ends. Another replica's request may get no reply, and is then repeated.
 //!
 //! Rounds also serve both kinds of lease. An answered round extends a leader lease (`lease.rs`),
-//! and confirms the leader before it grants a read lease to a *holder* (`read_lease.rs`).
+//! and confirms the leader before it grants a read lease to a holder (`read_lease.rs`).
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

@@ -2,10 +2,8 @@
 //! intact [Protocol-Aware Recovery, FAST'18].
 //!
 //! The damaged replica asks one member in each heartbeat interval, in turn. `lost_state.rs` uses
-//! the same timer for an unreadable snapshot. An *unloaded* entry is intact but only on disk
-//! (`backlog.rs`).
-//! An entry is *emitted* once the core has passed it to the host for applying. The log's *base* is
-//! the index before its first entry in memory (`log.rs`).
+//! the same timer for an unreadable snapshot. `backlog.rs` explains unloaded entries, and `log.rs`
+//! the base.
 //!
 //! A replica with holes keeps voting and acknowledges appends by index and term. Each payload can
 //! still be fetched from any replica with an intact copy, leader or not. The damaged replica

@@ -17,8 +17,8 @@
 //! `raft.rs` compares terms first, so the handlers here see only messages of the current term.
 //! `sending.rs` decides what the leader sends, and `commit.rs` counts the acknowledgements. A
 //! follower's `agreed` index is the end of the prefix that is known to match the leader's log,
-//! durable or not. Each append also carries the leader's newest *read round*, which the reply
-//! repeats (`read.rs`). A *hole* is an entry whose payload is damaged (`repair.rs`).
+//! durable or not. Each append also carries the leader's newest read round, which the reply repeats
+//! (`read.rs`). `repair.rs` explains holes.
 
 use alloc::vec::Vec;
 

@@ -74,9 +74,7 @@ pub(crate) struct Candidate {
     pub(crate) asked: bool,
     /// Whether the last leader asked for this campaign, so that voters ignore leader stickiness.
     pub(crate) transfer: bool,
-    /// Whether this is an *inquiry*: the candidate requests no votes, because its configuration may
-    /// be in a damaged entry. The new term only serves to find out whether that entry can be
-    /// discarded ([`crate::repair`]).
+    /// Whether this is an inquiry, which requests no votes ([`crate::repair`]).
     pub(crate) inquires: bool,
 }
 

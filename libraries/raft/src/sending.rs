@@ -7,9 +7,8 @@
 //!
 //! `progress.rs` has each follower's state and flow control window. The log may lack an entry's
 //! payload for three reasons. An entry that is only on disk is *loaded*: the leader asks its host
-//! to read it. A compacted entry needs a snapshot. A damaged entry, a *hole*, must be repaired
-//! first (`repair.rs`). A *deferred follower* is one that the quorum does not need, and gets its
-//! entries in batches (`deferred_replication.rs`).
+//! to read it. A compacted entry needs a snapshot. A hole must be repaired first (`repair.rs`). A
+//! deferred follower gets its entries in batches (`deferred_replication.rs`).
 
 use alloc::vec::Vec;
 

@@ -2,8 +2,7 @@
 //!
 //! The host writes, transfers and loads the snapshot files. The core only decides where the log
 //! starts. A *repair snapshot* comes from any replica, and replaces damaged entries or a *lost
-//! state*, an unreadable snapshot (`repair.rs`). An entry is *emitted* once the core has passed it
-//! to the host for applying.
+//! state*, an unreadable snapshot (`repair.rs`).
 //!
 //! The log has three lower bounds (`log.rs`):
 //!

@@ -3,9 +3,8 @@
 //!
 //! `chunks.rs` describes the protocol and how a host drives it. A *manifest* describes a file, and
 //! its *digest* covers the CRCs of all chunks. The *session* rises whenever the receiver begins a
-//! file, which tells the senders that earlier replies no longer hold. A *repair snapshot* comes
-//! from any replica, to replace damaged entries or a lost state; other snapshots come from a
-//! leader.
+//! file, which tells the senders that earlier replies no longer hold. A repair snapshot
+//! (`snapshot.rs`) comes from any replica, and other snapshots from a leader.
 //!
 //! Invariants: a chunk is stored at most once per session, and only if its CRC matches; a file is
 //! finished only if its digest matches; one file is received at a time; a repair snapshot never

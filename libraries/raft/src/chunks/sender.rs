@@ -2,8 +2,8 @@
 //! from the receiver's progress.
 //!
 //! `chunks.rs` describes the protocol and how a host drives it. The receiver reports its stored
-//! chunks in each `Have`, with a *session*: a number that rises whenever the receiver begins a file
-//! anew or restarts. The [`Outline`] has the CRC of each chunk.
+//! chunks in each `Have`, with its session (`receiver.rs`). The [`Outline`] has the CRC of each
+//! chunk.
 //!
 //! Invariants: a chunk is sent only if it still has the CRC from when the file was made; chunks
 //! acknowledged in the receiver's current session are not resent; chunks acknowledged only in an

@@ -4,7 +4,7 @@
 //! *stamp* is a reading of the holder's clock with the nonce of its process. In a *return*, a
 //! holder gives up its lease early.
 //!
-//! The leader commits an entry only after each holder has sent a *receipt* for that entry. So a
+//! The leader commits an entry only after each holder has sent a receipt for that entry. So a
 //! holder's log has every committed entry, and the holder can serve reads without a message.
 //!
 //! Invariant: a replica uses a lease only while every leader that can commit waits for its
@@ -92,7 +92,7 @@ impl Raft {
     }
 
     /// Returns an index of this log above which nothing is committed at `now`, if this replica
-    /// holds a read lease. The host reads its clock *after* the read has arrived.
+    /// holds a read lease. The host reads its clock after the read has arrived.
     #[inline]
     #[must_use]
     pub fn leased_index(&self, now: Time) -> Option<Index> {

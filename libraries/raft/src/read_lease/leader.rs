@@ -1,8 +1,8 @@
 //! The leader's side of read leases: grants, and the followers for which commits must wait.
 //!
-//! A follower with a lease, a *holder*, serves reads without asking the leader. So a commit needs a
-//! *receipt* from every holder, in addition to a quorum of disks. A receipt only says that the
-//! entry is in the holder's memory, and never counts for the quorum.
+//! A holder serves reads without asking the leader. So a commit needs a *receipt* from every
+//! holder, in addition to a quorum of disks. A receipt only says that the entry is in the holder's
+//! memory, and never counts for the quorum.
 //!
 //! Invariants:
 //!
@@ -13,8 +13,8 @@
 //! the holder has seen a newer term or configuration. The leader counts that time in heartbeats, so
 //! that a pause of its host can't shorten the wait.
 //!
-//! In a *return*, a holder gives up its lease early, as when its node stops. Requests, receipts and
-//! returns carry a `Stamp`: `start` identifies the holder's process, and `at` is its clock.
+//! A holder returns its lease when its node stops, for example. Requests, receipts and returns
+//! carry a `Stamp`: `start` identifies the holder's process, and `at` is its clock.
 
 use alloc::vec::Vec;
 
