@@ -1,6 +1,6 @@
 //! Runs a [`Host`] on tokio, with real sockets, files and time. The driver decides nothing.
 //!
-//! One task owns the host (`host/mod.rs`) and runs its *turns*. A turn passes in the callers'
+//! One task owns the host (`host/mod.rs`) and runs its turns. A turn passes in the callers'
 //! requests and the *notices* of the links (`links.rs`) and the disk threads (`workers.rs`), and
 //! then carries out the host's outputs. The task never waits for a socket or a disk.
 //!

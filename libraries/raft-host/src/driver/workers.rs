@@ -1,8 +1,7 @@
 //! The threads that use the disk.
 //!
-//! The driver (`mod.rs`) queues the host's work here, and gets each result as a notice. A *frame*
-//! is one write to the log. A *chore* is the log's own upkeep, such as preparing the next segment
-//! file. All other jobs concern snapshots.
+//! The driver (`mod.rs`) queues the host's work here, and gets each result as a notice. All jobs
+//! but the log's frames and chores (`host/journal.rs`) concern snapshots.
 //!
 //! Each thread works in the order of its queue. The host relies on that for snapshots: a file is
 //! made durable or removed only after all writes to it.

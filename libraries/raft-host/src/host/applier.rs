@@ -2,10 +2,10 @@
 //!
 //! Invariant: a read or a snapshot sees the machine only while it has the state at `applied`.
 //!
-//! The host calls [`Applier::apply`] in each *turn*, one iteration of its event loop (`mod.rs`).
-//! Entries wait in the *backlog* meanwhile. The replicated state is the user's machine and the
-//! table of [`Sessions`], which skips repeated batches of commands. A restore moves the machine
-//! into a *job* on another thread, and the backlog waits for its return.
+//! The host calls [`Applier::apply`] in each turn. Entries wait in the *backlog* meanwhile. The
+//! replicated state is the user's machine and the table of [`Sessions`], which skips repeated
+//! batches of commands. A restore moves the machine into a *job* on another thread, and the backlog
+//! waits for its return.
 
 use std::collections::VecDeque;
 

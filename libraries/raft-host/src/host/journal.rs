@@ -4,8 +4,8 @@
 //! writes since the last frame. A later frame *attests* an earlier one, so that recovery can tell
 //! damage from a torn write. A *seal* is an empty frame for that purpose. *Chores* are the log's
 //! upkeep on another thread, such as preparing segment files. The host calls [`Journal::flush`] at
-//! the end of each iteration of its event loop. The *identity* has the replica's address and the
-//! ids of the group's members (`identity.rs`).
+//! the end of each turn. The *identity* has the replica's address and the ids of the group's
+//! members (`identity.rs`).
 //!
 //! Invariants: the core hears of a write only once its frame is durable; a changed identity is
 //! durable no later than the writes that follow it.

@@ -1,10 +1,9 @@
 //! The leader's service to all replicas: it appends their batches and carries out their changes.
 //!
-//! A *batch* is the commands that one replica has collected for one entry (`proposals.rs`). A
-//! *change* names the wanted members or the wanted leader by address (`changes.rs`). The leader
+//! A *change* names the wanted members or the wanted leader by address (`changes.rs`). The leader
 //! runs one change at a time: it waits for links to the addresses, finds the replica id of each,
-//! and then asks the Raft core. A link's *hello* shows the peer's disk and group. A new disk gets a
-//! new id in the *roster*, which binds each id to one address and one disk (`identity.rs`).
+//! and then asks the Raft core. A link's hello shows the peer's disk and group. A new disk gets a
+//! new id in the roster (`identity.rs`).
 //!
 //! Invariants: a batch is refused only if it is in no log; a change is reported invalid only before
 //! it has changed the configuration.

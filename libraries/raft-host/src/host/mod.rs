@@ -1,8 +1,9 @@
 //! All decisions of a replica, as a pure state machine around the Raft core.
 //!
-//! A driver runs *turns*: [`Host::begin_turn`], any number of requests and events, and
-//! [`Host::end_turn`], whose [`Output`]s it carries out. The host reads no clock, and uses a disk
-//! only in its recovery and in [`Job`]s. So the tests run it under seeded faults.
+//! A driver runs *turns*, the iterations of its event loop: [`Host::begin_turn`], any number of
+//! requests and events, and [`Host::end_turn`], whose [`Output`]s it carries out. The host reads no
+//! clock, and uses a disk only in its recovery and in [`Job`]s. So the tests run it under seeded
+//! faults.
 //!
 //! | part | keeps |
 //! |---|---|
@@ -14,7 +15,7 @@
 //! | [`identity`], [`peers`] | the ids of the members, and the links to them |
 //!
 //! The *core* is [`Raft`]. The *callers* are this replica's own program. Their commands of one turn
-//! form a *batch*, which becomes one entry. A *frame* is one write to the log.
+//! form a *batch*, which becomes one entry.
 //!
 //! Invariants:
 //! - Each request gets exactly one reply, at the latest when the host stops serving.

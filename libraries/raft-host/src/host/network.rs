@@ -1,14 +1,14 @@
 //! Handles the packets of other replicas, and founds or joins a group by their hellos.
 //!
 //! Each side of a link first sends a *hello* with its identity: its address, its disk's random id,
-//! and its group with the *roster* that binds replica ids to disks (`identity.rs`). A *fellow* is a
-//! peer in the same group. `peers.rs` keeps the links, and `packet.rs` has the formats.
+//! and its group with the roster (`identity.rs`). A *fellow* is a peer in the same group.
+//! `peers.rs` keeps the links, and `packet.rs` has the formats.
 //!
 //! Invariants:
 //! - Only a fellow's packets reach the Raft core, and only under the id in that fellow's hello.
 //! - A replica stops for good once a fellow shows that its directory is an old copy. For that,
-//!   pings report the last durable *frame* (a write to the log), and a peer returns the last report
-//!   after each hello.
+//!   pings report the last durable frame of the log, and a peer returns the last report after each
+//!   hello.
 
 use flotilla_raft::{Body, EntryKind, Input, Message, Recovered, ReplicaId};
 
@@ -130,9 +130,8 @@ impl<M: StateMachine> Host<M> {
         self.advance_change();
     }
 
-    /// Stops for good if a peer has seen a frame from an earlier run that the disk no longer has. A
-    /// *run* lasts from one start of the replica to its stop. The frames of the present run are all
-    /// above `recovered_frame`, and prove nothing.
+    /// Stops for good if a peer has seen a frame from an earlier run that the disk no longer has.
+    /// The frames of the present run are all above `recovered_frame`, and prove nothing.
     fn on_seen(&mut self, seen: Progress) {
         if seen.run != self.run && seen.frame > self.recovered_frame {
             self.identity.is_outdated = true;

@@ -22,9 +22,8 @@
 //! A list is a count and that many addresses as bytes. A name is index, term and digest. A cause is
 //! its position in [`CAUSES`], or the next number and a text.
 //!
-//! A *run* is a random number for each start of a replica. A *frame* is one write to a replica's
-//! log, named by its sequence number. An *attempt* numbers one sending of a *batch*, the commands
-//! for one entry (`proposals.rs`).
+//! Packets name a run by its random number, a frame of the log by its sequence number, and an
+//! attempt of a batch by its number (`proposals.rs`).
 //!
 //! A receiver ignores the bytes after a hello's last field. A later release can announce its new
 //! packets there, and send them only to the peers that have announced them too.

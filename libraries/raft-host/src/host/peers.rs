@@ -3,10 +3,10 @@
 //! A link delivers packets in order, in both directions, until it breaks. Either side may dial, so
 //! two replicas may have several links. Each sends on its newest link, and receives on all.
 //!
-//! A link's peer is unknown until its *hello*, the packet with its identity. `network.rs` handles
-//! the packets, and calls [`Peers::reroute`] after each hello and each lost link. Packets collect
-//! in their link until the end of the *turn*, one iteration of the host's event loop. A packet for
-//! a replica without a link is dropped, so every sender must be able to repeat.
+//! A link's peer is unknown until its hello. `network.rs` handles the packets, and calls
+//! [`Peers::reroute`] after each hello and each lost link. Packets collect in their link until the
+//! end of the turn. A packet for a replica without a link is dropped, so every sender must be able
+//! to repeat.
 
 use std::collections::BTreeMap;
 
@@ -31,9 +31,9 @@ pub(super) struct Peers {
     dials: BTreeMap<String, Dial>,
     /// The link for the packets to each replica of the group.
     routes: BTreeMap<ReplicaId, LinkId>,
-    /// The last durable *frame* (a write to the log) that each disk of the group has reported in a
-    /// ping. A replica whose log lacks that frame after a restart runs on an old copy. Only in
-    /// memory, so the check can miss a rollback.
+    /// The last durable log frame that each disk of the group has reported in a ping. A replica
+    /// whose log lacks that frame after a restart runs on an old copy. Only in memory, so the check
+    /// can miss a rollback.
     progress: BTreeMap<DiskId, Progress>,
 }
 

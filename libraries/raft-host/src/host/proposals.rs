@@ -1,18 +1,17 @@
 //! The proposals of this replica's callers, from their arrival until this replica applies them.
 //!
-//! The commands of a *turn*, one iteration of the host's event loop, form one batch. The batch goes
-//! to the leader and becomes one entry. No leader answers with replies: this replica applies the
-//! entry like any other, and finds its callers by the batch's id. A batch is sent again whenever
-//! its last attempt may have been lost.
+//! The commands of a turn form one batch. The batch goes to the leader and becomes one entry. No
+//! leader answers with replies: this replica applies the entry like any other, and finds its
+//! callers by the batch's id. A batch is sent again whenever its last attempt may have been lost.
 //!
 //! Invariant: a caller gets [`Error::NotApplied`] only if its batch was never sent, or if every
 //! attempt was refused. This relies on a leader that refuses only a batch that it has not appended.
 //!
 //! A batch is first *forming*, and takes new commands. Once *sealed*, the batch has its id, and is
 //! sent in numbered *attempts*. The group applies only the first copy that commits (`sessions.rs`).
-//! A *session* numbers its batches. A command with a *ticket*, an id that the caller has chosen, is
-//! a batch of its own, in the ticket's session. `batch.rs` explains the header's `floor` and
-//! `since`. A *tick* is the host's timer, once in each heartbeat interval.
+//! A command with a *ticket*, an id that the caller has chosen, is a batch of its own, in the
+//! ticket's session. `batch.rs` explains the header's `floor` and `since`. `changes.rs` explains
+//! ticks.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,7 +1,7 @@
 //! The reads of this replica's callers [Thesis §6.4].
 //!
-//! The reads of a *turn*, one iteration of the host's event loop, form one *round*. The round asks
-//! the Raft core for a read index, and runs once this replica has applied that index.
+//! The reads of a turn form one *round*. The round asks the Raft core for a read index, and runs
+//! once this replica has applied that index.
 //!
 //! Invariant: a round asks for its index only after all of its reads have arrived.
 //!

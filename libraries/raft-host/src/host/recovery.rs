@@ -180,7 +180,7 @@ fn restore_machine(
     }
 }
 
-/// Makes an identity and these writes durable, and then *attests* their frame with an empty one.
+/// Makes an identity and these writes durable, and then attests their frame with an empty one.
 /// Recovery would take damage in an unattested last frame for a torn write.
 fn write_now(
     log: &mut Log,

@@ -1,8 +1,8 @@
 //! Describes the replica and its group, for [`Status`] and for the errors of requests.
 //!
-//! All answers come from this replica's own state and from the *hellos* in which its peers have
-//! introduced themselves (`network.rs`). Nothing here changes state or asks a peer. A member's id
-//! is bound to one disk, so a replica at a member's address may still be a stranger to that id.
+//! All answers come from this replica's own state and from its peers' hellos (`network.rs`).
+//! Nothing here changes state or asks a peer. A member's id is bound to one disk, so a replica at a
+//! member's address may still be a stranger to that id.
 
 use flotilla_raft::ReplicaId;
 

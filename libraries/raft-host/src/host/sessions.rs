@@ -1,12 +1,12 @@
 //! The replicated table by which the group applies each batch at most once [Thesis §6.3].
 //!
-//! A *batch* is the payload of one entry (`batch.rs`), and a log may have several copies of it. A
-//! *session* is one run of a replica, or one series of tickets, and numbers its batches. A session
-//! keeps the replies of its batches until a later batch raises its *floor*, the lowest number for
-//! which a caller may still wait. `Differs:` a session needs no entry to register it. Instead each
-//! batch names an index `since` that lies before all of its copies. If the table has evicted no
-//! session that was used after that index, a batch without a record is new. Otherwise the batch may
-//! have been applied, and is refused.
+//! A log may have several copies of a batch (`batch.rs`). A *session* is one run of a replica, or
+//! one series of tickets, and numbers its batches. A session keeps the replies of its batches until
+//! a later batch raises its *floor*, the lowest number for which a caller may still wait.
+//! `Differs:` a session needs no entry to register it. Instead each batch names an index `since`
+//! that lies before all of its copies. If the table has evicted no session that was used after that
+//! index, a batch without a record is new. Otherwise the batch may have been applied, and is
+//! refused.
 //!
 //! Invariant: the table is a function of the applied entries, so its limits are part of the format.
 //!

@@ -3,7 +3,7 @@
 //! The core asks for a transfer with `SendSnapshot`, and waits for a report of its end. The
 //! protocol's [`Sender`] and [`Receiver`] do no IO, so this file turns their tasks into packets and
 //! into jobs for the disk (`jobs.rs`). An *outline* has the checksum of each chunk of a file. The
-//! log removes no file that is *held*.
+//! log removes no file that is held (`snapshots.rs`).
 //!
 //! Invariants: a file is held in the log while it is being sent; the core hears of a received file
 //! only once that file is durable, verified and known to the log.
