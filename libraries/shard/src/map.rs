@@ -1,8 +1,8 @@
 //! The slot map: the shard that owns each slot, stored as a few ranges.
 //!
 //! Nodes route each key by this map. A map never changes: `plan.rs` makes the first, and each move
-//! of keys makes a successor with a higher *epoch* (`sharding/moves.rs`). A *pin* gives the keys
-//! under a prefix other owners than their slots have. So ask `owner_of` in `map/pins.rs` for the
+//! of keys makes a successor with a higher *epoch* (`sharding/moves.rs`). A pin (`sharding.rs`)
+//! gives its keys other owners than their slots have. So ask `owner_of` in `map/pins.rs` for the
 //! owner of a key, and [`SlotMap::owner`] only for that of a slot.
 //!
 //! Invariants: ranges ascend and don't overlap; adjacent ranges with the same owner are merged; the

@@ -8,8 +8,8 @@
 //! map keeps few ranges.
 //!
 //! A running cluster takes the goal of each split and merge from here too (`sharding/goal.rs`). The
-//! slots of its groups of keys stay out of the plan. A shard with large groups is owed fewer slots:
-//! the difference is its *displaced* slots.
+//! slots of its groups of keys stay out of the plan. A shard with large groups is owed its share
+//! minus its displaced slots (`sharding/placement.rs`).
 //!
 //! Invariants: in a map from `plan`, a shard with weight `w` of a total `W` owns `16384 × w / W`
 //! slots, rounded up or down. The result depends only on the arguments, and golden tests fix it,

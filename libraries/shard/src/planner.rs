@@ -5,11 +5,11 @@
 //! it should have. The shard's own leader checks the goal and carries it out, because the survey
 //! may be outdated (P22 in `docs/internals/protocols/membership.md`). A *source* loses a voter by a
 //! goal, and a *target* gets one. A shard's *placement* is its voters and its goal in the cluster
-//! map, and the first voter is its *preferred leader*.
+//! map.
 //!
-//! A *failure domain* is a process, a machine or a zone; one process may run several nodes, its
-//! *lanes*. The *leader zone* is the zone in which the operator wants the leaders. A *spare* shard
-//! has no keys, as after a merge. A *split* spreads the keys over more shards (`sharding.rs`).
+//! A *failure domain* is a process, a machine or a zone; one process may run several nodes. The
+//! *leader zone* is the zone in which the operator wants the leaders. A *spare* shard has no keys,
+//! as after a merge. `sharding.rs` explains splits and merges.
 //!
 //! | priority | situation | goal |
 //! |--:|---|---|

@@ -1,10 +1,9 @@
 //! The number of shards that a set of machines can use. The lanes of a process are one machine.
 //!
-//! With the setting `shards auto`, the leader of the meta shard asks [`Growth`] whether to *split*:
-//! to spread the keys over more shards. More shards mean smaller batches of writes, and more parts
-//! in a call over all shards. So a split must pay: the fullest machine must hold less afterwards.
-//! With equal shards, that machine's part of the data is its number of replicas divided by the
-//! number of shards. With three replicas:
+//! With the setting `shards auto`, the leader of the meta shard asks [`Growth`] whether to split.
+//! More shards mean smaller batches of writes, and more parts in a call over all shards. So a split
+//! must pay: the fullest machine must hold less afterwards. With equal shards, that machine's part
+//! of the data is its number of replicas divided by the number of shards. With three replicas:
 //!
 //! | machines | replicas on the fullest machine, for 1, 2, … shards | `compact` | `even` |
 //! |---|---|--:|--:|

@@ -1,8 +1,7 @@
 //! Balances the preferred leaders of the data shards. No data is copied.
 //!
-//! A shard's *preferred leader* is the first of its voters in the cluster map. This file only
-//! reorders those lists, and the nodes then transfer the leadership. `planner.rs` calls it while no
-//! replica moves.
+//! This file only reorders each shard's voters in the cluster map, and the nodes then transfer the
+//! leadership. `planner.rs` calls this file while no replica moves.
 //!
 //! The node that leads the fewest shards may have no replica of any shard that the busiest node
 //! leads. A chain of leadership transfers bridges the gap: each node along the chain takes over one

@@ -6,9 +6,8 @@
 //! `planner.rs` then moves the replicas. A join, a leave and a new number of replicas turn the
 //! setting `moves` on, because they need such moves.
 //!
-//! The *survey* has the nodes' recent reports. A node is *silent* after a few seconds without
-//! contact, and *down* once its replicas are due for replacement. A process may run several nodes,
-//! its *lanes*, but holds at most one voter of a shard.
+//! A node is *silent* after a few seconds without contact, and *down* once its replicas are due for
+//! replacement. A process may run several nodes, but holds at most one voter of a shard.
 
 use serde::{Deserialize, Serialize};
 

@@ -6,9 +6,9 @@
 //! recurs, and otherwise by its longest recurring prefix. A pair that recurs is a group.
 //!
 //! For example, a job queue's scripts use `bull:mail:wait` with `bull:mail:17`, then with
-//! `bull:mail:18`, and so on. `bull:mail:wait` is the anchor, and `bull:mail:` becomes a *pin*: a
-//! prefix whose keys stay in one shard. A call without a recurring key forms no group, so transfers
-//! between random accounts don't gather all accounts.
+//! `bull:mail:18`, and so on. `bull:mail:wait` is the anchor, and `bull:mail:` becomes a pin. A
+//! call without a recurring key forms no group, so transfers between random accounts don't gather
+//! all accounts.
 //!
 //! A *name* is the hashed part of a key: its `{tag}`, or else the whole key. Each node has one
 //! [`Finder`], and reports its groups to the leader of the meta shard, which judges them by size

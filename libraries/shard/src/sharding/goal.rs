@@ -1,10 +1,9 @@
 //! The goal of a split or a merge: the owners that [`plan`](crate::plan) gives to the slots that no
 //! group needs.
 //!
-//! A *split* raises the number of shards, and a *merge* lowers it. A *group* of keys needs the
-//! slots of its single keys, and all other slots are *free*. A shard's share of the free slots is
-//! smaller by its *displaced* slots, which make room for its large groups (`placement.rs`).
-//! `moves.rs` turns the goal into moves.
+//! A group of keys needs the slots of its single keys, and all other slots are *free*. A shard's
+//! share of the free slots is smaller by its displaced slots (`placement.rs`). `moves.rs` turns the
+//! goal into moves.
 //!
 //! A cluster reaches its goal in many moves, in an order that depends on its shards' health. A new
 //! plan from a map on the way might choose other slots. So [`Sharding::goal`] keeps the first plan

@@ -1,9 +1,9 @@
 //! Groups: pins and keys that stay in one shard. A key brings its whole slot.
 //!
-//! A *pin* is a prefix. Pins and keys are both *members*, and are compared with a key's hashed
-//! part: its `{tag}`, or else the whole key. The operator adds groups by name, and the cluster
-//! *finds* others (`finder.rs`). Groups that share a key become one. The leader of the meta shard
-//! makes these edits, and `moves.rs` then moves the keys.
+//! Pins and keys are both *members*, and are compared with a key's hashed part: its `{tag}`, or
+//! else the whole key. The operator adds groups by name, and the cluster finds others
+//! (`finder.rs`). Groups that share a key become one. The leader of the meta shard makes these
+//! edits, and `moves.rs` then moves the keys.
 //!
 //! Invariants:
 //! - No pin begins with another pin, and no listed key with a pin. A slot is in one group at most.

@@ -2,8 +2,8 @@
 //! [goal](super::goal).
 //!
 //! The leader of the meta shard calls this when no move runs, and records the result before any key
-//! moves. A *group* is a set of keys that stay in one shard: single keys with their whole slots,
-//! and *pins*, which are prefixes with their own owner for each slot.
+//! moves. A group's single keys stay in one shard with their whole slots, and its pins have their
+//! own owner for each slot.
 //!
 //! So the map has *layers*: the owners of the slots, and those of each pin. Each layer is a list of
 //! ranges over all slots, and [`overlay`] combines two lists slot by slot. Throughout, `now` is a

@@ -1,9 +1,8 @@
 //! Spreads groups over the shards by their bytes, their calls and their number, and lets slots make
 //! room for them.
 //!
-//! A *group* is a set of keys that stay in one shard. `sizes.rs` calls this after each measurement,
-//! on the leader of the meta shard. This file only chooses each group's shard, and `moves.rs` then
-//! moves the keys.
+//! `sizes.rs` calls this after each measurement, on the leader of the meta shard. This file only
+//! chooses each group's shard, and `moves.rs` then moves the keys.
 //!
 //! Bytes, calls and number are the three *measures*, in the order of their priority. A *gap* is the
 //! difference between two shards in one measure. A group moves only to close a gap beyond a

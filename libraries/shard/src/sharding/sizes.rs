@@ -1,6 +1,5 @@
 //! The measured bytes and calls of groups, and the rules by which a found group begins and ends.
 //!
-//! A *group* is a set of keys that stay in one shard: single keys, and *pins*, which are prefixes.
 //! A *found* group comes from samples of calls (`finder.rs`), and not from the operator. The leader
 //! of the meta shard collects the [`Sizes`] and applies these rules (P32 in
 //! `docs/internals/protocols/moves.md`):
