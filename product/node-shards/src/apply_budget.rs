@@ -1,8 +1,8 @@
 //! Bounds the entries that one turn applies, so that a long log does not stall the event loop.
 //!
 //! A turn applies entries as they are committed, until its budget is used. The other committed
-//! entries are the *backlog*. The next turn applies a slice of the backlog from a second budget of
-//! the same size. The shards take turns at that budget, so that none starves.
+//! entries are a backlog, of which the next turn applies a slice from a second budget of the same
+//! size. The shards take turns at that budget, so that none starves.
 
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;

@@ -1,10 +1,10 @@
 //! Back pressure from archivers (P38): a leader holds writes while an archiver is behind.
 //!
-//! A shard keeps the effects of its writes in a *backlog*, and drops the oldest ones when the
-//! memory is short. That tears a hole into an archive, unless the archiver has those effects in its
-//! *spool*, on its own disk. So the *unspooled* effects on a node have a limit, well below the size
-//! at which the node drops any. The leader holds the writes, since a client's node may have no
-//! replica of the shard. The node's replica of the meta shard tells how far each spool reaches.
+//! A shard drops the oldest effects of its backlog when the memory is short. That tears a hole into
+//! an archive, unless the archiver has those effects in its spool. So the *unspooled* effects on a
+//! node have a limit, well below the size at which the node drops any. The leader holds the writes,
+//! since a client's node may have no replica of the shard. The node's replica of the meta shard
+//! tells how far each spool reaches.
 //!
 //! An archiver that is dead, hung or too slow must not stop the cluster. So each wait has a
 //! [`Goal`]. An archiver that misses its goal is *late*, and no write waits for a late archiver.

@@ -1,9 +1,8 @@
 //! The shards' side of the [budget](flotilla_node_base::budget): logs, snapshots, feeds and moves.
 //!
 //! After each memory measurement, the node counts the shards' buffers, computes a new budget, and
-//! calls [`spend`]. That divides the logs' share among the Raft cores, which enforce it. A *feed*
-//! is a copy-on-write view of a table for a Redis replica or a save. Feeds that exceed their share
-//! are dropped.
+//! calls [`spend`]. That divides the logs' share among the Raft cores, which enforce it. A feed,
+//! for a Redis replica or a save, is dropped if feeds exceed their share.
 //!
 //! A snapshot copies on write, so it keeps the *old values* of the keys that change before the
 //! snapshot reaches them. At the end of each turn, [`SnapshotPace`] makes writes wait while the old

@@ -1,9 +1,8 @@
 //! Requests that other nodes have forwarded to the local leaders, and the replies to them.
 //!
-//! The sender, the *origin*, keeps a queue of numbered requests for each shard
-//! (`requests/queue.rs`). An *epoch* is one attempt of that queue, with one leader over one
-//! connection. A request that this node can't serve gets a refusal, after which the origin resends
-//! in a new epoch. A malformed request is an error, which closes the link.
+//! The origin's side is `requests/queue.rs`. A request that this node can't serve gets a refusal,
+//! after which the origin resends in a new queue epoch. A malformed request is an error, which
+//! closes the link.
 //!
 //! Invariant: a batch is parsed completely before it is staged. The leader copies the batch into a
 //! log entry byte for byte, and all replicas rely on that one check (P12).
@@ -166,7 +165,7 @@ fn on_read(
 }
 
 /// Queues a replica's answer for the node that has forwarded the request. `bytes` has the reply. If
-/// the link `is_saturated`, a long reply to a read is *postponed*: the origin gets an empty reply,
+/// the link `is_saturated`, a long reply to a read is postponed: the origin gets an empty reply,
 /// and repeats the read later (P35).
 #[inline]
 pub(super) fn send_answer(

@@ -1,8 +1,8 @@
 //! Keeps the search indexes of all local replicas up to date, followers included (P39).
 //!
 //! The *catalog* has the definitions of all indexes, from the meta shard. An entry only marks the
-//! keys that it changes as *dirty*, and a *build* walks over a table to fill a new index. Work is
-//! counted in units of about a nanosecond. A turn's share of work is its *allowance*.
+//! keys that it changes as dirty. Work is counted in units of about a nanosecond. Each turn has an
+//! allowance of such work.
 //!
 //! Each turn spends a little work on dirty keys and builds. If dirty keys are left, the table goes
 //! to jobs, and the replica applies nothing meanwhile. That is back pressure: writes can't outrun
@@ -12,7 +12,7 @@
 //!
 //! | data of the process | effect |
 //! |---|---|
-//! | near the *hard stop* | fewer writes may be under way |
+//! | near the hard stop | fewer writes may be under way |
 //! | at the limit | writes get `OOM`, and builds pause unless they recover an index |
 //! | at the hard stop, a little above the limit | no index grows; an incomplete one answers `OOM` |
 

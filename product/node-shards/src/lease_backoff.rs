@@ -1,7 +1,7 @@
 //! A leader denies leases to a follower that has stalled its commits (P37).
 //!
-//! A read lease lets its *holder* answer reads, so a commit needs each holder's *receipt* for the
-//! entry. A follower's *request* for a lease includes such a receipt.
+//! A commit needs each lease holder's *receipt* for the entry. A follower's *request* for a lease
+//! includes such a receipt.
 //!
 //! Commits wait for a silent holder until its lease has certainly ended. A follower that stutters
 //! would get a new lease after each pause, and stop all writes in the next one. So a *stall* begins

@@ -1,8 +1,8 @@
 //! Reads by a lease (P37): a replica answers at once, unless an unapplied entry may change a key.
 //!
-//! While a replica holds a lease, its *log* has every committed entry. Its *table* may lack the
-//! last entries, and a follower can't tell which of those are committed. So the replica notes the
-//! keys that the unapplied entries name, and answers only reads of other keys. For example, with
+//! While a replica holds a lease, its log has every committed entry. Its table may lack the last
+//! entries, and a follower can't tell which of those are committed. So the replica notes the keys
+//! that the unapplied entries name, and answers only reads of other keys. For example, with
 //! `SET a 1` unapplied, `GET b` is answered here, and `GET a` goes to the leader.
 //!
 //! A read-only script changes no key, and any other script may change all keys. An eviction changes

@@ -1,11 +1,10 @@
 //! Fences the sessions of nodes that have left the cluster.
 //!
-//! A shard keeps a *session* for each node: the replies that make a retried write run once. The
-//! leader may not simply drop the session of a node that has left, since a delayed write of that
-//! node would then run a second time.
+//! The leader may not simply drop the session of a node that has left, since a delayed write of
+//! that node would then run a second time.
 //!
-//! A session belongs to one *incarnation* of its node, a count of starts, and the shard refuses the
-//! writes of all lower ones.
+//! A session belongs to one incarnation of its node, and the shard refuses the writes of all lower
+//! ones.
 
 use flotilla_kv::entry::{ChunkHead, ChunkWriter, Origin};
 use flotilla_node_base::facts::Facts;

@@ -14,10 +14,7 @@
 //! | `indexing`, `readiness`, `searches` | the catalog and upkeep of search indexes; their recovery; the scans of vectors |
 //! | `leader_table`, `election_log`, `progress`, `wake_warnings` | each shard's known leader; the log lines of elections; the replicas' lag; the warnings to lease holders |
 //!
-//! The shards use these terms throughout. A *table* is a replica's state machine, a `Machine`. A
-//! *core* is its Raft state machine, which does no IO. A *turn* is one iteration of the event loop,
-//! and a *job* is heavy work on another thread. An *origin* is one start of the node that a client
-//! is connected to. The *driver* is the server or the simulator, which does the node's IO.
+//! A replica's table is a `Machine`. Its *core* is its Raft state machine, which does no IO.
 
 pub mod apply_budget;
 pub mod archive_pace;

@@ -7,9 +7,8 @@
 //! Later builds, as after `FT.CREATE`, run on all replicas at once, and make no node unready. A
 //! build that waits for memory ends the recovery, since the build may never end.
 //!
-//! The *catalog* has the definitions of all indexes, and a *dirty* key is one that the indexes have
-//! yet to read (`shards/indexing.rs`). The node reviews the recoveries at the end of a turn, before
-//! it announces whether it is fit to lead.
+//! `shards/indexing.rs` keeps the catalog and the indexes. The node reviews the recoveries at the
+//! end of a turn, before it announces whether it is fit to lead.
 
 use flotilla_kv::Machine;
 use flotilla_kv::index_catalog::Catalog;

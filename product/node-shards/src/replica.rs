@@ -1,9 +1,8 @@
 //! One shard on this node: its Raft core, its table (the state machine), and its leader state.
 //!
 //! The core commits entries, and the replica queues them until it can apply them. The table is in
-//! one of four [states](State). It may be away with a *job*, which does heavy work on another
-//! thread. The submodules start a replica, apply its entries, serve its reads, lend its table, and
-//! repair it.
+//! one of four [states](State). It may be away with a job. The submodules start a replica, apply
+//! its entries, serve its reads, lend its table, and repair it.
 //!
 //! | the table is | until | and is then |
 //! |---|---|---|
@@ -19,7 +18,7 @@
 //! - A replica that does not lead holds no requests, and reads are served only at an applied index.
 //! - While the table is being loaded from a snapshot, committed entries wait and nothing is served,
 //!   but the core keeps voting and acknowledging (P11).
-//! - A replica whose entry has panicked is *halted*: its core stops too, so it neither votes nor
+//! - A replica whose entry has panicked is halted: its core stops too, so it neither votes nor
 //!   acknowledges (P13). `root/raft_driver.rs` keeps that rule: it gives such a core no input.
 
 pub mod apply;
@@ -166,7 +165,7 @@ pub struct Replica {
     /// The last index before `applied` at which a transaction over several shards may have been
     /// open.
     transaction_at: Index,
-    /// A backup's *cut*: a snapshot whose index is fixed and whose copy on write has begun, but
+    /// A snapshot of a backup's cut, whose index is fixed and whose copy on write has begun, but
     /// which still waits for its file.
     cut: Option<SnapshotMeta>,
     /// Committed entries that are not applied yet.

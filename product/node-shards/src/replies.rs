@@ -1,9 +1,8 @@
 //! The replies of this node's replicas, buffered until they go to request queues or peers.
 //!
 //! Replicas add their answers while they apply entries and serve reads. After each pass of a turn,
-//! the node delivers them to their *origins*, the nodes whose clients have sent the requests. An
-//! *epoch* is one attempt of an origin's request queue, and answers name it so that the origin can
-//! ignore those of earlier attempts.
+//! the node delivers them to their origins. An answer names its queue epoch, so that the origin can
+//! ignore the answers of earlier epochs.
 //!
 //! Invariant: answers leave in the order in which they were added. A refusal therefore follows the
 //! replies to the requests that were served before it.

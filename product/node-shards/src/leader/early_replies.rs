@@ -1,17 +1,14 @@
 //! Chooses the followers that answer their own clients before the leader knows the commit (P36).
 //!
-//! A follower commits *early* when it concludes by itself that an entry is committed, after the
-//! leader has announced that its disk has the entry. The leader allows that for an entry with
-//! commands of the follower's clients, and so saves them a round trip. The exception is an entry
-//! that may wake a blocked client. In Redis, a client in `BLPOP` gets a pushed element before any
-//! later command runs. Here the pop is a later entry, and the leader reserves the element only when
-//! it applies the push (P17).
+//! The leader allows a follower the early commit of an entry with its clients' commands, and so
+//! saves them a round trip. The exception is an entry that may wake a blocked client. In Redis, a
+//! client in `BLPOP` gets a pushed element before any later command runs. Here the pop is a later
+//! entry, and the leader reserves the element only when it applies the push (P17).
 //!
 //! Invariant: the leader asks for no early commit while an entry that may wake a client is
 //! unapplied. Lease holders could show the element too, so the leader warns them (P37).
 //!
-//! `group_commit.rs` asks here just before it proposes the *staged* batches, the writes that wait
-//! for the next entry. A *lease holder* is a replica that answers reads without the leader.
+//! `group_commit.rs` asks here just before it proposes the staged batches.
 
 use flotilla_kv::Args;
 use flotilla_kv::entry::Chunk;

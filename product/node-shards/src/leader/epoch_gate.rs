@@ -4,8 +4,8 @@
 //! would overtake an earlier one. The leader also rejects an epoch whose start it has not seen in
 //! its own term, because it cannot know the earlier batches.
 //!
-//! An *origin* is the node that has the clients. An *epoch* is one attempt of its request queue.
-//! After a rejection the origin begins a new epoch, and resends its pending requests in order.
+//! After a rejection the origin begins a new queue epoch, and resends its pending requests in
+//! order.
 
 use std::collections::BTreeMap;
 

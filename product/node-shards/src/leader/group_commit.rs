@@ -4,9 +4,8 @@
 //! turns get longer, and so do the entries. Commands are left for a later entry only if the entry
 //! has reached its size limit, or if the leader holds writes back (`LeaderState::is_held`).
 //!
-//! A *staged* batch of commands waits at the leader for its entry. Keys expire only by the
-//! timestamps of entries, so a shard without writes needs a *clock entry*, which has only a
-//! timestamp (P9). `shards/root/requests.rs` passes each entry to the Raft core.
+//! Keys expire only by the timestamps of entries, so a shard without writes needs a clock entry
+//! (P9). `shards/root/requests.rs` passes each entry to the Raft core.
 //!
 //! Invariant: a leader proposes only once its term's first entry is applied. Only then does it know
 //! the last timestamp, which the next one must not fall below.

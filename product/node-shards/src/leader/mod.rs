@@ -1,10 +1,8 @@
 //! A leader's request state: write batches to propose and reads to serve.
 //!
-//! The state lasts for one term, and is not replicated. An *origin*, the node that has the clients,
-//! sends its writes in numbered *batches*. An *epoch* is one attempt of an origin's request queue.
-//! The leader *stages* each batch until the end of the turn, when all staged batches become one
-//! Raft entry ([`group_commit`]). A *clock entry* has no batch, and only advances the shard's
-//! clock. [`reads`] confirms and serves the reads.
+//! The state lasts for one term, and is not replicated. An origin sends its writes in numbered
+//! *batches*. The leader *stages* each batch until the end of the turn, when all staged batches
+//! become one Raft entry ([`group_commit`]). [`reads`] confirms and serves the reads.
 //!
 //! Invariants:
 //! - The batches of an epoch enter the log in order, and without gaps (P8). After one refusal,

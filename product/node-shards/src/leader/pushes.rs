@@ -14,8 +14,7 @@
 //! Scripts don't wait for scripts. A queue such as BullMQ names its awaited key in nearly all its
 //! scripts, and each would need a commit of its own.
 //!
-//! A *staged* batch of writes waits at the leader for its entry. An *attempt* is the pop of a woken
-//! client. As with reservations, no result of an entry depends on this file.
+//! As with reservations and their attempts, no result of an entry depends on this file.
 
 use std::collections::BTreeMap;
 

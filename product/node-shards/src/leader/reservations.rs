@@ -1,9 +1,9 @@
 //! Serves blocked clients, as in `BLPOP`, before any command that follows the push which woke them
 //! (P17).
 //!
-//! Redis serves a blocked client within the push. Here the client's pop, its *attempt*, is a later
-//! log entry. The client's node *announces* that attempt by its sequence number, and then sends it.
-//! So a leader that wakes a client *reserves* the keys of the client's command:
+//! Redis serves a blocked client within the push. Here the client's attempt to pop is a later log
+//! entry. The client's node *announces* that attempt by its sequence number, and then sends it. So
+//! a leader that wakes a client *reserves* the keys of the client's command:
 //!
 //! 1. Until the attempt arrives, the leader proposes nothing if a staged command may use the keys.
 //! 2. The attempts then go first in their entry, in the order in which their clients blocked.
@@ -16,9 +16,8 @@
 //! command. `pushes.rs` covers the time until the push is applied. Reservations only order and
 //! delay commands; no result depends on them.
 //!
-//! A *staged* batch of writes waits at the leader for its entry. `wakeups.rs` adds the
-//! reservations, and removes each once its attempt is applied or its client is late. That timeout
-//! bounds every wait here.
+//! `wakeups.rs` adds the reservations, and removes each once its attempt is applied or its client
+//! is late. That timeout bounds every wait here.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,8 +31,8 @@ use flotilla_shard::NodeId;
 use super::wakeups::BlockedClient;
 use super::{LeaderRead, LeaderState, Staged};
 
-/// A read waits for at most this many clients that each push for the next, as `BLMOVE` does: a
-/// *chain*. Clients that pass an element around in a circle would otherwise starve the read.
+/// A read waits for at most this many clients in a chain, where each pushes for the next, as
+/// `BLMOVE` does. Clients that pass an element around in a circle would otherwise starve the read.
 const CHAIN_MAX: u8 = 8;
 
 /// The reservations of a shard.

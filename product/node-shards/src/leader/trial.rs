@@ -1,11 +1,11 @@
 //! A leader's trials of suspended scripts, and their kills (P34).
 //!
 //! A *long* script is too slow for the event loop. The script is *deferred* to the next entry, and
-//! runs in a *job*: work on another thread, which takes the shard's table (its state machine).
+//! runs in a job, which takes the shard's table.
 //!
 //! All replicas roll back and *suspend* a long script that exceeds its budget of instructions. The
 //! leader then executes the script speculatively in a job, where `SCRIPT KILL` can stop it: the
-//! *trial*. The leader logs the result as a *verdict*: all replicas run the script, or all fail it.
+//! trial. The leader logs the result as a *verdict*: all replicas run the script, or all fail it.
 //!
 //! | phase | ends when | a kill |
 //! |---|---|---|

@@ -22,11 +22,10 @@
 //! Registrations are not replicated. They end with the leader's term or with the link to their
 //! node, which then registers again with the next leader.
 //!
-//! The command that a woken client sends is its *attempt*. A client's *claim* is the keys that a
+//! `reservations.rs` explains a woken client's attempt. A client's *claim* is the keys that a
 //! reservation would cover; `claimers` are unrelated, and named after the option `CLAIM`. A *check*
 //! is one call of `collect_wakeups`: the node runs it in each pass of a turn in which keys have
-//! changed, or a timeout is due. A *job* does heavy work on another thread, and takes the shard's
-//! *table*, its state machine, along. Checks wait until the table is back.
+//! changed, or a timeout is due. Checks wait while a job has the shard's table.
 //!
 //! | a client is | until | and is then |
 //! |---|---|---|
@@ -70,8 +69,8 @@ const ATTEMPT_TIMEOUT_MICROS: u64 = 1_000_000;
 /// The time between two checks for idle entries, microseconds. Redis checks as often.
 const POLL_MICROS: u64 = 100_000;
 
-/// A key with more elements than this has a *backlog*. Clients of different nodes are then woken
-/// together: a busy queue can't afford one commit after the other.
+/// If a key has more elements than this, clients of different nodes are woken together: a busy
+/// queue can't afford one commit after the other.
 const BACKLOG: usize = 32;
 
 /// A blocked client, and its node. The client that blocked first sorts first.

@@ -1,9 +1,8 @@
 //! Applies a replica's committed entries to its table, and queues their replies.
 //!
 //! Every replica runs this on the event loop, as entries commit or from the backlog of earlier
-//! turns. A *heavy* entry would stall that loop. Applying stops before such an entry, and a job on
-//! another thread applies it (`offload.rs`). An *origin* is one start of the node whose client has
-//! sent a command, and an *epoch* is one attempt of that node's request queue.
+//! turns. A heavy entry would stall that loop. Applying stops before such an entry, and a job
+//! applies it (`offload.rs`).
 //!
 //! Invariants: entries are applied in order, without gaps. The table's changes do not depend on
 //! whether the replica leads, or on whose replies it keeps. A panic or a diverged state hash halts

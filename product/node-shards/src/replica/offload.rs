@@ -6,9 +6,7 @@
 //!
 //! Invariant: nothing is applied between the checks of a read and the job that serves the read.
 //!
-//! A *job* is work on another thread, so that the event loop goes on. A *trial* is a leader's run
-//! of a long script, which a client can kill. `shards/root/jobs.rs` hands out the jobs, and
-//! delivers their results.
+//! `shards/root/jobs.rs` hands out the jobs, and delivers their results.
 
 use flotilla_kv::indexes::BuildProgress;
 use flotilla_kv::machine::{Answers, TrialVerdict};

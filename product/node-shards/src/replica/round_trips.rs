@@ -1,8 +1,7 @@
 //! Turns on the Raft core's options for distant replicas, and carries their signals (P36, P37).
 //!
-//! With *early commits*, a follower commits an entry once the leader has announced that its own
-//! disk has the entry. That saves the follower's clients a round trip. A *read lease* lets a
-//! replica answer reads without the leader. Both need *signals*: small messages beside Raft's own.
+//! Early commits save a follower's clients a round trip. Early commits and read leases need
+//! *signals*: small messages beside Raft's own.
 //!
 //! The node tunes its replicas at their start, and again as its view of the cluster changes.
 

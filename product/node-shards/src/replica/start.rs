@@ -1,9 +1,8 @@
 //! Builds a replica at its start: its members, the options of its Raft core, and its empty table.
 //!
-//! The *founding* is the cluster's first start. Its record names the first members of the shards
-//! that the cluster was founded with. The cluster map names the first voters of a shard that was
-//! added later. Those members count only until the shard has a snapshot, which has its own
-//! configuration.
+//! The founding record names the first members of the shards that the cluster was founded with. The
+//! cluster map names the first voters of a shard that was added later. Those members count only
+//! until the shard has a snapshot, which has its own configuration.
 
 use flotilla_kv::Machine;
 use flotilla_node_base::event::Now;

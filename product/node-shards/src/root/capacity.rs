@@ -6,8 +6,8 @@
 //! Each change of this node's capacity ends in [`Shards::update_growth_limits`].
 //!
 //! This file only passes calls on. `shards/growth.rs` has the rules of the limits,
-//! `shards/cache.rs` those of a *plan* and its *allowances* (the sizes at which tables evict keys),
-//! `shards/indexing.rs` those of the indexes, and `shards/buffers.rs` those of the buffers.
+//! `shards/cache.rs` those of eviction, `shards/indexing.rs` those of the indexes, and
+//! `shards/buffers.rs` those of the buffers.
 
 use flotilla_kv::cache_settings::CacheSettings;
 use flotilla_node_base::budget::{Buffer, Buffers};

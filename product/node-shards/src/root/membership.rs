@@ -2,8 +2,8 @@
 //!
 //! `cluster/move_replica.rs` describes the steps of a move and their invariants (P22).
 //!
-//! A shard's *placement* is its entry in the cluster map: its voters, and the *goal*, the voters
-//! that the planner wants instead. Each member *reports* to the leader whether it is ready to vote.
+//! The cluster map has a shard's voters, and the planner's goal for them. Each member *reports* to
+//! the leader whether it is ready to vote.
 
 use flotilla_node_base::event::Now;
 use flotilla_node_base::facts::Facts;

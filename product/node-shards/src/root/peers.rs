@@ -1,9 +1,9 @@
 //! The exchange between local replicas and peers: link status, Raft messages and signals, leader
 //! announcements, and the warnings to lease holders.
 //!
-//! A *signal* is a small Raft message for early commits and read leases (P36, P37). An
-//! *announcement* names the shards that a node leads, its capacity, and whether it is *fit* to lead
-//! (P10). A message or a signal counts only if the link's node has the replica that has sent it.
+//! Signals serve early commits and read leases (P36, P37). An *announcement* names the shards that
+//! a node leads, its capacity, and whether it is *fit* to lead (P10). A message or a signal counts
+//! only if the link's node has the replica that has sent it.
 
 use flotilla_node_base::event::{Now, Output};
 use flotilla_node_base::facts::Facts;

@@ -4,10 +4,7 @@
 //! proposes the staged writes, confirms the reads, and serves the reads whose index is applied.
 //! The answers collect in `Shards::replies`, from where the node delivers them.
 //!
-//! A *staged* write waits at its leader for the next entry. A *clock entry* has no writes, and only
-//! advances the shard's clock. A *confirming term* is the term of a forwarding node's replica,
-//! which may spare a read its quorum round. The rules are in `shards/leader`; this file passes the
-//! calls on, and steps the Raft cores.
+//! The rules are in `shards/leader`; this file passes the calls on, and steps the Raft cores.
 
 use std::collections::BTreeSet;
 

@@ -4,8 +4,8 @@
 //! durable. A core that has asked for a transfer learns of its end by `SnapshotSent`, unless a
 //! newer transfer to the same receiver replaces it. After a failure the core asks again.
 //!
-//! A *transfer* sends one snapshot to one replica. A *copy* lasts longer: until that replica keeps
-//! up with the log, which the leader keeps meanwhile (`shards/snapshots/catch_up.rs`).
+//! A *transfer* sends one snapshot to one replica. The leader then keeps the log for the rest of
+//! the copy (`shards/snapshots/catch_up.rs`).
 
 use flotilla_node_base::event::{ConnId, Now, ReadChunk};
 use flotilla_node_base::facts::Facts;

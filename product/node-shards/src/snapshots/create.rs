@@ -29,8 +29,7 @@ const TINY_SLICE_BYTES: usize = 256;
 /// The maximum number of chunks that the driver has yet to append; beyond, serialization waits.
 const APPENDS_OPEN_MAX: u32 = 4;
 /// The most slices of a turn, and the most chunks that the driver has yet to append, while a
-/// snapshot *hurries*. The table keeps the old value of each key that changes before the snapshot
-/// reaches it. A snapshot hurries when those values are about to outgrow their memory.
+/// snapshot hurries (`rounds.rs`).
 pub(super) const HURRIED_SLICES: u32 = 32;
 
 /// The snapshot that this node creates, if any.

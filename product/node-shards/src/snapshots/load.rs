@@ -8,9 +8,9 @@
 //! [`REJECT_AFTER_MICROS`] the leader rejects its queued requests, none of which it has proposed,
 //! and clients get `LOADING`.
 //!
-//! A *part* is a chunk with the keys of some slots. A *job* builds it on another thread, and the
-//! event loop attaches the result to the table. `shards/root/lifecycle.rs` calls
-//! [`Loading::load_next`] whenever a load ends or becomes possible.
+//! A *part* is a chunk with the keys of some slots. A job builds the part, and the event loop
+//! attaches the result to the table. `shards/root/lifecycle.rs` calls [`Loading::load_next`]
+//! whenever a load ends or becomes possible.
 
 use flotilla_kv::snapshot::DetachedPart;
 use flotilla_node_base::event::{Notice, Output};

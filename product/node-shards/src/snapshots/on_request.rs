@@ -3,16 +3,15 @@
 //! The server's `backup.rs` calls both functions on the event loop:
 //! - `request` gives a durable snapshot at a given index *or later*. A durable snapshot that is
 //!   recent enough is reused.
-//! - `pin_index` begins a snapshot at *exactly* the applied index. A backup that would split a
-//!   transaction calls it for several shards in one *turn*, one iteration of the event loop. Those
-//!   snapshots are a *cut* (P25).
+//! - `pin_index` begins a snapshot at exactly the applied index. A backup that would split a
+//!   transaction calls it for several shards in one turn. Those snapshots are a *cut* (P25).
 //!
 //! Both only queue the shard. `rounds.rs` then has the snapshot written like any other, a little in
 //! each turn; the snapshot compacts the log, and may serve a follower as well. Nothing here keeps
 //! the file from being replaced: the caller holds it in the log for as long as the backup reads.
 //!
-//! Rules: a snapshot is made from the *table*, the replica's state machine, and so has only
-//! committed entries. A request is refused while the shard's snapshot is being sent or received.
+//! Rules: a snapshot is made from the table, and so has only committed entries. A request is
+//! refused while the shard's snapshot is being sent or received.
 
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;

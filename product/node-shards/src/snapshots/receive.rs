@@ -5,10 +5,9 @@
 //! leader's offer is refused, but the arriving snapshot then counts as sent by the new leader. That
 //! is safe, since the snapshot covers committed entries, which the new leader has [Raft §5.4].
 //!
-//! The first chunk of a transfer is its *offer*, and `send.rs` is the other end. A *repair*
-//! snapshot goes to a replica that has lost its state, and may come from any replica. The driver
-//! writes the file, and answers each append and the finish in their order. A file is *finishing*
-//! from the last chunk until the driver reports it durable.
+//! The first chunk of a transfer is its *offer*, and `send.rs` is the other end. A repair may come
+//! from any replica. The driver writes the file, and answers each append and the finish in their
+//! order. A file is *finishing* from the last chunk until the driver reports it durable.
 //!
 //! Invariant: a shard has one open snapshot file on a node, whether received or created.
 

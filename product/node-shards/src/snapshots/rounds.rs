@@ -10,9 +10,8 @@
 //! | 2 | writes at full speed |
 //! | 3 | is *full*: its followers with much committed log accept no entries |
 //!
-//! A snapshot is *early* if only a shortage of disk space makes it due (`log_size.rs`). A
-//! *replacement* is a snapshot for a shard whose last one, or whose log, is damaged. A *copy* is a
-//! follower's catching up, for which the leader keeps its log (`catch_up.rs`).
+//! `log_size.rs` says when a snapshot is due. A *replacement* is a snapshot for a shard whose last
+//! one, or whose log, is damaged. `catch_up.rs` explains a follower's copy.
 
 use flotilla_kv::rare::Branch;
 use flotilla_node_base::event::Unchanged;

@@ -1,6 +1,6 @@
 //! The queue of the shards that wait for a snapshot, and the times at which none may begin.
 //!
-//! When the log is long, a *round* queues all shards with new entries, since the log is freed only
+//! When the log is long, a round queues all shards with new entries, since the log is freed only
 //! once all have their snapshots. A backup, a repair or a follower queues a single shard.
 //! `rounds.rs` takes the shards from the queue, one at a time.
 //!

@@ -9,8 +9,8 @@
 //!
 //! Each group of confirmed reads passes through this queue before it is served.
 //!
-//! A shard's *lock queue* has the requests that hold or wait for locks, in places with rising
-//! numbers. A read takes no place: it only notes where the queue ended, in `LeaderRead::behind`.
+//! A shard's lock queue has places with rising numbers. A read takes no place: it only notes where
+//! the queue ended, in `LeaderRead::behind`.
 
 use std::collections::BTreeSet;
 
