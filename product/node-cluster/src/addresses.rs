@@ -17,7 +17,7 @@
 //! second process has other seeds (`founding/seeds.rs`).
 //!
 //! A *seed* is an address from the command line. A *directory* is a node's cluster map with the
-//! addresses that it knows. A node is *blank* until its disk belongs to a cluster.
+//! addresses that it knows.
 
 use std::collections::{BTreeMap, BTreeSet};
 

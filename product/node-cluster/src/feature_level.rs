@@ -1,10 +1,9 @@
 //! The cluster map as this node knows it, and how its feature level rises (P12).
 //!
-//! The *cluster map* names the nodes, places the replicas, and holds the *feature level*, which
-//! selects the formats and commands that all nodes may use. The meta shard commits each version of
-//! the map. Every node stores the newest committed map, and sends it to peers that are behind, so a
-//! node needs no meta quorum to learn it. Level updates go ahead of requests on the same link, so
-//! that no node is forwarded a command that it has to refuse.
+//! The meta shard commits each version of the cluster map, which holds the feature level. Every
+//! node stores the newest committed map, and sends it to peers that are behind, so a node needs no
+//! meta quorum to learn it. Level updates go ahead of requests on the same link, so that no node is
+//! forwarded a command that it has to refuse.
 //!
 //! This binary serves the previous release's level and its own; `migration.rs` raises a lower one.
 //! An operator requests the next level at any node, and repeats the request. While a request is

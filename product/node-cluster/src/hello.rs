@@ -2,11 +2,9 @@
 //! Also receives the founding messages that follow. `link_events.rs` calls this module for those
 //! packets, and after an error closes the link before it reads another packet.
 //!
-//! A *disk* is a data directory: `storage_id` is its random name, and `disk` counts the node's
-//! replaced disks. A *boot* is one start of a node: `incarnation` counts boots, and `nonce` tells
-//! two boots with one count apart. A node is *founded* once its disk has the cluster's *founding
-//! record*, the agreed list of the first nodes and disks. Until then the node is called *blank*
-//! here, and its hello names no cluster.
+//! In a hello, `storage_id` names the data directory, and `disk` counts the node's replaced disks.
+//! `incarnation` counts boots, and `nonce` tells two boots with one count apart. A node that is not
+//! founded yet counts as blank here, and its hello names no cluster.
 //!
 //! | from | packet |
 //! |---|---|
@@ -21,7 +19,7 @@
 //! `Cluster::on_hello` checks, in this order:
 //!
 //! 1. The proof of the secret, before anything is believed.
-//! 2. The link's format, and the *feature levels*: each binary must know the formats and commands
+//! 2. The link's format, and the feature levels: each binary must know the formats and commands
 //!    that the other node's disk requires.
 //! 3. Copies: whether one of the nodes is of a clone of the cluster (`founding/seeds.rs`), and
 //!    whether two processes run with copies of one disk (`addresses.rs`).
@@ -233,9 +231,9 @@ impl Cluster {
             }
             return Err(reason);
         }
-        // A cluster exists already, so a blank *seed*, a node that may found a cluster, must not
-        // found another. This comes before step 4, which may propose a founding. The sender's role
-        // does not matter: to a blank node, a member is often a stranger.
+        // A cluster exists already, so a blank seed must not found another. This comes before step
+        // 4, which may propose a founding. The sender's role does not matter: to a blank node, a
+        // member is often a stranger.
         if hello.cluster.is_some() {
             self.postpone_founding(facts, now.time);
         }
@@ -296,16 +294,16 @@ impl Cluster {
         if self.founding.accepts_messages() {
             let mut message = FoundingMessage::decode(body)?;
             // This blank disk may be about to replace a former disk of this node. The sender lists
-            // the *leaderless* shards, which have proven no quorum without the former disk. Such a
-            // shard blocks the replacement, since that disk may only be unmounted. If the operator
-            // has declared the disk lost, waiting helps no shard, so the list is ignored.
+            // the shards that have proven no quorum without the former disk. Such a shard blocks
+            // the replacement, since that disk may only be unmounted. If the operator has declared
+            // the disk lost, waiting helps no shard, so the list is ignored.
             if let FoundingMessage::Founded(_, leaderless) = &mut message
                 && facts.options.former_disk_is_lost
             {
                 leaderless.clear();
             }
-            // The *witness* is the sender. If founded, it has sent its cluster map and addresses,
-            // the `directory`, ahead of the record.
+            // The witness is the sender. If founded, it has sent its cluster map and addresses, the
+            // `directory`, ahead of the record.
             let witness = Witness {
                 directory: link.directory.clone(),
                 was_dialed: link.dialed,

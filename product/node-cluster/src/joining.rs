@@ -1,8 +1,7 @@
 //! A blank node joins a founded cluster, and all nodes follow the membership in the cluster map
 //! (P22).
 //!
-//! A node is *blank* until its disk belongs to a cluster. The blank node introduces itself at the
-//! *seeds*, the addresses on its command line, is authenticated, and learns the map. The node
+//! A blank node introduces itself at the seeds, is authenticated, and learns the map. The node
 //! repeats its join request until the map names its disk. The meta shard's leader commits the join,
 //! keyed by the disk, so a repeated request adds nothing. Data comes last: the planner
 //! (`planning.rs`) gives the new node its share.

@@ -3,9 +3,8 @@
 //! (`timers.rs`).
 //!
 //! A node is identified by its disk, not by its address, since Raft needs a voter to remember its
-//! votes and entries. A node is *blank* until its disk has agreed to a cluster's *founding record*.
-//! The *cluster map*, which the meta shard replicates, then names the nodes and places the
-//! replicas. A *boot* is one start of the node, and a *hello* is the first packet of a link.
+//! votes and entries. The founding record names the first nodes and disks, and the cluster map all
+//! later ones.
 //!
 //! | a node | modules |
 //! |---|---|
@@ -18,7 +17,7 @@
 //! | stops | `stopping` |
 //!
 //! Invariant: no replica starts before the node knows its cluster and has checked its disk, or
-//! while the disk is being *renewed*, that is, gets a new identity.
+//! while the disk is being renewed (`founding/disks.rs`).
 
 mod added_shards;
 pub(crate) mod addresses;

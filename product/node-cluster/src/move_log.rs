@@ -1,8 +1,7 @@
 //! Describes the moves of replicas for the operator's log, by comparing two versions of the cluster
 //! map.
 //!
-//! A shard's *placement* has its voters and, during a move, a *goal*: the voters that the planner
-//! wants. Every node logs these lines when it adopts a newer map (`joining.rs`).
+//! Every node logs these lines when it adopts a newer map (`joining.rs`).
 
 use flotilla_node_base::log_line::{LogLine, LogTopic};
 use flotilla_shard::{Membership, NodeId, Placement, Reason, ShardId};

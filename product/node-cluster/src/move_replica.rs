@@ -1,10 +1,10 @@
 //! A shard's leader brings its configuration to the goal in the cluster map (P22).
 //!
-//! A shard's *placement* in the map lists its voters and, during a move, a *goal*: the nodes that
-//! should vote. The *target* of a move gains a voter, and the *source* loses one. The map may be
-//! out of date, so only the shard's own log decides who votes. Every node with a replica of a
-//! moving shard reports to the leader several times a second (`replace_replica.rs`), and each
-//! report lets the leader take the next step (`shards/root/membership.rs`).
+//! During a move, the map lists a shard's voters and its goal. The *target* of a move gains a
+//! voter, and the *source* loses one. The map may be out of date, so only the shard's own log
+//! decides who votes. Every node with a replica of a moving shard reports to the leader several
+//! times a second (`replace_replica.rs`), and each report lets the leader take the next step
+//! (`shards/root/membership.rs`).
 //!
 //! | step | actor | when |
 //! |---|---|---|

@@ -1,13 +1,12 @@
 //! Runs the planner (P22): nodes report to the meta shard's leader, which commits the next cluster
 //! map.
 //!
-//! The *cluster map* names the nodes, and for each shard its voters and perhaps a *goal*, the
-//! voters that it should get. A *planning period* is this module's unit of time, by default one
-//! election timeout. Each node sends a [`Report`] every few periods: the peers that it hears, its
-//! free space, and the shards that it leads. The leader condenses the reports into a [`Survey`],
-//! grants the queued joins and operators' requests, and calls the planner, the pure function
-//! [`flotilla_shard::next_steps`]. The shards' leaders carry the goals out (`move_replica.rs`). The
-//! *planner of keys* (`sharding/`) is another function, which decides the number of shards.
+//! A *planning period* is this module's unit of time, by default one election timeout. Each node
+//! sends a [`Report`] every few periods: the peers that it hears, its free space, and the shards
+//! that it leads. The leader condenses the reports into a [`Survey`], grants the queued joins and
+//! operators' requests, and calls the planner, the pure function [`flotilla_shard::next_steps`].
+//! The shards' leaders carry the goals out (`move_replica.rs`). The *planner of keys* (`sharding/`)
+//! is another function, which decides the number of shards.
 //!
 //! | a node is | if |
 //! |---|---|

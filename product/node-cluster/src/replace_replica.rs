@@ -19,8 +19,8 @@
 //! A replica's *role* is voter or learner. A Raft configuration remembers the highest id that it
 //! has had, and never adds that id or a lower one.
 //!
-//! A *boot* is one start of a node. A replica is a `Founder` if the cluster's founding has named
-//! it, and otherwise `Later`. A *move* is the change of a shard's voters to the *goal* in the map.
+//! A replica is a `Founder` if the cluster's founding has named it, and otherwise `Later`. A *move*
+//! is the change of a shard's voters to the goal in the map.
 //!
 //! Invariants: an id is assigned once, by one leader in one term, to one boot of one disk. Only a
 //! node without a live replica creates a replica for the id. So no two disks, and no disk twice,

@@ -1,12 +1,11 @@
 //! Rollback detection (P4): peers remember each node's highest durable log position and report it
 //! on reconnect. A disk behind that position was restored from an older image or lost acknowledged
-//! writes, and has forgotten *promises*: votes and acknowledgements.
+//! writes, and has forgotten votes and acknowledgements.
 //!
-//! A *position* is a boot and a frame of the log. A boot is named by its *incarnation*, a durable
-//! count of starts, and a random *nonce*, since two copies of one disk count alike. Every packet
-//! between replicas carries the sender's last durable frame, ahead of all messages that may depend
-//! on it. The receiver keeps the highest position, and reports it in every *hello*, the first
-//! packet of a link ([`Cluster::known_disk`]). The node checks its own disk against each report
+//! A boot is named by its incarnation and a random nonce, since two copies of one disk count alike.
+//! Every packet between replicas carries the sender's last durable frame, ahead of all messages
+//! that may depend on it. The receiver keeps the highest position, and reports it in every hello
+//! ([`Cluster::known_disk`]). The node checks its own disk against each report
 //! ([`Cluster::check_own_disk`]):
 //!
 //! | the peer knows | this node |
@@ -197,8 +196,8 @@ impl Cluster {
     /// Checks this node's disk against a hello, by the module's table. An error closes the link.
     /// `Ok` does not mean that the disk is fine: the node may have begun a renewal or a restart.
     ///
-    /// The sender may be a *stranger*, which is not accepted as a peer, such as a member whose own
-    /// disk is outdated. Its knowledge of this disk may be old, but was observed all the same.
+    /// The sender may be a stranger (`hello.rs`), such as a member whose own disk is outdated. Its
+    /// knowledge of this disk may be old, but was observed all the same.
     pub fn check_own_disk(
         &mut self,
         facts: &Facts,
@@ -229,7 +228,7 @@ impl Cluster {
         }
         // A renewal keeps the sole replicas. But the sender's newer map may have given such a shard
         // more replicas, which rely on the forgotten promises. So the node waits as if superseded,
-        // until an *introduction*, a short exchange of maps and addresses, has brought that map.
+        // until an introduction (`hello.rs`) has brought that map.
         let is_older = known.seen.is_some_and(|seen| is_behind(facts, &seen));
         let needs_map = (is_older || matches!(status, DiskStatus::Renew(_)))
             && hello.map_version > facts.map_version()

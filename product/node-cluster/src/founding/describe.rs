@@ -1,9 +1,8 @@
 //! Messages for the operator about the founding: which node is affected, and what to do.
 //!
-//! Each function only formats the case that its comment names; `mod.rs` and `disks.rs` decide. A
-//! *layout* is the list of addresses that a node was started with, and the *record* is the
-//! cluster's founding record. A *witness* is the founded peer that has reported the case. The texts
-//! say *data directory* or *disk* for the same thing.
+//! Each function only formats the case that its comment names; `mod.rs` and `disks.rs` decide. The
+//! witness (`start.rs`) is the peer that has reported the case. The texts say "data directory" or
+//! "disk" for the same thing.
 
 use std::fmt::Write as _;
 

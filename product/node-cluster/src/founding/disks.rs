@@ -2,7 +2,7 @@
 //!
 //! Raft is safe only if a replica keeps its *promises*: its votes and acknowledgements. A disk that
 //! may have forgotten one is *renewed*: the disk gets a new id and a higher number, and all its
-//! replicas are *dead*. The shards' leaders then replace them (`cluster/replace_replica.rs`). The
+//! replicas are dead. The shards' leaders then replace them (`cluster/replace_replica.rs`). The
 //! only replica of a shard is exempt: that replica has promised nothing to others, and cannot be
 //! replaced. Peers durably store the highest disk number they have seen, and treat older disks as
 //! strangers.

@@ -1,10 +1,10 @@
 //! The parts of the node's persistent state that follow the feature level (P12): the minimum level
 //! of binaries, the cluster map, and two numbers that a start needs before it has loaded any shard.
 //!
-//! The *feature level* selects the formats and commands that the cluster uses. Before the level
-//! rises, each disk durably records that it accepts no binary below the next level. From then on
-//! the node also refuses links with such binaries, whatever their disk. So no binary receives data
-//! in a format that it does not know. `cluster/feature_level.rs` drives these steps.
+//! Before the feature level rises, each disk durably records that it accepts no binary below the
+//! next level. From then on the node also refuses links with such binaries, whatever their disk. So
+//! no binary receives data in a format that it does not know. `cluster/feature_level.rs` drives
+//! these steps.
 
 use flotilla_node_io::transport::codec::{Hello, Levels};
 use flotilla_shard::{ClusterMap, FoundingRecord, OLDEST_SERVED_LEVEL};

@@ -1,13 +1,12 @@
 //! Founding a cluster (P1): how nodes that were given the same list agree, once, on one record.
 //!
 //! Raft can't choose its own first members, so all nodes must agree. The *layout* is the operator's
-//! list of addresses, with the nodes of each shard. A *storage id* is a random name of a disk,
-//! which is lost with the log. The *founding record* R is a pure function of the layout and all
-//! storage ids, at the highest feature level that all binaries support. A *hello*, the first packet
-//! of a link, names its sender's number and disk.
+//! list of addresses, with the nodes of each shard. A disk loses its storage id with the log. The
+//! founding record R is a pure function of the layout and all storage ids, at the highest feature
+//! level that all binaries support. A hello names its sender's number and disk.
 //!
-//! A node is *blank*, then *proposed*, then *founded*; each step is durable before the node
-//! announces it, and is never undone.
+//! A node is blank, then *proposed*, then *founded*; each step is durable before the node announces
+//! it, and is never undone.
 //!
 //! | is | and | becomes |
 //! |---|---|---|

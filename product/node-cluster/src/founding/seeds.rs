@@ -1,9 +1,9 @@
 //! Keeps a cluster apart from its clones, which run on copies of its disks (P21).
 //!
 //! A clone has the original's cluster id, disk ids and stored addresses, and often its secret. Only
-//! the *seeds* differ: the addresses on the command line, which are the list of all nodes under
-//! `flotilla run`. So each disk stores its seeds with an *epoch*, and each hello has both. Two
-//! nodes of one cluster link only if their epochs are equal, or their seeds are *alike*.
+//! the seeds differ; under `flotilla run`, they are the list of all nodes. So each disk stores its
+//! seeds with a *seed epoch*, and each hello has both. Two nodes of one cluster link only if their
+//! epochs are equal, or their seeds are *alike*.
 //!
 //! | a node | its epoch |
 //! |---|---|

@@ -1,12 +1,11 @@
 //! The start options of a boot, the nodes' addresses, and the place of a blank node in a founded
 //! cluster (P21, P22).
 //!
-//! A node starts either with a *list* of all nodes (`flotilla run`), or with a few *seeds*
-//! (`flotilla serve`). A *blank* node, whose disk belongs to no cluster, learns of a founded
-//! cluster from a member, its *witness*. The blank node then takes the place of the member that had
-//! its address, whose disk counts as wiped (`disks.rs`), or asks to join under a new number
-//! (`cluster/joining.rs`). Either way the node stores the cluster and restarts, since its number
-//! may change.
+//! A node starts either with a *list* of all nodes (`flotilla run`), or with a few seeds
+//! (`flotilla serve`). A blank node learns of a founded cluster from a member, its *witness*. The
+//! blank node then takes the place of the member that had its address, whose disk counts as wiped
+//! (`disks.rs`), or asks to join under a new number (`cluster/joining.rs`). Either way the node
+//! stores the cluster and restarts, since its number may change.
 //!
 //! Addresses are not replicated: each node stores the ones that it hears (`cluster/addresses.rs`).
 //! A member is *displaced* if another node has joined at its address.

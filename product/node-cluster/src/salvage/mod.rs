@@ -1,8 +1,8 @@
 //! Rebuilds the tables of a cluster from the logs of stopped nodes, without a quorum (P26).
 //!
 //! `flotilla backup --from-data` runs this code outside any node, and nothing is written to the
-//! directories. A *table* is a shard's key-value state. A *route* is a way to rebuild one: a
-//! snapshot and the entries after it, perhaps from several directories.
+//! directories. A *route* is a way to rebuild a shard's table: a snapshot and the entries after it,
+//! perhaps from several directories.
 //!
 //! [`Salvage::new`] chooses the most advanced route of each shard (`choice`), and replays it to
 //! learn its transactions (`replay`). With all shards known, `transactions` decides how each

@@ -1,9 +1,9 @@
 //! Builds a shard's table from a snapshot and the entries after it, for a backup from the data
 //! directories of stopped nodes (`mod.rs`).
 //!
-//! A *route* is such a snapshot with its entries (`choice.rs`). The replay applies entries with the
-//! same code as a replica, so the table is the one that the shard would have had. The replay also
-//! records each cross-shard transaction, for `transactions.rs`.
+//! `choice.rs` picks the route. The replay applies entries with the same code as a replica, so the
+//! table is the one that the shard would have had. The replay also records each cross-shard
+//! transaction, for `transactions.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -111,10 +111,9 @@ pub(super) fn has_commands(entry: &Entry) -> bool {
 
 /// Counts the entries with commands after the last entry that is known to be committed.
 ///
-/// An entry holds batches of commands. Each batch comes from an *origin*, the node of the clients,
-/// in one *epoch*, an attempt with one leader. A batch says up to which position its origin has had
-/// replies. If that includes a command which the origin sent in the same epoch, then the command's
-/// entry and all earlier ones are committed.
+/// An entry holds batches of commands. Each batch comes from one origin, in one queue epoch. A
+/// batch says up to which position its origin has had replies. If that includes a command which the
+/// origin sent in the same epoch, then the command's entry and all earlier ones are committed.
 pub(super) fn unconfirmed_entries(entries: &[Entry]) -> usize {
     // By origin and epoch: the last position of each batch without a reply, and the number of
     // entries up to that batch.

@@ -1,10 +1,9 @@
 //! Decides how each cross-shard transaction ends, from logs that may end at different times (P26).
 //!
 //! A backup from stopped nodes (`mod.rs`) must not contain half of a transaction. In the two-phase
-//! commit, the *secondary* shards *prepare* their parts by locking keys. The entry of the *primary*
-//! shard then commits, and the secondaries execute their parts. If a script runs in one shard, its
-//! *home*, the other shards only lock and *lend* their values, and get the changed values with the
-//! decision.
+//! commit, the secondary shards prepare their parts by locking keys. The entry of the primary shard
+//! then commits, and the secondaries execute their parts. If a script runs in one home shard, the
+//! other shards only lock and lend their values, and get the changed values with the decision.
 //!
 //! A transaction that one shard has executed is whole if each other shard has executed its part
 //! too, or has prepared that part. Otherwise the logs are cut back to before the transaction. That
