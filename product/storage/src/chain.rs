@@ -1,10 +1,8 @@
-//! Steps 1 and 2 of recovery (`recovery.rs`): lists the files, and finds the *chain* of segments
-//! that form the log, and the end of the log.
+//! Steps 1 and 2 of recovery (`recovery.rs`): lists the files, and finds the chain of segments that
+//! form the log, and the end of the log.
 //!
-//! A segment holds *frames*, the log's writes, which are numbered by their *sequence*. A frame's
-//! header *attests* earlier frames, that is, names them as durable. The header also records the
-//! *floor*: the log needs no segment with a lower number. A segment's header names the `previous`
-//! segment, and the last sequence there that this segment `continues`.
+//! A frame's header attests earlier frames, and records the floor. A segment's header names the
+//! `previous` segment, and the last sequence there that this segment `continues`.
 //!
 //! The search follows `previous` from the newest segment down to the floor, and judges each frame:
 //!

@@ -3,9 +3,8 @@
 //!
 //! An entry nearly always follows the previous one, so the entries are kept in a vector that
 //! recovery can hand over as is. The vector may have gaps: replay starts in the middle of a log,
-//! and an old entry appears late if it was *relocated*: written again in a newer *frame* (one write
-//! to the log), so that its old file can be reused. `Replay::check` ends all gaps before the vector
-//! is handed over.
+//! and an old entry appears late if it was relocated. `Replay::check` ends all gaps before the
+//! vector is handed over.
 //!
 //! Invariants: indexes increase; `spots[i]` belongs to `entries[i]`.
 

@@ -1,8 +1,7 @@
 //! Recovery errors and descriptions of damaged frames.
 //!
-//! A *frame* is one write to the log that all shards of a node (its *lane*) share. A frame's
-//! *table* lists its terms, votes and entries, without payloads. A [`DamagedFrame`] is only a
-//! report, and the node goes on. A [`RecoverError`] prevents the start. Operators read both texts.
+//! A [`DamagedFrame`] is only a report, and the node goes on. A [`RecoverError`] prevents the
+//! start. Operators read both texts.
 
 use std::fmt;
 

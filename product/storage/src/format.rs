@@ -3,9 +3,8 @@
 //! All numbers are little-endian; checksums are CRC-32C (Castagnoli). The byte tables of
 //! everything are in `docs/internals/storage-format.md`.
 //!
-//! The log consists of *segment* files. A segment holds its header twice, and then *frames*. A
-//! frame is one write: a header, its *table* (the metadata, `table.rs`), a copy of the previous
-//! frame's table, and its *body* (the payloads). A segment's first frame is its *checkpoint*.
+//! A segment holds its header twice, and then frames, of which the first is a checkpoint. A frame
+//! has a header, its table (`table.rs`), a copy of the previous frame's table, and its body.
 //!
 //! Stored data fixes this format: each decoder reads the fields in the order in which its encoder
 //! writes them. Decoders take bytes from a disk that may be damaged, so they never panic, and never
@@ -252,7 +251,7 @@ pub(crate) struct FrameHeader {
     pub(crate) offset: u64,
     /// The frame's number in the log.
     pub(crate) sequence: u64,
-    /// All frames up to this sequence were durable when this frame was built: this frame *attests*
+    /// All frames up to this sequence were durable when this frame was built: this frame attests
     /// them.
     pub(crate) durable_through: u64,
     /// The log's low-water mark: no segment with a lower number is needed.

@@ -1,7 +1,7 @@
 //! Encodes a frame in one pass, and decodes frames.
 //!
-//! A *frame* is one write to the log. Its *table* holds the metadata as records (`table.rs`), and
-//! its *body* holds each entry's length and payload, in the order of the table.
+//! A frame's table holds records (`table.rs`), and its body holds each entry's length and payload,
+//! in the order of the table.
 //!
 //! ```text
 //! header │ table │ table of the previous frame │ body │ zeros to the end of a block

@@ -1,8 +1,5 @@
 //! Describes the content of segment files, for `flotilla inspect`. Inspection writes nothing, and
 //! does not decide which frames belong to the log: a torn tail is shown like any other damage.
-//!
-//! A *segment* is one file of the log. A *frame* is one write, numbered by its *sequence*. A
-//! frame's *table* lists its records, such as votes and ranges of entries (`table.rs`).
 
 use flotilla_shard::ShardId;
 

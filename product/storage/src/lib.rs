@@ -8,18 +8,16 @@
 //!
 //! # Terms
 //!
-//! - A *lane* is the event-loop thread of a node. The *driver* is the code that does its IO.
-//! - A *frame* is one log record, numbered by its *sequence*. Its *table* holds the metadata, and
-//!   its *body* holds the payloads of the entries.
-//! - A *checkpoint* is the first frame of a segment. A checkpoint repeats the metadata of every
+//! - A frame is one write to the log, numbered by its *sequence*. Its *frame table*, or table here,
+//!   holds the metadata, and its *body* holds the payloads of the entries.
+//! - A checkpoint is the first frame of a segment. A checkpoint repeats the metadata of every
 //!   shard.
-//! - A frame *attests* an earlier frame by recording that the earlier frame was durable. A *seal*
-//!   is an empty frame that attests the last frame of an idle log.
+//! - A frame attests an earlier frame by recording that the earlier frame was durable. A *seal* is
+//!   an empty frame that attests the last frame of an idle log.
 //! - The *floor* is the log's low-water mark: no segment with a lower number is needed.
-//! - An entry's *identity* is its index, term and kind. A *hole* is an entry whose identity is
-//!   known but whose payload is lost on this disk.
-//! - To *relocate* live entries is to rewrite them in a new frame, so that their old segment can be
-//!   reused.
+//! - An entry's *identity* is its index, term and kind. A hole is an entry whose identity is known
+//!   but whose payload is lost on this disk.
+//! - An entry is *live* until a snapshot or a conflicting entry replaces it.
 //! - A shard is *lost* if its replica may have forgotten a term, a vote or an acknowledged entry.
 //!
 //! # How to drive it

@@ -1,14 +1,12 @@
 //! Tracks the live entries of each shard's log, and the segments that hold them.
 //!
-//! An entry is *live* until a snapshot or a conflicting entry replaces it. `log/append.rs` updates
-//! this state as it encodes each frame, so the state includes frames that are not durable yet. The
-//! log uses the state to find entries on disk, to write checkpoints, and to tell which segments are
-//! dead.
+//! `log/append.rs` updates the state here as it encodes each frame, so the state includes frames
+//! that are not durable yet. The log uses the state to find entries on disk, to write checkpoints,
+//! and to tell which segments are dead.
 //!
 //! Each shard has a term and vote, the snapshot at which its log begins, the terms of its entries
-//! as runs, and *extents*, which map index ranges to frames. Payloads are not kept in memory. An
-//! entry whose payload is damaged is a *hole*. A hole's extent points to the frame with its
-//! *identity*: its index, term and kind.
+//! as runs, and *extents*, which map index ranges to frames. Payloads are not kept in memory. A
+//! hole's extent points to the frame with its identity.
 //!
 //! The assertions check the writes of the node's own Raft cores, before they reach the disk.
 //!

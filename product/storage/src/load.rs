@@ -1,10 +1,6 @@
 //! Reads frames of the log on a helper thread: to relocate their live entries, to fetch entries
 //! that have left memory, or to describe damage.
 //!
-//! A *frame* is one write to the log. Its *table* lists its entries, and the next frame repeats
-//! that table. To *relocate* entries is to write them again, so that their old segment can be
-//! reused.
-//!
 //! The event loop names the wanted entries (`log.rs`, `log/read.rs`), and judges the result. No
 //! function here fails: an IO error counts like a wrong checksum, and yields a [`BadFrame`]. Only
 //! entries from a frame with valid checksums are returned.

@@ -1,26 +1,22 @@
 //! The write-ahead log that all shards of a node share: its state, and the calls of its driver.
 //!
 //! The node's event loop owns the [`Log`], which does no IO. [`Log::append`] encodes one turn as a
-//! *frame*, the driver writes and syncs the frame, and [`Log::written`] records that. Slow file
-//! work leaves as a [`Chore`] for a helper thread. `recovery.rs` creates the log, `log/append.rs`
+//! frame, the driver writes and syncs the frame, and [`Log::written`] records that. Slow file work
+//! leaves as a [`Chore`] for a helper thread. `recovery.rs` creates the log, `log/append.rs`
 //! encodes frames, and the crate's head has the driver's contract.
 //!
-//! A frame is *in flight*, then *durable*, and then *attested*: a later durable frame records that
-//! the frame was durable. Recovery takes an unreadable frame that nobody attests for a torn write,
-//! and cuts the log there. So the log destroys a file only on the word of an attested frame.
-//! Files that no frame has named, such as a snapshot that came too late, need no such wait.
+//! A frame is *in flight*, then durable, and then attested by a later durable frame. Recovery takes
+//! an unreadable frame that nobody attests for a torn write, and cuts the log there. So the log
+//! destroys a file only on the word of an attested frame. Files that no frame has named, such as a
+//! snapshot that came too late, need no such wait.
 //!
-//! An entry is *live* until a snapshot or a conflicting entry replaces it. The *floor* is the
-//! number of the oldest segment with a live entry, or else of the active segment. A segment is
-//! freed in four steps ([`Floors`]):
+//! The floor is the number of the oldest segment with a live entry, or else of the active segment.
+//! A segment is freed in four steps ([`Floors`]):
 //!
-//! 1. A frame makes the segment's last live entry dead, or *relocates* that entry: writes it again.
+//! 1. A frame makes the segment's last live entry dead, or relocates that entry.
 //! 2. That frame becomes durable. Until then a crash would bring the entry back.
 //! 3. A later frame records the new floor, which tells recovery not to look for the segment.
 //! 4. A further durable frame attests that one, and the segment's file is free.
-//!
-//! A *hole* is a live entry whose payload is damaged on this disk. A shard is *lost* if its replica
-//! may have forgotten a term, a vote or an acknowledged entry.
 //!
 //! # Invariants
 //! - `attested_through <= durable_through <= sequence`, and none of them decreases.
@@ -393,9 +389,9 @@ impl Log {
         !self.last_is_empty && self.in_flight.is_empty()
     }
 
-    /// Returns an empty frame that attests the last frame, if one is needed. Without this *seal*,
-    /// later damage to the last frame of an idle log would look like a torn write, and recovery
-    /// would cut off acknowledged entries.
+    /// Returns a seal for the last frame, if one is needed. Without the seal, later damage to the
+    /// last frame of an idle log would look like a torn write, and recovery would cut off
+    /// acknowledged entries.
     pub fn seal(&mut self) -> Option<FrameWrite> {
         self.needs_seal().then(|| self.write_frame(&Turn::default()))
     }

@@ -1,10 +1,8 @@
 //! Outlines of frames, with which a recovery that leaves payloads on disk reads the log only once.
 //!
-//! A *frame* is one write to the log: a *table* of metadata, and a *body* with each entry's length
-//! and payload. The scan (`chain.rs`) goes from the newest segment to the oldest, and the replay
-//! (`replay.rs`) the other way. In between, recovery keeps each frame's *outline*: its table, and
-//! its body without the payloads that stay on disk. So a start does not need memory for the whole
-//! log.
+//! The scan (`chain.rs`) goes from the newest segment to the oldest, and the replay (`replay.rs`)
+//! the other way. In between, recovery keeps each frame's *outline*: its table, and its body
+//! without the payloads that stay on disk. So a start does not need memory for the whole log.
 //!
 //! The replay must skip exactly the payloads that an outline omits, so both ask [`stays_on_disk`].
 

@@ -1,12 +1,6 @@
 //! Recovery rebuilds the state of a node's log from its files, once at each start and before the
 //! node sends a message.
 //!
-//! The log is a chain of *segment* files. A segment holds *frames*, the log's writes, which are
-//! numbered by their *sequence*. A frame's *table* is its metadata, and a segment's first frame,
-//! its *checkpoint*, repeats the metadata of all shards. A frame *attests* the earlier frames that
-//! it names as durable. The log needs no segment below the *floor*. A *lane* is the node's event
-//! loop.
-//!
 //! 1. Read the headers of all segment files (`chain.rs`).
 //! 2. Follow `previous` from the newest segment down to the floor. The first frame, in sequence
 //!    order, that is not intact ends the log, unless some frame attests that frame. An attested
@@ -20,8 +14,7 @@
 //! 5. Remove unfinished and unreferenced snapshot files. Open a fresh segment, whose sequences
 //!    start 2^20 above the highest ever seen. Its checkpoint repeats all metadata and names the
 //!    last frame kept. Recovery never appends to an old segment, where frames of the torn tail may
-//!    remain. The frames after the checkpoint record the *holes*: the entries whose payloads are
-//!    lost.
+//!    remain. The frames after the checkpoint record the holes.
 //!
 //! Recovery syncs every segment before reading it, so data that recovery relies on cannot be lost
 //! afterwards. Steps 1 to 4 change nothing, so a node that rejects the result leaves the disk
@@ -35,12 +28,10 @@
 //! - Recovery returns everything that was reported durable, or reports the data as damaged or lost.
 //! - Recovery returns no partial frame. Recovery returns nothing that follows a completely
 //!   unreadable frame, except state that a later checkpoint repeats.
-//! - A *lost* shard, whose replica may have forgotten a term, a vote or an acknowledged entry,
-//!   stays lost across recoveries, until the node starts a new replica in its place.
+//! - A lost shard stays lost across recoveries, until the node starts a new replica in its place.
 //!
 //! The one exception is corruption of the very last frames, which no later frame attests. Such
-//! corruption looks like a torn write. The driver limits that window to 12 ms by a *seal*, an empty
-//! frame that attests the last one.
+//! corruption looks like a torn write. The driver limits that window to 12 ms by a seal.
 //!
 //! Sources: [Protocol-Aware Recovery, FAST'18] for telling a crash from damage.
 

@@ -1,10 +1,9 @@
 //! The queue of existing entries that the log must write again.
 //!
-//! *Relocation* is log cleaning. A few entries can keep an old segment live when their shard takes
-//! no snapshot (the shard has no quorum, or is idle). The log reads these entries and rewrites them
-//! in new frames, which frees the segment. Relocation changes only an entry's location. A *hole*,
-//! an entry whose payload is damaged, is relocated as a hole. A repaired entry is relocated too,
-//! and fills its hole.
+//! Relocation is log cleaning. A few entries can keep an old segment live when their shard takes no
+//! snapshot (the shard has no quorum, or is idle). The log reads these entries and rewrites them in
+//! new frames, which frees the segment. Relocation changes only an entry's location. A hole is
+//! relocated as a hole. A repaired entry is relocated too, and fills its hole.
 //!
 //! While an item waits here, its shard may truncate the log, take a snapshot or leave the node. So
 //! [`RelocationQueue::take`] checks each item against the shard's current log, and drops the dead

@@ -1,10 +1,7 @@
 //! Step 3 of recovery (`recovery.rs`): replays the log's frames, oldest first, to rebuild each
 //! shard's log.
 //!
-//! A *frame* is one write to the log. Its *table* lists records (`table.rs`), and its *body* has
-//! the payloads. A segment's first frame, its *checkpoint*, repeats each shard's term, vote,
-//! snapshot and last entry. A *relocated* entry is a live entry that the log has written again in a
-//! later frame.
+//! A segment's checkpoint repeats each shard's term, vote, snapshot and last entry.
 //!
 //! Replay begins at the checkpoint of the oldest needed segment. Earlier segments hold only dead
 //! data, so a shard's log may have gaps during replay, until a snapshot or a relocation closes
@@ -18,8 +15,8 @@
 //! off. By log matching [Raft §5.3], the replayed entries agree with the checkpoint if both have
 //! the same last entry. Otherwise replay drops the entries.
 //!
-//! A shard is *lost* if it is still in doubt at the end, or lacks entries after having been in
-//! doubt. Its replica may have forgotten a promise, so it never takes part again under its id (P4).
+//! A shard is lost if it is still in doubt at the end, or lacks entries after having been in doubt.
+//! Its replica may have forgotten a promise, so it never takes part again under its id (P4).
 //!
 //! | the shard is | since | a later checkpoint | at the end of replay |
 //! |---|---|---|---|

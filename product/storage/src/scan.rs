@@ -1,9 +1,7 @@
 //! Scans one segment frame by frame, and finds the highest sequence that the segment attests.
 //!
-//! A *frame* is one write to the log, numbered by its *sequence*. Its *table* is its metadata,
-//! which the next frame repeats. A frame *attests* the earlier frames that its header names as
-//! durable. The scan only says which parts of each frame are readable. Recovery (`chain.rs`) then
-//! decides where the log ends, and trims or extends the [`Scan`] to match.
+//! The scan only says which parts of each frame are readable. Recovery (`chain.rs`) then decides
+//! where the log ends, and trims or extends the [`Scan`] to match.
 //!
 //! An unreadable frame does not hide later frames: the scan searches block by block for the
 //! segment's next header. The search is safe because forging a header requires the segment's secret

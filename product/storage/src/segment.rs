@@ -1,4 +1,4 @@
-//! Tracks the segment files: the *chain* that forms the log, and the free files.
+//! Tracks the segment files: the chain that forms the log, and the free files.
 //!
 //! The log writes only to the last segment of the chain, the *active* one. Creating a file is slow,
 //! so a helper thread *prepares* a few *spares* ahead of time, and the log reuses the files of dead

@@ -1,7 +1,7 @@
 //! Snapshot files: chunks that are written as a stream and read by number.
 //!
-//! A *chunk* is an opaque piece of a shard's state, usually the keys of a range of hash slots. A
-//! file is a header, its chunks, a footer that lists all chunks, and a trailer. The bytes are in
+//! A chunk is an opaque piece of a shard's state, usually the keys of a range of hash slots. A file
+//! is a header, its chunks, a footer that lists all chunks, and a trailer. The bytes are in
 //! `docs/internals/storage-format.md`. This module has the types and names that the writer and the
 //! reader share.
 //!
@@ -11,7 +11,7 @@
 //!
 //! Snapshots are incremental. A chunk whose slots have not changed since the previous snapshot is
 //! *kept* in its old file, and the new file only refers to the chunk (module `keep`). The older
-//! files are the snapshot's *bases*. A reference always names the file that stores the chunk, so
+//! files are the snapshot's bases. A reference always names the file that stores the chunk, so
 //! there are no chains to follow. [`SnapshotReader`] hides the difference from its callers.
 
 mod copy;

@@ -3,9 +3,8 @@
 //!
 //! The log (`log.rs`) *registers* a snapshot once its file is durable. A frame of the log then
 //! makes the shard's log begin at that snapshot, which *retires* the older ones. Recovery may still
-//! cut that frame off as a torn write, and need an older snapshot, until the frame is *attested*:
-//! until a later durable frame names it as durable. A snapshot's *bases* are older files whose
-//! chunks it reuses, so a file can outlive its own snapshot.
+//! cut that frame off as a torn write, and need an older snapshot, until the frame is attested. A
+//! file can outlive its own snapshot as the base of a later one.
 //!
 //! # Invariants
 //! - The snapshot at which a shard's log begins is registered, unless recovery could not read it.

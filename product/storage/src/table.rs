@@ -1,8 +1,7 @@
 //! A frame's table: all of the frame's content except the payloads of its entries.
 //!
-//! A *frame* is one write to the log of all shards. Each frame repeats the previous frame's table,
-//! so a damaged frame loses only payloads. Votes, terms, truncations, entry *identities* (index,
-//! term and kind), snapshot references and the node's state all survive.
+//! Each frame repeats the previous frame's table, so a damaged frame loses only payloads. Votes,
+//! terms, truncations, entry identities, snapshot references and the node's state all survive.
 //!
 //! A table is a sequence of [`Record`]s, each led by a byte for its kind. A `State` record names
 //! the shard of the records after it. `docs/internals/storage-format.md` has the bytes. Three parts

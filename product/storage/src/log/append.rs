@@ -6,14 +6,12 @@
 //! order: the node's state, removed shards, renewed shards, relocated entries, and the shards'
 //! writes. So one frame can remove or renew a replica and hold the first writes of its successor.
 //!
-//! A segment's first frame is its *checkpoint*, which repeats the node's state and every shard's
-//! term, vote, snapshot and last entry. So only entries keep an old segment live, and an idle
-//! shard's vote survives the reuse of that segment. The new segment's header, its checkpoint and
-//! the frame that did not fit form one write.
+//! A segment's checkpoint repeats the node's state and every shard's term, vote, snapshot and last
+//! entry. So only entries keep an old segment live, and an idle shard's vote survives the reuse of
+//! that segment. The new segment's header, its checkpoint and the frame that did not fit form one
+//! write.
 //!
-//! Every frame also repeats the previous frame's *table*, its records without payloads, so one
-//! damaged frame costs only payloads. `log.rs` explains *floor*, *attest*, *relocate*, *hole* and
-//! *lost*.
+//! Every frame also repeats the previous frame's table, so one damaged frame costs only payloads.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
 //! Damage found at run time, by a scrub or by a read of entries. The log identifies the damage,
 //! reports it once ([`Log::take_damage`]), and isolates it.
 //!
-//! The live entries of a damaged frame become *holes*: the log knows their index and term, but has
-//! no payload until the node fetches one from another replica. The log begins a new segment, whose
-//! checkpoint repeats all terms and votes, and then records the holes again. From then on nothing
-//! depends on the damaged frame, even if more of that frame decays.
+//! The live entries of a damaged frame become holes, until the node fetches their payloads from
+//! another replica. The log begins a new segment, whose checkpoint repeats all terms and votes, and
+//! then records the holes again. From then on nothing depends on the damaged frame, even if more of
+//! that frame decays.
 
 use std::collections::BTreeMap;
 use std::fmt;

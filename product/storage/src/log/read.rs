@@ -3,8 +3,8 @@
 //!
 //! [`Log::read_entries`] lists the frames to read, a helper thread reads them (`load.rs`), and
 //! [`Log::finish_read`] judges the result. The log goes on meanwhile, and does not protect the
-//! segment. The log may *relocate* the entries, that is, write them again in a new frame, and reuse
-//! their old segment. So a failed read is no proof of damage.
+//! segment. The log may relocate the entries, and reuse their old segment. So a failed read is no
+//! proof of damage.
 
 use flotilla_raft::{Entry, Index};
 use flotilla_shard::ShardId;

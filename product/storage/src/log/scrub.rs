@@ -8,17 +8,16 @@
 //! This module picks the next part on the event loop, and a helper thread reads the part
 //! (`scrub.rs` of the crate's root).
 //!
-//! Two rules prevent false alarms. The scrubber reads only frames that are durable: a frame is *in
-//! flight* until the driver reports it written and synced. And the log neither reuses the segment
-//! (`release_segments` in `log.rs`) nor removes the snapshot (`snapshot_files.rs`) that is being
-//! read.
+//! Two rules prevent false alarms. The scrubber reads only frames that are durable, not those in
+//! flight. And the log neither reuses the segment (`release_segments` in `log.rs`) nor removes the
+//! snapshot (`snapshot_files.rs`) that is being read.
 //!
 //! A round never waits, and skips whatever it can't read safely. A later round reads that part. One
 //! scrub runs at a time, and each moves the position on, even past damage or a read error.
 //!
 //! The node learns of damage from `Log::take_damage`. The live entries of a damaged frame become
-//! *holes*, entries without a payload, which the node fetches from other replicas (`damage.rs`).
-//! The node replaces a damaged snapshot with a new one.
+//! holes, which the node fills from other replicas (`damage.rs`). The node replaces a damaged
+//! snapshot with a new one.
 
 use flotilla_shard::ShardId;
 
@@ -180,9 +179,8 @@ impl Log {
                     None => Round::Snapshots(ShardId(file.shard.0.saturating_add(1)), 0),
                 };
                 let Some(error) = error.clone() else { return };
-                // The bad chunk may be in a *base*, an older file whose chunks this snapshot
-                // reuses. So all of the snapshot's files are marked, and no new snapshot builds on
-                // them.
+                // The bad chunk may be in a base snapshot. So all of the snapshot's files are
+                // marked, and no new snapshot builds on them.
                 let is_new = self.bad_snapshots.insert(file.name.clone());
                 self.bad_snapshots.extend(file.names());
                 if is_new {

@@ -1,8 +1,7 @@
 //! A self-contained copy of a snapshot, for backups.
 //!
-//! A snapshot may refer to chunks in older files, its *bases*. The copy is one snapshot file with
-//! all chunks and without bases. Each chunk is verified and copied as stored, without
-//! decompression.
+//! The copy is one snapshot file with all chunks and without bases. Each chunk is verified and
+//! copied as stored, without decompression.
 
 use std::sync::Arc;
 

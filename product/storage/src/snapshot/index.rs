@@ -4,10 +4,10 @@
 //! header │ the file's own chunks │ footer: bases, chunk list │ trailer
 //! ```
 //!
-//! A chunk lies in the snapshot's own file or in a *base*, an older snapshot's file. The trailer
-//! has a fixed size, so the reader (`reader.rs`) begins there. The *digest* covers the header and
-//! the footer, and through the chunks' CRCs all content. `docs/internals/storage-format.md` has the
-//! bytes. The decoders return `None` for damage, and never panic.
+//! A chunk lies in the snapshot's own file or in a base. The trailer has a fixed size, so the
+//! reader (`reader.rs`) begins there. The *digest* covers the header and the footer, and through
+//! the chunks' CRCs all content. `docs/internals/storage-format.md` has the bytes. The decoders
+//! return `None` for damage, and never panic.
 
 use flotilla_raft::Index;
 use flotilla_shard::Slot;

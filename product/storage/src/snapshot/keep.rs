@@ -1,9 +1,8 @@
 //! Chooses the chunks of the previous snapshot that a new snapshot reuses.
 //!
-//! A *chunk* holds the keys of a range of hash slots. A reused chunk stays in its file, which
-//! becomes a *base* of the new snapshot (`writer.rs`). Writing a chunk anew is always correct, and
-//! reusing one is correct only if none of its slots has changed. Two rules bound the disk space and
-//! the number of files:
+//! A reused chunk stays in its file, which becomes a base of the new snapshot (`writer.rs`).
+//! Writing a chunk anew is always correct, and reusing one is correct only if none of its slots has
+//! changed. Two rules bound the disk space and the number of files:
 //!
 //! - A file is dropped if less than two thirds of its chunk bytes are still needed. A shard's
 //!   chunks on disk thus take at most 1.5 times the size of its newest snapshot.

@@ -1,5 +1,4 @@
-//! Reads a snapshot from its own file and its *bases*, the older files whose chunks the snapshot
-//! reuses.
+//! Reads a snapshot from its own file and its bases.
 //!
 //! Opening verifies the header, the chunk list and the headers of the bases, which is cheap enough
 //! for every start. Each chunk is verified when it is read. So a reader returns the bytes that

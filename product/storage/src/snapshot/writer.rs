@@ -1,8 +1,7 @@
 //! Encodes a snapshot file: the header, each chunk as it comes, and then the list of all chunks.
 //!
-//! The writer does no IO. A helper thread calls it, and appends the returned bytes to the file. A
-//! *chunk* holds the keys of a range of hash slots, or other state of the shard. The list also
-//! names the chunks that the snapshot reuses from older files, its *bases* (`keep.rs`). The writer
+//! The writer does no IO. A helper thread calls it, and appends the returned bytes to the file. The
+//! list of chunks also names those that the snapshot reuses from its bases (`keep.rs`). The writer
 //! merges those into the list in slot order, so a reader can't tell them from new ones.
 
 use flotilla_raft::SnapshotMeta;
