@@ -1,9 +1,9 @@
 //! The HTTP port: liveness, readiness, status, metrics, a page, and shard snapshots for backups.
 //!
-//! The port has its own thread, so HTTP requests take no time from the *lane*, the thread of the
-//! node's event loop. The handlers never call the node. They read the state that the lane has
-//! published (`shared_state.rs`), so they answer during the log's recovery and while the lane is
-//! stuck. Only a backup sends messages to the lane (`backup.rs`).
+//! The port has its own thread, so HTTP requests take no time from the lane. The handlers never
+//! call the node. They read the state that the lane has published (`shared_state.rs`), so they
+//! answer during the log's recovery and while the lane is stuck. Only a backup sends messages to
+//! the lane (`backup.rs`).
 //!
 //! | path | needs |
 //! |---|---|
@@ -329,8 +329,8 @@ async fn pause(
     backups.pause(Duration::from_millis(millis)).map_err(|it| refused(&it)).into_response()
 }
 
-/// Makes a *cut*: begins snapshots of the listed shards (such as `1,4,7`) in one turn of the lane.
-/// Responds with their indexes, and keeps their files until the client disconnects.
+/// Makes a cut (`backup.rs`) of the listed shards, such as `1,4,7`. Responds with the snapshots'
+/// indexes, and keeps their files until the client disconnects.
 async fn cut(
     State((shared, backups)): State<(Arc<SharedState>, Arc<AdminEnd>)>,
     Path(shards): Path<String>,
@@ -366,7 +366,7 @@ impl<S: Sync> FromRequestParts<S> for Requester {
 
 /// Checks a request's address, login and permissions. The error is the response for the client.
 ///
-/// The published users count only while the node's *metadata lease* holds, which promises that they
+/// The published users count only while the node's metadata lease holds, which promises that they
 /// include every acknowledged change (P19). Otherwise a revoked password could still fetch a
 /// backup. The status is the exception, since operators need it most from a node that is cut off or
 /// stuck. Such a node checks a request for its status against the last users that it knows.

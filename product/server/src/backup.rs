@@ -1,12 +1,11 @@
 //! Streams a shard's snapshot over the HTTP port for a backup, while the node keeps serving.
 //!
 //! Two threads take part. The *admin thread* serves the HTTP port (`admin.rs`), and holds the
-//! [`AdminEnd`]. The *lane* runs the node's event loop, and calls [`LaneEnd::serve`] in each turn.
-//! `tools/backup` is the client.
+//! [`AdminEnd`]. The lane calls [`LaneEnd::serve`] in each turn. `tools/backup` is the client.
 //!
 //! A *copy* is one shard's snapshot as a self-contained file. The lane has the node take a
-//! snapshot, or finds a recent enough one, and *pins* its files: the log does not remove them. The
-//! admin thread then sends all chunks of the immutable snapshot, from whichever files hold them. A
+//! snapshot, or finds a recent enough one, and keeps the log from removing its files. The admin
+//! thread then sends all chunks of the immutable snapshot, from whichever files hold them. A
 //! blocking thread reads and packs the chunks, one at a time and at a bounded rate. So the lane
 //! pays only for one channel poll per turn and for the snapshot itself.
 //!
@@ -272,7 +271,7 @@ impl AdminEnd {
         self.to_lane.send(Message::CopyRequest(request)).map_err(|_| stopping())?;
         let held = answered.await.map_err(|_| stopping())??;
         let (pieces, sent) = mpsc::channel(PIECES_AHEAD);
-        // An incremental snapshot reuses chunks of older files, its *bases*, but perhaps not all.
+        // An incremental snapshot may reuse only some chunks of its bases.
         let bases = held.file.bases.iter().map(|base| base.bytes);
         let bytes_at_most = held.file.bytes + bases.sum::<u64>();
         let rate = bytes_per_second.clamp(BYTES_PER_SECOND_MIN, BYTES_PER_SECOND_MAX);

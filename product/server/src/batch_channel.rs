@@ -1,5 +1,5 @@
-//! A two-way channel of batches between a *lane* (the thread of a node's event loop) and one of its
-//! IO threads. `network/io_thread.rs` defines the items.
+//! A two-way channel of batches between a lane and one of its IO threads. `network/io_thread.rs`
+//! defines the items.
 //!
 //! Each end fills a batch during its turn, and then sends the batch with one wake-up. No call
 //! blocks. The *window* bounds the memory of the unhandled batches in each direction, but only if

@@ -1,8 +1,7 @@
 //! One connection: its socket, its phase and its unsent bytes.
 //!
-//! The *lane*, the thread of the node's event loop, keeps a [`Connection`] for each client and for
-//! each *link* to another node. This file has the state, and the calls on one socket. `network.rs`
-//! and its modules change the state, and tell the node.
+//! The lane keeps a [`Connection`] for each client and link. This file has the state, and the calls
+//! on one socket. `network.rs` and its modules change the state, and tell the node.
 //!
 //! ```text
 //! Dialing ──► Handshake ──► Open ──► HalfClosed
@@ -14,7 +13,7 @@
 //! An accepted connection begins as `Open`, also if a TLS handshake follows. An error or a deadline
 //! ends a connection in any phase, and each phase but `Open` has a deadline.
 //!
-//! A busy lane *delegates* a client's socket to an IO thread (`network/delegation.rs`). Until that
+//! A busy lane delegates a client's socket to an IO thread (`network/delegation.rs`). Until that
 //! thread returns the socket, the lane must not call [`Connection::write`].
 
 use std::io::{self, Write as _};

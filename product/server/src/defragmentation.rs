@@ -10,10 +10,9 @@
 //!    walks over all values twice: the first walk counts the live bytes of each page, and the
 //!    second moves the values of sparse pages to new blocks, which fill one page after the other.
 //!
-//! The *lane*, the thread of the node's event loop, reports each measurement of the memory, and
-//! runs a round in *slices* between its turns. A move changes no value, so the replicas need not
-//! agree on it. Values change between slices, so the counts are estimates: a wrong one only costs a
-//! move.
+//! The lane reports each measurement of the memory, and runs a round in *slices* between its turns.
+//! A move changes no value, so the replicas need not agree on it. Values change between slices, so
+//! the counts are estimates: a wrong one only costs a move.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

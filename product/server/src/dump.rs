@@ -1,9 +1,9 @@
-//! Writes the *dump*: the RDB file of a save. Recovery never needs this file.
+//! Writes the dump of a save. Recovery never needs this file.
 //!
 //! When the node asks for a save, the event loop calls [`DumpWriter::begin`], and then
 //! [`DumpWriter::poll`] in each turn. A thread connects to its own node as a client, and asks for a
-//! *copy* of all keys with `SYNC`, as `redis-cli --rdb` does. So a slow disk slows the copy and
-//! fills no memory. A save may take several *attempts*, each with a new connection.
+//! copy of all keys with `SYNC`, as `redis-cli --rdb` does. So a slow disk slows the copy and fills
+//! no memory. A save may take several tries, each with a new connection.
 //!
 //! # Invariants
 //! - Only a complete and synced file replaces the old one.

@@ -1,13 +1,13 @@
 //! Writes the log's frames to a real disk, and reports which of the node's batches are durable.
 //!
 //! All shards of a node share one log. A *batch* has the node's writes of one or more turns of its
-//! event loop. `Log` encodes a batch as a *frame*, and chooses its position in a *segment* file,
-//! but does no IO. This module makes each frame durable with one write and sync. The node
-//! acknowledges entries and votes on the strength of [`Frames::next_written`].
+//! event loop. `Log` encodes a batch as a frame, and chooses its position in a segment, but does no
+//! IO. This module makes each frame durable with one write and sync. The node acknowledges entries
+//! and votes on the strength of [`Frames::next_written`].
 //!
-//! The *lane*, the thread of the event loop, calls all methods. While the disk is fast, the lane
-//! writes *inline*: by itself, after it has answered its clients. Otherwise *writer threads* write
-//! several frames side by side, and each starts at once.
+//! The lane calls all methods. While the disk is fast, the lane writes *inline*: by itself, after
+//! it has answered its clients. Otherwise *writer threads* write several frames side by side, and
+//! each starts at once.
 //!
 //! If no file is ready for a frame that begins a segment, the frame waits while another thread
 //! creates the file, as it would for a slow disk. On a full disk the frame keeps waiting: nothing

@@ -1,9 +1,9 @@
 //! Helper threads for slow file operations: preparing and removing the log's segment files, and
 //! writing, completing and reading snapshots.
 //!
-//! These never run on the *lane*, the thread of the node's event loop. The lane queues a [`Job`],
-//! and later takes its [`JobOutcome`]. A *chore* is a job that the log itself asks for. Each thread
-//! runs its jobs in order, and each outcome wakes the lane.
+//! These never run on the lane. The lane queues a [`Job`], and later takes its [`JobOutcome`]. A
+//! *chore* is a job that the log itself asks for. Each thread runs its jobs in order, and each
+//! outcome wakes the lane.
 //!
 //! There are three threads, all with this code. A new segment must not wait behind a snapshot,
 //! because the log may be waiting for it. Removals free space slowly, and must not delay the

@@ -1,8 +1,7 @@
 //! The setting `io-threads`, and its default.
 //!
-//! As in Redis, the number includes the main thread, here the *lane* that runs a node's event loop.
-//! So 1 means no IO threads. `process.rs` asks once at the start, and `network/delegation.rs` uses
-//! the threads.
+//! As in Redis, the number includes the main thread, here the lane. So 1 means no IO threads.
+//! `process.rs` asks once at the start, and `network/delegation.rs` uses the threads.
 
 use std::num::NonZero;
 use std::thread::available_parallelism;

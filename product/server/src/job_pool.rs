@@ -1,5 +1,4 @@
-//! The threads that run a node's *jobs* side by side: work that would block the event loop, such as
-//! a command on many elements. A pool grows to one thread for each core.
+//! The threads that run a node's jobs side by side. A pool grows to one thread for each core.
 //!
 //! A job goes to the first of the threads with the fewest jobs. So a node with one job at a time
 //! uses one thread, whose caches and allocator pages stay warm.

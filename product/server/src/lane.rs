@@ -1,11 +1,10 @@
-//! The event loop of a node, its *lane*: polls the sockets, passes their events to the node, and
+//! The event loop of a node, its lane: polls the sockets, passes their events to the node, and
 //! executes the node's outputs.
 //!
 //! A turn handles peer sockets, new connections, client sockets, the timer, and then the node's
 //! outputs. Messages to other nodes are sent **before** the turn's frame is written, since the node
-//! itself holds back messages that depend on the frame. A *frame* is one write to the log, with the
-//! changes of all shards. Clients get their replies while another thread writes the frame, or
-//! before the lane does. Nothing else runs on this thread.
+//! itself holds back messages that depend on the frame. Clients get their replies while another
+//! thread writes the frame, or before the lane does. Nothing else runs on this thread.
 //!
 //! | file | job |
 //! |---|---|

@@ -4,9 +4,8 @@
 //! SIGTERM, the exit of the parent process) or a fatal error. The driver makes no decisions: the
 //! node determines all messages, writes and replies, and the simulator drives the same node.
 //!
-//! A node's *lane* is the thread of its event loop, and a *turn* is one iteration of that loop. All
-//! shards of a node share one log, whose files are *segments*. A *frame* is one write to that log.
-//! Begin with `process.rs`, `start.rs` and `lane.rs`, then read `network.rs` and `frames.rs`.
+//! All shards of a node share one log. Begin with `process.rs`, `start.rs` and `lane.rs`, then read
+//! `network.rs` and `frames.rs`.
 //!
 //! # Threads
 //!

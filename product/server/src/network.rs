@@ -1,16 +1,15 @@
 //! All sockets of a node: non-blocking accepting, dialling, reading, writing and closing.
 //!
-//! Only the *lane*, the thread of the node's event loop, uses a [`Network`]. The node itself does
-//! no IO, and names a connection by its [`ConnId`]. In each *turn* of the loop, the lane calls:
+//! Only the lane uses a [`Network`]. The node itself does no IO, and names a connection by its
+//! [`ConnId`]. In each turn, the lane calls:
 //!
 //! 1. [`Network::poll`], which notes the sockets that are ready.
 //! 2. [`Network::deliver`], which reads those sockets, and passes events to the node ([`inputs`]).
 //! 3. One method for each output of the node, and then the two flushes, which write ([`outputs`]).
 //!
-//! A *peer* is another node, and a *link* is a connection to a peer. Peers have lists of their own,
-//! so that their messages come before those of clients. Throughout these modules, `at` is an index
-//! into the table `connections`; a later connection reuses the index. A busy lane delegates the
-//! reads and writes of its clients to IO threads ([`delegation`]).
+//! Peers have lists of their own, so that their messages come before those of clients. Throughout
+//! these modules, `at` is an index into the table `connections`; a later connection reuses the
+//! index. A busy lane delegates the reads and writes of its clients to IO threads ([`delegation`]).
 //!
 //! # Invariants
 //! Readiness is edge-triggered: a poll reports a change only once. So a connection remembers its

@@ -111,7 +111,7 @@ impl PageData {
     }
 }
 
-/// Describes a group by its keys and its *pins*, the prefixes whose keys belong to the group.
+/// Describes a group by its keys and its pins.
 fn group_json(group: &Group) -> Value {
     let pins = group.members.pins.iter().map(|pin| String::from_utf8_lossy(pin) + "…");
     let keys = group.members.keys.iter().map(|key| String::from_utf8_lossy(key));

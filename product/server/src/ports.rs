@@ -1,9 +1,9 @@
 //! Opens a node's ports, one required and four optional, and connects to other nodes.
 //!
-//! The *plain port* is the node's address, for clients and for other nodes. By default the cluster,
-//! Sentinel and HTTP ports lie at fixed distances from it. A port that the user has named must
-//! open, or the start fails. A default port that can't be opened only causes a warning. `start.rs`
-//! opens all ports before the node exists; the listeners are non-blocking.
+//! The plain port serves clients and other nodes. By default the cluster, Sentinel and HTTP ports
+//! lie at fixed distances from it. A port that the user has named must open, or the start fails. A
+//! default port that can't be opened only causes a warning. `start.rs` opens all ports before the
+//! node exists; the listeners are non-blocking.
 //!
 //! The ephemeral port of an outgoing connection may be the port of a stopped node on the same host;
 //! the connection may even connect to itself. That node must still be able to listen later, also

@@ -1,5 +1,5 @@
-//! A process and its nodes: each node has its own thread for its event loop, its *lane*. This file
-//! prepares the process, starts the lanes (`start.rs`), and combines their results.
+//! A process and its nodes: each node has its own lane. This file prepares the process, starts the
+//! lanes (`start.rs`), and combines their results.
 //!
 //! The nodes share nothing but the process and its memory limit, and communicate like nodes on
 //! different machines. So they need no locks, and have no behaviour that the simulator, which knows

@@ -1,9 +1,9 @@
 //! Read-ahead for long snapshot files, whose reads bypass the kernel's cache and its read-ahead.
 //!
 //! The helper thread (`helper.rs`) reads chunks through this filter. Once a file is read in order,
-//! another thread reads the following *windows*, parts of a fixed size. So the disk works while the
-//! caller checks and decompresses chunks, and gets few large requests. A few buffers circulate
-//! between the two threads, which bounds the memory.
+//! another thread reads ahead in windows of a fixed size. So the disk works while the caller checks
+//! and decompresses chunks, and gets few large requests. A few buffers circulate between the two
+//! threads, which bounds the memory.
 //!
 //! Invariant: a read returns the same as a read of the disk, since snapshot files never change.
 //! After any error of the thread, the caller reads the disk itself.

@@ -13,7 +13,7 @@ use flotilla_storage::{Disk, DiskError, ReadFilter};
 use crate::shared_state::SharedState;
 use crate::text_log::{Level, log_line};
 
-/// The file name suffix of *segments*, the files of the log.
+/// The file name suffix of log segments.
 const SEGMENT_SUFFIX: &str = ".log";
 /// The interval between progress lines.
 const LOG_EVERY: Duration = Duration::from_secs(1);

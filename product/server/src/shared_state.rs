@@ -1,5 +1,5 @@
-//! The state that a *lane*, the thread of a node's event loop, shares with other threads, and the
-//! watchdog that ends a process whose lane is stuck.
+//! The state that a lane shares with other threads, and the watchdog that ends a process whose lane
+//! is stuck.
 //!
 //! | state | written by | read by |
 //! |---|---|---|

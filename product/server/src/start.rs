@@ -1,5 +1,4 @@
-//! Starts a node: the directory, the ports, the disk, the log, the threads and the *lane*, which is
-//! the node's event loop.
+//! Starts a node: the directory, the ports, the disk, the log, the threads and the lane.
 //!
 //! `process.rs` calls [`run_node`] once for each node, on that node's thread. The order matters:
 //!
@@ -50,8 +49,8 @@ use crate::{admin, backup, dump, helper};
 /// If startup takes longer than this, connections that are waiting to be accepted are closed.
 const BACKLOG_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// A *segment*, one file of the log, takes at most one in this many parts of the disk, but may
-/// always have [`SMALL_SEGMENT_BYTES`].
+/// A log segment takes at most one in this many parts of the disk, but may always have
+/// [`SMALL_SEGMENT_BYTES`].
 const SEGMENTS_OF_DISK: u64 = 256;
 const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
 

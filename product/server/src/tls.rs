@@ -10,8 +10,8 @@
 //! Invariant: new connections get a complete and consistent set of certificates and keys;
 //! inconsistent files are reported and change nothing.
 //!
-//! The nodes' authorities (`--tls-ca`) decide about *links*, the connections between nodes. The
-//! line `(none)` in their file lets a running cluster switch to TLS, node by node:
+//! The nodes' authorities (`--tls-ca`) decide about links. The line `(none)` in their file lets a
+//! running cluster switch to TLS, node by node:
 //!
 //! | the line is | this node dials | this node accepts |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! Worker threads, and channels to the *lane*, the thread of a node's event loop.
+//! Worker threads, and channels to the lane.
 //!
 //! The lane must not block, so it queues slow work at a [`Worker`], and takes the answers in later
 //! turns. The lane sleeps until a socket is ready, so a sender also wakes it. The channels have no

@@ -1,8 +1,7 @@
 //! The lane's side of slow file operations: hands them to the helper threads (`helper.rs`), and
 //! turns the threads' answers into calls of the log and events for the node.
 //!
-//! A *chore* is an operation that the log asks for: prepare a segment, remove a file, read entries,
-//! or *scrub* cold data, which checks that the data is still readable.
+//! The log's chores prepare a segment, remove a file, read entries, or scrub cold data.
 //!
 //! Invariants: all operations on snapshots run on one thread, so the node gets their answers in the
 //! order of its outputs. The log hears of a durable snapshot before the node does. The log keeps a

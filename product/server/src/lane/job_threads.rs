@@ -1,4 +1,4 @@
-//! The threads that run the node's *jobs*: work that is too heavy for the lane (P15).
+//! The threads that run the node's jobs (P15).
 //!
 //! Each kind of job has threads of its own, so that no shard's table waits behind a script that
 //! never ends, or behind a search. The lane returns every finished job to the node.

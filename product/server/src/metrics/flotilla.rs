@@ -119,7 +119,7 @@ fn caches(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     to.counter("flotilla_tracking_losses", help, status.tracking.losses)
 }
 
-/// Writes the progress of the *readers* of the stream of changes, such as archivers.
+/// Writes the progress of the readers of the stream of changes, such as archivers.
 fn readers(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     let each = |value: fn(&ReaderStatus) -> u64| {
         report.status.readers.iter().map(move |it| (label("reader", &it.name), value(it)))

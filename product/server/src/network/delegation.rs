@@ -1,9 +1,9 @@
-//! A busy *lane*, the thread of a node's event loop, *delegates* the sockets of its clients to [IO
-//! threads](super::io_thread). [`super::load`] decides when the lane is busy.
+//! A busy lane delegates the sockets of its clients to [IO threads](super::io_thread).
+//! [`super::load`] decides when the lane is busy.
 //!
 //! A delegation covers only the regular case: an open client that reads its replies. The lane keeps
 //! the [`Connection`], and treats the channel to the thread like the socket's buffer. For all else
-//! the lane *recalls* the socket: a full socket or channel, a long reply, a pause, a close, a stop.
+//! the lane recalls the socket: a full socket or channel, a long reply, a pause, a close, a stop.
 //! So handshakes, back pressure, limits and deadlines have one implementation, on the lane.
 //!
 //! ```text
@@ -11,8 +11,7 @@
 //! None ──────────► Delegated ───────► Recalled ─────────────────► None
 //! ```
 //!
-//! `at` is an index into the lane's table of connections, and a connection's *outbox* holds its
-//! unsent bytes.
+//! `at` is an index into the lane's table of connections.
 //!
 //! # Invariants
 //! - While a socket is delegated or recalled, the lane does not poll, read or write it.

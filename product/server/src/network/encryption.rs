@@ -4,8 +4,8 @@
 //! TLS. Decrypted bytes take the same path as plain ones (`inputs.rs`), so the node never sees TLS.
 //! `tls/session.rs` has the cryptography. `at` is an index into the table of connections.
 //!
-//! The node hears of an accepted connection before its handshake. A *link* that this node dials to
-//! another node is reported only after its handshake.
+//! The node hears of an accepted connection before its handshake. A link that this node dials is
+//! reported only after its handshake.
 //!
 //! A handshake costs as much time as hundreds of requests. So a turn of the event loop runs only a
 //! few handshake steps, and other connections wait for later turns. Each handshake has a deadline.

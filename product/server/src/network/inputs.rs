@@ -4,8 +4,8 @@
 //! event to the node at once. Code without a `sink` queues its event in `pending_events`. `at` is
 //! an index into the table of connections, and `network.rs` has the invariants of the lists.
 //!
-//! Clients and other nodes (*peers*) connect to the same plain port. A peer's connection, a *link*,
-//! begins with [`LINK_PREFACE`]. So the kind of a connection is unknown until its first bytes.
+//! Clients and peers connect to the same plain port. A link begins with [`LINK_PREFACE`]. So the
+//! kind of a connection is unknown until its first bytes.
 //!
 //! # Invariants
 //! - The node hears of a connection before it gets any bytes, and gets bytes only while the

@@ -1,5 +1,5 @@
-//! An IO thread: reads, decrypts, encrypts and writes for the clients that its *lane*, the thread
-//! of the node's event loop, has delegated to it.
+//! An IO thread: reads, decrypts, encrypts and writes for the clients that its lane has delegated
+//! to it.
 //!
 //! The thread decides nothing, and has no timers. At the first irregularity of a socket, the thread
 //! reports a [`Halt`] and stops reading. The lane then recalls the socket ([`super::delegation`]).
@@ -10,7 +10,7 @@
 //! | [`Order::Send`] | nothing, unless the socket is full |
 //! | [`Order::Recall`] | [`Report::Returned`] with all unsent bytes: the last report about this client |
 //!
-//! A message names a client by `at`, its index in the lane's table of connections. The *window* of
+//! A message names a client by `at`, its index in the lane's table of connections. The window of
 //! the channel (`batch_channel.rs`) bounds the bytes in each direction.
 //!
 //! # Invariants

@@ -1,5 +1,5 @@
-//! Decides whether a *lane*, the thread of a node's event loop, is busy enough for IO threads.
-//! `delegation.rs` counts each turn of the loop here, and delegates sockets while the lane is busy.
+//! Decides whether a lane is busy enough for IO threads. `delegation.rs` counts each turn of the
+//! loop here, and delegates sockets while the lane is busy.
 //!
 //! A thread adds two wake-ups to a round trip, which pays only if many clients share them. So the
 //! measure is the number of clients that a turn answers: that number grows when requests queue up,

@@ -3,7 +3,7 @@
 //! The event loop calls one method for each output, in the node's order. No method blocks. A send
 //! only queues its bytes in the connection's *outbox*, and marks the connection *dirty*. The two
 //! flushes then write, so that a connection needs one system call in a turn. `at` is an index into
-//! the table of connections; a *link* is a connection to another node.
+//! the table of connections.
 //!
 //! An output for an unknown connection does nothing: the connection has ended, and the node has yet
 //! to get that event.

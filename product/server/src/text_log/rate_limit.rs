@@ -3,7 +3,7 @@
 //! Lines are of one kind if they have the same node, level and topic, and their messages begin with
 //! the same words, apart from numbers and addresses. Errors have no limit.
 //!
-//! The first line of a kind opens a *window*, in which a fixed number of such lines pass. When
+//! The first line of a kind opens a time window, in which a fixed number of such lines pass. When
 //! `text_log.rs` ends the window, one line reports how many were suppressed.
 
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | client | is signed by a clients' authority, if any is configured |
 //! | HTTP | likewise, but may be missing; `admin.rs` then serves only the health checks |
-//! | *link* between nodes | is signed by a nodes' authority, in both directions |
+//! | link between nodes | is signed by a nodes' authority, in both directions |
 //!
 //! So a client's certificate lets nobody pose as a node, unless both have one authority. The
 //! functions at the end read a few fields of X.509 that `rustls` does not expose. They verify

@@ -5,7 +5,7 @@
 //!
 //! Clients and other nodes connect to one port, but their certificates have different authorities.
 //! So an accepted session first reads the `ClientHello`. A node asks there for the ALPN protocol of
-//! *links*, and gets the configuration that requires a node's certificate. Anybody may ask for that
+//! links, and gets the configuration that requires a node's certificate. Anybody may ask for that
 //! protocol, so the request counts only once the handshake has succeeded.
 //!
 //! # Invariants
