@@ -1,10 +1,10 @@
 //! `flotilla groups`: lists and changes the groups of keys that stay in one shard.
 //!
-//! A group consists of *pins*, which are prefixes of keys, and of single keys with their slots. The
-//! cluster also finds groups by itself, except under a *forbidden* prefix. This file only turns the
-//! command line into a `FLOTILLA CHANGE GROUP` request. The meta shard's leader validates the
-//! request, and moves the keys (`product/node-sharding/src/edits.rs`). After a change, the command
-//! waits for the moves, and prints the new list.
+//! A group consists of pins, and of single keys with their slots. The cluster also finds groups by
+//! itself, except under a *forbidden* prefix. This file only turns the command line into a
+//! `FLOTILLA CHANGE GROUP` request. The meta shard's leader validates the request, and moves the
+//! keys (`product/node-sharding/src/edits.rs`). After a change, the command waits for the moves,
+//! and prints the new list.
 
 mod listing;
 

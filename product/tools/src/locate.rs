@@ -1,9 +1,8 @@
 //! `flotilla where`: shows the slot, shard, nodes and group of keys.
 //!
-//! A key belongs to the shard of its slot, unless a *pin* takes the key elsewhere: a prefix in a
-//! *group*, whose keys stay in one shard. The nodes' statuses have only the slots, so the command
-//! also asks for the groups. If the user may not read them, the slots decide, with a warning if
-//! keys have ever moved.
+//! A key belongs to the shard of its slot, unless a pin takes the key elsewhere. The nodes'
+//! statuses have only the slots, so the command also asks for the groups. If the user may not read
+//! them, the slots decide, with a warning if keys have ever moved.
 
 use std::ffi::OsString;
 use std::io::Write as _;

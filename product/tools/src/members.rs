@@ -1,6 +1,6 @@
 //! `flotilla leave` and `stay`: an operator removes nodes from the cluster, or takes that back.
 //!
-//! The *planner* in the meta shard's leader then moves the replicas (P22), and these commands only
+//! The planner in the meta shard's leader then moves the replicas (P22), and these commands only
 //! watch. `Cluster` is also how `set`, `groups` and a restore send their `FLOTILLA CHANGE`
 //! requests.
 //!

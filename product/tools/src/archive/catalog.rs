@@ -1,14 +1,13 @@
 //! Lists the files of an archive, reads them, and keeps the damaged ones out of the catalog.
 //!
 //! Restores, reports and the archiver all see a store through an [`Archive`]. Its [`Catalog`]
-//! decides what can be restored. An archive has a folder for each *chain*, an unbroken stream of
-//! changes:
+//! decides what can be restored. An archive has a folder for each chain:
 //!
 //! | path | contents |
 //! |---|---|
 //! | `archive.json` | the *record*: the cluster, the writer, and the end that was stored |
-//! | `CHAIN/base/TICK/` | a *base*: a full backup, to be replayed from that tick of the stream |
-//! | `CHAIN/log/HOUR/` | the *segments* that begin in that hour, each with the changes between two ticks |
+//! | `CHAIN/base/TICK/` | a base, to be replayed from that tick of the stream |
+//! | `CHAIN/log/HOUR/` | the segments that begin in that hour |
 //!
 //! Opening an archive finds all bases. Segments are many, so the caller lists the ranges that it
 //! needs.

@@ -1,9 +1,7 @@
 //! `flotilla changes`: prints what has happened when, from a cluster or from an archive.
 //!
-//! Each line is a *change*: the effects of one command, script or transaction. The cluster sends
-//! its changes in *ticks*, numbered steps of one order, and a change's id is its tick and its
-//! number there. This process is a *reader* of that stream. With `--name`, the cluster keeps the
-//! changes while the reader is away.
+//! Each line is a change, whose id is its tick and its number there. This process is a reader. With
+//! `--name`, the cluster keeps the changes while the reader is away.
 //!
 //! The output never skips a selected change silently: at a hole in an archive, or if the cluster
 //! has dropped changes, the command fails. The cluster may forget a change only ten seconds after

@@ -1,14 +1,13 @@
 //! Turns the point in time that a user asks for into an id and a base, or refuses it.
 //!
-//! A restore from an archive loads a *base*, which is a full backup, and replays later changes from
-//! *segments*. Changes have ids, whose first part is the *tick*, a step of the cluster's stream.
-//! This file finds the first id to leave out, and tries the bases from the newest to the oldest.
-//! `moment.rs` does the replay.
+//! A restore from an archive loads a base, and replays later changes from segments. A change's id
+//! begins with its tick. This file finds the first id to leave out, and tries the bases from the
+//! newest to the oldest. `moment.rs` does the replay.
 //!
 //! A tick's id is its time of day in milliseconds, unless that would not exceed the previous id. So
 //! ids and times can be compared until a clock is set back; from then on, the ids run ahead. A
-//! *chain* is one unbroken stream, and a *span* is a part of a chain that has a base and no missing
-//! segment (`product/archive/src/catalog.rs`).
+//! *span* is a part of a chain that has a base and no missing segment
+//! (`product/archive/src/catalog.rs`).
 //!
 //! # Invariants
 //! - No other point in time ever stands in: a [`Refusal`] names the nearest ones, and leaves the

@@ -9,11 +9,10 @@
 //! - and no hole in the archive can hide a related earlier flush.
 //!
 //! Otherwise the result is a [`Refusal`] that offers each flush, and the user must choose. The
-//! search reads the *segments*, the files with the changes, backwards from the archive's end.
+//! search reads the segments backwards from the archive's end.
 //!
-//! A *tick* is a step of the cluster's stream of changes. Its id is a time in milliseconds, and
-//! runs ahead only after a clock was set back. A *span* is a time that the archive can restore
-//! throughout, and a *hole* lies between two spans.
+//! A tick's id is a time in milliseconds, and runs ahead only after a clock was set back.
+//! `choice.rs` explains spans.
 
 use std::ops::ControlFlow;
 use std::time::Duration;

@@ -1,8 +1,7 @@
 //! The archives in `flotilla status`, and `--check archive`.
 //!
-//! This file reads no store. Each archiver is a named *reader* of the cluster's changes, and
-//! reports the newest time that its archive can restore. The nodes pass that on as a
-//! [`ReaderStatus`].
+//! This file reads no store. Each archiver is a named reader, and reports the newest time that its
+//! archive can restore. The nodes pass that on as a [`ReaderStatus`].
 
 use flotilla_node::ReaderStatus;
 use flotilla_server::utc;

@@ -1,10 +1,9 @@
-//! The connection on which a node sends the stream of changes to a *reader*: the archiver, or
+//! The connection on which a node sends the stream of changes to a reader: the archiver, or
 //! `flotilla changes`.
 //!
 //! Every node computes the same stream, so a reader whose link breaks goes on at the next node. A
 //! [`Source`] keeps the nodes' addresses up to date, and checks before each link that the node
-//! still belongs to the same cluster. The stream advances in *ticks*, and a *chain* is one unbroken
-//! stream. `product/archive/src/stream.rs` has the messages.
+//! still belongs to the same cluster. `product/archive/src/stream.rs` has the messages.
 //!
 //! | error | the caller |
 //! |---|---|
@@ -94,8 +93,8 @@ pub(super) struct NewChain {
 /// The nodes of a real cluster, from which a reader takes its links in turn.
 pub(super) struct Source {
     pub(super) login: Login,
-    /// The rate at which a node sends a *base*, a full backup. The archiver sets this after `find`;
-    /// other readers take no base.
+    /// The rate at which a node sends a base. The archiver sets this after `find`; other readers
+    /// take no base.
     pub(super) mib_per_second: u64,
     /// The id of the cluster that `--at` named at the start.
     cluster: String,

@@ -1,8 +1,7 @@
 //! Continuous backup (P38): the files, sockets and threads around [`flotilla_archive`], which has
 //! the formats and the decisions.
 //!
-//! An *archive* lies in a *store*, which is a directory or an S3 bucket. It consists of *bases*,
-//! which are full backups, and of *segments*, which have all changes in between.
+//! An archive's bases and segments lie in a store (`store/mod.rs`).
 //!
 //! | step | module |
 //! |---|---|

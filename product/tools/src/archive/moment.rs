@@ -1,16 +1,14 @@
 //! Rebuilds the keys of one point in time from an archive: a base, and the changes from there on.
 //!
-//! A *base* is a full backup. The later *changes*, each the effects of one command, script or
-//! transaction, lie in files called *segments*. The cluster orders its changes in *ticks*. A tick's
-//! id is its time of day in milliseconds, unless that would not exceed the previous id. A
+//! A tick's id is its time of day in milliseconds, unless that would not exceed the previous id. A
 //! [`ChangeId`] is a tick's id and a number within that tick. `choice.rs` picks the base and `end`,
 //! the first id to leave out. No cluster is involved, so a restore that fails here has written
 //! nothing.
 //!
 //! 1. [`ChangeFilter`] selects the changes that the base lacks. Their commands go into a temporary
 //!    file, and their keys into the Bloom filter `touched`.
-//! 2. The base's touched keys and the commands are replayed in *buckets* that fit into memory, as
-//!    in the import of an append-only file (`migrate/replay.rs`). Each bucket becomes a temporary
+//! 2. The base's touched keys and the commands are replayed in buckets that fit into memory, as in
+//!    the import of an append-only file (`migrate/replay.rs`). Each bucket becomes a temporary
 //!    snapshot.
 //! 3. A restore takes the touched keys from those snapshots, and all others straight from the base
 //!    (`restore/contents.rs`). A false positive of the filter only sends a key through the replay.
@@ -62,8 +60,8 @@ use crate::migrate::replay::{Log, Partition, is_among};
 use crate::migrate::serialized::Serialized;
 use crate::migrate::{temporary_file, temporary_trouble};
 
-/// The most keys that are named for a *loss*, a detail of a value that the commands in the stream
-/// can't express. Further losses are only counted.
+/// The most keys that are named for a loss of details that the commands in the stream can't
+/// express. Further losses are only counted.
 const WARNINGS_MAX: usize = 300;
 
 /// A point in time, and the base from which it is rebuilt.

@@ -1,8 +1,7 @@
 //! `flotilla backup --list`, and `--verify` of an archive. Refused restores and the archiver's
 //! warnings use the same descriptions.
 //!
-//! A *span* is a time in which everything can be restored: from a base backup to the end of the
-//! unbroken segments after it. A *hole* is the time between two spans. A *fault* is a file that is
+//! The report has the spans (`choice.rs`), and the holes between them. A *fault* is a file that is
 //! missing or damaged, or changes without a base. A hole alone is no fault: it remains, for
 //! example, after the cluster has dropped changes for an absent archiver.
 

@@ -1,5 +1,4 @@
-//! The *effects* in a shard's snapshot: the changes that the shard keeps for archivers, Redis
-//! replicas and other readers (P38).
+//! The effects that a shard's snapshot keeps for readers (P38).
 //!
 //! A restore needs none of them, so a backup strips them from a file in which they take much room.
 //! The index of the last entry with effects stays in the file. A restore from an archive reads that

@@ -55,8 +55,8 @@ pub(crate) use self::effects::last_effects;
 pub(crate) use self::manifest::{FILE as MANIFEST, Manifest, ShardCopy};
 pub(crate) use self::users::{RestoredMetadata, User, read_meta, read_metadata};
 
-/// The maximum number of *cuts* per backup: snapshots that all shards begin during one pause of the
-/// clients. A cut is lost if any of its nodes fails, and the backup then makes another.
+/// The maximum number of cuts per backup (`consistent.rs`). A cut is lost if any of its nodes
+/// fails, and the backup then makes another.
 const CUTS_MAX: usize = 4;
 /// The timeout for checking the user's permissions.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);

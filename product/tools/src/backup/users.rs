@@ -1,4 +1,4 @@
-//! The *metadata* of a backup: its users, settings of eviction, groups of keys and search indexes.
+//! The metadata of a backup: its users, settings of eviction, groups of keys and search indexes.
 //!
 //! The metadata stays in a snapshot of the meta shard, so that the manifest, which `--json` prints,
 //! has no password hashes. The manifest names that file in its field `users`. Restores and exports

@@ -1,8 +1,6 @@
 //! The output of `flotilla groups`. Clients choose the names of keys, so all names are escaped.
 //!
-//! A *group* is keys that stay in one shard: *pins*, which are prefixes, and single keys with their
-//! slots. One [`Listing`] gives both the table and `--json`, whose fields are those of the types
-//! here.
+//! One [`Listing`] gives both the table and `--json`, whose fields are those of the types here.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,8 @@
 //! The keys and functions of all sources, verified before a cluster gets any of them.
 //!
 //! [`Dataset::verify`] reads every source to its end, so that a damaged file fails an import before
-//! the first write. That pass also names the keys and libraries that a cluster can't hold, the
-//! *unsupported* ones. [`Dataset::read`] then gives all others, as often as `import` or `compare`
-//! asks.
+//! the first write. That pass also names the keys and libraries that a cluster can't hold.
+//! [`Dataset::read`] then gives all others, as often as `import` or `compare` asks.
 //!
 //! A source is a snapshot in the RDB format, commands of an append-only file, or both. Commands are
 //! replayed here (`replay.rs`), so such a source becomes two snapshots: the original one without

@@ -19,9 +19,7 @@
 //! that follow ([`Live::replicate`]), and measures its lag with [`Offsets`]. The masters of a Redis
 //! Cluster are copied one after the other, so a copy counts only if no slot has moved meanwhile.
 //!
-//! A replication *id* names a server's history of writes, and an *offset* counts the bytes of that
-//! history's stream. A *cluster port* is the port on which a Flotilla node poses as a master of a
-//! Redis Cluster.
+//! On its cluster port, a Flotilla node poses as a master of a Redis Cluster.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -2,9 +2,8 @@
 //! an archive.
 //!
 //! The other modules of a restore see both kinds through [`Contents`]. For an archive, the backup
-//! is a *base*, and a [`PointInTime`] has the result of the later changes (`archive/moment.rs`).
-//! The files are verified before a `Contents` exists, and are read anew for each pass over the
-//! keys.
+//! is a base, and a [`PointInTime`] has the result of the later changes (`archive/moment.rs`). The
+//! files are verified before a `Contents` exists, and are read anew for each pass over the keys.
 //!
 //! [`Contents::each_key`] gives each key once. It skips the base's version of a key that was
 //! replayed, and the stale copy of a key that two shards have after a partial move

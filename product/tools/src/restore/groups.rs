@@ -1,7 +1,6 @@
 //! Restores the groups of keys while the cluster is empty, so that no restored key has to move.
 //!
-//! A *group* is keys that stay in one shard: *pins*, which are prefixes, and single keys with their
-//! slots. A full restore calls this after the cluster settings, and before the first key. The keys
+//! A full restore calls this module after the cluster settings, and before the first key. The keys
 //! can be used without their groups, so a failure here fails the restore only at its end.
 
 use std::time::Duration;

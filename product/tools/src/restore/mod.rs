@@ -84,9 +84,8 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     let users = if restore.without_users { Vec::new() } else { users };
     // A missing permission must show now, and not after all keys are written.
     let users = Users::check(users, &login, &mut pipe)?;
-    // The *planner*, which places replicas and leaders, sets a new cluster's default settings in
-    // its first run. The restore changes only the settings that differ, so it must wait for those
-    // defaults.
+    // The planner sets a new cluster's default settings in its first run. The restore changes only
+    // the settings that differ, so it must wait for those defaults.
     if manifest.settings.as_ref().is_some_and(|saved| !settings::has_no_planner(saved)) {
         settings::await_planner(&restore.at, &login)?;
     }

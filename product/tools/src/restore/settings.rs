@@ -4,8 +4,8 @@
 //! The new cluster may have another shape than the old one, so not every setting is copied:
 //!
 //! - `replicas` never decreases, and never exceeds the number of nodes.
-//! - A cluster whose *planner* is off does not begin to move replicas and leaders. `flotilla run`
-//!   and `up` found such clusters.
+//! - A cluster whose planner is off does not begin to move replicas and leaders. `flotilla run` and
+//!   `up` found such clusters.
 //! - The values that only say that the old cluster's planner was off are not passed on.
 
 use std::time::{Duration, Instant};

@@ -5,7 +5,7 @@
 //! equal values for equal streams.
 //!
 //! A *producer* is a client of `XADD IDMP`, for which a stream remembers messages in order to
-//! reject duplicates. A *group* here is a consumer group.
+//! reject duplicates. A group here is a consumer group.
 
 use flotilla_kv::SnapshotItem;
 use flotilla_rdb::Piece;

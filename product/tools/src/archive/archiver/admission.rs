@@ -4,9 +4,8 @@
 //! reads the store anew. A danger from the table ends the archiver with a [`Final`] error.
 //! `--take-over` overrides the signs of a clone and of another name, but never a running archiver.
 //!
-//! The cluster keeps changes for each archiver under its `--name`: that record is the cluster's
-//! *reader*. The record has a hash of the archive's URL, in the field `place`. A *tick* is a step
-//! of the stream of changes, and a *chain* is one unbroken stream.
+//! Each archiver is a reader under its `--name`. The cluster's record of that reader has a hash of
+//! the archive's URL, in the field `place`.
 //!
 //! Until all checks have passed, an archiver changes nothing in the store. If the store then
 //! refuses the lease, and no rival has taken it, retention may delete old files without that lease.
@@ -18,10 +17,9 @@
 //! | a second archiver of this URL | the lease is being renewed, or is under another name |
 //! | a second URL under this name | the cluster's reader belongs to another archive |
 //!
-//! The *archive lease* in `archive.json` makes one archiver the only writer. A *clone* is a cluster
-//! that was started from copies of another cluster's disks. A clone has the same id but makes other
-//! ticks, so its changes would corrupt the original's archive. The *spool* is the local directory
-//! in which *segments*, the files with changes, wait for the store.
+//! The archive lease is in `archive.json`. A *clone* is a cluster that was started from copies of
+//! another cluster's disks. A clone has the same id but makes other ticks, so its changes would
+//! corrupt the original's archive.
 
 use std::time::Duration;
 

@@ -1,18 +1,14 @@
 //! The archiver's task that checks the store, takes base backups, and deletes old files.
 //!
-//! A *base* is a full backup, on which a restore replays the *segments* with later changes. The
-//! task works only while the archiver holds the archive lease. Every ten intervals, the task lists
-//! the store, and tells the archiver what can be restored. The task then takes a base if
+//! The task works only while the archiver holds the archive lease. Every ten intervals, the task
+//! lists the store, and tells the archiver what can be restored. The task then takes a base if
 //!
-//! - the archive's end can't be restored, as in a new *chain* (an unbroken stream) or after a lost
-//!   file;
+//! - the archive's end can't be restored, as in a new chain or after a lost file;
 //! - the last base is a day old, or older than `--keep`;
 //! - or the changes since the last base exceed both that base's size and 1 GiB.
 //!
-//! An *interval* is the archiver's `--interval`, the time between two uploads. The *archive lease*
-//! makes this process the only writer (`lease.rs`). *Retention* deletes the files that `--keep` no
-//! longer needs. A [`Point`] is a position in a chain, and names the folder of the base that begins
-//! there.
+//! An *interval* is the archiver's `--interval`, the time between two uploads. A [`Point`] is a
+//! position in a chain, and names the folder of the base that begins there.
 //!
 //! # Invariants
 //! - No two uploads of a base use the same folder.

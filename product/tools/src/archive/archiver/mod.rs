@@ -1,16 +1,13 @@
 //! `flotilla backup --follow`: keeps an archive up to date. The process may be killed at any time.
 //!
-//! The cluster sends its changes in *ticks*, numbered steps of one order. The archiver stores them
-//! as *segments*, beside full backups, the *bases*. An unbroken stream is a *chain*. Segments wait
-//! for the store in a local directory, the *spool*, and the end of the last spooled one is the
-//! *head*.
+//! The archiver stores the cluster's changes as segments, beside bases. Segments wait for the store
+//! in the spool, and the end of the last spooled one is the *head*.
 //!
 //! [`Archiver`] makes the decisions, and this module has the state that the tasks share. One mutex
 //! guards that state, and no task holds the mutex during a request to the store or the cluster.
 //!
-//! Each task takes steps on a thread of its own, and tries again after a failure. The *archive
-//! lease* makes this process the archive's only writer; the tasks for uploads and for bases check
-//! that lease before each step.
+//! Each task takes steps on a thread of its own, and tries again after a failure. The tasks for
+//! uploads and for bases check the archive lease before each step.
 //!
 //! | task | module |
 //! |---|---|

@@ -3,13 +3,10 @@
 //!
 //! The task waits for neither the disk nor the store, since a node near its memory limit keeps only
 //! moments of changes. Segments go into the queue `unspooled`, from which `spool.rs` syncs them to
-//! the local *spool*. The end of the last spooled segment is the *head*. A *chain* is one unbroken
-//! stream of *ticks*, the numbered steps in which the cluster sends its changes.
+//! the spool.
 //!
-//! The cluster keeps the changes for each archiver in a record, its *reader*. An acknowledgement
-//! lets the cluster forget changes. The *archive lease* makes this process the archive's only
-//! writer, and the *admission* (`admission.rs`) makes the checks before that lease. A *clone* is a
-//! cluster from copies of the original's disks, which has other ticks.
+//! An acknowledgement lets the cluster forget changes. `admission.rs` makes the checks that precede
+//! the archive lease, such as whether the cluster is a clone.
 //!
 //! # Invariants
 //! - A stream begins exactly at the head, or else begins a chain above all that the archive has.

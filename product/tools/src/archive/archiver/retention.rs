@@ -1,8 +1,7 @@
 //! Deletes the files that `--keep` no longer needs, and the remains of unfinished bases.
 //!
-//! A *base* is a full backup, and a *segment* has later changes. `bases.rs` calls
-//! [`Retention::apply`] after each check of the store. `admission.rs` calls it if the store refuses
-//! the archive lease, since the store may be full.
+//! `bases.rs` calls [`Retention::apply`] after each check of the store. `admission.rs` calls it if
+//! the store refuses the archive lease, since the store may be full.
 //!
 //! # Invariants
 //! - Old files go only before a complete base that is itself older than `--keep`. So the only base

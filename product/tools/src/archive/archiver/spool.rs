@@ -1,4 +1,4 @@
-//! The *spool*: the archiver's local directory, in which segments wait for the store, and base
+//! The spool: the archiver's local directory, in which segments wait for the store, and base
 //! backups are made.
 //!
 //! A segment is a file with about a second of changes. The recorder queues new segments in memory,

@@ -1,4 +1,4 @@
-//! The archiver's task that moves segments from the *spool*, their local directory, into the store.
+//! The archiver's task that moves segments from the spool into the store.
 //!
 //! The task uploads once in each `--interval`, and only while the archiver holds the archive lease.
 //! One upload joins consecutive segments into one file, as `flotilla_archive::Archiver` chooses

@@ -1,9 +1,8 @@
 //! `flotilla import --cut-over`: waits until the lag is zero, and opens the cluster to writers.
 //!
 //! The importer, `flotilla import --follow`, is another process. It measures its lag in periodic
-//! *checks*, and stores the results in the *marker*, a key of the cluster (`marker.rs`). A check is
-//! *quiet* if the source has taken no client's write since the check before, and the cluster has
-//! all earlier ones. This command only reads the marker, so it needs no access to the source.
+//! checks (`checks.rs`), and stores the results in the marker. This command only reads the marker,
+//! so it needs no access to the source.
 //!
 //! Unless `--force` is given, the cluster opens only after three quiet checks that ended after this
 //! command began, and after its search indexes are built. If data is missing, or no marker shows

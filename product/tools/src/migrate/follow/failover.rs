@@ -5,8 +5,8 @@
 //!
 //! - The promoted server was one of its replicas. So the importer remembers those replicas, and
 //!   asks each one that has left for its role.
-//! - Every two seconds, each Sentinel publishes the present master's address in a *hello*, also at
-//!   the old master. The hellos reach the importer in the stream.
+//! - Every two seconds, each Sentinel publishes the present master's address in a hello message,
+//!   also at the old master. The hellos reach the importer in the stream.
 //!
 //! Any client can publish a hello, so the importer never sends its password to such an address.
 

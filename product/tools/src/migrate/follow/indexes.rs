@@ -1,5 +1,4 @@
-//! Keeps the search indexes and aliases of a *standby*, a cluster under `import --follow`, equal to
-//! those of its source.
+//! Keeps the search indexes and aliases of a standby (`marker.rs`) equal to those of its source.
 //!
 //! An index depends only on the keys, so the time of its creation does not matter. The importer
 //! therefore never repeats the source's commands on indexes. After any change, it copies the

@@ -1,4 +1,4 @@
-//! The *marker*: the key in which a *standby*, a cluster under `import --follow`, has the source's
+//! The marker: the key in which a *standby*, a cluster under `import --follow`, has the source's
 //! offsets (P31).
 //!
 //! The importer applies a Redis server's stream of writes, and an `INCR` must not count twice. So
@@ -62,7 +62,7 @@ pub(super) struct Marker {
     pub(super) skipped: u64,
     /// The bytes of the source's streams that the cluster lacked at the last check.
     pub(super) lag_bytes: u64,
-    /// The number of *checks*, which are measurements of the lag.
+    /// The number of checks of the lag.
     pub(super) checks: u64,
     /// The number of the last checks that found all writes up to the check before them applied,
     /// with no write of a client in between.

@@ -15,9 +15,9 @@
 //! | `StrayKey` | tries the copy again, after a growing pause |
 //! | any other, and any before it has claimed the cluster | ends |
 //!
-//! A *unit* is one command or one whole transaction of the source. The importer *claims* the
-//! cluster by reserving its writes and writing the marker. A *stray key* is a key in the snapshot
-//! of a master that does not own its slot. The cut-over waits for quiet [`checks`].
+//! `stream.rs` cuts the source's stream into units. The importer *claims* the cluster by reserving
+//! its writes and writing the marker. A *stray key* is a key in the snapshot of a master that does
+//! not own its slot. The cut-over waits for quiet [`checks`].
 //!
 //! # Invariants
 //! - No write of the source is applied twice, and no transaction of the source is split.

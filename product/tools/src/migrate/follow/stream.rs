@@ -1,4 +1,4 @@
-//! Cuts a master's replication stream into *units*: single commands, and whole transactions.
+//! Cuts a master's replication stream into units: single commands, and whole transactions.
 //!
 //! `import --follow` commits whole units, each batch together with the stream's offset after its
 //! last unit. So the offset in a [`Unit`] counts every byte, also of commands that change nothing.
