@@ -1,11 +1,10 @@
 //! The archiver's decisions: where to continue, which segments to upload, and what to acknowledge.
 //!
-//! The archiver cuts the cluster's stream of changes into *segments*. A segment is a file with the
-//! changes between two *ticks*, the numbered steps of the stream. An unbroken stream is a *chain*.
-//! The caller (`product/tools/src/archive/archiver`) does all IO, and reports each step here:
+//! The archiver cuts the cluster's stream of changes into segments. The caller
+//! (`product/tools/src/archive/archiver`) does all IO, and reports each step here:
 //!
-//! 1. The caller syncs a segment to a local directory, the *spool*. The segment's end becomes the
-//!    *head*, after which the next stream must continue.
+//! 1. The caller syncs a segment to the spool. The segment's end becomes the *head*, after which
+//!    the next stream must continue.
 //! 2. One upload at a time takes all segments that wait in the spool, as in a group commit. So a
 //!    slow store gets larger files, and never one after a gap. These segments are then *stored*.
 //! 3. A stored segment is *restorable* if a base backup precedes it without a gap. The caller

@@ -1,9 +1,7 @@
 //! The contents of an archive by the names of its files, and the one decision about what can be
 //! restored: [`Catalog::restorable`].
 //!
-//! An archive has *bases*, which are full backups, and *segments*, which have the changes between
-//! two *ticks* (the numbered steps of the stream of changes). A *chain* is one unbroken stream, and
-//! a [`Point`] is a tick of a chain. A restore loads a base, and replays the segments that follow.
+//! A [`Point`] is a tick of a chain. A restore loads a base, and replays the segments that follow.
 //!
 //! The caller (`product/tools/src/archive/catalog.rs`) fills a [`Catalog`] from listings of the
 //! store, and leaves damaged files out.

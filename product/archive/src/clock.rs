@@ -1,8 +1,8 @@
 //! Finds the ids in the stream of changes that a time of day names, for `flotilla restore --time`.
 //!
-//! The stream advances in *ticks*. A tick's id always rises, but its time follows the cluster's
-//! clocks. Clocks that were set back show a time twice, and clocks that were set forward skip some.
-//! So a time names none, one or several points in the stream.
+//! A tick's id always rises, but its time follows the cluster's clocks. Clocks that were set back
+//! show a time twice, and clocks that were set forward skip some. So a time names none, one or
+//! several points in the stream.
 //!
 //! The caller (`product/tools/src/archive/choice.rs`) gets the [`TimeSearch::candidates`]. For each
 //! of these segments, in order, the caller calls [`TimeSearch::enter`], and then

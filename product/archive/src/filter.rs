@@ -1,16 +1,15 @@
 //! Selects the changes that a restore replays on its base backup, and works out the time up to
 //! which the result is complete (P38).
 //!
-//! The stream of changes advances in *ticks*. The caller (`product/tools/src/archive/moment.rs`)
-//! passes each tick after the base's start to [`ChangeFilter::read`], in order. A base copies each
-//! shard at an index of its own, some time after that start. Each change names the shard and the
-//! entry that have committed it, so the filter can tell whether the base has the change.
+//! The caller (`product/tools/src/archive/moment.rs`) passes each tick after the base's start to
+//! [`ChangeFilter::read`], in order. A base copies each shard at an index of its own, some time
+//! after that start. Each change names the shard and the entry that have committed it, so the
+//! filter can tell whether the base has the change.
 //!
 //! A change's id is its tick and a number within that tick. A tick's id is its time of day in
-//! milliseconds, unless a clock was set back. *Effects* are the writes that a log entry adds to the
-//! stream. A tick has the last entry with effects of each shard (`ends`), and two times
-//! (`product/kv/src/changes.rs`). Every write that was acknowledged before `complete_ms` lies within
-//! `ends`. Until `quiet_ms`, the same was true of the previous tick.
+//! milliseconds, unless a clock was set back. A tick has the last entry with effects of each shard
+//! (`ends`), and two times (`product/kv/src/changes.rs`). Every write that was acknowledged before
+//! `complete_ms` lies within `ends`. Until `quiet_ms`, the same was true of the previous tick.
 //!
 //! # Invariants
 //! - A change is replayed exactly if its id is below `end` and the base lacks it. So no `INCR`

@@ -1,18 +1,16 @@
-//! Continuous backup (P38): an *archive* is backups plus the stream of changes, in files.
+//! Continuous backup (P38): an archive is backups plus the stream of changes, in files.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `archive.json` | the format, the cluster's id, the writer's lease, and the end that was stored |
-//! | `CHAIN/base/AFTER/…` | a *base backup*, with all changes up to the tick `AFTER` |
-//! | `CHAIN/log/HOUR/AFTER-END` | a *segment*: the changes after the tick `AFTER`, up to `END` |
+//! | `CHAIN/base/AFTER/…` | a base backup, with all changes up to the tick `AFTER` |
+//! | `CHAIN/log/HOUR/AFTER-END` | a segment: the changes after the tick `AFTER`, up to `END` |
 //!
-//! A *change* is the effects of one command, script or transaction. A *tick* is an entry of the
-//! meta shard that puts the latest changes of all shards into one order. A tick's *id* is its time
-//! of day in milliseconds, unless that would not exceed the previous id.
+//! A tick's id is its time of day in milliseconds, unless that would not exceed the previous id.
 //!
-//! A *chain* is one unbroken stream of ticks, named by the id at which it began. Only ids give the
-//! order, since clocks can be set back: a segment's name ends with `-at-TIME` if its last id is not
-//! its time. A segment's name always means the same changes, so a repeated write does no harm.
+//! A chain is named by the id at which it began. Only ids give the order, since clocks can be set
+//! back: a segment's name ends with `-at-TIME` if its last id is not its time. A segment's name
+//! always means the same changes, so a repeated write does no harm.
 //!
 //! This crate does no IO and reads no clock, so that the simulator can run it. The files, sockets
 //! and threads are in `product/tools/src/archive`.

@@ -1,10 +1,9 @@
-//! The format of a *segment*, a file with the changes between two ticks, and the [`Cutter`] that
+//! The format of a segment, a file with the changes between two ticks, and the [`Cutter`] that
 //! divides a stream into segments.
 //!
-//! A *tick* is one numbered step of the cluster's stream of changes (`tick.rs`), and a *chain* is
-//! one unbroken stream. The archiver encodes each new segment as one block, and an upload joins the
-//! blocks of consecutive segments. A file's name says which ticks it has. The file repeats those
-//! ids, so a reader notices a file under a wrong name.
+//! The archiver encodes each new segment as one block, and an upload joins the blocks of
+//! consecutive segments. A file's name says which ticks it has. The file repeats those ids, so a
+//! reader notices a file under a wrong name.
 //!
 //! Files come from a store, so damage is an error, and never a panic. Integers are little-endian.
 //!

@@ -1,8 +1,7 @@
 //! A reader's side of the stream of changes (P38): its requests, and the bytes that it gets.
 //!
-//! A *reader* is an archiver or `flotilla changes`. The stream advances in *ticks* with rising ids,
-//! and a *chain* is one unbroken stream. The socket is in `product/tools/src/archive/link.rs`, and
-//! the node's side in `product/node-clients/src/redis_replicas/handshake.rs`.
+//! The socket is in `product/tools/src/archive/link.rs`, and the node's side in
+//! `product/node-clients/src/redis_replicas/handshake.rs`.
 //!
 //! | sender | message | here |
 //! |---|---|---|
@@ -72,8 +71,8 @@ pub struct Incoming {
     buffer: Vec<u8>,
     /// The offset in `buffer` at which the next tick begins.
     start: usize,
-    /// The end of that tick's whole *units* so far. A unit is one change, or a record that frames
-    /// changes (`tick.rs`). The next search for the tick's end resumes here.
+    /// The end of that tick's whole units (`tick.rs`) so far. The next search for the tick's end
+    /// resumes here.
     scanned: usize,
     /// The id of the last tick that was taken, or at first that of the start.
     last_id: u64,

@@ -1,11 +1,10 @@
 //! A tick with its changes, as a node sends it and as segments store it.
 //!
-//! A *tick* is an entry of the meta shard that puts the latest writes of all shards into one order
-//! (P38). A *change* is the effects of one command, script or transaction: plain commands that
-//! repeat its writes. Every node computes the same bytes for a tick, so a change has the same
-//! [`ChangeId`] for every reader.
+//! A tick is an entry of the meta shard that puts the latest writes of all shards into one order
+//! (P38). Every node computes the same bytes for a tick, so a change has the same [`ChangeId`] for
+//! every reader.
 //!
-//! The bytes are [items](flotilla_kv::feed), grouped into *units*:
+//! The bytes are [items](flotilla_kv::feed), grouped into units:
 //!
 //! | unit | meaning |
 //! |---|---|
