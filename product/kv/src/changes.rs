@@ -1,23 +1,20 @@
 //! The stream of changes (P38): its ticks, its readers, and the requests that control it.
 //!
-//! A *reader* is a Redis replica, an archiver or `flotilla changes`. *Effects* are plain commands
-//! that repeat a shard's writes elsewhere, and a *unit* is the effects that a shard has applied
-//! atomically. A reader begins at its *start point*, in this file its *mark*: a unit that one
-//! transaction writes into all shards. A *named* reader has a name of its own choice, and an
-//! *unnamed* one, such as a Redis replica, is stored under the word of its mark. [`Readers`] is
-//! replicated state of the meta shard, which `commands/backlog.rs` changes; the other types travel
-//! in requests.
+//! This file calls a reader's start point its *mark*: a unit that one transaction writes into all
+//! shards. A *named* reader has a name of its own choice, and an *unnamed* one, such as a Redis
+//! replica, is stored under the word of its mark. [`Readers`] is replicated state of the meta
+//! shard, which `commands/backlog.rs` changes; the other types travel in requests.
 //!
-//! While there are readers, each shard keeps its [effects](crate::feed) in a *backlog*. The backlog
-//! of the meta shard also has the *ticks*, which fix the order of all effects: a tick names the end
-//! of each data shard's backlog, as a *poll* of these shards has found it. The meta shard stores
-//! each reader's position. Structures travel as JSON.
+//! While there are readers, each shard keeps its [effects](crate::feed) in a backlog. The backlog
+//! of the meta shard also has the ticks. A tick names the end of each data shard's backlog, as a
+//! *poll* of these shards has found it. The meta shard stores each reader's position. Structures
+//! travel as JSON.
 //!
 //! # Invariants
 //! - While the meta shard has a backlog, the ids of ticks rise, and their ends never fall.
 //! - A reader's position never moves back.
 //! - [`Needs`] covers every reader that is not lost. A shard that is short of memory drops effects
-//!   nevertheless, and their readers become *lost*.
+//!   nevertheless, and their readers become lost.
 //!
 //! # Requests
 //!

@@ -1,10 +1,10 @@
 //! The payload of a Raft entry: batches of commands for one shard.
 //!
-//! An entry consists of a header and batches. An *origin* is one start of the node to which a
-//! client is connected. A batch holds the commands that one origin sends in one event-loop turn;
-//! the leader copies the batch from the origin's frame into the log byte for byte. In this module's
-//! names, a *chunk* is a batch of commands. A position is a command's sequence number. A position
-//! is pending until the origin has received the reply or given up. All integers are little-endian.
+//! An entry consists of a header and batches. A batch holds the commands that one origin sends in
+//! one event-loop turn; the leader copies the batch from the origin's frame into the log byte for
+//! byte. In this module's names, a *chunk* is a batch of commands. A position is a command's
+//! sequence number. A position is pending until the origin has received the reply or given up. All
+//! integers are little-endian.
 //!
 //! | bytes | field of an entry |
 //! |---|---|
@@ -29,7 +29,7 @@
 //! | 4 + … | length of the arguments, the arguments ([`Args`]) |
 //!
 //! Bit 0 of a command's flags joins the command to the next one; bits 1 to 7 are the sender's
-//! number. An entry without batches is a *clock entry*, which only advances the clock.
+//! number. An entry without batches is a clock entry.
 //!
 //! If the checkpoint index is 0, the next field is either 0 or the new clock offset plus one. The
 //! offset is the number of milliseconds by which the shard's clock is ahead of the wall clock from

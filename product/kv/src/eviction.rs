@@ -47,7 +47,7 @@ const BATCH_PART: u64 = 8;
 /// An entry frees about this many bytes at most.
 const ENTRY_BYTES_MAX: u64 = 16 << 20;
 
-/// The bytes that a shard must evict from some of its keys. Eviction begins at a *slack* below the
+/// The bytes that a shard must evict from some of its keys. Eviction begins at the slack below the
 /// limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Excess {

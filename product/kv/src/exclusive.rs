@@ -13,7 +13,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `database` | records which keys are *local* (cached) and which are *remote* (too large) |
+//! | `database` | records which keys are local (cached) and which are remote (too large) |
 //! | `fetching` | fetches a value when a command first names its key, and bounds the memory |
 //! | `shipping` | sends a command to a remote value, for a dry run in its shard |
 //! | `renaming` | renames and copies remote values |

@@ -11,7 +11,7 @@
 //! |---|---|---|
 //! | `write_hashed` itself | a plain `SET`, and nothing is recorded | nothing |
 //! | `write_without_events` | any other command, and nothing is recorded | nothing |
-//! | `write_recorded` | there are listeners or readers, or the shard has metadata | keyspace events; *effects*, plain commands that repeat the write on another server |
+//! | `write_recorded` | there are listeners or readers, or the shard has metadata | keyspace events; effects |
 //!
 //! Execution can't fail: an error is a reply, the same on every replica (P12). A function either
 //! changes the tables or returns a `Failure`, never both. The only time source is the entry's

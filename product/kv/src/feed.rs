@@ -1,9 +1,8 @@
-//! The format of a *feed*: a copy of a shard's keys, and the effects of all later entries (P30).
-//! From feature level 3 on, the effects come from the shard's [backlog](crate::changes).
+//! The format of a feed: a copy of a shard's keys, and the effects of all later entries (P30). From
+//! feature level 3 on, the effects come from the shard's [backlog](crate::changes).
 //!
-//! A feed gives a Redis replica its full sync. *Effects* are plain commands that repeat the shard's
-//! writes on another server. Entries open and close a feed, so every replica has the same bytes
-//! (`keyspace/feeds.rs`), and the replica's node can go on reading after a failover.
+//! A feed gives a Redis replica its full sync. Entries open and close a feed, so every replica has
+//! the same bytes (`keyspace/feeds.rs`), and the replica's node can go on reading after a failover.
 //!
 //! Copy and effects are sequences of items. Integers are little-endian.
 //!
@@ -50,8 +49,8 @@ pub(crate) const SERVERS: [Server; 6] = [
     Server::Redis88,
 ];
 
-/// The kind of an item. A *unit* is a sequence of effects that the shard applied atomically.
-/// Snapshots store the variants' numbers, and `ends_unit` relies on their order.
+/// The kind of an item. Snapshots store the variants' numbers, and `ends_unit` relies on their
+/// order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tag {
     /// One word with the next bytes of an RDB file.

@@ -2,22 +2,18 @@
 //! copy-on-write view that a snapshot writes.
 //!
 //! Commands change a [`Keyspace`] while an entry is applied, and reads share it between entries.
-//! This file has the basic operations; the submodules add expiry, rollback, scans and the
-//! *observers*, which learn of each change: watches, blocked clients, keyspace events, feeds and
-//! search indexes.
+//! This file has the basic operations; the submodules add expiry, rollback, scans and the observers
+//! of changes (`keyspace/observers.rs`).
 //!
 //! Every change goes through [`Keyspace::set`], `Keyspace::edit` for collections,
 //! [`Keyspace::append`], `Keyspace::overwrite`, [`Keyspace::set_expiry`], [`Keyspace::remove`],
 //! [`Keyspace::purge`] or the two `clear`s. These methods maintain the totals (number of keys,
-//! bytes, digest), the expiry index and any snapshot view. The *digest* is the sum of a hash of
-//! each key with its value and expiry.
+//! bytes, digest), the expiry index and any snapshot view.
 //!
-//! A key has *expired* once its expiry is not after the `now_ms` that the caller passes. Such a key
-//! counts as absent at once, and a *purge* removes it later. All times are on the shard's
-//! replicated clock. A small collection is *packed* into one string; a large one is a *tree*, whose
-//! copies share their nodes.
+//! A key counts as absent once its expiry is not after the `now_ms` that the caller passes
+//! (`keyspace/expiry.rs`). All times are on the shard's replicated clock.
 //!
-//! A *table* holds the keys of one slot in one database, and a parameter `at` names a table. The
+//! A slot table holds the keys of one slot in one database, and a parameter `at` names a table. The
 //! caller must pass the table of the key's own slot: no method checks that. An *item* is a key with
 //! its value and expiry.
 //!

@@ -28,8 +28,8 @@
 //! assert_eq!(answers.reply(answer), b"+OK\r\n");
 //! ```
 //!
-//! A number such as P7 names a rule in `docs/internals/protocols.md`. The *feature level* of a
-//! cluster selects its commands and formats. Each entry names its level, and replays as it ran.
+//! A number such as P7 names a rule in `docs/internals/protocols.md`. Each entry names its feature
+//! level, and replays as it ran.
 //!
 //! # The layers
 //! A module uses only its own layer and those below it.

@@ -6,30 +6,30 @@
 //! replicas reach the same state and give the same replies.
 //!
 //! An entry is empty, a cluster map, an eviction, the verdict on a long script, or batches of
-//! commands. Each batch comes from one *origin*, the node of its clients ([`crate::entry`]). The
-//! machine applies an entry with batches in this order:
+//! commands. Each batch comes from one origin ([`crate::entry`]). The machine applies an entry with
+//! batches in this order:
 //!
 //! 1. The machine compares the leader's state hash with its own. A difference is the only error:
 //!    the replicas have diverged.
 //! 2. The clock advances to the entry's timestamp, the only source of time (P9). A bounded number
 //!    of expired keys is purged, and a bounded number of removed keys is freed.
 //! 3. The scripts that the previous entry has deferred run.
-//! 4. The batches run in order (`machine/batch.rs`). The origin's *session* answers a resent
-//!    command with its first reply (P7). A command on a key that a cross-shard transaction has
-//!    locked waits in the *lock queue* (`machine/groups.rs`), until a later batch unlocks the key.
+//! 4. The batches run in order (`machine/batch.rs`). The origin's session answers a resent command
+//!    with its first reply (P7). A command on a key that a cross-shard transaction has locked waits
+//!    in the lock queue (`machine/groups.rs`), until a later batch unlocks the key.
 //!
-//! Only an entry with batches (or a *clock entry*, which has zero batches) carries a timestamp and
-//! a state hash. The other kinds skip these steps, and run at the time of the previous entry.
+//! Only an entry with batches (or a clock entry, which has zero batches) carries a timestamp and a
+//! state hash. The other kinds skip these steps, and run at the time of the previous entry.
 //!
 //! # Invariants
 //! - `applied_index` and `clock_ms` never decrease.
-//! - A command on a slot is executed only if the shard owns that slot at the *generation* that the
-//!   command names. The generation rises whenever keys move into or out of the shard. Scripts and
-//!   internal requests name the whole shard, and `machine/moves.rs` refuses those that an older map
-//!   has routed. A cross-shard call also runs on copies of other shards' keys (`machine/home.rs`).
-//! - Between entries, no command in the lock queue could run, except those that are *deferred*: put
-//!   off to a later entry, because this entry has spent its budget for scripts, or because a long
-//!   script awaits the leader's verdict (`machine/trial.rs`).
+//! - A command on a slot is executed only if the shard owns that slot at the generation that the
+//!   command names. Scripts and internal requests name the whole shard, and `machine/moves.rs`
+//!   refuses those that an older map has routed. A cross-shard call also runs on copies of other
+//!   shards' keys (`machine/home.rs`).
+//! - Between entries, no command in the lock queue could run, except those that are deferred
+//!   because this entry has spent its budget for scripts, or because a long script awaits the
+//!   leader's verdict (`machine/trial.rs`).
 
 mod answers;
 mod awaited;
@@ -106,8 +106,8 @@ pub struct Machine {
     /// The timestamp of the last entry that has one.
     pub(crate) clock_ms: u64,
     pub(crate) applied_index: u64,
-    /// The latest *checkpoints*, oldest first: pairs of an entry's index and the state hash after
-    /// that entry (`machine/state_hash.rs`).
+    /// The latest state checkpoints, each with its entry's index, oldest first
+    /// (`machine/state_hash.rs`).
     pub(crate) checkpoints: VecDeque<(u64, u64)>,
     /// The snapshot that is being written. Not replicated state.
     pub(crate) writer: Option<SnapshotWriter>,
@@ -203,8 +203,7 @@ impl Machine {
                 }
             }
             // The abort of a cross-shard transaction is recorded only to refuse a late commit. None
-            // can arrive once the coordinator's *low-water mark*, its lowest unanswered sequence
-            // number, has passed the transaction.
+            // can arrive once the coordinator's low-water mark has passed the transaction.
             if self.state.transactions.outcomes.has_aborted() {
                 let sessions = &self.sessions;
                 self.state.transactions.forget_aborted(|id| sessions.is_completed(id));
@@ -218,8 +217,7 @@ impl Machine {
             // commands too.
             self.state.keyspace.free(FREED_PER_COMMAND * executed);
         }
-        // An *attempt* is a run of scripts under an undo log. Reads and snapshots must not see
-        // changes that may yet be rolled back.
+        // Reads and snapshots must not see changes that may yet be rolled back.
         assert!(self.state.context.attempt.is_none(), "each attempt ends within its entry");
         self.state.keyspace.end_entry(self.clock_ms);
         self.applied_index = index;

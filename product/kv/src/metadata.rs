@@ -1,5 +1,5 @@
 //! The cluster's metadata: function libraries, loaded scripts, users, settings and the definitions
-//! of search indexes. One of them is a *metadata record*, in this module a *record*.
+//! of search indexes. Each is one metadata record.
 //!
 //! The meta shard stores the records as replicated state, and has a replica on every node. So each
 //! node reads them locally, and detects changes by a version number.

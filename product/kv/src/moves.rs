@@ -1,6 +1,6 @@
 //! The requests with which a node moves keys between two shards (P14), and the format of the pages.
 //!
-//! The leader of the meta shard copies *pages* of keys from the *sender* into the log of the
+//! The leader of the meta shard copies pages of keys from the *sender* into the log of the
 //! *receiver*, while clients go on writing. One transaction then locks both shards and changes the
 //! owner. `machine/moves.rs` has the shards' side.
 //!

@@ -1,9 +1,8 @@
 //! The context of a command's execution (slot and clock), and the keys that a shard owns.
 //!
-//! A shard owns the keys of its slots, with one exception. A *pin* is a prefix whose keys live in
-//! one shard, whatever their slots (P32). So `SlotSet::contains` answers for a slot, and only
-//! `SlotSet::has_key` for a key. Ownership is replicated state, which only the commit of a move
-//! changes (`machine/moves.rs`).
+//! A shard owns the keys of its slots, except for pins (P32). So `SlotSet::contains` answers for a
+//! slot, and only `SlotSet::has_key` for a key. Ownership is replicated state, which only the
+//! commit of a move changes (`machine/moves.rs`).
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};

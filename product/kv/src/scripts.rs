@@ -4,20 +4,19 @@
 //! every replica runs it ([`flotilla_lua`] is deterministic). A script with keys in several
 //! shards runs in one of them, on values that the others [lend](crate::execute::lending).
 //!
-//! The keys that a script uses are known only after the script has run. So a script runs as an
-//! *attempt*: if the script needs unavailable keys, all its changes are rolled back, and the reply
-//! lists the missing input ([`ScriptNeeds`]). The script still runs to its end as if these keys
-//! were absent, to discover further keys.
+//! The keys that a script uses are known only after the script has run. If a script needs
+//! unavailable keys, all its changes are rolled back, and the reply lists the missing input
+//! ([`ScriptNeeds`]). The script still runs to its end as if these keys were absent, to discover
+//! further keys.
 //!
-//! `machine/scripts.rs` begins and ends the attempts. A shard caches the source of scripts
-//! (`cache`), so that the log carries the source once and not with each call. A call carries the
-//! knowledge of the client's node ([`ScriptSetting`]).
+//! `machine/scripts.rs` begins and ends the script attempts (`scripts/attempt.rs`). A shard caches
+//! the source of scripts (`cache`), so that the log carries the source once and not with each call.
+//! A call carries the knowledge of the client's node ([`ScriptSetting`]).
 //!
 //! From feature level 2 on, a script first runs within [`SHORT_INSTRUCTIONS_MAX`]. A script that
 //! needs more is rolled back, and runs again as a *long* script, off the event loop. A script that
 //! reaches a limit leaves nothing. From level 3 on, a long script that needs more than
-//! [`UNTRIED_INSTRUCTIONS_MAX`] is *suspended*: the leader alone tries it first, so that a client
-//! can kill it (P34).
+//! [`UNTRIED_INSTRUCTIONS_MAX`] is suspended for a trial (P34).
 
 mod all_keys;
 mod attempt;

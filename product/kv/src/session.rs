@@ -1,8 +1,7 @@
 //! Exactly-once execution: the session that a shard keeps for each origin (P7).
 //!
-//! An *origin* is one start of a node that sends its clients' commands: the node's *incarnation*
-//! counts its starts, and a random *nonce* tells two starts with the same count apart. The origin
-//! begins a new *epoch* whenever it resends (`node-requests/src/queue.rs`). Sessions are replicated
+//! A random *nonce* tells two origins with the same node and incarnation apart. The origin begins a
+//! new queue epoch whenever it resends (`node-requests/src/queue.rs`). Sessions are replicated
 //! state: every replica passes each batch's header to `admit`, and asks for each command's
 //! `position`.
 //!

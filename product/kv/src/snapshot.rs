@@ -8,11 +8,6 @@
 //! dropped a part of its backlog. The callers' budgets must be equal too, since a budget decides
 //! where a body is split.
 //!
-//! A *checkpoint* is the state hash at an earlier entry. A *tree* is the form of a large
-//! collection, and a small one is *packed* into a string. A *table number* stands for a database,
-//! since `SWAPDB` only swaps such numbers. The *backlog* has the shard's recent writes for the
-//! readers of changes.
-//!
 //! Everything but the keys is *captured* at the start. Most of that is small; the pages of a move
 //! and the blocks of the backlog are shared, not copied. Disks store these bytes and older releases
 //! read them, so a piece never changes: a later feature level adds kinds. The kinds 20 and 21 hold

@@ -8,9 +8,8 @@
 //! level and random seed in the [`EntryContext`]. Each entry sets both anew, so a replica that was
 //! restored from a snapshot continues like all others.
 //!
-//! Two kinds of runs leave no trace. A *dry run* computes the replies of a transaction at its
-//! prepare (`machine/two_phase.rs`). A *trial* is the leader's speculative run of a long script
-//! (`machine/trial.rs`).
+//! Two kinds of runs leave no trace: the dry run of a transaction's prepare
+//! (`machine/two_phase.rs`), and the trial of a script (`machine/trial.rs`).
 
 use std::mem;
 

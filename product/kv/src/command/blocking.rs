@@ -1,10 +1,10 @@
 //! The properties of blocking commands, such as `BLPOP` and `XREAD BLOCK`, that the client's node
 //! needs (P17).
 //!
-//! On a shard, a blocking command is a single *attempt* that never waits. The client's node
-//! (`node-clients/blocking`) repeats the attempt while [`found_nothing`] holds for the reply, until
-//! [`blocking_timeout`] has passed. Between two attempts, the node waits for a notice from the
-//! leader of a key's shard.
+//! On a shard, a blocking command is a single try that never waits. The client's node
+//! (`node-clients/blocking`) tries again while [`found_nothing`] holds for the reply, until
+//! [`blocking_timeout`] has passed. Between two tries, the node waits for a notice from the leader
+//! of a key's shard.
 
 use super::{Flag, Role, Spec, Timeout, entry_of};
 use crate::args::{Args, ArgsBuf};

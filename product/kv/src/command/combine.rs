@@ -1,8 +1,8 @@
 //! Merges the replies of a command's parts.
 //!
-//! The client's node splits a command with keys in several slots into *parts* (`split.rs`), or
-//! sends a command such as `DBSIZE` to every shard. The command's row in the command table names
-//! the rule that makes one reply of the parts' replies.
+//! The client's node splits a command with keys in several slots into parts (`split.rs`), or sends
+//! a command such as `DBSIZE` to every shard. The command's row in the command table names the rule
+//! that makes one reply of the parts' replies.
 //!
 //! Replies are RESP3 as [`crate::execute`] writes them. If any part fails, the first error in the
 //! order of the parts is the whole reply, so the result is deterministic. A part's reply comes from

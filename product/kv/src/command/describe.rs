@@ -3,9 +3,7 @@
 //! Replies are RESP3, with the maps and sets that Redis 7 returns; RESP2 clients get flat arrays.
 //!
 //! The client's node answers these commands itself. Cluster clients find a command's keys by the
-//! reply of `COMMAND`, so the positions here must agree with `keys.rs`. A *container* is a command
-//! with subcommands, such as `CLIENT`. A *key specification* is Redis's description of some keys:
-//! where the search for them begins, how they are found from there, and their flags.
+//! reply of `COMMAND`, so the positions here must agree with `keys.rs`.
 
 use super::{
     Category, CommandVerb, Family, Flag, FurtherKeys, KeyFlag, Local, Rejected, Route, Spec, all,

@@ -1,5 +1,4 @@
-//! The command table's column for a write's *effects*: the plain commands that repeat the write on
-//! another server.
+//! The command table's column for a write's effects.
 //!
 //! Redis replicas and archives get effects in place of the commands. An effect must give the same
 //! result at any later time, so it has no relative time and no random choice. `execute/effects.rs`

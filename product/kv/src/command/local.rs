@@ -2,8 +2,9 @@
 //!
 //! A row of the command table names its variant in `Route::Local`, and the node matches on the
 //! variant (`node-clients/local`). So no code outside the table compares names, and the compiler
-//! finds a command without a handler. *Local* says only that no shard gets the command as it is. A
-//! handler may still ask other nodes, or change the whole cluster, as that of `ACL SETUSER` does.
+//! finds a command without a handler. `Route::Local` says only that no shard gets the command as it
+//! is. A handler may still ask other nodes, or change the whole cluster, as that of `ACL SETUSER`
+//! does.
 
 #![expect(missing_docs, reason = "each variant is the name of a command")]
 

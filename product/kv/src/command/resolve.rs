@@ -4,7 +4,7 @@
 //!
 //! The node resolves each request of a client here, and a script does so for each of its commands.
 //! A resolved command exists and has an allowed number of arguments; its options are not checked
-//! yet. A *container* is a command with subcommands, such as `CLIENT`.
+//! yet.
 //!
 //! Differs: the error for an unknown command hides the arguments that may be passwords.
 

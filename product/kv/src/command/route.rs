@@ -170,8 +170,7 @@ pub enum Role {
     RunScript,
     /// Between nodes: asks for values that a call uses in another shard.
     Lend,
-    /// Between nodes: carries a call over several shards to its *home*, the shard that runs the
-    /// call.
+    /// Between nodes: carries a call over several shards to its home.
     Compute,
     /// Between nodes: asks for the read version of some keys, by which a cross-shard read is
     /// validated.

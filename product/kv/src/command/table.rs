@@ -1,8 +1,8 @@
 //! The table of all families' commands, and the index that finds a command by name.
 //!
-//! Each family of commands lists its *rows*, one [`Spec`] for each command, beside its code
-//! (`commands/`). This file joins those lists, numbers the rows, and adds the fields that are
-//! derived from others. All of that happens at compile time, where only `while` loops are allowed.
+//! Each family of commands lists its rows ([`Spec`]) beside its code (`commands/`). This file joins
+//! those lists, numbers the rows, and adds the fields that are derived from others. All of that
+//! happens at compile time, where only `while` loops are allowed.
 //!
 //! A row's number depends on the commands that this binary has. So no stored format and no message
 //! may contain such a number.

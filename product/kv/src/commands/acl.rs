@@ -5,9 +5,7 @@
 //! new users to the meta shard (`node-clients/users/changes.rs`). That needs feature level 1. For
 //! `LOAD`, the node checks the level only when it proposes.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 //!
 //! The node enforces the differences. The node refuses `SETUSER` and `DELUSER` when they are queued
 //! after `MULTI` (`node-clients/connection/transaction.rs`), and `LOAD` and `SAVE` at `EXEC`

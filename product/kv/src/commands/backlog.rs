@@ -1,10 +1,8 @@
 //! The internal commands with which nodes control and read the [stream of changes](crate::changes).
 //!
-//! A *reader*, such as a Redis replica or an archiver, gets the *effects* of all writes: plain
-//! commands that repeat them. Each shard keeps its effects in a *backlog*. The meta shard also
-//! stores the readers, and logs *ticks*, which name the end of each backlog and so give all effects
-//! one order. A reader begins at its *start point*, an item with the reader's id that one
-//! transaction writes into all backlogs. The argument `mark` is that id.
+//! Each shard keeps a backlog. The meta shard also stores the readers, and logs the ticks. A
+//! reader's start point is a feed item with the reader's id that one transaction writes into all
+//! backlogs. The argument `mark` is that id.
 //!
 //! The rows are in `internal.rs`, and `node-clients/redis_replicas` sends the commands. No client
 //! can name them. Structures travel as JSON.
@@ -56,9 +54,9 @@ pub(super) fn open(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     Ok(())
 }
 
-/// `FLOTILLA backlog_tick poll`, in the meta shard: logs a tick from the *poll*, the ends that the
-/// data shards have reported. Replies with the first entry of each shard that some reader still
-/// needs, or with null if no reader is left.
+/// `FLOTILLA backlog_tick poll`, in the meta shard: logs a tick from the data shards' backlog ends
+/// in `poll`. Replies with the first entry of each shard that some reader still needs, or with null
+/// if no reader is left.
 pub(super) fn tick(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let poll: Poll = from_json(call.arg(2)).ok_or(Failure::Syntax)?;
     let times = times_of(call);
@@ -167,7 +165,7 @@ pub(super) fn acknowledge(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result
 }
 
 /// `FLOTILLA reader_drop name [mark tick]`: removes a reader. With a tick, declares the reader
-/// *lost*, since effects after that tick are gone.
+/// lost, since effects after that tick are gone.
 pub(super) fn drop_reader(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let args = call.args;
     let name = text_at(args, 2)?;

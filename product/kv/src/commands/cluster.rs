@@ -1,12 +1,9 @@
 //! The rows of the commands of Redis Cluster. This file has no behaviour: the client's node answers
 //! from its copy of the slot map (`node-clients/local/cluster.rs`).
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 //!
-//! A node has a *plain port*, on which it acts as a standalone Redis with all keys, and may have a
-//! *cluster port*, on which it redirects like a node of Redis Cluster.
+//! A node acts as a standalone Redis on its plain port, and redirects on its cluster port.
 
 use super::NODE;
 use crate::command::{Category, ClusterVerb, Family, Flag, Local, Route, Spec};

@@ -1,9 +1,7 @@
 //! The rows of the commands about a client's connection. This file has no behaviour: the client's
 //! node answers (`node-clients/local`), and no shard sees these commands.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 //!
 //! `passwords` names the arguments that logs must not show.
 

@@ -1,10 +1,9 @@
 //! The internal commands with which a node controls and reads a [feed](crate::feed).
 //!
-//! A *feed* gives a Redis replica its full sync: a frozen *copy* of a shard's keys, and the
-//! *effects* of later entries, plain commands that repeat their writes. The node reads both in
-//! pages, and acknowledges them so that the shard can free them. A feed ends if it takes more than
-//! `limit` bytes, or is not acknowledged for a while. `keyspace/feeds.rs` stores the feeds, the
-//! rows are in `internal.rs`, and `node-clients/redis_replicas` sends the commands.
+//! The node reads a feed's copy of the keys and its later effects in pages, and acknowledges them
+//! so that the shard can free them. A feed ends if it takes more than `limit` bytes, or is not
+//! acknowledged for a while. `keyspace/feeds.rs` stores the feeds, the rows are in `internal.rs`,
+//! and `node-clients/redis_replicas` sends the commands.
 //!
 //! Invariant: no reply in the log depends on a feed, since a replica may lack a feed or drop it on
 //! its own. So the writes reply `OK` whatever they find, and the reads refuse to run in the log.

@@ -2,9 +2,7 @@
 //! tools, most for the nodes among themselves. `internal.rs` has the hidden ones, and
 //! [`crate::internal`] says what each subcommand between nodes does.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 //!
 //! The client's node answers a row with a `Local` route. Shards execute the other rows, and logs
 //! store the writes, so their arguments never change. `Route::Meta` sends a client's command to the

@@ -8,9 +8,8 @@
 //! # Rules for a row
 //! - The row declares every key that the command changes. Routing, locks and ACL checks trust the
 //!   row.
-//! - `level` is the *feature level*, the version of the cluster's commands and formats, from which
-//!   the command exists. A client's node refuses the command below that level, so no older replica
-//!   meets the command in a log.
+//! - `level` is the feature level from which the command exists. A client's node refuses the
+//!   command below that level, so no older replica meets the command in a log.
 //! - `flag_list`, `key_flag_list`, `categories`, `tips` and `since` follow Redis, and `COMMAND`
 //!   reports them. `docs/COMPAT.md` is generated from the texts, so their links are relative to
 //!   `docs/`.
@@ -27,8 +26,8 @@
 //!   which opens at a feature level.
 //! - A function that fails has changed nothing, so all checks precede the first change. The caller
 //!   replaces a partly written reply with the error.
-//! - A function counts long work in *elements*, the members of collections. The limits on work and
-//!   on the reply's length are in `execute/work.rs`.
+//! - A function counts long work in elements. The limits on work and on the reply's length are in
+//!   `execute/work.rs`.
 
 #![expect(
     clippy::unnecessary_wraps,

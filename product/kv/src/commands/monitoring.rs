@@ -2,9 +2,7 @@
 //! `MONITOR` and `SLOWLOG`, and also `LOLWUT`. This file has no behaviour: the client's node
 //! answers from its own statistics (`node-clients/local`), and asks no other node.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 
 use super::NODE;
 use crate::command::{

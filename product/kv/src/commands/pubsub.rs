@@ -1,9 +1,7 @@
 //! The rows of the pub/sub commands. This file has no behaviour: the nodes keep the subscriptions
 //! and pass messages to each other (`node-clients/pubsub`), without a log.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 //!
 //! A *shard channel* is the channel of Redis's `SSUBSCRIBE`, and has nothing to do with our shards:
 //! any node serves any channel, so no row declares a key.

@@ -2,9 +2,7 @@
 //! the connected node acts as the master, for the keys of all shards
 //! (`node-clients/redis_replicas`).
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 
 use super::NODE;
 use crate::command::{Category, Flag, ReplicaVerb, Route, Spec};

@@ -6,10 +6,8 @@
 //! | `Meta` | the meta shard, which stores libraries and loaded scripts for all nodes (`functions.rs`) |
 //! | `Local` | the client's node |
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows. The limits that the texts name are in [`crate::limits`]
-//! and in the crate `lua`.
+//! `commands/mod.rs` has the default columns, and the rules for rows. The limits that the texts
+//! name are in [`crate::limits`] and in the crate `lua`.
 
 use super::{NODE, functions};
 use crate::args::Args;

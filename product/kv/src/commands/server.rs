@@ -4,9 +4,7 @@
 //! name a function in `generic`, which shards execute. `Route::EveryShard` sends the command to all
 //! data shards, and names the rule that merges their replies.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 
 use super::generic::{self, whole};
 use super::{NODE, READ, flotilla};

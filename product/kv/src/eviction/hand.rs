@@ -6,7 +6,7 @@
 //!
 //! A key's *rank* says how soon it should go, by the policy: the coldest, the first to expire, or
 //! any. A *round* is one pass over the keys, and takes many calls. Only the leader has a hand, and
-//! nothing here is replicated: [`super`] turns the chosen keys, the *victims*, into an entry.
+//! nothing here is replicated: [`super`] turns the victims into an entry.
 
 use std::collections::VecDeque;
 

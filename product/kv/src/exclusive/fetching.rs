@@ -1,9 +1,8 @@
 //! Fetches values from the locked shards into an exclusive call's temporary keyspace.
 //!
-//! An exclusive call locks all data shards, and runs on one node in a write-back cache of their
-//! keys ([`super`]). All other clients wait during each round trip, so a read also prefetches keys
-//! that the call will probably use. A small value becomes *local*. Of a large value the shard sends
-//! only the size: the value is *remote* until a command needs it on the node.
+//! All other clients wait during each round trip of an exclusive call ([`super`]), so a read also
+//! prefetches keys that the call will probably use. A small value becomes local. Of a large value
+//! the shard sends only the size: the value is remote until a command needs it on the node.
 //!
 //! Invariant: a changed value is neither dropped nor fetched again.
 
@@ -132,7 +131,7 @@ impl LockedKeys<'_> {
     pub(super) fn take_remote(&mut self, state: &mut ShardState, key: &Key) -> Option<RemoteValue> {
         let known = self.database_mut(key.database);
         let remote = known.remote.remove(&key.name)?;
-        // A *placeholder* is an empty string that stands for a remote value in listings.
+        // Listings may need a placeholder for a remote value (`database.rs`).
         let has_placeholder = known.local.contains_key(&key.name);
         if has_placeholder {
             let table = state.keyspace.table(slot_of(&key.name), key.database);

@@ -1,8 +1,7 @@
 //! `KEYS`, `SCAN`, `DBSIZE` and `RANDOMKEY` in an exclusive call.
 //!
-//! An exclusive call locks all data shards, and runs on one node in a *temporary keyspace*
-//! ([`super`]). The shards have the keys as they were before the call. The temporary keyspace has
-//! the *local* keys: those that the call has fetched, created or deleted. A listing runs in both
+//! The shards have the keys as they were before the exclusive call ([`super`]). The temporary
+//! keyspace has the keys that the call has fetched, created or deleted. A listing runs in both
 //! places, and merges the replies. All keyspaces scan in the same order, so one cursor serves them
 //! all.
 //!
@@ -49,8 +48,8 @@ impl LockedKeys<'_> {
         out: &mut Vec<u8>,
     ) -> Result<Handling, CallError> {
         let database = args.database();
-        // A large value that has stayed in its shard may have a *placeholder* here, which is a
-        // string whatever the type of that value.
+        // A remote value may have a placeholder here, which is a string whatever the type of that
+        // value.
         if spec.route == Route::Scan && option(args, b"type").is_some() {
             self.replace_placeholders(state, database)?;
         }

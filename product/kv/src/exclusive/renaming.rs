@@ -1,13 +1,11 @@
-//! `RENAME`, `COPY` and `MOVE` with a *remote* value: a large one, which stays in its shard.
+//! `RENAME`, `COPY` and `MOVE` with a value that stays in its shard.
 //!
-//! An exclusive *call* locks all data shards, and runs on one node in a temporary keyspace: a
-//! write-back cache of the shards. A *local* key is in that cache. The *write set* has the earlier
-//! hash of each local key that may have changed; the commit writes the keys whose hashes differ.
+//! `database.rs` explains local and remote keys, and `writes.rs` the write set.
 //!
 //! These commands depend only on whether their keys exist. So the temporary keyspace runs them on
-//! *placeholders*: empty strings under the names of the remote values. That gives the reply, and
-//! makes listings show the new name. Later commands on the new name reach the value at its origin,
-//! and the commit repeats the command there.
+//! the placeholders of the remote values. That gives the reply, and makes listings show the new
+//! name. Later commands on the new name reach the value at its origin, and the commit repeats the
+//! command there.
 //!
 //! Invariant: a remote value's present name belongs to the shard that has the value.
 

@@ -1,9 +1,8 @@
 //! Function shipping: a command travels to a large value, instead of the value to the node.
 //!
-//! An exclusive call locks all data shards, and runs on one node in a write-back cache of their
-//! keys ([`super`]). A `ZADD` to a set of a million members should not fetch and rewrite that set.
-//! The value stays *remote*, and its shard computes the reply in a dry run on a copy. The commit
-//! then repeats the write on the real value.
+//! In an exclusive call ([`super`]), a `ZADD` to a set of a million members should not fetch and
+//! rewrite that set. The value stays remote, and its shard computes the reply in a dry run on a
+//! copy. The commit then repeats the write on the real value.
 //!
 //! The shard keeps no state for the call, so each dry run repeats the call's earlier writes of that
 //! key. Once the dry runs have cost as much as the value would, the node fetches the value.

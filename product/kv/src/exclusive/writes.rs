@@ -1,9 +1,8 @@
 //! Turns the changes in an exclusive call's temporary keyspace into the writes of its commit.
 //!
-//! An exclusive call locks all data shards, and runs on one node in a write-back cache of their
-//! keys ([`super`]). A *local* key is in that cache. A key joins the *write set* before the first
-//! command that may change it. At the end of the call, and before each flush or swap, every changed
-//! key of that set becomes a `RESTORE` or a `DEL`.
+//! A local key of an exclusive call ([`super`]) joins the write set, with its hash, before the
+//! first command that may change it. At the end of the call, and before each flush or swap, every
+//! changed key of that set becomes a `RESTORE` or a `DEL`.
 //!
 //! Invariants:
 //!

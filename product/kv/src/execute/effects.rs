@@ -1,25 +1,24 @@
-//! Records the *effects* of a write: plain commands that repeat it on another server (P30).
+//! Records the effects of a write: plain commands that repeat it on another server (P30).
 //!
 //! [`Recording::begin`] notes the state of the command's keys, and [`Recording::finish`] derives
 //! the effects in the way that the command's [`Effect`] names. Most commands are their own effect.
 //! `SPOP` becomes `SREM`, `EXPIRE` becomes `PEXPIREAT`, and the last resort is the whole new value.
 //!
-//! Every replica records, while the shard has a reader or sends keys. The *backlog* keeps the
-//! effects for the readers of changes, and a *feed* for one Redis replica; both are in `Feeds`. The
-//! receiver of a move of keys *follows* a large value: it replays the value's commands, so that the
-//! value is sent only once.
+//! Every replica records, while the shard has a reader or sends keys. The backlog and the feeds
+//! keep the effects; both are in `Feeds`. The receiver of a move of keys *follows* a large value:
+//! it replays the value's commands, so that the value is sent only once.
 //!
-//! Unless a move is named, the *receiver* is the server that applies the effects. A key is
-//! *touched* if the command has changed it; the keyspace lists those keys in `Feeds::touched`.
+//! Outside a move, the receiver is the server that applies the effects. A key is *touched* if the
+//! command has changed it; the keyspace lists those keys in `Feeds::touched`.
 //!
 //! # Invariants
-//! - Effects use no script, no relative time and no random choice, and nothing blocks. A *replay*
-//!   for a move is no effect, and may be the original command: the replay carries the clock and the
+//! - Effects use no script, no relative time and no random choice, and nothing blocks. A replay for
+//!   a move is no effect, and may be the original command: the replay carries the clock and the
 //!   random seed, so the other shard gets the same result.
 //! - The receiver expires nothing itself, so a command that meets an expired key or field first
 //!   deletes it there. A plain `SET` needs no such deletion, and neither does a command that
 //!   changes nothing.
-//! - Effects name only this shard's keys. A key that another shard has *lent* to a cross-shard call
+//! - Effects name only this shard's keys. A key that another shard has lent to a cross-shard call
 //!   gets its effects in that shard.
 
 use flotilla_rdb::append_footer;

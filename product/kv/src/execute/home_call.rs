@@ -1,9 +1,8 @@
 //! The command with which a call over several shards runs in its home, and its reply (P16).
 //!
-//! A script, or a command that can't be split, runs in its *home*: the shard of its largest values.
-//! The other shards, the *secondaries*, lock their keys and lend copies of the values. The client's
-//! node encodes the call (`node-coordinator/src/home.rs`), and `machine/home.rs` executes it. Logs
-//! and sessions store both formats, so neither may change.
+//! A script, or a command that can't be split, runs in its home, on values that the secondary
+//! shards lend. The client's node encodes the call (`node-coordinator/src/home.rs`), and
+//! `machine/home.rs` executes it. Logs and sessions store both formats, so neither may change.
 //!
 //! `FLOTILLA compute node incarnation number home WAIT|TRY watch flags dumps command ...`
 //!

@@ -1,12 +1,12 @@
-//! Values that a shard *lends* to a call in another shard, the call's *home* (P16).
+//! Values that a shard lends to the home of a call (P16).
 //!
 //! A script or command whose keys are in several shards runs in one of them, on copies of the other
 //! shards' values. The lender gets `lend` joined to a `HOLD`, which locks the keys; a single read
 //! takes no locks, and validates the values afterwards. The changed values return in the same
 //! format.
 //!
-//! `FLOTILLA lend limit key [key ...]` replies with a *dump* of the keys' values. Only shards
-//! look into a dump. It has one record for each key, with little-endian numbers:
+//! `FLOTILLA lend limit key [key ...]` replies with a dump of the keys' values. Only shards look
+//! into a dump. It has one record for each key, with little-endian numbers:
 //!
 //! | bytes | field |
 //! |---|---|

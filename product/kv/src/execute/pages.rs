@@ -1,9 +1,9 @@
 //! `HSCAN`, `SSCAN` and `ZSCAN`: a collection page by page.
 //!
-//! A small collection is *packed* into one string, and is returned whole, with cursor 0. A large
-//! one is a *tree*, whose entries are ordered by the hashes of their keys; the cursor is a prefix
-//! of a hash. A page ends between two such prefixes, so every member that exists during the whole
-//! scan is returned. All replicas hash alike, so a cursor is valid at any of them.
+//! A packed collection is returned whole, with cursor 0. A tree's entries are ordered by the hashes
+//! of their keys; the cursor is a prefix of a hash. A page ends between two such prefixes, so every
+//! member that exists during the whole scan is returned. All replicas hash alike, so a cursor is
+//! valid at any of them.
 //!
 //! From feature level 2 on a cursor has 31 bits, since some clients keep only a signed 32-bit
 //! integer. Earlier cursors have 53 bits, and stay valid.
@@ -48,8 +48,8 @@ impl PageSize {
         }
     }
 
-    /// Fails if a page of a collection with `len` entries is too much for a *lowered limit*, under
-    /// which a host tries a read on its event loop. A page with a small `COUNT` always passes.
+    /// Fails if a page of a collection with `len` entries is too much for the event loop's lowered
+    /// limit. A page with a small `COUNT` always passes.
     pub(crate) fn check(self, len: usize) -> Result<(), Failure> {
         if self.count > COUNT_MAX { check_lowered_limit(self.count.min(len)) } else { Ok(()) }
     }

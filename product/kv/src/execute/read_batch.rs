@@ -1,12 +1,13 @@
 //! Read batches: one request with many clients' parts of cross-shard reads (P16).
 //!
-//! A cross-shard read such as `MGET` takes no locks. Each shard returns its values with a *read
-//! version* of their keys. The client's node then checks that no version has changed, or that none
+//! A cross-shard read such as `MGET` takes no locks. Each shard returns its values with a read
+//! version of their keys. The client's node then checks that no version has changed, or that none
 //! exceeds an index which the shard had applied before the read began. So a version must rise with
 //! every change of one of its keys. A read batch is in no log.
 //!
 //! A read batch is `FLOTILLA reads key word [key word ...]`. Like a [compound], the batch lists all
-//! keys, so that the leader waits for their expiries and reservations. A *part* is a run of keys:
+//! keys, so that the leader waits for their expiries and reservations. Each read's part is a run of
+//! keys:
 //!
 //! | word after a key | meaning |
 //! |---|---|

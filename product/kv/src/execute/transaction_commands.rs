@@ -1,8 +1,8 @@
 //! The internal commands of two-phase commit and of `WATCH` (P16), with typed arguments.
 //!
-//! A client's node coordinates a transaction. One shard, the *primary*, decides it; the other
-//! shards are *secondaries*. A request and the commands that are *joined* to it run in one entry.
-//! `machine/two_phase.rs` and `commands/transactions` execute the requests.
+//! A client's node coordinates a transaction. The primary shard decides it. A request and its
+//! joined commands run in one entry. `machine/two_phase.rs` and `commands/transactions` execute the
+//! requests.
 //!
 //! Nodes encode these commands, and shards parse them. Logs store the bytes, so neither the
 //! encoding nor the tolerance of a parser may change.

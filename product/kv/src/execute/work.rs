@@ -10,10 +10,9 @@
 //! parsers, iterators and reply writers, which would all need one more parameter. No value outlives
 //! its use: a command selects its limits first, and a script resets the counter before each call.
 //!
-//! The unit of the limits is the *element*, one member of a collection. A *lowered limit* is the
-//! lower one of a first try on the event loop. Short scripts have one too: the machine undoes a
-//! script that exceeds it, on every replica alike. [`charge`] keeps a separate sum, which no reply
-//! depends on.
+//! The limits count elements of collections. A *lowered limit* is the lower one of a first try on
+//! the event loop. Short scripts have one too: the machine undoes a script that exceeds it, on
+//! every replica alike. [`charge`] keeps a separate sum, which no reply depends on.
 
 use std::cell::Cell;
 

@@ -1,5 +1,5 @@
-//! Shows the keys of a shard to the search crate as *documents*: hashes and JSON values. Indexes
-//! cover only database 0, as in Redis.
+//! Shows the keys of a shard to the search crate as documents. Indexes cover only database 0, as in
+//! Redis.
 //!
 //! Indexing and searches read through here, between entries and on one replica. The file has three
 //! jobs:

@@ -1,9 +1,9 @@
 //! One search index of a replica, with its build, and the limits under which a document enters.
 //!
-//! A *build* fills a new index by a walk over all keys, in steps between entries. A key's *place*
-//! is its position in that walk, and the *cursor* is the place that the walk has reached. A changed
-//! key behind the cursor is read at once. One ahead of the cursor is ignored, since the walk will
-//! find its latest value. [`super`] calls these methods; nothing here is replicated.
+//! A build walks over all keys, in steps between entries. The cursor is the place that the walk has
+//! reached. A changed key behind the cursor is read at once. One ahead of the cursor is ignored,
+//! since the walk will find its latest value. [`super`] calls these methods; nothing here is
+//! replicated.
 //!
 //! A document that does not fit into the node's memory, its *room*, leaves the index. The index
 //! then has a build again, and answers no search until that key is read. So an index without a

@@ -1,11 +1,10 @@
 //! A replica's search indexes: a local cache of its keys (P39).
 //!
 //! The *catalog* has the definitions of all indexes, and comes from the meta shard. No entry reads
-//! an index, and no snapshot holds one. An entry only marks the keys that it changes as *dirty*.
+//! an index, and no snapshot holds one. An entry only marks the keys that it changes as dirty.
 //! Between entries the host, the replica's node, calls [`Machine::update_indexes`]. That call reads
-//! the present values of the dirty keys, and fills each new index by a *build*: a walk over all
-//! keys. Each call does bounded work, in units of about a nanosecond; the host gives a larger
-//! allowance on a job thread. A *document* is a hash or JSON value that an index covers.
+//! the present values of the dirty keys, and fills each new index by a build. Each call does
+//! bounded work, in units of about a nanosecond; the host gives a larger allowance on a job thread.
 //!
 //! Invariant: an index without a build holds the live value of each key that it covers, except for
 //! the dirty keys and those that have expired since `expired_until_ms`. A search first removes both

@@ -1,6 +1,6 @@
 //! The read with which a node asks a shard for its parts of some searches, and the shard's replies.
 //!
-//! The client's node asks every shard, and merges their *parts*. The read is in no log. The shard
+//! The client's node asks every shard, and merges their parts. The read is in no log. The shard
 //! answers all queries of one read from one state (`searching.rs`). Nodes of different releases
 //! exchange these bytes.
 //!

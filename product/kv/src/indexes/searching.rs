@@ -1,15 +1,15 @@
 //! Answers a [`Batch`] of queries from a replica's indexes. The answer to a query is the shard's
-//! *part*, which the client's node merges with those of the other shards.
+//! part, which the client's node merges with those of the other shards.
 //!
 //! The host, the replica's node, has confirmed the batch like any read. The host first tries the
 //! batch on its event loop. That attempt changes nothing, and gives up if the batch is heavy or an
-//! index is not current. A job then calls [`Machine::search`], which first reads the *dirty* keys,
-//! those that entries have changed, into the indexes. No entry is applied meanwhile, so writers
-//! can't starve a search, and all queries read one state. Behind a long backlog of dirty keys the
-//! job declines, so that other reads go on.
+//! index is not current. A job then calls [`Machine::search`], which first reads the dirty keys
+//! into the indexes. No entry is applied meanwhile, so writers can't starve a search, and all
+//! queries read one state. Behind a long backlog of dirty keys the job declines, so that other
+//! reads go on.
 //!
-//! An index that is still being built answers no search. After `FT.ALTER` its *predecessor*, the
-//! index of the old definition, answers the queries that name no added field.
+//! An index that is still being built answers no search. After `FT.ALTER` the index of the old
+//! definition answers the queries that name no added field.
 //!
 //! Invariant: a part comes from an index that holds exactly the keys which are live at the last
 //! entry's timestamp.

@@ -1,9 +1,8 @@
 //! The arena of a sub-table: small items, stored back to back in fixed-size chunks.
 //!
-//! An *item* is a key with its value and expiry. A *sub-table* (`sub_table.rs`) is the hash table
-//! for up to 1,000 keys of one slot. The sub-table owns the arena, and remembers each item by its
-//! offset. The arena can't list its items, so the sub-table must pass only offsets of existing
-//! items. Offsets and holes are local to a replica, and no reply depends on them.
+//! A sub-table (`sub_table.rs`) owns the arena, and remembers each item by its offset. The arena
+//! can't list its items, so the sub-table must pass only offsets of existing items. Offsets and
+//! holes are local to a replica, and no reply depends on them.
 //!
 //! One allocation per item would add overhead: an allocator header, rounding, and a 16-byte pointer
 //! in the table instead of a 4-byte offset. One allocation for all items would move whenever it
@@ -22,8 +21,8 @@
 //! 1,000 items, so compaction is bounded work (P11), and a proportional number of bytes must become
 //! holes before the next compaction.
 //!
-//! A *hole* is the bytes of a former item, which stay unused until the next compaction. A *record*
-//! is an item's bytes in the layout above.
+//! A *hole* is the bytes of a former item, which stay unused until the next compaction. The layout
+//! above is that of one item's record.
 //!
 //! # Invariants
 //! - `holes` is `length` minus the bytes of the items.

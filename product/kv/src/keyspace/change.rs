@@ -2,17 +2,16 @@
 //! still need that state, and then changes the table.
 //!
 //! `Keyspace::change` (`keyspace.rs`) creates a [`Change`] while an entry is applied, and updates
-//! the keyspace's totals and expiry index afterwards. The *observers* (`observers.rs`) learn which
+//! the keyspace's totals and expiry index afterwards. The observers (`observers.rs`) learn which
 //! key has changed. Three parties may need the key's old state:
 //!
 //! | party | needs the state at the start of | gets that state through |
 //! |---|---|---|
 //! | the snapshot view (`snapshot_view.rs`) | a running snapshot | `preserve_old`, `note_edit`, `remove_item` |
-//! | the undo log (`undo.rs`) | an *attempt*: commands that may be rolled back | the same, and `note_overwrite` |
+//! | the undo log (`undo.rs`) | commands that may be rolled back | the same, and `note_overwrite` |
 //! | the copies of feeds (`feeds/frozen.rs`) | a Redis replica's full sync | `save_for_copies` |
 //!
-//! An *item* is a key with its value and expiry. A *tree* is the form of a large collection, whose
-//! clones share their nodes. In all functions, `hash` is the hash of `key`.
+//! In all functions, `hash` is the hash of `key`.
 //!
 //! # Invariants
 //! - All three parties get the old state before the table changes. Each party keeps only the first
@@ -92,8 +91,8 @@ impl Change<'_> {
         if self.snapshot_view.is_some() || self.undo().is_some() {
             let (hash, key, found) = &mut key;
             self.preserve_old(*hash, key);
-            // `preserve_old` may have removed the item, and a removal invalidates the *bucket*, the
-            // item's position in the hash table.
+            // `preserve_old` may have removed the item, and a removal invalidates the item's
+            // bucket.
             *found = self.table.bucket(*hash, key);
         }
         if let Some(item) = self.table.set(self.hasher, key, value, expires_at_ms) {

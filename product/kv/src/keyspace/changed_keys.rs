@@ -11,12 +11,11 @@
 //! (`undo.rs`) takes those back. This file adds the changes that bypass `change.rs`: flushes, moves
 //! to another shard, the locks of a prepared transaction, and expiries whose purge is late.
 //!
-//! A key *expires* when the clock passes its time, and a later *purge* removes the key. Usually the
-//! entry that advances the clock also reports the key. There is one exception: an entry looks at
-//! only `UNPURGED_KEYS_MAX` keys that await their purge. Any further key is reported by its purge,
-//! and a cache may keep the key until then. Each entry purges a bounded number of keys, and stops
-//! at a key that a transaction holds. So that delay lasts until the purges have caught up, or until
-//! that transaction ends.
+//! Usually the entry that advances the clock past a key's expiry also reports the key. There is one
+//! exception: an entry looks at only `UNPURGED_KEYS_MAX` keys that await their purge. Any further
+//! key is reported by its purge, and a cache may keep the key until then. Each entry purges a
+//! bounded number of keys, and stops at a key that a transaction holds. So that delay lasts until
+//! the purges have caught up, or until that transaction ends.
 
 use super::Keyspace;
 use super::expiry::DueKey;
@@ -29,7 +28,7 @@ const UNPURGED_KEYS_MAX: usize = 128;
 /// a client with `NOLOOP` gets no invalidation for its own writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Writer {
-    /// The random number of one start of the *origin*, the node of the command's client.
+    /// The random number of the boot of the command's origin.
     pub nonce: u64,
     /// The command's sequence number at that origin.
     pub seq: u64,
@@ -143,9 +142,9 @@ impl Keyspace {
     /// Attributes the following changes to this command or group of commands. With `None`, the
     /// changes belong to no client.
     ///
-    /// The machine calls this before each command, so the call also delimits the *units* of the
-    /// stream of changes (`feeds.rs`): the writes that a Redis replica or an archive must apply
-    /// atomically. With `is_joined_to_next`, the next command continues this command's unit.
+    /// The machine calls this before each command, so the call also delimits the units of the
+    /// stream of changes (`feeds.rs`). With `is_joined_to_next`, the next command continues this
+    /// command's unit.
     #[inline]
     pub(crate) fn set_writer(&mut self, writer: Option<Writer>, is_joined_to_next: bool) {
         let Some(observers) = &mut self.observers else { return };

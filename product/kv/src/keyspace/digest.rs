@@ -1,6 +1,6 @@
-//! The digest of a shard's data: a wrapping sum over the *items*, each a key with its value and
-//! expiry. Each change updates the sum incrementally (`slot_table.rs`), and the order of changes
-//! does not matter.
+//! The digest of a shard's data: a wrapping sum of a hash of each key with its value and expiry.
+//! Each change updates the sum incrementally (`slot_table.rs`), and the order of changes does not
+//! matter.
 //!
 //! Replicas compare the digest as part of their state hash. A snapshot and a move of keys are
 //! checked against the digest too. So these functions, and [`BLOCK`], must give the same results in

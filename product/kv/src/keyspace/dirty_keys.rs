@@ -1,9 +1,9 @@
-//! The *dirty keys*: changed keys whose present values the search indexes have yet to read (P39).
+//! The dirty keys: changed keys whose present values the search indexes have yet to read (P39).
 //!
 //! Applying an entry only marks the changed keys as dirty. Between entries, the replica reads these
 //! keys into its indexes (`indexes/mod.rs`). An index covers hashes or JSON documents of database 0
-//! under some prefixes. This file also has the walk over all keys that fills a new index, called a
-//! *build*. All of this is local to the replica.
+//! under some prefixes. This file also has the walk over all keys for a build. All of this is local
+//! to the replica.
 //!
 //! The set holds only names. So a dirty key too many does no harm, and a rollback (an undone
 //! script, a dry run or a trial) needs no code here: each leaves the values as they were.

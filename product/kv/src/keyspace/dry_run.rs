@@ -1,12 +1,10 @@
 //! The keys of a cross-shard transaction: their lock identifiers, and their copies for a dry run.
 //!
 //! When a shard prepares a transaction, the shard must already give the replies, but may change
-//! nothing before the decision (P16). So every replica makes a *dry run*: it executes the commands,
+//! nothing before the decision (P16). So every replica makes a dry run: it executes the commands,
 //! and rolls them back in the same entry (`machine/two_phase.rs`).
 //!
-//! A lock names a key by slot and hash ([`LockedKey`]). The *observers* are all that learns of a
-//! change (`observers.rs`), and an *effect* is a plain command that repeats a write on another
-//! server.
+//! A lock names a key by slot and hash ([`LockedKey`]).
 //!
 //! A dry run copies its keys instead of using the undo log (`undo.rs`). Under the undo log, a flush
 //! removes and restores every key of the shard. Here a flush runs on a keyspace with only the named

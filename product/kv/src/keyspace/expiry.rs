@@ -1,6 +1,6 @@
 //! Removes expired keys and hash fields, and finds the keys that expire in a span of time.
 //!
-//! A key has *expired* once `expires_at_ms <= now_ms`. Reads skip such a key at once, and a *purge*
+//! A key has expired once `expires_at_ms <= now_ms`. Reads skip such a key at once, and a *purge*
 //! removes the key later, in bounded steps. A key is *due* when the key or one of its hash fields
 //! has expired.
 //!
@@ -15,8 +15,8 @@
 //!   on no table's layout.
 //! - That purge removes no key that a prepared transaction has locked. The transaction commits with
 //!   the time of its prepare, and must find the key again.
-//! - Each removal becomes a `DEL` or `HDEL` for the *feeds*, the readers of the shard's changes
-//!   (`feeds.rs`). A Redis replica removes no expired key by itself.
+//! - Each removal becomes a `DEL` or `HDEL` for the readers of the shard's changes (`feeds.rs`). A
+//!   Redis replica removes no expired key by itself.
 
 use super::item::ItemView;
 use super::{BEFORE_ANY_EXPIRY_MS, Keyspace, LockedKey, TableId};

@@ -1,10 +1,9 @@
-//! Collects a replica's *effects*: the plain commands that repeat its writes on another server.
+//! Collects a replica's effects.
 //!
-//! `execute/effects.rs` derives the effects of each command, and adds them here as *items* in the
-//! format of [`crate::feed`]. A *unit* is the items that a reader must apply atomically, such as
-//! those of a script. A *feed* serves one Redis replica's full sync, or one `SAVE`. Logged commands
-//! open, acknowledge and close a feed (`commands/feeds.rs`), and reads fetch its pages. A feed ends
-//! when its reader is silent for `LEASE_MS`, or when the feed exceeds its bytes.
+//! `execute/effects.rs` derives the effects of each command, and adds them here as feed items in
+//! the format of [`crate::feed`]. A feed serves one Redis replica's full sync, or one `SAVE`.
+//! Logged commands open, acknowledge and close a feed (`commands/feeds.rs`), and reads fetch its
+//! pages. A feed ends when its reader is silent for `LEASE_MS`, or when the feed exceeds its bytes.
 //!
 //! While an entry is applied, its units gather in a buffer. They go to these consumers:
 //!
@@ -155,8 +154,8 @@ impl Feeds {
 
     /// Ends the running unit with its closing item. A unit without items leaves nothing.
     fn end_unit(&mut self) {
-        // While keys move to another shard, the unit also has *replays*: commands for the receiver
-        // of the move (`feeds/outgoing.rs`). These are no effects, and no reader may get them.
+        // While keys move to another shard, the unit also has replays for the receiver of the move
+        // (`feeds/outgoing.rs`). These are no effects, and no reader may get them.
         if self.outgoing.is_some() {
             let unit = self.items.split_off(self.unit_start);
             let others = self.outgoing_mut().map(|outgoing| outgoing.take_replays(&unit));

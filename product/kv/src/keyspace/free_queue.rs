@@ -2,7 +2,7 @@
 //!
 //! Freeing a large collection or a flushed database at once would hold the event loop. So the
 //! keyspace queues such data, and each applied entry calls `Keyspace::free`. A *step* is about the
-//! work of freeing one small allocation, or one leaf of a *tree*, the form of a large collection.
+//! work of freeing one small allocation, or one leaf of a tree.
 //!
 //! The queue is local to the replica. Its data is in no table, and counts in no total, so no logged
 //! command depends on the pace of freeing.

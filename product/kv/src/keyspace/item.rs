@@ -1,8 +1,8 @@
 //! Items (a key with its value and expiry), and their layout as a separate allocation.
 //!
-//! A value is *flat*, one byte string, or a *tree*, the form of a large collection. A flat value is
-//! a string, or a small collection that is *packed* into a string (`values/packed.rs`).
-//! [`ItemView`] shows an item wherever it is stored. The layout below exists only in memory.
+//! A value is *flat*, one byte string, or a tree. A flat value is a string, or a packed collection
+//! (`values/packed.rs`). [`ItemView`] shows an item wherever it is stored. The layout below exists
+//! only in memory.
 //!
 //! This layout is used for items too large for the [`Arena`](super::arena::Arena), and for items
 //! that a snapshot view or the undo log keeps.

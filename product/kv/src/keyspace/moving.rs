@@ -1,9 +1,8 @@
 //! The keys of a move between shards (P14): their size, their sums, their removal, and their
 //! adoption.
 //!
-//! A *move* takes keys of some slots from the *sender* to the *receiver*. A *pin* is a prefix whose
-//! keys live in one shard whatever their slots, so a move may take only some keys of a slot.
-//! `machine/moves.rs` drives these steps:
+//! Because of pins, a move may take only some keys of a slot. `machine/moves.rs` drives these
+//! steps:
 //!
 //! | step | where | functions |
 //! |---|---|---|
@@ -125,8 +124,8 @@ impl Keyspace {
         tables.map(|(_, table)| table.len()).sum::<usize>() / EXAMINED_PER_KEY
     }
 
-    /// The number and the *digest* (the sum of the keys' hashes, `digest.rs`) that the moving keys
-    /// have in a keyspace of their own. The receiver's copy must have the same two values.
+    /// The number and the digest (`digest.rs`) that the moving keys have in a keyspace of their
+    /// own. The receiver's copy must have the same two values.
     pub(crate) fn sums_of(&self, keys: &MovingKeys) -> (u64, u64) {
         let add =
             |sums: (u64, u64), more: (u64, u64)| (sums.0 + more.0, sums.1.wrapping_add(more.1));

@@ -3,13 +3,13 @@
 //! | observer | needs | replicated | see |
 //! |---|---|---|---|
 //! | watches | to break when a watched key changes | yes | `watches.rs` |
-//! | blocked clients | the changes of their *awaited* keys | no | here, `machine/awaited.rs` |
+//! | blocked clients | the changes of their awaited keys | no | here, `machine/awaited.rs` |
 //! | keyspace notifications | the events of each command | no | here, `execute/events.rs` |
 //! | clients that cache values | the names of changed keys | no | `changed_keys.rs` |
 //! | eviction | the uses of keys | no | `usage.rs` |
 //! | feeds, backlog and moves | effects and old values | in part | `feeds.rs` |
 //! | search indexes | the dirty keys | no | `dirty_keys.rs` |
-//! | the undo log | the old states during an *attempt*, which may be rolled back | within one entry | `undo.rs` |
+//! | the undo log | the old states during a run that may be rolled back | within one entry | `undo.rs` |
 //!
 //! `change.rs` notifies the observers while an entry is applied. A keyspace without an active
 //! observer has no [`Observers`] at all, so that its writes pay one check. An observer that the

@@ -1,9 +1,9 @@
 //! `SCAN`, `KEYS` and `RANDOMKEY`: the keys in the order of slot, hash, key.
 //!
 //! `commands/generic/whole.rs` calls these functions, for reads and within logged scripts and
-//! transactions. The hash is that of the key's name, by the cluster's seed. The table of a slot
-//! consists of *sub-tables*, each for an interval of hashes (`slot_table.rs`). A sub-table has no
-//! order, so a walk sorts the keys of one sub-table at a time.
+//! transactions. The hash is that of the key's name, by the cluster's seed. A sub-table
+//! (`sub_table.rs`) covers an interval of hashes but has no order, so a walk sorts the keys of one
+//! sub-table at a time.
 //!
 //! A cursor is (slot, prefix of a hash), and a page ends between two such prefixes. So a cursor
 //! stays valid on every replica, however tables are split, merged and restored. A key that exists

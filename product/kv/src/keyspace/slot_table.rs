@@ -1,15 +1,14 @@
 //! The table of one slot in one database, split into sub-tables of at most 1,000 keys.
 //!
-//! A *sub-table* (`sub_table.rs`) is a hash table for an interval of hashes. A full one splits at
-//! the interval's middle, so resizing, scanning, snapshotting and freeing a sub-table are all
-//! bounded work (P11). Most slots have only one sub-table. Neighbours that have become small are
-//! merged again. The boundaries depend on a replica's history, and so differ between replicas.
+//! A full sub-table (`sub_table.rs`) splits at the middle of its interval of hashes, so resizing,
+//! scanning, snapshotting and freeing a sub-table are all bounded work (P11). Most slots have only
+//! one sub-table. Neighbours that have become small are merged again. The boundaries depend on a
+//! replica's history, and so differ between replicas.
 //!
-//! This file adds the bookkeeping to the sub-tables: the totals, and the expiry index. An *item* is
-//! a key with its value and expiry. An item is *due* when the key, or the first field of its hash,
-//! expires. The table ignores the clock, and treats an expired item like any other. The table also
-//! knows no observer and no snapshot: `change.rs` serves those first. In all functions, `hash` must
-//! be the hash of `key`.
+//! This file adds the bookkeeping to the sub-tables: the totals, and the expiry index. The table
+//! ignores the clock, and treats an expired item like any other. The table also knows no observer
+//! and no snapshot: `change.rs` serves those first. In all functions, `hash` must be the hash of
+//! `key`.
 //!
 //! # Invariants
 //! - Every item is in the sub-table whose interval holds its hash.
@@ -51,8 +50,8 @@ pub(super) const ITEM_BYTES: u64 = 20;
 /// Extra overhead of an expiring item: the expiry field, and two words in a mostly full B-tree.
 pub(super) const EXPIRY_COST_BYTES: u64 = 32;
 
-/// A key's hash, the key, and its *bucket* if the key exists: its position in the sub-table. The
-/// table must not change between the lookup and the use.
+/// A key's hash, the key, and its bucket if the key exists. The table must not change between the
+/// lookup and the use.
 pub(super) type Lookup<'a> = (u64, &'a [u8], Option<Bucket>);
 
 /// All keys of one slot. The hot fields come first, so that most accesses load only two cache

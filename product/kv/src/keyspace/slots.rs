@@ -1,11 +1,10 @@
 //! The tables of all slots and databases, in pages that are allocated on first use.
 //!
 //! A shard has a table (`slot_table.rs`) for each of the 16384 slots in each of 16 databases, but
-//! uses few of them. So a *page* holds the tables of 64 neighbouring slots, and a table without a
+//! uses few of them. So a page holds the tables of 64 neighbouring slots, and a table without a
 //! page counts as empty. A page stays until its database is flushed.
 //!
-//! In this file, a `database` is always a *table number*. `databases.rs` maps a client's database
-//! to that number, and `SWAPDB` changes only that map.
+//! In this file, a `database` is always a table number (`databases.rs`).
 
 use std::fmt;
 

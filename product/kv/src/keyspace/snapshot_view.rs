@@ -3,7 +3,6 @@
 //!
 //! The snapshot *writer* (`snapshot.rs`) calls `serialize_view` in short slices between entries,
 //! and visits the keys in the order of (table, hash, key). That order is the same on all replicas.
-//! An *item* is a key with its value and expiry.
 //!
 //! `change.rs` asks the view before each change. A change below the writer's `position` needs no
 //! copy. From `position` on, the first change of a key saves a *copy-on-write entry*, in one of
@@ -133,9 +132,9 @@ pub(super) struct SnapshotView {
     hasher: KeyHasher,
     /// The first table and hash that are not completely written; [`TableId::END`] when all are.
     position: (TableId, u64),
-    /// The unwritten hashes of the current *part*, the lowest last. A part is the range of hashes
-    /// that the writer has listed at once: at most one sub-table, a hash table of up to 1,000 keys.
-    /// Such a range is unrelated to the parts of a snapshot's file.
+    /// The unwritten hashes of the current part, the lowest last. The writer lists such a range of
+    /// hashes at once. The range covers at most one sub-table, and is unrelated to the parts of a
+    /// snapshot's file.
     pending: Vec<u64>,
     /// The last hash that the current part covers, whether or not a key has that hash.
     pending_end: Option<u64>,

@@ -1,10 +1,9 @@
 //! A *sub-table*: the items of one hash interval of a slot, in a hash table of item references.
 //!
-//! An *item* is a key with its value and expiry. *Small* items are in an arena (`arena.rs`). Every
-//! other item is *large*, and has a separate allocation (`item.rs`): a long key or value, or a
-//! tree. A short item may be stored as a large one too. The owner, `slot_table.rs`, limits a
-//! sub-table to about 1,000 items and keeps the totals. The owner passes each key together with its
-//! hash.
+//! *Small* items are in an arena (`arena.rs`). Every other item is *large*, and has a separate
+//! allocation (`item.rs`): a long key or value, or a tree. A short item may be stored as a large
+//! one too. The owner, `slot_table.rs`, limits a sub-table to about 1,000 items and keeps the
+//! totals. The owner passes each key together with its hash.
 //!
 //! A reference takes 4 bytes and stores no hash: growing, splitting or listing the table recomputes
 //! the hash from the key. A lookup compares its key with the keys whose 7-bit tags in the table

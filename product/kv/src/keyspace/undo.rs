@@ -1,12 +1,12 @@
 //! The undo log: rolls back the changes of an attempt, as if its commands had never run.
 //!
-//! An *attempt* is a script, or a call over several shards, that may turn out to need another
-//! shard's keys or to exceed a limit. `machine/scripts.rs` and `machine/home.rs` begin an attempt,
-//! and keep or undo it within the same entry, on every replica. A *trial* is the leader's run of a
-//! long script outside the log (P34), and is always undone.
+//! A script, or a call over several shards, may turn out to need another shard's keys or to exceed
+//! a limit. `machine/scripts.rs` and `machine/home.rs` begin a script attempt
+//! (`scripts/attempt.rs`), and keep or undo the attempt within the same entry, on every replica. A
+//! trial (P34) is always undone.
 //!
-//! `change.rs` calls the undo log before each change of an *item*, a key with its value and expiry.
-//! The first change of a key saves the key's old state:
+//! `change.rs` calls the undo log before each change of an item. The first change of a key saves
+//! the key's old state:
 //!
 //! | the key | the undo log keeps |
 //! |---|---|
@@ -14,14 +14,14 @@
 //! | has a short item | a copy |
 //! | has a long item that is replaced or removed | that item, which leaves the table anyway |
 //! | has a string that is edited in place, or gets another expiry | the old length and expiry, and the overwritten parts |
-//! | has a *tree*, a large collection, that is edited | a placeholder (`values/tree/journal.rs`), or a clone |
+//! | has a tree that is edited | a placeholder (`values/tree/journal.rs`), or a clone |
 //!
 //! So an attempt costs little beyond its commands, however long the values are.
 //!
 //! # Invariants
 //! - The undo log can restore every key to its state at the start of the attempt. A flush or a swap
 //!   of databases is covered only with `covers_flushes`.
-//! - No *observer* (`observers.rs`), such as a watch, sees an undone attempt. Watches and blocked
+//! - No observer (`observers.rs`), such as a watch, sees an undone attempt. Watches and blocked
 //!   clients learn of the changes only when the attempt is kept. Events, changed keys and effects
 //!   are recorded at once, and truncated by a rollback.
 

@@ -5,9 +5,8 @@
 //! (`eviction.rs`). So every approximation here can only make that choice worse. Reads record their
 //! uses through a shared reference, with relaxed loads and stores that may lose an update.
 //!
-//! A *tick* is the unit of time, and lasts for a 32nd as many uses as there are keys. A key's
-//! *coldness* is its age in ticks, plus a penalty for a low weight. Eviction takes the coldest
-//! keys.
+//! A tick of the usage clock lasts for a 32nd as many uses as there are keys. A key's *coldness* is
+//! its age in ticks, plus a penalty for a low weight. Eviction takes the coldest keys.
 //!
 //! A set-associative table has one 32-bit record per key. A full bucket drops its coldest record,
 //! so records of evicted keys stay for a while, and a key that returns is known.

@@ -3,8 +3,8 @@
 //!
 //! The leader alone walks over the *candidates* in a round of bounded steps, and ranks them
 //! (`eviction/hand.rs`). That walk changes nothing, so its order may depend on the tables' layout.
-//! The leader logs its choice as a list of *victims*, and every replica then calls `evict`
-//! (`eviction.rs`). A *volatile* key is one with an expiry, as in Redis's policies.
+//! The leader logs its choice as a list of victims, and every replica then calls `evict`
+//! (`eviction.rs`).
 //!
 //! A victim names its key by slot and hash, with a part of the digest of its value and expiry.
 //!

@@ -50,8 +50,8 @@ pub(crate) struct CheckedWatch {
 pub(crate) type Watched = (TableId, u64);
 
 /// The part of a watched key that decides on its shard: its hash tag, or else the key. The name is
-/// cut to the longest length of a *pin*, a prefix whose keys live in one shard. Below feature level
-/// 2, keys don't move, and there is no name.
+/// cut to the longest length of a pin. Below feature level 2, keys don't move, and there is no
+/// name.
 pub(crate) type WatchedName = Option<Box<[u8]>>;
 
 /// One key of a watch, in the form in which watches are added, listed and stored in snapshots.

@@ -32,8 +32,8 @@ gates! {
     ScriptSettings = 2,
     /// A long script runs as a job, and a script that reaches a limit is undone.
     ScriptBudgets = 2,
-    /// A call over several shards runs in one of them, its *home*, on copies of the values that the
-    /// other shards have locked.
+    /// A call over several shards runs in its home, on copies of the values that the other shards
+    /// have locked.
     HomeCalls = 2,
     /// One request holds many commands of a transaction, or of several transactions.
     Packs = 2,

@@ -1,9 +1,8 @@
 //! The outcomes and replies of applied commands.
 //!
 //! [`Machine::apply`](super::Machine::apply) adds to an [`Answers`] of its host, which sends each
-//! reply to the command's *origin*: the client's node. Answers are no replicated state. A replica
-//! collects them only for the origins that it answers, while the session of every replica records
-//! the reply.
+//! reply to the command's origin. Answers are no replicated state. A replica collects them only for
+//! the origins that it answers, while the session of every replica records the reply.
 //!
 //! A command that waits for a lock gets its answer from a later entry, so the answers of an entry
 //! need not be those of its own commands.

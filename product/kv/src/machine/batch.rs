@@ -1,14 +1,14 @@
-//! Applies a *batch* (`Chunk`): the commands that one *origin*, a client's node, has sent together.
+//! Applies a batch (`Chunk`) of one origin's commands.
 //!
 //! [`Machine::apply_for`] calls this for each batch of an entry, on every replica. A command runs
 //! only if it passes these checks:
 //!
-//! 1. The origin's *session* ([`crate::session`]) admits the batch: the batch is neither from an
-//!    earlier start of the node, nor from an earlier *epoch*, one attempt of its request queue.
+//! 1. The origin's session ([`crate::session`]) admits the batch: the batch is neither from an
+//!    earlier start of the node, nor from an earlier queue epoch.
 //! 2. The session has no reply for the command's sequence number. A resent command gets its first
 //!    reply, and so runs only once (P7).
-//! 3. The shard owns the command's slot, at the *generation* by which the origin has routed the
-//!    command. A move of keys raises the generation (P14).
+//! 3. The shard owns the command's slot, at the generation by which the origin has routed the
+//!    command (P14).
 //!
 //! Check 2 precedes check 3. Otherwise the origin would send an executed command to the slot's new
 //! owner, where the command would run again.
@@ -25,7 +25,6 @@
 //! A command that names the whole shard has no slot, and so passes check 3 here. `refuses_outdated`
 //! in `moves.rs` checks its generation.
 //!
-//! A *group* is a command with those that are joined to it, such as the commands of a `MULTI`.
 //! While no key is locked, commands on slots run right here; this is the path of a plain `SET`. All
 //! other commands go to [`super::groups`].
 //!

@@ -1,10 +1,8 @@
 //! A replica's memory besides its keys: the host measures it for its memory budget, reads it, and
 //! frees it under pressure. None of these calls changes the replicated state.
 //!
-//! *Effects* are plain commands that repeat the shard's writes on another server. The *backlog*
-//! keeps them for the readers of changes ([`crate::changes`]). A *feed* is a copy-on-write view of
-//! the keys, for a Redis replica or for `SAVE` ([`crate::feed`]). The state hash covers neither, so
-//! a replica may drop them on its own.
+//! The state hash covers neither the backlog ([`crate::changes`]) nor the feeds ([`crate::feed`]),
+//! so a replica may drop them on its own.
 
 use super::Machine;
 use crate::changes::{Readers, Span};

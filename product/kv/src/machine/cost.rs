@@ -1,10 +1,9 @@
 //! Estimates the work of an entry before it is applied, so that a host can apply a heavy entry on a
 //! job thread, and its event loop goes on with heartbeats (P15).
 //!
-//! The unit of work is the *element*: one member of a collection, or as many bytes as take the same
-//! time. Each row of the command table names the [`Cost`] that its work follows, and this file
-//! looks up the sizes of the keys. A *pack* is a compound command, which carries many commands of a
-//! transaction.
+//! Work is counted in elements; bytes count as the elements that take the same time. Each row of
+//! the command table names the [`Cost`] that its work follows, and this file looks up the sizes of
+//! the keys. `pack` names a compound command.
 //!
 //! The estimate changes no state and has no effect on any result, so replicas and releases may
 //! differ in it. An estimate that is too high costs a job; one that is too low stalls the event
@@ -65,8 +64,8 @@ impl Machine {
     }
 
     /// Estimates an entry's work in elements. The entry's commands count, and all commands in the
-    /// *lock queue*, where commands wait for locked keys: the entry may release them. Counting
-    /// stops above `enough`, since the estimate runs on the event loop.
+    /// lock queue: the entry may release them. Counting stops above `enough`, since the estimate
+    /// runs on the event loop.
     fn estimate(&self, entry: &[u8], enough: usize) -> usize {
         if runs_script(entry) {
             return LONG_SCRIPT_ELEMENTS;

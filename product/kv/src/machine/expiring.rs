@@ -3,7 +3,7 @@
 //!
 //! Only the applied clock decides whether a key has expired. If the leader hid a key by its own
 //! clock, the next leader could show that key again. So before the leader answers a read of such a
-//! key, it commits a *clock entry*, which only advances the time. Other reads need not wait.
+//! key, it commits a clock entry. Other reads need not wait.
 
 use flotilla_shard::slot_of;
 

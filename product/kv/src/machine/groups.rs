@@ -1,26 +1,24 @@
 //! Decides whether a group of commands runs now, waits for locks, or is refused (P16).
 //!
-//! A *group* is a command with those that are joined to it: a `MULTI`, or a request of two-phase
-//! commit with its commands. A group runs as a whole within one entry. [`super::batch`] sends a
-//! group here if it names the whole shard, as scripts and internal requests do, or if any key is
-//! locked. All of this is replicated.
+//! A *command group*, or group for short, is a command with those that are joined to it: a `MULTI`,
+//! or a request of two-phase commit with its commands. A group runs as a whole within one entry.
+//! [`super::batch`] sends a group here if it names the whole shard, as scripts and internal
+//! requests do, or if any key is locked. All of this is replicated.
 //!
-//! A group that needs a locked key takes a *place* in the [lock queue](crate::transactions), and
-//! gets no reply yet. After each batch, `resume_unlocked` runs the groups whose keys have become
-//! free, in the order of their places. A script is also *deferred*, queued for the next entry, if
-//! this entry has used up its budget of instructions.
+//! A group that needs a locked key takes a place in the [lock queue](crate::transactions), and gets
+//! no reply yet. After each batch, `resume_unlocked` runs the groups whose keys have become free,
+//! in the order of their places. A script is also deferred to the next entry if this entry has used
+//! up its budget of instructions.
 //!
 //! | the group is | and runs in |
 //! |---|---|
 //! | a step of a move of keys | [`super::moves`] |
 //! | commands with a script | [`super::scripts`] |
 //! | `HOLD` or `FINISH`: the prepare or the decision | [`super::two_phase`] |
-//! | a call over several shards, in its *home* | [`super::home`] |
+//! | a call over several shards, in its home | [`super::home`] |
 //! | anything else, also `RUN`: the primary's commit | `execute_all` |
 //!
-//! A group's *origin* is the node of its client. The *session* holds the replies that this shard
-//! has given that origin, so that a resent command runs only once. A *sink* collects the replies
-//! for the host. *Recovery* ends the transactions of a coordinator that seems dead.
+//! A *sink* collects the replies for the host.
 //!
 //! # Invariants
 //! - A group is never empty, and has at most one place, however often its origin resends it.
@@ -304,8 +302,7 @@ impl Machine {
                     session,
                 };
                 // The group returns to its place if this entry has spent its budget for scripts, or
-                // if the group is *suspended*: a very long script, which only the leader's verdict
-                // may run (`super::trial`).
+                // if the group is suspended until a trial verdict (`super::trial`).
                 if execution.is_deferred(&group) || awaits_verdict(&group) {
                     drop(group);
                     self.state.transactions.lock_queue_mut().defer(number, place);

@@ -12,8 +12,7 @@
 //! size. A full shard also exempts from `OOM` the steps of transactions and of moves, and leaves
 //! the decision on a script to the script's own commands (`is_refusable`).
 //!
-//! A *batch* is the commands that one *origin*, a client's node, has sent together. A *group* is a
-//! command with those that are joined to it. [`super::batch`] checks the limit before each group.
+//! [`super::batch`] checks the limit before each command group.
 
 use super::answers::AnswerSink;
 use super::batch::Execution;

@@ -6,10 +6,8 @@
 //! ended. A [`TransactionHistory`] watches a machine while the machine replays a log, and remembers
 //! each transaction since the snapshot. No running node uses this file.
 //!
-//! The *primary* shard commits a transaction, and the *secondaries* prepare it first. A call that
-//! can't be split runs in its *home*, on values that the other shards *lend*. A *position* is the
-//! sequence number of a request at its coordinator. A transaction's number is such a position, and
-//! precedes those of its requests.
+//! A transaction's number is a queue position at its coordinator, and precedes the positions of its
+//! requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,19 +1,18 @@
 //! The home's part in a call over several shards (P16).
 //!
 //! A script, or a command such as `SUNIONSTORE`, needs all its values in one place. The call runs
-//! in its *home*, the shard of its largest values. The other shards lock their keys, and *lend*
-//! copies of their values, which the request carries as *dumps*. The coordinator's half is
-//! `node-coordinator/src/home.rs`.
+//! in its home. The other shards lock their keys, and lend their values, which the request carries
+//! as dumps. The coordinator's half is `node-coordinator/src/home.rs`.
 //!
-//! The home stores the lent values beside its own keys, runs the commands as one *attempt* under an
+//! The home stores the lent values beside its own keys, runs the commands in one attempt under an
 //! undo log, and removes the lent values again, all in one entry. That entry is the commit of the
 //! two-phase commit. The home keeps the changed lent values, the *results*, with its decision until
 //! their shards have them.
 //!
 //! An attempt that fails is rolled back, and [`HomeReply`] tells the coordinator why. A call that
-//! needs too much work for the event loop runs again in the next entry, marked as *long*. The
-//! caller has taken the call out of the lock queue, so the call holds locks afterwards only where
-//! this table says so:
+//! needs too much work for the event loop runs again in the next entry, marked as long. The caller
+//! has taken the call out of the lock queue, so the call holds locks afterwards only where this
+//! table says so:
 //!
 //! | reply | the call | locks in the home afterwards |
 //! |---|---|---|
@@ -26,13 +25,11 @@
 //! | `Asks` | needs a reply of the client's node, as to `INFO` | none |
 //! | none yet | runs again as a long one | a waiting place, deferred to the next entry |
 //!
-//! *Recovery* ends the transactions of a coordinator that seems dead. The *lock queue* holds the
-//! locks of transactions, and the groups that wait for them, each at a numbered *place*
-//! (`transactions/lock_queue.rs`).
+//! `transactions/lock_queue.rs` explains the lock queue and its places.
 //!
 //! # Invariants
-//! - No lent value stays in the table after the call. None reaches this shard's *feeds*, its
-//!   streams of changes: `execute/effects.rs` records only keys that the shard owns.
+//! - No lent value stays in the table after the call. None reaches this shard's stream of changes:
+//!   `execute/effects.rs` records only keys that the shard owns.
 //! - A call either commits with all its changes, or changes no key.
 //! - A call never commits after recovery has recorded its abort.
 //! - A committed result is one that its lender can store.
@@ -325,8 +322,7 @@ impl Execution<'_> {
             return Some(HomeReply::Failed(stop.map_or(TOO_MUCH.to_vec(), |(_, error)| error)));
         }
         // The call runs again as a long one. A long call that has spent its budget of instructions
-        // too is *suspended*: the leader alone runs it first, so that a client can kill it
-        // (`trial.rs`).
+        // too is suspended for a trial (`trial.rs`).
         let suspend = |args: &Args<'_>| needs_trial.then(|| marked_as_long(*args, true)).flatten();
         let marked: Vec<_> = call.commands.iter().map(suspend).collect();
         let commands = call.commands.iter().zip(&marked);

@@ -1,10 +1,9 @@
 //! The locks that commands need, and the checks of reads against the lock queue (P16).
 //!
 //! A cross-shard transaction locks its keys from its prepare to its decision. Commands that need
-//! such a key take a numbered *place* in the [lock queue](crate::transactions). [`locks_of`]
-//! computes the locks of a *group*, a command with those that are joined to it. The lock queue is
-//! replicated and hashed, so every replica must compute the same locks: each rule that a later
-//! feature level has added stands behind a `Gate`.
+//! such a key take a numbered place in the [lock queue](crate::transactions). [`locks_of`] computes
+//! the locks of a command group. The lock queue is replicated and hashed, so every replica must
+//! compute the same locks: each rule that a later feature level has added stands behind a `Gate`.
 //!
 //! A read is in no log, and takes no place. The leader keeps the read in memory, and asks the
 //! methods of [`Machine`] here whether the read must wait

@@ -4,8 +4,8 @@
 //! The leader of the meta shard drives one numbered move at a time, with the requests of
 //! [`crate::moves`] (`node-coordinator/src/transfer`). Every replica takes these steps:
 //!
-//! 1. `begin`: the *sender* starts to record changes of the moving keys, and the *receiver* starts
-//!    a hidden copy ([`incoming`]).
+//! 1. `begin`: the sender starts to record changes of the moving keys, and the receiver starts a
+//!    hidden copy ([`incoming`]).
 //! 2. `piece`: the receiver adds a page that was read from the sender ([`reads`]).
 //! 3. The *switch* is a transaction that locks both shards (`hold`). The receiver is its primary:
 //!    `adopt` commits, and makes the copy visible. The decision makes the sender drop the keys.
@@ -16,8 +16,8 @@
 //! exempt: the steps of a move, which name their move, the decisions of transactions, and the
 //! requests of feeds. A refused decision would leave its transaction's locks held.
 //!
-//! The *driver* is that leader. A request's arguments are numbered from `FLOTILLA`: 2 is the verb,
-//! 3 its JSON or its items, and the decimal numbers follow from 4 on.
+//! The meta shard's leader drives the move. A request's arguments are numbered from `FLOTILLA`: 2
+//! is the verb, 3 its JSON or its items, and the decimal numbers follow from 4 on.
 //!
 //! # Invariants
 //! - The receiver adopts only a copy that has the count and the digest of the locked sender.

@@ -1,12 +1,12 @@
 //! Back pressure for writes with long replies, such as `GETEX` or `LPOP` (P7).
 //!
-//! Every replica keeps a reply in its *session* until the *origin*, the client's node, has the
-//! reply. When the replies pile up, the shard *closes* the origin's *epoch*, the current attempt of
-//! its request queue: the shard skips the next such write and all that follow it. The origin takes
-//! its replies, and resends the rest in a new epoch, which frees those replies.
+//! Every replica keeps a reply in its session until the origin has the reply. When the replies pile
+//! up, the shard *closes* the origin's queue epoch: the shard skips the next such write and all
+//! that follow it. The origin takes its replies, and resends the rest in a new epoch, which frees
+//! those replies.
 //!
-//! The checks run before a *group* of joined commands, when the group arrives and when it leaves
-//! the lock queue. They read only replicated state, so all replicas decide alike.
+//! The checks run before a command group, when the group arrives and when it leaves the lock queue.
+//! They read only replicated state, so all replicas decide alike.
 //!
 //! Invariant: no later command of the origin overtakes a skipped one.
 

@@ -1,7 +1,7 @@
 //! Reads outside the log, from the applied state.
 //!
 //! These calls change no replicated state, and check only that the shard owns the slot at the
-//! *generation* by which the read was routed. For a linearizable read, the host must have done the
+//! generation by which the read was routed. For a linearizable read, the host must have done the
 //! rest:
 //!
 //! - The replica has applied the read index.

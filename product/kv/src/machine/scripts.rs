@@ -1,8 +1,8 @@
 //! Client scripts that run in one shard: they are log commands, and every replica runs them (P16).
 //!
-//! [`super::groups`] calls this for a *group* with a script, one call or a whole `MULTI`, once the
-//! declared keys are unlocked. A script may use further keys, so the group runs as an *attempt*
-//! under an undo log ([`Attempt`]). An attempt that fails is rolled back:
+//! [`super::groups`] calls this for a command group with a script, one call or a whole `MULTI`,
+//! once the declared keys are unlocked. A script may use further keys, so the group runs in an
+//! attempt under an undo log ([`Attempt`]). An attempt that fails is rolled back:
 //!
 //! | the group | and then |
 //! |---|---|
@@ -10,11 +10,8 @@
 //! | uses a locked key, and has had a place before | gets a reply that lists the keys, so that its node locks them first |
 //! | needs keys of other shards, or a source that the shard lacks | gets a reply that lists the missing input |
 //! | needs a reply of the client's node, as to `INFO` | gets a reply that lists the questions |
-//! | is *long*: too much work for the event loop | is *deferred* to the next entry, and marked so that the host applies that entry as a job |
+//! | is long: too much work for the event loop | is deferred to the next entry, and marked so that the host applies that entry as a job |
 //! | reaches a limit | gets the error, or is suspended for a [trial](super::trial) |
-//!
-//! A *place* is a group's number in the lock queue. The *origin* is the node of the group's client,
-//! and the *session* keeps the replies to that node, so that a resent command runs only once.
 //!
 //! Below feature level 2 no script counts as long, and a limit undoes nothing. Entries of those
 //! levels must replay as they ran.
@@ -157,9 +154,8 @@ impl Execution<'_> {
     /// Executes a group without recording the replies in the session. Returns the end offset of
     /// each reply, or `None` if the attempt has failed.
     ///
-    /// The caller has begun an attempt. A *short* group, one that is not marked as long, has lower
-    /// limits. A short group that reaches one of those fails its attempt, and runs again as a long
-    /// one.
+    /// The caller has begun an attempt. A short group has lower limits. At one of those, the group
+    /// fails its attempt, and runs again as a long one.
     pub(super) fn execute_unrecorded(
         &mut self,
         group: &Group<'_>,

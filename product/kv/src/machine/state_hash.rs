@@ -1,6 +1,6 @@
 //! The state hash, and the checkpoints by which replicas detect that they have diverged (P13).
 //!
-//! Every replica records its state hash at fixed indexes: a *checkpoint*. The leader writes its
+//! Every replica records its state hash at fixed indexes: a state checkpoint. The leader writes its
 //! latest checkpoint into each entry, and a replica with another hash at that index halts. A
 //! snapshot ends with a hash that includes the state hash, so a restore is checked too.
 //!

@@ -1,13 +1,12 @@
 //! Trials: the leader alone runs a script that may never end, so that a client can kill it (P34).
 //!
 //! Replicas can't kill a script while they apply it: each would stop at another instruction. So an
-//! entry gives its scripts a budget of instructions. A *group* is the commands that run atomically,
-//! such as one `EVAL` or a `MULTI`. If a group spends its budget:
+//! entry gives its scripts a budget of instructions. If a command group spends its budget:
 //!
-//! 1. Every replica rolls the group back and *suspends* it: the group keeps its locks and its
-//!    *place*, its number in the lock queue.
-//! 2. The leader executes the group speculatively, and rolls it back. This is the *trial*.
-//! 3. The leader logs a *verdict*: all replicas run the group with a larger budget, or all fail it.
+//! 1. Every replica rolls the group back and *suspends* it: the group keeps its locks and its place
+//!    in the lock queue.
+//! 2. The leader executes the group speculatively, and rolls it back. This is the trial.
+//! 3. The leader logs a verdict: all replicas run the group with a larger budget, or all fail it.
 //!
 //! Invariants: a trial changes no replicated state; a verdict affects only a suspended group.
 //!

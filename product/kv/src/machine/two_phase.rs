@@ -1,9 +1,9 @@
 //! A participant's steps in two-phase commit: prepare, then commit or abort (P16).
 //!
-//! The client's node coordinates (`node-coordinator/src`). One shard, the *primary*, decides by an
-//! entry in its own log (`commands/transactions/two_phase.rs`). Each other shard gets two requests
-//! through its log, so all its replicas take these steps alike. The primary also gets a `HOLD` if
-//! the coordinator must read its keys first.
+//! The client's node coordinates (`node-coordinator/src`). The primary shard decides by an entry in
+//! its own log (`commands/transactions/two_phase.rs`). Each other shard gets two requests through
+//! its log, so all its replicas take these steps alike. The primary also gets a `HOLD` if the
+//! coordinator must read its keys first.
 //!
 //! | request | the shard |
 //! |---|---|
@@ -13,17 +13,16 @@
 //! The client gets the replies of the prepare, often before the shard has executed its part. So the
 //! commit must do what the prepare has reported, and can't refuse. Three things ensure that:
 //!
-//! - The prepare is a *dry run*: the shard executes the commands, and restores their keys.
+//! - The prepare is a dry run: the shard executes the commands, and restores their keys.
 //! - Until the decision, no command changes a locked key, and no purge or eviction removes one.
 //! - The commit runs with the clock and the random seed of the prepare, its `ReplayContext`, and
 //!   at the prepare's feature level.
 //!
-//! A *group* is a request with the commands that are joined to it. [`super::groups`] calls `hold`
-//! only when the group has no lock conflict, and has no place in the lock queue. The stream of
-//! changes gets each step as a *unit* of its own, so that a reader can merge the shards' parts
-//! ([`crate::feed`]).
+//! [`super::groups`] calls `hold` only when the request's command group has no lock conflict, and
+//! has no place in the lock queue. The stream of changes gets each step as a unit of its own, so
+//! that a reader can merge the shards' parts ([`crate::feed`]).
 //!
-//! A transaction is in one of these states in a shard. Its *place* is its number in the lock queue.
+//! A transaction is in one of these states in a shard:
 //!
 //! | state | `HOLD` | `FINISH` |
 //! |---|---|---|
@@ -31,8 +30,7 @@
 //! | waits | a resent copy is ignored | removes the place, and executes nothing |
 //! | prepared | a further one replaces the stored commands | commits or aborts, and removes the place |
 //!
-//! A *watch* is a client's `WATCH`, and is *broken* once one of its keys has changed. A *loan* is a
-//! request for copies of values, for a call that runs in another shard (`home.rs`).
+//! A *loan* is a request for copies of values, for a call that runs in another shard (`home.rs`).
 //!
 //! # Invariants
 //! - A prepare changes no key.
@@ -231,8 +229,8 @@ impl Execution<'_> {
     /// Ends a transaction that holds or awaits locks; on commit, executes its stored commands. The
     /// caller then resumes the groups that have waited for these locks.
     ///
-    /// Returns false if a *result* can't be stored: a value that this shard has lent to a call in
-    /// another shard, and that the call has changed. The transaction has ended all the same.
+    /// Returns false if a lent value that the call has changed can't be stored. The transaction has
+    /// ended all the same.
     pub(super) fn finish(&mut self, finish: Finish<'_>) -> bool {
         // Both the coordinator and recovery send decisions, so the transaction may have ended.
         let Some(number) =

@@ -4,11 +4,10 @@
 //! clients, and a backtracking matcher could hold the event loop for minutes. As in Redis, no
 //! pattern is malformed: an unclosed class ends with the pattern, and a last `\` stands for itself.
 //!
-//! Everything except a star is an *element*, and matches one byte. For each byte value, a bit row
-//! marks the matching elements. Each part between two stars is searched in one pass (Shift-And),
-//! starting where the previous part ended, so no byte of a text is examined for two parts. The time
-//! is at most the text's length times an eighth of the pattern's length, however many stars there
-//! are.
+//! Each element of a pattern, except a star, matches one byte. For each byte value, a bit row marks
+//! the matching elements. Each part between two stars is searched in one pass (Shift-And), starting
+//! where the previous part ended, so no byte of a text is examined for two parts. The time is at
+//! most the text's length times an eighth of the pattern's length, however many stars there are.
 
 use std::ops::Range;
 

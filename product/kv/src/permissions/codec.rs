@@ -3,8 +3,7 @@
 //!
 //! The client's node encodes, and each replica decodes. The bytes of a script's call stay in the
 //! log, so the format is a stored one. Commands stand by name, since their numbers differ between
-//! versions. A *grant* is one selector of an ACL user, and the words after its first one belong to
-//! it.
+//! versions. The words after a grant's first word belong to that grant.
 //!
 //! | word | meaning |
 //! |---|---|

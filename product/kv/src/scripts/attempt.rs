@@ -1,16 +1,15 @@
-//! An *attempt* to run scripts in a shard: the keys that they may use, and the input that they
-//! lack.
+//! A *script attempt*, one run of scripts under an undo log: the keys that they may use, and the
+//! input that they lack.
 //!
-//! The machine begins an attempt, executes the commands of a *group* (one call, or a whole
-//! `MULTI`), and then keeps or rolls back their changes (`machine/scripts.rs`, `machine/home.rs`).
-//! All of this runs on every replica. A script may use keys that it has not declared, so the
-//! attempt checks each key when a command names it:
+//! The machine begins an attempt, executes a command group, and then keeps or rolls back its
+//! changes (`machine/scripts.rs`, `machine/home.rs`). All of this runs on every replica. A script
+//! may use keys that it has not declared, so the attempt checks each key when a command names it:
 //!
 //! | the key | the attempt |
 //! |---|---|
 //! | is among the group's locks, or is this shard's and not taken | goes on |
 //! | is held by a transaction, or an earlier command waits for it | fails: `must_wait` |
-//! | is another shard's, which has *lent* the value to this call | goes on |
+//! | is another shard's, which has lent the value to this call | goes on |
 //! | is another shard's, and was not lent | fails: `is_cross_shard` |
 //!
 //! A failure does not stop the script, so that one run finds many missing keys. The machine must
@@ -42,8 +41,7 @@ pub(crate) struct Attempt {
     level: u8,
     /// Whether a key may be unavailable: in another shard, or locked.
     checks_keys: bool,
-    /// The group's place in the *lock queue*, where groups wait for locked keys in the order of
-    /// their places.
+    /// The group's place in the lock queue.
     pub(crate) place: u64,
     /// The declared keys, and the other keys that the group has to wait for.
     pub(crate) locks: LockSet,
@@ -62,8 +60,8 @@ pub(crate) struct Attempt {
     /// Whether that limit was the group's budget, so that the leader must try the group
     /// (`machine/trial.rs`).
     pub(crate) needs_trial: bool,
-    /// Only for a call over several shards, in its *home*: the keys that other shards have lent,
-    /// each with its database.
+    /// Only for a call over several shards, in its home: the keys that other shards have lent, each
+    /// with its database.
     lent: Option<BTreeSet<(u8, Vec<u8>)>>,
     /// Whether all scripts run as long ones.
     is_long: bool,

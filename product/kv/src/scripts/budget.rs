@@ -2,8 +2,8 @@
 //!
 //! Replicas can't kill a script, since each would stop at another instruction. So a script in the
 //! log gets a budget. If the script spends that budget, every replica undoes it, and the leader
-//! alone runs it in a *trial* that a client can interrupt. The leader then logs a *verdict*, which
-//! grants all replicas enough instructions. `machine/trial.rs` has these steps.
+//! runs a trial. The leader then logs a verdict, which grants all replicas enough instructions.
+//! `machine/trial.rs` has these steps.
 
 use flotilla_lua::Interrupt;
 

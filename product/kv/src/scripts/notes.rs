@@ -1,9 +1,8 @@
 //! The notes of a script for its client's node: questions, denials, and its commands.
 //!
-//! A script runs in a shard, but only its client's node can answer a command such as `INFO` (a
-//! *question*), write the `ACL LOG`, or show a command to monitors. Notes wrap a shard's
-//! [answer](super::needs) in a RESP3 push: `NOTE`, the answer, and then a tag and a text for each
-//! note.
+//! A script runs in a shard, but only its client's node can answer a command such as `INFO`, write
+//! the `ACL LOG`, or show a command to monitors. Notes wrap a shard's [answer](super::needs) in a
+//! RESP3 push: `NOTE`, the answer, and then a tag and a text for each note.
 //!
 //! | tag | text |
 //! |---|---|

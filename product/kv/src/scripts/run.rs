@@ -6,7 +6,7 @@
 //!
 //! A script's *work* is counted in Lua instructions, and its commands and its loading are converted
 //! into that unit. A *short* script runs on the event loop, under a low limit. At that limit the
-//! caller runs it again as a *long* one. A run that *lacks input*, such as a key of another shard,
+//! caller runs it again as a long one. A run that *lacks input*, such as a key of another shard,
 //! does not count, and goes on only to *guess* which further keys it needs.
 //!
 //! # Invariants
@@ -266,9 +266,8 @@ pub(super) fn run_call(
     run.notes.calls.end(&reply);
     run.reply = Vec::with_capacity(REPLY_BYTES);
     encode::value(&mut run.reply, &reply);
-    // A long script that spends its budget gets a *trial*: the leader alone runs it first, so that
-    // a client can kill it (`machine/trial.rs`). A script whose command has reached a limit gets
-    // none.
+    // A long script that spends its budget gets a trial (`machine/trial.rs`). A script whose
+    // command has reached a limit gets none.
     if setting.may_suspend && !is_short {
         let budget = &mut state.context.budget;
         budget.spent += work + loading;

@@ -22,10 +22,9 @@
 //! | `C`, `S`, `P` | a channel, shard channel or pattern | its subscribers, 8 bytes |
 //! | `A` | a node-local command | the node's reply |
 //!
-//! A *long* script runs off the event loop. One that spends its budget is *suspended* until the
-//! leader has run it in a *trial*, which a client can kill (`machine/trial.rs`). The shard itself
-//! sets the flags 1 and 64 in the copy of a call that it queues. Logs store the setting, so its
-//! encoding must not change.
+//! A long script that spends its budget is suspended for a trial (`machine/trial.rs`). The shard
+//! itself sets the flags 1 and 64 in the copy of a call that it queues. Logs store the setting, so
+//! its encoding must not change.
 
 use flotilla_lua::sha1;
 

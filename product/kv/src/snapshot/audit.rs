@@ -1,10 +1,9 @@
 //! Verifies and lists a snapshot without building its tables, for backups and exports.
 //!
-//! The audit restores everything but the keys, and only sums those up. The sums over *all* keys, as
-//! stored, must give the snapshot's hash. The caller gets the *live* keys: those that had not
-//! expired at the snapshot's time, and that the shard owns. A shard's clock may be ahead of the
-//! wall clock, so the caller gets each expiry as a time of day, which means the same in another
-//! cluster.
+//! The audit restores everything but the keys, and only sums those up. The sums over all keys, as
+//! stored, must give the snapshot's hash. The caller gets the keys that had not expired at the
+//! snapshot's time, and that the shard owns. A shard's clock may be ahead of the wall clock, so the
+//! caller gets each expiry as a time of day, which means the same in another cluster.
 
 use flotilla_shard::{Slot, slot_of};
 

@@ -1,8 +1,7 @@
 //! Takes the backlog's effects out of a snapshot.
 //!
-//! The *backlog* holds a shard's recent writes, as plain commands (*effects*), for the readers of
-//! changes. A backup needs none of them, and the snapshot's hash does not cover them. The backlog's
-//! first piece, its head, stays.
+//! A backup needs none of the backlog's effects, and the snapshot's hash does not cover them. The
+//! backlog's first piece, its head, stays.
 //!
 //! The filter relies on the order of pieces in [`super`]: the head, the owned slots and the moves
 //! precede the backlog, and any other kind follows it.

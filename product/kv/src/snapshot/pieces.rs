@@ -1,8 +1,8 @@
 //! The snapshot decoder: parses pieces one by one and checks their order. The caller interprets
 //! them.
 //!
-//! [`super`] has the format. A *piece* begins with its kind. A long content, such as a value,
-//! follows its header piece in *body* pieces, and the decoder passes on header and content
+//! [`super`] has the format. Each snapshot piece begins with its kind. A long content, such as a
+//! value, follows its header piece in *body* pieces, and the decoder passes on header and content
 //! together. Each chunk holds whole pieces, but a content may span many chunks.
 //!
 //! The bytes come from a disk or a peer, so damage gives [`Malformed`], and no declared length

@@ -1,4 +1,4 @@
-//! Trees in a snapshot. A *tree* is the form of a large collection.
+//! The trees of large collections in a snapshot.
 //!
 //! A tree is written and read entry by entry, in slices, so neither side holds it as one string.
 //! [`super`] has the format of an entry. A body piece may end at any byte. The writer then encodes

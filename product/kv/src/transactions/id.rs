@@ -1,8 +1,8 @@
 //! The ids of transactions and of watches, as nodes write them into requests.
 //!
-//! An id is three decimal words: the node, its *incarnation* (a durable count of its starts), and a
-//! number that this start uses once. So no id recurs, and a shard can tell from a node's session
-//! whether a transaction is over. A client's `WATCH` has an id of the same form.
+//! An id is three decimal words: the node, its incarnation, and a number that this boot uses once.
+//! So no id recurs, and a shard can tell from a node's session whether a transaction is over. A
+//! client's `WATCH` has an id of the same form.
 //!
 //! Logs store the words, so a parser must keep accepting all that it accepts. Each parser returns
 //! `None` for a missing or malformed word.

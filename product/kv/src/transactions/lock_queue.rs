@@ -1,11 +1,11 @@
 //! The lock queue: transactions that hold key locks, and commands that wait for them (P16).
 //!
-//! A *group* is a command with those that are joined to it. Groups take numbered *places* in log
-//! order. A waiting group may run as soon as no earlier place needs one of its keys. A transaction
-//! that holds locks keeps its place until the transaction ends; other groups leave the queue when
-//! they are executed. So access to each key is first come, first served, and all locks are
-//! exclusive. A group that could run is *deferred* if it must wait for the next entry, as a script
-//! does when its entry's budget is spent.
+//! Command groups (`machine/groups.rs`) take numbered *places* in log order. A waiting group may
+//! run as soon as no earlier place needs one of its keys. A transaction that holds locks keeps its
+//! place until the transaction ends; other groups leave the queue when they are executed. So access
+//! to each key is first come, first served, and all locks are exclusive. A group that could run is
+//! *deferred* if it must wait for the next entry, as a script does when its entry's budget is
+//! spent.
 //!
 //! | state of a place | `State` | also in | ends when |
 //! |---|---|---|---|
@@ -15,8 +15,7 @@
 //! | holder | `Holds` | | the transaction ends, or sends its next request |
 //!
 //! A waiter may also be removed in any state: by its transaction's abort, by back pressure, by the
-//! verdict on a long script, or because its *origin*, the node of its client, has given the group
-//! up.
+//! verdict on a long script, or because its origin has given the group up.
 //!
 //! The queue is replicated state, and only stores: `machine/groups.rs` decides when a group enters
 //! and leaves. The queue exists only while a cross-shard transaction holds locks in this shard, or
@@ -353,8 +352,8 @@ impl LockQueue {
         self.waiting.range((origin, 0)..=(origin, u64::MAX)).map(|(_, number)| *number)
     }
 
-    /// Removes the waiting groups that their origin has given up. A batch that begins an *epoch*, a
-    /// new attempt of the origin's request queue, lists all commands that still await a reply.
+    /// Removes the waiting groups that their origin has given up. A batch that begins a queue epoch
+    /// lists all commands that still await a reply.
     pub(crate) fn remove_abandoned(&mut self, head: &ChunkHead) {
         let Some(open) = &head.unsettled else { return };
         let origin = head.origin;

@@ -1,11 +1,10 @@
 //! A shard's state for cross-shard transactions, which use two-phase commit (P16).
 //!
-//! The client's node is the *coordinator*, and stores nothing (`node-coordinator/src`). One shard
-//! of a transaction is the *primary*, whose log decides the transaction. All other shards, the
-//! *secondaries*, prepare: they lock the transaction's keys and compute the replies, but change
-//! nothing yet. The primary then executes its own part and records the transaction as committed,
-//! which is the decision. Finally the secondaries receive the request to commit their parts, or to
-//! abort.
+//! The client's node is the coordinator, and stores nothing (`node-coordinator/src`). The primary
+//! shard's log decides the transaction. The secondary shards prepare: they lock the transaction's
+//! keys and compute the replies, but change nothing yet. The primary then executes its own part and
+//! records the transaction as committed, which is the decision. Finally the secondaries receive the
+//! request to commit their parts, or to abort.
 //!
 //! If the coordinator dies, *recovery* on another node asks the primary. The primary reports a
 //! commit, or else records an abort.

@@ -1,4 +1,4 @@
-//! The commit and abort decisions of a transaction's *primary*, the shard whose log decides (P16).
+//! The commit and abort decisions of a transaction's primary shard (P16).
 //!
 //! Two parties may race for the decision. The coordinator, a client's node, asks to `commit`.
 //! Recovery, which takes the coordinator for dead, asks to `resolve`, and that aborts an undecided
@@ -13,8 +13,7 @@
 //!
 //! Invariant: no transaction is both committed and aborted. A forgotten transaction looks like an
 //! undecided one, so the callers of `close` and `forget_aborted` must keep the rules stated there.
-//! The *secondaries* are the transaction's other shards, which hold locks until they learn the
-//! decision.
+//! The secondary shards hold locks until they learn the decision.
 //!
 //! Snapshots and the state hash have this encoding. Integers are little-endian, and an id has 20
 //! bytes.

@@ -1,9 +1,9 @@
 //! The encoding of one collection element, and of rows of elements.
 //!
-//! An *element* is one text of a collection: a member, a field, a value. A *row* is consecutive
-//! elements, in the packed string of a small collection (`packed.rs`) or in a leaf of a large one's
-//! tree (`tree.rs`). Snapshots store packed strings as they are, so the encoding is a stored
-//! format. Decoding trusts its input; `packed::kind_of` checks the bytes of a snapshot.
+//! An *element* is one text of a collection: a member, a field, a value. Elements lie in a row, in
+//! the packed string of a small collection (`packed.rs`) or in a leaf of a large one's tree
+//! (`tree.rs`). Snapshots store packed strings as they are, so the encoding is a stored format.
+//! Decoding trusts its input; `packed::kind_of` checks the bytes of a snapshot.
 //!
 //! An element is a code (1 byte) and a payload. A row stores all codes first, then all payloads, so
 //! that a few instructions sum the lengths of many elements.

@@ -10,12 +10,11 @@
 //! | 2 | length of the first packed string, little-endian |
 //! | … | packed strings of the hash and of the sorted set |
 //!
-//! A small hash is one such *packed string*, and a large one is *trees* (see [`super`]).
+//! A small hash is one such packed string, and a large one is trees (see [`super`]).
 //!
-//! A field has expired once the shard's clock has reached its time. A *purge* removes such fields.
-//! An expired field counts as absent, whether or not it was removed already. [`Hash`](struct@Hash)
-//! hides such fields from a read. [`HashEdit`] does not, so a command purges them first
-//! (`WriteCall::edit_hash`).
+//! A field counts as absent once the shard's clock has reached its time, whether or not a purge has
+//! removed it. [`Hash`](struct@Hash) hides expired fields from a read. [`HashEdit`] does not, so a
+//! command purges them first (`WriteCall::edit_hash`).
 //!
 //! # Invariants
 //! - Each member of the sorted set is a field of the hash.

@@ -1,14 +1,12 @@
 //! Hashes and sets: entries that are looked up by their first element, the key.
 //!
-//! An *entry* has `WIDTH` elements: a member of a set, or a field of a hash with its value. A small
-//! collection is a *packed string* (`packed.rs`), and a large one is a *tree* (`tree.rs`).
-//! [`Keyed`] reads either form, and [`KeyedEdit`] changes it. `hash.rs` adds the expiries of
-//! fields.
+//! An entry is a member of a set, or a field of a hash with its value. [`Keyed`] reads a packed
+//! string or a tree, and [`KeyedEdit`] changes either form. `hash.rs` adds the expiries of fields.
 //!
 //! A packed string keeps its entries in insertion order; a new value keeps the position of its
 //! field, and an integer of a set is inserted before the first greater integer. A tree orders its
-//! entries by the hashes of their keys, which are its *sort words*. Clients see these orders. They
-//! are equal on all replicas, since all use the cluster's hash seed.
+//! entries by the hashes of their keys. Clients see these orders. They are equal on all replicas,
+//! since all use the cluster's hash seed.
 //!
 //! # Invariants
 //! - No two entries have the same key.

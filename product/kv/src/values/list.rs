@@ -1,7 +1,7 @@
 //! Lists: elements by their positions.
 //!
-//! A short list is a *packed string* (`packed.rs`), and a long one is a *tree* (`tree.rs`).
-//! Commands read either form through [`Rows`], and change it through [`ListEdit`].
+//! Commands read a packed string or a tree through [`Rows`], and change either form through
+//! [`ListEdit`].
 //!
 //! Replicas compare a digest of each value, and a list's digest must depend on the order. So a tree
 //! keeps a polynomial hash of its elements, [`Total`]. A push or a pop updates that hash in

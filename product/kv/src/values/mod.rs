@@ -7,8 +7,7 @@
 //! use the same limits for it.
 //!
 //! A collection consists of *entries*, and an entry of one or two [`Element`]s, such as a field and
-//! its value. A tree orders its entries by a 64-bit *sort word*: a hash, an encoded score, or the
-//! time of a stream's id.
+//! its value.
 //!
 //! This file has the types that stand for any value, and passes each operation on to the value's
 //! own module. `Keyspace::edit` is the only way to change a collection; it opens the value as a

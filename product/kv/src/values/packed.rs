@@ -1,6 +1,6 @@
 //! The packed form of a small collection: one byte string, which the tables store like any string.
 //!
-//! Each element has a one-byte *code* and a *payload* (`element.rs`). A packed string has no long
+//! Each element has a one-byte *code* and a payload (`element.rs`). A packed string has no long
 //! texts, and at most [`ELEMENTS_MAX`] elements. Lists, sets, hashes and sorted sets use this
 //! layout, in memory and in snapshots:
 //!

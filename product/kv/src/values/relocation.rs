@@ -1,8 +1,8 @@
 //! Offers the leaves of a large value to the server, which may move them out of sparse pages of its
 //! allocator. Only addresses change. `keyspace/relocation.rs` drives the walk.
 //!
-//! A *row* is the position of an entry in the value's tree. The walk omits the smaller trees: the
-//! expiries of a hash, and the consumer groups and producers of a stream.
+//! `row` is an entry's position in the value's tree. The walk omits the smaller trees: the expiries
+//! of a hash, and the consumer groups and producers of a stream.
 
 use super::Large;
 use super::sorted_set::ScoredTree;

@@ -1,9 +1,7 @@
 //! Ordered access to the entries of a collection, in either of its forms.
 //!
-//! An *entry* is `WIDTH` elements, such as a field and its value. A small collection is a *packed
-//! string* (`packed.rs`), and a large one is a *tree* (`tree.rs`). A *position* counts entries from
-//! 0, in the order in which the form stores them. A tree's entry comes with its *sort word*, the
-//! number by which the tree orders its entries.
+//! An entry has `WIDTH` elements. A *position* counts entries from 0, in the order in which the
+//! packed string or the tree stores them. A tree's entry comes with its sort word.
 //!
 //! Elements have different lengths, and can be decoded only forwards. So an iterator holds the rest
 //! of one leaf, and descends from the root again for the next leaf. A packed string counts as one

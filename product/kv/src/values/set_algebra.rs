@@ -1,10 +1,9 @@
 //! Unions, intersections and differences of sets, for `SUNION`, `SINTER`, `SDIFF` and their
 //! variants.
 //!
-//! A small set is a *packed string* in no useful order. A large set is a *tree*, and all trees
-//! order their members by the same hash (`keyed.rs`). So several trees are combined by a merge
-//! join. If a set is much larger than the *base*, the set being scanned, each member is looked up
-//! in it instead.
+//! A packed set has no useful order, but all trees order their members by the same hash
+//! (`keyed.rs`). So several trees are combined by a merge join. If a set is much larger than the
+//! set being scanned (`base`), each member is looked up in the larger set instead.
 //!
 //! Each operation counts the members that it visits, and fails with [`TooMany`] above the caller's
 //! limit. A logged command must fail on all replicas or on none, so the count depends only on the

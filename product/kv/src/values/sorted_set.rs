@@ -1,13 +1,13 @@
 //! Sorted sets: members with scores, in the order of (score, member).
 //!
-//! A small set is a *packed string* (`packed.rs`), with each member followed by its score, so the
+//! A small set is a packed string (`packed.rs`), with each member followed by its score, so the
 //! entry at position `n` begins at element `2 * n`. The large form is two trees
 //! (`sorted_set/scored_tree.rs`): one by score, for order and ranks, and one by the member's hash,
 //! for looking up scores. [`SortedSet`] reads either form, and [`SortedSetEdit`] changes it. A hash
 //! keeps the expiry times of its fields in a sorted set too.
 //!
 //! # Invariants
-//! - Both forms list the members in the same order. A *position* is a member's rank in that order.
+//! - Both forms list the members in the same order, so a position is a rank.
 //! - A member is always stored as a text, even if it looks like an integer, since members with
 //!   equal scores are ordered by their bytes.
 //! - No score is NaN; the callers check that. A score of -0 is stored as 0.

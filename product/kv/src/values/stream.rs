@@ -16,8 +16,8 @@
 //! A stream is always a tree, and may be empty: its key exists until it is deleted explicitly.
 //!
 //! A snapshot stores a stream as these rows, in this order; see [`Large::visit`]. A row is a 64-bit
-//! *word* and some elements. Every row except an entry begins with an integer tag. A *shape* is a
-//! list of field names that entries share.
+//! *word* and some elements. Every row except an entry begins with an integer tag.
+//! `stream/record.rs` explains shapes.
 //!
 //! | tag | word | elements after the tag |
 //! |---|---|---|

@@ -2,9 +2,9 @@
 //!
 //! A clone takes constant time. Clones share their nodes, and a change copies the shared nodes on
 //! its path, so a snapshot can keep reading the state at its start. The undo log, which takes back
-//! a failed script, uses a [journal](journal) instead. To *seal* the journal ends its recording.
+//! a failed script, uses a [journal](journal) instead.
 //!
-//! An *entry* is `WIDTH` elements, the first of which is its key. Entries are ordered by a 64-bit
+//! An entry is `WIDTH` elements, the first of which is its key. Entries are ordered by a 64-bit
 //! *sort word*, then by their key. The sort word is the key's hash in hashes and sets, the score in
 //! sorted sets, and the time of an id in streams. The entries of a list have no sort words: they
 //! are ordered by position. Inner nodes count their entries, so a position is found as fast as a

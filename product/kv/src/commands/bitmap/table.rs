@@ -1,8 +1,6 @@
 //! The rows of the bitmap commands, which treat strings as arrays of bits.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 //!
 //! `padding` estimates the bytes that a short command can create, so that a node can count them
 //! before the command runs (`string/range.rs`).

@@ -141,9 +141,9 @@ pub(crate) fn restore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
         return Err(NEGATIVE_TTL);
     }
     let mut payload = open(call.arg(3), call.level()).ok_or(BAD_CHECKSUM)?;
-    // A *quiet* command, one without keyspace events, carries a value of another shard. That shard
-    // may have committed already, while this entry's leader had yet to learn of the feature level.
-    // So such a JSON document is accepted at any level.
+    // A quiet command (`args.rs`) carries a value of another shard. That shard may have committed
+    // already, while this entry's leader had yet to learn of the feature level. So such a JSON
+    // document is accepted at any level.
     if call.args.is_quiet() {
         payload = payload.with_json();
     } else if Gate::Json.is_open(call.level()) {

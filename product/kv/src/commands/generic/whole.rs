@@ -9,8 +9,7 @@
 //!
 //! Flushes, and the reads of scripts and transactions, run on every replica from the log. Their
 //! limits, and the work that they count, must then stay as they were at the entry's feature level.
-//! A *lowered limit* is that of a first try on the event loop; above it, the command is repeated as
-//! a *job*, off the event loop (`execute/work.rs`).
+//! A command that exceeds the event loop's lowered limit is repeated as a job (`execute/work.rs`).
 
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;

@@ -1,9 +1,9 @@
 //! `PFADD`, `PFCOUNT` and `PFMERGE`: HyperLogLog strings, which estimate the number of distinct
 //! elements.
 //!
-//! Such a string is a *sketch*, and has 16,384 small *registers*, of which each element raises one,
-//! in a *sparse* or a *dense* encoding. `sketch.rs` has the format, which is Redis's, so strings
-//! can move between the two systems unchanged.
+//! Such a string is a *sketch*, and has 16,384 registers, in a *sparse* or a *dense* encoding.
+//! `sketch.rs` has the format, which is Redis's, so strings can move between the two systems
+//! unchanged.
 //!
 //! Every replica runs the writes from its log. A client can store any bytes with `SET`, so each
 //! command checks the sketch, and fails before any change if it is invalid. A write keeps the key's

@@ -1,8 +1,8 @@
 //! The string encoding of a HyperLogLog, as in Redis, and the estimate of its count.
 //!
-//! The hash of an element selects a *register*, and raises it to one more than the number of
-//! trailing zeros in the rest of the hash. `mod.rs` calls this file on every replica. The bytes
-//! come from clients, so an invalid string must give an error, never a panic.
+//! The hash of an element selects a register, and raises it to one more than the number of trailing
+//! zeros in the rest of the hash. `mod.rs` calls this file on every replica. The bytes come from
+//! clients, so an invalid string must give an error, never a panic.
 //!
 //! | bytes | field |
 //! |---|---|

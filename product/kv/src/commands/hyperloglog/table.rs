@@ -1,8 +1,6 @@
 //! The rows of the HyperLogLog commands, which estimate the number of distinct elements.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 
 use crate::command::{Category, Event, Events, Family, Flag, KeyFlag, Run, Spec};
 use crate::commands::{READ, WRITE, hyperloglog};

@@ -2,11 +2,11 @@
 //! read as a job, off its event loop.
 //!
 //! `machine/cost.rs` is the caller. No reply and no data depend on an estimate: one that is too low
-//! only stalls the event loop. Work is counted in *elements*, of [`ELEMENT_BYTES`] bytes read each.
+//! only stalls the event loop. Work is counted in elements of [`ELEMENT_BYTES`] bytes read each.
 //!
-//! A short document is one text, and counts with its whole length. A long one is stored in
-//! *pieces*, of which a path may read only a few. There the estimate makes a *dry run*: it follows
-//! the path, under a small budget of its own. If the dry run fails, the whole length counts.
+//! A short document is one text, and counts with its whole length. A path may read only a few
+//! pieces of a long one, so the estimate follows the path, under a small budget of its own. If that
+//! walk fails, the whole length counts.
 
 use flotilla_json::{Budget, Node, Path, Stored};
 use flotilla_shard::slot_of;

@@ -1,7 +1,7 @@
 //! `JSON.GET` and `JSON.MGET`, which reply with JSON text.
 //!
-//! A `$` path gives a JSON array of all its matches. A *legacy* path, one without `$`, gives its
-//! first match; without a match, `JSON.GET` fails and `JSON.MGET` replies null.
+//! A `$` path gives a JSON array of all its matches. A legacy path gives its first match; without a
+//! match, `JSON.GET` fails and `JSON.MGET` replies null.
 //!
 //! Documents are stored as compact text, so a reply without a layout is copied straight from them.
 //! A path may match one large value many times. So the length of a text is computed and checked

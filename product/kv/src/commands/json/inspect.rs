@@ -2,9 +2,8 @@
 //! RESP.
 //!
 //! A `$` path gives an array with a result for each match, or null for a match of another type. A
-//! *legacy* path, one without `$`, gives the result for its first match. [`Selection::reply`] has
-//! these rules. In the other cases the commands of RedisJSON differ from each other, and so do
-//! these:
+//! legacy path gives the result for its first match. [`Selection::reply`] has these rules. In the
+//! other cases the commands of RedisJSON differ from each other, and so do these:
 //!
 //! | command | missing key | legacy path without a match | legacy match of another type |
 //! |---|---|---|---|

@@ -1,9 +1,8 @@
 //! The `JSON.*` commands, as in RedisJSON 2.8. This file has the paths and errors that they share,
 //! and `table.rs` has their rows. The crate `json` parses, selects and edits.
 //!
-//! A key holds a *document*. A command selects values in it by a path, and reads or edits those
-//! *matches* that have one type. A path is *legacy* if it lacks the leading `$`. The kind of the
-//! path decides the reply:
+//! A command selects values in a document by a path, and reads or edits those *matches* that have
+//! one type. The kind of the path decides the reply:
 //!
 //! | path | reply | a match of another type |
 //! |---|---|---|

@@ -2,7 +2,7 @@
 //!
 //! Every replica runs them from its log. Each edits those matches of its path that have its type,
 //! through `editing.rs`, which stores nothing unless all edits succeed. `mod.rs` says how a `$`
-//! path and a *legacy* path, one without `$`, differ in their replies.
+//! path and a legacy path differ in their replies.
 //!
 //! An invalid operand is kept as a `Result`. From feature level 5 on it fails the command only at
 //! the first match that needs it, as in RedisJSON.

@@ -1,8 +1,6 @@
 //! The rows of the JSON commands. `since` is the version of RedisJSON.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 //!
 //! A write mostly replies with a result for each match of its path. So `has_long_reply` and
 //! `padding`, the bytes that a node reserves beyond the arguments, depend on whether the path may

@@ -1,15 +1,14 @@
 //! Counts the work of a JSON command, and stops the command at its limit.
 //!
-//! Work is counted in *elements*, the unit of all commands (`execute/work.rs`); [`ELEMENT_BYTES`]
-//! bytes that a command reads make one. A command that exceeds the *lowered limit* of the event
-//! loop is repeated as a job, and the work of a script's commands counts against the script's
-//! budget.
+//! Work is counted in elements (`execute/work.rs`); [`ELEMENT_BYTES`] bytes that a command reads
+//! make one. A command that exceeds the lowered limit of the event loop is repeated as a job, and
+//! the work of a script's commands counts against the script's budget.
 //!
 //! Each command has one [`Work`], and parses, selects and edits only through it. The counts decide
 //! whether a logged command fails, so they must not change within a feature level.
 //!
-//! A short document is *flat*, one text. A long one is stored in *pieces*, and an array or object
-//! over several pieces is *spread*. A path reads only some of the pieces.
+//! A short document is one text. A long one is stored in pieces, and an array or object over
+//! several pieces is *spread*. A path reads only some of the pieces.
 
 use std::borrow::Cow;
 
@@ -100,8 +99,8 @@ impl Work {
     }
 }
 
-/// The *padding* of a write with one path: the bytes that a node reserves beyond the arguments. A
-/// short value for many matches can make a long document.
+/// The padding (`string/range.rs`) of a write with one path. A short value for many matches can
+/// make a long document.
 pub(super) fn padding(args: Args<'_>) -> usize {
     if args.get(2).is_some_and(may_match_many) { copy_padding(args) } else { 0 }
 }

@@ -1,8 +1,6 @@
 //! The rows of the search commands. `since` is the version of Redis's search module.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 //!
 //! | route | who executes the command |
 //! |---|---|

@@ -1,8 +1,6 @@
 //! The rows of the set commands.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 //!
 //! `effect` says how a Redis replica repeats a write. By default the replica gets the command
 //! itself. `SPOP` names another effect since it draws at random, and `SMOVE` since its keys may be

@@ -7,7 +7,7 @@
 //! checked the arity. A function that fails has changed nothing, and the caller replaces its partly
 //! written reply with the error.
 //!
-//! A *position* is a member's rank from the lowest score on, counted from 0.
+//! Positions count from the lowest score.
 //!
 //! # Invariants
 //! - No stored score is NaN.

@@ -6,10 +6,9 @@
 //! checked the arity. A function that fails has changed nothing, and the caller replaces its partly
 //! written reply with the error.
 //!
-//! A *position* is a member's rank from the lowest score on, counted from 0. Every command first
-//! converts its range to positions, and then reads or removes those members. The conversion takes
-//! logarithmic time, except for a short scan of a small set. The positions always lie within the
-//! set, and also ascend for a reverse range.
+//! Every command first converts its range to positions (ranks from the lowest score), and then
+//! reads or removes those members. The conversion takes logarithmic time, except for a short scan
+//! of a small set. The positions always lie within the set, and also ascend for a reverse range.
 //!
 //! Redis leaves a range by member unspecified if the scores differ. Our replicas must still agree,
 //! so that result is fixed for each feature level too ([`is_scanned`]).
@@ -29,7 +28,7 @@ use flotilla_resp::encode;
 
 use crate::level::Gate;
 
-/// The most members of a *packed* sorted set, the small form that is stored as one string.
+/// The most members of a packed sorted set.
 const SCANNED_MAX: usize = ELEMENTS_MAX / 2;
 
 /// The kind of a range's bounds.

@@ -1,8 +1,6 @@
 //! The rows of the commands of sorted sets.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 //!
 //! `effect` says how a Redis replica repeats a write. By default the replica gets the command
 //! itself. With `Effect::Ranks` it gets the removed range of ranks, and with `Effect::Value` the

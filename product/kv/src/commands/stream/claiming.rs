@@ -1,8 +1,7 @@
 //! `XCLAIM`, `XAUTOCLAIM` and `XNACK`: they transfer pending entries to another consumer, or
 //! *release* them, so that any consumer can claim them at once.
 //!
-//! An entry is *pending* in a consumer group from its delivery until its acknowledgement. Claiming
-//! an entry that is no longer in the stream removes it from the pending entries.
+//! Claiming an entry that is no longer in the stream removes it from the pending entries.
 //!
 //! Every replica runs these writes from its log, and idle times count on the shard's replicated
 //! clock. All errors precede the edit. So a claim measures its reply first, and an entry is

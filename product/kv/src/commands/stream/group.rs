@@ -1,7 +1,6 @@
 //! The commands that manage consumer groups and their pending entries: `XGROUP`, `XACK` and
 //! `XPENDING`.
 //!
-//! An entry is *pending* in a group from its delivery to a consumer until its acknowledgement.
 //! `reading.rs` delivers entries, `claiming.rs` transfers them, and `values/stream/group.rs` stores
 //! a group.
 //!

@@ -1,10 +1,10 @@
 //! Idempotent producers: the options `IDMP` and `IDMPAUTO` of `XADD`, and the commands `XCFGSET`
 //! and `XIDMPRECORD`.
 //!
-//! A *producer* gives each message an *idempotent id*, or lets a hash of the fields be that id. A
-//! stream *records* which entry a message has added, for a *window* of some seconds and some
-//! records per producer. An `XADD` with a recorded message adds nothing, and replies with the
-//! earlier entry's id (`mod.rs`). `values/stream/idempotence.rs` stores the records.
+//! A producer gives each message an *idempotent id*, or lets a hash of the fields be that id. A
+//! stream records which entry a message has added, for a *window* of some seconds and some records
+//! per producer. An `XADD` with a recorded message adds nothing, and replies with the earlier
+//! entry's id (`mod.rs`). `values/stream/idempotence.rs` stores the records.
 //!
 //! The records are replicated state. They expire by the time in their entry's id and by the time of
 //! day of the log entries, and the hash of the fields must never change.
@@ -85,8 +85,8 @@ fn hash_of((name, value): (&[u8], &[u8])) -> u128 {
     hasher.digest128()
 }
 
-/// The id of the entry that a message has added, unless its record has expired. A *replay* applies
-/// the commands that a Redis has logged, and finds none: Redis has taken these messages for new.
+/// The id of the entry that a message has added, unless its record has expired. A replay of a
+/// Redis's log finds none: Redis has taken these messages for new.
 pub(super) fn find(
     call: &WriteCall<'_>,
     stream: &StreamTree,

@@ -8,12 +8,11 @@
 //! written reply with the error. A generated id has the time of day of its log entry, and is above
 //! the stream's last id.
 //!
-//! A *replay* applies the commands of a Redis, from its append-only file or its replication stream.
-//! Redis rewrites commands for these, so a replay accepts some forms that a client may not send.
+//! Redis rewrites commands for its append-only file and its replication stream, so a replay of
+//! either accepts some forms that a client may not send.
 //!
-//! A Redis replica gets a write's *effects*: plain commands with the same result. For most writes
-//! they follow from a comparison of the old and the new stream. `XADD` is frequent, so it records
-//! its own effects when the keyspace asks for that.
+//! The effects of most writes follow from a comparison of the old and the new stream. `XADD` is
+//! frequent, so it records its own effects when the keyspace asks for that.
 
 pub(crate) mod claiming;
 pub(crate) mod group;

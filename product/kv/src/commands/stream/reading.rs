@@ -2,8 +2,7 @@
 //! several streams.
 //!
 //! `XRANGE` and `XREAD` only read. `XREADGROUP` is a write, which every replica runs from its log:
-//! an entry that it delivers becomes *pending* in the consumer group, until the consumer
-//! acknowledges it.
+//! an entry that it delivers becomes pending in the consumer group.
 //!
 //! On a shard, `XREAD` and `XREADGROUP` are single attempts, which reply null if they find nothing.
 //! The client's node does the blocking, and the leader asks [`readiness`] when to wake it.

@@ -1,8 +1,6 @@
 //! The rows of the stream commands.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 //!
 //! A Redis replica can't repeat most of these writes itself, since they depend on the clock or on
 //! our blocks. So `Effect::Stream` sends it the differences between the old and the new stream.

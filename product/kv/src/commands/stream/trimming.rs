@@ -16,7 +16,7 @@
 //! trims end within that block and remove nothing. The measure is only a cache, and changes no
 //! result.
 //!
-//! A *replay* applies the commands that a Redis has logged.
+//! A replay here is that of a Redis's log (`mod.rs`).
 
 use super::count_of;
 use super::deleting::References;

@@ -1,4 +1,4 @@
-//! The commands on parts of strings, and the *padding* of commands.
+//! The commands on parts of strings, and the padding of commands.
 //!
 //! Shards call these functions through the rows in `table.rs`. Every replica runs a write from its
 //! log, so a result may depend only on the arguments and on replicated state. The caller has

@@ -1,9 +1,7 @@
 //! The rows of the string commands, and the functions that choose events and key flags by a
 //! command's options.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 //!
 //! `effect` says how a Redis replica repeats a write. By default the replica gets the command
 //! itself. So a write names another effect if it depends on the clock or on floating-point

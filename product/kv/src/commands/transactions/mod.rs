@@ -4,9 +4,7 @@
 //! (`node-clients/connection/transaction.rs`), and plans it at `EXEC` (`node-clients/exec`). The
 //! node then sends internal commands to the shards, which [`two_phase`] and [`watch`] execute.
 //!
-//! A *row* ([`Spec`]) defines one command for routing, ACL checks, `COMMAND` and `docs/COMPAT.md`.
-//! Its `level` is the feature level from which a cluster has the command. `commands/mod.rs` has the
-//! default columns, and the rules for rows.
+//! `commands/mod.rs` has the default columns, and the rules for rows.
 
 pub(crate) mod two_phase;
 pub(crate) mod watch;

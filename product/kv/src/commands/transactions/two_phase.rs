@@ -1,15 +1,15 @@
 //! The steps of two-phase commit that decide a transaction, and the read of a version. P16 in
 //! `docs/internals/protocols/transactions.md` has the whole protocol.
 //!
-//! A client's node coordinates a transaction over several shards. The *secondary shards* lock their
-//! keys (`HOLD`). Then the *primary shard* decides, by the entry that has `RUN`. If the coordinator
-//! seems dead, *recovery* on another node sends `RESOLVE` to the primary shard. Every replica runs
+//! A client's node coordinates a transaction over several shards. The secondary shards lock their
+//! keys (`HOLD`). Then the primary shard decides, by the entry that has `RUN`. If the coordinator
+//! seems dead, recovery on another node sends `RESOLVE` to the primary shard. Every replica runs
 //! these functions from its log. `machine/two_phase.rs` has the steps of the secondary shards, and
 //! [`crate::execute::transaction_commands`] has the arguments.
 //!
-//! The commands that are *joined* to a request follow it in the same entry. A function sets
-//! `context.is_aborted` to make the machine skip them. The argument `client` names the client's
-//! watch in this shard; 0 means none.
+//! A request's joined commands follow it in the same entry. A function sets `context.is_aborted` to
+//! make the machine skip them. The argument `client` names the client's watch in this shard; 0
+//! means none.
 //!
 //! Invariant: of `RUN` and `RESOLVE`, the first in the log decides. So the primary shard never
 //! commits a transaction whose locks recovery may have released.
@@ -40,8 +40,8 @@ pub(crate) fn done(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 /// part. The shard skips them if the transaction is aborted, or if a watched key here has changed.
 pub(crate) fn run(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let id = id_in(call.args).ok_or(INVALID_ID)?;
-    // A watch is *broken* once one of its keys has changed. A broken watch fails the client's
-    // `EXEC` with null. No commit is recorded, so the transaction can only abort.
+    // A broken watch fails the client's `EXEC` with null. No commit is recorded, so the transaction
+    // can only abort.
     let watcher = watcher_in(call.args);
     if watcher.is_some_and(|it| call.state.keyspace.untouched(it, call.scope.now_ms).is_none()) {
         call.state.context.is_aborted = true;
@@ -100,8 +100,8 @@ pub(crate) fn close(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     Ok(())
 }
 
-/// `FLOTILLA MARK key [key ...]`: replies with a *read version*, a hash that changes whenever any
-/// of these keys does. A cross-shard read takes no locks, and compares two such versions instead.
+/// `FLOTILLA MARK key [key ...]`: replies with a hash as the keys' read version. A cross-shard read
+/// takes no locks, and compares two such versions instead.
 pub(crate) fn mark(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     // Replicas may differ in a version, as after a snapshot, and would reply differently.
     if call.is_logged && Gate::UnloggedVersions.is_open(call.level()) {

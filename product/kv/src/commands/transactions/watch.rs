@@ -2,8 +2,8 @@
 //! it.
 //!
 //! Watches are replicated state (`keyspace/watches.rs`), so every replica runs these functions from
-//! its log. The first entry that changes a watched key *breaks* the watch. A transaction checks its
-//! watch in its own entry, so no write can fall between the check and the transaction's commands.
+//! its log. A transaction checks its watch in its own entry, so no write can fall between the check
+//! and the transaction's commands.
 //!
 //! The commands identify a watch by the client's node, the incarnation of that node (its number of
 //! starts), and a number from that node.

@@ -1,10 +1,9 @@
 //! A shard's backlog: the effects that some reader of [changes](crate::changes) has yet to get
 //! (P38).
 //!
-//! *Effects* are plain commands that repeat the shard's writes. A *reader* is a Redis replica, an
-//! archiver or `flotilla changes`. As Redis's replication backlog does, this one lets a reader
-//! resume. `feeds.rs` appends the effects after each entry. Logged commands open, trim and stop the
-//! backlog (`commands/backlog.rs`), and reads fetch its pages.
+//! Like Redis's replication backlog, a shard's backlog lets a reader resume. `feeds.rs` appends the
+//! effects after each entry. Logged commands open, trim and stop the backlog
+//! (`commands/backlog.rs`), and reads fetch its pages.
 //!
 //! Every replica records the same bytes, so a cursor is valid on all of them. A cursor's `part` is
 //! the index of an entry, and its `offset` counts the bytes of that entry's header and effects.
@@ -54,8 +53,7 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    /// Adds the effects of an entry, which are whole *units*: the effects that a reader applies
-    /// atomically.
+    /// Adds the effects of an entry, which are whole units.
     pub(super) fn append(&mut self, index: u64, units: &[u8]) {
         let units = &units[std::mem::take(&mut self.skipped)..];
         if units.is_empty() {
@@ -82,7 +80,7 @@ impl Backlog {
     }
 
     /// Drops the oldest blocks until the full blocks have at most this size. A reader that needs a
-    /// dropped block is *lost*: its next read fails.
+    /// dropped block is lost: its next read fails.
     pub(super) fn shrink_to(&mut self, bytes: usize) {
         while self.block_bytes > bytes {
             self.trim(self.blocks[0].0 + 1);

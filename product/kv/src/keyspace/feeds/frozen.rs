@@ -1,19 +1,18 @@
 //! The copy of a feed: the keys as they were when the feed began, by copy on write (P30).
 //!
-//! A *feed* (`feeds.rs`) gives a Redis replica its full sync, or gives `SAVE` its file. `change.rs`
-//! saves a key's old state here before the key first changes. Reads then merge the saved states
-//! with the unchanged keys, and serialize them as a part of an RDB file. A logged acknowledgement
-//! frees the states that the reader has passed.
+//! A feed (`feeds.rs`) serves a full sync or `SAVE`. `change.rs` saves a key's old state here
+//! before the key first changes. Reads then merge the saved states with the unchanged keys, and
+//! serialize them as a part of an RDB file. A logged acknowledgement frees the states that the
+//! reader has passed.
 //!
 //! The snapshot view can't serve here: log compaction needs that view, and its walk changes state.
 //! This copy is read by a cursor, in the order of table, hash and key, so a read can be repeated on
 //! any replica.
 //!
-//! A cursor's `part` is the number of a table, and with `hash` names the start of a *run*: the
-//! bytes of some neighbouring whole keys. Its `offset` counts bytes within the run. A *page* is the
-//! reply to one read, and has bytes of one run. All reads of a run must ask for the same size and
-//! the same `Server`, the version of Redis or Valkey whose format the file has: both decide the
-//! run's bytes.
+//! A cursor's `part` is the number of a table, and with `hash` names the start of a run of keys
+//! (`feed.rs`). Its `offset` counts bytes within the run. Each read returns a page of one run. All
+//! reads of a run must ask for the same size and the same `Server`, the version of Redis or Valkey
+//! whose format the file has: both decide the run's bytes.
 //!
 //! # Invariants
 //! - From the cursor `released` on, a key is either unchanged since the feed began, or `saved` has

@@ -1,6 +1,6 @@
 //! The sender's side of a move of keys to another shard (P14): a cursor, and the changes behind it.
 //!
-//! Clients keep writing during a move. The coordinator reads numbered *pages* from the sender's
+//! Clients keep writing during a move. The coordinator reads numbered pages from the sender's
 //! leader (`machine/moves/reads.rs`), and logs them in the receiver, which builds a hidden copy
 //! (`machine/moves/incoming.rs`). `moves.rs` has the format. The cursor walks over the moving keys
 //! once, and a key that changes behind the cursor must reach the receiver again:
@@ -14,9 +14,7 @@
 //! None of this is replicated state: only the replica whose pages are read has anything behind its
 //! cursor. After a change of leader, the move begins again.
 //!
-//! An *item* here is one element of a page, in the format of [`crate::feed`]. A *unit* is the items
-//! of one atomic step, such as a command or a script (`feeds.rs`). A *tree* is the form of a large
-//! collection.
+//! A page consists of feed items, in the format of [`crate::feed`].
 //!
 //! # Invariants
 //! - After a page that says `CaughtUp`, the receiver's copy equals the sender's keys as of that

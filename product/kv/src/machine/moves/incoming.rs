@@ -1,12 +1,12 @@
-//! The receiver's copy of the keys that move to it from another shard, the *sender* (P14).
+//! The receiver's copy of the keys that move to it from the sender (P14).
 //!
-//! The copy is a keyspace of its own, which no client, count, event or expiry sees. Each *piece* is
-//! a page that was read from the sender; [`crate::moves`] has its format. The last page, read while
-//! both shards are locked, ends with the number and the digest of the sender's keys. A copy with
-//! the same sums is *verified*, and only such a copy may be committed.
+//! The copy is a keyspace of its own, which no client, count, event or expiry sees. The sender's
+//! pages fill the copy; [`crate::moves`] has their format. The last page, read while both shards
+//! are locked, ends with the number and the digest of the sender's keys. A copy with the same sums
+//! is *verified*, and only such a copy may be committed.
 //!
 //! The copy keeps the sender's clock until the commit, so that the digests can be equal. Each
-//! shard's clock is ahead of the wall clock by an *offset* of its own, so the commit converts all
+//! shard's clock is ahead of the wall clock by an offset of its own, so the commit converts all
 //! times.
 //!
 //! The pieces are the replicated state, and a restored replica builds the copy from them again.

@@ -61,8 +61,8 @@ impl Machine {
                 let size = number(args, 6)? as usize;
                 let mut page =
                     keyspace.outgoing_page(number(args, 5)?, size.max(BUDGET_MIN), write_key)?;
-                // The keys' count and digest are final only during the *switch*, the transaction
-                // that locks both shards. The receiver checks its copy against them.
+                // The keys' count and digest are final only during the switch (`machine/moves.rs`).
+                // The receiver checks its copy against them.
                 if page[0] == Progress::CaughtUp as u8 && is_switching(&self.state) {
                     let (count, digest) = keyspace.sums_of(keys);
                     let sums = to_word([count, digest, self.clock_ms, keyspace.ahead_ms]);

@@ -1,8 +1,8 @@
 //! Serializes a stream in the format of Redis: its nodes, its metadata, its consumer groups and its
 //! producers.
 //!
-//! A *node* is a listpack with some consecutive entries. A *producer* is a client of `XADD IDMP`. A
-//! *released* entry is pending without a consumer, after `XNACK`.
+//! As in Redis, each radix tree node is a listpack of consecutive entries. `values/stream/group.rs`
+//! explains released entries.
 //!
 //! Redis has five types for a stream, and each adds fields to the one before. Below, `type_index`
 //! is the chosen type's position in [`TYPES`]. The serializer chooses the oldest type that holds

@@ -1,8 +1,8 @@
 //! The two encodings of a score: a sort word in the tree by score, and an element elsewhere.
 //!
-//! A *sort word* is an unsigned integer by which a tree orders its entries. An *element* is a text
-//! or an integer (`element.rs`). Snapshots store both encodings, and digests cover them. Each gives
-//! equal scores equal bytes, so -0 becomes 0. No score is NaN.
+//! Snapshots store a score both as a sort word (`tree.rs`) and as an element (`element.rs`), and
+//! digests cover both. Each encoding gives equal scores equal bytes, so -0 becomes 0. No score is
+//! NaN.
 
 use crate::values::element::Element;
 

@@ -1,9 +1,8 @@
 //! The large form of a sorted set: a tree by score and a tree by member.
 //!
-//! A tree (`tree.rs`) orders its entries by a 64-bit *sort word*, and then by their first element.
-//! A *position* is a member's rank in the tree by score. The closure of `Tree::edit` gets a leaf,
-//! an index in that leaf and whether the entry exists, and returns the change in the number of
-//! entries with its own result.
+//! Positions refer to the tree by score. The closure of `Tree::edit` gets a leaf, an index in that
+//! leaf and whether the entry exists, and returns the change in the number of entries with its own
+//! result.
 //!
 //! A snapshot stores only the tree by score, and loading rebuilds the other one.
 //!

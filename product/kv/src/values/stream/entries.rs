@@ -1,8 +1,7 @@
 //! The entries of a stream, and the metadata that outlives removed entries.
 //!
-//! The entries are in a tree (`summed.rs`), in the order of their ids. A *position* counts entries
-//! from the first one. An entry's fields are one byte string, its *record*. A record begins with
-//! the number of its *shape*, a list of field names that the stream stores once (`record.rs`).
+//! The entries are in a tree (`summed.rs`), in the order of their ids. Each entry's fields are
+//! stored as one record (`record.rs`).
 //!
 //! # Invariants
 //! - Each shape counts the records that use it, so each removal must release its records' shapes.

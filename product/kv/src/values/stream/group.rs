@@ -3,14 +3,12 @@
 //! Consumers have numbers, so that a pending entry need not repeat a name. Consumers are indexed by
 //! name and by number, pending entries by id and by consumer.
 //!
-//! An entry is *pending* from its delivery until its acknowledgement. A pending entry that `XNACK`
-//! has *released* belongs to no consumer. Released entries count as delivered at time 0, and are
-//! claimed in the order of their release. Only a group that is read with `CLAIM` pays for an index
-//! by delivery time.
+//! A pending entry that `XNACK` has *released* belongs to no consumer. Released entries count as
+//! delivered at time 0, and are claimed in the order of their release. Only a group that is read
+//! with `CLAIM` pays for an index by delivery time.
 //!
-//! Commands change a group through `StreamEdit::change_group`, which keeps the stream's totals. The
-//! trees order their entries by a 64-bit *sort word*, and then by a key. Ids and other numbers are
-//! stored in the order-preserving encoding of `id.rs`.
+//! Commands change a group through `StreamEdit::change_group`, which keeps the stream's totals. Ids
+//! and other numbers are stored in the order-preserving encoding of `id.rs`.
 //!
 //! # Invariants
 //! - `numbers` and `consumers` have the same consumers. A number is never used again.

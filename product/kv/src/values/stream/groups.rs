@@ -1,6 +1,6 @@
 //! The consumer groups of a stream, by name.
 //!
-//! `COPY`, snapshots and the undo log clone a stream. The groups are stored in *pages*, which the
+//! `COPY`, snapshots and the undo log clone a stream. The groups are stored in pages, which the
 //! clones share, so the next change of a group copies only its page and the list of pages.
 //!
 //! Invariant: no page is empty, and each name in a page is below all names in the next page.

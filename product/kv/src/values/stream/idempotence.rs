@@ -1,9 +1,10 @@
 //! The state that makes `XADD` idempotent (`IDMP`, of Redis 8.6): the entries that each producer
 //! has added recently. A producer that sends a message again gets the id of the first entry.
 //!
-//! A *record* maps a producer and an idempotent id to the id of an entry. A record expires once
-//! that id is older than the stream's window, and counts as absent from then on. Each new record
-//! removes some expired ones. A producer at its limit loses the record with the lowest entry id.
+//! An idempotence record maps a producer and an idempotent id to the id of an entry. A record
+//! expires once that id is older than the stream's window, and counts as absent from then on. Each
+//! new record removes some expired ones. A producer at its limit loses the record with the lowest
+//! entry id.
 //!
 //! | bytes | the key of a record |
 //! |---|---|

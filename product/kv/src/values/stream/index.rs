@@ -1,9 +1,8 @@
 //! A secondary index of a stream: a sorted set of keys, which snapshots omit and loading rebuilds.
 //!
 //! Consumer groups (`group.rs`) and idempotent producers (`idempotence.rs`) use such indexes. A key
-//! is a number, the *sort word*, and a text. A *position* counts keys in that order. An index keeps
-//! no totals: its owner estimates the memory, and the digest covers the data from which the index
-//! follows.
+//! is a sort word and a text. An index keeps no totals: its owner estimates the memory, and the
+//! digest covers the data from which the index follows.
 
 use super::summed::text;
 use crate::values::element::Element;

@@ -1,9 +1,8 @@
 //! A tree of texts that maintains the totals over its entries.
 //!
 //! A stream keeps its entries, its consumers, their pending entries and its producers' records in
-//! such trees. An entry is a key and a value, and the tree (`tree.rs`) orders the entries by a
-//! number, the *sort word*, and then by the key. For an entry with a stream id, the sort word is
-//! the id's time, and the key is its encoded sequence number.
+//! such trees. An entry is a key and a value, under a sort word (`tree.rs`). For an entry with a
+//! stream id, the sort word is the id's time, and the key is its encoded sequence number.
 //!
 //! Invariant: `sums` is the total over the entries: their memory, and the digest that replicas
 //! compare. A user of `tree_mut` must therefore not change the entries of a stored value.

@@ -2,8 +2,8 @@
 //!
 //! A clone makes the next edit copy a path of inner nodes, and touch each of their children. In a
 //! large tree that costs several times the edit. Nearly every script edits a few entries and then
-//! succeeds. So its undo log (`keyspace/undo.rs`) keeps a *placeholder* without nodes, and the
-//! *live* tree records how to reverse each edit. If the script succeeds, the placeholder and the
+//! succeeds. So its undo log (`keyspace/undo.rs`) keeps a placeholder tree without nodes, and the
+//! live tree records how to reverse each edit. If the script succeeds, the placeholder and the
 //! journal are dropped.
 //!
 //! The live tree *seals* the journal by leaving a clone of itself there: after many edits, before

@@ -1,7 +1,7 @@
 //! Offers the leaves of a tree, one at a time, to the server, which may move them out of sparse
 //! pages of its allocator (see `keyspace/relocation.rs`). Only addresses change.
 //!
-//! A *row* is the position of an entry. Nodes that a clone shares, as a snapshot's does, stay where
+//! `row` is the position of an entry. Nodes that a clone shares, as a snapshot's does, stay where
 //! they are: a copy would only add memory.
 
 use super::{Node, Shared, Tree};

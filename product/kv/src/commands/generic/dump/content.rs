@@ -1,7 +1,7 @@
 //! The value of a `RESTORE`, which is decoded completely before the key changes.
 //!
-//! The crate `rdb` passes a value on in *pieces*, such as single elements, and may find a fault
-//! only at the end. So [`Content::read`] collects the pieces and makes all checks, and
+//! The crate `rdb` passes a value on in fragments, such as single elements, and may find a fault
+//! only at the end. So [`Content::read`] collects the fragments and makes all checks, and
 //! [`Content::put`] then stores them. Every replica does both from its log, so the limits depend
 //! only on the entry's feature level.
 
