@@ -26,9 +26,7 @@
 //!
 //! All sizes are bytes.
 //!
-//! A *turn* is one iteration of the event loop. A *feed* is a copy-on-write view of a shard's keys,
-//! for a Redis replica or a save. An *archiver* reads the stream of changes for a continuous
-//! backup. `docs/internals/protocols/memory.md` describes P35.
+//! `docs/internals/protocols/memory.md` describes P35.
 
 pub mod overhead;
 

@@ -4,7 +4,7 @@
 //! passes every available event to `Node::handle`, then calls `Node::end_turn`
 //! and executes the outputs in order.
 //!
-//! All calls come from one thread, the node's event loop. A *link* is a connection to another node.
+//! All calls come from one thread, the node's event loop.
 //!
 //! # The driver's contract
 //! - The events of one connection arrive in their order, and so do its bytes.

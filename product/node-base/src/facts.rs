@@ -104,8 +104,8 @@ pub struct Ports {
 /// The states between a node's start and its end that limit what the node may do.
 #[derive(Debug)]
 pub struct RunState {
-    /// Whether this boot's *incarnation*, its count of starts, is durable. Before that nothing is
-    /// sent: after a crash, the next boot would have the same incarnation.
+    /// Whether this boot's incarnation is durable. Before that nothing is sent: after a crash, the
+    /// next boot would have the same incarnation.
     pub booted: bool,
     /// Whether the node is stopping, and so accepts no leaderships.
     pub is_stopping: bool,

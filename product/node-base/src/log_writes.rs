@@ -2,8 +2,7 @@
 //!
 //! All shards of a node share one log on disk. During a turn, their Raft cores queue writes here.
 //! At the turn's end the node [begins](LogWrites::begin) one write for all of them, a *frame*,
-//! which costs one sync: group commit. A frame may also carry the *node state*: the disk's
-//! identity, the founding record, and the count of starts.
+//! which costs one sync: group commit. A frame may also carry the node state.
 //!
 //! # Invariants
 //! - The writes of one Raft core keep their order, and frames are reported in their order.

@@ -1,9 +1,9 @@
-//! Passes a reply to the client that waits for it, or to the *part* of the client side, such as the
-//! scripts, that has sent the request for that client.
+//! Passes a reply to the client that waits for it, or to the part, such as the scripts, that has
+//! sent the request for that client.
 //!
-//! `node/replies.rs` calls this module for each reply of a shard, and for each error
-//! that replaces one. Every command has reserved a *reply slot*, numbered by `place`, and the
-//! connection sends the slots in order. A slot is filled in one of two ways:
+//! `node/replies.rs` calls this module for each reply of a shard, and for each error that replaces
+//! one. Every command has reserved a reply slot, numbered by `place`, and the connection sends the
+//! slots in order. A slot is filled in one of two ways:
 //!
 //! - A command that is one request gets its reply at once, in [`Clients::answer_client`].
 //! - Any other reply goes to the part that has sent the request ([`Clients::route_reply`]). The

@@ -1,7 +1,7 @@
 //! Dispatch: the path from a client's next command to the part that runs it.
 //!
-//! A *turn* is one iteration of the event loop, and has one or more *passes* (`turn.rs`). Each pass
-//! calls [`Clients::drain`] for each client that is ready. A command passes these steps:
+//! Each pass of a turn (`turn.rs`) calls [`Clients::drain`] for each client that is ready. A
+//! command passes these steps:
 //!
 //! 1. The connection decodes and admits the request: size, arity, permissions, feature level.
 //! 2. [`check_node`] asks whether this node may run the command now.
@@ -9,16 +9,15 @@
 //!    its shard's queue, without a plan or a copy. Under a read lease, the local replica may answer
 //!    a read instead. Any other command starts by its [`Route`] in [`Clients::start_command`].
 //!
-//! A step that cannot go on returns a [`Wait`], and the client is *parked* with its command, which
-//! later resumes at step 2. A command that has started is *open*, and has a *reply slot* among its
-//! client's replies, so replies leave in the order of the commands.
+//! A step that cannot go on returns a [`Wait`], and the client is parked with its command, which
+//! later resumes at step 2. A command that has started has a reply slot, so replies leave in the
+//! order of the commands.
 //!
 //! # Invariants
 //! - A client's commands start in their order: nothing starts while an earlier command is parked.
 //! - In each shard they also take effect in that order (P8). The fast path keeps the same rules as
 //!   `submit.rs`, or else leaves the command to that module.
-//! - A command that needs the cluster starts only while the node holds its *metadata lease*: the
-//!   proof that the node has every acknowledged change of users, functions and scripts (P19).
+//! - A command that needs the cluster starts only while the node holds its metadata lease (P19).
 //! - After a shard has refused a command because keys have moved, the client starts nothing new
 //!   until its refused commands have started again (P14).
 //!

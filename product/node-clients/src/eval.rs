@@ -1,11 +1,11 @@
 //! Drives the [`scripts`](super::scripts) of clients, and carries out their outcomes.
 //!
 //! `EVAL`, `FCALL` and their variants start here. A call whose declared keys are in one shard goes
-//! to that shard's log as a *job*, and every replica runs the script. A call on keys of several
-//! shards goes to the coordinator.
+//! to that shard's log as a script job, and every replica runs the script. A call on keys of
+//! several shards goes to the coordinator.
 //!
 //! A shard may undo a script and send it back: the script has used a key of another shard, or a
-//! command such as `INFO` that only the client's node can answer. The call then *restarts*, in the
+//! command such as `INFO` that only the client's node can answer. The call then restarts, in the
 //! coordinator or with that reply (P16). The client's later commands must not overtake a restart.
 //! So unless the script is known to keep to its declared keys, the call waits for all earlier
 //! replies, and the later commands wait for the call. [`Pipelining`] has that decision.

@@ -3,7 +3,7 @@
 //! The meta shard stores the definitions of the indexes, and each replica of a data shard indexes
 //! its own keys. So a change of an index is a write to the meta shard, while a *search* reads all
 //! data shards, in one or more rounds, and merges their parts on this node. The node checks the
-//! client's permissions first, by its own copy of the definitions: the *catalog*.
+//! client's permissions first, by its own catalog (`search/admission.rs`).
 //!
 //! A client has at most one search, and starts no other command meanwhile. A search takes no locks,
 //! and sees each shard at a different moment.

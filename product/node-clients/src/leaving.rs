@@ -1,7 +1,7 @@
 //! The clients of a node that leaves the cluster (P22).
 //!
-//! The node serves as usual until its last replica has moved away. Then the node *drains*: it
-//! starts no new work, so that its leave can end. Its clients go on at other nodes:
+//! The node serves as usual until its last replica has moved away. Then the node drains: it starts
+//! no new work, so that its leave can end. Its clients go on at other nodes:
 //!
 //! | command | outcome |
 //! |---|---|

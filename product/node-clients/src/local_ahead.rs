@@ -1,10 +1,9 @@
 //! Spreads the node-local commands of a transaction over several turns.
 //!
-//! A *node-local* command, such as `INFO` or `SELECT`, needs no shard. `EXEC` answers those in the
-//! turn in which it starts, and `COMMAND DOCS` takes milliseconds. Thousands of them would block
-//! the event loop until an election (P15). So a transaction with many such commands first answers
-//! those that only report, within each turn's budget. No client can tell: these commands read no
-//! keys, and change nothing.
+//! `EXEC` answers node-local commands in the turn in which it starts, and `COMMAND DOCS` takes
+//! milliseconds. Thousands of them would block the event loop until an election (P15). So a
+//! transaction with many such commands first answers those that only report, within each turn's
+//! budget. No client can tell: these commands read no keys, and change nothing.
 //!
 //! The replies stay with the queued commands, and the parked `EXEC` comes here again in each turn.
 //! A command with an effect runs only when the transaction starts, and so do the reports behind it,

@@ -1,8 +1,7 @@
 //! Runs node-local commands, and applies their side effects to the node's parts.
 //!
-//! A *node-local* command, such as `INFO`, `CLIENT` or `CONFIG`, needs no shard. The part `local`
-//! computes its reply from a read-only view of the node, and describes the side effects as a
-//! [`Change`]. This module carries them out.
+//! The part `local` computes a node-local command's reply from a read-only view of the node, and
+//! describes the side effects as a [`Change`]. This module carries them out.
 //!
 //! A command takes the same path, [`Clients::answer_local`], alone, in `MULTI` and from a script.
 //! `answer_local` performs the *action*: the effect on other parts of this node. Its caller has the

@@ -1,8 +1,8 @@
 //! Starts `EXEC` and `WATCH` as [`exec`](super::exec) has planned them.
 //!
 //! The connection has queued the commands after `MULTI`. At `EXEC` the node plans them, executes
-//! the *node-local* ones such as `SELECT` or `INFO` itself, and sends the rest on one [`ExecPath`].
-//! A watch is recorded in the shards of its keys, and those shards check it at `EXEC`.
+//! the node-local ones itself, and sends the rest on one [`ExecPath`]. A watch is recorded in the
+//! shards of its keys, and those shards check it at `EXEC`.
 //!
 //! # Invariants
 //! - An `EXEC` that must wait for its start has had no effect, and is planned again afterwards.

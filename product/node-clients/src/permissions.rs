@@ -1,7 +1,7 @@
 //! Puts the cluster's users, functions and scripts in force on this node (P19).
 //!
-//! The meta shard replicates this *metadata*, and each node checks permissions by its own replica,
-//! which may lag. So a node serves only while it holds a short *metadata lease*, and a change is
+//! The meta shard replicates this metadata, and each node checks permissions by its own replica,
+//! which may lag. So a node serves only while it holds a short metadata lease, and a change is
 //! acknowledged only once every node has the change or has lost its lease.
 //!
 //! [`metadata`](super::metadata) has the lease, and [`users`](super::users) the users. This module

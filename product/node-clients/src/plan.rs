@@ -5,10 +5,9 @@
 //! command such as `RENAME` can't be split: its one request is marked `spans_shards` if the
 //! coordinator must run it. `requests/plan.rs` plans the commands without keys.
 //!
-//! On the *cluster port* the node behaves like a primary of a Redis Cluster: a command must keep to
+//! On the cluster port the node behaves like a primary of a Redis Cluster: a command must keep to
 //! one slot, and gets `MOVED` for a slot of another node. A redirect only spreads the load, since
-//! every node can forward every command. A *pin* gives the keys of a prefix to another shard than
-//! their slot's.
+//! every node can forward every command.
 //!
 //! # Invariants
 //! - The requests of a plan are grouped by shard, so that one shard's parts join into one atomic

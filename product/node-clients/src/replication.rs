@@ -1,13 +1,13 @@
 //! Redis's replication in both directions, and the setting `min-replicas-to-write`.
 //!
 //! **Outwards.** A Redis server or an archiver connects as a replica, and gets a copy and then all
-//! changes. This module starts and drives those *transfers*;
+//! changes. This module starts and drives those transfers;
 //! [`redis_replicas`](super::redis_replicas) has their state. One transaction over all shards opens
 //! a transfer, so that the copy is of one moment (P30).
 //!
-//! **Inwards.** While the cluster follows a Redis, the meta shard *reserves* all writes for the
-//! importer's token (P31). The node copies the token to its facts, and `dispatch.rs` refuses
-//! the writes of other connections.
+//! **Inwards.** While the cluster follows a Redis, the meta shard reserves all writes for the
+//! importer's token (P31). The node copies the token to its facts, and `dispatch.rs` refuses the
+//! writes of other connections.
 
 use flotilla_kv::command::{Combine, Flag, Merge, ReplicaVerb, Route, Spec, entry_of};
 use flotilla_node_base::event::ConnId;

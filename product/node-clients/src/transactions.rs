@@ -5,7 +5,7 @@
 //!
 //! Such a command may take several attempts, so it can't keep its order by its position in a
 //! request queue. The command therefore starts only when its client has no open command, and the
-//! client's pipeline is *paused* until the reply. [`Clients::answer_waiting`] ends that pause, also
+//! client's pipeline is paused until the reply. [`Clients::answer_waiting`] ends that pause, also
 //! for scripts, searches and all other work that pauses a client.
 
 use flotilla_kv::command::{Merge, Spec};

@@ -3,8 +3,8 @@
 //!
 //! A blocked client waits on its own node, and is in no log (P17). The node *registers* the client
 //! with the leaders of its keys, and a leader *wakes* the client when a key has data. The node then
-//! sends the command as an ordinary request: an *attempt*. After an empty attempt the client waits
-//! again. A *probe* is a read of a key's type, for a client that has timed out.
+//! sends the command as an ordinary request. If that attempt finds nothing, the client waits again.
+//! `blocking/mod.rs` explains the probes at a timeout.
 //!
 //! Invariant: the node begins no attempt for a client that is known to have left, since the popped
 //! element would be lost.

@@ -5,8 +5,8 @@
 //! The others wait here, and then run as one *batch*, in the order of their arrival.
 //! To clients that looks like one transaction after the other.
 //!
-//! A *computation* has a command that can't be split by shard. A script among those runs in one
-//! shard, its *home*. A *pop* is a `BLPOP` or the like over several shards.
+//! A script in a computation (`lib.rs`) runs in its home. A *pop* is a `BLPOP` or the like over
+//! several shards.
 //!
 //! Invariants: a [`BatchKey`] has a queue exactly while commands that carry this key are in
 //! progress; the end of those commands begins the next batch; waiting commands hold no locks.

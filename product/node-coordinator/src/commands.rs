@@ -1,7 +1,7 @@
 //! A client's commands on their way through the coordinator, with the state that outlives a retry.
 //!
-//! The commands are planned as *parts*: requests that each go to one shard, and get one reply. In a
-//! [batch](super::batching), the first client's [`Commands`] own those of the other clients.
+//! The commands are planned as parts (`gather.rs`). In a [batch](super::batching), the first
+//! client's [`Commands`] own those of the other clients.
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::execute::home_call::Keys;

@@ -1,10 +1,9 @@
 //! The first phase of two-phase commit: the shards lock their keys, and the primary shard decides
 //! (P16).
 //!
-//! One participant is the *primary shard*: its log entry is the commit point. The others are
-//! *secondary shards*. `HOLD` is the prepare: a shard locks keys and computes replies, but changes
-//! no data. `RUN` makes the primary shard execute its part and record the commit. An attempt has
-//! one or more rounds of `HOLD`:
+//! The primary shard's log entry is the commit point. `HOLD` is the prepare: a shard locks keys and
+//! computes replies, but changes no data. `RUN` makes the primary shard execute its part and record
+//! the commit. An attempt has one or more rounds of `HOLD`:
 //!
 //! | attempt | first round | later rounds | commit |
 //! |---|---|---|---|

@@ -94,9 +94,8 @@ pub enum Member {
     /// The command consists of this many consecutive parts, with the rule to combine their replies,
     /// if any.
     Parts(usize, Option<Merge>),
-    /// Several commands in this many consecutive parts. Each part is a *compound command*, which
-    /// holds many commands for one shard. The list names each command's part, in the client's
-    /// order.
+    /// Several commands in this many consecutive parts. Each part is a compound command. The list
+    /// names each command's part, in the client's order.
     Compounds(usize, Vec<u16>),
 }
 

@@ -1,9 +1,9 @@
 //! Scripts and commands over several shards that can't be split, such as `ZRANGESTORE` (P16).
 //!
-//! Such a call runs in the log of its *home*, the shard of its largest values. The other shards
-//! lock their keys and *lend* their values ([`loans`](super::loans)). The home's entry executes the
-//! call and commits. The decision then carries the changed values back. So a call costs two commits
-//! and the size of the lent values. A single command that only reads needs no locks
+//! Such a call runs in the log of its home, the shard of its largest values. The other shards lock
+//! their keys and lend their values ([`loans`](super::loans)). The home's entry executes the call
+//! and commits. The decision then carries the changed values back. So a call costs two commits and
+//! the size of the lent values. A single command that only reads needs no locks
 //! ([`super::validated_read`]).
 //!
 //! | the home replies that the call | so this node |
@@ -18,7 +18,7 @@
 //!
 //! `HOLD` is the prepare, and the call replaces `RUN`, the primary shard's usual commit. To prevent
 //! deadlocks, a call may wait in its home only if all secondary shards have lower shard numbers. In
-//! a *batch*, the calls of several clients share one commit.
+//! a batch, the calls of several clients share one commit.
 //!
 //! Invariants: the home gets the call only while all lent values are locked; a call that may have
 //! committed never runs again; the error of one call in a batch reaches no other client.

@@ -1,12 +1,12 @@
 //! The coordinator of commands over several shards (P16).
 //!
 //! Each shard is a Raft group with its own log. The client's node makes a command over several
-//! shards atomic, by two-phase commit with locks. One participant, the *primary shard*, commits in
-//! its own log; the others are *secondary shards*. The coordinator stores nothing: if its node
-//! fails, the shards ask the primary shard for the outcome ([`recovery`]).
+//! shards atomic, by two-phase commit with locks. The primary shard commits in its own log. The
+//! coordinator stores nothing: if its node fails, the shards ask the primary shard for the outcome
+//! ([`recovery`]).
 //!
-//! A command takes one or more *attempts*, each with a number of its own ([`work`]). Commands of
-//! which at least one can't be split by key are a *computation*.
+//! A command takes one or more attempts ([`work`]). Commands of which at least one can't be split
+//! by key are a *computation*.
 //!
 //! | commands | run as | module |
 //! |---|---|---|
@@ -24,8 +24,7 @@
 //! to the caller as [`Effect`]s.
 //!
 //! The coordinator runs on the event loop, and sends its requests through the node's request
-//! queues, which resend them and keep their order. The *low-water mark* travels with those
-//! requests: the lowest number that this node may still ask a shard to execute.
+//! queues, which resend them and keep their order. The low-water mark travels with those requests.
 //!
 //! Invariants:
 //! - Commands begin another attempt only if the last one has certainly changed nothing.

@@ -1,10 +1,10 @@
 //! Chooses the home of a call, and collects the values that the other shards lend.
 //!
 //! A *call* is a script or command that can't be split by shard. A call runs in one of its shards,
-//! its [home](super::home). The other shards send a *dump* of their values there, so the best home
-//! is the shard with the largest values. The node learns sizes by trying: each request names a
-//! limit, and a shard whose values exceed the limit replies with their sizes instead. The next
-//! attempt then chooses again.
+//! its [home](super::home). The other shards send a dump of their values there, so the best home is
+//! the shard with the largest values. The node learns sizes by trying: each request names a limit,
+//! and a shard whose values exceed the limit replies with their sizes instead. The next attempt
+//! then chooses again.
 //!
 //! Invariants: each key is in one group; a call has at most `BORROWED_BYTES_MAX` of dumps. The
 //! choice of the home affects only the cost of a call, never its result.

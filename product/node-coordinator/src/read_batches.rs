@@ -1,12 +1,11 @@
 //! Batches the requests of small [validated reads](super::validated_read).
 //!
 //! An `MGET` of ten keys has a part in each of up to ten shards. So the node sends the parts of all
-//! such reads for one shard as one [request](read_batch), whose reply has each part's *read
-//! version*: a number that changes whenever one of the part's keys does. Under load, a batch also
-//! waits for the reply to the shard's previous batch, and grows meanwhile.
+//! such reads for one shard as one [request](read_batch), whose reply has each part's read version.
+//! Under load, a batch also waits for the reply to the shard's previous batch, and grows meanwhile.
 //!
-//! Each reply also names the index that its shard has reached. The node remembers that *known
-//! index* for the reads that begin later.
+//! Each reply also names the index that its shard has reached. The node remembers that known index
+//! for the reads that begin later (`validated_read.rs`).
 //!
 //! Invariants:
 //! - A part joins only an unsent batch. So a shard serves a round after the round has begun.

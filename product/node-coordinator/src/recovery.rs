@@ -1,14 +1,13 @@
 //! Recovers transactions whose coordinator has failed (P16).
 //!
 //! Several times a second, each leader checks its shard for transactions whose coordinator is gone
-//! or too slow. The *primary shard*, whose entry commits a transaction, decides their outcome. A
-//! live coordinator that is mistaken for dead loses only one attempt. Followers do the same for
-//! locks that have outlived every timeout, because a follower may reach the primary shard when its
-//! leader does not.
+//! or too slow. The primary shard decides their outcome. A live coordinator that is mistaken for
+//! dead loses only one attempt. Followers do the same for locks that have outlived every timeout,
+//! because a follower may reach the primary shard when its leader does not.
 //!
-//! A transaction's age includes its wait in the shard's *lock queue*, where requests wait for
-//! locked keys. So a queue of orphans ends after one timeout. The node measures that age by its own
-//! clock, since a shard's clock needs entries.
+//! A transaction's age includes its wait in the shard's lock queue. So a queue of orphans ends
+//! after one timeout. The node measures that age by its own clock, since a shard's clock needs
+//! entries.
 //!
 //! A leader with a full disk rejects the coordinators' decisions like other writes. So the leader
 //! itself ends all transactions that hold locks in its shard, using the log's reserved space, and

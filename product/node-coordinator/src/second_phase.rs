@@ -1,8 +1,8 @@
 //! The second phase of two-phase commit: sends the decision to the participants (P16).
 //!
-//! The entry of one participant, the *primary shard*, has committed the transaction or never will.
-//! The protocol presumes abort: a primary shard without a commit record answers "aborted". The
-//! phase has up to three rounds, and repeats each round until all asked shards have answered.
+//! The primary shard's entry has committed the transaction or never will. The protocol presumes
+//! abort: a primary shard without a commit record answers "aborted". The phase has up to three
+//! rounds, and repeats each round until all asked shards have answered.
 //!
 //! | round | to | needed if |
 //! |---|---|---|

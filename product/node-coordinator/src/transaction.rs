@@ -1,9 +1,9 @@
 //! Drives a transaction whose writes are known through its [first phase](super::first_phase).
 //!
 //! The writes are a client's commands, split by shard, or the results of a
-//! [computation](super::borrow). Each *secondary shard* gets its writes together with `HOLD`, the
-//! prepare: the shard locks their keys, and replies from a dry run. Then the *primary shard* gets
-//! its writes together with `RUN`, and its entry commits the transaction.
+//! [computation](super::borrow). Each secondary shard gets its writes together with `HOLD`, the
+//! prepare: the shard locks their keys, and replies from a dry run. Then the primary shard gets its
+//! writes together with `RUN`, and its entry commits the transaction.
 //!
 //! Invariants: replies, messages and keyspace events leave only after the primary shard has
 //! committed; a retry follows only an attempt that is certainly aborted.

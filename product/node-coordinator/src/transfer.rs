@@ -5,7 +5,7 @@
 //! (`sharding/planner.rs`).
 //!
 //! 1. **Copy.** The node reads *pages* of keys and of later changes from the sender. It writes each
-//!    page to the receiver, as a *piece* of a hidden copy. Clients go on writing to the sender.
+//!    page to the receiver, as a piece of a hidden copy. Clients go on writing to the sender.
 //! 2. **Switch.** Once the copy has caught up, a transaction locks both shards, and the last
 //!    changes follow. The receiver's entry commits, and only if the copy has the sender's
 //!    digest.

@@ -1,13 +1,12 @@
 //! Atomic reads over several shards, without locks or log entries (P16).
 //!
-//! This is optimistic concurrency control. Each shard serves its part together with a *read
-//! version*: a number that changes whenever one of the keys does. After all parts, the node fetches
-//! the read versions again. If none has changed, all values were current at the last reply of the
-//! first round. If the keys keep changing, the read takes locks.
+//! This is optimistic concurrency control. Each shard serves its part together with a read version:
+//! a number that changes whenever one of the keys does. After all parts, the node fetches the read
+//! versions again. If none has changed, all values were current at the last reply of the first
+//! round. If the keys keep changing, the read takes locks.
 //!
 //! A shard serves no read version of a key that an earlier transaction still locks. So a read can't
-//! see the half of a transaction in its *primary shard*, which commits, without the halves in its
-//! *secondary shards*, which follow.
+//! see the half of a transaction in its primary shard without the halves in its secondary shards.
 //!
 //! # One round
 //!
@@ -30,9 +29,9 @@
 //! begins after the last reply of the first; the client gets values only if no read version exceeds
 //! its known index, or if all read versions are equal in both rounds.
 //!
-//! A read over several shards that can't be split, such as `SINTER`, runs in its *home*: the shard
-//! of its largest values, to which the other shards *lend* theirs (`loans.rs`). The code calls a
-//! read version a `mark`, after the request that fetches it. A new slot map ends all reads.
+//! A read over several shards that can't be split, such as `SINTER`, runs in its home, to which the
+//! other shards lend their values (`loans.rs`). The code calls a read version a `mark`, after the
+//! request that fetches it. A new slot map ends all reads.
 
 use flotilla_kv::command::entry_of;
 use flotilla_kv::execute::lending::read_at_home;

@@ -10,7 +10,7 @@
 //! An abort leads from any stage straight to the second phase. So a reply may arrive for a stage
 //! that has ended. Each lookup names the stage that it expects, and finds nothing in that case.
 //!
-//! The node's *low-water mark* is the lowest number that it may still ask a shard to execute. The
+//! The node's low-water mark is the lowest number that it may still ask a shard to execute. The
 //! mark must not pass an attempt that may still commit, since the shards forget the aborts below
 //! that mark.
 //!

@@ -5,9 +5,9 @@
 //! from timeouts and reports: they may be stale, and no rule of safety may depend on them.
 //!
 //! Each node sends its peers a *report* of its measurements twice a second
-//! (`node/health_checks.rs`). A *finding* names a node that the reports show to be
-//! slow, or to have a slow or dead link; such a node is *sick*. A leader that has transferred its
-//! shard for slowness is in *cooldown* for a while.
+//! (`node/health_checks.rs`). A node counts as sick here if the reports show it to be slow, or to
+//! have a slow or dead link. A leader that has transferred its shard for slowness is in *cooldown*
+//! for a while.
 
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;

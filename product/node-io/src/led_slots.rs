@@ -8,8 +8,7 @@
 //! the earlier of two: when the client connected, and since when any node has been scanned without
 //! a long pause. Too early a time only repeats keys, which `SCAN` may do.
 //!
-//! A *primary* is the node to which cluster clients send a slot. `requests/plan.rs` asks for the
-//! slots of each page.
+//! `requests/plan.rs` asks for the slots of each page.
 
 use std::collections::VecDeque;
 

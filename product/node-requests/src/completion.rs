@@ -1,8 +1,7 @@
 //! Ends requests: with a leader's reply, after a leader's refusal, or at their timeout.
 //!
-//! `node/replies.rs` calls these methods, and delivers the results to the requests'
-//! owners. `queue/completion.rs` removes the requests; this module chooses the pauses and the
-//! errors. An *epoch* is one attempt of a queue, with one leader over one connection.
+//! `node/replies.rs` calls these methods, and delivers the results to the requests' owners.
+//! `queue/completion.rs` removes the requests; this module chooses the pauses and the errors.
 //!
 //! Invariant: an error tells the truth about a write (P7). A write that some log may have gets
 //! `UNCERTAIN`, and only at its timeout. Every other error says that the write was not applied and

@@ -21,15 +21,13 @@ use flotilla_shard::ShardId;
 
 use crate::shard_reply::BUSY_SCRIPT;
 
-/// The error for a command that arrives before the *founding*: the first start of all nodes
-/// together, which creates the slot map.
+/// The error for a command that arrives before the founding has created the slot map.
 pub const NOT_FOUNDED: &[u8] = b"-LOADING the cluster is not founded yet\r\n";
 
 /// The error for a slot without an owner.
 pub const NOT_SERVED: &[u8] = b"-CLUSTERDOWN Hash slot not served\r\n";
 
-/// The error for a command or transaction over several slots on the *cluster port*, where the node
-/// behaves like a primary of a Redis Cluster.
+/// The error for a command or transaction over several slots on the cluster port.
 pub const SEVERAL_SLOTS: &[u8] = b"-CROSSSLOT Keys in request don't hash to the same slot\r\n";
 
 /// The error for a cross-shard transaction that has more than one of three kinds of commands: reads
@@ -108,8 +106,7 @@ fn timeout_seconds(facts: &Facts) -> f64 {
     facts.options.request_timeout_ms as f64 / 1_000.0
 }
 
-/// The error for a feature that needs feature level `needed` in a cluster at a lower level. The
-/// *feature level* numbers the formats and commands that all nodes know.
+/// The error for a feature that needs feature level `needed` in a cluster at a lower level.
 ///
 /// This is bare text without `-` and CRLF, since some callers make it a part of another error. A
 /// caller that replies with the text must pass it through `encode::error`.

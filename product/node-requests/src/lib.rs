@@ -2,15 +2,14 @@
 //! replies.
 //!
 //! Every command that needs a shard passes through here, whether a client or the node itself has
-//! sent the command, and whether the leader is on this node or on another. The node is the *origin*
+//! sent the command, and whether the leader is on this node or on another. The node is the origin
 //! of these requests, and keeps one [`queue`] for each shard. All of this state is local, in
-//! memory, and owned by the event loop. In each pass of a turn, `node/replies.rs`
-//! has the queues send, and brings them the leaders' replies.
+//! memory, and owned by the event loop. In each pass of a turn, `node/replies.rs` has the queues
+//! send, and brings them the leaders' replies.
 //!
-//! A request *for the log* becomes part of a Raft entry, and has a *seq*: a number that this start
-//! of the node uses once. The shard keeps each reply under its seq, so a resent write is applied
-//! once (P7). A *read* bypasses the log, and may simply be repeated. *Joined* requests are
-//! neighbours in a queue that the shard executes atomically.
+//! A request *for the log* becomes part of a Raft entry, and has a *seq*: its queue position, which
+//! this boot uses once. The shard keeps each reply under its seq, so a resent write is applied once
+//! (P7). A *read* bypasses the log, and may simply be repeated.
 //!
 //! A label such as P8 names a protocol in `docs/internals/protocols.md`.
 //!
@@ -96,8 +95,8 @@ impl Requests {
         self.queues.iter().map(|(shard, queue)| (shard, queue.next_read()))
     }
 
-    /// Creates the missing queues, and gives each queue its shard's *generation*: a number in the
-    /// slot map that rises when keys move. A shard refuses requests of an older generation (P14).
+    /// Creates the missing queues, and gives each queue its shard's generation in the slot map
+    /// (P14).
     pub fn open_queues(&mut self, facts: &Facts) {
         for shard in facts.all_shards() {
             let queue = self.queues.open(shard, facts.options.max_batch_bytes);
@@ -206,9 +205,9 @@ impl Requests {
         }
     }
 
-    /// Records that the last queued write is an *attempt*: the pop of a blocked client that a
-    /// leader has woken (P17). Returns that write's seq. The caller must have queued that write
-    /// just before, since any other work would take a later number.
+    /// Records that the last queued write is the pop of a blocked client that a leader has woken
+    /// (P17). Returns that write's seq. The caller must have queued that write just before, since
+    /// any other work would take a later number.
     pub fn note_attempt(&mut self, shard: ShardId) -> u64 {
         if let Some(queue) = self.queues.get_mut(shard) {
             queue.note_attempt();

@@ -3,12 +3,11 @@
 //! `clients/plan.rs` plans the commands with keys, and calls this module for the others. The
 //! coordinator calls it for the later rounds of a `SCAN`. Planning changes no state.
 //!
-//! On the plain port, such a command covers all data shards. On the *cluster port*, the node poses
-//! as one primary of a Redis Cluster, and a client asks every primary. A read there covers only the
+//! On the plain port, such a command covers all data shards. On the cluster port, the node poses as
+//! one primary of a Redis Cluster, and a client asks every primary. A read there covers only the
 //! slots that this node announces, or each key would count once for each node.
 //!
-//! A *pin* keeps the keys of a prefix in one shard, whatever their slots. So a shard may have keys
-//! of any slot.
+//! Because of pins, a shard may have keys of any slot.
 
 use flotilla_kv::SlotSet;
 use flotilla_kv::args::{Args, ArgsBuf};

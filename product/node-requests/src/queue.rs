@@ -1,12 +1,12 @@
-//! The request queue from this node, the *origin*, to one shard.
+//! The request queue from this node to one shard.
 //!
 //! The queue keeps each request until the request has its reply or fails, and resends all pending
 //! requests after any failure. The queue does no IO: `forward.rs` names the leader and takes the
 //! requests to send, and `completion.rs` brings the replies, both on the event loop. Two promises
 //! rest on this file and its submodules:
 //!
-//! - **Exactly once** (P7). A write keeps its *seq* through all resends. The shard's replicated
-//!   *session* for this origin keeps each reply under its seq, and answers a second copy from there
+//! - **Exactly once** (P7). A write keeps its seq through all resends. The shard's replicated
+//!   session for this origin keeps each reply under its seq, and answers a second copy from there
 //!   (`kv/session.rs`).
 //! - **Order** (P8). The queue sends in the order of submission, and the leader takes an epoch's
 //!   batches only without gaps (`shards/leader/epoch_gate.rs`).
@@ -15,10 +15,10 @@
 //! any entry of `writes`. That includes *logged reads*, which go through the log to keep their
 //! order with their client's writes. A write has a seq, and any other read has an *id*.
 //!
-//! An *epoch* is one attempt of the queue, with one *target*: a leader in one term. A new
-//! connection, leader or retry *restarts* the queue, and raises the epoch unless nothing was sent
-//! in it. The first batch of an epoch lists all pending writes; then the queue resends every
-//! request, oldest first. The shard skips the writes of older epochs.
+//! A queue epoch has one *target*: a leader in one term. A new connection, leader or retry
+//! *restarts* the queue, and raises the epoch unless nothing was sent in it. The first batch of an
+//! epoch lists all pending writes; then the queue resends every request, oldest first. The shard
+//! skips the writes of older epochs.
 //!
 //! A write is *uncertain* once an attempt has ended without a reply: only the session shows whether
 //! the write was applied. If such a write times out, the client gets `UNCERTAIN`. Only a write that
@@ -126,8 +126,8 @@ pub struct RequestQueue {
     last_urgent: u64,
     /// The start of the resend timeout: the last sign of progress, or the first send after a rest.
     progress_at: Time,
-    /// The id of the local replica's *job*, and when the queue first saw that job. A job is work on
-    /// another thread, during which the replica applies nothing.
+    /// The id of the local replica's job, and when the queue first saw that job. During a job the
+    /// replica applies nothing.
     job: Option<(u64, Time)>,
     /// The long script that the target has last said it is running (`busy_script.rs`).
     script: Option<BusyScript>,

@@ -5,8 +5,7 @@
 //! of the node that owns the variant. The owner may have ended its work by then, and ignores the
 //! reply.
 //!
-//! A client gets its replies in the order of its commands. So each command reserves a *reply slot*,
-//! whose number is `place`.
+//! `place` is the number of a command's reply slot.
 
 use flotilla_node_base::event::ConnId;
 

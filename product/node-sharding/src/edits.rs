@@ -11,7 +11,7 @@
 //!
 //! Only the meta shard's leader takes a request. It checks the request against the stored
 //! placement, and queues an [`Edit`] for the planner, in memory. A change of leader may lose that
-//! queue, which is why the operator repeats. A *group* is keys that stay in one shard.
+//! queue, which is why the operator repeats.
 
 use flotilla_kv::Args;
 use flotilla_node_base::facts::Facts;

@@ -1,10 +1,10 @@
 //! The placement of keys as this node knows it (P14, P32).
 //!
-//! The *placement*, a [`Sharding`], is one record in the meta shard. It has the slot map, the
-//! wanted number of shards, the move of keys that is under way, and the *groups*: keys that should
-//! share a shard. Every node follows that record, and [samples](sampling) its clients' calls to
-//! find groups. The meta shard's leader also takes the operator's [`edits`], and runs the
-//! [`planner`]. `node/moves.rs` drives this module, and puts new maps in force.
+//! The placement, a [`Sharding`], is one record in the meta shard, with the slot map, the wanted
+//! number of shards, the move of keys that is under way, and the groups. Every node follows that
+//! record, and [samples](sampling) its clients' calls to find groups. The meta shard's leader also
+//! takes the operator's [`edits`], and runs the [`planner`]. `node/moves.rs` drives this module,
+//! and puts new maps in force.
 //!
 //! The meta shard records a move's new map only after the move's end. So a node that is refused
 //! reads the map from the refusing shard, and keys are served while the meta shard has no majority.
@@ -280,7 +280,7 @@ fn leads_meta(shards: &Shards) -> bool {
     shards.replicas.get(META).is_some_and(Replica::is_open)
 }
 
-/// The interval between two regular steps: a *tick* of the planner.
+/// The interval between two regular steps of the planner.
 pub fn tick_micros(facts: &Facts) -> u64 {
     facts.options.planning_micros()
 }

@@ -6,9 +6,9 @@
 //! that it is based on, so a deposed leader overwrites nothing. At most one write is in flight. All
 //! other state here is in memory, and ends with the leadership.
 //!
-//! A *group* is keys that should share a shard. A *tick* is the planner's regular interval. A
-//! *move* gives keys of a *sender* shard to a *receiver*, and passes the [`Stage`]s in their order.
-//! `flotilla_shard::sharding` chooses the moves, and `coordinator/transfer.rs` carries them out.
+//! A tick here is the planner's regular interval. A *move* gives keys of a *sender* shard to a
+//! *receiver*, and passes the [`Stage`]s in their order. `flotilla_shard::sharding` chooses the
+//! moves, and `coordinator/transfer.rs` carries them out.
 //!
 //! # Invariants
 //! - A move is recorded before it begins, and its record stays until its sender has ended it.

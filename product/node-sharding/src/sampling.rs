@@ -2,9 +2,8 @@
 //! (P32).
 //!
 //! A *call* is a script, a transaction or a command on several keys. Keys that recur together in
-//! calls should form a *group*, and share a shard. A group's members are *pins*, which are
-//! prefixes, and single keys. Both are named by a key's *hashed part*: its `{tag}`, or else the
-//! whole key.
+//! calls should form a group. A group's pins and single keys are named by a key's *hashed part*:
+//! its `{tag}`, or else the whole key.
 //!
 //! Each node sends the leader two kinds of reports: the groups that it has found, and the calls on
 //! each member of a group. A report may be lost, since later samples repeat it. Groups only decide

@@ -1,12 +1,10 @@
 //! Makes the ticks, on the meta shard's leader, and trims the backlogs (P38).
 //!
-//! Each shard keeps the effects of its writes in a *backlog*, for Redis replicas and archivers. A
-//! *tick* is an entry of the meta shard that names the last entry with effects of every data shard.
+//! A tick is an entry of the meta shard that names the last entry with effects of every data shard.
 //! All nodes merge the backlogs tick by tick, and so produce the same stream.
 //!
-//! A *reader* is such a replica or archiver, and the meta shard stores its position. A *round*
-//! polls the data shards, and logs a tick if something has changed. The reply to the tick says
-//! which effects some reader still needs.
+//! The meta shard stores each reader's position. Each round polls the data shards, and logs a tick
+//! if something has changed. The reply to the tick says which effects some reader still needs.
 //!
 //! # Invariants
 //! - A tick names only committed entries, since a poll is a linearizable read.

@@ -1,9 +1,8 @@
 //! The calls that a driver makes on a node, apart from events.
 //!
-//! The *driver* is the server or the simulator: the code that owns sockets, files and clocks. It
-//! makes these calls on the node's event loop, to read the status, to pass on an operator's
-//! requests, and to report on its process. No call blocks or does IO. Any outputs of a call leave
-//! with the next [`Node::end_turn`].
+//! The driver makes these calls on the node's event loop, to read the status, to pass on an
+//! operator's requests, and to report on its process. No call blocks or does IO. Any outputs of a
+//! call leave with the next [`Node::end_turn`].
 //!
 //! The driver's other calls are in `node.rs`, `timers.rs`, `offload.rs`, `memory.rs` and
 //! `health_checks.rs`.

@@ -1,9 +1,9 @@
 //! Drives the [coordinator](flotilla_node_coordinator) of commands over several shards: passes it replies,
 //! finished jobs and timers.
 //!
-//! The coordinator calls no higher part. It returns *effects*, such as a client's reply, which the
-//! clients carry out; the outcome of a move of keys goes to the planner. The clients themselves
-//! begin their commands in the coordinator (`clients/transactions.rs`).
+//! The coordinator calls no higher part. The clients carry out its outputs, such as a reply; the
+//! outcome of a move of keys goes to the planner. The clients themselves begin their commands in
+//! the coordinator (`clients/transactions.rs`).
 #![cfg_attr(
     not(test),
     deny(

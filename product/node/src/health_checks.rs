@@ -2,7 +2,7 @@
 //!
 //! | message | sent | says |
 //! |---|---|---|
-//! | `Probe` | at each *tick*, about eight times a second | the sender's clock |
+//! | `Probe` | at each timer tick, about eight times a second | the sender's clock |
 //! | `Echo` | at once for a probe | that reading; the frame also bounds the wall clock (P9) |
 //! | `Vitals` | after each period of four ticks, and when a replica's state changes | the report |
 //!

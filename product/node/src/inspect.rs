@@ -2,8 +2,7 @@
 //! never see this state.
 //!
 //! A checker may call these methods between any two events. They must not change the node, or a
-//! checked run would differ from an unchecked one. A *table* is a replica's key-value state, and a
-//! *job* is heavy work that takes a table to another thread.
+//! checked run would differ from an unchecked one.
 
 use flotilla_kv::command::entry_of;
 use flotilla_kv::scripts::Message;

@@ -32,7 +32,7 @@
 //!   is sent before that write is durable (the Raft cores ensure this, P5).
 //!
 //! A number such as P7 names a rule in `docs/internals/protocols.md`, and `docs/glossary.md`
-//! explains our own words. A boot's *incarnation* is the durable count of the node's starts.
+//! explains our own words.
 
 mod api;
 mod cluster_events;

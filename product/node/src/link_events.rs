@@ -1,11 +1,11 @@
 //! Connection events: tells clients from links, dispatches packets, and closes links.
 //!
 //! Clients and other nodes share the plain port. A new connection there waits until its first bytes
-//! show what it is: a *link* from another node begins with a fixed preface. Each end of a link then
-//! sends a *hello*, which names its node, disk and cluster. `cluster` checks the hello, and
-//! `transport` has the framing. A peer has one *main* link; snapshots have links of their own, and
-//! so do *introductions*, which only exchange addresses. A *stranger* is a node that is not known
-//! as a member of this cluster.
+//! show what it is: a link begins with a fixed preface. Each end of a link then sends a hello,
+//! which names its node, disk and cluster. `cluster` checks the hello, and `transport` has the
+//! framing. A peer has one *main* link; snapshots have links of their own, and so do
+//! *introductions*, which only exchange addresses. A *stranger* is a node that is not known as a
+//! member of this cluster.
 //!
 //! # Invariants
 //! - Malformed bytes from a link never end the node: they close the link. A well-formed packet may

@@ -5,8 +5,8 @@
 //! timeouts and resends, and answer `BUSY` once a script has exceeded `busy-reply-threshold`
 //! (`requests/busy.rs`).
 //!
-//! A script that outlasts its budget in the log is undone, and runs again on the leader alone: its
-//! *trial* (`shards/leader/trial.rs`). Only there, or on borrowed values in the coordinator, can
+//! A script that outlasts its budget in the log is undone, and gets a trial
+//! (`shards/leader/trial.rs`). Only in a trial, or on borrowed values in the coordinator, can
 //! `SCRIPT KILL` stop a script. The killer's node does not know where the script runs, so a *kill*
 //! goes to all linked nodes, and each answers.
 #![cfg_attr(

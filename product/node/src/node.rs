@@ -1,10 +1,10 @@
 //! The node itself: events in, outputs out, and the order of a turn.
 //!
-//! A *turn* is one iteration of the driver's event loop. The driver passes all events to
-//! [`Node::handle`]: bytes of clients and peers, writes that became durable, and [`Event::Wake`]
-//! for the timers. Clients' commands only collect meanwhile. Then [`Node::end_turn`] works in
-//! *passes* until nothing is left, and emits replies to clients, one batch of packets per peer, and
-//! at most one write to the log. So all requests of a turn share their packets, entries and sync.
+//! In each turn, the driver passes all events to [`Node::handle`]: bytes of clients and peers,
+//! writes that became durable, and [`Event::Wake`] for the timers. Clients' commands only collect
+//! meanwhile. Then [`Node::end_turn`] works in *passes* until nothing is left, and emits replies to
+//! clients, one batch of packets per peer, and at most one write to the log. So all requests of a
+//! turn share their packets, entries and sync.
 //!
 //! The parts of a node form layers on top of [`Facts`] and [`Io`], from [`Shards`] at the bottom to
 //! [`Clients`] at the top. A part borrows lower parts for a call, and never calls upwards. Only the
@@ -273,8 +273,8 @@ impl Node {
         self.io.health.disk.end_write(now.time);
         self.time_oldest_write();
         if written.node_state {
-            // The first write has this boot's *incarnation*, its count of starts. No later boot can
-            // have that count again, so the node may speak to its peers.
+            // The first write has this boot's incarnation. No later boot can have the same one, so
+            // the node may speak to its peers.
             if !self.facts.run_state.booted {
                 self.facts.run_state.booted = true;
                 self.cluster.begin_rollback_check(&self.facts, &mut self.io, now);

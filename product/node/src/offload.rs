@@ -1,10 +1,10 @@
 //! Jobs: heavy work that the driver runs off the event loop.
 //!
 //! A command on a million elements takes longer than an election timeout (P15). So the node hands
-//! such work to its *driver*, the server or the simulator, and meanwhile sends heartbeats and
-//! serves all other shards. A job owns all that it needs, and runs the same code as the event loop
-//! would. A replica whose table is in a job applies and serves nothing until the job returns, while
-//! its Raft core goes on (`shards/replica/offload.rs`).
+//! such work to its driver, and meanwhile sends heartbeats and serves all other shards. A job owns
+//! all that it needs, and runs the same code as the event loop would. A replica whose table is in a
+//! job applies and serves nothing until the job returns, while its Raft core goes on
+//! (`shards/replica/offload.rs`).
 //!
 //! # The driver's contract
 //! The driver takes all jobs after each turn, runs each exactly once, and returns each through

@@ -1,9 +1,9 @@
 //! Starts a node: validates its parameters against the state on disk, and builds its parts.
 //!
-//! The *node state* is the record in the log that says whose disk this is: a random storage id, the
-//! node's number and address, the founding record, and the *incarnation*, a count of starts. A disk
-//! without that record counts as blank. A start is refused if the disk seems to be the wrong one,
-//! since a voter must never act on another node's promises (P4).
+//! The node state in the log says whose disk this is: the storage id, the node's number and
+//! address, the founding record, and the incarnation. A disk without a node state counts as blank.
+//! A start is refused if the disk seems to be the wrong one, since a voter must never act on
+//! another node's promises (P4).
 //!
 //! Invariant: each start raises the incarnation, and the node's first write stores it. The node
 //! sends nothing until that write is durable, so no two starts of one disk speak under one

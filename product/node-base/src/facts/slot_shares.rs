@@ -1,8 +1,8 @@
 //! Divides a shard's slots among its voters, so that cluster clients use every node (P10).
 //!
-//! A cluster client sends each key to the *primary* of its slot. If only leaders were primaries,
-//! one node of three would serve all connections of a shard. So a voter that is the preferred
-//! leader of no shard gets a *share* of one shard's slots, and forwards their commands in batches.
+//! A cluster client sends each key to the primary of its slot. If only leaders were primaries, one
+//! node of three would serve all connections of a shard. So a voter that is the preferred leader of
+//! no shard gets a *share* of one shard's slots, and forwards their commands in batches.
 //!
 //! Invariants: a shard is divided whole or not at all. The shares follow from replicated state
 //! alone, so nodes with the same maps agree on them, and an election changes none.

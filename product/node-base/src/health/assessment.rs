@@ -9,9 +9,9 @@
 //!   cut off. An operator stops nodes by that value, so it must not be a guess.
 //! - A finding that follows from a wider one is left out.
 //!
-//! A *finding* names a sick node or link, and its cause. The findings that compare nodes, the
-//! *lasting* ones, come from `monitor.rs`; this module adds those that one report or one silence
-//! shows. `status/health.rs` collects the observations.
+//! A finding names a sick node or link, and its cause. The lasting findings, which compare nodes,
+//! come from `monitor.rs`; this module adds those that one report or one silence shows.
+//! `status/health.rs` collects the observations.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! Notices that `flotilla import --follow` no longer keeps the cluster current (P31).
 //!
 //! A cluster that follows a server is read-only, and only as current as its importer. The importer
-//! measures its lag in *checks*, and stores the results in the *marker*, a key of the cluster. Each
-//! replica of the marker's shard watches that key by its own clock, and the shard's leader reports.
+//! measures its lag in *checks*, and stores the results in the marker. Each replica of the marker's
+//! shard watches that key by its own clock, and the shard's leader reports.
 
 use flotilla_raft::Time;
 use serde::Deserialize;

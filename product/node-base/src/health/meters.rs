@@ -1,8 +1,8 @@
 //! The meters of a node: for its event loop, its disk and its links.
 //!
-//! Samples are averaged per *period* of about half a second. A meter reports the third worst mean
-//! of the last eight periods. So one stall, even across the end of a period, raises no alarm, and a
-//! lasting change shows within two seconds. A meter reports 0 until it has three periods.
+//! Samples are averaged per period (`monitor.rs`). A meter reports the third worst mean of the last
+//! eight periods. So one stall, even across the end of a period, raises no alarm, and a lasting
+//! change shows within two seconds. A meter reports 0 until it has three periods.
 //!
 //! Load is no sickness, so each meter discounts the delay that the load explains:
 //!

@@ -2,7 +2,7 @@
 //!
 //! Raft replaces a leader that is dead, but keeps one that is merely slow (a *gray failure*). So
 //! each node measures itself and its links, and reports to all peers. From these reports every node
-//! computes its own *assessment* of the cluster, a [`Health`]. The nodes need not agree.
+//! computes its own assessment, a [`Health`]. The nodes need not agree.
 //!
 //! This module has the state and the pure functions; `health_checks` drives them.
 //!

@@ -1,6 +1,6 @@
 //! A node's own measurements, and its conclusions from all reports.
 //!
-//! A timer *ticks* about eight times a second, and four ticks make a *period*. The findings of each
+//! A timer ticks about eight times a second, and four ticks make a *period*. The findings of each
 //! period are debounced here, and only the *lasting* findings are shown or acted on:
 //!
 //! | finding | begins to count | stops counting |
@@ -8,8 +8,8 @@
 //! | a slow node or link | at once, since the meters ignore outliers | after [`SLOWNESS_STAYS_MICROS`] |
 //! | a dead link | after [`DEAD_LINK_MICROS`] | at once |
 //!
-//! A *finding* names a sick node or link, and its cause. `health_checks.rs` runs the ticks, and
-//! passes in the findings that `slowness.rs` and `assessment.rs` draw from the nodes' reports.
+//! `health_checks.rs` runs the ticks, and passes in the findings that `slowness.rs` and
+//! `assessment.rs` draw from the nodes' reports.
 
 use std::collections::BTreeMap;
 

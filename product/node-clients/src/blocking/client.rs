@@ -1,8 +1,7 @@
 //! One blocked client: its command, and its requests to the shards.
 //!
-//! An *attempt* executes the client's command, and may remove an element. A *probe* reads the type
-//! of one key when the client times out, and changes nothing. This file sends both, and turns their
-//! replies into a [`Finding`], from which `progress.rs` decides the next step.
+//! This file sends the attempts and probes (`mod.rs`), and turns their replies into a [`Finding`],
+//! from which `progress.rs` decides the next step.
 //!
 //! The requests carry the blocked client's number, not its reply slot. So an empty attempt does not
 //! answer the client.
@@ -87,7 +86,7 @@ impl BlockedClient {
     }
 
     /// Sends an attempt to the one shard that has all keys. Returns the attempt's number among this
-    /// node's writes, if the leader must be told it. The leader *reserves* the keys for a woken
+    /// node's writes, if the leader must be told it. The leader reserves the keys for a woken
     /// client, and that number shows which write ends the reservation.
     pub(super) fn send_attempt(
         &self,

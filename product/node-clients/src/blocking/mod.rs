@@ -5,9 +5,9 @@
 //!
 //! The client blocks here, and the node registers a wakeup with the leader of each shard that owns
 //! one of the keys ([`registrations`], `shards/leader/wakeups`). On a wakeup the node executes the
-//! command like any other: an *attempt*. If another client was faster and the attempt finds
-//! nothing, the node registers again and the client keeps its position in the queue. So only a
-//! command with a waiting client removes an element.
+//! command like any other. If another client was faster and this attempt finds nothing, the node
+//! registers again and the client keeps its position in the queue. So only a command with a waiting
+//! client removes an element.
 //!
 //! An attempt that writes has no deadline. Its reply arrives eventually, whatever happens to the
 //! leader, so no element is lost between a shard and a connected client.

@@ -1,8 +1,7 @@
 //! The state machine of one blocked client. Takes replies and the end of the wait, and returns the
 //! next [`Step`]. `mod.rs` carries the step out; nothing here sends a request or reads a clock.
 //!
-//! An *attempt* executes the client's command, and may remove an element. A *probe* reads the type
-//! of one key. The wait *ends* with a timeout or an interruption, such as `CLIENT UNBLOCK`.
+//! The wait ends with a timeout or an interruption, such as `CLIENT UNBLOCK`.
 //!
 //! # Invariants
 //! - While an attempt is in flight, the client gets no reply. Otherwise the attempt's element would

@@ -22,8 +22,8 @@ use super::client::BlockedClient;
 pub(super) struct Registrations {
     /// For each followed shard, the term and node of that leader; `None` if none is within reach.
     leaders: SmallMap<ShardId, Option<(u64, NodeId)>>,
-    /// The attempts that their leaders have not been told of. An *attempt* executes a woken
-    /// client's command. The last part is the attempt's number among this node's writes.
+    /// The attempts that their leaders have not been told of. The last part is the attempt's number
+    /// among this node's writes.
     unannounced: Vec<(ShardId, BlockedId, u64)>,
 }
 

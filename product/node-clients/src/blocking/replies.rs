@@ -6,9 +6,8 @@
 //! next pass, `clients/wakeups.rs` takes the replies and hands each back with the node's lower
 //! layers.
 //!
-//! A reply answers an *attempt*, which executes the client's command; a *probe*, which reads a
-//! key's type; or the read of a stream's last id, which resolves a `$`. The client may be gone at
-//! either step, and its reply is then dropped.
+//! A reply answers an attempt, a probe, or the read of a stream's last id, which resolves a `$`.
+//! The client may be gone at either step, and its reply is then dropped.
 
 use std::mem::take;
 

@@ -6,9 +6,8 @@
 //! command since it was last idle has changed data or still may. Otherwise the code becomes
 //! `UNAVAILABLE`, which no library retries automatically.
 //!
-//! A client is *idle* while it has neither an outstanding reply nor undecoded input. The rule holds
-//! only for replies that pass [`Caller::fill`], so each reply of a shard must go through that
-//! function.
+//! This rule holds only for replies that pass [`Caller::fill`], so each reply of a shard must go
+//! through that function.
 
 use flotilla_node_requests::shard_reply::{is_error, is_unreachable, split_code};
 

@@ -7,9 +7,8 @@
 //! passes the new rules to [`Client::set_rules`], and checks the client's waiting commands again.
 //!
 //! A node knows that its users are current only while it has the metadata lease
-//! (`metadata/lease.rs`). Without that lease, a login is *unconfirmed*, and
-//! [`Client::confirm_login`] checks it again later. A denial then gets `UNAVAILABLE`, and stays out
-//! of the ACL log.
+//! (`metadata/lease.rs`). Without that lease, a login is unconfirmed, and [`Client::confirm_login`]
+//! checks it again later. A denial then gets `UNAVAILABLE`, and stays out of the ACL log.
 //!
 //! # Invariants
 //! - `is_unrestricted` follows from the user and the login, so only `Identity::new` computes it.

@@ -1,10 +1,10 @@
 //! Idle clients: frees their buffers, and closes them after the setting `timeout`.
 //!
-//! A *trim* frees the buffers of some clients. Trims run at the end of *turns*, the iterations of
-//! the event loop, and need no timer. A trim is safe for any client: `Caller::release_buffers`
-//! keeps all buffers of a client that has undecoded input, a waiting command or an unsent reply.
+//! A *trim* frees the buffers of some clients. Trims run at the end of turns, and need no timer. A
+//! trim is safe for any client: `Caller::release_buffers` keeps all buffers of a client that has
+//! undecoded input, a waiting command or an unsent reply.
 //!
-//! A *sweep* finds the clients that have timed out. Sweeps have a timer while `timeout` is above 0.
+//! While `timeout` is above 0, a timer starts the sweeps for clients that have timed out.
 //!
 //! As in Redis, subscribers, monitors, Redis replicas and clients that wait for a reply never time
 //! out. A client's idle time counts from its last input, or from the first sweep that found the

@@ -2,8 +2,7 @@
 //!
 //! A value of megabytes takes memory from its first byte on, and its sender must wait for the
 //! shard's log anyway. So once long requests fill their memory budget, the node reads from only a
-//! few of their clients. The others are *paused*, and resume in the order in which they were
-//! paused.
+//! few of their clients. The others are paused, and resume in the same order.
 //!
 //! A client has a *long request* while its input that is in no request queue yet reaches
 //! `LONG_BYTES`; a deep pipeline counts too. The node calls [`Connections::account_long_request`]

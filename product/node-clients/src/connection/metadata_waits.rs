@@ -1,5 +1,5 @@
-//! The state of one client's waits for the *metadata*: the users, functions and scripts that the
-//! meta shard stores. `metadata/gate.rs` and `metadata/reloads.rs` have the logic.
+//! The state of one client's waits for the metadata. `metadata/gate.rs` and `metadata/reloads.rs`
+//! have the logic.
 //!
 //! One wait serves all commands that the client had sent when the wait began. Both types mark these
 //! commands by `Client::received_bytes` at that time.

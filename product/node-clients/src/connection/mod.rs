@@ -5,9 +5,8 @@
 //! unknown commands, wrong arity, missing permissions and exceeded limits. The node either replies
 //! to a command at once, or reserves a slot in the reply queue and fills it when the shards answer.
 //!
-//! The code calls such a *reply slot* a `place`. The *driver* is the server or the
-//! simulator, which owns the sockets. All state here is local to the node's event loop, and no log
-//! has any of it.
+//! The code calls a reply slot a `place`. All state here is local to the node's event loop, and no
+//! log has any of it.
 //!
 //! Inside the node, three more types build on [`Client`]:
 //!

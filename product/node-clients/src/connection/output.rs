@@ -1,4 +1,4 @@
-//! Passes the clients' replies to the *driver*, which owns the sockets, at the end of a turn.
+//! Passes the clients' replies to the driver at the end of a turn.
 //!
 //! `Clients::flush` calls [`Connections::begin_flush`] once, and then [`Connections::flush`] until
 //! that returns `None`. A flush visits only the clients that were scheduled for it, so any code

@@ -1,4 +1,4 @@
-//! Bounds the bytes that wait in the send buffers of the *driver*, which owns the sockets.
+//! Bounds the bytes that wait in the driver's send buffers.
 //!
 //! The driver reports each connection's unsent bytes ([`Connections::on_unsent`]). While there are
 //! any, each turn begins with [`Connections::check_output_buffers`], and the caller closes the
@@ -12,7 +12,7 @@
 //! link is congested. The link is closed if its peer has stopped, or if messages that can't wait,
 //! such as keyspace events, pile up.
 //!
-//! A *link* is the connection to another node. Invariant: `total` is the sum over `clients`.
+//! Invariant: `total` is the sum over `clients`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

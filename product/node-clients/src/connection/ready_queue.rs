@@ -4,8 +4,8 @@
 //! order of the ids, so results do not depend on the insertion order. The queue allocates only for
 //! a pass longer than earlier ones.
 //!
-//! A *pass* is one round over the connections that were waiting when the round began. A connection
-//! that is inserted during a pass waits for the next one, so a busy client can't starve the others.
+//! A pass covers the connections that were waiting when it began. A connection that is inserted
+//! during a pass waits for the next one, so a busy client can't starve the others.
 
 use flotilla_node_base::event::ConnId;
 

@@ -5,8 +5,8 @@
 //! it.
 //!
 //! All open commands of a client were routed by one map. After a refusal or a new map, the client
-//! first *drains*: each open command gets its reply or is refused. Then the refused commands start
-//! again in their order, each in its old reply slot (`place`). Only then do later ones start.
+//! first drains: each open command is answered or refused. Then the refused commands start again in
+//! their order, each in its old reply slot (`place`). Only then do later ones start.
 //!
 //! | entry in `Connections::replanning` | state | next step |
 //! |---|---|---|

@@ -1,14 +1,14 @@
 //! The reply queue of one connection, in request order.
 //!
-//! A command that can't be answered at once reserves a numbered *reply slot* (`place`), and the
-//! node fills the slots in any order. A reply is sent after all earlier replies. While no request
-//! is outstanding, replies go straight to the output buffer. Behind an outstanding request they are
+//! A command that can't be answered at once reserves a numbered reply slot (`place`), and the node
+//! fills the slots in any order. A reply is sent after all earlier replies. While no request is
+//! outstanding, replies go straight to the output buffer. Behind an outstanding request they are
 //! *held* as ranges of one shared buffer, so no reply needs its own allocation.
 //!
 //! All replies arrive in RESP3. The queue converts each to the [`Encoding`] that was in force when
 //! its slot was reserved. A job thread converts a long reply, which would stall the event loop.
 //!
-//! A *push*, such as a published message, overtakes the outstanding replies. The exception is a
+//! A push, such as a published message, overtakes the outstanding replies. The exception is a
 //! *barrier*: a front slot without a reply, which holds back everything while a `SUBSCRIBE` waits
 //! for other nodes (`pubsub/filters.rs`).
 //!

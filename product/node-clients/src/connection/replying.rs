@@ -1,4 +1,4 @@
-//! The node replies to a [`Client`] at once, or later in a reserved *reply slot* (`place`).
+//! The node replies to a [`Client`] at once, or later in a reserved reply slot (`place`).
 //! `replies.rs` has the queue itself.
 //!
 //! Each command must call exactly one of [`Client::reply`] and [`Client::defer`], or a function

@@ -1,12 +1,11 @@
 //! Scheduling: which client runs next, and why the others wait.
 //!
-//! A *turn* is one iteration of the event loop. In each of its *passes*, the node takes the ready
-//! clients from [`Connections::next_ready`], and a client runs until it has no more commands or
-//! must wait. At the end of the turn, the node *flushes* the clients that may have output
-//! (`output.rs`).
+//! In each pass of a turn, the node takes the ready clients from [`Connections::next_ready`], and a
+//! client runs until it has no more commands or must wait. At the end of the turn, the node flushes
+//! the clients that may have output (`output.rs`).
 //!
 //! [`Connection::wait`] sets a client's [`Wait`], and registers the client for the event that ends
-//! the wait. A command that is decoded already stays *parked* with its client meanwhile.
+//! the wait. A command that is decoded already stays parked with its client meanwhile.
 //!
 //! # Invariants
 //! - Each wait has an event that wakes the client; [`Wait`] names them. A missed wakeup would stall

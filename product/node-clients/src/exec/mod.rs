@@ -8,7 +8,7 @@
 //! part of one log entry, including its reads (P8). Transactions over several shards go to the
 //! [`coordinator`](flotilla_node_coordinator).
 //!
-//! A *member* tells how one command's reply is made from the replies to its requests. A command
+//! A `Member` tells how one command's reply is made from the replies to its requests. A command
 //! *lists* if it reads all keys, as `KEYS` does, and *flushes* if it writes all keys, as `FLUSHDB`
 //! and `SWAPDB` do. A *check* is a request that fails the transaction if a watched key has changed.
 //!
@@ -155,7 +155,7 @@ impl ExecPlanner<'_> {
             return Err(WATCH_FAILED.to_vec());
         }
         let mut rest = client.queued().unwrap_or_default();
-        // A large transaction sends its *runs* of single-key commands as one request for each shard
+        // A large transaction sends its runs of single-key commands as one request for each shard
         // (`packing.rs`). The simulator may lower the threshold to two commands.
         let is_large = !draft.is_exclusive
             && rest.len() >= Limit::PackedCommands.of(packing::TRANSACTION_MIN, 2);
@@ -182,10 +182,9 @@ impl ExecPlanner<'_> {
         self.choose_path(draft)
     }
 
-    /// Whether a transaction must be an *exclusive call*, which locks all data shards and runs on
-    /// this node. Each shard can answer a command on all keys by itself only if no other command of
-    /// the transaction needs keys of several shards, and if the transaction does not both list and
-    /// flush.
+    /// Whether a transaction must be an exclusive call on all data shards. Each shard can answer a
+    /// command on all keys by itself only if no other command of the transaction needs keys of
+    /// several shards, and if the transaction does not both list and flush.
     fn must_lock_all(&self, Draft { requests, has_scripts, lists, flushes, .. }: &Draft) -> bool {
         let Self { facts, client, .. } = *self;
         let mut queued = client.queued().unwrap_or_default().iter();

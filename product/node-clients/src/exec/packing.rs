@@ -1,7 +1,7 @@
 //! Packs the commands of a large transaction into few requests. Each request costs work on the
 //! event loops of all nodes, so one request for each command would stall them.
 //!
-//! A *run* is a sequence of single-key commands for one database. A run becomes one
+//! A run of single-key commands for one database becomes one
 //! [compound](flotilla_kv::execute::compound) command for each shard, which keeps the order of each
 //! key's commands. Commands of different shards have no key in common, so their order does not
 //! show. `mod.rs` calls this file while it plans `EXEC`.

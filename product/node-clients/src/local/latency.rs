@@ -1,9 +1,8 @@
 //! `LATENCY` and its subcommands, except `HELP`. Sources: the replies and graphs of Redis 7.0.
 //!
-//! This file only formats what `stats/timing` has recorded on this node. An *event* is a kind of
-//! delay, such as `command` or `turn`. Its *series* has one sample for each second with a latency
-//! above `latency-monitor-threshold`, and is never empty. The histograms count all commands,
-//! whatever that threshold.
+//! This file only formats what `stats/timing` has recorded on this node. An event's *series* has
+//! one sample for each second with a latency above `latency-monitor-threshold`, and is never empty.
+//! The histograms count all commands, whatever that threshold.
 //!
 //! Unlike in Redis, a command's latency runs from its arrival to its reply, and so includes the
 //! wait for a quorum.

@@ -1,8 +1,7 @@
 //! The read-only interface from node-local commands to the node.
 //!
-//! A *node-local* command, such as `INFO` or `CLUSTER SLOTS`, is answered by the client's own node,
-//! without a shard's log. Its values describe this node at this moment, and may lag behind the
-//! cluster. `clients/node_view.rs` implements the interface, and the tests have a fixed model.
+//! A node-local command describes this node at this moment, and may lag behind the cluster.
+//! `clients/node_view.rs` implements the interface, and the tests have a fixed model.
 
 use std::collections::BTreeMap;
 

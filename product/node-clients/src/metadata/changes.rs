@@ -1,8 +1,8 @@
 //! Delays the reply to a change of metadata until the change counts on every node.
 //!
-//! *Metadata* is the users, functions and scripts that the meta shard stores, and that each node
-//! reads from its own replica. A commit alone is not enough: the client could go on at a node that
-//! has not applied the change yet, and a deleted user could still run commands there.
+//! Each node reads the metadata from its own replica. So a commit alone is not enough: the client
+//! could go on at a node that has not applied the change yet, and a deleted user could still run
+//! commands there.
 //!
 //! The meta shard's reply names no version. So the node then reads the version from that shard's
 //! leader, and waits until that version is *acknowledged*: every node has it, or has lost its

@@ -1,8 +1,7 @@
-//! Decides on the commands of a node that may lack a change of the *metadata*: the users, functions
-//! and scripts that the meta shard stores.
+//! Decides on the commands of a node that may lack a change of the metadata.
 //!
-//! `clients/dispatch.rs` asks here only while the node lacks its *metadata lease*, the proof that
-//! the node has every acknowledged change (`lease.rs`). Such a node is in one of two states:
+//! `clients/dispatch.rs` asks here only while the node lacks its metadata lease (`lease.rs`). Such
+//! a node is in one of two states:
 //!
 //! - *Catching up*: the node expects the lease soon. It decodes no command, so that the current
 //!   users decide on each.

@@ -1,9 +1,9 @@
-//! The *metadata lease*, which lets a node serve clients from its own copy of the users, functions
+//! The metadata lease, which lets a node serve clients from its own copy of the users, functions
 //! and scripts (P19). This is a pure state machine: `mod.rs` passes it the ticks and the messages,
 //! and sends the messages that it returns. Nothing is stored, so a starting node assumes that its
 //! former process has given every peer a grant.
 //!
-//! A *tick* comes at a fixed interval of the node's own clock, by default half an election timeout.
+//! A timer ticks at a fixed interval of the node's own clock, by default half an election timeout.
 //! At each tick a node sends its version of the metadata to its peers, and asks for a *grant*. A
 //! peer grants if that version is recent. The grants of a majority of the meta shard's voters are a
 //! lease, which counts from the time of asking. Each node also reports a *settled* version: every

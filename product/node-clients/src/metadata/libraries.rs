@@ -1,9 +1,7 @@
 //! The [unclaimed](super::unclaimed) loads and deletions of function libraries.
 //!
-//! A cluster client sends `FUNCTION LOAD` to every node, but here the first command changes the
-//! whole cluster, and the others fail with `already exists`. So each node notes the changes that
-//! its replica applies. A command that asks for such a change *claims* it, and on the cluster port
-//! gets a success.
+//! A cluster client sends `FUNCTION LOAD` to every node, and all but the first would fail with
+//! `already exists`. On the cluster port, a command that claims the change gets a success instead.
 //!
 //! `mod.rs` calls [`LibraryChanges::follow`] for each new version, and [`LibraryChanges::claim`]
 //! once a client's command has its outcome.

@@ -1,6 +1,6 @@
 //! Keeps a node's users, functions and loaded scripts current (P19).
 //!
-//! The meta shard stores all three as *metadata*, with the settings and the definitions of indexes.
+//! The meta shard stores all three as metadata, with the settings and the definitions of indexes.
 //! Every node reads them from its own replica, which may be stale. One *version* counts the changes
 //! of all kinds. A version is *in force* once the node's parts have adopted it.
 //!

@@ -17,9 +17,9 @@
 //! - A lease belongs to one link, which keeps its updates in order. At most one request is open.
 //! - A client waits for at most [`GRANT_MICROS`]: any later grant follows its subscription.
 //!
-//! The publishing node is the *holder* ([`FilterLease`]), and the subscribers' node the *grantor*
-//! ([`FilterGrants`]). Both types are pure; `peers.rs` carries their updates. A *round* is one
-//! `RequestAck` to all holders, and serves all clients that have subscribed since the last one.
+//! The publishing node holds the lease ([`FilterLease`]), and the subscribers' node grants it
+//! ([`FilterGrants`]). Both types are pure; `peers.rs` carries their updates. One round of
+//! `RequestAck` to all holders serves all clients that have subscribed since the last round.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,8 +1,8 @@
 //! The subscribers of all nodes, by channel and by pattern.
 //!
 //! A node knows its own subscribers by their connections, and those of a peer only as a count for
-//! each name (`peers.rs`). A *topic* is the kind of a name: channel, pattern or shard channel. No
-//! table keeps a name without subscribers, so a key in a table means that somebody listens.
+//! each name (`peers.rs`). No table keeps a name without subscribers, so a key in a table means
+//! that somebody listens.
 //!
 //! Invariant: `totals` holds the sums of the counts in `local` and `remote`, and `patterns` indexes
 //! the patterns in `totals`.

@@ -1,18 +1,18 @@
 //! The RDB file of a Redis replica's full resynchronization (P30).
 //!
-//! One transaction has opened a *feed* in every data shard: a copy-on-write view of the shard's
-//! keys. So the file shows one point in time, although the node reads the shards in turn. A shard
-//! ends a feed that the node does not acknowledge.
+//! One transaction has opened a feed in every data shard. So the file shows one point in time,
+//! although the node reads the shards in turn. A shard ends a feed that the node does not
+//! acknowledge.
 //!
 //! A replica without `capa eof` needs the file's size first, and some readers need its version
 //! (`format.rs`). A feed's keys never change, so the node then reads them twice, and never holds
 //! the whole file.
 //!
-//! A *page* is the reply to one read, and has *items*: bytes of the file, and *losses*, which name
-//! what the replica's format can't hold. A *pass* is one reading of all feeds. An acknowledgement
-//! renews a feed, and lets the shard free the old values that were read. The functions come from
-//! this node's replica of the meta shard, and stand first in the file. So do the search indexes,
-//! for a reader that wants only the file.
+//! A page (`pager.rs`) has items: bytes of the file, and *losses*, which name what the replica's
+//! format can't hold. Each pass reads all feeds once. An acknowledgement renews a feed, and lets
+//! the shard free the old values that were read. The functions come from this node's replica of the
+//! meta shard, and stand first in the file. So do the search indexes, for a reader that wants only
+//! the file.
 //!
 //! `transfer.rs` calls [`RdbCopy::request_pages`], [`RdbCopy::on_page`] and [`RdbCopy::step`] until
 //! the step is complete.

@@ -1,10 +1,9 @@
 //! Removes the keys of foreign slots from a shard's copy, for a Redis replica on the cluster port
-//! that gets only this node's slots (P30). `copy.rs` passes each *page*, the reply to one read of
-//! the copy, through this filter.
+//! that gets only this node's slots (P30). `copy.rs` passes each page through this filter.
 //!
-//! A copy has its keys in the order of their slots, and a shard serializes them in *runs*. The
-//! filter reads the names of a run's keys. At the first foreign key, the filter drops the rest of
-//! the run, and moves the cursor to the replica's next slot.
+//! A copy has its keys in the order of their slots, and a shard serializes them in runs. The filter
+//! reads the names of a run's keys. At the first foreign key, the filter drops the rest of the run,
+//! and moves the cursor to the replica's next slot.
 //!
 //! A run begins no other slot once it has the size of a page. So the filter holds only about one
 //! page, and the rest of a large value passes unread.

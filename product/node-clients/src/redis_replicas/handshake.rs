@@ -1,9 +1,7 @@
 //! The handshake of a reader: the options of `REPLCONF`, and the arguments of `PSYNC`.
 //!
-//! A *reader* is a Redis replica, or one of Flotilla's tools: a *native* reader, such as the
-//! archiver. `mod.rs` has the table of their messages. A reader counts its *progress* in bytes of
-//! the stream if it is a Redis replica, and otherwise in *ticks*, the entries of the meta shard
-//! that order all changes. All words here come from a client, so none is trusted.
+//! `mod.rs` has the table of the readers' messages. All words here come from a client, so none is
+//! trusted.
 //!
 //! [`Resume::after`] decides about a partial resynchronization. A reader may resume only in the
 //! stream that it has read, and only at or after the position that the meta shard has stored. Any
@@ -148,7 +146,7 @@ pub(super) struct Ack {
     pub(super) stored: Option<u64>,
     /// For a native reader: the last change that it has passed on before `progress`.
     pub(super) last_change: Option<String>,
-    /// For an archiver: the last tick in its *spool*, the local files that await their upload.
+    /// For an archiver: the last tick in its spool.
     pub(super) spooled: Option<u64>,
     /// For an archiver: the state of its archive.
     pub(super) archive: Option<ArchiveState>,

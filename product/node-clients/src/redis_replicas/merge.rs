@@ -1,8 +1,7 @@
 //! Merges the effects of all shards into one stream, in which each transaction is atomic (P30).
 //!
-//! A shard's effects come in *units*, which the shard has applied atomically. Two-phase commit
-//! leaves several units: `Committed` with the writes of the primary shard, and in each secondary
-//! shard `Prepared` and later `Finished`, which has that shard's writes.
+//! Two-phase commit leaves several units: `Committed` with the writes of the primary shard, and in
+//! each secondary shard `Prepared` and later `Finished`, which has that shard's writes.
 //!
 //! ```text
 //! primary     a, Committed(T), b
@@ -15,16 +14,15 @@
 //! Every shard prepares before the commit and finishes after it, so no cycle of shards waits for
 //! each other.
 //!
-//! A *reader*, such as a Redis replica, receives the stream. Each shard keeps its effects for the
-//! readers in a *backlog*. The meta shard has the cluster's metadata and no keys, so its units wait
-//! for no other shard. The meta shard also logs the *ticks*: a tick names an entry of each data
-//! shard, so that every node merges the same units in the same steps (P38).
+//! The meta shard has the cluster's metadata and no keys, so its units wait for no other shard. The
+//! meta shard also logs the ticks, so that every node merges the same units in the same steps
+//! (P38).
 //!
-//! The caller *pushes* bytes as they arrive, *admits* the units up to a tick, and *drains* them.
+//! The caller pushes bytes as they arrive, admits the units up to a tick, and drains them.
 //!
-//! A reader begins at its *start point*: a `Mark` unit that one transaction has written into every
-//! backlog. A shard's `place` is its position in its backlog, from which any node can resume. An
-//! `Entry` unit precedes the units of each log entry. `kv/feed.rs` has the format.
+//! A reader's start point is a `Mark` unit that one transaction has written into every backlog. A
+//! shard's `place` is its position in its backlog, from which any node can resume. An `Entry` unit
+//! precedes the units of each log entry. `kv/feed.rs` has the format.
 //!
 //! # Invariants
 //! - Each unit enters the stream once, and the writes to a key keep their order.

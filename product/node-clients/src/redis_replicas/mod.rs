@@ -18,10 +18,8 @@
 //! [`merge`] put the shards' effects into one order. On the cluster port, a Redis replica gets only
 //! the node's [`slots`], unless it sends `REPLCONF capa all-slots`.
 //!
-//! A shard's *effects* are plain commands that repeat its writes on another server, and a *tick* is
-//! an entry of the meta shard that orders the effects of all shards. A *feed* is a copy-on-write
-//! view of a shard's keys, from which the node makes the RDB file. `SAVE` is a reader too: the
-//! driver connects a client of its own, the *dump writer*, which asks only for the file.
+//! The node makes the RDB file from the shards' feeds. `SAVE` is a reader too: the driver connects
+//! a client of its own, the *dump writer*, which asks only for the file.
 //!
 //! This file keeps one handshake and at most one transfer for each connection.
 //! `clients/replication.rs` passes it the commands, and calls [`RedisReplicas::advance`] on the
@@ -65,8 +63,8 @@ use self::slots::AnnouncedSlots;
 use self::transfer::Transfer;
 use crate::connection::{Client, Connections};
 
-/// The least size of a *page*, the reply to one read of a shard's copy or effects. A page is
-/// otherwise half of a batch of requests.
+/// The least size of a page of a shard's copy or effects. A page is otherwise half of a batch of
+/// requests.
 const PAGE_BYTES_MIN: usize = 1 << 10;
 
 /// The connections that have sent a command of a replica.

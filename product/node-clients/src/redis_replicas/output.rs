@@ -1,8 +1,8 @@
 //! Encodes the merged units: as commands for a Redis replica, or as items for Flotilla's readers.
 //!
-//! A *unit* is the effects that a shard has applied atomically, as a sequence of tagged *items*
-//! (`kv/feed.rs`). A transaction over several shards has one *part* in each, and `merge.rs` passes
-//! all parts together. An [`Output`] collects the units of one *step*, which ends with a tick.
+//! A unit is a sequence of tagged *items* (`kv/feed.rs`). A transaction over several shards has one
+//! part in each, and `merge.rs` passes all parts together. An [`Output`] collects the units of one
+//! step (`stream.rs`).
 //!
 //! # Invariants
 //! - A unit stays atomic: in `MULTI` for a Redis replica, and with one `End` for the other readers.

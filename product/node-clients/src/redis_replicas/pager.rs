@@ -1,6 +1,6 @@
 //! Reads a shard's copy or effects page by page, with one read at a time.
 //!
-//! A *page* is the reply to one read: some bytes, and the *cursor* for the next read. A cursor is
+//! A *page* is the reply to one read: some bytes, and the cursor for the next read. A cursor is
 //! valid at every replica of the shard, so a failed read is simply repeated, also after a failover.
 //!
 //! Nothing notifies a reader of new effects, so the pager polls. A full page is followed by the

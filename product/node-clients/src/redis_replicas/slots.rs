@@ -5,8 +5,8 @@
 //! this: the node filters [the copy](super::copy_filter) and [the effects](ReplicaSlots::part_of).
 //!
 //! A *transfer* serves one `SYNC` or `PSYNC`: first a *copy* of the keys, then a *stream* of
-//! *effects*, the commands that repeat each write. A node that cluster clients see as a replica
-//! sends the slots of its primary (`shards/primaries.rs`).
+//! effects. A node that cluster clients see as a replica sends the slots of its primary
+//! (`shards/primaries.rs`).
 //!
 //! # Invariants
 //! - A replication id names its slots, since the offsets of a stream depend on them.

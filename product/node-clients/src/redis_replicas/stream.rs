@@ -1,9 +1,7 @@
 //! One reader's stream of changes, which any node can continue (P38).
 //!
-//! Each shard keeps the effects of its writes in a *backlog*, in atomic *units*. The shards have no
-//! common order, so the meta shard logs *ticks*: a tick names the last entry with effects of every
-//! data shard. A *step* takes the next tick, reads each backlog up to the tick's entry, and
-//! [merges](super::merge) the units.
+//! The shards' backlogs have no common order, so the meta shard logs ticks. A *step* takes the next
+//! tick, reads each backlog up to the tick's entry, and [merges](super::merge) the units.
 //!
 //! A [`Position`] is the state after a step. A position waits in `unacknowledged` until the reader
 //! has received the step, and in `spooled` until the reader will never need the step again. The

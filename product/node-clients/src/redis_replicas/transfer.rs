@@ -10,13 +10,12 @@
 //! and goes from `Opening` to `Copying`. Only a file with an end marker is followed by `Loading`.
 //!
 //! A new reader begins with one transaction over all shards. That transaction registers the reader
-//! in the meta shard, writes the reader's *start point* (`mark`) into each backlog of effects, and
-//! freezes the keys for the RDB file.
+//! in the meta shard, writes the reader's start point (`mark`) into each backlog, and freezes the
+//! keys for the RDB file.
 //!
-//! *Effects* are the plain commands that repeat a shard's writes, and a shard keeps them in its
-//! *backlog*. A *feed* is the frozen view of a shard's keys. [`RdbCopy`] makes the file from the
-//! feeds, and [`Stream`] merges the backlogs, in one *step* for each tick of the meta shard. A
-//! reader is *lost* if it needs a new copy. `mod.rs` calls [`Transfer::advance`] on the event loop.
+//! [`RdbCopy`] makes the file from the feeds, and [`Stream`] merges the backlogs, in one step for
+//! each tick. A lost reader needs a new copy. `mod.rs` calls [`Transfer::advance`] on the event
+//! loop.
 //!
 //! # Invariants
 //! - The file has exactly the writes before the start point, and the stream those after it.

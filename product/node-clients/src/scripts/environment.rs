@@ -190,8 +190,7 @@ impl<'a> CallEnvironment<'a> {
 /// The instruction limit for a `busy-reply-threshold`, if that is lower than the full limit. A
 /// threshold of 0 stands for the full limit. Replicas must agree, so the limit can't be a time.
 ///
-/// The script's *trial* begins at the limit: the leader alone runs the script, so that a client can
-/// kill it.
+/// The script's trial begins at the limit.
 fn instruction_limit(facts: &Facts, threshold_micros: u64) -> Option<u64> {
     let full = UNTRIED_INSTRUCTIONS_MAX;
     // The limit is proportional to the threshold, but never below that of a short script.

@@ -1,11 +1,10 @@
 //! A node's memory of its scripts' runs: which shards have cached a text, and which scripts may be
 //! pipelined.
 //!
-//! A shard undoes a script that lacks something there, and the node then *restarts* the call. The
-//! client's later commands must not overtake that restart. So a script is *pipelined*, with later
-//! commands in flight behind it, only if it is expected to need no restart: its texts are with the
-//! call or certainly in the shard's cache, it calls no node-local command, and it stays within its
-//! shard.
+//! A shard undoes a script that lacks something there, and the node then restarts the call. The
+//! client's later commands must not overtake that restart. So a script is pipelined only if it is
+//! expected to need no restart: its texts are with the call or certainly in the shard's cache, it
+//! calls no node-local command, and it stays within its shard.
 //!
 //! A *text* is a script, a function library or a user's permissions. A shard caches each under its
 //! SHA-1, the text's *name*. An *undeclared* key is one that `KEYS` does not name, and so may be in

@@ -1,11 +1,11 @@
-//! A *job*: a lone call, a batch of pipelined calls, or a transaction with calls, in one shard. It
-//! is no work for a job thread.
+//! A *script job*: a lone call, a batch of pipelined calls, or a transaction with calls, in one
+//! shard. No job thread is involved.
 //!
 //! A *run* sends the job's commands to the shard once, as one part of a log entry. If a script
 //! lacks something there, the shard undoes the whole run, and replies with the script's *needs*
-//! (its text, or keys of other shards) or its *questions* (node-local commands such as `INFO`). The
-//! job collects the replies of each run, and decides whether and where its commands run again.
-//! `mod.rs` sends the requests, and carries out that decision.
+//! (its text, or keys of other shards) or its questions (node-local commands). The job collects the
+//! replies of each run, and decides whether and where its commands run again. `mod.rs` sends the
+//! requests, and carries out that decision.
 //!
 //! A job is *pipelined* if its client goes on with later commands, and otherwise *awaited*.
 //!
@@ -300,10 +300,10 @@ impl Job {
     /// Rewrites the job for the coordinator, which borrows `extra_keys` besides the declared ones.
     /// A pipelined job never restarts, and gives `None`.
     ///
-    /// The coordinator runs the call in one shard, its *home*, which finds the
-    /// keys of other shards anew while its own keys stay locked. Those that this run has found are
-    /// often outdated by then, and their locks would delay other calls. So they are dropped, unless
-    /// the call has no other key to begin with.
+    /// The coordinator runs the call in its home, which finds the keys of other shards anew while
+    /// its own keys stay locked. Those that this run has found are often outdated by then, and
+    /// their locks would delay other calls. So they are dropped, unless the call has no other key
+    /// to begin with.
     pub(super) fn relocate(
         self,
         view: &NodeView<'_>,

@@ -1,7 +1,7 @@
 //! `SCRIPT KILL` and `FUNCTION KILL` (P34).
 //!
 //! A kill names no script, and any node may run one. So the client's node asks all linked nodes and
-//! itself. A script can be stopped only while one node runs it alone, as in its leader's *trial*.
+//! itself. A script can be stopped only while one node runs it alone, as in its leader's trial.
 //! Each node therefore answers once each of its long scripts has ended or is in its trial. The
 //! client gets the greatest [`KillOutcome`] of all answers, in the order `NotBusy`, `TooLate`,
 //! `OtherKind`, `Killed`.

@@ -24,8 +24,8 @@
 //! form *batches*. If one call of a batch needs a restart or reaches a limit, the shard undoes the
 //! batch, and the calls run one by one.
 //!
-//! A *job* here is one client's calls with their restarts, not work for a job thread. No Lua runs
-//! in this part. `clients/eval.rs` calls it on the event loop, and carries out the [`Outcome`].
+//! No Lua runs in this part. `clients/eval.rs` calls it on the event loop, and carries out the
+//! [`Outcome`].
 //!
 //! Invariant: a job restarts only after a run that has had no effect. So a call takes effect at
 //! most once.

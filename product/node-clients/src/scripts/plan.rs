@@ -10,7 +10,7 @@
 //! sends nothing, so `clients/eval.rs` may plan a call again after each wait.
 //!
 //! A script may still turn out to need another shard, its text, or a reply of this node. The script
-//! is then undone, and *restarts*. No later command of its client may overtake that restart, so a
+//! is then undone, and restarts. No later command of its client may overtake that restart, so a
 //! call is pipelined only if `history.rs` predicts none.
 
 use flotilla_access::User;

@@ -1,6 +1,6 @@
 //! Finds scripts whose text shows that they can't write, although they don't declare that.
 //!
-//! A replica with a *read lease* answers reads from its own table, unless an unapplied entry may
+//! A replica with a read lease answers reads from its own table, unless an unapplied entry may
 //! change the key. A script may change any key, so each call would send all those reads to the
 //! leader.
 //!

@@ -1,13 +1,13 @@
 //! The cursors that this node holds, for the clients of all nodes.
 //!
 //! A cursor belongs to a user and to one definition of an index. The node of the reading client
-//! makes each page: that node *peeks* at the cursor, asks the shards, and then *advances* the
-//! cursor. So a read that fails or starts again leaves its cursor as it was.
+//! makes each page: that node peeks at the cursor, asks the shards, and then advances the cursor.
+//! So a read that fails or starts again leaves its cursor as it was.
 //!
 //! Invariant: a cursor advances only from the page that the reader has seen, and the client gets
 //! its page only after that. So no page is delivered twice.
 //!
-//! A *cursor* is the rest of an `FT.AGGREGATE … WITHCURSOR`. The cursor lives only in the memory of
+//! A cursor is the rest of an `FT.AGGREGATE … WITHCURSOR`. The cursor lives only in the memory of
 //! the node that has answered that command, its *holder*, and its id names that node.
 //! `clients/cursors.rs` is the reading node's half, which checks the user's permissions for each
 //! page.

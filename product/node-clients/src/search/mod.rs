@@ -1,7 +1,7 @@
 //! The searches of this node's clients (P39).
 //!
 //! Each replica keeps its own search indexes. The client's node asks every data shard's leader, and
-//! merges their replies, the *parts*. One such exchange is a *round*; a search may need several.
+//! merges their parts of the result. One such exchange is a *round*; a search may need several.
 //! `clients/indexes.rs` starts a search, passes each [`Event`] to [`Searches::drive`], and answers
 //! the client.
 //!

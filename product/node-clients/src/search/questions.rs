@@ -1,7 +1,7 @@
-//! The `FT.CURSOR` commands of this node's clients that wait for the *holder* of their cursor: the
-//! node that has the cursor in its memory (`cursors.rs`).
+//! The `FT.CURSOR` commands of this node's clients that wait for the holder of their cursor
+//! (`cursors.rs`).
 //!
-//! A *question* is one message to another holder: a *peek* at the next page, an *advance* past that
+//! A *question* is one message to another holder: a peek at the next page, an advance past that
 //! page, or a deletion. `clients/cursors.rs` sends the question under its number, and continues the
 //! command with the answer. Nothing is resent, so a question without an answer ends at its
 //! deadline.

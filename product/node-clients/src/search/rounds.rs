@@ -11,8 +11,7 @@
 //! Invariant: all rounds were routed by one slot map, so the parts of each round cover each key
 //! once. With a new map or a new definition, the command starts again as a whole (P14).
 //!
-//! A *part* is one shard's result for one command, and a *member* is one command (`member.rs`). A
-//! step never leaves a request open when it ends a round or the search, so each reply belongs to
+//! A step never leaves a request open when it ends a round or the search, so each reply belongs to
 //! the present round.
 
 use std::collections::BTreeMap;

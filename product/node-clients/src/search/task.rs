@@ -1,6 +1,6 @@
 //! One client's search, and what becomes of its replies.
 //!
-//! A [`Search`] is either *rounds* of reads (`rounds.rs`) with a goal, or the deletion of an index
+//! A [`Search`] is either rounds of reads (`rounds.rs`) with a goal, or the deletion of an index
 //! with its keys (`deletion.rs`). `mod.rs` drives both in the same way.
 //!
 //! The reply of an aggregation `WITHCURSOR` comes from the merge without its last element, the

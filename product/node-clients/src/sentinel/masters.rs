@@ -1,8 +1,8 @@
 //! The master of each group of client hosts: a map of last-writer-wins registers, which the nodes
 //! merge. An entry changes only when its node no longer serves.
 //!
-//! The *master* is the node that Sentinel recommends; any node serves every key. Groups spread the
-//! clients over the nodes, while all connections of one host get the same answer.
+//! Any node can be the master, since each serves every key. Host groups spread the clients over the
+//! nodes, while all connections of one host get the same answer.
 //!
 //! An `Assignment` has an *epoch*, which rises with each new master of its group. The greater
 //! assignment wins: by epoch, and then by node. So all nodes reach the same map, in whatever order

@@ -4,10 +4,10 @@
 //! which nodes they hear, and which [`masters`] they have chosen. A node *serves* while this node
 //! or one of its peers hears it, so the loss of one link moves no client.
 //!
-//! A node *hears* a peer that has spoken lately on a link. The clients' hosts fall into *groups* by
-//! their IP addresses, and an *assignment* names a group's master. Nothing is stored, and no Raft
-//! group decides: a wrong master costs a client only time. `local/sentinel.rs` answers the
-//! `SENTINEL` commands.
+//! A node *hears* a peer that has spoken lately on a link. The clients' hosts fall into *host
+//! groups* by their IP addresses, and an *assignment* names a group's master. Nothing is stored,
+//! and no Raft group decides: a wrong master costs a client only time. `local/sentinel.rs` answers
+//! the `SENTINEL` commands.
 //!
 //! At the end of each turn with news, a node replaces the masters that no longer serve, reports to
 //! its peers, and sends its subscribers the events of a switch.

@@ -3,7 +3,7 @@
 //! A turn processes many commands together, so its time is divided among the commands received in
 //! that turn. Counting runs for every request and must be nearly free.
 //!
-//! So a *run* of the same command only raises one counter. The run moves to its command's
+//! So a run of the same command only raises one counter. The run moves to its command's
 //! `turn_calls` when another command arrives, and from there to `calls` at the end of the turn. A
 //! reader in the middle of a turn must add all three.
 

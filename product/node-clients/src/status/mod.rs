@@ -1,8 +1,7 @@
 //! A node's status of itself and the cluster: for `INFO`, `CLUSTER` and `flotilla status`.
 //!
 //! This file has the types, and `report.rs` fills them. A status is one node's view at one moment,
-//! and may be out of date. A *boot* is one start of the node, and the *cluster map* names the nodes
-//! and places the replicas.
+//! and may be out of date.
 //!
 //! The field names are released JSON, and tools read the status of nodes of other releases. So no
 //! field is renamed or removed, and a new field needs a default.

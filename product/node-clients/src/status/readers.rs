@@ -1,8 +1,7 @@
 //! The named readers of changes, such as an archiver, for the status and the health.
 //!
-//! A *reader* consumes the cluster's stream of changes. The stream advances in *ticks*, entries of
-//! the meta shard whose ids are about the time of day in milliseconds. So the difference of two ids
-//! is a lag. The meta shard stores each reader's progress, and this module only describes it.
+//! The ids of ticks are about the time of day in milliseconds. So the difference of two ids is a
+//! lag. The meta shard stores each reader's progress, and this module only describes it.
 //!
 //! A reader has *stopped* if it has lost changes, or lags too far. An archiver's lag counts from
 //! the newest moment that its archive can restore, not from the last tick that it has received.

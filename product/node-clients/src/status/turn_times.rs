@@ -1,5 +1,4 @@
-//! The longest turns of the event loop, for the status. A *turn* is one iteration, and a long one
-//! delays all clients and peers.
+//! The longest turns of the event loop, for the status. A long turn delays all clients and peers.
 //!
 //! The driver measures each turn. Keeping two minutes lets a monitor that asks once a minute see
 //! every long turn.

@@ -7,16 +7,15 @@
 //!
 //! One of those replies may be slow, while the client still serves an older value from its cache.
 //! So after `WAIT_MICROS` the client gets an *early copy*, and later the message again. A needless
-//! invalidation is harmless. The *null invalidation* makes a client drop its whole cache.
+//! invalidation is harmless.
 //!
-//! Each command of a client has a numbered *reply slot*, which is *open* until its reply is in the
-//! client's output. A value called `behind` is such a number: the message waits for all slots
-//! before that one. The `add_` functions collect messages, and [`Outbox::send`] seals them as one
-//! batch and sends the batches that are due.
+//! A reply slot stays open until its reply is in the client's output. A value called `behind` is a
+//! slot's number: the message waits for all slots before that one. The `add_` functions collect
+//! messages, and [`Outbox::send`] seals them as one batch and sends the batches that are due.
 //!
-//! The caller must call `send` at the end of each *turn* of the event loop, after the turn's
-//! replies, as `Tracking::end_turn` does. `deadline` covers only the early copies: no timer is due
-//! for a new message, or for a batch whose replies have just left.
+//! The caller must call `send` at the end of each turn, after the turn's replies, as
+//! `Tracking::end_turn` does. `deadline` covers only the early copies: no timer is due for a new
+//! message, or for a batch whose replies have just left.
 //!
 //! Invariant: a batch leaves its queue only by a delivery behind all its replies, or for a null
 //! invalidation that replaces it, or with a client that no longer tracks.

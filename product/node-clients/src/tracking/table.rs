@@ -4,7 +4,7 @@
 //! The leaders must track exactly the keys of this table. So each first reader of a key and each
 //! removal of its last one adds a [`TableChange`], which `mod.rs` sends before the next read.
 //!
-//! The table has no index by client. A client that leaves stays among the readers, until a *sweep*
+//! The table has no index by client. A client that leaves stays among the readers, until a sweep
 //! visits all keys in steps. A sweep begins only when such readers may be many.
 //!
 //! Invariant: every key has a reader, and `items` and `key_bytes` are sums over `readers`.

@@ -2,9 +2,8 @@
 //!
 //! A cluster client sends `ACL SETUSER` or `ACL DELUSER` to every node, but here the first command
 //! changes the whole cluster. So each node notes the changes that it applies, with the user's
-//! former rules (`revocations.rs`). The first command at this node that asks for such a change
-//! *claims* it. On the cluster port, that command gets the reply of the one that has made the
-//! change.
+//! former rules (`revocations.rs`). On the cluster port, a command that claims such a change
+//! (`metadata/unclaimed.rs`) gets the reply of the one that has made the change.
 
 use flotilla_access::User;
 use flotilla_kv::Args;

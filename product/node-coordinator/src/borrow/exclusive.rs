@@ -121,7 +121,7 @@ struct RoutedWrite {
 }
 
 /// Addresses the writes of a run to their shards. With `may_compound`, many writes share one
-/// request, a *compound command*.
+/// compound command.
 pub(super) fn requests_of(writes: Vec<ArgsBuf>, map: &SlotMap, may_compound: bool) -> Vec<Request> {
     let compounds =
         may_compound && writes.len() >= Limit::PackedCommands.of(COMPOUND_WRITES_MIN, 2);

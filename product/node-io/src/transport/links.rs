@@ -1,10 +1,9 @@
 //! Links with other nodes, and new connections that may become links.
 //!
-//! A *link* is one connection with another node, from the dial or the preface until it closes.
-//! Clients use the same port, so an accepted connection waits as a [`NewConnection`] until its
-//! first bytes tell. A link's other end is unknown until its *hello*, the first packet. One node
-//! can have several links: its main link, which `peers.rs` names, links for snapshots, and short
-//! *introductions*, which exchange addresses.
+//! A link lasts from the dial or the preface until it closes. Clients use the same port, so an
+//! accepted connection waits as a [`NewConnection`] until its first bytes tell. A link's other end
+//! is unknown until its hello. One node can have several links: its main link, which `peers.rs`
+//! names, links for snapshots, and short *introductions*, which exchange addresses.
 //!
 //! This module only stores the links. `link_events.rs` and `cluster/hello.rs` decide which packets
 //! a link may carry.

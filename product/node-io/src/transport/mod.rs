@@ -1,8 +1,8 @@
 //! Links to other nodes: dialling them, and sending packets.
 //!
-//! A *link* is a connection with another node, and a *peer* is another member (`links.rs`,
-//! `peers.rs`). Each pair of members has one main link, which the lower number dials. The node does
-//! no IO: a dial or a send is an output for the driver, and `link_events.rs` handles the results.
+//! A *peer* is another member (`peers.rs`). Each pair of members has one main link (`links.rs`),
+//! which the lower number dials. The node does no IO: a dial or a send is an output for the driver,
+//! and `link_events.rs` handles the results.
 //!
 //! A packet leaves in one of two ways. `send_*` emits it at once, on a given connection. `queue_*`
 //! adds it to a peer's outbox, which leaves at the end of the turn. A packet for a link that is
@@ -35,8 +35,8 @@ impl Io {
         Some(self.dial_address(address, Link::new(Some(node), purpose)))
     }
 
-    /// Dials whichever node is at an address, for an *introduction*: a short exchange of addresses
-    /// and cluster maps (`cluster/addresses.rs`).
+    /// Dials whichever node is at an address, for an introduction, which exchanges addresses and
+    /// cluster maps (`cluster/addresses.rs`).
     pub fn introduce_at(&mut self, facts: &Facts, address: String) -> ConnId {
         let expected =
             self.peers.map.keys().copied().find(|it| self.address_of(facts, *it) == address);

@@ -7,10 +7,10 @@
 //! |---|---|---|
 //! | `None` | `None` | is down; if this node dials, it does so at `redial_at` |
 //! | `None` | a connection | is being dialled, until `dial_until` |
-//! | a connection | `None` | is up: both ends have sent their *hellos*, which name node, disk and boot |
+//! | a connection | `None` | is up: both ends have sent their hellos |
 //!
-//! During a *turn*, one iteration of the event loop, all parts of the node add to a peer's
-//! [`Outbox`]. [`Peer::flush`] then sends the outbox in this order:
+//! During a turn, all parts of the node add to a peer's [`Outbox`]. [`Peer::flush`] then sends the
+//! outbox in this order:
 //!
 //! 1. The rare packets, such as a new cluster map, and any bodies that have reached the size limit.
 //! 2. The announcement of the shards that this node leads.
@@ -18,9 +18,9 @@
 //! 4. Replies, and then requests.
 //!
 //! # Invariants
-//! - Queued output ends with its link, since the next link may lead to another *boot*, or start, of
-//!   the peer. [`Peer::on_up`] also resets the peer's reports, except for `capacities` and `place`.
-//!   Until then the old reports stay, so a reader must check `link` too.
+//! - Queued output ends with its link, since the next link may lead to another boot of the peer.
+//!   [`Peer::on_up`] also resets the peer's reports, except for `capacities` and `place`. Until
+//!   then the old reports stay, so a reader must check `link` too.
 //! - A peer learns how far this node's log is durable before any message that depends on that. The
 //!   peer can then detect a rollback of this node's disk (P4).
 

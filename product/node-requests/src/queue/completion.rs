@@ -1,7 +1,6 @@
 //! Removes requests from a queue: at their replies, or when they fail.
 //!
-//! `queue.rs` explains seqs, epochs and joined requests. A write is *uncertain* if an earlier
-//! attempt may have put it into a log.
+//! `queue.rs` explains seqs, epochs joined requests and uncertain writes.
 //!
 //! # Invariants
 //! - A write fails as "not applied" only if it is neither uncertain nor sent in this epoch. A
@@ -212,9 +211,8 @@ impl RequestQueue {
         }
     }
 
-    /// Records which *job*, work on another thread, has the local replica's table, if any. The
-    /// shard is alive during a long job, such as a script, so requests get their whole timeout
-    /// after that job.
+    /// Records which job has the local replica's table, if any. The shard is alive during a long
+    /// job, such as a script, so requests get their whole timeout after that job.
     pub(crate) fn note_job(&mut self, job: Option<u64>, now: Time, timeout_micros: u64) {
         match self.job.filter(|(known, _)| Some(*known) == job) {
             // No job runs, or another one than before.

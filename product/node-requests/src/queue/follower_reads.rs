@@ -15,7 +15,7 @@
 //! Invariants:
 //!
 //! - A read is served only by an index that was requested after the read arrived, and is applied.
-//! - The *joined* reads of one command, such as the slots of an `MGET`, see one state: the follower
+//! - The joined reads of one command, such as the slots of an `MGET`, see one state: the follower
 //!   serves all of them or none.
 //!
 //! [`ReadGuard`] adds the rules that follower reads share with reads by a read lease: locked keys,

@@ -2,8 +2,8 @@
 //!
 //! `requests/forward.rs` calls [`RequestQueue::next_batch`] until no batch is left, and then
 //! [`RequestQueue::send_reads`]. A batch goes into the shard's log byte for byte. Its head tells
-//! the shard's *session*, which keeps this node's replies for resends, what it may forget.
-//! `queue.rs` explains seqs, epochs, and uncertain and urgent writes.
+//! the shard's session which replies to forget. `queue.rs` explains seqs, epochs, and uncertain and
+//! urgent writes.
 //!
 //! # Invariants
 //! - The first batch of an epoch lists every pending write. The session drops the reply of any

@@ -1,6 +1,5 @@
 //! Found groups wait here until their pins are measured, and have shown that they last (P32).
 //!
-//! A *group* is keys that should share a shard, and a *pin* is a prefix that belongs to a group.
 //! Nodes find groups in samples of their calls, and report them again and again to the meta shard's
 //! leader. There, each is a *candidate* until the planner admits it. Admission costs a move of
 //! keys.

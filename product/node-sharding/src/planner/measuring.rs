@@ -1,9 +1,9 @@
 //! Measures the bytes and the calls of the groups, for the planner on the meta shard's leader.
 //!
-//! A group's *members* are its *pins*, which are prefixes, and its single keys. A *round* asks
-//! every data shard for its total bytes and for those of each member. Rounds run when the members
-//! change, and from time to time. A round counts only once all shards have replied, so the planner
-//! never sees sizes with a shard missing. The nodes report the calls on each member by themselves.
+//! A group's *members* are its pins and single keys. Each round asks every data shard for its total
+//! bytes and for those of each member. Rounds run when the members change, and from time to time. A
+//! round counts only once all shards have replied, so the planner never sees sizes with a shard
+//! missing. The nodes report the calls on each member by themselves.
 //!
 //! All figures are estimates, and a wrong one costs only a needless or a late move.
 

@@ -1,10 +1,9 @@
 //! Measures command latency for `SLOWLOG`, `LATENCY` and `INFO latencystats`.
 //!
-//! A command's latency runs from its arrival to the end of the turn that sends its reply. A *turn*
-//! is one iteration of the event loop. A node reads its clocks once per turn, so commands that
-//! arrive together and are answered together have the same latency. Such commands with the same
-//! name form one group, which costs a few instructions per command. The groups' statistics are
-//! computed at the end of the turn.
+//! A command's latency runs from its arrival to the end of the turn that sends its reply. A node
+//! reads its clocks once per turn, so commands that arrive together and are answered together have
+//! the same latency. Such commands with the same name form one group, which costs a few
+//! instructions per command. The groups' statistics are computed at the end of the turn.
 //!
 //! So the slow log gets one entry for each slow group, with the group's first command as its
 //! *example*. The node calls [`Timing::note`] for each reply, and [`Timing::end_turn`] when the

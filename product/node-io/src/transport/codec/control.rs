@@ -6,7 +6,7 @@
 //! message at most once and in order. A link that breaks loses messages, so a protocol repeats its
 //! messages or does without them.
 //!
-//! The cluster's *feature level* rises only once all nodes know the next level. An unknown variant
+//! The cluster's feature level rises only once all nodes know the next level. An unknown variant
 //! closes the link, so **the sender of a new message must check the level**.
 //!
 //! | message | sent in |
@@ -52,8 +52,7 @@ use super::LinkError;
 pub enum Control {
     /// The sender's knowledge of the nodes. The receiver adopts the parts that are newer.
     Directory(Directory),
-    /// A *blank* node, whose disk belongs to no cluster, asks to join. A member passes the same
-    /// message on to the meta shard's leader.
+    /// A blank node asks to join. A member passes the same message on to the meta shard's leader.
     Join(Applicant),
     /// The blank receiver may not join or take a member's place. It shows this reason to its
     /// operator.
@@ -200,8 +199,7 @@ pub struct Assignment {
     pub asked: NodeId,
 }
 
-/// A message of the *metadata lease*, which lets a node serve clients from its own copy of the
-/// users, functions and scripts (P19).
+/// A message of the metadata lease (P19).
 ///
 /// A node asks each peer for a *grant*, and the grants of a majority of the meta shard's voters are
 /// a lease. A change is acknowledged only once the voters of each shard report it as `settled`.
@@ -237,7 +235,7 @@ pub struct Announced {
     pub incarnation: u64,
 }
 
-/// A node's report to the *planner*, which runs on the meta shard's leader and places the replicas.
+/// A node's report to the planner, on the meta shard's leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The nodes from which the sender has received data recently.

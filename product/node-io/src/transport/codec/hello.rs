@@ -1,9 +1,9 @@
 //! The hello: the first packet of either side of a link, which identifies the sender.
 //!
-//! A node is identified by its disk, so the hello names the sender's disk and its *boot*, one start
-//! of the node. The hello also reports the sender's knowledge of the receiver's disk, by which the
-//! receiver notices that its disk was replaced or rolled back (P4). The *layout* is the list of
-//! nodes with which the cluster was founded.
+//! A node is identified by its disk, so the hello names the sender's disk and its boot. The hello
+//! also reports the sender's knowledge of the receiver's disk, by which the receiver notices that
+//! its disk was replaced or rolled back (P4). The layout (`founding.rs`) is the one with which the
+//! cluster was founded.
 //!
 //! This module only encodes and decodes; `cluster/hello.rs` judges a hello. Nodes of different
 //! releases must be able to read each other's hellos.

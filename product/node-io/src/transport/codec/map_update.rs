@@ -1,8 +1,6 @@
 //! Updates between nodes on the cluster map, and on an upgrade of its feature level.
 //!
-//! The *cluster map* names the nodes and places the replicas. Its *feature level* selects the
-//! formats and commands that all nodes may use. `cluster/feature_level.rs` has the protocol, and
-//! `mod.rs` the types of the byte table.
+//! `cluster/feature_level.rs` has the protocol, and `mod.rs` the types of the byte table.
 
 use flotilla_shard::ClusterMap;
 

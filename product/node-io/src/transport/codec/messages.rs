@@ -1,9 +1,8 @@
 //! Pub/sub between nodes: published messages, and the subscriber counts of each node (P18).
 //!
 //! A packet's body is a list of items, without a count. A node sends a message to every peer,
-//! unless it holds a peer's *filter lease*: the permission to skip that peer while the peer's
-//! counts show no matching subscriber. This module only encodes and decodes; `mod.rs` has the types
-//! of the byte table.
+//! unless it holds a peer's filter lease and that peer's counts show no matching subscriber. This
+//! module only encodes and decodes; `mod.rs` has the types of the byte table.
 
 use super::LinkError;
 use super::wire::{Reader, put_bytes, put_number};

@@ -1,7 +1,7 @@
 //! The codec of connections between nodes: the meaning of their bytes, not their timing.
 //!
 //! A node that dials another sends the [`PREFACE`], so that one port serves clients and links
-//! ([`sniff`]). After it both directions are a sequence of *frames*, which make up *packets*
+//! ([`sniff`]). After it both directions are a sequence of *frames*, which make up packets
 //! ([`FrameWriter`], [`FrameReader`]). The first packet of either side is its [`Hello`].
 //!
 //! | kind | packet | body | content |

@@ -1,9 +1,7 @@
 //! The outcomes of forwarded commands, in the order in which the leader completed them (P7, P8).
 //!
-//! The leader sends them to the *origin*, the node of the client (`requests.rs`). The origin keeps
-//! a *request queue* for each shard, in which `seq` numbers the writes. An *epoch* is one attempt
-//! of that queue, with one leader over one connection. A boot of a node is *fenced* once the shard
-//! accepts only later boots.
+//! The leader sends the outcomes to the origin (`requests.rs`). Below, `seq` is a queue position,
+//! and `epoch` a queue epoch. A boot of a node is *fenced* once the shard accepts only later boots.
 //!
 //! The body is a sequence of items, each of which begins with a tag, a shard and two numbers:
 //!

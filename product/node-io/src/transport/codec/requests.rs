@@ -1,8 +1,7 @@
 //! Commands forwarded to the leader of their shard, in the order the origin accepted them (P7, P8).
 //!
-//! The *origin* is the node of the client. The origin keeps a *request queue* for each shard, and
-//! numbers its writes there, so that the shard applies a repeated write once. An *epoch* is one
-//! attempt of a queue, with one leader over one connection. `replies.rs` has the answers.
+//! The origin numbers the writes in each request queue, so that the shard applies a repeated write
+//! once. Below, `epoch` is a queue epoch. `replies.rs` has the answers.
 //!
 //! The body is a sequence of items:
 //!

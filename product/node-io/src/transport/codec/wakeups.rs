@@ -2,9 +2,9 @@
 //! the leaders of their shards (P17).
 //!
 //! The client's node *registers* the command at the leader. When a key has data, the leader *wakes*
-//! the client, and the node makes an *attempt*: it sends the command as an ordinary write. So a
-//! wakeup itself takes no data. A packet's body is a list of items, without a count; `mod.rs` has
-//! the types of the byte table.
+//! the client, and the node attempts the command as an ordinary write. So a wakeup itself takes no
+//! data. A packet's body is a list of items, without a count; `mod.rs` has the types of the byte
+//! table.
 
 use flotilla_shard::ShardId;
 
