@@ -1,7 +1,7 @@
 //! Drives `FT.CURSOR`: asks the node that holds the cursor, and makes the page here (P39).
 //!
-//! A cursor lives only in the memory of its holder, but a client may read the cursor at any node. A
-//! read takes three steps:
+//! A cursor lives only in the memory of its holder, the node that the cursor's id names. But a
+//! client may read the cursor at any node. A read takes three steps:
 //!
 //! 1. This node *peeks*: the holder describes the next page, and changes nothing.
 //! 2. This node makes the page, as a search (`indexes.rs`).

@@ -15,8 +15,7 @@
 //! that reply, or that the client is gone.
 //!
 //! # Order
-//! A client's commands take effect in their order in each shard (P8). But a read bypasses the log.
-//! So:
+//! A client's commands take effect in their order in each shard (P8). A read bypasses the log, so:
 //!
 //! - A write waits while a read of its client is open in the same shard, unless that read has not
 //!   left yet and can go through the log too ([`Clients::prepare_to_submit`]).

@@ -1,6 +1,6 @@
 //! The read-only interface from node-local commands to the node.
 //!
-//! A node-local command describes this node at this moment, and may lag behind the cluster.
+//! The replies describe this node at this moment, and may lag behind the cluster.
 //! `clients/node_view.rs` implements the interface, and the tests have a fixed model.
 
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Merges the shards' parts of one round, on the event loop or as a job.
 //!
-//! A merge of the shards' parts gives each command of a search or transaction its reply, or the
-//! state for another round (`rounds.rs`).
+//! A merge gives each command of a search or transaction its reply, or the state for another round
+//! (`rounds.rs`).
 //!
 //! A merge first tries within the work that the event loop allows, and otherwise runs on a job
 //! thread. So a [`MergeJob`] owns all its inputs, and a try changes none of them. A panic in a

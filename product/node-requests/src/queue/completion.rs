@@ -1,6 +1,6 @@
 //! Removes requests from a queue: at their replies, or when they fail.
 //!
-//! `queue.rs` explains seqs, epochs joined requests and uncertain writes.
+//! `queue.rs` explains seqs, epochs, joined requests and uncertain writes.
 //!
 //! # Invariants
 //! - A write fails as "not applied" only if it is neither uncertain nor sent in this epoch. A
