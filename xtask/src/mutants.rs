@@ -1,9 +1,9 @@
 //! `cargo xtask mutants`: reintroduces known bugs, and checks that the simulator catches each.
 //!
-//! The entries of `checks/mutants/*.txt` go into one copy of the tree behind a switch ([`crate::joined`]),
-//! so the simulator is built once. Each mutant then runs with its own seeds, until a seed fails
-//! only with the mutant or the time limit is reached. With `--hints`, a mutant that names a test
-//! faces that test instead.
+//! The entries of `checks/mutants/*.txt` go into one copy of the tree behind a switch
+//! ([`crate::joined`]), so the simulator is built once. Each mutant then runs with its own seeds,
+//! until a seed fails only with the mutant or the time limit is reached. With `--hints`, a mutant
+//! that names a test faces that test instead.
 #![expect(clippy::print_stdout, reason = "the table is what was asked for")]
 
 mod by_test;

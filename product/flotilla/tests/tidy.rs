@@ -531,7 +531,8 @@ fn package(package: &Value) -> Package {
 }
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
+    root.expect("the crate lies two folders deep").to_owned()
 }
 
 /// The sources of the crate with this folder.

@@ -1,7 +1,7 @@
 //! Passes the clients' commands to the coordinator, and carries out its effects.
 //!
-//! The [coordinator](flotilla_node_coordinator) runs the commands that need several shards. It knows no
-//! connection, and returns its work for clients as [`Effect`]s.
+//! The [coordinator](flotilla_node_coordinator) runs the commands that need several shards. It
+//! knows no connection, and returns its work for clients as [`Effect`]s.
 //!
 //! Such a command may take several attempts, so it can't keep its order by its position in a
 //! request queue. The command therefore starts only when its client has no open command, and the

@@ -3,8 +3,8 @@
 //! A script may need shards that its call has not locked, or call a command such as `INFO` that
 //! only its client's node can answer. The results of such a run are discarded.
 //!
-//! Invariants: a restart follows an aborted attempt; each restart makes the call lock all shards, or
-//! else counts towards a limit.
+//! Invariants: a restart follows an aborted attempt; each restart makes the call lock all shards,
+//! or else counts towards a limit.
 //!
 //! The calls in a home shard (`home.rs`) and those on this node (`borrow`) both restart here.
 

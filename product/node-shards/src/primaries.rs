@@ -1,9 +1,10 @@
 //! The primary of each slot: the node to which cluster clients send the slot's keys (P10).
 //!
-//! The primary is the holder of the slot's [share](flotilla_node_base::facts::slot_shares). The shard's leader
-//! has the slots without a share, and those whose holder can't serve. Any node can forward any
-//! command, so a wrong primary costs only a hop. But clients add up the primaries' keys, so all
-//! nodes should name the same ones: they judge a holder by whether the leader hears that node.
+//! The primary is the holder of the slot's [share](flotilla_node_base::facts::slot_shares). The
+//! shard's leader has the slots without a share, and those whose holder can't serve. Any node can
+//! forward any command, so a wrong primary costs only a hop. But clients add up the primaries'
+//! keys, so all nodes should name the same ones: they judge a holder by whether the leader hears
+//! that node.
 //!
 //! A *share* is a range of one shard's slots that a follower's node holds, so that all nodes have
 //! cluster clients. These functions only read, and serve `CLUSTER` commands and redirects.

@@ -1,8 +1,8 @@
 //! A slow leader transfers its leadership to a voter under which writes are much faster (P33).
 //!
-//! [`flotilla_node_base::health::slowness`] compares the voters. [`flotilla_node_base::health::handover`] decides when to
-//! act, and begins a *cooldown*, in which the node wants no leadership. The transfer is Raft's own,
-//! so a wrong choice costs only time.
+//! [`flotilla_node_base::health::slowness`] compares the voters.
+//! [`flotilla_node_base::health::handover`] decides when to act, and begins a *cooldown*, in which
+//! the node wants no leadership. The transfer is Raft's own, so a wrong choice costs only time.
 
 use flotilla_node_base::facts::Facts;
 use flotilla_node_base::health::Cause;

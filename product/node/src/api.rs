@@ -56,7 +56,8 @@ impl Node {
         self.is_founded() && others.all(|node| self.io.has_tls_link(node) == Some(true))
     }
 
-    /// Takes the outcome of the oldest [`Notice::WriteFile`](flotilla_node_base::event::Notice::WriteFile).
+    /// Takes the outcome of the oldest
+    /// [`Notice::WriteFile`](flotilla_node_base::event::Notice::WriteFile).
     pub fn finish_file_task(
         &mut self,
         outcome: Result<flotilla_node_base::event::FileOutcome, String>,
@@ -184,8 +185,8 @@ impl Node {
             .collect()
     }
 
-    /// Returns the buffer of a completed [`Output::Send`](flotilla_node_base::event::Output::Send) to the buffer pool.
-    /// A driver that skips this call only pays one allocation per reply.
+    /// Returns the buffer of a completed [`Output::Send`](flotilla_node_base::event::Output::Send)
+    /// to the buffer pool. A driver that skips this call only pays one allocation per reply.
     pub fn reuse(&mut self, bytes: Vec<u8>) {
         self.io.pool.put_bytes(bytes);
     }

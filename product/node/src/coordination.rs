@@ -1,5 +1,5 @@
-//! Drives the [coordinator](flotilla_node_coordinator) of commands over several shards: passes it replies,
-//! finished jobs and timers.
+//! Drives the [coordinator](flotilla_node_coordinator) of commands over several shards: passes it
+//! replies, finished jobs and timers.
 //!
 //! The coordinator calls no higher part. The clients carry out its outputs, such as a reply; the
 //! outcome of a move of keys goes to the planner. The clients themselves begin their commands in

@@ -6,13 +6,13 @@
 //! | `Echo` | at once for a probe | that reading; the frame also bounds the wall clock (P9) |
 //! | `Vitals` | after each period of four ticks, and when a replica's state changes | the report |
 //!
-//! Only a node's [neighbours](flotilla_node_base::health::neighbours) get packets for all of these. The other
-//! peers take turns for one probe a tick, and a regular report shares the next packet of the
-//! metadata lease.
+//! Only a node's [neighbours](flotilla_node_base::health::neighbours) get packets for all of these.
+//! The other peers take turns for one probe a tick, and a regular report shares the next packet of
+//! the metadata lease.
 //!
 //! A node acts only on itself: it transfers its leaderships if it is slow, and closes its clients
-//! if it is cut off. Neither affects safety. [`flotilla_node_base::health`] has the state and the pure
-//! functions.
+//! if it is cut off. Neither affects safety. [`flotilla_node_base::health`] has the state and the
+//! pure functions.
 
 use std::sync::Arc;
 
@@ -45,7 +45,8 @@ struct Audience {
 
 impl Node {
     /// Records the CPU time that the event loop's thread has used so far, microseconds. The driver
-    /// calls this every few milliseconds, and before a late [`Event::Wake`](flotilla_node_base::event::Event::Wake).
+    /// calls this every few milliseconds, and before a late
+    /// [`Event::Wake`](flotilla_node_base::event::Event::Wake).
     pub fn note_cpu_time(&mut self, now: Now, micros: u64) {
         let is_timer_due = self.io.health.tick_at <= now.time;
         self.io.health.event_loop.note_cpu(micros, is_timer_due);

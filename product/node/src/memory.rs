@@ -1,12 +1,13 @@
-//! Measures a node's memory, tells data from buffers, and hands out the [budget](flotilla_node_base::budget).
+//! Measures a node's memory, tells data from buffers, and hands out the
+//! [budget](flotilla_node_base::budget).
 //!
 //! The driver reports the allocated bytes of the whole process several times a second. The nodes
 //! of one process share one limit: each estimates the data of all, and takes an equal part of the
 //! limit and of that data for its own budget.
 //!
-//! *Data* is the tables and their [overhead](flotilla_node_base::budget::overhead); only data causes eviction or
-//! `OOM`. *Buffers* are all other memory that grows with load, and a full buffer slows its producer
-//! instead (P35).
+//! *Data* is the tables and their [overhead](flotilla_node_base::budget::overhead); only data
+//! causes eviction or `OOM`. *Buffers* are all other memory that grows with load, and a full buffer
+//! slows its producer instead (P35).
 
 use flotilla_kv::Relocation;
 use flotilla_node_base::budget::overhead::Overhead;

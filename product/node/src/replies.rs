@@ -1,7 +1,7 @@
 //! Sends this node's requests to the shards, and routes each reply or failure to its owner.
 //!
-//! The [request queues](flotilla_node_requests) know neither clients nor the coordinator, so the node
-//! connects them. In each pass of a turn it calls [`Node::flush_queues`], and later
+//! The [request queues](flotilla_node_requests) know neither clients nor the coordinator, so the
+//! node connects them. In each pass of a turn it calls [`Node::flush_queues`], and later
 //! [`Node::deliver_replies`] for the replies of its own replicas. The replies of other nodes come
 //! through [`Node::on_replies`]. Both kinds take the same path from there on.
 //!

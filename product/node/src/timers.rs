@@ -14,7 +14,8 @@ use flotilla_raft::{Input, Time};
 use crate::node::Node;
 
 impl Node {
-    /// The time at which the node next needs an [`Event::Wake`](flotilla_node_base::event::Event::Wake).
+    /// The time at which the node next needs an
+    /// [`Event::Wake`](flotilla_node_base::event::Event::Wake).
     pub fn deadline(&self) -> Time {
         let Self { facts, io, shards, cluster, requests, sharding, ticker, clients, .. } = self;
         if io.is_stopped {

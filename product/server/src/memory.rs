@@ -1,8 +1,9 @@
 //! The memory usage and the memory limit of the process.
 //!
 //! The event loop of each node calls [`Memory::measure`] regularly, and passes the result to the
-//! node, which enforces the limit (`node-base/budget.rs`). Usage counts the allocator's live blocks. The
-//! resident size may exceed the limit by its [`headroom`], and `defragmentation.rs` keeps it there.
+//! node, which enforces the limit (`node-base/budget.rs`). Usage counts the allocator's live
+//! blocks. The resident size may exceed the limit by its [`headroom`], and `defragmentation.rs`
+//! keeps it there.
 //!
 //! All nodes of a process share one allocator, and so one limit. The first of these applies:
 //!

@@ -1,5 +1,5 @@
-//! The files in `checks/mutants/`: known bugs, each with the smallest change that reintroduces it, or with
-//! the reason why no change can. `checks/mutants/README.md` describes the format.
+//! The files in `checks/mutants/`: known bugs, each with the smallest change that reintroduces it,
+//! or with the reason why no change can. `checks/mutants/README.md` describes the format.
 
 use std::fs;
 use std::iter::Peekable;

@@ -12,7 +12,8 @@ use super::{
     scratch,
 };
 
-/// A text that occurs once in `checks/spec/Raft.tla`, its replacement, and the model that exposes it.
+/// A text that occurs once in `checks/spec/Raft.tla`, its replacement, and the model that exposes
+/// it.
 struct Mutant {
     name: &'static str,
     model: &'static str,

@@ -1,7 +1,7 @@
 //! The cross-shard transactions in a shard's log, for a recovery without the cluster (P26).
 //!
-//! `flotilla backup --from-data` replays the logs of stopped nodes (`node-cluster/src/salvage`). The logs
-//! of different shards may end at different times, so the tool must find out how far each
+//! `flotilla backup --from-data` replays the logs of stopped nodes (`node-cluster/src/salvage`).
+//! The logs of different shards may end at different times, so the tool must find out how far each
 //! transaction has come in each shard. But a shard forgets a transaction once the transaction has
 //! ended. A [`TransactionHistory`] watches a machine while the machine replays a log, and remembers
 //! each transaction since the snapshot. No running node uses this file.

@@ -1,6 +1,7 @@
 //! Invariants for arbitrary bytes as a script, or as the input of `cjson`, `cmsgpack` or `struct`.
 //!
-//! `tests/fuzz.rs` draws the bytes from seeds, and the target `scripts` in `checks/fuzz/` from libFuzzer.
+//! `tests/fuzz.rs` draws the bytes from seeds, and the target `scripts` in `checks/fuzz/` from
+//! libFuzzer.
 
 mod scripts;
 

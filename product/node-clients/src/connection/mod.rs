@@ -1,9 +1,10 @@
 //! Client connections: the protocol state of each, and the table of all.
 //!
-//! A [`Client`] is one connection of either [`PortKind`](flotilla_node_base::event::PortKind). The node feeds in
-//! received bytes and polls for the next command. The connection itself rejects protocol errors,
-//! unknown commands, wrong arity, missing permissions and exceeded limits. The node either replies
-//! to a command at once, or reserves a slot in the reply queue and fills it when the shards answer.
+//! A [`Client`] is one connection of either [`PortKind`](flotilla_node_base::event::PortKind). The
+//! node feeds in received bytes and polls for the next command. The connection itself rejects
+//! protocol errors, unknown commands, wrong arity, missing permissions and exceeded limits. The
+//! node either replies to a command at once, or reserves a slot in the reply queue and fills it
+//! when the shards answer.
 //!
 //! The code calls a reply slot a `place`. All state here is local to the node's event loop, and no
 //! log has any of it.

@@ -14,9 +14,10 @@
 //! `PLACE hash INTERVAL ms RESTORABLE ms` to its progress. `FAILING cause` follows while its bases
 //! or deletions keep failing.
 //!
-//! A [`transfer`] sends the [`copy`] and the [`stream`]. The [ticker](flotilla_node_sharding::ticker) and the
-//! [`merge`] put the shards' effects into one order. On the cluster port, a Redis replica gets only
-//! the node's [`slots`], unless it sends `REPLCONF capa all-slots`.
+//! A [`transfer`] sends the [`copy`] and the [`stream`]. The
+//! [ticker](flotilla_node_sharding::ticker) and the [`merge`] put the shards' effects into one
+//! order. On the cluster port, a Redis replica gets only the node's [`slots`], unless it sends
+//! `REPLCONF capa all-slots`.
 //!
 //! The node makes the RDB file from the shards' feeds. `SAVE` is a reader too: the driver connects
 //! a client of its own, the *dump writer*, which asks only for the file.

@@ -29,7 +29,8 @@ use crate::transport::links::Link;
 use crate::transport::peers::{DIAL_MICROS_MAX, Peer, SILENT_MICROS};
 
 impl Io {
-    /// Dials `node`; the answer is [`flotilla_node_base::event::Event::Dialed`]. Returns `None` if the node is no peer.
+    /// Dials `node`; the answer is [`flotilla_node_base::event::Event::Dialed`]. Returns `None` if
+    /// the node is no peer.
     pub fn dial(&mut self, node: NodeId, purpose: Purpose) -> Option<ConnId> {
         let address = self.peers.map.get(&node)?.address.clone();
         Some(self.dial_address(address, Link::new(Some(node), purpose)))

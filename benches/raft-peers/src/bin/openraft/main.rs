@@ -1,7 +1,8 @@
 //! A node on openraft.
 //!
-//! The option `early` sets `broadcast_submitted_on_append`, and `linger` sets `api_batch_linger_ms`.
-//! The option `batched` joins commands into one entry before openraft sees them.
+//! The option `early` sets `broadcast_submitted_on_append`, and `linger` sets
+//! `api_batch_linger_ms`. The option `batched` joins commands into one entry before openraft sees
+//! them.
 
 mod network;
 mod store;
