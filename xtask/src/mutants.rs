@@ -30,6 +30,8 @@ pub(crate) use worker::{WorkerOptions, worker};
 
 /// The directory of the entries, and that of their build in the target directory.
 const FOLDER: &str = "checks/mutants";
+/// The folder below `target` with the mutated tree and its builds.
+const BUILDS: &str = "mutants";
 /// The step with which a sample walks through the mutants, since neighbours in a file are similar.
 const STRIDE: usize = 61;
 
@@ -137,7 +139,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     for at in tested {
         let Mutant { id, is, test, .. } = mutants[at];
         let test = test.as_deref().unwrap_or_default();
-        match by_test::is_caught(&target().join(FOLDER), at, test) {
+        match by_test::is_caught(&target().join(BUILDS), at, test) {
             Ok(true) => println!("{id} is caught by `cargo test {test}`"),
             Ok(false) => wrong.push(format!("{id} survives its test: {is}")),
             Err(error) => wrong.push(format!("{id}: {error:#}")),
@@ -152,7 +154,7 @@ pub(crate) fn run_cargo(verb: &str, arguments: &[String]) -> anyhow::Result<()> 
     let entries = entry::read(&root().join(FOLDER))?;
     let mutants: Vec<&Mutant> = entries.iter().filter_map(Entry::mutant).collect();
     let (joined, _) = place(&mutants)?;
-    let folder = target().join(FOLDER);
+    let folder = target().join(BUILDS);
     joined.copy_tree(&folder, &BTreeSet::new())?;
     let mut command = cargo_in(&folder, verb);
     command.args(arguments);
@@ -164,7 +166,7 @@ fn join(mutants: &[&Mutant]) -> anyhow::Result<(PathBuf, BTreeMap<usize, String>
     let (joined, mut unviable) = place(mutants)?;
     // As a part of the workspace, the program shares its libraries with the binary `flotilla`.
     let words = "build --profile quick --workspace --bin xtask";
-    let built = build(&target().join(FOLDER), &joined, words)?;
+    let built = build(&target().join(BUILDS), &joined, words)?;
     let why = |words: &String| format!("it does not compile: {words}");
     unviable.extend(built.unviable.iter().map(|(&number, words)| (number, why(words))));
     Ok((built.program()?, unviable))

@@ -24,7 +24,6 @@ pub enum Gate {
 
 impl Gate {
     /// Whether a cluster of this level has the behaviour.
-    #[expect(clippy::unused_self, reason = "the name is there to be searched for")]
     pub const fn is_open(self, level: u8) -> bool {
         level >= FEATURE_LEVEL
     }

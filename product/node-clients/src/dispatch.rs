@@ -47,7 +47,6 @@ use flotilla_kv::following::READ_ONLY;
 use flotilla_kv::rare::Branch;
 use flotilla_node_base::event::{ConnId, Now, PortKind};
 use flotilla_node_base::facts::Facts;
-use flotilla_node_cluster::Cluster;
 use flotilla_node_io::Io;
 use flotilla_node_requests::queue::Submission;
 use flotilla_node_requests::{OpenRequests, ReplyTo, Requests};
@@ -78,14 +77,13 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         conn: ConnId,
         now: Now,
     ) {
         // A new command would go by the new map, and overtake the commands that a shard has
         // refused.
         if self.connections.is_replanning(conn) {
-            let has_restarted = self.restart_refused(facts, io, backend, cluster, conn);
+            let has_restarted = self.restart_refused(facts, io, backend, conn);
             self.connections.recount(conn);
             if !has_restarted {
                 return;
@@ -94,7 +92,7 @@ impl Clients {
         while let Some(spec) =
             self.run_fast_path(facts, io, backend.shards, backend.requests, conn, now)
         {
-            if self.start_on_slow_path(facts, io, backend, cluster, conn, spec, now).is_break() {
+            if self.start_on_slow_path(facts, io, backend, conn, spec, now).is_break() {
                 return;
             }
         }
@@ -108,14 +106,13 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         conn: ConnId,
         spec: &'static Spec,
         now: Now,
     ) -> ControlFlow<()> {
         // The command may be answered at once, and may change the client's subscriptions or watch.
         self.connections.schedule_flush(conn);
-        let start = self.start_in_order(facts, io, backend, cluster, conn, spec, now);
+        let start = self.start_in_order(facts, io, backend, conn, spec, now);
         self.connections.recount(conn);
         // A command that this node executes itself has no queue to hold it back. Without a budget
         // for each turn, a pipeline of those would delay the heartbeats.
@@ -219,14 +216,13 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         conn: ConnId,
         spec: &'static Spec,
         now: Now,
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         if !changes_metadata(&caller.client, spec) {
-            return self.start_command(facts, io, backend, cluster, conn, spec, now);
+            return self.start_command(facts, io, backend, conn, spec, now);
         }
         // Many clients load their scripts on each connection. If that changes nothing, it needs no
         // entry.
@@ -245,7 +241,7 @@ impl Clients {
         }
         // From here on the client's later commands wait, since they must see the change.
         caller.begin_metadata_change();
-        let start = self.start_command(facts, io, backend, cluster, conn, spec, now);
+        let start = self.start_command(facts, io, backend, conn, spec, now);
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         // The command was answered at once or must wait, so no reply will end the change.
         if caller.client.pending() == 0 {
@@ -262,7 +258,6 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         conn: ConnId,
         spec: &'static Spec,
         now: Now,
@@ -312,9 +307,7 @@ impl Clients {
             Route::Exec if client.may_execute() && client.has_queued_searches() => {
                 self.start_searches(facts, io, backend, conn)
             }
-            Route::Exec if client.may_execute() => {
-                self.start_transaction(facts, io, backend, cluster, conn)
-            }
+            Route::Exec if client.may_execute() => self.start_transaction(facts, io, backend, conn),
             // A message may go to every peer, and no request queue limits messages.
             Route::Publish(_) if has_congested_link => Start::Wait(Wait::Capacity),
             Route::Publish(kind) => {
@@ -337,7 +330,7 @@ impl Clients {
             }
             // An `EXEC` without `MULTI`, or after a rejected command, only gets its error.
             Route::Local(_) | Route::Exec => {
-                self.execute_local(facts, io, backend, cluster, conn, spec, now)
+                self.execute_local(facts, io, backend, conn, spec, now)
             }
         }
     }

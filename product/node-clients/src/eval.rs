@@ -15,7 +15,6 @@ use flotilla_kv::command::{Local, Route, ScriptVerb, Spec, SubscriptionKind, fin
 use flotilla_kv::scripts::ScriptNotes;
 use flotilla_node_base::event::{ConnId, Now};
 use flotilla_node_base::facts::Facts;
-use flotilla_node_cluster::Cluster;
 use flotilla_node_coordinator::gather::{Gather, Member};
 use flotilla_node_io::Io;
 use flotilla_node_requests::ReplyTo;
@@ -76,7 +75,7 @@ impl Clients {
         }
         if call.first_request().spans_shards {
             let requests = scripts.for_node(&view, client.user(), call);
-            return self.start_cross_shard(facts, io, backend, conn, spec, requests, None);
+            return self.start_cross_shard(facts, io, backend, conn, spec, (requests, None));
         }
         // A script goes through the log, even if it only reads.
         let is_write = true;
@@ -90,7 +89,7 @@ impl Clients {
         ) {
             return Start::Wait(why);
         }
-        self.start_job(facts, io, backend, conn, call, pipelining, was_pipelined)
+        self.start_job(facts, io, backend, conn, call, (pipelining, was_pipelined))
     }
 
     /// Starts a client's `SCRIPT KILL` or `FUNCTION KILL`.
@@ -122,8 +121,7 @@ impl Clients {
         backend: &mut Backend<'_>,
         conn: ConnId,
         mut calls: ScriptCommands,
-        pipelining: Pipelining,
-        was_pipelined: bool,
+        (pipelining, was_pipelined): (Pipelining, bool),
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let place = caller.client.defer_with_command();
@@ -209,13 +207,11 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         now: Now,
     ) {
         while let Some(NodeCalls { conn, commands, suspended }) = self.scripts.next_node_calls() {
             let execute = |command: ArgsBuf| {
-                let reply =
-                    self.execute_for_script(facts, io, backend, cluster, conn, &command, now);
+                let reply = self.execute_for_script(facts, io, backend, conn, &command, now);
                 (command, reply.unwrap_or_else(|| CLIENT_IS_GONE.to_vec()))
             };
             let replies = commands.into_iter().map(execute).collect();
@@ -277,7 +273,7 @@ impl Clients {
             None => {}
             Some(Outcome::Finished(finished)) => self.finish_job(facts, io, backend, finished),
             Some(Outcome::Relocated(commands)) => {
-                self.begin_computation(facts, io, backend, commands)
+                self.begin_computation(facts, io, backend, commands);
             }
         }
     }
@@ -310,7 +306,6 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         conn: ConnId,
         command: &ArgsBuf,
         now: Now,
@@ -328,7 +323,7 @@ impl Clients {
         let next_spec = client.timed_command().spec?;
         let next_args = ArgsBuf::from(client.args());
         client.put_command(Queued { spec, args: command.clone(), denied: None, reply: None });
-        let answered = self.answer_local(facts, io, backend, cluster, conn, spec, now);
+        let answered = self.answer_local(facts, io, backend, conn, spec, now);
         let client = &mut self.connections.get_mut(conn)?.client;
         client.put_command(Queued { spec: next_spec, args: next_args, denied: None, reply: None });
         answered.map(|(_, reply)| reply)

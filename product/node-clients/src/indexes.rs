@@ -17,7 +17,6 @@ use flotilla_node_coordinator::WaitingClient;
 use flotilla_node_io::Io;
 use flotilla_node_requests::plan::Plan;
 use flotilla_node_requests::{Intent, ReplyTo, Request, RequestList, Requests};
-use flotilla_node_shards::Shards;
 use flotilla_resp::encode;
 use flotilla_search::Verb;
 use flotilla_shard::META;
@@ -145,15 +144,7 @@ impl Clients {
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         match admit_change(backend.shards.indexing.catalog(), &mut caller.client, spec, change) {
-            Ok(None) => self.send_index_change(
-                facts,
-                io,
-                backend.shards,
-                backend.requests,
-                conn,
-                spec,
-                change,
-            ),
+            Ok(None) => self.send_index_change(facts, io, backend, conn, spec, change),
             Ok(Some(_)) if lacks_capacity_for_search(facts, backend.requests) => {
                 Start::Wait(Wait::Capacity)
             }
@@ -168,12 +159,12 @@ impl Clients {
         &mut self,
         facts: &Facts,
         io: &mut Io,
-        shards: &Shards,
-        queues: &mut Requests,
+        backend: &mut Backend<'_>,
         conn: ConnId,
         spec: &'static Spec,
         change: IndexChange,
     ) -> Start {
+        let Backend { shards, requests: queues, .. } = backend;
         let Some(caller) = self.connections.get(conn) else { return Start::Done };
         // The plan is made only for its refusals, such as a full disk.
         if let Plan::Reply(refusal) = plan_command(facts, io, shards, &caller.client, spec) {

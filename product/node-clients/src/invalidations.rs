@@ -30,7 +30,7 @@ impl Clients {
             match item? {
                 (shard, TrackingMessage::Alive(number)) => self.tracking.on_alive(shard, number),
                 item @ (_, TrackingMessage::Changed { .. }) => {
-                    self.on_changed(facts, backend, item)
+                    self.on_changed(facts, backend, item);
                 }
                 item => backend.shards.on_tracking_item(facts, io, node, item),
             }

@@ -91,6 +91,7 @@ use std::sync::Arc;
 use flotilla_access::Users;
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
+use flotilla_node_cluster::Cluster;
 use flotilla_node_coordinator::gather::Gathers;
 use flotilla_node_coordinator::{Coordinator, WaitingClient};
 use flotilla_node_io::Io;
@@ -164,6 +165,8 @@ pub struct Clients {
 pub struct Backend<'a> {
     /// The node's replicas and leaders.
     pub shards: &'a mut Shards,
+    /// The node's part in the cluster.
+    pub cluster: &'a mut Cluster,
     /// The node's queues of requests to the shards.
     pub requests: &'a mut Requests,
     /// The commands over several shards that are in progress.

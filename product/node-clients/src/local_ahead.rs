@@ -14,11 +14,9 @@ use flotilla_kv::command::{Local, Route};
 use flotilla_kv::execute::reply_too_long;
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
-use flotilla_node_cluster::Cluster;
 use flotilla_node_io::Io;
-use flotilla_node_sharding::ShardingState;
-use flotilla_node_shards::Shards;
 
+use crate::Backend;
 use crate::connection::{Queued, Wait};
 use crate::pubsub::listed_topic;
 use crate::status::report::Overview;
@@ -35,9 +33,7 @@ impl Clients {
         &mut self,
         facts: &Facts,
         io: &Io,
-        shards: &Shards,
-        sharding: &ShardingState,
-        cluster: &Cluster,
+        backend: &Backend<'_>,
         conn: ConnId,
     ) -> Option<Wait> {
         let client = &mut self.connections.get_mut(conn)?.client;
@@ -60,9 +56,7 @@ impl Clients {
                 continue;
             }
             let spec = queued.spec;
-            let Some(mut reply) =
-                self.report_of(facts, io, shards, sharding, cluster, conn, queued.clone())
-            else {
+            let Some(mut reply) = self.report_of(facts, io, backend, conn, queued.clone()) else {
                 follows_effect = true;
                 continue;
             };
@@ -85,9 +79,7 @@ impl Clients {
         &mut self,
         facts: &Facts,
         io: &Io,
-        shards: &Shards,
-        sharding: &ShardingState,
-        cluster: &Cluster,
+        backend: &Backend<'_>,
         conn: ConnId,
         queued: Queued,
     ) -> Option<Vec<u8>> {
@@ -99,6 +91,7 @@ impl Clients {
         let exec = Queued { spec: client.timed_command().spec?, args, denied: None, reply: None };
         client.put_command(queued);
         let mut reply = Vec::new();
+        let Backend { shards, cluster, sharding, .. } = backend;
         let view =
             Overview { facts, io, shards, cluster, sharding, clients: self, now: facts.last_now };
         let change = local::answer(&self.connections.get(conn)?.client, spec, &view, &mut reply);

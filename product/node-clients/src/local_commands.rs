@@ -16,7 +16,6 @@ use flotilla_kv::internal::set_eviction_policy;
 use flotilla_node_base::buffer_pool::BufferPool;
 use flotilla_node_base::event::{ConnId, Now, Output};
 use flotilla_node_base::facts::Facts;
-use flotilla_node_cluster::Cluster;
 use flotilla_node_cluster::requests::change_request;
 use flotilla_node_io::Io;
 use flotilla_node_requests::errors::NOT_FOUNDED;
@@ -38,20 +37,18 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         conn: ConnId,
         spec: &'static Spec,
         now: Now,
     ) -> Start {
-        let Some((change, reply)) = self.answer_local(facts, io, backend, cluster, conn, spec, now)
-        else {
+        let Some((change, reply)) = self.answer_local(facts, io, backend, conn, spec, now) else {
             return Start::Done;
         };
         if let Some(NodeAction::Reconfigure(settings)) = change.action {
             self.reconfigure_until_reply(facts, io, backend.shards, conn, settings);
         }
         if let Some(policy) = change.policy {
-            let start = self.change_policy(facts, io, backend, cluster, conn, spec, policy);
+            let start = self.change_policy(facts, io, backend, conn, spec, policy);
             self.roll_back_config_if_unsent(facts, io, backend.shards, conn);
             return start;
         }
@@ -86,7 +83,6 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         conn: ConnId,
         spec: &'static Spec,
         policy: Policy,
@@ -97,7 +93,7 @@ impl Clients {
         let args = set_eviction_policy(policy.name());
         let spec = resolve(args.as_args()).expect("the command table has this command");
         caller.client.put_command(Queued { spec, args, denied: None, reply: None });
-        let start = self.start_in_order(facts, io, backend, cluster, conn, spec, facts.last_now);
+        let start = self.start_in_order(facts, io, backend, conn, spec, facts.last_now);
         // A parked client must resume with the command that it has sent.
         if let Some(caller) = self.connections.get_mut(conn) {
             caller.client.put_command(original);
@@ -134,7 +130,6 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         conn: ConnId,
         spec: &'static Spec,
         now: Now,
@@ -154,7 +149,7 @@ impl Clients {
             facts,
             io,
             shards: backend.shards,
-            cluster,
+            cluster: backend.cluster,
             sharding: backend.sharding,
             clients: self,
             now,
@@ -163,7 +158,7 @@ impl Clients {
         let is_administrative = change.action.as_ref().is_some_and(NodeAction::is_administrative);
         let is_pending = change.users.is_some() || change.policy.is_some();
         if !is_pending && let Some(action) = change.action.take() {
-            self.perform(facts, io, backend, cluster, conn, action, &mut reply);
+            self.perform(facts, io, backend, conn, action, &mut reply);
         }
         self.charge_local(spec, &reply);
         if is_administrative && let Some(caller) = self.connections.get(conn) {
@@ -184,7 +179,6 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         conn: ConnId,
         action: NodeAction,
         reply: &mut Vec<u8>,
@@ -197,7 +191,13 @@ impl Clients {
                 // `FLOTILLA CHANGE` concerns the placement of keys, or else the nodes.
                 let of_keys = backend.sharding.on_request(facts, backend.shards, args);
                 let of_nodes = || {
-                    cluster.on_request(facts, io, backend.shards, change_request(args)?, now.time)
+                    backend.cluster.on_request(
+                        facts,
+                        io,
+                        backend.shards,
+                        change_request(args)?,
+                        now.time,
+                    )
                 };
                 match of_keys.unwrap_or_else(of_nodes) {
                     Ok(moves) => encode::bulk(reply, moves.join("\n")),
@@ -212,13 +212,13 @@ impl Clients {
                 *reply = self.scripts.answer(backend.shards, verb, args);
             }
             NodeAction::Relay(address) => io.outputs.push(Output::Relay { conn, address }),
-            NodeAction::RequestNextLevel => cluster.request_next_level(io, now),
+            NodeAction::RequestNextLevel => backend.cluster.request_next_level(io, now),
             NodeAction::Reconfigure(changes) => {
-                self.reconfigure(facts, io, backend.shards, changes, now)
+                self.reconfigure(facts, io, backend.shards, changes, now);
             }
             NodeAction::Stop(shutdown) => self.shut_down(facts, io, backend.shards, shutdown),
             NodeAction::Unblock { id, is_error } => {
-                self.unblock(facts, io, backend, ConnId(id), is_error)
+                self.unblock(facts, io, backend, ConnId(id), is_error);
             }
             NodeAction::Close(conns) => {
                 self.close_all(

@@ -17,7 +17,6 @@ use flotilla_kv::command::Route;
 use flotilla_kv::execute::{WORK_PER_BYTE, charge};
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
-use flotilla_node_cluster::Cluster;
 use flotilla_node_coordinator::gather::{Gather, Member};
 use flotilla_node_coordinator::{Commands, WaitingClient};
 use flotilla_node_io::Io;
@@ -46,12 +45,9 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         conn: ConnId,
     ) -> Start {
-        if let Some(why) =
-            self.answer_ahead(facts, io, backend.shards, backend.sharding, cluster, conn)
-        {
+        if let Some(why) = self.answer_ahead(facts, io, backend, conn) {
             return Start::Wait(why);
         }
         let Some(plan) = self.plan_transaction(facts, io, backend.shards, backend.requests, conn)
@@ -85,7 +81,7 @@ impl Clients {
         let publishes = queued.any(|it| matches!(it.spec.route, Route::Publish(_)));
         let session = (plan.is_watched() || publishes).then(|| caller.client.save_session());
         let mut started = Started { plan, conn, place };
-        let is_provisional = self.execute_local_members(facts, io, backend, cluster, &mut started);
+        let is_provisional = self.execute_local_members(facts, io, backend, &mut started);
         if is_provisional
             && let Some(session) = session
             && let Some(caller) = self.connections.get_mut(conn)
@@ -202,7 +198,6 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         Started { plan, conn, place }: &mut Started,
     ) -> bool {
         let Some(caller) = self.connections.get_mut(*conn) else { return false };
@@ -234,7 +229,7 @@ impl Clients {
                 messages.push(message);
             } else if queued.spec.is_of_node() && !queued.spec.has_keys() {
                 is_provisional |= !plan.watch.is_empty();
-                let reply = self.answer_queued(facts, io, backend, cluster, *conn, queued.clone());
+                let reply = self.answer_queued(facts, io, backend, *conn, queued.clone());
                 *member = Member::Answered(queued.reply.insert(reply).clone());
             }
         }
@@ -313,7 +308,6 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         conn: ConnId,
         queued: Queued,
     ) -> Vec<u8> {
@@ -322,7 +316,7 @@ impl Clients {
             caller.client.put_command(queued);
         }
         let Some((change, reply)) =
-            self.answer_local(facts, io, backend, cluster, conn, spec, facts.last_now)
+            self.answer_local(facts, io, backend, conn, spec, facts.last_now)
         else {
             return Vec::new();
         };

@@ -17,7 +17,6 @@ use flotilla_access::Users;
 use flotilla_kv::cache_settings::CacheSettings;
 use flotilla_node_base::event::{ConnId, PortKind};
 use flotilla_node_base::facts::Facts;
-use flotilla_node_cluster::Cluster;
 use flotilla_node_coordinator::WaitingClient;
 use flotilla_node_io::Io;
 use flotilla_node_requests::ShardReply;
@@ -97,7 +96,6 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         now: Time,
     ) {
         if self.metadata.is_behind_replica(backend.shards) {
@@ -105,7 +103,7 @@ impl Clients {
             self.searches.has_indexes = !backend.shards.indexing.catalog().is_empty();
             self.searches.cursors.follow(backend.shards.indexing.catalog());
             self.scripts.refresh(backend.shards);
-            self.apply_users(facts, io, backend, cluster);
+            self.apply_users(facts, io, backend);
         }
         self.check_min_replicas(facts, backend.shards);
     }
@@ -118,7 +116,6 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         now: Time,
     ) {
         let Self { metadata, connections, .. } = self;
@@ -145,7 +142,7 @@ impl Clients {
         let evicts_until = if facts.importer > 0 { Time(0) } else { self.metadata.current_until() };
         backend.shards.set_cache_settings(facts, io, settings, evicts_until);
         if self.acl.confirm_first_users() {
-            self.apply_users(facts, io, backend, cluster);
+            self.apply_users(facts, io, backend);
         }
         // The configuration of the start is compared with the stored state, which must be current.
         if self.metadata.is_current() {
@@ -169,13 +166,7 @@ impl Clients {
     }
 
     /// Puts the stored users in force, and revokes what the connected clients have lost.
-    fn apply_users(
-        &mut self,
-        facts: &Facts,
-        io: &mut Io,
-        backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
-    ) {
+    fn apply_users(&mut self, facts: &Facts, io: &mut Io, backend: &mut Backend<'_>) {
         let Some(metadata) = stored_metadata(backend.shards) else { return };
         let was_protected = self.is_protected();
         let revocations = self.acl.apply(metadata, &mut self.connections);
@@ -185,9 +176,9 @@ impl Clients {
         if !self.metadata.is_loaded() {
             self.acl.claim_all();
         }
-        if self.acl.version() > cluster.founding.users() {
+        if self.acl.version() > backend.cluster.founding.users() {
             // The previous release reads this number if the upgrade is rolled back.
-            cluster.founding.note_users(self.acl.version());
+            backend.cluster.founding.note_users(self.acl.version());
         }
     }
 

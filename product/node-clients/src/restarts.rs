@@ -12,7 +12,6 @@
 use flotilla_kv::execute::home_call::TOO_MUCH;
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
-use flotilla_node_cluster::Cluster;
 use flotilla_node_coordinator::WaitingClient;
 use flotilla_node_io::Io;
 use flotilla_node_requests::shard_reply::KEYS_MOVED;
@@ -91,7 +90,6 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         conn: ConnId,
     ) -> bool {
         loop {
@@ -126,7 +124,7 @@ impl Clients {
                 let was_pipelined = true;
                 self.start_script(facts, io, backend, conn, spec, was_pipelined)
             } else {
-                self.start_command(facts, io, backend, cluster, conn, spec, facts.last_now)
+                self.start_command(facts, io, backend, conn, spec, facts.last_now)
             };
             if !self.connections.end_restart(conn, *restart, start) {
                 return false;

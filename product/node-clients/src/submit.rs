@@ -101,7 +101,7 @@ impl Clients {
         // These commands are atomic over their shards. The others list or count all keys, and may
         // see each shard at a different moment.
         if (spec.is_write() || spec.has_keys()) && are_cross_shard(&requests) {
-            return self.start_cross_shard(facts, io, backend, conn, spec, requests, merge);
+            return self.start_cross_shard(facts, io, backend, conn, spec, (requests, merge));
         }
         if spec.may_feed_queue()
             && let Some(caller) = self.connections.get_mut(conn)
@@ -110,7 +110,14 @@ impl Clients {
                 PushOrder::Send => {}
                 PushOrder::Wait => return Start::Wait(Wait::Replies),
                 PushOrder::BeginTransaction => {
-                    return self.start_cross_shard(facts, io, backend, conn, spec, requests, merge);
+                    return self.start_cross_shard(
+                        facts,
+                        io,
+                        backend,
+                        conn,
+                        spec,
+                        (requests, merge),
+                    );
                 }
             }
         }

@@ -75,10 +75,10 @@ impl Clients {
             }
             Effect::TooLarge { client, keys } => self.gather_keys(facts, io, backend, client, keys),
             Effect::Publish(messages) => {
-                self.pubsub.publish(facts, io, &mut self.connections, messages)
+                self.pubsub.publish(facts, io, &mut self.connections, messages);
             }
             Effect::Notes(conn, notes) => {
-                self.record_notes(facts, io, backend.sharding, conn, notes)
+                self.record_notes(facts, io, backend.sharding, conn, notes);
             }
             Effect::Ask { conn, questions, commands } => {
                 let calls =
@@ -96,8 +96,7 @@ impl Clients {
         backend: &mut Backend<'_>,
         conn: ConnId,
         spec: &Spec,
-        requests: RequestList,
-        merge: Option<Merge>,
+        (requests, merge): (RequestList, Option<Merge>),
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         // An open command might still be resent, and would then take effect after this one.
@@ -169,7 +168,7 @@ impl Clients {
         commands: Commands,
     ) {
         self.coordinate(facts, io, backend, |coordinator, env| {
-            coordinator.begin_read(env, commands)
+            coordinator.begin_read(env, commands);
         });
     }
 
@@ -193,7 +192,7 @@ impl Clients {
         commands: Commands,
     ) {
         self.coordinate(facts, io, backend, |coordinator, env| {
-            coordinator.begin_computation(env, commands)
+            coordinator.begin_computation(env, commands);
         });
     }
 

@@ -9,7 +9,6 @@
 
 use flotilla_node_base::event::{Notice, Now};
 use flotilla_node_base::facts::Facts;
-use flotilla_node_cluster::Cluster;
 use flotilla_node_io::Io;
 use flotilla_node_requests::Requests;
 use flotilla_node_shards::Shards;
@@ -25,7 +24,6 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         now: Now,
     ) {
         self.pubsub.confirm_subscriptions(&mut self.connections, now.time);
@@ -35,7 +33,7 @@ impl Clients {
             // period (P35). The sum over all queues is taken only while such a request exists.
             let queued_bytes =
                 self.connections.has_long_requests().then(|| backend.requests.bytes());
-            self.drain(facts, io, backend, cluster, conn, now);
+            self.drain(facts, io, backend, conn, now);
             if let Some(earlier_bytes) = queued_bytes {
                 self.connections.account_long_request(conn);
                 let arriving = self.connections.get(conn).filter(|caller| !caller.is_waiting());
@@ -54,7 +52,6 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         backend: &mut Backend<'_>,
-        cluster: &mut Cluster,
         now: Now,
     ) {
         if self.metadata.may_deliver_messages() {
@@ -62,7 +59,7 @@ impl Clients {
         }
         self.pubsub.publish_committed(facts, io, &mut self.connections);
         self.process_wakeups(facts, io, backend);
-        self.answer_scripts(facts, io, backend, cluster, now);
+        self.answer_scripts(facts, io, backend, now);
     }
 
     /// Tells the leaders of the keys that tracking clients are about to read. This must precede the

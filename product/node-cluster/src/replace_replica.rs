@@ -364,8 +364,7 @@ impl Cluster {
         let assigned = match living {
             None => self.assign_id(facts, io, shards, (shard, node), boot, now),
             Some(id) if !here.is_empty() => {
-                let votes = here.iter().any(|member| configuration.is_voter(*member));
-                self.advance_membership(facts, io, shards, (shard, node), (id, votes), boot, now)
+                self.advance_membership(facts, io, shards, (shard, node), id, boot, now)
             }
             // The id can never be added again. The removal is final once the configuration is
             // committed.
@@ -428,10 +427,10 @@ impl Cluster {
         let by = later_id(term, lead.admitted + 1, node)?;
         match dead {
             Some(dead) => {
-                shards.step(facts, io, shard, Input::ReplaceReplica { id, dead, by }, now)
+                shards.step(facts, io, shard, Input::ReplaceReplica { id, dead, by }, now);
             }
             None if shards.may_add(facts, shard, node) => {
-                shards.add_learner(facts, io, shard, by, now)
+                shards.add_learner(facts, io, shard, by, now);
             }
             None => return None,
         }
@@ -454,28 +453,29 @@ impl Cluster {
     }
 
     /// Takes the next step to make a live replica the only member on its node. Returns another id
-    /// if the replica can no longer become a member under its own id. `votes` says whether a member
-    /// on the node is a voter, whose role the replica then takes.
+    /// if the replica can no longer become a member under its own id. If a member on the node is a
+    /// voter, the replica takes that role.
     pub fn advance_membership(
         &mut self,
         facts: &Facts,
         io: &mut Io,
         shards: &mut Shards,
         (shard, node): (ShardId, NodeId),
-        (living, votes): (ReplicaId, bool),
+        living: ReplicaId,
         boot: (u64, u64),
         now: Now,
     ) -> Option<ReplicaId> {
         let replica = shards.replicas.get_mut(shard)?;
+        let (here, configuration) = (replica.on_node(node), replica.raft.configuration());
+        let votes = here.iter().any(|member| configuration.is_voter(*member));
         if is_sole_member_on_node(replica, living, votes) {
             return None;
         }
-        let configuration = replica.raft.configuration().clone();
+        let configuration = configuration.clone();
         // The configuration has had a higher id since the assignment, and so never adds this one.
         if !configuration.is_member(living) && living <= configuration.highest_id() {
             return self.assign_id(facts, io, shards, (shard, node), boot, now);
         }
-        let here = replica.on_node(node);
         let id = replica.lead.as_mut()?.next_id();
         let proper = if votes { &configuration.voters } else { &configuration.learners };
         // With its role, the replica only needs the node's other members removed. Otherwise it

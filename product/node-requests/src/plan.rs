@@ -69,12 +69,12 @@ impl<'a> Planner<'a> {
             return to_each(self.facts.data_shards.clone(), args);
         }
         let request =
-            |(shard, slots)| Request::whole(shard, WHOLE_SHARD, self.limited(args, &slots));
+            |(shard, slots)| Request::whole(shard, WHOLE_SHARD, Self::limited(args, &slots));
         self.shards.counted_slots(self.facts, self.io).into_iter().map(request).collect()
     }
 
     /// Limits a read of all keys to some slots.
-    fn limited(self, args: Args<'_>, slots: &SlotSet) -> ArgsBuf {
+    fn limited(args: Args<'_>, slots: &SlotSet) -> ArgsBuf {
         if slots.len() < usize::from(SLOTS)
             && let Some(limited) = entry_of(args).and_then(|spec| spec.within_slots(args, slots))
         {
@@ -114,7 +114,7 @@ impl<'a> Planner<'a> {
         if let (ScanScope::OfNode { .. }, Some(map)) = (scope, &self.facts.map) {
             shards.retain(|shard| slots.intersects(&SlotSet::from_ranges(&map.ranges_of(*shard))));
         }
-        let args = self.limited(args.as_args(), &slots);
+        let args = Self::limited(args.as_args(), &slots);
         Plan::Requests(to_each(shards, args.as_args()), Some(Merge::Pages { count }))
     }
 
@@ -133,7 +133,7 @@ impl<'a> Planner<'a> {
         let Some((slot, shard)) = (from.0..SLOTS).find_map(owner) else {
             return Plan::Reply(LAST_PAGE.to_vec());
         };
-        let limited = self.limited(args, &slots);
+        let limited = Self::limited(args, &slots);
         let args = limited.as_args();
         let mut request = Request::whole(shard, WHOLE_SHARD, args.into());
         // The scan skips to the start of a later slot. A cursor that is no number stays, so that

@@ -63,7 +63,7 @@ impl Node {
         outcome: Result<flotilla_node_base::event::FileOutcome, String>,
     ) {
         self.with_clients(|clients, facts, io, backend| {
-            clients.finish_file_task(facts, io, backend, outcome)
+            clients.finish_file_task(facts, io, backend, outcome);
         });
     }
 
@@ -75,7 +75,7 @@ impl Node {
     /// Takes the outcome of a [`Notice::Save`](flotilla_node_base::event::Notice::Save).
     pub fn finish_save(&mut self, outcome: Result<(), String>) {
         self.with_clients(|clients, facts, io, backend| {
-            clients.finish_save(facts, io, backend, outcome)
+            clients.finish_save(facts, io, backend, outcome);
         });
     }
 

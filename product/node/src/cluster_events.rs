@@ -54,7 +54,7 @@ impl Node {
                         self.refuse_former_disks();
                     }
                     FoundingOutput::Announce => {
-                        self.cluster.announce(&self.facts, &mut self.io, now)
+                        self.cluster.announce(&self.facts, &mut self.io, now);
                     }
                     FoundingOutput::Founded(record) => self.join(record, now),
                     FoundingOutput::Fatal(text) => self.io.notice(Notice::Fatal(text)),

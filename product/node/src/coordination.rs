@@ -35,7 +35,7 @@ impl Node {
         self.coordinator.begin_waiting(&mut env);
         for effect in env.effects {
             self.with_clients(|clients, facts, io, backend| {
-                clients.carry_out(facts, io, backend, effect)
+                clients.carry_out(facts, io, backend, effect);
             });
         }
     }

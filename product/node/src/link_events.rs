@@ -287,7 +287,7 @@ impl Node {
             }
             PacketKind::Options => cluster.on_options(facts, io, node, body)?,
             PacketKind::Wakeups => {
-                shards.on_wakeup_packet(facts, io, node, body).map_err(to_text)?
+                shards.on_wakeup_packet(facts, io, node, body).map_err(to_text)?;
             }
             PacketKind::Channels => clients.on_channels(io, node, body).map_err(to_text)?,
             PacketKind::Tracking => {

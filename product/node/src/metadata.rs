@@ -38,8 +38,8 @@ impl Node {
     fn update_metadata(&mut self, now: Time) {
         let Self { facts, io, shards, cluster, requests, coordinator, sharding, clients, .. } =
             self;
-        let mut backend = Backend { shards, requests, coordinator, sharding };
-        clients.apply_metadata(facts, io, &mut backend, cluster, now);
+        let mut backend = Backend { shards, cluster, requests, coordinator, sharding };
+        clients.apply_metadata(facts, io, &mut backend, now);
         if let Some(importer) = stored_metadata(backend.shards).map(Metadata::importer)
             && std::mem::replace(&mut facts.importer, importer) == 0
             && importer > 0
@@ -51,8 +51,8 @@ impl Node {
         // The lease comes last: the commands that it releases must see all of the new metadata.
         let Self { facts, io, shards, cluster, requests, coordinator, sharding, clients, .. } =
             self;
-        let mut backend = Backend { shards, requests, coordinator, sharding };
-        clients.update_lease(facts, io, &mut backend, cluster, now);
+        let mut backend = Backend { shards, cluster, requests, coordinator, sharding };
+        clients.update_lease(facts, io, &mut backend, now);
     }
 
     /// Copies the settings that the meta shard stores with the placement of keys to the facts.

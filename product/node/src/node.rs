@@ -202,14 +202,14 @@ impl Node {
         self.follow_metadata(now.time);
         let Self { facts, io, shards, cluster, requests, coordinator, sharding, clients, .. } =
             self;
-        let mut backend = Backend { shards, requests, coordinator, sharding };
-        clients.start_commands(facts, io, &mut backend, cluster, now);
+        let mut backend = Backend { shards, cluster, requests, coordinator, sharding };
+        clients.start_commands(facts, io, &mut backend, now);
         self.drive_long_work(now);
         let Self { facts, io, shards, cluster, requests, coordinator, sharding, clients, .. } =
             self;
         shards.wake_blocked_clients(facts, io, now.time);
-        let mut backend = Backend { shards, requests, coordinator, sharding };
-        clients.continue_commands(facts, io, &mut backend, cluster, now);
+        let mut backend = Backend { shards, cluster, requests, coordinator, sharding };
+        clients.continue_commands(facts, io, &mut backend, now);
         if self.coordinator.has_shared() {
             self.coordinate(|coordinator, io, _| coordinator.send_shared(io));
         }
@@ -222,8 +222,9 @@ impl Node {
         &mut self,
         call: impl FnOnce(&mut Clients, &Facts, &mut Io, &mut Backend<'_>) -> T,
     ) -> T {
-        let Self { facts, io, shards, requests, coordinator, sharding, clients, .. } = self;
-        call(clients, facts, io, &mut Backend { shards, requests, coordinator, sharding })
+        let Self { facts, io, shards, cluster, requests, coordinator, sharding, clients, .. } =
+            self;
+        call(clients, facts, io, &mut Backend { shards, cluster, requests, coordinator, sharding })
     }
 
     /// Returns a read-only view of all parts at `now`.

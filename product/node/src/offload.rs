@@ -129,7 +129,7 @@ impl Node {
             }
             Work::Scan(job) => shards.finish_scan(*job),
             Work::Merge(job) => self.with_clients(|clients, facts, io, backend| {
-                clients.finish_merge_job(facts, io, backend, *job)
+                clients.finish_merge_job(facts, io, backend, *job);
             }),
             Work::Conversion(conn, job) => clients.connections_mut().finish_conversion(conn, job),
         }

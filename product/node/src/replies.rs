@@ -82,10 +82,11 @@ impl Node {
 
     /// Delivers the replies of this node's replicas to its own clients and to peers.
     pub(crate) fn deliver_replies(&mut self, now: Now) {
-        let Self { facts, io, shards, requests, coordinator, sharding, clients, .. } = self;
+        let Self { facts, io, shards, cluster, requests, coordinator, sharding, clients, .. } =
+            self;
         if !shards.replies.invalidations.is_empty() {
             let invalidations = std::mem::take(&mut shards.replies.invalidations);
-            let mut backend = Backend { shards, requests, coordinator, sharding };
+            let mut backend = Backend { shards, cluster, requests, coordinator, sharding };
             clients.deliver_invalidations(facts, io, &mut backend, invalidations);
         }
         if shards.replies.items.is_empty() {

@@ -90,7 +90,7 @@ impl Node {
         }
         self.run_coordinator_timers(now);
         self.with_clients(|clients, facts, io, backend| {
-            clients.run_command_timers(facts, io, backend, now)
+            clients.run_command_timers(facts, io, backend, now);
         });
         let Self { facts, io, shards, cluster, requests, ticker, clients, .. } = self;
         ticker.advance(facts, shards, requests);

@@ -146,12 +146,12 @@ impl Connections {
     }
 
     /// The ids of the clients that match a filter, in order.
-    pub(crate) fn ids_where(&self, is_wanted: impl Fn(&Caller) -> bool) -> Vec<ConnId> {
+    pub fn ids_where(&self, is_wanted: impl Fn(&Caller) -> bool) -> Vec<ConnId> {
         self.callers.iter().filter(|(_, caller)| is_wanted(caller)).map(|(conn, _)| *conn).collect()
     }
 
     /// The number of clients.
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.callers.len() as u64
     }
 

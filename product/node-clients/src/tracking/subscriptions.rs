@@ -179,7 +179,7 @@ impl Subscription {
     ) {
         match self.leader {
             Some((_, node)) if node == facts.me => {
-                shards.on_tracking_item(facts, io, node, (shard, message))
+                shards.on_tracking_item(facts, io, node, (shard, message));
             }
             Some((_, node)) => io.queue_tracking(node, (shard, message)),
             None => {}

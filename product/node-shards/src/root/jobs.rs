@@ -42,7 +42,7 @@ impl Shards {
                 self.execute_effects(facts, io, shard, effects, now);
             }
             JobResult::Halted(halt) => {
-                self.on_applied(facts, io, shard, Err(halt), &mut Vec::new(), now)
+                self.on_applied(facts, io, shard, Err(halt), &mut Vec::new(), now);
             }
             JobResult::Reads(reads) => self.finish_reads(shard, reads),
             JobResult::Search(search) => {

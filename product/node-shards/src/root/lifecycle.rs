@@ -29,7 +29,7 @@ impl Shards {
         let Some(record) = facts.record.clone() else { return };
         let recovered = self.dormant.take_state(&mut self.log_writes, shard);
         let mut replica =
-            Replica::start(facts, io, &record, shard, id, first_voters, recovered, now);
+            Replica::start(facts, io, &record, (shard, id), first_voters, recovered, now);
         replica.unapplied.warnings = self.peer_warnings.for_new_replica();
         self.replicas.insert(shard, replica);
         self.readiness.on_new_replica();
@@ -52,8 +52,7 @@ impl Shards {
         facts: &Facts,
         io: &mut Io,
         shard: ShardId,
-        index: Index,
-        number: u32,
+        (index, number): (Index, u32),
         result: Result<ReadChunk, String>,
         now: Now,
     ) {

@@ -116,7 +116,7 @@ impl Shards {
         let awaits =
             self.replicas.get(shard).is_some_and(|replica| replica.awaits_chunk(index, number));
         if awaits {
-            self.load_chunk(facts, io, shard, index, number, result, now);
+            self.load_chunk(facts, io, shard, (index, number), result, now);
         }
     }
 
@@ -197,7 +197,7 @@ impl Shards {
                 self.read_ahead(facts, io, key, now);
             }
             Some(TransferStep::End { delivered }) => {
-                self.end_sending(facts, io, key, delivered, now)
+                self.end_sending(facts, io, key, delivered, now);
             }
             None => {}
         }
@@ -245,7 +245,8 @@ impl Shards {
     /// Ends copies that are done or hopeless, and delays writes where the budget runs out.
     pub fn watch_copies(&mut self, facts: &Facts, io: &mut Io, now: Now) {
         let Snapshots { catch_up, sender, log, .. } = &mut self.snapshots;
-        catch_up.watch(facts, io, &mut self.replicas, sender, log, &self.commit_times, now.time);
+        catch_up.watch_rate(&self.commit_times, now.time);
+        catch_up.watch(facts, io, &mut self.replicas, sender, log, now.time);
     }
 
     /// Panics if an invariant of the copies to lagging replicas is broken.

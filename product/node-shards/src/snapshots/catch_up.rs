@@ -120,6 +120,14 @@ impl CatchUp {
         }
     }
 
+    /// Adapts the rate of copies to the recent commit times, if that is due.
+    #[inline]
+    pub(crate) fn watch_rate(&mut self, commit_times: &Durations, now: Time) {
+        if now.since(self.rate.counted_at) >= ADAPT_EVERY {
+            self.adapt_rate(commit_times, now);
+        }
+    }
+
     /// Ends copies that are done or hopeless, and delays writes where the budget runs out.
     #[inline]
     pub(crate) fn watch(
@@ -129,12 +137,8 @@ impl CatchUp {
         replicas: &mut Replicas,
         sender: &Sender,
         log: &LogMeter,
-        commit_times: &Durations,
         now: Time,
     ) {
-        if now.since(self.rate.counted_at) >= ADAPT_EVERY {
-            self.adapt_rate(commit_times, now);
-        }
         if self.copies.is_empty() {
             return;
         }

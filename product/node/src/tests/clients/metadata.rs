@@ -53,8 +53,9 @@ fn drain(node: &mut crate::node::Node, conn: ConnId, now: flotilla_node_base::ev
         clients,
         ..
     } = node;
-    let mut backend = flotilla_node_clients::Backend { shards, requests, coordinator, sharding };
-    clients.drain(facts, io, &mut backend, cluster, conn, now);
+    let mut backend =
+        flotilla_node_clients::Backend { shards, cluster, requests, coordinator, sharding };
+    clients.drain(facts, io, &mut backend, conn, now);
 }
 
 #[test]

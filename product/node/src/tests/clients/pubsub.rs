@@ -80,7 +80,10 @@ fn commands_publish_although_their_client_has_gone() {
         host.wait(50_000);
         let pushes = host.take_answer_of(LISTENER);
         assert!(pushes.contains("second") && pushes.contains("third"), "{pushes}");
-        assert_eq!((host.node.clients.connections.len(), &host.closed[..]), (1, &[][..]));
+        assert_eq!(
+            (host.node.clients.connections.ids_where(|_| true).len(), &host.closed[..]),
+            (1, &[][..])
+        );
     }
 }
 
