@@ -9,6 +9,9 @@
 //! | [`log_line`], [`probe`] | lines for the operator, and steps for the simulator |
 //! | [`buffer_pool`], [`id_map`], [`small_map`], [`prefixes`] | containers |
 
+// A layer is no library: its documentation is read with its private items.
+#![allow(rustdoc::private_intra_doc_links)]
+
 pub mod boot;
 pub mod budget;
 pub mod buffer_pool;

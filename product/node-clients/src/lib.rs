@@ -30,6 +30,9 @@
 //! `expect` here. Each exception says why only the node's own bookkeeping reaches it.
 //!
 //! A label such as P8 names a protocol in `docs/internals/protocols.md`.
+
+// A layer is no library: its documentation is read with its private items.
+#![allow(rustdoc::private_intra_doc_links)]
 #![cfg_attr(
     not(test),
     deny(

@@ -19,6 +19,9 @@
 //! Invariant: no replica starts before the node knows its cluster and has checked its disk, or
 //! while the disk is being renewed (`founding/disks.rs`).
 
+// A layer is no library: its documentation is read with its private items.
+#![allow(rustdoc::private_intra_doc_links)]
+
 mod added_shards;
 pub(crate) mod addresses;
 pub mod feature_level;

@@ -31,6 +31,9 @@
 //! - Each attempt that has asked for locks ends with a second phase, which releases them.
 //! - The node's low-water mark never passes an undecided attempt ([`Coordinator::lowest`]).
 
+// A layer is no library: its documentation is read with its private items.
+#![allow(rustdoc::private_intra_doc_links)]
+
 pub mod batching;
 pub mod borrow;
 mod commands;

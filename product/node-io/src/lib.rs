@@ -3,6 +3,9 @@
 //! The node does no IO itself. A part that sends a packet or logs a line queues that here, and the
 //! driver executes it after the turn. A part also leaves notifications for higher parts here.
 
+// A layer is no library: its documentation is read with its private items.
+#![allow(rustdoc::private_intra_doc_links)]
+
 pub mod grace_period;
 mod health;
 pub mod led_slots;

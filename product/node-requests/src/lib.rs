@@ -22,6 +22,9 @@
 //! - Each shard of the node's slot map has a queue, since the node calls [`Requests::open_queues`]
 //!   with each new map. Before the founding there is neither a map nor a queue.
 
+// A layer is no library: its documentation is read with its private items.
+#![allow(rustdoc::private_intra_doc_links)]
+
 pub mod busy;
 pub mod commands;
 mod completion;

@@ -11,6 +11,9 @@
 //!
 //! Invariant: at most one read of the map is open at each shard.
 
+// A layer is no library: its documentation is read with its private items.
+#![allow(rustdoc::private_intra_doc_links)]
+
 mod edits;
 pub mod planner;
 mod samples;

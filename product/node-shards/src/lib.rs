@@ -16,6 +16,9 @@
 //!
 //! A replica's table is a `Machine`. Its *core* is its Raft state machine, which does no IO.
 
+// A layer is no library: its documentation is read with its private items.
+#![allow(rustdoc::private_intra_doc_links)]
+
 pub mod apply_budget;
 pub mod archive_pace;
 pub mod buffers;

@@ -2,7 +2,7 @@
 //! event loops of all nodes, so one request for each command would stall them.
 //!
 //! A run of single-key commands for one database becomes one
-//! [compound](flotilla_kv::execute::compound) command for each shard, which keeps the order of each
+//! [compound] command for each shard, which keeps the order of each
 //! key's commands. Commands of different shards have no key in common, so their order does not
 //! show. `mod.rs` calls this file while it plans `EXEC`.
 
