@@ -1,5 +1,5 @@
 # docker build -f deploy/Dockerfile -t localhost/flotilla:0.5.0 .
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --release --locked -p flotilla \

@@ -16,7 +16,7 @@ permissions:
 jobs:
   check:
     runs-on: ubuntu-latest
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v4
       - run: rustup component add clippy rustfmt
@@ -25,7 +25,7 @@ jobs:
   all:
     runs-on: ubuntu-latest
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests make network namespaces and loop devices.
       options: --privileged --init
     steps:

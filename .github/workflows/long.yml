@@ -46,7 +46,7 @@ jobs:
           - all_mutants
     runs-on: ubuntu-latest
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests make network namespaces and loop devices.
       options: --privileged --init
     steps:

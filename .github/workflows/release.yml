@@ -15,7 +15,7 @@ jobs:
     runs-on: ${{ matrix.machine }}
     container:
       # The binary needs a glibc as new as its builder's.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # buildah mounts the image that it builds.
       options: --privileged --init
     steps:

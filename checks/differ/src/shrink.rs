@@ -152,7 +152,7 @@ fn parts(text: &str) -> Vec<Range<usize>> {
     let mut parts = Vec::new();
     // For each open bracket, the start of the current item, and whether that item is the first.
     let mut open = vec![(0, true)];
-    for (offset, byte) in text.bytes().chain([b')']).enumerate() {
+    for (offset, byte) in text.bytes().chain(*b")").enumerate() {
         match byte {
             b'(' | b'[' | b'{' => open.push((offset + 1, true)),
             b' ' | b',' | b'|' => {

@@ -167,7 +167,7 @@ impl FollowerReads {
 
     /// Refuses all reads, because the follower has lost the leader that it asked.
     pub(crate) fn refuse_all(self, effects: &mut Vec<Effect>) {
-        let asked = self.asked.map(|asked| asked.reads).unwrap_or_default();
+        let asked = self.asked.map_or_default(|asked| asked.reads);
         for id in asked.into_iter().chain(self.waiting) {
             effects.push(Effect::Refuse { id, reason: Refusal::NotLeader });
         }

@@ -106,7 +106,7 @@ impl Segment {
 
     /// Returns the file with these ticks.
     pub fn encode(self, ticks: &[u8]) -> Vec<u8> {
-        self.file_of(&[Block(&lz4_flex::compress_prepend_size(ticks))])
+        self.file_of(&[Block(&lz4_flex::block::compress_prepend_size(ticks))])
     }
 
     /// Returns the file with these blocks.
@@ -158,7 +158,8 @@ impl Segment {
         assert!(self.after <= from, "a reader skips no gap");
         let mut previous = self.after;
         for Block(block) in self.blocks(file)? {
-            let ticks = lz4_flex::decompress_size_prepended(block).map_err(|_| "invalid LZ4")?;
+            let ticks =
+                lz4_flex::block::decompress_size_prepended(block).map_err(|_| "invalid LZ4")?;
             let mut rest = &ticks[..];
             while !rest.is_empty() {
                 let tick = TickChanges::take(&mut rest).ok_or("its changes can't be decoded")?;

@@ -241,7 +241,7 @@ impl Etcd {
 
     /// Applies the peer's settings, each of which has an id of two bytes and a value of four.
     fn take_settings(&mut self, payload: &[u8]) {
-        for setting in payload.chunks_exact(6) {
+        for setting in payload.as_chunks::<6>().0 {
             if u16::from_be_bytes([setting[0], setting[1]]) == INITIAL_WINDOW {
                 let value = u32::from_be_bytes([setting[2], setting[3], setting[4], setting[5]]);
                 let change = i64::from(value) - self.stream_window;

@@ -96,7 +96,7 @@ impl Ratios {
             Ratio::of_pairs(&all(ours), &all(theirs))
         };
         Self {
-            to: theirs.first().map(|row| row.system.clone()).unwrap_or_default(),
+            to: theirs.first().map_or_default(|row| row.system.clone()),
             operations_per_second: ratio(|row| Some(row.operations_per_second)),
             p50: ratio(|row| Some(row.latency_micros.p50)),
             p99: ratio(|row| Some(row.latency_micros.p99)),

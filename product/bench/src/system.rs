@@ -202,7 +202,7 @@ pub(crate) fn tell_apart(systems: &mut [System]) {
     let [ours, theirs] = systems else { return };
     if ours.name == theirs.name {
         for system in [&mut *ours, &mut *theirs] {
-            let first = system.targets.first().map(ToString::to_string).unwrap_or_default();
+            let first = system.targets.first().map_or_default(ToString::to_string);
             system.name = format!("{} at {first}", system.name);
         }
         if ours.name == theirs.name {

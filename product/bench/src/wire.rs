@@ -47,7 +47,7 @@ impl Protocol {
 /// addresses, this tries to connect.
 pub(crate) fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
     let (_, plain) = Protocol::of_address(address);
-    let found: Vec<SocketAddr> = plain.to_socket_addrs().map(Iterator::collect).unwrap_or_default();
+    let found: Vec<SocketAddr> = plain.to_socket_addrs().map_or_default(Iterator::collect);
     one_that_answers(&found)
         .with_context(|| format!("cannot resolve '{address}': use ip:port or etcd://ip:port"))
 }

@@ -330,7 +330,7 @@ impl Login {
             return None;
         }
         let password = self.new_password().clone().or_else(|| self.password.clone());
-        Some((self.user(), password.map(|Password(text)| text).unwrap_or_default()))
+        Some((self.user(), password.map_or_default(|Password(text)| text)))
     }
 
     fn new_password(&self) -> MutexGuard<'_, Option<Password>> {

@@ -46,7 +46,7 @@ pub fn run() -> ExitCode {
     let words = redis_server::with_verb(std::env::args_os().collect());
     let arguments = settings::arguments(words, |name| std::env::var_os(name))
         .unwrap_or_else(|error| arguments::explained(error).exit());
-    let log_format = arguments.verb.operation().map(|it| it.log_format).unwrap_or_default();
+    let log_format = arguments.verb.operation().map_or_default(|it| it.log_format);
     // `redis-server` prepares the process itself, once it has read its configuration.
     if !matches!(arguments.verb, Verb::RedisServer(_)) {
         prepare_process(&arguments.verb);

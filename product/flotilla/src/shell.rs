@@ -93,7 +93,7 @@ fn execute(client: &mut Client, args: &[&[u8]]) -> anyhow::Result<Value> {
         if !listens || reply.as_error().is_some() {
             return Ok(reply);
         }
-        print_reply(&reply)?;
+        _ = print_reply(&reply)?;
     }
 }
 
@@ -216,7 +216,7 @@ pub(crate) fn split(line: &[u8]) -> anyhow::Result<Vec<Vec<u8>>> {
     let bytes = [b" ", line.trim_ascii(), b"\n"].concat();
     let mut decoder = RequestDecoder::new(Limits::default());
     let request = decoder.decode(&bytes).map_err(|_| anyhow!("Invalid argument(s)"))?;
-    Ok(request.map(|request| request.args().map(<[u8]>::to_vec).collect()).unwrap_or_default())
+    Ok(request.map_or_default(|request| request.args().map(<[u8]>::to_vec).collect()))
 }
 
 fn print_line(text: &str) -> std::io::Result<()> {

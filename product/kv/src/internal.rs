@@ -150,7 +150,7 @@ impl Internal {
     /// Builds the command with these arguments.
     pub(crate) fn encode<'a>(self, arguments: impl IntoIterator<Item = &'a [u8]>) -> ArgsBuf {
         let head = [NAME, Self::VERBS[self as usize]];
-        ArgsBuf::from_slices(&head.into_iter().chain(arguments).collect::<SmallVec<[_; 32]>>())
+        ArgsBuf::from_slices(&head.into_iter().chain(arguments).collect::<SmallVec<_, 32>>())
     }
 
     /// Like `encode`, for arguments that are in lists already.

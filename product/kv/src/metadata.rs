@@ -279,7 +279,9 @@ impl Metadata {
         let kind = Kind(position.ok_or("unknown kind of documents")? as u8 + 1);
         let words: Vec<&[u8]> = item.iter().skip(1).collect();
         let mut changes = vec![MetadataChange::Clear];
-        changes.extend(words.chunks_exact(2).map(|pair| MetadataChange::Set(pair[0], pair[1])));
+        changes.extend(
+            words.as_chunks::<2>().0.iter().map(|pair| MetadataChange::Set(pair[0], pair[1])),
+        );
         self.change(kind, &changes)
     }
 

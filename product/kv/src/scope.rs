@@ -235,7 +235,7 @@ impl Ownership {
     /// last move.
     pub(crate) fn digest(&self) -> u64 {
         let mut bytes = [0; WORDS * 8];
-        for (bytes, word) in bytes.chunks_exact_mut(8).zip(self.owned.words.iter()) {
+        for (bytes, word) in bytes.as_chunks_mut::<8>().0.iter_mut().zip(self.owned.words.iter()) {
             bytes.copy_from_slice(&word.to_le_bytes());
         }
         hash_bytes(&bytes)

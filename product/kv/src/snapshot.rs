@@ -182,7 +182,7 @@ struct OpenPart {
 
 /// A piece without its body. Pieces of up to 32 bytes are stored inline, so that capturing
 /// thousands of records needs no allocation per record.
-type Piece = SmallVec<[u8; 32]>;
+type Piece = SmallVec<u8, 32>;
 
 /// A piece captured at the start, with its body, such as a reply or the cluster map.
 #[derive(Debug)]
@@ -518,7 +518,7 @@ pub(crate) fn write_key(
 fn key_piece(old: &OldItem<'_>) -> Piece {
     let mut piece =
         if old.database > 0 { piece(DATABASE, &[&[old.database]]) } else { Piece::new() };
-    piece.extend_from_slice(&piece_of_key(old));
+    piece.extend(&piece_of_key(old));
     piece
 }
 
@@ -535,9 +535,9 @@ fn piece_of_key(old: &OldItem<'_>) -> Piece {
 }
 
 fn piece(kind: u8, fields: &[&[u8]]) -> Piece {
-    let mut bytes = Piece::from_slice(&[kind]);
+    let mut bytes = Piece::from([kind]);
     for field in fields {
-        bytes.extend_from_slice(field);
+        bytes.extend(*field);
     }
     bytes
 }

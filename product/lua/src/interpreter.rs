@@ -302,7 +302,7 @@ impl Program {
 }
 
 fn session_of(run: &Run<'_>, name: &str, flags: Flags) -> Session {
-    let name = SmallVec::from_slice(name.as_bytes());
+    let name = SmallVec::from(name.as_bytes());
     let random = random::Generator::new(run.seed);
     Session { name, random, is_read_only: flags.no_writes, ..Session::default() }
 }

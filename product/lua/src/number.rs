@@ -14,7 +14,7 @@ pub(crate) const LUA_PRECISION: usize = 14;
 
 /// Formats a number as a command argument, as Redis 7.4 does. An integer up to 2^62 keeps all its
 /// digits. Any other number gets the shortest form that round-trips.
-pub(crate) fn argument(number: f64) -> SmallVec<[u8; 32]> {
+pub(crate) fn argument(number: f64) -> SmallVec<u8, 32> {
     if number.fract() == 0.0 && number.abs() <= (1_u64 << 62) as f64 {
         let mut digits = Cursor::new([0; 20]);
         write!(digits, "{}", number as i64).expect("an integer has 20 characters at most");

@@ -129,7 +129,7 @@ fn execute(lua: &mut Lua, purpose: Purpose) -> Result<Value, Fault> {
     let is_resp3 = lua.session().is_resp3;
     let is_read_only = lua.session().is_read_only;
     let is_question = purpose == Purpose::CheckPermission;
-    let args: SmallVec<[&[u8]; 16]> = (1..=count).filter_map(|index| lua.bytes(index)).collect();
+    let args: SmallVec<&[u8], 16> = (1..=count).filter_map(|index| lua.bytes(index)).collect();
     let bytes: usize = args.iter().map(|argument| argument.len()).sum();
     if bytes > COMMAND_BYTES_MAX {
         return fail("The arguments of a command from script are longer than 1 GiB");
@@ -267,7 +267,7 @@ fn sha1(lua: &mut Lua) -> Result<CallResult, Fault> {
     if lua.count() != 1 {
         return fail("wrong number of arguments");
     }
-    let text = lua.check_bytes(1).map(std::borrow::Cow::into_owned).unwrap_or_default();
+    let text = lua.check_bytes(1).map_or_default(std::borrow::Cow::into_owned);
     // The cost is an estimate in instructions: the hash's setup, and then its bytes.
     lua.charge(100 + text.len() as u64 / 4)?;
     lua.push_bytes(sha1_hex(&text).as_bytes())?;

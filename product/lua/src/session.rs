@@ -13,7 +13,7 @@ use crate::{json, random};
 #[derive(Default)]
 pub(crate) struct Session {
     /// The SHA-1 of the script in hexadecimal digits, or the name of the function.
-    pub(crate) name: SmallVec<[u8; 64]>,
+    pub(crate) name: SmallVec<u8, 64>,
     /// Whether a function library is being loaded.
     pub(crate) is_loading: bool,
     /// The functions that the library has registered.

@@ -56,7 +56,7 @@ pub struct OpenWrite {
     /// The shards that the write removes.
     removed: Vec<ShardId>,
     /// The cores' writes, each of which is reported to its core once this write is durable.
-    pub seqs: SmallVec<[(ShardId, WriteSeq); 3]>,
+    pub seqs: SmallVec<(ShardId, WriteSeq), 3>,
 }
 
 impl LogWrites {

@@ -20,7 +20,7 @@ use flotilla_node_requests::{Intent, ReplyTo, Request, RequestList, Requests};
 use flotilla_resp::encode;
 use flotilla_search::Verb;
 use flotilla_shard::META;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use crate::connection::{Protocol, Queued, Start, StartedCommand, Wait};
 use crate::plan::plan_command;
@@ -171,7 +171,7 @@ impl Clients {
             return self.reply_locally(conn, &refusal);
         }
         let request = request_for_change(&caller.client, change);
-        let requests: RequestList = smallvec![Request::whole(META, WHOLE_SHARD, request)];
+        let requests: RequestList = SmallVec::from([Request::whole(META, WHOLE_SHARD, request)]);
         if let Some(why) =
             self.prepare_to_submit(facts, shards, queues, conn, spec.is_write(), &requests)
         {
@@ -289,7 +289,8 @@ impl Clients {
         place: u64,
     ) {
         let Some(caller) = self.connections.get_mut(conn) else { return };
-        let requests = smallvec![Request::whole(META, WHOLE_SHARD, internal::drop_indexes())];
+        let requests =
+            SmallVec::from([Request::whole(META, WHOLE_SHARD, internal::drop_indexes())]);
         let reply_to = |_| ReplyTo::Flush { conn, place };
         queues.submit_for_client(facts, &mut caller.open, requests, Intent::Write, reply_to);
         // Another pass sends the request.

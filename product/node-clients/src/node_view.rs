@@ -205,7 +205,7 @@ impl Overview<'_> {
         shard: ShardId,
         slots: &SlotSet,
     ) -> Vec<(u8, (u64, u64))> {
-        let ranges = self.facts.map.as_ref().map(|map| map.ranges_of(shard)).unwrap_or_default();
+        let ranges = self.facts.map.as_ref().map_or_default(|map| map.ranges_of(shard));
         let owned = SlotSet::from_ranges(&ranges);
         let counted = owned.iter().filter(|slot| slots.contains(*slot)).count() as u64;
         let part = |total: u64| (total * counted).checked_div(owned.len() as u64).unwrap_or(total);

@@ -29,7 +29,7 @@ use flotilla_node_requests::{Request, RequestList};
 use flotilla_node_shards::Shards;
 use flotilla_node_shards::cache::tiny_sizes::refusal_of_change;
 use flotilla_shard::{META, ShardId, Slot, SlotMap, slot_of};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use crate::connection::Client;
 use crate::status::report::cluster_address;
@@ -98,7 +98,7 @@ impl<'a> CommandPlanner<'a> {
                     return Plan::Reply(format!("-ERR {error}\r\n").into_bytes());
                 }
                 let request = Request::whole(META, WHOLE_SHARD, pool.copy(args));
-                Plan::Requests(smallvec![request], None)
+                Plan::Requests(SmallVec::from([request]), None)
             }
             Route::EveryShard(merge) => {
                 // Primaries change without notice to clients, so a write goes to every shard:
@@ -152,7 +152,7 @@ impl<'a> CommandPlanner<'a> {
                 pinned.map_or((shard, true), |(shard, _, all)| (shard, all));
             if has_all_keys {
                 let request = Request::whole(shard, slot.0, pool.copy(args));
-                return Plan::Requests(smallvec![request], None);
+                return Plan::Requests(SmallVec::from([request]), None);
             }
         } else if port_kind == PortKind::Cluster {
             return Plan::Reply(SEVERAL_SLOTS.to_vec());
@@ -170,7 +170,7 @@ impl<'a> CommandPlanner<'a> {
         };
         let mut request = Request::whole(shard, slot.0, pool.copy(args));
         request.spans_shards = !is_common || self.may_sort_over_shards(spec, args);
-        Plan::Requests(smallvec![request], None)
+        Plan::Requests(SmallVec::from([request]), None)
     }
 
     /// Whether a command is a `SORT` whose patterns may name keys of other shards.

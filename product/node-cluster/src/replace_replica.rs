@@ -364,7 +364,7 @@ impl Cluster {
         let assigned = match living {
             None => self.assign_id(facts, io, shards, (shard, node), boot, now),
             Some(id) if !here.is_empty() => {
-                self.advance_membership(facts, io, shards, (shard, node), id, boot, now)
+                self.advance_membership(facts, io, shards, (shard, node, id), boot, now)
             }
             // The id can never be added again. The removal is final once the configuration is
             // committed.
@@ -460,8 +460,7 @@ impl Cluster {
         facts: &Facts,
         io: &mut Io,
         shards: &mut Shards,
-        (shard, node): (ShardId, NodeId),
-        living: ReplicaId,
+        (shard, node, living): (ShardId, NodeId, ReplicaId),
         boot: (u64, u64),
         now: Now,
     ) -> Option<ReplicaId> {

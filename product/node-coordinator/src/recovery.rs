@@ -136,7 +136,7 @@ impl Coordinator {
                 // changed.
                 TransactionRole::Committed(secondaries) => {
                     let machine = shards.replicas.get(shard).and_then(|replica| replica.machine());
-                    let results = machine.map(|machine| machine.results_of(id)).unwrap_or_default();
+                    let results = machine.map_or_default(|machine| machine.results_of(id));
                     let shards = secondaries.into_iter().map(ShardId).collect();
                     SecondPhase::new(id, shard, Decision::Commit, shards).with_results(results)
                 }

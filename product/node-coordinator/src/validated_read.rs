@@ -58,7 +58,7 @@ pub struct ValidatedRead {
     path: ReadPath,
     /// The read versions of the first round, as opaque bytes: one for each request of a batched
     /// read, and otherwise one for each group of keys.
-    versions: Vec<SmallVec<[u8; 16]>>,
+    versions: Vec<SmallVec<u8, 16>>,
     /// The replies that this round still lacks.
     missing: usize,
     /// Whether the second round has begun.

@@ -117,7 +117,7 @@ impl Requests {
 
     /// The ids of a shard's pending reads whose destination `is_wanted`.
     pub fn reads_for(&self, shard: ShardId, is_wanted: impl Fn(ReplyTo) -> bool) -> BTreeSet<u64> {
-        self.queues.get(shard).map(|queue| queue.reads_for(is_wanted)).unwrap_or_default()
+        self.queues.get(shard).map_or_default(|queue| queue.reads_for(is_wanted))
     }
 
     /// Fails the commands for a shard with `BUSY`, if its script has run for `threshold_micros`.

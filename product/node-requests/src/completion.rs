@@ -135,7 +135,7 @@ impl Requests {
     /// Turns the logged reads for a leader whose disk is full into ordinary reads. Returns the
     /// client of each, whose counts of open requests the caller must correct.
     pub fn read_without_log(&mut self, shard: ShardId) -> Vec<ConnId> {
-        self.queues.get_mut(shard).map(RequestQueue::read_without_log).unwrap_or_default()
+        self.queues.get_mut(shard).map_or_default(RequestQueue::read_without_log)
     }
 
     /// Fails the writes for a leader whose disk is full. Uncertain writes stay queued: only their
@@ -147,7 +147,7 @@ impl Requests {
 
     /// Removes and returns a shard's reads.
     pub fn take_reads(&mut self, shard: ShardId) -> Vec<FailedRequest> {
-        self.queues.get_mut(shard).map(|queue| queue.fail_reads(Time::NEVER)).unwrap_or_default()
+        self.queues.get_mut(shard).map_or_default(|queue| queue.fail_reads(Time::NEVER))
     }
 
     /// Fails a shard's requests that have timed out. A write that may have been applied gets

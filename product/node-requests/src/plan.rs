@@ -21,7 +21,7 @@ use flotilla_node_io::Io;
 use flotilla_node_shards::Shards;
 use flotilla_raft::Time;
 use flotilla_shard::{SLOTS, ShardId, Slot, SlotMap};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::{Request, RequestList};
 
@@ -152,7 +152,7 @@ impl<'a> Planner<'a> {
         if map.has_pins() && position.is_some() {
             return Self::with_pinned_keys(request, map);
         }
-        Plan::Requests(smallvec![request], None)
+        Plan::Requests(SmallVec::from([request]), None)
     }
 
     /// Adds the shards with pinned keys to a `SCAN`, since those keys may have any slot. The merged

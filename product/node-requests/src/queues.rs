@@ -16,7 +16,7 @@ pub(crate) struct RequestQueues {
     /// A queue is never removed, since its seqs and its epoch must not begin again.
     all: SmallMap<ShardId, QueueEntry>,
     /// The shards of the active queues, without duplicates.
-    active: SmallVec<[ShardId; 4]>,
+    active: SmallVec<ShardId, 4>,
 }
 
 #[derive(Debug)]

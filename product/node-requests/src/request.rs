@@ -23,7 +23,7 @@ pub struct Request {
 }
 
 /// The requests of one command.
-pub type RequestList = SmallVec<[Request; 1]>;
+pub type RequestList = SmallVec<Request, 1>;
 
 impl Request {
     /// A request for an unsplit command.

@@ -248,7 +248,7 @@ impl ShardingState {
 
     /// The planner's work and its reasons to wait; empty unless this node leads the meta shard.
     pub fn notes(&self, facts: &Facts) -> Vec<String> {
-        self.stored.as_ref().map(|it| self.planner.notes(facts, &it.sharding)).unwrap_or_default()
+        self.stored.as_ref().map_or_default(|it| self.planner.notes(facts, &it.sharding))
     }
 
     /// Makes the next step due at once.

@@ -58,9 +58,9 @@ impl ApplyBudget {
     }
 
     /// The shards with a backlog, in the order in which they take turns.
-    pub(super) fn backlog_order(&self, replicas: &Replicas) -> SmallVec<[ShardId; 16]> {
+    pub(super) fn backlog_order(&self, replicas: &Replicas) -> SmallVec<ShardId, 16> {
         let behind = replicas.values().filter(|replica| replica.has_backlog());
-        let mut shards: SmallVec<[ShardId; 16]> = behind.map(|replica| replica.shard).collect();
+        let mut shards: SmallVec<ShardId, 16> = behind.map(|replica| replica.shard).collect();
         let first = shards.partition_point(|shard| *shard < self.next_backlog);
         shards.rotate_left(first);
         shards

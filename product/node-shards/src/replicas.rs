@@ -244,7 +244,7 @@ impl Replicas {
 
     /// The shards whose summary satisfies `wanted`, in order. If `wanted` holds for a replica, it
     /// must hold for every combined summary that includes the replica.
-    pub fn shards_of(&self, wanted: impl Fn(&Summary) -> bool) -> SmallVec<[ShardId; 16]> {
+    pub fn shards_of(&self, wanted: impl Fn(&Summary) -> bool) -> SmallVec<ShardId, 16> {
         let mut shards = SmallVec::new();
         for block in 0..self.blocks.len().max(1) {
             if !self.blocks.is_empty() && !wanted(&self.block(block)) {

@@ -133,7 +133,8 @@ fn manifest_line(line: &[u8]) -> Option<(String, u8)> {
     let line = [line, b"\n"].concat();
     let mut decoder = RequestDecoder::new(Limits::default());
     let words: Vec<&[u8]> = decoder.decode(&line).ok()??.args().collect();
-    let value = |name: &[u8]| words.chunks_exact(2).find(|pair| pair[0] == name).map(|it| it[1]);
+    let value =
+        |name: &[u8]| words.as_chunks::<2>().0.iter().find(|pair| pair[0] == name).map(|it| it[1]);
     let name = str::from_utf8(value(b"file")?).ok().filter(|name| !name.contains('/'))?;
     Some((name.to_owned(), *value(b"type")?.first()?))
 }

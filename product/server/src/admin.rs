@@ -357,10 +357,14 @@ struct Requester {
 impl<S: Sync> FromRequestParts<S> for Requester {
     type Rejection = Infallible;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+    fn from_request_parts(
+        parts: &mut Parts,
+        _: &S,
+    ) -> impl Future<Output = Result<Self, Infallible>> {
         let client = parts.extensions.get::<SocketAddr>();
         let is_local = client.is_some_and(|client| client.ip().to_canonical().is_loopback());
-        Ok(Self { is_local, is_post: parts.method == Method::POST, headers: parts.headers.clone() })
+        let (is_post, headers) = (parts.method == Method::POST, parts.headers.clone());
+        std::future::ready(Ok(Self { is_local, is_post, headers }))
     }
 }
 

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSo
 
 /// Resolves `host:port`; returns no addresses if the name is unknown.
 pub fn resolve(address: &str) -> Vec<SocketAddr> {
-    address.to_socket_addrs().map(Iterator::collect).unwrap_or_default()
+    address.to_socket_addrs().map_or_default(Iterator::collect)
 }
 
 /// Whether an IP address belongs to this machine: the kernel binds only such addresses.

@@ -278,11 +278,11 @@ fn start_node(
 ) -> Result<Node, ServerError> {
     // The node takes this id only if its disk has none, or needs a new identity.
     let mut storage_id = [0; 16];
-    for part in storage_id.chunks_exact_mut(8) {
+    for part in storage_id.as_chunks_mut::<8>().0 {
         part.copy_from_slice(&random()?.to_le_bytes());
     }
     let mut secret = [0; 32];
-    for part in secret.chunks_exact_mut(8) {
+    for part in secret.as_chunks_mut::<8>().0 {
         part.copy_from_slice(&random()?.to_le_bytes());
     }
     let mut serve = config.options.serve.clone();
@@ -428,7 +428,7 @@ fn log_startup(config: &Config, address: SocketAddr, ports: &Ports, probe: &Prob
         0 => "off".to_owned(),
         number => number.to_string(),
     };
-    let why = probe.why.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
+    let why = probe.why.as_ref().map_or_default(|why| format!(" ({why})"));
     let durable = format!("{}{why}", probe.durability.name());
     let mode = match probe.mode {
         WriteMode::Direct => "O_DIRECT|O_DSYNC",

@@ -38,7 +38,7 @@ fn any_content_under_right_checksums_is_recovered_or_refused() {
     for seed in 0..2_000 {
         laws::segments(&bytes(seed));
         let mut input = laws::plausible();
-        for pair in bytes(seed).chunks_exact(2).take(3) {
+        for pair in bytes(seed).as_chunks::<2>().0.iter().take(3) {
             let length = input.len();
             input[(usize::from(pair[0]) * 7 + usize::from(pair[1])) % length] ^= pair[1];
         }

@@ -182,14 +182,14 @@ impl ClusterView {
     /// Merges the nodes' statuses, of which there is at least one.
     pub(crate) fn merge(said: &BTreeMap<u32, Status>) -> Self {
         let newest = newest(said);
-        let mut moves = newest.map(|status| status.moves.clone()).unwrap_or_default();
+        let mut moves = newest.map_or_default(|status| status.moves.clone());
         for change in &mut moves {
             let all = said.values().flat_map(|status| &status.moves);
             change.copied_percent =
                 all.filter(|it| it.shard == change.shard).find_map(|it| it.copied_percent);
         }
         let (nodes, cluster) =
-            newest.map(|status| (status.nodes.clone(), status.cluster.clone())).unwrap_or_default();
+            newest.map_or_default(|status| (status.nodes.clone(), status.cluster.clone()));
         let shards: Vec<_> = shard_ids(said).map(|shard| ShardView::merge(shard, said)).collect();
         let meta_leader = shards.first().and_then(|meta| said.get(&meta.leader?));
         Self {
@@ -199,11 +199,11 @@ impl ClusterView {
             health: best_verdict(said),
             nodes: nodes.iter().map(|node| NodeView::merge(node, said, &shards)).collect(),
             shards,
-            settings: newest.map(|status| status.settings).unwrap_or_default(),
+            settings: newest.map_or_default(|status| status.settings),
             moves,
             planner_notes: said.values().flat_map(|it| it.planner_notes.clone()).collect(),
             sharding: None,
-            readers: meta_leader.or(newest).map(|it| it.readers.clone()).unwrap_or_default(),
+            readers: meta_leader.or(newest).map_or_default(|it| it.readers.clone()),
         }
     }
 
@@ -310,7 +310,7 @@ impl ClusterView {
     /// The `ip:port` of a node; empty if it is not known.
     pub(crate) fn address(&self, node: u32) -> String {
         let known = self.nodes.iter().find(|known| known.id == node);
-        known.map(|known| known.address.clone()).unwrap_or_default()
+        known.map_or_default(|known| known.address.clone())
     }
 }
 
@@ -327,7 +327,7 @@ fn newest(said: &BTreeMap<u32, Status>) -> Option<&Status> {
 fn best_verdict(said: &BTreeMap<u32, Status>) -> Health {
     let sight =
         |it: &&Status| (it.health.nodes.len(), it.health.tolerance.is_some(), it.map_version);
-    said.values().max_by_key(sight).map(|status| status.health.clone()).unwrap_or_default()
+    said.values().max_by_key(sight).map_or_default(|status| status.health.clone())
 }
 
 /// The node with the newest slot map, among those that know all shards.
@@ -363,14 +363,14 @@ impl NodeView {
             level: own.map_or(0, |status| status.level),
             known_level: own.map_or(0, |status| status.known_level),
             ready: own.is_some_and(|status| status.ready),
-            waiting_for: own.map(|status| status.waiting_for.clone()).unwrap_or_default(),
+            waiting_for: own.map_or_default(|status| status.waiting_for.clone()),
             disk_full: own.is_some_and(|status| status.disk_full),
             disk_free_bytes: own.map_or(0, |status| status.disk_free_bytes),
             disk_total_bytes: own.map_or(0, |status| status.disk_total_bytes),
             memory_full: own.is_some_and(|status| status.memory_full),
             used_memory: own.map_or(0, |status| status.used_memory),
             max_memory: own.map_or(0, |status| status.max_memory),
-            shortages: own.map(|status| status.shortages.clone()).unwrap_or_default(),
+            shortages: own.map_or_default(|status| status.shortages.clone()),
             incarnation: own.map_or(0, |status| status.incarnation),
             starts: own.map_or(0, |status| status.incarnation & STARTS),
             disk: own.map_or(0, |status| status.disk),
@@ -408,15 +408,13 @@ impl ShardView {
         let newest = replicas.iter().max_by_key(|(_, replica)| replica.applied);
         // Which nodes have replicas comes from the cluster map, and the slots from the slot map.
         let placed = self::newest(said).and_then(|it| it.shards.iter().find(|it| it.id == shard));
-        let mut members: Vec<(u32, bool)> = placed
-            .map(|view| {
-                let voters = view.voters.iter().map(|&node| (node, true));
-                voters.chain(view.learners.iter().map(|&node| (node, false))).collect()
-            })
-            .unwrap_or_default();
+        let mut members: Vec<(u32, bool)> = placed.map_or_default(|view| {
+            let voters = view.voters.iter().map(|&node| (node, true));
+            voters.chain(view.learners.iter().map(|&node| (node, false))).collect()
+        });
         members.sort_unstable();
         let owner = newest_slots(said).and_then(|it| it.shards.iter().find(|it| it.id == shard));
-        let ranges = owner.map(|view| view.ranges.clone()).unwrap_or_default();
+        let ranges = owner.map_or_default(|view| view.ranges.clone());
         let lead = replicas.iter().find(|(node, _)| Some(*node) == leader);
         Self {
             id: shard,

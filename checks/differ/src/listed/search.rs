@@ -353,7 +353,7 @@ fn is_refused_only_by_redis(exchange: &Exchange<'_>) -> bool {
 }
 
 pub(super) fn id(row: &Value) -> &str {
-    entry(row, "id").map(text).unwrap_or_default()
+    entry(row, "id").map_or_default(text)
 }
 
 fn find<'a>(page: &'a Value, key: &str) -> Option<&'a Value> {

@@ -114,7 +114,7 @@ impl Cluster {
 
     pub(crate) fn voters_at_leader(&self, shard: ShardId) -> Vec<NodeId> {
         let leader = self.leader_of(shard).and_then(|at| self.node_at(at));
-        leader.map(|node| node.voters(shard)).unwrap_or_default()
+        leader.map_or_default(|node| node.voters(shard))
     }
 
     /// Whether the node on one machine has the present address of another.

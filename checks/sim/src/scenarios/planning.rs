@@ -116,7 +116,7 @@ fn delay_a_removal(world: &mut World) -> Result<(), String> {
     world.cluster.set_cut([(leader, node)]);
     operate(world, &Request::Set(Setting::Replicas(3)))?;
     world.run_for(600 * MILLI)?;
-    let voters = world.cluster.node_at(leader).map(|it| it.voters(shard)).unwrap_or_default();
+    let voters = world.cluster.node_at(leader).map_or_default(|it| it.voters(shard));
     if voters.len() != 3 || voters.contains(&world.cluster.id_of(node)) {
         return Ok(());
     }
@@ -201,7 +201,7 @@ fn let_the_planner_leave(world: &mut World) -> Result<(), String> {
     let mut is_early = false;
     await_step(world, "the node has left", |it| {
         let Some(members) = it.newest_members() else { return false };
-        let meta = members.placement(META).map(Placement::wanted).unwrap_or_default();
+        let meta = members.placement(META).map_or_default(Placement::wanted);
         is_early |= !meta.contains(&node) && it.has_data(node);
         members.state_of(node) == MemberState::Left
     })?;

@@ -74,8 +74,7 @@ impl Group {
     #[must_use]
     pub fn new(mut members: Members, reason: GroupReason, used_on: u32) -> Self {
         members.normalize();
-        let mut name =
-            members.names().next().map(|it| it.escape_ascii().to_string()).unwrap_or_default();
+        let mut name = members.names().next().map_or_default(|it| it.escape_ascii().to_string());
         // The escaped name is ASCII, so any length is a character boundary.
         name.truncate(NAME_BYTES_MAX);
         let found = BTreeSet::new();

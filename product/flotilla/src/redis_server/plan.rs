@@ -281,7 +281,7 @@ impl Plan {
         let mut given = BTreeMap::new();
         // `key` names the flag of `serve`, and `name` the directive that an error should blame.
         let mut set = |key: &str, name: &str, value: OsString| {
-            let place = self.last.get(name).map(Directive::location).unwrap_or_default();
+            let place = self.last.get(name).map_or_default(Directive::location);
             given.insert(key.to_owned(), settings::GivenValue { value, place });
         };
         for (name, directive) in self.last.iter().filter(|(_, it)| self.is_flag(it)) {

@@ -97,9 +97,9 @@ fn rows(scope: SettingScope) -> impl Iterator<Item = &'static Setting> {
 fn table(scope: SettingScope) -> String {
     let mut text = "\n| setting | means |\n|---|---|\n".to_owned();
     for setting in rows(scope) {
-        let flag = setting.flag.map(|it| format!(" (`--{it}` of `serve`)")).unwrap_or_default();
+        let flag = setting.flag.map_or_default(|it| format!(" (`--{it}` of `serve`)"));
         let default = setting.default.filter(|it| setting.is_changeable() && !it.is_empty());
-        let default = default.map(|it| format!(" [default: {it}]")).unwrap_or_default();
+        let default = default.map_or_default(|it| format!(" [default: {it}]"));
         _ = writeln!(text, "| `{}`{flag} | {}{default} |", setting.name, setting.summary);
     }
     text

@@ -114,8 +114,7 @@ fn completed(line: &str) -> (usize, Vec<String>) {
         [] => all().map(|spec| spec.name).chain(["help", "exit"]).collect(),
         [first] if first.eq_ignore_ascii_case("help") => all().map(|spec| spec.name).collect(),
         [container] => find(container.as_bytes())
-            .map(|spec| spec.subcommands.iter().map(Spec::verb).collect())
-            .unwrap_or_default(),
+            .map_or_default(|spec| spec.subcommands.iter().map(Spec::verb).collect()),
         _ => Vec::new(),
     };
     // A completion keeps the case that the user has begun with; an empty word gets upper case.

@@ -40,8 +40,7 @@ impl HistoryFile {
     /// Opens the current user's history.
     pub(super) fn open() -> Self {
         history_path(std::env::var_os(VARIABLE), std::env::var_os("HOME"))
-            .map(|path| Self::at(&path))
-            .unwrap_or_default()
+            .map_or_default(|path| Self::at(&path))
     }
 
     /// Opens or creates the file, and reads its last lines.

@@ -110,12 +110,12 @@ fn locked_sources() -> Vec<PathBuf> {
     let lock = fs::read_to_string(lock).expect("the workspace has it");
     let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cargo")));
-    let registries = home.map(|home| in_order(&home.join("registry/src"))).unwrap_or_default();
+    let registries = home.map_or_default(|home| in_order(&home.join("registry/src")));
     let mut found = Vec::new();
     for package in lock.split("[[package]]").skip(1) {
         let field = |name: &str| {
             let line = package.lines().find_map(|line| line.strip_prefix(name));
-            line.map(|value| value.trim_matches([' ', '=', '"'])).unwrap_or_default()
+            line.map_or_default(|value| value.trim_matches([' ', '=', '"']))
         };
         let folder = format!("{}-{}", field("name"), field("version"));
         for registry in &registries {

@@ -69,9 +69,9 @@ fn split_by_class<T: Ord>(
     }
     // This only checks the number of arguments, on which the split below relies.
     spec.last_key_of(args.len())?;
-    let words: SmallVec<[&[u8]; INLINE_WORDS]> = args.iter().collect();
+    let words: SmallVec<&[u8], INLINE_WORDS> = args.iter().collect();
     let (head, keyed) = words.split_at(spec.first_key as usize);
-    let mut groups = SmallVec::<[Group<'_, T>; INLINE_WORDS]>::new();
+    let mut groups = SmallVec::<Group<'_, T>, INLINE_WORDS>::new();
     for (words, position) in keyed.chunks(spec.key_step as usize).zip(0..) {
         let slot = slot_of(words[0]);
         groups.push(Group { slot, class: class_of(slot, words[0]), position, words });
@@ -102,9 +102,9 @@ struct Group<'a, T> {
 
 /// The command of one part: the arguments before the first key, then the part's groups.
 fn part<T>(whole: Args<'_>, head: &[&[u8]], groups: &[Group<'_, T>]) -> Part {
-    let mut words: SmallVec<[&[u8]; INLINE_WORDS]> = head.into();
+    let mut words: SmallVec<&[u8], INLINE_WORDS> = head.into();
     for group in groups {
-        words.extend_from_slice(group.words);
+        words.extend(group.words);
     }
     let args = ArgsBuf::from_slices(&words).with_context_of(whole);
     let positions = groups.iter().map(|group| group.position).collect();

@@ -53,7 +53,7 @@ pub(super) struct Recording<'a> {
     now_ms: u64,
     level: u8,
     /// The command's keys in this shard.
-    keys: SmallVec<[NamedKey<'a>; 2]>,
+    keys: SmallVec<NamedKey<'a>, 2>,
     /// Whether the command also names a key of another shard.
     has_lent_key: bool,
     shortcut: Option<Shortcut>,

@@ -159,7 +159,7 @@ impl Machine {
 
     /// The cost of the dirty keys that were read since the last call.
     pub fn take_indexing_cost(&mut self) -> IndexingCost {
-        self.indexes.as_mut().map(|it| std::mem::take(&mut it.cost)).unwrap_or_default()
+        self.indexes.as_mut().map_or_default(|it| std::mem::take(&mut it.cost))
     }
 
     /// Tells the reads that follow since which version of the catalog this replica has led its

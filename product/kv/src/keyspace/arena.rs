@@ -64,7 +64,7 @@ pub(super) const OFFSET_MASK: u32 = (CHUNKS_MAX * CHUNK_BYTES) as u32 - 1;
 const HOLES_MIN: usize = 128;
 
 /// Most sub-tables have one chunk, which is stored inline to save a memory access.
-type Chunks = SmallVec<[Vec<u8>; 1]>;
+type Chunks = SmallVec<Vec<u8>, 1>;
 
 /// Small items and the holes between them. Offsets count as if all chunks had their full size. The
 /// field order serves the cache layout of [`SlotTable`](super::slot_table::SlotTable).

@@ -114,7 +114,7 @@ impl Keyspace {
             self.others.iter().fold(self.totals, |first, &other| first.without(other))
         } else {
             let totals = self.others.get_mut(usize::from(database) - 1);
-            totals.map(std::mem::take).unwrap_or_default()
+            totals.map_or_default(std::mem::take)
         };
         // Each table records the entry that last changed it, and those records are gone with the
         // tables. `all_changed_at` therefore makes all keys count as changed by this entry.

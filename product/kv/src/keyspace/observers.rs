@@ -237,7 +237,7 @@ impl super::Keyspace {
     /// Takes the keyspace events since the last call.
     pub fn take_events(&mut self) -> Vec<KeyEvent> {
         let events = self.observers.as_mut().and_then(|observers| observers.events.as_mut());
-        events.map(std::mem::take).unwrap_or_default()
+        events.map_or_default(std::mem::take)
     }
 
     /// Records a keyspace event.
@@ -276,7 +276,7 @@ impl super::Keyspace {
 
     /// Takes the events that the current command has reported.
     pub(crate) fn take_reported(&mut self) -> Vec<&'static str> {
-        self.observers.as_mut().map(|it| std::mem::take(&mut it.reported)).unwrap_or_default()
+        self.observers.as_mut().map_or_default(|it| std::mem::take(&mut it.reported))
     }
 
     /// Drops the observers if none is active, so that most keyspaces pay nothing for them.

@@ -46,7 +46,7 @@ const STEPS_PER_CALL: usize = KEYS_PER_TABLE;
 const COW_ENTRY_BYTES: usize = 128;
 
 /// The old states of changed keys, by table and hash.
-pub(super) type CowEntries = BTreeMap<(TableId, u64), SmallVec<[CowEntry; 1]>>;
+pub(super) type CowEntries = BTreeMap<(TableId, u64), SmallVec<CowEntry, 1>>;
 
 /// A copy-on-write entry: a changed key's state at the start of the snapshot.
 #[derive(Debug)]
@@ -382,7 +382,7 @@ impl SnapshotView {
     }
 
     /// Returns the view's keys with this hash in the current table, ascending.
-    fn old_items<'a>(&'a self, live: &'a Slots, hash: u64) -> SmallVec<[OldItem<'a>; 2]> {
+    fn old_items<'a>(&'a self, live: &'a Slots, hash: u64) -> SmallVec<OldItem<'a>, 2> {
         let at = self.position.0;
         let mut old_items = SmallVec::new();
         for item in

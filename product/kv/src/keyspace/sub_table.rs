@@ -187,8 +187,8 @@ impl SubTable {
         }
         let view = self.arena.view(item_ref.offset());
         if Arena::is_small(view.key_len, view.value().len() + tail.len()) {
-            let mut body = Body::from_slice(view.body);
-            body.extend_from_slice(tail);
+            let mut body = Body::from(view.body);
+            body.extend(tail);
             let (key, value) = body.split_at(view.key_len);
             let expires_at_ms = view.expires_at_ms;
             self.arena.remove(item_ref.offset());
@@ -227,7 +227,7 @@ impl SubTable {
         } else if !self.arena.set_expiry(item_ref.offset(), expires_at_ms) {
             // The item has no field for an expiry, and is stored anew with one.
             let view = self.arena.view(item_ref.offset());
-            let body = Body::from_slice(view.body);
+            let body = Body::from(view.body);
             let key_len = view.key_len;
             let (key, bytes) = body.split_at(key_len);
             self.arena.remove(item_ref.offset());
@@ -503,7 +503,7 @@ impl Bucket {
 }
 
 /// A temporary copy of the key and value of a small item.
-type Body = SmallVec<[u8; 512]>;
+type Body = SmallVec<u8, 512>;
 
 const _: () = assert!(OFFSET_MASK < ItemRef::PACKED, "an offset leaves the flags' bits free");
 

@@ -279,7 +279,7 @@ impl Keyspace {
     pub(crate) fn undo_attempt(&mut self) {
         // Each swap is its own inverse. The saved keys name table numbers, which no swap changes.
         let undo = self.observers.as_mut().and_then(|it| it.undo.as_mut());
-        let swaps = undo.map(|undo| std::mem::take(&mut undo.swaps)).unwrap_or_default();
+        let swaps = undo.map_or_default(|undo| std::mem::take(&mut undo.swaps));
         swaps.into_iter().rev().for_each(|(one, other)| self.swap_undoably(one, other));
         // The observers stay out until the keys are restored, so that none takes the rollback for a
         // write. A running snapshot is no observer, and still saves what it needs.

@@ -32,7 +32,7 @@
 //!   continues the earlier place.
 
 use flotilla_resp::encode;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::Machine;
 use super::answers::{AnswerSink, Answers};
@@ -50,7 +50,7 @@ use crate::session::Position;
 use crate::transactions::{LockSet, QueuedGroup, State};
 
 /// Joined commands, which are executed together.
-pub(super) type Group<'a> = SmallVec<[ChunkCommand<'a>; 4]>;
+pub(super) type Group<'a> = SmallVec<ChunkCommand<'a>, 4>;
 
 /// The connection's number in a stored group that needs none: only the computation of locks reads
 /// that number.
@@ -334,7 +334,7 @@ pub(super) fn group_of<'a>(
     first: ChunkCommand<'a>,
     others: &mut impl Iterator<Item = (ChunkCommand<'a>, u8)>,
 ) -> Group<'a> {
-    let mut group: Group<'a> = smallvec![first];
+    let mut group: Group<'a> = SmallVec::from([first]);
     while group.last().is_some_and(|last| last.joined)
         && let Some((next, _)) = others.next()
     {

@@ -20,7 +20,7 @@
 //! A collision of two such hashes only causes a needless wait.
 
 use flotilla_shard::slot_of;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::Machine;
 use super::groups::Group;
@@ -57,7 +57,7 @@ impl Machine {
             &self.state,
             &self.ownership.owned,
             (node, sender),
-            &smallvec![read],
+            &SmallVec::from([read]),
             self.clock_ms,
         );
         lock_queue.has_lock_conflict(&locks, before)

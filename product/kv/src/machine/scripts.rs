@@ -161,7 +161,7 @@ impl Execution<'_> {
         group: &Group<'_>,
         level: u8,
         sink: &mut AnswerSink<'_>,
-    ) -> Option<SmallVec<[usize; 4]>> {
+    ) -> Option<SmallVec<usize, 4>> {
         let is_known = |it: Named<'_>| it.text.is_some() || self.state.scripts.has(&it.sha1);
         let has_texts = |call| {
             ScriptCall::named_by(call).is_none_or(is_known)
@@ -218,7 +218,7 @@ impl Execution<'_> {
         sink: &mut AnswerSink<'_>,
     ) {
         let starts = [start].into_iter().chain(ends.iter().copied());
-        let replies: SmallVec<[_; 4]> = starts.zip(ends).map(|(start, end)| start..*end).collect();
+        let replies: SmallVec<_, 4> = starts.zip(ends).map(|(start, end)| start..*end).collect();
         for (command, reply) in group.iter().zip(&replies) {
             if let Position::New(place) = self.session.position(command.seq) {
                 let bytes = &sink.answers.bytes[reply.clone()];

@@ -65,7 +65,7 @@ pub struct CallView<'a> {
 }
 
 /// The keys and then the arguments of a call. Most calls need no allocation for them.
-pub type CallWords<'a> = SmallVec<[&'a [u8]; 8]>;
+pub type CallWords<'a> = SmallVec<&'a [u8], 8>;
 
 impl<'a> ScriptCall<'a> {
     /// A call of a script.

@@ -39,7 +39,7 @@ pub enum CallReport {
 #[non_exhaustive]
 pub struct ScriptCalls {
     /// The counts of each command.
-    pub counts: SmallVec<[CallCount; 2]>,
+    pub counts: SmallVec<CallCount, 2>,
     /// The number of errors by code, without an error that became the script's reply.
     pub errors: Vec<(Vec<u8>, u32)>,
     /// The first commands, for [`CallReport::Commands`].
@@ -115,13 +115,11 @@ impl ScriptCalls {
 
     /// Passes the tag and the text of each note to `put`.
     pub(super) fn write(&self, put: &mut impl FnMut([&[u8]; 2])) {
-        let mut text = SmallVec::<[u8; 64]>::new();
+        let mut text = SmallVec::<u8, 64>::new();
         for CallCount { name, calls, rejected, failed } in &self.counts {
             text.clear();
-            text.extend_from_slice(
-                [calls, rejected, failed].map(|count| count.to_le_bytes()).as_flattened(),
-            );
-            text.extend_from_slice(name.as_bytes());
+            text.extend([calls, rejected, failed].map(|count| count.to_le_bytes()).as_flattened());
+            text.extend(name.as_bytes());
             put([b"N", &text]);
         }
         for (code, errors) in &self.errors {

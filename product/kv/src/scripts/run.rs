@@ -700,5 +700,5 @@ pub(crate) fn key_in_other_database_at(args: Args<'_>, level: u8) -> Option<(u8,
         _ => return None,
     };
     let database: u8 = std::str::from_utf8(args.get(database)?).ok()?.parse().ok()?;
-    Some((database, args.get(key)?)).filter(|_| database < DATABASES)
+    (database < DATABASES).then_some((database, args.get(key)?))
 }

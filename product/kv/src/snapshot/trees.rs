@@ -184,7 +184,7 @@ fn has_scores(kind: Kind) -> bool {
 }
 
 /// An entry's score, or 0, and its elements.
-type Entry<'a> = (u64, SmallVec<[Element<'a>; 3]>);
+type Entry<'a> = (u64, SmallVec<Element<'a>, 3>);
 
 /// The next entry; `None` if its bytes are incomplete.
 fn read_entry<'a>(reader: &mut Reader<'a>, kind: Kind) -> Result<Option<Entry<'a>>, Malformed> {

@@ -99,7 +99,7 @@ impl LockSet {
 
 /// The numbers of the places that need one lock, in ascending order. Most locks have one.
 #[derive(Clone, Debug, Default)]
-struct Queue(SmallVec<[u64; 2]>);
+struct Queue(SmallVec<u64, 2>);
 
 impl Queue {
     fn first(&self) -> Option<u64> {

@@ -69,7 +69,7 @@ impl Case {
 
 /// Overwrites a byte of a text for each three bytes: two for the place, and the new one.
 fn damage(mut text: Vec<u8>, changes: &[u8]) -> Vec<u8> {
-    for change in changes.chunks_exact(3) {
+    for change in changes.as_chunks::<3>().0 {
         let place = usize::from(u16::from_le_bytes([change[0], change[1]])) % text.len();
         text[place] = change[2];
     }

@@ -34,7 +34,7 @@ pub struct BlockedClient {
     /// The time of the timeout, if any.
     pub(super) until: Option<Time>,
     /// The shards that own the keys, ascending.
-    pub(super) shards: SmallVec<[ShardId; 4]>,
+    pub(super) shards: SmallVec<ShardId, 4>,
     /// The command's `$` stream ids. The client registers only after they are resolved.
     pub(super) ends: StreamEnds,
     pub(super) progress: Progress,
@@ -58,10 +58,10 @@ impl BlockedClient {
     }
 
     /// The shards that own the awaited keys now.
-    pub(super) fn owners(&self, facts: &Facts) -> SmallVec<[ShardId; 4]> {
+    pub(super) fn owners(&self, facts: &Facts) -> SmallVec<ShardId, 4> {
         let keys = awaited_keys(self.spec, self.args.as_args());
         let owners = keys.filter_map(|key| facts.map.as_ref()?.owner_of(key));
-        let mut shards: SmallVec<[ShardId; 4]> = owners.collect();
+        let mut shards: SmallVec<ShardId, 4> = owners.collect();
         shards.sort_unstable();
         shards.dedup();
         shards

@@ -158,5 +158,5 @@ pub(super) fn unblock(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Ch
     };
     let id = u64::try_from(id).ok().filter(|id| view.blocked_clients().contains(id));
     encode::integer(out, i64::from(id.is_some()));
-    id.map(|id| NodeAction::Unblock { id, is_error: is(b"error") }.into()).unwrap_or_default()
+    id.map_or_default(|id| NodeAction::Unblock { id, is_error: is(b"error") }.into())
 }

@@ -78,7 +78,7 @@ pub(super) fn info(client: &Client, out: &mut Vec<u8>) {
         ];
         flags.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
     });
-    let prefixes = client.tracker.as_ref().map(|it| it.mode.prefixes()).unwrap_or_default();
+    let prefixes = client.tracker.as_ref().map_or_default(|it| it.mode.prefixes());
     encode::map_header(out, 3);
     encode::bulk(out, "flags");
     encode::set_header(out, flags.len());
@@ -155,7 +155,7 @@ fn mode(client: &Client, options: &Options<'_>) -> Result<TrackingMode, Vec<u8>>
     } else if (is_opt_in && was(TrackedKeys::OptOut)) || (is_opt_out && was(TrackedKeys::OptIn)) {
         return Err(switching("OPTIN/OPTOUT mode").into());
     } else if is_broadcast {
-        let present = before.map(TrackingMode::prefixes).unwrap_or_default();
+        let present = before.map_or_default(TrackingMode::prefixes);
         TrackedKeys::Broadcast(with_prefixes(present, &options.prefixes)?)
     } else if is_opt_in {
         TrackedKeys::OptIn

@@ -49,7 +49,7 @@ impl CopyFilter {
     /// Creates the filter of a replica that asks for these slots.
     pub fn new(slots: ReplicaSlots, feed: &FeedRequests) -> Self {
         let mut file = Writer::new(Vec::new(), feed.server.version());
-        let header = file.encoded(&[]).map(std::mem::take).unwrap_or_default();
+        let header = file.encoded(&[]).map_or_default(std::mem::take);
         let page_bytes = feed.page_bytes as usize;
         let held = Some(Vec::new());
         Self { slots, header, page_bytes, unread: Vec::new(), held, judged_at: page_bytes }

@@ -254,7 +254,7 @@ impl Handshake {
 
     /// The last digits of the replication id; empty if the replica gets all slots.
     pub(super) fn fingerprint(&self) -> String {
-        self.filter().as_ref().map(ReplicaSlots::fingerprint).unwrap_or_default()
+        self.filter().as_ref().map_or_default(ReplicaSlots::fingerprint)
     }
 
     /// Applies the options of a `REPLCONF`. An `Err` is the client's error; the options before the

@@ -165,7 +165,7 @@ impl Output {
 /// Visits the effects of a transaction's parts. Each part has every flush, which must run only
 /// once: a second flush would remove another shard's later writes.
 fn each_item<'a>(parts: &[&'a [u8]], mut visit: impl FnMut(Tag, Args<'a>)) {
-    let mut rests: SmallVec<[&[u8]; 4]> = parts.into();
+    let mut rests: SmallVec<&[u8], 4> = parts.into();
     loop {
         // Each round takes all parts up to their next flush, and then that flush once.
         let mut flush = None;

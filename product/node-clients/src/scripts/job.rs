@@ -73,7 +73,7 @@ pub(crate) struct Job {
 #[derive(Debug, Default)]
 struct Run {
     /// The SHA-1 of each script and of the user's permissions, and how each was sent.
-    texts: SmallVec<[([u8; 20], Sending); 2]>,
+    texts: SmallVec<([u8; 20], Sending), 2>,
     /// The reply of a job that gathers none.
     reply: Vec<u8>,
     sent_at: Time,
@@ -102,7 +102,7 @@ pub(super) enum Restart {
     Relocate(Keys),
 }
 
-type Replies = SmallVec<[Vec<u8>; 1]>;
+type Replies = SmallVec<Vec<u8>, 1>;
 
 /// The result of a job.
 #[derive(Debug)]
@@ -159,7 +159,7 @@ impl Job {
         let mut requests = RequestList::new();
         // A leading request makes the shard undo all commands together, and checks the watch.
         if self.gather.as_deref().is_some_and(Gather::begins_with_check) || self.is_batch() {
-            let watch = self.client.as_ref().map(|it| it.watch_in(shard)).unwrap_or_default();
+            let watch = self.client.as_ref().map_or_default(|it| it.watch_in(shard));
             requests.push(Request::whole(shard, WHOLE_SHARD, commands::attempt(view.facts, watch)));
         }
         let mut run = Run { sent_at: view.facts.last_now.time, ..Run::default() };

@@ -43,7 +43,7 @@ pub(crate) struct ScriptCommands {
     /// The commands as the client sent them, addressed to their shards.
     pub(super) requests: RequestList,
     /// The scripts, by the ascending indexes of their requests.
-    scripts: SmallVec<[(usize, Script); 1]>,
+    scripts: SmallVec<(usize, Script), 1>,
     /// Whether the client may cache a reply, so that the node must learn the scripts' keys (P28).
     pub(super) tracks_reads: bool,
 }
@@ -63,7 +63,7 @@ pub(crate) enum Pipelining {
 /// The scripts of a transaction, while the node plans its commands in order.
 #[derive(Debug, Default)]
 pub(crate) struct TransactionScripts {
-    scripts: SmallVec<[(usize, Script); 1]>,
+    scripts: SmallVec<(usize, Script), 1>,
     /// The scripts and functions as the commands so far will leave them, once one changes them.
     preview: Option<(Catalog, Metadata)>,
     tracks_reads: bool,

@@ -23,7 +23,7 @@ use flotilla_raft::Time;
 use flotilla_resp::{Value, encode, parse_value};
 use flotilla_search::Verb;
 use flotilla_shard::{META, slot_of};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::rounds::{Rounds, Step};
 use super::{Env, Event, Member, Progress, error_reply, refusal};
@@ -171,7 +171,7 @@ impl Deletion {
         self.stage = Stage::Definition;
         let NamedIndex { name, definition, .. } = &self.index;
         let drop = internal::drop_index(name, definition.prefixes());
-        env.send(smallvec![Request::whole(META, WHOLE_SHARD, drop)], Intent::Write);
+        env.send(SmallVec::from([Request::whole(META, WHOLE_SHARD, drop)]), Intent::Write);
         Progress::Waits
     }
 

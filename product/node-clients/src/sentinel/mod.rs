@@ -36,7 +36,7 @@ use crate::status::report::node_statuses;
 use crate::status::{NodeStatus, SentinelStatus};
 use masters::{Masters, group_of};
 
-type Nodes = SmallVec<[NodeId; 16]>;
+type Nodes = SmallVec<NodeId, 16>;
 
 /// The Sentinel of a node.
 #[derive(Debug, Default)]

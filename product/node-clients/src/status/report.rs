@@ -75,7 +75,7 @@ impl Overview<'_> {
         let unready = unready.concat();
         let waiting_for = [unready.clone(), self.alerts()].concat();
         Status {
-            cluster: self.cluster.founding.cluster().map(|id| id.to_string()).unwrap_or_default(),
+            cluster: self.cluster.founding.cluster().map_or_default(|id| id.to_string()),
             epoch: self.facts.map_epoch(),
             level: self.facts.level,
             known_level: self.facts.options.known_level,
@@ -388,8 +388,8 @@ pub(crate) fn node_statuses(facts: &Facts, io: &Io) -> Vec<NodeStatus> {
             http_port,
             linked: io.hears(facts, node, facts.last_now.time),
             tls: io.has_tls_link(node),
-            state: member.map(|member| member.state).unwrap_or_default(),
-            zone: member.map(|member| member.site.zone.clone()).unwrap_or_default(),
+            state: member.map_or_default(|member| member.state),
+            zone: member.map_or_default(|member| member.site.zone.clone()),
         }
     };
     io.node_ids(facts).map(status).collect()

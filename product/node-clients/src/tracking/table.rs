@@ -43,7 +43,7 @@ pub(super) struct Reader {
 #[derive(Debug, Default)]
 pub(super) struct Table {
     /// The readers are in ascending order.
-    readers: BTreeMap<Box<[u8]>, SmallVec<[Reader; 1]>>,
+    readers: BTreeMap<Box<[u8]>, SmallVec<Reader, 1>>,
     /// The number of pairs of a key and a reader.
     items: usize,
     /// The memory of the keys, with `KEY_BYTES` for each.
@@ -77,7 +77,7 @@ impl Table {
                 Err(at) => readers.insert(at, reader),
             }
         } else {
-            self.readers.insert(key.into(), SmallVec::from_slice(&[reader]));
+            self.readers.insert(key.into(), SmallVec::from([reader]));
             self.key_bytes += key.len() + KEY_BYTES;
             self.changes.push((key.to_vec(), TrackingMessage::Track(tracked_hash(key))));
         }

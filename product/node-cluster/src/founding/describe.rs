@@ -304,7 +304,7 @@ fn sender(hello: &Hello) -> String {
 
 /// The id of the disk with which a node founded or joined the cluster.
 fn first_disk(members: &Membership, node: NodeId) -> StorageId {
-    members.member(node).map(|member| member.storage_id).unwrap_or_default()
+    members.member(node).map_or_default(|member| member.storage_id)
 }
 
 fn name_shards(shards: &[ShardId]) -> String {

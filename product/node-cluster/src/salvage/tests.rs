@@ -96,7 +96,7 @@ impl Logs {
         table.apply(index.0, &payload, &mut answers).expect("no checkpoint is named");
         let (term, kind, payload) = (Term(self.term), EntryKind::Normal, Payload::new(payload));
         self.entries.entry(shard).or_default().push(Entry { index, term, kind, payload });
-        answers.iter().last().map(|answer| answers.reply(answer).to_vec()).unwrap_or_default()
+        answers.iter().last().map_or_default(|answer| answers.reply(answer).to_vec())
     }
 
     fn write(&mut self, shard: u32, line: &str) {
@@ -177,7 +177,7 @@ impl Logs {
             let configuration = Route::default().configuration(&founders(&self.record, *shard));
             let of =
                 |last: &Entry| SnapshotMeta { index: last.index, term: last.term, configuration };
-            let snapshot = before.last().map(of).unwrap_or_default();
+            let snapshot = before.last().map_or_default(of);
             (*shard, Recovered { snapshot, entries: entries.to_vec(), ..Recovered::default() })
         };
         DataDirectory {

@@ -139,7 +139,7 @@ impl Clock {
         now: Now,
     ) -> Option<Bounds> {
         let mut count = 0;
-        let mut known = SmallVec::<[Bounds; 8]>::new();
+        let mut known = SmallVec::<Bounds, 8>::new();
         for node in voters {
             count += 1;
             if node == me {

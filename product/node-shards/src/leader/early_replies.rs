@@ -41,7 +41,7 @@ impl Replica {
         facts: &Facts,
         io: &mut Io,
         now: Time,
-    ) -> SmallVec<[ReplicaId; 2]> {
+    ) -> SmallVec<ReplicaId, 2> {
         self.note_waking(io, now);
         let mut followers = SmallVec::new();
         let Some(lead) = &self.lead else { return followers };

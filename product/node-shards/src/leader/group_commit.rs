@@ -68,7 +68,7 @@ pub(crate) struct Proposal {
     pub(crate) before: Index,
     /// The followers that may commit the entry without waiting for the leader's commit index (P36,
     /// `early_replies.rs`).
-    pub(crate) early: SmallVec<[ReplicaId; 2]>,
+    pub(crate) early: SmallVec<ReplicaId, 2>,
 }
 
 impl Replica {

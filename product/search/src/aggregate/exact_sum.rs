@@ -31,7 +31,7 @@ const PLACE_MAX: usize = 40;
 pub(super) struct ExactSum {
     /// Digit `i` counts multiples of 2^(64 (`lowest_place` + `i`)). A digit may be negative, and
     /// may exceed 64 bits.
-    digits: SmallVec<[i128; 3]>,
+    digits: SmallVec<i128, 3>,
     lowest_place: i32,
     /// The sum of the terms that are not finite: 0, an infinity or NaN.
     special: f64,
@@ -42,7 +42,7 @@ struct Normalized {
     is_negative: bool,
     lowest_place: i32,
     /// The digits of the magnitude, from the lowest. The last is not 0.
-    digits: SmallVec<[u64; 6]>,
+    digits: SmallVec<u64, 6>,
 }
 
 impl ExactSum {
@@ -168,7 +168,7 @@ impl ExactSum {
     }
 
     /// Returns the digits of `sign` times the sum, or `None` if that product is negative.
-    fn carried(&self, sign: i128) -> Option<SmallVec<[u64; 6]>> {
+    fn carried(&self, sign: i128) -> Option<SmallVec<u64, 6>> {
         let mut digits = SmallVec::new();
         let mut carry = 0;
         for digit in &self.digits {

@@ -68,12 +68,12 @@ struct Group {
     /// The hash of `values`, so that the table grows without reading those.
     hash: u64,
     /// A single key lies inline, which spares each lookup and each comparison a cache miss.
-    values: SmallVec<[Value; 1]>,
+    values: SmallVec<Value, 1>,
     accumulators: Vec<Accumulator>,
 }
 
 /// One value for each key of a grouping.
-type Combination<'a> = SmallVec<[&'a Value; 4]>;
+type Combination<'a> = SmallVec<&'a Value, 4>;
 
 impl<'a> Groups<'a> {
     /// No groups yet. `seed` seeds the hash table, and no result depends on it.

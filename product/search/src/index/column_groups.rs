@@ -113,7 +113,7 @@ impl<'a> GroupColumns<'a> {
         budget: &mut Budget<'_>,
     ) -> Result<Option<usize>> {
         budget.work.spend(1 + self.keys.len(), LOOKUP / 2)?;
-        let mut values = SmallVec::<[_; 4]>::new();
+        let mut values = SmallVec::<_, 4>::new();
         for (input, column) in &self.keys {
             let value = column.get(id).expect("the match has a code for each key");
             if input.needs_spelling_of(&value) {

@@ -90,9 +90,9 @@ impl Word {
 /// Words that wait for their lookup.
 #[derive(Default)]
 struct Batch {
-    bytes: SmallVec<[u8; BATCH_WORDS * HEAD_BYTES]>,
+    bytes: SmallVec<u8, { BATCH_WORDS * HEAD_BYTES }>,
     /// The place in `bytes` and the hash of each word.
-    words: SmallVec<[(Range<usize>, u32); BATCH_WORDS]>,
+    words: SmallVec<(Range<usize>, u32), BATCH_WORDS>,
 }
 
 impl Dictionary {
@@ -126,7 +126,7 @@ impl Dictionary {
         let mut batch = Batch::default();
         text::tokenize(text, stop_words, |word, _| {
             let start = batch.bytes.len();
-            batch.bytes.extend_from_slice(word);
+            batch.bytes.extend(word);
             batch.words.push((start..batch.bytes.len(), self.by_hash.hash(word)));
             if batch.words.len() == BATCH_WORDS {
                 self.intern_batch(&mut batch, numbers);
@@ -139,7 +139,7 @@ impl Dictionary {
     fn intern_batch(&mut self, batch: &mut Batch, numbers: &mut Vec<u32>) {
         // This first pass only warms the cache, so it need not compare the texts.
         let hashes = batch.words.iter().map(|(_, hash)| *hash);
-        let known: SmallVec<[u32; BATCH_WORDS]> =
+        let known: SmallVec<u32, BATCH_WORDS> =
             hashes.filter_map(|hash| self.by_hash.find(hash, |_| true)).collect();
         self.prefetch(&known);
         for (place, hash) in batch.words.drain(..) {

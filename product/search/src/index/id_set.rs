@@ -24,6 +24,8 @@ const LINE_IDS: usize = 16;
 /// A set gives back memory when it has shrunk by this factor. The gap also keeps a set near
 /// [`FEW_MAX`] from changing its form with every write.
 const SHRINK_FACTOR: usize = 3;
+/// A list of so many ids needs no allocation.
+const INLINE_IDS: usize = 4;
 /// A full list grows by one in so many parts. Doubling would waste a third of an index's lists.
 const GROWTH_PARTS: usize = 4;
 /// With one id in so many, or more, setting bits is cheaper than sorting.
@@ -33,7 +35,7 @@ const SPARSENESS_MAX: usize = 256;
 #[derive(Clone, Debug)]
 pub(super) enum IdSet {
     /// Ascending ids.
-    Few(SmallVec<[u32; 4]>),
+    Few(SmallVec<u32, INLINE_IDS>),
     Many(RoaringBitmap),
 }
 
@@ -61,7 +63,7 @@ impl IdSet {
             return true;
         }
         if ids.len() == ids.capacity() {
-            ids.reserve_exact((ids.len() / GROWTH_PARTS).max(ids.inline_size()));
+            ids.reserve_exact((ids.len() / GROWTH_PARTS).max(INLINE_IDS));
         }
         ids.insert(position, id);
         true

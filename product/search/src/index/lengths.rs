@@ -59,6 +59,6 @@ impl Lengths {
 
 /// The least length with the same leading bits.
 fn class_of(words: u32) -> u32 {
-    let other_bits = (u32::BITS - words.leading_zeros()).saturating_sub(LEADING_BITS);
+    let other_bits = words.bit_width().saturating_sub(LEADING_BITS);
     words >> other_bits << other_bits
 }

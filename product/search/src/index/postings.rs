@@ -31,7 +31,7 @@ impl Postings {
         assert!(frequency > 0, "a document has each of its words");
         assert!(self.ids.insert(id), "a document enters the postings of a word once");
         let repetitions = frequency - 1;
-        let bits = (usize::BITS - repetitions.leading_zeros()) as usize;
+        let bits = repetitions.bit_width() as usize;
         if self.slices.len() < bits {
             self.resize(bits);
         }

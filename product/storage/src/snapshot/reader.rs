@@ -149,7 +149,7 @@ fn content_of(bytes: &[u8], chunk: &Chunk) -> Option<Vec<u8>> {
     if chunk.lengths.0 == chunk.lengths.1 {
         return Some(stored.to_vec());
     }
-    lz4_flex::decompress(stored, chunk.lengths.0 as usize).ok()
+    lz4_flex::block::decompress(stored, chunk.lengths.0 as usize).ok()
 }
 
 /// One file to read, whose name goes into each error.

@@ -71,7 +71,7 @@ impl SnapshotWriter {
             self.place_kept_below(first);
         }
         let mut out = self.header_if_first();
-        let packed = lz4_flex::compress(content);
+        let packed = lz4_flex::block::compress(content);
         // The reader takes equal lengths for an uncompressed chunk, so only a shorter result is
         // used.
         let stored = if packed.len() < content.len() { &packed[..] } else { content };

@@ -48,8 +48,7 @@ impl Findings {
     pub(super) fn add(&mut self, place: Option<DatabaseKey<'_>>, reason: &str) {
         if let Some(label) = self.label {
             let name = |(database, key)| format!("key {} in database {database}: ", shown(key));
-            Progress::new()
-                .say(&format!("{label}: {}{reason}", place.map(name).unwrap_or_default()));
+            Progress::new().say(&format!("{label}: {}{reason}", place.map_or_default(name)));
         }
         self.count += 1;
         if self.first.len() < LISTED_MAX {

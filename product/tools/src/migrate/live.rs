@@ -589,7 +589,8 @@ fn may_run_info(client: &mut Client) -> anyhow::Result<bool> {
 /// A field of the reply to `HELLO`, which every user may send.
 fn hello(client: &mut Client, name: &str) -> anyhow::Result<String> {
     let fields = array(client.command(&[b"HELLO", b"2"])?)?;
-    let pair = fields.chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(name.as_bytes()));
+    let pair =
+        fields.as_chunks::<2>().0.iter().find(|pair| pair[0].as_bytes() == Some(name.as_bytes()));
     let value = pair.and_then(|pair| pair[1].as_bytes());
     Ok(String::from_utf8_lossy(value.with_context(|| format!("HELLO has no {name}"))?).into_owned())
 }

@@ -335,7 +335,7 @@ impl Encoded {
         });
         let Value::Array(words) = commands.nth(position)? else { return None };
         let name = String::from_utf8_lossy(words.first()?.as_bytes()?);
-        let argument = words.get(1).and_then(Value::as_bytes).map(shown).unwrap_or_default();
+        let argument = words.get(1).and_then(Value::as_bytes).map_or_default(shown);
         Some(format!("{name} {argument}"))
     }
 }

@@ -161,7 +161,7 @@ pub(crate) fn key_count(pipe: &mut Pipe) -> anyhow::Result<u64> {
 /// Adds up the replies to pairs of `SELECT` and `DBSIZE`.
 fn sum_of_counts(replies: &[Value]) -> anyhow::Result<u64> {
     let mut sum = 0;
-    for pair in replies.chunks_exact(2) {
+    for pair in replies.as_chunks::<2>().0 {
         // A database that the user may not select must not pass for an empty one.
         if let Some(error) = pair[0].as_error().filter(|error| error.starts_with("NOPERM")) {
             bail!("can't count the cluster's keys: {error}");
@@ -173,7 +173,6 @@ fn sum_of_counts(replies: &[Value]) -> anyhow::Result<u64> {
             [_, other] => {
                 bail!("unexpected reply to DBSIZE: {}", crate::print::for_people(other));
             }
-            _ => {}
         }
     }
     Ok(sum)

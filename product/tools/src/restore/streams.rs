@@ -74,8 +74,8 @@ fn elements(value: Option<&Value>) -> &[Value] {
 
 /// A field of a map in RESP2, where names and values alternate.
 fn field<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
-    let mut pairs = elements(Some(map)).chunks_exact(2);
-    Some(&pairs.find(|pair| pair[0].as_bytes() == Some(name.as_bytes()))?[1])
+    let (pairs, _) = elements(Some(map)).as_chunks();
+    pairs.iter().find(|[key, _]| key.as_bytes() == Some(name.as_bytes())).map(|[_, value]| value)
 }
 
 /// An integer field; 0 if the reply lacks it.

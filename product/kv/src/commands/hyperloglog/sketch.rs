@@ -336,7 +336,7 @@ impl Registers {
         let highest = VALUE_BITS as usize + 1;
         let mut sum = total * tau((total - f64::from(frequencies[highest])) / total);
         for &frequency in frequencies[1..highest].iter().rev() {
-            sum = (sum + f64::from(frequency)) * 0.5;
+            sum = f64::midpoint(sum, f64::from(frequency));
         }
         sum += total * sigma(f64::from(frequencies[0]) / total);
         // One half divided by the logarithm of 2.

@@ -103,7 +103,7 @@ fn increment(
     call.edit(call.arg(1), |set: &mut SortedSetEdit| {
         set.update(member, |old| {
             let score = old.map_or(number, |old| old + number);
-            result = Some(score).filter(|_| allows(options, old, score));
+            result = allows(options, old, score).then_some(score);
             // Infinities of opposite signs give NaN. That score is not stored, and fails the
             // command below.
             result.filter(|score| !score.is_nan())

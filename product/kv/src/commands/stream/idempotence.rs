@@ -159,7 +159,7 @@ pub(super) fn record_effects(
 /// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`: a change removes all records.
 pub(crate) fn xcfgset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let stream = call.stream(call.arg(1))?.ok_or(NO_SUCH_KEY)?;
-    let old = stream.idempotence().map(|it| it.window).unwrap_or_default();
+    let old = stream.idempotence().map_or_default(|it| it.window);
     let mut seconds = None;
     let mut records = None;
     let mut words = call.args.iter().skip(2);

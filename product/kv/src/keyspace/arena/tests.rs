@@ -69,7 +69,7 @@ fn a_shorter_value_overwrites_a_longer_one_does_not() {
 fn packing_leaves_the_items_and_no_hole() {
     let keys: Vec<[u8; 8]> = (0..200_u64).map(u64::to_le_bytes).collect();
     let items: Vec<(&[u8], &[u8], Option<u64>)> =
-        keys.iter().map(|key| (&key[..], &key[..3], Some(5).filter(|_| key[0] % 2 == 0))).collect();
+        keys.iter().map(|key| (&key[..], &key[..3], (key[0] % 2 == 0).then_some(5))).collect();
     let (mut arena, mut offsets) = filled(&items);
     let mut left = keys.clone();
     while !arena.is_sparse() {
@@ -86,7 +86,7 @@ fn packing_leaves_the_items_and_no_hole() {
     for (key, &offset) in left.iter().zip(&offsets) {
         let view = arena.view(offset);
         assert_eq!((view.key(), view.value()), (&key[..], &key[..3]));
-        assert_eq!(view.expires_at_ms, Some(5).filter(|_| key[0] % 2 == 0));
+        assert_eq!(view.expires_at_ms, (key[0] % 2 == 0).then_some(5));
     }
 }
 

@@ -35,7 +35,7 @@ impl StreamTree {
             add_entry(key, id, fields, emit);
         }
         set_head(key, entries.head(), emit);
-        let window = self.idempotence().map(|it| it.window).unwrap_or_default();
+        let window = self.idempotence().map_or_default(|it| it.window);
         if window != Window::default() {
             set_window(key, window, emit);
         }

@@ -108,7 +108,10 @@ impl StreamContent {
     /// The window is stored unchecked: `RESTORE` checks `Window::is_valid` first.
     pub(crate) fn put(&self, stream: &mut StreamEdit, ahead_ms: u64) {
         for (id, fields) in &self.entries {
-            stream.append(*id, fields.chunks_exact(2).map(|pair| (&pair[0][..], &pair[1][..])));
+            stream.append(
+                *id,
+                fields.as_chunks::<2>().0.iter().map(|pair| (&pair[0][..], &pair[1][..])),
+            );
         }
         let StreamHead { last_id, max_deleted_id, entries_added, has_counters } = self.head;
         let last_id = last_id.into();

@@ -80,7 +80,7 @@ fn put_digits(mut number: u64, buffer: &mut [u8]) -> usize {
 }
 
 /// A sequence of encoded numbers.
-pub(super) type Numbers = SmallVec<[u8; NUMBERS_BYTES]>;
+pub(super) type Numbers = SmallVec<u8, NUMBERS_BYTES>;
 const NUMBERS_BYTES: usize = 64;
 
 /// Encodes numbers one after the other.
@@ -102,7 +102,7 @@ pub(super) fn write<const COUNT: usize>(numbers: [u64; COUNT]) -> Numbers {
         }
         len += 1;
     }
-    Numbers::from_buf_and_len(text, len)
+    Numbers::inline_with_length(text, len)
 }
 
 /// Decodes exactly `COUNT` numbers; `None` if the bytes are not an output of [`write()`].

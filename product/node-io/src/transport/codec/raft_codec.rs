@@ -66,7 +66,7 @@ pub struct RaftPacket {
     /// Every frame of the sender's log up to this one is durable.
     pub durable_through: u64,
     /// The messages, in order; most packets have one.
-    pub messages: SmallVec<[(ShardId, Message); 1]>,
+    pub messages: SmallVec<(ShardId, Message), 1>,
     /// The signals, which follow all messages.
     pub signals: Vec<(ShardId, Signal)>,
 }

@@ -289,7 +289,7 @@ impl ReadQueue {
 
     /// Removes all reads but those in an open quorum round, which join `ready` when it ends.
     pub(super) fn take_all_but_rounds(&mut self) -> Vec<LeaderRead> {
-        let mut reads: Vec<LeaderRead> = self.pending_reads.drain(..).collect();
+        let mut reads: Vec<LeaderRead> = std::mem::take(&mut self.pending_reads);
         reads.extend(self.ready.drain(..).flat_map(|group| group.reads));
         reads.extend(self.heavy_reads.take().into_iter().flat_map(|heavy| heavy.reads));
         reads.extend(self.heavy_queue.take());

@@ -254,7 +254,7 @@ fn search_waits_for_all_parts_of_its_scan() {
     host.holds_jobs = true;
     ask(host, "FT.SEARCH v '*=>[KNN 1 @v $v]' NOCONTENT PARAMS 2 v aaa@ DIALECT 2");
     assert!(!run_job(host));
-    let mut parts: Vec<_> = host.jobs.drain(..).collect();
+    let mut parts: Vec<_> = std::mem::take(&mut host.jobs);
     assert_eq!(parts.len(), 3);
     let first = parts.remove(0);
     host.holds_jobs = false;

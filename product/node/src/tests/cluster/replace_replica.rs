@@ -48,7 +48,7 @@ fn the_leftover_of_an_unfinished_replacement_is_removed() {
     host.wait(1_000);
     let crate::node::Node { facts, io, shards, cluster, .. } = &mut host.node;
     assert_eq!(here(shards), [living, leftover]);
-    cluster.advance_membership(facts, io, shards, (shard, me), living, (1, 1), host.now);
+    cluster.advance_membership(facts, io, shards, (shard, me, living), (1, 1), host.now);
     assert_eq!(here(shards), [living]);
 }
 

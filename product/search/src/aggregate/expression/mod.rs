@@ -153,12 +153,12 @@ impl Expression {
         row: &'a Slots,
         budget: &mut Budget<'_>,
     ) -> Result<Operand<'a>> {
-        let mut operands: SmallVec<[Cow<'a, Value>; 3]> = SmallVec::new();
+        let mut operands: SmallVec<Cow<'a, Value>, 3> = SmallVec::new();
         for argument in arguments {
             let Some(operand) = self.evaluate(argument, row, budget)? else { return Ok(None) };
             operands.push(operand);
         }
-        let values: SmallVec<[&Value; 3]> = operands.iter().map(|value| value.plain()).collect();
+        let values: SmallVec<&Value, 3> = operands.iter().map(|value| value.plain()).collect();
         Ok(function.call(&values, budget)?.map(Cow::Owned))
     }
 

@@ -114,7 +114,7 @@ impl Bases {
     fn check<'a>(&mut self, shared: &'a Shared) -> anyhow::Result<Archive<'a>> {
         // The store must have these segments. A later upload might be missing from the listing
         // without being lost, so this comes first.
-        let stored = shared.state().archiver.stored().map(Segment::finish).unwrap_or_default();
+        let stored = shared.state().archiver.stored().map_or_default(Segment::finish);
         let mut archive = Archive::look(&shared.store, &mut self.manifests)?;
         lease::check(shared, archive.record.as_ref())?;
         archive.catalog.evidence = archive.catalog.evidence.max(stored);

@@ -128,7 +128,8 @@ pub(super) fn run(import: &Import) -> anyhow::Result<ExitCode> {
              `flotilla import --cut-over --force`"
         )
     } else if end.is::<NoReplication>() {
-        import.copy_once()?;
+        // The import fails whatever that copy lacks.
+        _ = import.copy_once()?;
         bail!(
             "{end}, so the keys were copied once, and later writes are not followed. Stop the \
              writers, empty the cluster, and import again without --follow"
