@@ -27,7 +27,7 @@ use mimalloc::MiMalloc;
 /// The size of the allocator's smallest pages.
 pub(crate) const PAGE_BYTES: usize = 64 << 10;
 /// A larger block has pages of its own.
-pub(crate) const SHARED_BYTES_MAX: usize = 512 << 10;
+pub(crate) const SHARED_BYTES_MAX: usize = 80 << 10;
 /// The smallest block whose memory [`return_block`] returns. Such a block covers several pages of
 /// the system.
 const RETURNED_BYTES_MIN: usize = 16 << 10;
@@ -71,7 +71,7 @@ pub(crate) fn share_glibc_arenas() {
 }
 
 /// Starts or stops returning each long block to the system when it is freed. The allocator returns
-/// only whole pages, so one buffer in use keeps up to 4 MiB of freed ones resident.
+/// only whole pages, so one buffer in use keeps up to 512 KiB of freed ones resident.
 pub(crate) fn set_returns_blocks(returns: bool) {
     RETURNS_BLOCKS.store(returns, Relaxed);
 }
@@ -212,7 +212,7 @@ mod tests {
     #[test]
     #[expect(unsafe_code, reason = "the interface of a C library")]
     fn counted_blocks_have_the_allocators_sizes() {
-        for bytes in (16..SHARED_BYTES_MAX).step_by(7) {
+        for bytes in (16..=SHARED_BYTES_MAX).step_by(7) {
             // SAFETY: the function only computes.
             assert_eq!(
                 block_bytes(bytes),

@@ -192,12 +192,11 @@ fn is_sparse(live: usize, size: usize, page_bytes: usize) -> bool {
 }
 
 /// Identifies the page of a block: the page's address divided by its size, and that size. Returns
-/// `None` if the block shares no page. The ranges are those of mimalloc's three sizes of pages.
+/// `None` if the block shares no page. The ranges are those of mimalloc's two sizes of pages.
 fn page_of(block: &Vec<u8>) -> Option<(usize, usize)> {
     let size = match block.capacity() {
         1..=10_240 => PAGE_BYTES,
-        10_241..=81_920 => 8 * PAGE_BYTES,
-        81_921..=SHARED_BYTES_MAX => 64 * PAGE_BYTES,
+        10_241..=SHARED_BYTES_MAX => 8 * PAGE_BYTES,
         _ => return None,
     };
     Some((block.as_ptr().addr() / size, size))
@@ -229,14 +228,9 @@ mod tests {
 
     #[test]
     fn block_lies_in_a_page_of_its_size_class() {
-        for (capacity, page_bytes) in [
-            (1, 64 << 10),
-            (10_240, 64 << 10),
-            (10_241, 512 << 10),
-            (81_920, 512 << 10),
-            (81_921, 4 << 20),
-            (SHARED_BYTES_MAX, 4 << 20),
-        ] {
+        for (capacity, page_bytes) in
+            [(1, 64 << 10), (10_240, 64 << 10), (10_241, 512 << 10), (SHARED_BYTES_MAX, 512 << 10)]
+        {
             let block = Vec::<u8>::with_capacity(capacity);
             let (page, size) = page_of(&block).expect("the block shares a page");
             assert_eq!(size, page_bytes, "{capacity}");
