@@ -14,7 +14,8 @@ use crate::pairs::{Pair, PairCounts};
 /// class's usual count, so that a hundred runs do not fall below it by chance.
 const FAULTS_FLOOR: u64 = 15;
 /// The floors of faults that few families have.
-const STAGED: [(Fault, u64); 8] = [
+const STAGED: [(Fault, u64); 9] = [
+    (Fault::Migration, 3),
     (Fault::TornTransfer, 3),
     (Fault::Figure8, 8),
     (Fault::FinishUpgrade, 5),

@@ -146,6 +146,8 @@ faults! {
     Leave,
     /// An operator changes the number of replicas, or the time after which a node is replaced.
     ChangeSetting,
+    /// All nodes stop, and start with the latest program on disks of a level that it does not serve.
+    Migration,
     /// A node is at its memory limit for a while.
     MemoryFull,
 }

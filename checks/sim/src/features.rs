@@ -254,6 +254,7 @@ impl Features {
             config.old_percent = *random.pick(&[60, 100]);
             mix.every = 150 * MILLI;
             mix.add(&[(Fault::Upgrade, 12), (Fault::Downgrade, 1), (Fault::FinishUpgrade, 8)]);
+            mix.add(&[(Fault::Migration, 3)]);
         }
         if self.has(Feature::Memory) {
             mix.from += random.below(1_000) * MILLI;

@@ -26,6 +26,8 @@ pub(crate) struct Machine {
     pub(crate) clocks: Clocks,
     /// The highest feature level that the installed program knows.
     pub(crate) known_level: u8,
+    /// The node state that counts as one of a level below the served ones.
+    pub(crate) outdated_state: Option<Vec<u8>>,
     /// Counts the processes that ran here.
     pub(crate) boots: u64,
     /// The start time of the last process.
@@ -130,6 +132,7 @@ impl Machine {
             disk: MemoryDisk::new(),
             clocks,
             known_level: FEATURE_LEVEL,
+            outdated_state: None,
             boots: 0,
             stale_at: None,
             current_at: 0,

@@ -63,6 +63,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "flotilla-archive",
             "flotilla-rdb",
             "flotilla-node",
+            "flotilla-node-cluster",
             "flotilla-storage",
             "flotilla-kv",
             "flotilla-raft",

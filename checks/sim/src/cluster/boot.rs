@@ -11,6 +11,7 @@ use crate::config::Mutant;
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::family::LOST_SEED;
 use crate::fault::Fault;
+use crate::faults::upgrades::state_at_boot;
 use crate::hosts::{EVEN_ZONES, ZONE_OF_MACHINE};
 use crate::layout::CLUSTER_PORT;
 use crate::machine::{DiskFault, Process};
@@ -105,7 +106,7 @@ impl Cluster {
         Boot {
             layout,
             me,
-            node_state: lane.node_state,
+            node_state: lane.node_state.map(|it| state_at_boot(&self.machines[at], it)),
             shards: lane.shards,
             lost: lane.lost,
             incomplete: lane.incomplete,

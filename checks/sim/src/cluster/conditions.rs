@@ -141,6 +141,7 @@ impl Cluster {
             | F::ReadError
             | F::Upgrade
             | F::Downgrade
+            | F::Migration
             | F::NewAddress
             | F::Stop => process.is_none(),
             F::Rot

@@ -216,6 +216,7 @@ pub(super) fn upgrades(config: &mut Config, mix: &mut FaultMix, random: &mut Ran
         (Fault::Upgrade, 24),
         (Fault::Downgrade, 8),
         (Fault::FinishUpgrade, 16),
+        (Fault::Migration, 4),
         (Fault::CrashLeader, 2),
         (Fault::Kill, 2),
         (Fault::PowerLoss, 1),

@@ -111,6 +111,7 @@ const AIMS: [Aim; 8] = [
             (Fault::TornTransfer, 8),
             (Fault::TornTransfer, 8),
             (Fault::Vanish, 4),
+            (Fault::Migration, 4),
             (Fault::Downgrade, 1),
             (Fault::Upgrade, 3),
             (Fault::FinishUpgrade, 2),

@@ -197,6 +197,7 @@ impl Faults {
             Fault::Upgrade | Fault::Downgrade | Fault::FinishUpgrade => {
                 upgrades::inject(cluster, fault, any, random)
             }
+            Fault::Migration => upgrades::begin_migration(cluster, random),
             Fault::NewAddress | Fault::Stop | Fault::Join | Fault::Leave | Fault::ChangeSetting => {
                 membership::change_membership(cluster, fault, any, random)
             }

@@ -1,11 +1,14 @@
 //! Programs of two feature levels: machines get a later program, or an earlier one again, while an
 //! operator raises the level of the cluster.
 
-use flotilla_shard::{FEATURE_LEVEL, OLDEST_SERVED_LEVEL};
+use flotilla_node_cluster::founding::NodeState;
+use flotilla_shard::{ClusterMap, FEATURE_LEVEL, OLDEST_SERVED_LEVEL};
+use flotilla_storage::examine;
 
 use super::processes;
 use crate::cluster::Cluster;
 use crate::fault::Fault;
+use crate::machine::Machine;
 use crate::random::Random;
 
 /// Restarts every machine that has an old program with the latest one.
@@ -30,4 +33,44 @@ pub(super) fn inject(cluster: &mut Cluster, fault: Fault, at: usize, random: &mu
         processes::crash(cluster, at, random);
     }
     changes
+}
+
+/// Stops a cluster at the oldest served level, and has it start as one of the level before.
+///
+/// No program here serves that level, so the logs stay as they are. The cluster must be at rest in
+/// its level and map, or a node could learn the true level from a peer.
+pub(super) fn begin_migration(cluster: &mut Cluster, random: &mut Random) -> bool {
+    let map_at_rest = |machine: &Machine| {
+        let level = machine.process.as_ref().filter(|_| machine.serves())?.node.level();
+        let state = NodeState::decode(&stored_state(machine)?, FEATURE_LEVEL).ok()?;
+        let levels = [level, state.least_level];
+        (levels == [OLDEST_SERVED_LEVEL; 2]).then_some(state.map)
+    };
+    let maps: Option<Vec<_>> = cluster.machines.iter().map(map_at_rest).collect();
+    if maps.is_none_or(|maps| maps.iter().any(|map| *map != maps[0])) {
+        return false;
+    }
+    for at in 0..cluster.machines.len() {
+        processes::crash(cluster, at, random);
+        let machine = &mut cluster.machines[at];
+        machine.known_level = FEATURE_LEVEL;
+        machine.outdated_state = stored_state(machine);
+    }
+    true
+}
+
+/// The node state with which a machine starts, given the one on its disk.
+pub(crate) fn state_at_boot(machine: &Machine, stored: Vec<u8>) -> Vec<u8> {
+    if machine.outdated_state.as_ref() != Some(&stored) {
+        return stored;
+    }
+    let mut state = NodeState::decode(&stored, FEATURE_LEVEL).expect("the node has written it");
+    let map = state.cluster_map().expect("the cluster is founded");
+    state.least_level = OLDEST_SERVED_LEVEL - 1;
+    state.map = Some(ClusterMap { level: state.least_level, ..map });
+    state.encode()
+}
+
+fn stored_state(machine: &Machine) -> Option<Vec<u8>> {
+    examine(&mut machine.disk.clone()).ok()?.node_state
 }

@@ -33,7 +33,7 @@ fn a_term_is_defined_once() {
 
 #[test]
 fn terms_are_the_words_in_italics() {
-    let comment = "A *reply slot* is **not** `*x*`, or 2 * 3 * 4. See (*Pins*).";
+    let comment = "A *reply slot* is **not** `*x*`, or 2 * 3 * *t*. See (*Pins*).";
     assert_eq!(terms(comment), ["reply slot", "pin"]);
 }
 
@@ -49,7 +49,9 @@ fn terms(comment: &str) -> Vec<String> {
     let prose: String = comment.split('`').step_by(2).collect();
     let openings = prose.split(" *").skip(1).chain(prose.split("(*").skip(1));
     let is_term = |words: &&str| {
-        words.starts_with(char::is_alphabetic)
+        // A single letter is a variable.
+        words.len() > 1
+            && words.starts_with(char::is_alphabetic)
             && words.chars().all(|letter| letter.is_alphanumeric() || " '-".contains(letter))
     };
     openings.filter_map(|rest| Some(rest.split_once('*')?.0)).filter(is_term).map(stem).collect()

@@ -172,7 +172,7 @@ impl NodeState {
     }
 
     /// Returns the newest known cluster map, once there is a record.
-    pub(crate) fn cluster_map(&self) -> Option<ClusterMap> {
+    pub fn cluster_map(&self) -> Option<ClusterMap> {
         let founded = || self.proposed.as_ref().map(ClusterMap::founded);
         self.map.clone().or_else(founded)
     }
