@@ -1,8 +1,8 @@
 //! The startup parameters of a node.
 //!
 //! The driver recovers the node's log from disk, draws the random values that a pure node can't
-//! draw, and passes all that to `Node::new` as a [`Boot`]. `startup.rs` checks
-//! the parameters against each other.
+//! draw, and passes all that to `Node::new` as a [`Boot`]. `node/startup.rs` checks the parameters
+//! against each other.
 //!
 //! Raft assumes that a voter remembers its votes and entries. So recovery also reports what the
 //! disk may have *lost*, and the node never uses such a replica under its old id (P4).

@@ -1,7 +1,7 @@
 //! The facts that all parts of a node read: its identity, its options, the time, and its copies of
 //! the cluster's state.
 //!
-//! Only the node and its part `cluster` change them. The other parts borrow them immutably.
+//! Only the crates `node` and `node-cluster` change them. The other layers borrow them immutably.
 //!
 //! Nothing here is replicated. The maps, the feature level and the cluster's settings are this
 //! node's copies of replicated state, and may lag. Before the founding, those copies are empty.
@@ -51,7 +51,7 @@ pub struct Facts {
     pub ports: Ports,
     /// Whether a synced write survives a power cut.
     pub durable_disk: Durability,
-    /// Whether the node is starting, serving or stopping.
+    /// Whether the node has booted, is stopping, is draining, or is cut off.
     pub run_state: RunState,
     /// The token that a connection needs in order to write; 0 unless the cluster follows a Redis.
     pub importer: u64,
@@ -120,9 +120,9 @@ pub struct RunState {
 /// This node's copies of the cluster settings that the meta shard stores with the placement of
 /// keys.
 ///
-/// The lower parts read these settings, and may not ask `sharding`, which has the stored record.
-/// The node renews the copies whenever its replica of the meta shard has a new record, so they may
-/// lag like that replica.
+/// The lower layers read these settings, and may not ask `node-sharding`, which has the stored
+/// record. The node renews the copies whenever its replica of the meta shard has a new record, so
+/// they may lag like that replica.
 #[derive(Debug)]
 pub struct ClusterSettings {
     /// The setting `leader-zone`: the zone whose nodes should lead the shards.
@@ -205,7 +205,7 @@ impl Facts {
         self.level >= OLDEST_SERVED_LEVEL
     }
 
-    /// Whether the cluster must first rise to such a level (`cluster/migration.rs`).
+    /// Whether the cluster must first rise to such a level (`node-cluster/migration.rs`).
     pub fn is_migrating(&self) -> bool {
         self.is_founded() && !self.may_serve()
     }

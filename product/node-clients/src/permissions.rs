@@ -6,8 +6,8 @@
 //!
 //! [`metadata`](super::metadata) has the lease, and [`users`](super::users) the users. This module
 //! drives both, and carries out their outcomes: it answers changes, and closes or unblocks the
-//! clients that have lost a permission. Before a pass starts commands, `metadata.rs` in the crate's
-//! root calls [`Clients::apply_metadata`] and then [`Clients::update_lease`].
+//! clients that have lost a permission. Before a pass starts commands, `node/metadata.rs` calls
+//! [`Clients::apply_metadata`] and then [`Clients::update_lease`].
 //!
 //! Invariant: the node puts a version in force before it tells its peers of that version. So once a
 //! change is acknowledged, no node starts a command by older metadata. A command that has started

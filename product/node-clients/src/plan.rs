@@ -3,7 +3,7 @@
 //! A command with one key becomes one request. A command such as `MSET` over several slots is split
 //! by slot, and its replies are combined. A read is split only by shard. A
 //! command such as `RENAME` can't be split: its one request is marked `spans_shards` if the
-//! coordinator must run it. `requests/plan.rs` plans the commands without keys.
+//! coordinator must run it. `node-requests/plan.rs` plans the commands without keys.
 //!
 //! On the cluster port the node behaves like a primary of a Redis Cluster: a command must keep to
 //! one slot, and gets `MOVED` for a slot of another node. A redirect only spreads the load, since

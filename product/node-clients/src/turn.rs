@@ -1,8 +1,8 @@
 //! The client side's share of a turn, in order: its passes, its end, and its timers.
 //!
-//! `node.rs` has the order of a turn. In each *pass* of a turn, the clients start commands, and the
-//! shards then serve those that they can. Passes repeat while there is work and the turn's budgets
-//! last. The replies leave once, at the end.
+//! `node/node.rs` has the order of a turn. In each *pass* of a turn, the clients start commands,
+//! and the shards then serve those that they can. Passes repeat while there is work and the turn's
+//! budgets last. The replies leave once, at the end.
 //!
 //! A node delivers messages to subscribers only while the part `metadata` allows that: without the
 //! current users, the node can't tell who may still receive them (P19).

@@ -1,6 +1,6 @@
 //! The handshake of a link: identifies the other end, and checks that it belongs to this cluster.
-//! Also receives the founding messages that follow. `link_events.rs` calls this module for those
-//! packets, and after an error closes the link before it reads another packet.
+//! Also receives the founding messages that follow. `node/link_events.rs` calls this module for
+//! those packets, and after an error closes the link before it reads another packet.
 //!
 //! In a hello, `storage_id` names the data directory, and `disk` counts the node's replaced disks.
 //! `incarnation` counts boots, and `nonce` tells two boots with one count apart. A node that is not
@@ -8,7 +8,7 @@
 //!
 //! | from | packet |
 //! |---|---|
-//! | both, if links need a secret | Challenge (`transport/authentication.rs`) |
+//! | both, if links need a secret | Challenge (`node-io/transport/authentication.rs`) |
 //! | the dialling node | Hello: its node, disk and boot, and its knowledge of the receiver's disk |
 //! | the dialled node | Hello, the *answer* |
 //! | both | Founding: the sender's progress in the founding, or the record (`founding_gossip.rs`) |
@@ -118,7 +118,8 @@ impl Cluster {
         self.objections.note(StorageId::default(), Some(reason), now);
     }
 
-    /// Returns this node's hello to the node `to`. `codec/hello.rs` describes the fields.
+    /// Returns this node's hello to the node `to`. `node-io/transport/codec/hello.rs` describes the
+    /// fields.
     pub fn hello(
         &self,
         facts: &Facts,

@@ -1,6 +1,6 @@
 //! This node as a member of its cluster. [`Cluster`] holds the state, and each submodule adds the
-//! methods of one protocol. The event loop calls them for packets (`link_events.rs`) and timers
-//! (`timers.rs`).
+//! methods of one protocol. The event loop calls them for packets (`node/link_events.rs`) and
+//! timers (`node/timers.rs`).
 //!
 //! A node is identified by its disk, not by its address, since Raft needs a voter to remember its
 //! votes and entries. The founding record names the first nodes and disks, and the cluster map all

@@ -4,7 +4,7 @@
 //! voter, and the *source* loses one. The map may be out of date, so only the shard's own log
 //! decides who votes. Every node with a replica of a moving shard reports to the leader several
 //! times a second (`replace_replica.rs`), and each report lets the leader take the next step
-//! (`shards/root/membership.rs`).
+//! (`node-shards/root/membership.rs`).
 //!
 //! | step | actor | when |
 //! |---|---|---|

@@ -5,8 +5,8 @@
 //! sends a [`Report`] every few periods: the peers that it hears, its free space, and the shards
 //! that it leads. The leader condenses the reports into a [`Survey`], grants the queued joins and
 //! operators' requests, and calls the planner, the pure function [`flotilla_shard::next_steps`].
-//! The shards' leaders carry the goals out (`move_replica.rs`). The *planner of keys* (`sharding/`)
-//! is another function, which decides the number of shards.
+//! The shards' leaders carry the goals out (`move_replica.rs`). The *planner of keys*
+//! (`node-sharding/`) is another function, which decides the number of shards.
 //!
 //! | a node is | if |
 //! |---|---|

@@ -39,7 +39,7 @@ fn setting(name: &str, value: &str) -> Result<Setting, String> {
     let row = ClusterSetting::find(name)?;
     match row.store {
         SettingStore::Map { parse, .. } => parse(value).ok_or_else(|| row.wrong_value()),
-        // The module `sharding` answers these requests before they get here.
+        // `node-sharding` answers these requests before they get here.
         SettingStore::Sharding { .. } => Err(USAGE.to_owned()),
     }
 }

@@ -56,7 +56,7 @@ pub const CALLS_WITHIN: u64 = 2_000_000;
 pub struct OlderDisk {
     /// The nonce of its boot.
     pub nonce: u64,
-    /// The times of the first and of the last hello of that boot.
+    /// The time of the first hello of that boot.
     pub first_at: Time,
     /// The time of the last hello of that boot.
     pub last_at: Time,

@@ -8,7 +8,8 @@
 //! A page takes no locks, and sees each shard at a different moment.
 //!
 //! The cursor names a slot and a position in it, so the node keeps nothing between two pages.
-//! `requests/plan.rs` plans each round. Because of pins, a slot may have keys in several shards.
+//! `node-requests/plan.rs` plans each round. Because of pins, a slot may have keys in several
+//! shards.
 
 use flotilla_kv::command::{Merge, PartReply};
 use flotilla_kv::execute::cursor as parse_cursor;

@@ -2,7 +2,7 @@
 //! [request](flotilla_kv::moves) at a time.
 //!
 //! The meta shard's leader runs this, once its planner has recorded the move
-//! (`sharding/planner.rs`).
+//! (`node-sharding/planner.rs`).
 //!
 //! 1. **Copy.** The node reads *pages* of keys and of later changes from the sender. It writes each
 //!    page to the receiver, as a piece of a hidden copy. Clients go on writing to the sender.

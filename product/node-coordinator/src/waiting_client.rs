@@ -1,9 +1,9 @@
 //! A client whose pipeline is paused until another part of the node has a reply for it.
 //!
 //! The coordinator lies below the clients, and can't see a connection. So a client's commands carry
-//! a [`WaitingClient`], which returns to the clients with the replies (`clients/transactions.rs`).
-//! The client may have closed by then. For the few facts that may change meanwhile, the coordinator
-//! asks [`Callers`].
+//! a [`WaitingClient`], which returns to the clients with the replies
+//! (`node-clients/transactions.rs`). The client may have closed by then. For the few facts that may
+//! change meanwhile, the coordinator asks [`Callers`].
 
 use std::sync::Arc;
 

@@ -8,7 +8,7 @@
 //! the earlier of two: when the client connected, and since when any node has been scanned without
 //! a long pause. Too early a time only repeats keys, which `SCAN` may do.
 //!
-//! `requests/plan.rs` asks for the slots of each page.
+//! `node-requests/plan.rs` asks for the slots of each page.
 
 use std::collections::VecDeque;
 

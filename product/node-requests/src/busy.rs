@@ -3,8 +3,8 @@
 //! *Long work* is work that outlasts a turn of the event loop: a job on another thread, a long
 //! script, or a backlog of reads. Without a report, other nodes would take such a node for dead,
 //! resend their requests, and time out. A node that is busy for half of an interval therefore
-//! reports that to all nodes. [`BusyMeter`] measures the sender's side, and `long_work.rs` in the
-//! crate's root sends and receives the reports.
+//! reports that to all nodes. [`BusyMeter`] measures the sender's side, and `node/long_work.rs`
+//! sends and receives the reports.
 //!
 //! A report restarts the timeouts of all shards within reach, since a request may wait for the
 //! locks of a transaction that waits for the busy shard. While a shard has no leader, locks may

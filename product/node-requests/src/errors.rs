@@ -6,8 +6,8 @@
 //! states its condition.
 //!
 //! Client libraries resend a whole pipeline after `CLUSTERDOWN` or `LOADING`. So
-//! `clients/connection/error_codes.rs` turns these codes into `UNAVAILABLE` if another write of the
-//! pipeline may be applied.
+//! `node-clients/connection/error_codes.rs` turns these codes into `UNAVAILABLE` if another write
+//! of the pipeline may be applied.
 //!
 //! The node reads the codes too. `shard_reply.rs` takes `CLUSTERDOWN`, `LOADING`, `MISCONF` and a
 //! script's `BUSY` for proof that the command will never be applied, and the coordinator then

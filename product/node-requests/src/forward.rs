@@ -3,7 +3,8 @@
 //! In each pass of a turn, `node/replies.rs` takes every queue with pending requests
 //! through three steps: [`Requests::follow_leader`], [`Requests::poll`], and then
 //! [`Requests::send_local`] or [`Requests::send_remote`]. A leader on this node gets the same
-//! batches as a remote one, only without a packet. `shards/forwarded.rs` is the receiving side.
+//! batches as a remote one, only without a packet. `node-shards/forwarded.rs` is the receiving
+//! side.
 //!
 //! # Invariants
 //! - A queue's writes leave before its reads, so that the leader can serve a read after the earlier

@@ -97,7 +97,7 @@ impl Requests {
     }
 
     /// Puts off the resends and timeouts of requests to leaders whose event loop a long value may
-    /// block. The node calls this during a grace period (`io/grace_period.rs`).
+    /// block. The node calls this during a grace period (`node-io/grace_period.rs`).
     pub fn extend_request_timeouts(&mut self, facts: &Facts, io: &Io, now: Time) {
         for queue in self.queues.values_mut() {
             if queue.target().is_some_and(|(_, node)| node == facts.me || io.may_be_busy(node, now))

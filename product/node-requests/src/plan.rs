@@ -1,6 +1,6 @@
 //! Turns a command without keys, such as `DBSIZE` or `SCAN`, into requests to shards.
 //!
-//! `clients/plan.rs` plans the commands with keys, and calls this module for the others. The
+//! `node-clients/plan.rs` plans the commands with keys, and calls this module for the others. The
 //! coordinator calls it for the later rounds of a `SCAN`. Planning changes no state.
 //!
 //! On the plain port, such a command covers all data shards. On the cluster port, the node poses as

@@ -9,7 +9,7 @@
 //!   session for this origin keeps each reply under its seq, and answers a second copy from there
 //!   (`kv/session.rs`).
 //! - **Order** (P8). The queue sends in the order of submission, and the leader takes an epoch's
-//!   batches only without gaps (`shards/leader/epoch_gate.rs`).
+//!   batches only without gaps (`node-shards/leader/epoch_gate.rs`).
 //!
 //! `docs/internals/protocols.md` has the protocols behind the labels. In this file, a *write* is
 //! any entry of `writes`. That includes *logged reads*, which go through the log to keep their
@@ -165,7 +165,7 @@ pub struct RequestQueue {
     /// the origin's counter instead, which all queues share.
     last_seq: u64,
     /// The seq of the latest pop that a blocked client has sent after a wakeup; 0 before the first.
-    /// `clients/blocking` calls such a pop an attempt, which has nothing to do with an epoch.
+    /// `node-clients/blocking` calls such a pop an attempt, which has nothing to do with an epoch.
     last_attempt: u64,
     /// Bytes of the commands in `writes` and `reads`, with the *padding* that the writes create:
     /// the bytes that a command such as `SETRANGE` adds beyond its arguments.
@@ -296,7 +296,7 @@ impl RequestQueue {
         }
         // Each read gets the present generation in place of its own, and the two are equal. After a
         // new map, a client starts no command until its open ones have ended, so no write of that
-        // client comes here (`clients/connection/replanning.rs`).
+        // client comes here (`node-clients/connection/replanning.rs`).
         for id in self.unsent_reads.split_off(first) {
             let Some(read) = self.take_read(id) else { continue };
             let Read { slot, joined, args, reply_to, deadline, .. } = read;

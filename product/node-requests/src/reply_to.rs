@@ -95,8 +95,8 @@ pub enum ReplyTo {
     QuorumCheck,
 }
 
-/// A request of the coordinator of commands over several shards; `coordinator/mod.rs` has the terms
-/// (P16).
+/// A request of the coordinator of commands over several shards; `node-coordinator/lib.rs` has the
+/// terms (P16).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CoordinatorRequest {
     /// `HOLD`: the shard locks the keys of the queries that follow, and lends their values.

@@ -1,7 +1,7 @@
 //! A planned request, before it enters its shard's queue.
 //!
-//! `clients/plan.rs` turns a command into these requests, by the node's slot map. They go into the
-//! queues, or to the coordinator if they concern several shards.
+//! `node-clients/plan.rs` turns a command into these requests, by the node's slot map. They go into
+//! the queues, or to the coordinator if they concern several shards.
 
 use flotilla_kv::args::{Args, ArgsBuf};
 use flotilla_shard::ShardId;

@@ -8,7 +8,7 @@
 //!
 //! A tick here is the planner's regular interval. A *move* gives keys of a *sender* shard to a
 //! *receiver*, and passes the [`Stage`]s in their order. `flotilla_shard::sharding` chooses the
-//! moves, and `coordinator/transfer.rs` carries them out.
+//! moves, and `node-coordinator/transfer.rs` carries them out.
 //!
 //! # Invariants
 //! - A move is recorded before it begins, and its record stays until its sender has ended it.
@@ -104,11 +104,11 @@ pub struct Planner {
     pub blocked: Vec<[ShardId; 2]>,
     /// Since when a shard is far above its share although no keys move.
     pub heavy_since: Option<Time>,
-    /// The moves that the planner weighs.
+    /// The found groups that wait for their admission.
     pub candidates: Candidates,
-    /// The measurements of the shards' sizes.
+    /// The measurements of the groups' bytes and calls.
     pub measuring: Measuring,
-    /// The split of a shard, if one is under way.
+    /// Decides when `shards auto` raises the number of shards.
     pub splitting: Splitting,
     /// A shard that stays far above its even part of the data, with the
     /// cause.

@@ -19,11 +19,11 @@ const BURST_SAMPLES: u64 = 8;
 /// The kinds of calls, each with a rate of its own, so that quick calls don't hide slow ones.
 #[derive(Clone, Copy, Debug)]
 pub enum Sampled {
-    /// A command over several shards.
+    /// A command that may have several keys, and can't be split by key.
     Commands,
-    /// A transaction over several shards.
+    /// A transaction without scripts.
     Transactions,
-    /// A call of a script or function.
+    /// A call of a script or function in one shard.
     Scripts,
     /// A call whose keys lie in several shards.
     CrossShardScripts,

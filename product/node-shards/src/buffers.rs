@@ -46,7 +46,7 @@ pub(crate) struct LogShare {
 }
 
 /// Makes writes wait while the old values of snapshots, or of saves, exceed their share.
-/// `clients/write_limits.rs` has a second one for saves.
+/// `node-clients/write_limits.rs` has a second one for saves.
 #[derive(Debug, Default)]
 pub struct SnapshotPace {
     /// The start of the present wait, if writes wait.

@@ -6,7 +6,7 @@
 //! The shards share the memory for data evenly, and one that needs less leaves the rest to the
 //! others. The *allowance* of a shard is the size that this node has room for. Several times a
 //! second, the node makes a *plan*: it sends each leader the allowance of its shard. The leader
-//! evicts for the lowest allowance of its replicas (`shards/leader/eviction.rs`).
+//! evicts for the lowest allowance of its replicas (`leader/eviction.rs`).
 //!
 //! A *cache* is a database whose keys may be evicted whatever the policy, within its own budget.
 

@@ -6,8 +6,8 @@
 //! and acknowledges nothing, as if its disk were slow.
 //!
 //! The driver reports a full disk when the log has nearly used up its segments. That is the last
-//! resort: `shards/growth.rs` refuses the growth of data much earlier. `shards/root/leadership.rs`
-//! passes the transfers to the Raft cores.
+//! resort: `growth.rs` refuses the growth of data much earlier. `root/leadership.rs` passes the
+//! transfers to the Raft cores.
 
 use flotilla_node_base::event::Notice;
 use flotilla_node_io::Io;

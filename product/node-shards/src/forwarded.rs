@@ -1,8 +1,8 @@
 //! Requests that other nodes have forwarded to the local leaders, and the replies to them.
 //!
-//! The origin's side is `requests/queue.rs`. A request that this node can't serve gets a refusal,
-//! after which the origin resends in a new queue epoch. A malformed request is an error, which
-//! closes the link.
+//! The origin's side is `node-requests/queue.rs`. A request that this node can't serve gets a
+//! refusal, after which the origin resends in a new queue epoch. A malformed request is an error,
+//! which closes the link.
 //!
 //! Invariant: a batch is parsed completely before it is staged. The leader copies the batch into a
 //! log entry byte for byte, and all replicas rely on that one check (P12).

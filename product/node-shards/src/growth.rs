@@ -473,7 +473,7 @@ impl Growth {
 pub enum Shortage {
     /// The disk of the named node is full, and the ample disks are no majority.
     Disk(NodeId),
-    /// The node is near its memory limit.
+    /// The memory of a voter's node is full.
     Memory,
 }
 
@@ -484,7 +484,7 @@ pub enum GrowthDecision {
     Grows,
     /// The shard grows, and a node with a full disk falls behind.
     GrowsWithout,
-    /// The shard refuses them, for this reason.
+    /// The shard refuses commands that add data, for this reason.
     Short(Shortage),
 }
 

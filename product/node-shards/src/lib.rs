@@ -101,7 +101,7 @@ pub struct Shards {
     pub leaders: Leaders,
     /// Reports elections to the operator.
     pub election_log: ElectionLog,
-    /// The leaders that return to their preferred nodes.
+    /// The shards that this node leads, or has led, instead of their preferred leaders.
     pub handbacks: Handbacks,
     /// The clock that leaders put into entries.
     pub clock: Clock,
@@ -126,11 +126,11 @@ pub struct Shards {
     pub full_disk: FullDisk,
     /// The settings of caches, and this node's memory plan.
     pub cache: Cache,
-    /// The search indexes that are being built.
+    /// The cluster's search indexes, and their upkeep on this node.
     pub indexing: Indexing,
-    /// Tells whether the replicas have caught up since the start.
+    /// Tells whether the replicas have their search indexes.
     pub readiness: Readiness,
-    /// The searches that run on this node's replicas.
+    /// The scans of vectors that this node's leaders run outside their shards.
     pub scans: Scans,
     /// The pending writes to the log.
     pub log_writes: LogWrites,

@@ -1,7 +1,7 @@
 //! A node's memory limit, as set by `--max-memory` and `CONFIG SET maxmemory`.
 //!
-//! This file parses the limit, and says how much of it the data may fill. `shards/growth.rs`
-//! enforces the limit.
+//! This file parses the limit, and says how much of it the data may fill. `growth.rs` enforces the
+//! limit.
 
 use flotilla_node_base::budget::LEAST_BYTES;
 

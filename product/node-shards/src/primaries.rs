@@ -138,7 +138,7 @@ impl Primaries<'_> {
     }
 
     /// Records this node's ranges, so that a cluster client's `SCAN` still covers them after they
-    /// have gone to another node (`io/led_slots.rs`).
+    /// have gone to another node (`node-io/led_slots.rs`).
     pub(super) fn note_led_slots(&self, facts: &Facts, io: &mut Io) {
         let Some(map) = &facts.map else { return };
         // A scan can miss nothing in an empty shard, unless keys of its slots are pinned elsewhere.

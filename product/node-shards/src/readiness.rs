@@ -7,8 +7,8 @@
 //! Later builds, as after `FT.CREATE`, run on all replicas at once, and make no node unready. A
 //! build that waits for memory ends the recovery, since the build may never end.
 //!
-//! `shards/indexing.rs` keeps the catalog and the indexes. The node reviews the recoveries at the
-//! end of a turn, before it announces whether it is fit to lead.
+//! `indexing.rs` keeps the catalog and the indexes. The node reviews the recoveries at the end of a
+//! turn, before it announces whether it is fit to lead.
 
 use flotilla_kv::Machine;
 use flotilla_kv::index_catalog::Catalog;

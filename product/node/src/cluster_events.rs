@@ -1,9 +1,9 @@
 //! Events that concern all parts of a node: the founding, and changes of the membership.
 //!
-//! The founding record names the nodes, the shards and the first slot map (P1). `cluster/founding`
-//! is the protocol that agrees on the record, as a state machine whose outputs this module
-//! executes. Later, the meta shard replicates the *membership*: the nodes, and the voters of each
-//! shard.
+//! The founding record names the nodes, the shards and the first slot map (P1).
+//! `node-cluster/founding` is the protocol that agrees on the record, as a state machine whose
+//! outputs this module executes. Later, the meta shard replicates the *membership*: the nodes, and
+//! the voters of each shard.
 //!
 //! A lower part never calls a higher one, and leaves a notification instead. The
 //! node calls [`Node::dispatch_notifications`] after each step that may have left one.

@@ -2,8 +2,8 @@
 //!
 //! Clients and other nodes share the plain port. A new connection there waits until its first bytes
 //! show what it is: a link begins with a fixed preface. Each end of a link then sends a hello,
-//! which names its node, disk and cluster. `cluster` checks the hello, and `transport` has the
-//! framing. A peer has one *main* link; snapshots have links of their own, and so do
+//! which names its node, disk and cluster. `node-cluster` checks the hello, and `node-io/transport`
+//! has the framing. A peer has one *main* link; snapshots have links of their own, and so do
 //! *introductions*, which only exchange addresses. A *stranger* is a node that is not known as a
 //! member of this cluster.
 //!
@@ -12,8 +12,8 @@
 //!   stop or restart the node on purpose, as when it shows that the node's disk is outdated.
 //! - Before a link's hello, only the challenge of the authentication counts. Until both ends are
 //!   members of one *founded* cluster, whose first nodes have agreed on its record, only the
-//!   packets for founding, addresses and joins count. `cluster/hello.rs` lists what a stranger's
-//!   hello may change.
+//!   packets for founding, addresses and joins count. `node-cluster/hello.rs` lists what a
+//!   stranger's hello may change.
 //! - Whenever a main link ends or is replaced, all parts learn of that ([`Node::link_lost`]).
 //!   Packets may have been lost, and each part relies on this to resend or to register again.
 

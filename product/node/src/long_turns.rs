@@ -1,7 +1,7 @@
 //! Announces long turns of the event loop, and puts off the timeouts that they would cause (P35).
 //!
 //! A long value blocks each node that copies it. `Io` holds the *grace period* that the
-//! nodes grant each other for such a value (`io/grace_period.rs`). This module makes sure that
+//! nodes grant each other for such a value (`node-io/grace_period.rs`). This module makes sure that
 //! the request for a period leaves before the long work begins, and applies the period to Raft and
 //! to the clients' requests. Only liveness depends on either.
 

@@ -3,12 +3,12 @@
 //! From outside, a node that works on one command for seconds looks like a node that has failed. So
 //! a busy node sends a [`BusyReport`] to all nodes, itself included. The receivers postpone their
 //! timeouts and resends, and answer `BUSY` once a script has exceeded `busy-reply-threshold`
-//! (`requests/busy.rs`).
+//! (`node-requests/busy.rs`).
 //!
 //! A script that outlasts its budget in the log is undone, and gets a trial
-//! (`shards/leader/trial.rs`). Only in a trial, or on borrowed values in the coordinator, can
-//! `SCRIPT KILL` stop a script. The killer's node does not know where the script runs, so a *kill*
-//! goes to all linked nodes, and each answers.
+//! (`node-shards/leader/trial.rs`). Only in a trial, or in an exclusive call of the coordinator,
+//! can `SCRIPT KILL` stop a script. The killer's node does not know where the script runs, so a
+//! *kill* goes to all linked nodes, and each answers.
 #![cfg_attr(
     not(test),
     deny(
@@ -58,7 +58,7 @@ impl Node {
     #[cold]
     fn advance_kills(&mut self, now: Now) {
         for (origin, kill) in std::mem::take(&mut self.io.notifications.kills) {
-            // A script on borrowed values runs only on this node, so the kill needs no trial.
+            // An exclusive call runs only on this node, so the kill needs no trial.
             let outcome = self.coordinator.kill(kill.is_function);
             self.clients.kills_mut().receive(&self.shards, origin, kill, outcome);
         }

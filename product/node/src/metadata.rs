@@ -3,8 +3,8 @@
 //!
 //! The meta shard stores the metadata, and every node reads it from its own replica. That replica
 //! may lag, so a node serves clients only while it holds a short metadata lease (P19).
-//! `clients/permissions.rs` has the clients' side. The node comes here at the start of each pass,
-//! before any command starts.
+//! `node-clients/permissions.rs` has the clients' side. The node comes here at the start of each
+//! pass, before any command starts.
 #![cfg_attr(
     not(test),
     deny(

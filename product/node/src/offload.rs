@@ -4,7 +4,7 @@
 //! such work to its driver, and meanwhile sends heartbeats and serves all other shards. A job owns
 //! all that it needs, and runs the same code as the event loop would. A replica whose table is in a
 //! job applies and serves nothing until the job returns, while its Raft core goes on
-//! (`shards/replica/offload.rs`).
+//! (`node-shards/replica/offload.rs`).
 //!
 //! # The driver's contract
 //! The driver takes all jobs after each turn, runs each exactly once, and returns each through

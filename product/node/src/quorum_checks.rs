@@ -8,8 +8,8 @@
 //! A known leader proves nothing: the leader may be paused, or may just have woken and read old
 //! acknowledgements. But a shard answers a read only if a quorum confirms the leader after the read
 //! was sent (P6). The former disk is away from the moment at which the new disk runs, and is no
-//! part of a later quorum. So while a disk waits, this node reads from every shard. The part
-//! `cluster` keeps the results, and `cluster` decides by them.
+//! part of a later quorum. So while a disk waits, this node reads from every shard. `node-cluster`
+//! keeps the results, and decides by them.
 
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_node_requests::queue::Submission;

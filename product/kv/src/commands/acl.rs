@@ -2,8 +2,7 @@
 //!
 //! The client's node answers every subcommand (`node-clients/local/acl.rs`), so all routes are
 //! `Local`. `SETUSER`, `DELUSER` and `LOAD` still change the whole cluster: the node proposes the
-//! new users to the meta shard (`node-clients/users/changes.rs`). That needs feature level 1. For
-//! `LOAD`, the node checks the level only when it proposes.
+//! new users to the meta shard (`node-clients/users/changes.rs`).
 //!
 //! `commands/mod.rs` has the default columns, and the rules for rows.
 //!

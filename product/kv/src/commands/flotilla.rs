@@ -247,7 +247,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         summary: "Turns the connection into a new one to the plain port or the HTTP port of a \
                   node, for tools that reach only one address.",
         syntax: "host:port",
-        // Scripts of lower levels know no such command. A node takes it from clients at any level.
+        // Scripts of lower levels know no such command.
         level: 3,
         difference: "Not in Redis.",
         route: Route::Local(Local::Flotilla(FlotillaVerb::Relay)),

@@ -291,7 +291,7 @@ impl Internal {
 impl Spec {
     /// Rewrites `DBSIZE`, `KEYS`, `RANDOMKEY` or `SCAN` to cover only `slots`, which must not be
     /// empty. A node needs that for a cluster client, to which it announces only some slots of a
-    /// shard. Returns `None` for any other command. The result needs feature level 4.
+    /// shard. Returns `None` for any other command.
     pub fn within_slots(&self, args: Args<'_>, slots: &SlotSet) -> Option<ArgsBuf> {
         let slots = slots.to_text();
         if self.route == Route::Scan {

@@ -1,8 +1,8 @@
 //! The commands of a script that concern all keys, such as `KEYS`, `SCAN` and `FLUSHDB`.
 //!
 //! In a cluster of one shard they run like any other command. Otherwise the script runs as an
-//! [exclusive](crate::exclusive) call. Below feature level 3, the client's node instead asks all
-//! shards for the names of their keys just before the script.
+//! [exclusive](crate::exclusive) call. An entry below feature level 3 may instead carry the names
+//! of all shards' keys, which the client's node has listed just before the script.
 //!
 //! Those replies come through the run's `ScriptAccess`. The functions here return `None` if such a
 //! reply is missing. The access has then noted that, and the run does not count.

@@ -212,7 +212,8 @@ impl ScriptAccess for Access<'_> {
     }
 
     fn reply_of_all_shards(&mut self, spec: &Spec, args: Args<'_>) -> Option<Vec<u8>> {
-        // Only a call at home asks. The node gets the reply, and calls again with it.
+        // Only a call at home asks. The node then makes an exclusive call; only old entries carry
+        // the reply.
         self.attempt.lent.as_ref()?;
         if spec.is_write() || spec.merge_of_shards().is_none() {
             self.attempt.needs.all = true;

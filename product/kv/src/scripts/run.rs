@@ -1,8 +1,8 @@
 //! Runs a script in the Lua engine, and executes the commands that the script calls.
 //!
-//! Every replica runs a logged script through here ([`super::attempt`]). A node does too, for a
-//! script on borrowed values. The caller's [`ScriptAccess`] decides which keys the script may use,
-//! and the caller rolls back a run that does not count.
+//! Every replica runs a logged script through here ([`super::attempt`]). A node does too, for an
+//! exclusive call. The caller's [`ScriptAccess`] decides which keys the script may use, and the
+//! caller rolls back a run that does not count.
 //!
 //! A script's *work* is counted in Lua instructions, and its commands and its loading are converted
 //! into that unit. A *short* script runs on the event loop, under a low limit. At that limit the

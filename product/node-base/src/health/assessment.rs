@@ -11,7 +11,7 @@
 //!
 //! A finding names a sick node or link, and its cause. The lasting findings, which compare nodes,
 //! come from `monitor.rs`; this module adds those that one report or one silence shows.
-//! `status/health.rs` collects the observations.
+//! `node-clients/status/health.rs` collects the observations.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! Finds the changes of the cluster's health that belong in the operator's log.
 //!
-//! `health_checks.rs` passes in this node's assessment once a period (`monitor.rs`). The log gets a
-//! line when the assessment has changed and settled, so an ordinary election leaves no alarm. An
-//! assessment that never settles is logged too, at a limited rate.
+//! `node/health_checks.rs` passes in this node's assessment once a period (`monitor.rs`). The log
+//! gets a line when the assessment has changed and settled, so an ordinary election leaves no
+//! alarm. An assessment that never settles is logged too, at a limited rate.
 
 use super::{Health, joined};
 

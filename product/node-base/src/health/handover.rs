@@ -2,7 +2,7 @@
 //!
 //! A leader that is much slower than a follower for some periods (of half a second) hands over, and
 //! begins a *cooldown*. The node reports its cooldown, and its peers then avoid it as a successor
-//! (`shards/slow_leader.rs`). Three rules keep the leadership from circling:
+//! (`node-shards/slow_leader.rs`). Three rules keep the leadership from circling:
 //!
 //! - A cooldown counts from the last moment at which the node was slow, not from the transfer.
 //! - Each further cooldown is longer (exponential backoff).

@@ -12,8 +12,8 @@
 //! | [`DiskMeter`] | the time of a write with its sync | the time for the write's bytes |
 //! | [`LinkMeter`] | the round trip of a probe; lost packets | steady jitter; marks a busy link |
 //!
-//! `health_checks.rs` ends the periods, and `slowness.rs` judges the results. The meters read no
-//! clock: all times are arguments.
+//! `node/health_checks.rs` ends the periods, and `slowness.rs` judges the results. The meters read
+//! no clock: all times are arguments.
 
 use std::collections::VecDeque;
 
@@ -219,7 +219,7 @@ impl DiskMeter {
         self.write = Some((now, bytes as u64));
     }
 
-    /// Records the duration of the write that has begun last.
+    /// Records the duration of the write in flight, less the time that its bytes need.
     pub fn end_write(&mut self, now: Time) {
         if let Some((began_at, bytes)) = self.write.take() {
             // A long write takes time on a healthy disk too.

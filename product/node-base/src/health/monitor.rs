@@ -8,7 +8,7 @@
 //! | a slow node or link | at once, since the meters ignore outliers | after [`SLOWNESS_STAYS_MICROS`] |
 //! | a dead link | after [`DEAD_LINK_MICROS`] | at once |
 //!
-//! `health_checks.rs` runs the ticks, and passes in the findings that `slowness.rs` and
+//! `node/health_checks.rs` runs the ticks, and passes in the findings that `slowness.rs` and
 //! `assessment.rs` draw from the nodes' reports.
 
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ pub struct Monitor {
     pub lasting: Vec<Finding>,
     /// Decides when a slow node gives up its leaders.
     pub handover: Handover,
-    /// The findings that the log has reported.
+    /// The last assessments, whose changes go to the log.
     pub changes: Changes,
     /// The time for which the node could serve no key.
     pub without_service: Outage,

@@ -4,7 +4,7 @@
 //! leader depend on those links. One slow link does not show which end is at fault. So a node with
 //! fewer than two such peers also gets the nodes next to it, in the circle of the nodes' numbers.
 //!
-//! `health_checks.rs` probes the links to the neighbours, and `slowness.rs` judges them. That
+//! `node/health_checks.rs` probes the links to the neighbours, and `slowness.rs` judges them. That
 //! module *blames* a node, by a finding of slow links, if at least two and most of the node's links
 //! are slow.
 //!

@@ -1,7 +1,7 @@
 //! The report in which a node tells its peers what it has measured.
 //!
-//! A report travels in a binary form (`transport/codec/pulse.rs`), and its size does not grow with
-//! the cluster. [`super::meters`] says how the times are measured and smoothed.
+//! A report travels in a binary form (`node-io/transport/codec/pulse.rs`), and its size does not
+//! grow with the cluster. [`super::meters`] says how the times are measured and smoothed.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub struct Vitals {
     /// The age of a sync that hangs.
     #[serde(rename = "hung_sync")]
     pub hung_sync_micros: Option<u64>,
-    /// The memory of the process and its limit, bytes; 0 if unknown.
+    /// The memory of the process, bytes; 0 if unknown.
     pub used_memory: u64,
     /// The limit of the process's memory, bytes; 0 if unknown.
     pub max_memory: u64,

@@ -1,13 +1,13 @@
 //! Blocking commands, such as `BLPOP`, on the client's node (P17).
 //!
-//! The wait is in no log. `clients/wakeups.rs` calls this part on the event loop, and carries out
-//! the [`Outcome`] that a call returns.
+//! The wait is in no log. `wakeups.rs` calls this part on the event loop, and carries out the
+//! [`Outcome`] that a call returns.
 //!
 //! The client blocks here, and the node registers a wakeup with the leader of each shard that owns
-//! one of the keys ([`registrations`], `shards/leader/wakeups`). On a wakeup the node executes the
-//! command like any other. If another client was faster and this attempt finds nothing, the node
-//! registers again and the client keeps its position in the queue. So only a command with a waiting
-//! client removes an element.
+//! one of the keys ([`registrations`], `node-shards/leader/wakeups`). On a wakeup the node executes
+//! the command like any other. If another client was faster and this attempt finds nothing, the
+//! node registers again and the client keeps its position in the queue. So only a command with a
+//! waiting client removes an element.
 //!
 //! An attempt that writes has no deadline. Its reply arrives eventually, whatever happens to the
 //! leader, so no element is lost between a shard and a connected client.

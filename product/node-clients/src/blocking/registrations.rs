@@ -1,9 +1,9 @@
 //! Tells the shards' leaders about this node's blocked clients.
 //!
 //! A *registration* asks a leader for a *wakeup* when one of a client's keys has data
-//! (`shards/leader/wakeups.rs`). No log has the registrations: they end with the leader's term, or
-//! with the link to that leader. So this file *follows* each shard's leader, and names the shards
-//! in which the caller must register its clients again.
+//! (`node-shards/leader/wakeups.rs`). No log has the registrations: they end with the leader's
+//! term, or with the link to that leader. So this file *follows* each shard's leader, and names the
+//! shards in which the caller must register its clients again.
 //!
 //! A message for a shard without a reachable leader is dropped. That is safe, since the next leader
 //! counts as a change in [`Registrations::update_leaders`].

@@ -3,8 +3,7 @@
 //!
 //! A reply arrives while the node delivers the replies of a shard, but its consequence may be a new
 //! request or a message to a leader. So `on_reply` only stores the reply in the [`Inbox`]. In the
-//! next pass, `clients/wakeups.rs` takes the replies and hands each back with the node's lower
-//! layers.
+//! next pass, `wakeups.rs` takes the replies and hands each back with the node's lower layers.
 //!
 //! A reply answers an attempt, a probe, or the read of a stream's last id, which resolves a `$`.
 //! The client may be gone at either step, and its reply is then dropped.

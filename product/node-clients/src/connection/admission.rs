@@ -281,7 +281,7 @@ fn size_refusal(args: Args<'_>, options: &Options) -> Option<String> {
 }
 
 /// The error for a request of this size, for which the node lacks memory. The factor is
-/// `REQUEST_COPIES` in `budget.rs`.
+/// `REQUEST_COPIES` in `node-base/budget.rs`.
 pub(super) fn no_room(bytes: usize) -> String {
     format!(
         "OOM a request of {} MiB needs six times as much free memory: raise maxmemory",

@@ -273,7 +273,7 @@ impl Caller {
     }
 
     /// Whether the client awaits a reply, or has changed data since it was last idle. A node that
-    /// leaves the cluster finishes such a pipeline (`clients/leaving.rs`).
+    /// leaves the cluster finishes such a pipeline (`leaving.rs`).
     pub(crate) fn is_in_pipeline(&self) -> bool {
         self.client.pending() > 0 || self.has_written
     }

@@ -1,9 +1,9 @@
 //! Counts the memory that clients hold, and decides whether a long reply has room.
 //!
-//! The node's memory budget (`budget.rs`) asks for the count at each measurement, and gives all
-//! unread replies one *share of readers*. Nobody knows a reply's length before the read. So a long
-//! reply without room is *postponed*: the node drops the reply, and repeats the read later
-//! (`replies.rs` at the crate's top).
+//! The node's memory budget (`node-base/budget.rs`) asks for the count at each measurement, and
+//! gives all unread replies one *share of readers*. Nobody knows a reply's length before the read.
+//! So a long reply without room is *postponed*: the node drops the reply, and repeats the read
+//! later (`replies.rs` at the crate's top).
 //!
 //! A count visits every client, so counts become rarer as clients become more. The figures in
 //! between are stale, which only delays the reaction to pressure.

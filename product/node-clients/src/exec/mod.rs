@@ -1,8 +1,8 @@
 //! Plans `EXEC`, which executes the commands queued since `MULTI` atomically.
 //!
 //! The client's node plans each command as if it stood alone, joins the requests, and picks an
-//! [`ExecPath`]. Planning sends nothing: `clients/multi.rs` starts the plan, and plans again after
-//! each wait or move of keys. That file also answers the node-local commands, such as `PING`.
+//! [`ExecPath`]. Planning sends nothing: `multi.rs` starts the plan, and plans again after each
+//! wait or move of keys. That file also answers the node-local commands, such as `PING`.
 //!
 //! Within one shard, a read-only transaction is served at one read index; any other becomes one
 //! part of one log entry, including its reads (P8). Transactions over several shards go to the

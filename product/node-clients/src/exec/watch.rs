@@ -3,7 +3,7 @@
 //! The shards record the watch in their replicated state, and the first entry that changes a
 //! watched key breaks the watch. The client's transaction then begins with a check of the watch, in
 //! the same entry as its commands. `connection/watch.rs` has the node's own record, and
-//! `clients/multi.rs` sends the requests.
+//! `multi.rs` sends the requests.
 
 use flotilla_node_base::event::PortKind;
 use flotilla_node_base::facts::Facts;

@@ -1,9 +1,9 @@
 //! The side effects of node-local commands, which the node applies after the command.
 //!
 //! A node-local command only reads the node, so that it can borrow all of it. The command describes
-//! its effects as a [`Change`], and `clients/local_commands.rs` applies them: first the `action`,
-//! and then either one of the changes that take time (`policy`, `users`, `file`, `save`), or the
-//! effect on the client's own connection.
+//! its effects as a [`Change`], and `local_commands.rs` applies them: first the `action`, and then
+//! either one of the changes that take time (`policy`, `users`, `file`, `save`), or the effect on
+//! the client's own connection.
 //!
 //! A change that takes time brings the client's reply, and is refused inside `MULTI`. The `action`
 //! of the same command has taken place by then, whatever becomes of that change.

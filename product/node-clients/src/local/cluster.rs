@@ -6,8 +6,8 @@
 //! `SCAN` and `DBSIZE`. A replica has one master, and appears in all ranges of that master. Every
 //! slot always has a primary, so no reply waits for an election.
 //!
-//! `shards/primaries.rs` decides each slot's primary; this file only formats the roles, from this
-//! node's view. Only the cluster port redirects.
+//! `node-shards/primaries.rs` decides each slot's primary; this file only formats the roles, from
+//! this node's view. Only the cluster port redirects.
 //!
 //! All ports in the replies are cluster ports. The plain port gives the same replies, so a cluster
 //! client may connect to either. The exceptions are the commands with which a library *detects* a

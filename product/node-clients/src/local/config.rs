@@ -64,7 +64,7 @@ pub struct Reconfigured {
 /// immutable parameter may be set to its current value.
 ///
 /// With a password or a policy, the reply of the meta shard replaces the `OK` from here. If that
-/// write fails, the node restores its own settings (`clients/config_rollback.rs`).
+/// write fails, the node restores its own settings (`config_rollback.rs`).
 pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let words: Vec<&[u8]> = client.args().iter().skip(2).collect();
     let (pairs, rest) = words.as_chunks::<2>();

@@ -4,7 +4,7 @@
 //! keys of this node's own replicas, and those of other shards by their leaders' reports. The plain
 //! port counts all shards. The cluster port counts only this node's slots, so the sum over all
 //! primaries is the total. A node that cluster clients see as a replica counts the slots of its
-//! primary (`shards/primaries.rs`).
+//! primary (`node-shards/primaries.rs`).
 //!
 //! The client's own node answers from its [`View`], and asks no other node. Names and formats are
 //! those of Redis wherever Redis has the field, since programs parse them. `ROLE` is here too,

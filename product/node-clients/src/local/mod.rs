@@ -4,9 +4,9 @@
 //! reply, and returns its side effects as a [`Change`]. Replies are built in RESP3 and converted to
 //! the connection's protocol like all others. Sources: the manual and the replies of Redis 7.
 //!
-//! `clients/local_commands.rs` calls [`answer`] on the event loop, for a command that stands alone,
-//! is queued in `MULTI`, or is called by a script. Admission has checked the permissions and the
-//! arity before. The replies describe this node as it is now, and wait for no quorum.
+//! `local_commands.rs` calls [`answer`] on the event loop, for a command that stands alone, is
+//! queued in `MULTI`, or is called by a script. Admission has checked the permissions and the arity
+//! before. The replies describe this node as it is now, and wait for no quorum.
 //!
 //! Invariant: [`answer`] changes nothing. So the node may discard a result and run the command
 //! later, as it does when a transaction's command turns out to have a side effect.

@@ -3,8 +3,8 @@
 //! A backup script asks for a dump, waits for its completion, and copies the file. So a node
 //! reports only saves of its own process that are on disk.
 //!
-//! This file only checks the command. `clients/saves.rs` runs the save, which writes an RDB file of
-//! the whole cluster. The log has every acknowledged write anyway, so no start needs that file.
+//! This file only checks the command. `saves.rs` runs the save, which writes an RDB file of the
+//! whole cluster. The log has every acknowledged write anyway, so no start needs that file.
 
 use flotilla_resp::encode;
 

@@ -1,8 +1,8 @@
 //! `SENTINEL`: the queries with which clients find their master and the other sentinels.
 //!
 //! Each node is a sentinel, on a port of its own. Every node serves every key, so the master is
-//! only the node that is recommended to this client; `clients/sentinel` chooses it. There is one
-//! master name, and no replicas. A node that is cut off names no master, and its errors make a
+//! only the node that is recommended to this client; `node-clients/sentinel` chooses it. There is
+//! one master name, and no replicas. A node that is cut off names no master, and its errors make a
 //! client ask another sentinel.
 //!
 //! The fields are those of Redis's replies that client libraries read.

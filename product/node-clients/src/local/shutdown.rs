@@ -1,4 +1,4 @@
-//! `SHUTDOWN`. This file only reads the options; `clients/saves.rs` writes the final dump.
+//! `SHUTDOWN`. This file only reads the options; `saves.rs` writes the final dump.
 //!
 //! The command stops only this node. `NOW` and `FORCE` make the node stop without waiting for other
 //! nodes. A stop can't be taken back, so `ABORT` always fails.

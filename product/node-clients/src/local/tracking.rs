@@ -1,11 +1,11 @@
 //! The subcommands of `CLIENT` for client-side caching. The error texts are those of Redis 7.
 //!
 //! This file parses and checks the options, and returns the new mode as a [`NodeAction`].
-//! `clients/tracking` records the keys and sends the invalidations.
+//! `node-clients/tracking` records the keys and sends the invalidations.
 //!
 //! `CLIENT TRACKING ON` may be repeated, but can't switch between broadcast and the other modes,
-//! and only adds prefixes. `clients/tracking` relies on both: it removes a client's prefixes only
-//! at `OFF`.
+//! and only adds prefixes. `node-clients/tracking` relies on both: it removes a client's prefixes
+//! only at `OFF`.
 
 use flotilla_node_base::limits::TRACKED_PREFIX_BYTES_MAX;
 use flotilla_resp::encode;

@@ -1,7 +1,7 @@
 //! The read-only interface from node-local commands to the node.
 //!
 //! The replies describe this node at this moment, and may lag behind the cluster.
-//! `clients/node_view.rs` implements the interface, and the tests have a fixed model.
+//! `node_view.rs` implements the interface, and the tests have a fixed model.
 
 use std::collections::BTreeMap;
 
@@ -82,7 +82,7 @@ pub(crate) trait View {
     fn is_client_paused(&self, id: u64) -> bool;
 
     /// The status from which the `CLUSTER` commands describe the cluster. A node that drains before
-    /// it leaves gives its last whole map (`clients/leaving.rs`).
+    /// it leaves gives its last whole map (`leaving.rs`).
     fn cluster_status(&self) -> Status {
         self.status()
     }

@@ -6,8 +6,8 @@
 //!
 //! The meta shard's reply names no version. So the node then reads the version from that shard's
 //! leader, and waits until that version is *acknowledged*: every node has it, or has lost its
-//! metadata lease (`lease.rs`). The client's later commands wait meanwhile. `clients/answers.rs`
-//! passes the reply here, and `clients/permissions.rs` sends it on.
+//! metadata lease (`lease.rs`). The client's later commands wait meanwhile. `answers.rs` passes the
+//! reply here, and `permissions.rs` sends it on.
 //!
 //! Invariant: a client gets a success only for an acknowledged change. Any other committed change
 //! ends with `UNCERTAIN`.

@@ -1,7 +1,7 @@
 //! Decides on the commands of a node that may lack a change of the metadata.
 //!
-//! `clients/dispatch.rs` asks here only while the node lacks its metadata lease (`lease.rs`). Such
-//! a node is in one of two states:
+//! `dispatch.rs` asks here only while the node lacks its metadata lease (`lease.rs`). Such a node
+//! is in one of two states:
 //!
 //! - *Catching up*: the node expects the lease soon. It decodes no command, so that the current
 //!   users decide on each.
@@ -10,8 +10,8 @@
 //!   rejected.
 //!
 //! A node that has heard no majority for seconds sends its clients away (P33), and rejects those
-//! commands at once. A node that leaves the cluster turns them away (`clients/leaving.rs`), since
-//! it may never catch up.
+//! commands at once. A node that leaves the cluster turns them away (`leaving.rs`), since it may
+//! never catch up.
 //!
 //! # Invariants
 //! - No command that needs the cluster starts without the lease.

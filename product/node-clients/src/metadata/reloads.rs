@@ -3,7 +3,7 @@
 //! Applications load the same scripts on each connection, and a change takes a write and several
 //! round trips to all nodes. Here one read of the metadata's version, from the meta shard's leader,
 //! shows that the node's copy is the newest. That read serves all commands that the client has sent
-//! until then. `clients/dispatch.rs` tries this before each change of functions or scripts.
+//! until then. `dispatch.rs` tries this before each change of functions or scripts.
 //!
 //! The reply must promise as much as that of a real load. So the node answers only if:
 //! - its replica has the very text;

@@ -2,7 +2,7 @@
 //! `PUBSUB`.
 //!
 //! Each function runs on the client's node, and makes the reply in RESP3. Except for `PUBSUB`, a
-//! command starts only after its client's earlier replies (`runs_alone` in `clients/dispatch.rs`).
+//! command starts only after its client's earlier replies (`runs_alone` in `dispatch.rs`).
 //! The counts in the replies include the subscribers of other nodes, as far as this node has heard
 //! of them.
 //!

@@ -16,8 +16,8 @@
 //! | [`subscribers`], [`patterns`] | the tables of subscribers |
 //!
 //! A *subscription* is a name and its *topic*: channel, pattern or shard channel. No shard or log
-//! is involved: all state is in the memory of the nodes. `clients/turn.rs` calls this part on the
-//! event loop.
+//! is involved: all state is in the memory of the nodes. `turn.rs` calls this part on the event
+//! loop.
 
 mod commands;
 pub mod delivery;

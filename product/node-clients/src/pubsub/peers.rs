@@ -6,7 +6,8 @@
 //!
 //! The answer is a `Reset`, followed by all counts. After that, the peer sends each changed count
 //! at the end of its turn. A count is absolute, so a repeat does no harm. The counts of a peer hold
-//! for one link, and are dropped with that link. `transport/codec` has the format of the updates.
+//! for one link, and are dropped with that link. `node-io/transport/codec` has the format of the
+//! updates.
 
 use std::collections::BTreeSet;
 use std::iter;

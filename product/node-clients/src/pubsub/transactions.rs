@@ -1,10 +1,10 @@
 //! Keeps the messages of a transaction until the transaction has committed.
 //!
 //! A `PUBLISH` inside `MULTI` goes to no shard. But its subscribers must find the transaction's
-//! writes, and must hear nothing of a transaction that aborts. So `clients/multi.rs` leaves the
-//! messages here when `EXEC` starts, and the reply to that `EXEC` decides: an array means a commit.
-//! Null or an error drops the messages, also if the outcome is unknown. A transaction that starts
-//! again after a move of keys adds its messages again.
+//! writes, and must hear nothing of a transaction that aborts. So `multi.rs` leaves the messages
+//! here when `EXEC` starts, and the reply to that `EXEC` decides: an array means a commit. Null or
+//! an error drops the messages, also if the outcome is unknown. A transaction that starts again
+//! after a move of keys adds its messages again.
 
 use std::collections::BTreeMap;
 

@@ -23,9 +23,8 @@
 //! a client of its own, the *dump writer*, which asks only for the file.
 //!
 //! This file keeps one handshake and at most one transfer for each connection.
-//! `clients/replication.rs` passes it the commands, and calls [`RedisReplicas::advance`] on the
-//! event loop when [`RedisReplicas::deadline`] has come. A reply of a shard only makes that call
-//! due.
+//! `replication.rs` passes it the commands, and calls [`RedisReplicas::advance`] on the event loop
+//! when [`RedisReplicas::deadline`] has come. A reply of a shard only makes that call due.
 
 mod copy;
 pub mod copy_filter;

@@ -6,7 +6,7 @@
 //!
 //! A *transfer* serves one `SYNC` or `PSYNC`: first a *copy* of the keys, then a *stream* of
 //! effects. A node that cluster clients see as a replica sends the slots of its primary
-//! (`shards/primaries.rs`).
+//! (`node-shards/primaries.rs`).
 //!
 //! # Invariants
 //! - A replication id names its slots, since the offsets of a stream depend on them.

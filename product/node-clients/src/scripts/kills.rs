@@ -13,7 +13,7 @@
 //! - `NOTBUSY` needs the answer of every node that is known to run; else the reply is `UNCERTAIN`.
 //!
 //! A *long* script has exceeded its instruction limit, so every replica has undone and suspended
-//! it. In the trial, the leader alone runs the script again, outside the log. `long_work.rs`
+//! it. In the trial, the leader alone runs the script again, outside the log. `node/long_work.rs`
 //! carries the kills and their answers between this file and the links.
 
 use flotilla_kv::Origin;

@@ -24,8 +24,7 @@
 //! form *batches*. If one call of a batch needs a restart or reaches a limit, the shard undoes the
 //! batch, and the calls run one by one.
 //!
-//! No Lua runs in this part. `clients/eval.rs` calls it on the event loop, and carries out the
-//! [`Outcome`].
+//! No Lua runs in this part. `eval.rs` calls it on the event loop, and carries out the [`Outcome`].
 //!
 //! Invariant: a job restarts only after a run that has had no effect. So a call takes effect at
 //! most once.
@@ -106,7 +105,7 @@ pub(crate) struct NodeCalls {
 pub(crate) enum Suspended {
     /// Commands that run in their shard.
     InShard(Box<Job>),
-    /// Commands that run on this node, on borrowed values.
+    /// Commands that run through this node's coordinator.
     OnNode(Box<Commands>),
 }
 

@@ -7,7 +7,7 @@
 //! | are in several shards | through this node's coordinator, on values that the shards lend |
 //!
 //! The code calls the last case *on this node*, and marks its request with `spans_shards`. Planning
-//! sends nothing, so `clients/eval.rs` may plan a call again after each wait.
+//! sends nothing, so `eval.rs` may plan a call again after each wait.
 //!
 //! A script may still turn out to need another shard, its text, or a reply of this node. The script
 //! is then undone, and restarts. No later command of its client may overtake that restart, so a

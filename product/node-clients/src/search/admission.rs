@@ -1,9 +1,9 @@
 //! Finds the index of a command, and checks that the client may use all keys of that index.
 //!
 //! An index covers all keys under its *prefixes*, and a search names no key, so the usual check of
-//! a command's keys says nothing. `clients/indexes.rs` therefore calls this file before each
-//! command of search starts. The *catalog* is this node's copy of the definitions and aliases,
-//! which the meta shard stores.
+//! a command's keys says nothing. `indexes.rs` therefore calls this file before each command of
+//! search starts. The *catalog* is this node's copy of the definitions and aliases, which the meta
+//! shard stores.
 //!
 //! The node never filters rows by permissions, since totals and scores would still betray the
 //! hidden keys. Each function fails with the client's reply.

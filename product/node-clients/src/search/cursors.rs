@@ -9,8 +9,8 @@
 //!
 //! A cursor is the rest of an `FT.AGGREGATE … WITHCURSOR`. The cursor lives only in the memory of
 //! the node that has answered that command, its *holder*, and its id names that node.
-//! `clients/cursors.rs` is the reading node's half, which checks the user's permissions for each
-//! page.
+//! `node-clients/cursors.rs` is the reading node's half, which checks the user's permissions for
+//! each page.
 
 use std::collections::{BTreeMap, BTreeSet};
 

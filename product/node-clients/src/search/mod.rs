@@ -2,8 +2,8 @@
 //!
 //! Each replica keeps its own search indexes. The client's node asks every data shard's leader, and
 //! merges their parts of the result. One such exchange is a *round*; a search may need several.
-//! `clients/indexes.rs` starts a search, passes each [`Event`] to [`Searches::drive`], and answers
-//! the client.
+//! `indexes.rs` starts a search, passes each [`Event`] to [`Searches::drive`], and answers the
+//! client.
 //!
 //! A search reads every shard, also on the cluster port. The client's earlier commands have their
 //! replies before the search begins, and its later commands wait. So a client has at most one

@@ -2,9 +2,9 @@
 //! (`cursors.rs`).
 //!
 //! A *question* is one message to another holder: a peek at the next page, an advance past that
-//! page, or a deletion. `clients/cursors.rs` sends the question under its number, and continues the
-//! command with the answer. Nothing is resent, so a question without an answer ends at its
-//! deadline.
+//! page, or a deletion. `node-clients/cursors.rs` sends the question under its number, and
+//! continues the command with the answer. Nothing is resent, so a question without an answer ends
+//! at its deadline.
 //!
 //! Invariant: each question is taken exactly once, by its answer or by its deadline.
 

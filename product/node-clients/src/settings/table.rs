@@ -3,10 +3,9 @@
 //!
 //! Sources: `redis.conf` and the replies of Redis 7.4.
 //!
-//! The table holds no values: `clients/settings.rs` keeps those of a running node, and
-//! `local/config.rs` has the commands. Each row is made by the function of its [`SettingScope`]:
-//! `node`, `cluster`, `stored`, `start` or `fixed`. A `limit` is a fixed row that shows one of the
-//! node's options.
+//! The table holds no values: `settings.rs` keeps those of a running node, and `local/config.rs`
+//! has the commands. Each row is made by the function of its [`SettingScope`]: `node`, `cluster`,
+//! `stored`, `start` or `fixed`. A `limit` is a fixed row that shows one of the node's options.
 //!
 //! The node reads a changeable setting by its name without a check, so such a row needs a default,
 //! in the form that [`Setting::read`] returns. The summary of a `start` row names its default in

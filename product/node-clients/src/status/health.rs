@@ -1,10 +1,11 @@
 //! A node's own health report, its view of the cluster's health, and whether it should get clients
 //! (P33).
 //!
-//! A node measures itself and its links, and sends that *report* to its peers (`health_checks.rs`).
-//! From all reports, each node computes its own assessment of the cluster. This module collects the
-//! inputs from all parts of the node, and changes nothing. The pure functions of
-//! [`flotilla_node_base::health`] judge them. No rule of safety depends on the results.
+//! A node measures itself and its links, and sends that *report* to its peers
+//! (`node/health_checks.rs`). From all reports, each node computes its own assessment of the
+//! cluster. This module collects the inputs from all parts of the node, and changes nothing. The
+//! pure functions of [`flotilla_node_base::health`] judge them. No rule of safety depends on the
+//! results.
 
 use flotilla_node_base::health::Health;
 use flotilla_node_base::health::assessment::{Observations, Silence};

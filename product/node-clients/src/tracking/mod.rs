@@ -2,8 +2,8 @@
 //!
 //! An *invalidation* names keys that the client must drop from its cache, and the *null
 //! invalidation* drops the whole cache. A needless invalidation is harmless; a missing one leaves a
-//! stale value for ever. No log has any of this state. `shards/leader/trackers.rs` is the leaders'
-//! half.
+//! stale value for ever. No log has any of this state. `node-shards/leader/trackers.rs` is the
+//! leaders' half.
 //!
 //! A node keeps the [`table`] of its clients' keys and prefixes, and [`subscribes`](subscriptions)
 //! to them at the leaders. A registration travels ahead of its read on the same link, so no change

@@ -4,8 +4,8 @@
 //! notices a leader that has fallen silent or has never got the subscription.
 //!
 //! A subscription carries the hashes of the tracked keys, and the prefixes of broadcast mode; the
-//! leader's half is `shards/leader/trackers.rs`. Once a subscription is lost, the leader may have
-//! changed a key without a word. Nothing here repairs that. The caller asks
+//! leader's half is `node-shards/leader/trackers.rs`. Once a subscription is lost, the leader may
+//! have changed a key without a word. Nothing here repairs that. The caller asks
 //! [`Subscriptions::has_lost_any`] before each update, and then drops all caches and restarts all
 //! subscriptions.
 //!

@@ -3,10 +3,10 @@
 //! Until the meta shard has them, the node puts them in force over the stored users. So no client
 //! can use a password or a permission that the operator has just removed from the file.
 //!
-//! `clients/permissions.rs` calls this file at each renewal of the metadata. The node writes the
-//! difference to the meta shard as a compare-and-set on the users' version, and computes it again
-//! after any failure. The precedence ends once the local replica has that write. Later changes by
-//! clients then count as usual, until the next start.
+//! `permissions.rs` calls this file at each renewal of the metadata. The node writes the difference
+//! to the meta shard as a compare-and-set on the users' version, and computes it again after any
+//! failure. The precedence ends once the local replica has that write. Later changes by clients
+//! then count as usual, until the next start.
 
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@
 //!
 //! A node's start may name users or a password, which can differ from the stored ones:
 //! [`first_users`] and [`reset`] settle that. The ACL log is local to the node, and only in memory.
-//! `clients/permissions.rs` drives this part, and carries out what it returns.
+//! `permissions.rs` drives this part, and carries out what it returns.
 
 pub(crate) mod audit;
 mod changes;

@@ -4,9 +4,8 @@
 //! that may no longer listen. A command that waits on this node is checked again. Commands that the
 //! node has forwarded to a shard are answered first.
 //!
-//! `clients/permissions.rs` calls [`Acl::apply`] when the local replica of the meta shard has
-//! changed, before any command of that pass starts. The caller carries out the returned
-//! [`Revocation`]s.
+//! `permissions.rs` calls [`Acl::apply`] when the local replica of the meta shard has changed,
+//! before any command of that pass starts. The caller carries out the returned [`Revocation`]s.
 //!
 //! Invariant: after `apply`, each client has the present rules of its user, or is being
 //! disconnected. So no command starts by rules that an acknowledged change has replaced.

@@ -2,14 +2,14 @@
 //!
 //! Raft is safe only if a replica keeps its *promises*: its votes and acknowledgements. A disk that
 //! may have forgotten one is *renewed*: the disk gets a new id and a higher number, and all its
-//! replicas are dead. The shards' leaders then replace them (`cluster/replace_replica.rs`). The
-//! only replica of a shard is exempt: that replica has promised nothing to others, and cannot be
+//! replicas are dead. The shards' leaders then replace them (`replace_replica.rs`). The only
+//! replica of a shard is exempt: that replica has promised nothing to others, and cannot be
 //! replaced. Peers durably store the highest disk number they have seen, and treat older disks as
 //! strangers.
 //!
 //! A disk can't notice by itself that it is an older image. So each peer remembers the disk's
 //! *position*, its latest boot and durable log frame, and reports its knowledge in every hello.
-//! `cluster/rollback_detection.rs` makes those reports, and acts on the verdicts of this file.
+//! `rollback_detection.rs` makes those reports, and acts on the verdicts of this file.
 //!
 //! | this disk is | found by | its new number |
 //! |---|---|---|

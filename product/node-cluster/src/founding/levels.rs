@@ -3,8 +3,8 @@
 //!
 //! Before the feature level rises, each disk durably records that it accepts no binary below the
 //! next level. From then on the node also refuses links with such binaries, whatever their disk. So
-//! no binary receives data in a format that it does not know. `cluster/feature_level.rs` drives
-//! these steps.
+//! no binary receives data in a format that it does not know. `feature_level.rs` drives these
+//! steps.
 
 use flotilla_node_io::transport::codec::{Hello, Levels};
 use flotilla_shard::{ClusterMap, FoundingRecord, OLDEST_SERVED_LEVEL};

@@ -30,7 +30,7 @@
 //! Differs: in one point from P1. A blank node that receives a proposal with other disks than the
 //! present ones stays blank, instead of adding a second proposal that could never succeed either.
 //!
-//! [`Founding`] does no IO. Its *host*, the node (`cluster_events.rs`), logs the state that it
+//! [`Founding`] does no IO. Its *host*, the node (`node/cluster_events.rs`), logs the state that it
 //! passes to [`Founding::new`], calls the inputs, and carries out the [`Output`]s after each input.
 //! After the founding, the type remains the owner of the node's persistent state, which `disks.rs`,
 //! `levels.rs`, `seeds.rs` and `start.rs` change.

@@ -4,10 +4,10 @@
 //! A node starts either with a *list* of all nodes (`flotilla run`), or with a few seeds
 //! (`flotilla serve`). A blank node learns of a founded cluster from a member, its *witness*. The
 //! blank node then takes the place of the member that had its address, whose disk counts as wiped
-//! (`disks.rs`), or asks to join under a new number (`cluster/joining.rs`). Either way the node
-//! stores the cluster and restarts, since its number may change.
+//! (`disks.rs`), or asks to join under a new number (`joining.rs`). Either way the node stores the
+//! cluster and restarts, since its number may change.
 //!
-//! Addresses are not replicated: each node stores the ones that it hears (`cluster/addresses.rs`).
+//! Addresses are not replicated: each node stores the ones that it hears (`addresses.rs`).
 //! A member is *displaced* if another node has joined at its address.
 
 use std::collections::{BTreeMap, BTreeSet};

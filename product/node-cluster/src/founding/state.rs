@@ -2,8 +2,8 @@
 //! the other nodes' disks.
 //!
 //! The log stores the whole state as one JSON value, and the latest one counts. A start decodes and
-//! checks the state (`startup.rs`), and `Founding` (`mod.rs`) then makes all changes. The id of a
-//! dead or deleted replica is never used again (P4).
+//! checks the state (`node/startup.rs`), and `Founding` (`mod.rs`) then makes all changes. The id
+//! of a dead or deleted replica is never used again (P4).
 //!
 //! An older binary must be able to take the disk back until the cluster's feature level rises
 //! (P12). Decoding rejects unknown fields. So a field of a later level is omitted while it has its

@@ -14,8 +14,8 @@
 //! A link without challenges has no proofs. A node with a secret accepts such a link only if its
 //! file also has the line [`NO_PROOF`](flotilla_access::NO_PROOF).
 //!
-//! The handshake (`cluster/hello.rs`) calls these methods, and closes the link after any error. The
-//! error's text is for this node's log.
+//! The handshake (`node-cluster/hello.rs`) calls these methods, and closes the link after any
+//! error. The error's text is for this node's log.
 
 use flotilla_access::PROOF_BYTES;
 use flotilla_node_base::event::{ConnId, Now, Output};

@@ -5,8 +5,8 @@
 //! is unknown until its hello. One node can have several links: its main link, which `peers.rs`
 //! names, links for snapshots, and short *introductions*, which exchange addresses.
 //!
-//! This module only stores the links. `link_events.rs` and `cluster/hello.rs` decide which packets
-//! a link may carry.
+//! This module only stores the links. `node/link_events.rs` and `node-cluster/hello.rs` decide
+//! which packets a link may carry.
 
 use std::collections::BTreeMap;
 

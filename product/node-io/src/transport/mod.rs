@@ -2,7 +2,7 @@
 //!
 //! A *peer* is another member (`peers.rs`). Each pair of members has one main link (`links.rs`),
 //! which the lower number dials. The node does no IO: a dial or a send is an output for the driver,
-//! and `link_events.rs` handles the results.
+//! and `node/link_events.rs` handles the results.
 //!
 //! A packet leaves in one of two ways. `send_*` emits it at once, on a given connection. `queue_*`
 //! adds it to a peer's outbox, which leaves at the end of the turn. A packet for a link that is
@@ -37,7 +37,7 @@ impl Io {
     }
 
     /// Dials whichever node is at an address, for an introduction, which exchanges addresses and
-    /// cluster maps (`cluster/addresses.rs`).
+    /// cluster maps (`node-cluster/addresses.rs`).
     pub fn introduce_at(&mut self, facts: &Facts, address: String) -> ConnId {
         let expected =
             self.peers.map.keys().copied().find(|it| self.address_of(facts, *it) == address);

@@ -206,8 +206,8 @@ pub struct Peer {
     pub announcement_received: u64,
     /// Whether that announcement says that the peer could lead more shards.
     pub is_fit: bool,
-    /// The peer's place in the order of stops (`cluster/stopping.rs`), if the peer has announced
-    /// its stop on this link.
+    /// The peer's place in the order of stops (`node-cluster/stopping.rs`), if the peer has
+    /// announced its stop on this link.
     pub stop_ticket: Option<u64>,
     /// The peer's last reported free capacity.
     pub capacities: Capacities,

@@ -1,8 +1,8 @@
 //! A queue whose leader tries a script: the queue sends nothing, and may answer `BUSY` (P34).
 //!
 //! A script that outlasts its budget in the log gets a trial. Meanwhile the leader refuses all
-//! requests, and repeats a report of the script. `requests/busy.rs` decides when the script has run
-//! for long enough.
+//! requests, and repeats a report of the script. `busy.rs` decides when the script has run for long
+//! enough.
 //!
 //! Invariant: a request that gets `BUSY` never runs. So the queue fails only reads, and writes that
 //! no log can have: those that are unsent, and whose earlier attempts were all refused.

@@ -2,8 +2,8 @@
 //! serves the batch from its own replica.
 //!
 //! The leader saves the work and the bytes of the replies, so only a large batch is worth the
-//! request. `requests/forward.rs` calls this module before it sends a queue's reads to another
-//! node. `shards/read_index.rs` has the request and the leader's reply.
+//! request. `forward.rs` calls this module before it sends a queue's reads to another node.
+//! `node-shards/read_index.rs` has the request and the leader's reply.
 //!
 //! The follower never waits. If it can't serve a read when the index arrives, or if a later read
 //! must go to the leader, the queue forwards all reads that it has kept. So the reads of a node are

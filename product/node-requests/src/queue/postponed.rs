@@ -2,7 +2,7 @@
 //!
 //! Nobody knows a reply's length before the read. So a node drops a long reply for which it or its
 //! client has no room, and repeats the read later. A leader does the same by an empty reply if its
-//! link is full. `requests/long_replies.rs` makes that decision.
+//! link is full. `long_replies.rs` makes that decision.
 //!
 //! A postponed read leaves the queue's pending reads, and waits in its client's *line*. Once there
 //! is room, the queue sends a *round* of a line's reads again, under new ids. The lines take turns.

@@ -1,6 +1,6 @@
 //! Hands out a queue's unsent requests: writes in batches, and reads one at a time.
 //!
-//! `requests/forward.rs` calls [`RequestQueue::next_batch`] until no batch is left, and then
+//! `forward.rs` calls [`RequestQueue::next_batch`] until no batch is left, and then
 //! [`RequestQueue::send_reads`]. A batch goes into the shard's log byte for byte. Its head tells
 //! the shard's session which replies to forget. `queue.rs` explains seqs, epochs, and uncertain and
 //! urgent writes.

@@ -2,8 +2,8 @@
 //!
 //! At the memory limit, clients' writes are refused. But the writes under way must still be applied
 //! and indexed. So the hard stop lies a little above the limit, within the margin by which the
-//! resident size may exceed that limit. `shards/indexing.rs` stops the indexes there, and
-//! `shards/growth.rs` divides the room below the stop among the batches of writes.
+//! resident size may exceed that limit. `indexing.rs` stops the indexes there, and `growth.rs`
+//! divides the room below the stop among the batches of writes.
 
 use flotilla_node_base::budget::Fraction;
 use flotilla_node_base::event::MemoryUse;

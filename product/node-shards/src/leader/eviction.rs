@@ -4,12 +4,12 @@
 //! are faster, their commands wait while eviction makes progress, and are never refused. Above
 //! the limit, reads follow the entry in flight: Redis evicts before the next command.
 //!
-//! Each node with a replica reports its allowance (`shards/cache.rs`). The *excess* is the amount
-//! by which the table exceeds the lowest allowance, or a cache database its budget. The leader
-//! chooses the keys, and an entry removes them on all replicas, so that all keep the same keys.
+//! Each node with a replica reports its allowance (`cache.rs`). The *excess* is the amount by which
+//! the table exceeds the lowest allowance, or a cache database its budget. The leader chooses the
+//! keys, and an entry removes them on all replicas, so that all keep the same keys.
 //!
-//! `shards/root/capacity.rs` takes a [`step`] in each pass of a turn, before the leader proposes
-//! its writes. A *search* looks for the keys of the next entry, and may take several steps.
+//! `root/capacity.rs` takes a [`step`] in each pass of a turn, before the leader proposes its
+//! writes. A *search* looks for the keys of the next entry, and may take several steps.
 
 use flotilla_kv::eviction::{Choice, Evictor, Excess};
 use flotilla_node_base::facts::Facts;

@@ -5,7 +5,7 @@
 //! has reached its size limit, or if the leader holds writes back (`LeaderState::is_held`).
 //!
 //! Keys expire only by the timestamps of entries, so a shard without writes needs a clock entry
-//! (P9). `shards/root/requests.rs` passes each entry to the Raft core.
+//! (P9). `root/requests.rs` passes each entry to the Raft core.
 //!
 //! Invariant: a leader proposes only once its term's first entry is applied. Only then does it know
 //! the last timestamp, which the next one must not fall below.

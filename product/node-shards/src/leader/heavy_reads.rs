@@ -24,15 +24,14 @@ pub(crate) struct HeavyReads {
     /// The most bytes of all replies.
     pub(crate) bytes_max: usize,
     /// The work above which a search scans its vectors in further jobs, while its shard goes on
-    /// (`shards/searches.rs`).
+    /// (`searches.rs`).
     pub(crate) scan_work_max: u64,
     /// The outcome and the reply of each read that was executed.
     pub(super) results: Vec<(ReadOutcome, Vec<u8>)>,
 }
 
 impl HeavyReads {
-    /// The limits are defaults: `shards/replica/reads.rs` sets those in force before the job
-    /// begins.
+    /// The limits are defaults: `replica/reads.rs` sets those in force before the job begins.
     pub(super) fn new(reads: Vec<LeaderRead>, now_ms: u64) -> Self {
         assert!(!reads.is_empty(), "a job has at least one read");
         let results = Vec::new();

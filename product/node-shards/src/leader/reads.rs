@@ -8,7 +8,7 @@
 //!
 //! Invariant: a read sees every write that was acknowledged before the read arrived.
 //!
-//! The caller, `shards/replica/reads.rs`, gets each read index from the Raft core.
+//! The caller, `replica/reads.rs`, gets each read index from the Raft core.
 
 use std::collections::BTreeSet;
 

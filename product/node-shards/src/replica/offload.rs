@@ -6,7 +6,7 @@
 //!
 //! Invariant: nothing is applied between the checks of a read and the job that serves the read.
 //!
-//! `shards/root/jobs.rs` hands out the jobs, and delivers their results.
+//! `root/jobs.rs` hands out the jobs, and delivers their results.
 
 use flotilla_kv::indexes::BuildProgress;
 use flotilla_kv::machine::{Answers, TrialVerdict};

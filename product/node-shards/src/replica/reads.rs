@@ -1,4 +1,4 @@
-//! Joins a leader's queued reads (`shards/leader/reads.rs`) with its Raft core and its table.
+//! Joins a leader's queued reads (`leader/reads.rs`) with its Raft core and its table.
 //!
 //! Each pass of a turn first confirms the reads: the leader must know that it still leads. Then the
 //! pass serves the confirmed reads whose index is applied.

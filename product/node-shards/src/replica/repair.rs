@@ -1,8 +1,8 @@
 //! Repairs damaged data on this node's disk from its peers (P3).
 //!
 //! The Raft core knows which payloads are lost and requests them from peers. This module keeps the
-//! replica's record of its lost entries and of an unreadable snapshot. `shards/root/lifecycle.rs`
-//! tells the core of both, and `shards/snapshots` replaces both with an early snapshot.
+//! replica's record of its lost entries and of an unreadable snapshot. `root/lifecycle.rs` tells
+//! the core of both, and `snapshots/` replaces both with an early snapshot.
 //!
 //! An unreadable file may become readable later, and the peers may have the same fault. So a
 //! replica without a state also keeps retrying its own file.

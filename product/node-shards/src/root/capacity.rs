@@ -5,9 +5,8 @@
 //! two measurements, so a leader's proposals and the work on indexes check the memory limit too.
 //! Each change of this node's capacity ends in [`Shards::update_growth_limits`].
 //!
-//! This file only passes calls on. `shards/growth.rs` has the rules of the limits,
-//! `shards/cache.rs` those of eviction, `shards/indexing.rs` those of the indexes, and
-//! `shards/buffers.rs` those of the buffers.
+//! This file only passes calls on. `growth.rs` has the rules of the limits, `cache.rs` those of
+//! eviction, `indexing.rs` those of the indexes, and `buffers.rs` those of the buffers.
 
 use flotilla_kv::cache_settings::CacheSettings;
 use flotilla_node_base::budget::{Buffer, Buffers};

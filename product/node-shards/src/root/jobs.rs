@@ -1,8 +1,8 @@
 //! Hands heavy work to jobs on other threads, and delivers their results (P15).
 //!
 //! A *table job* takes a replica's table for a heavy entry, a heavy read, a script's trial, or its
-//! indexes (`shards/replica/offload.rs`). A *scan* measures vectors while its shard goes on
-//! (`shards/searches.rs`). The driver takes the jobs after each turn, and returns each one.
+//! indexes (`replica/offload.rs`). A *scan* measures vectors while its shard goes on
+//! (`searches.rs`). The driver takes the jobs after each turn, and returns each one.
 
 use flotilla_node_base::event::Now;
 use flotilla_node_base::facts::Facts;

@@ -2,17 +2,17 @@
 //!
 //! | a leader leaves because | decided in |
 //! |---|---|
-//! | the shard prefers another node | `shards/leader/preferred.rs` |
-//! | its log rejects writes | `shards/disk_full.rs` |
-//! | the shard grows without its nearly full disk | `shards/growth.rs` |
-//! | it lacks search indexes | `shards/readiness.rs` |
-//! | it is slow | `shards/slow_leader.rs` |
+//! | the shard prefers another node | `leader/preferred.rs` |
+//! | its log rejects writes | `disk_full.rs` |
+//! | the shard grows without its nearly full disk | `growth.rs` |
+//! | it lacks search indexes | `readiness.rs` |
+//! | it is slow | `slow_leader.rs` |
 //!
 //! Each transfer is Raft's own, and goes to a node that is linked and has announced that it is fit
 //! to lead. So a wrong decision costs only time.
 //!
 //! The file also passes on the questions about *primaries*, the nodes to which cluster clients send
-//! a slot (`shards/primaries.rs`).
+//! a slot (`primaries.rs`).
 
 use flotilla_kv::SlotSet;
 use flotilla_node_base::event::{Notice, Now};

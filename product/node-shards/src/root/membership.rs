@@ -1,6 +1,6 @@
 //! Changes the members of the shards that this node leads, towards the goal in the cluster map.
 //!
-//! `cluster/move_replica.rs` describes the steps of a move and their invariants (P22).
+//! `node-cluster/move_replica.rs` describes the steps of a move and their invariants (P22).
 //!
 //! The cluster map has a shard's voters, and the planner's goal for them. Each member *reports* to
 //! the leader whether it is ready to vote.

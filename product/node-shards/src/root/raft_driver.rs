@@ -116,7 +116,7 @@ impl Shards {
             }
             Effect::Completed { .. } => {}
             // A follower that needs entries from the disk lags far. The leader keeps its log for
-            // that follower, as for one that gets a snapshot (P24, `shards/snapshots/catch_up.rs`).
+            // that follower, as for one that gets a snapshot (P24, `snapshots/catch_up.rs`).
             Effect::Load { from, .. } => {
                 for follower in replica.raft.status().followers.iter().filter(|it| it.next == from)
                 {

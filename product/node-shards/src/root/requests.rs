@@ -4,7 +4,7 @@
 //! proposes the staged writes, confirms the reads, and serves the reads whose index is applied.
 //! The answers collect in `Shards::replies`, from where the node delivers them.
 //!
-//! The rules are in `shards/leader`; this file passes the calls on, and steps the Raft cores.
+//! The rules are in `leader`; this file passes the calls on, and steps the Raft cores.
 
 use std::collections::BTreeSet;
 

@@ -5,7 +5,7 @@
 //! newer transfer to the same receiver replaces it. After a failure the core asks again.
 //!
 //! A *transfer* sends one snapshot to one replica. The leader then keeps the log for the rest of
-//! the copy (`shards/snapshots/catch_up.rs`).
+//! the copy (`snapshots/catch_up.rs`).
 
 use flotilla_node_base::event::{ConnId, Now, ReadChunk};
 use flotilla_node_base::facts::Facts;

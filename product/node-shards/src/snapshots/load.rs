@@ -9,8 +9,8 @@
 //! and clients get `LOADING`.
 //!
 //! A *part* is a chunk with the keys of some slots. A job builds the part, and the event loop
-//! attaches the result to the table. `shards/root/lifecycle.rs` calls [`Loading::load_next`]
-//! whenever a load ends or becomes possible.
+//! attaches the result to the table. `root/lifecycle.rs` calls [`Loading::load_next`] whenever a
+//! load ends or becomes possible.
 
 use flotilla_kv::snapshot::DetachedPart;
 use flotilla_node_base::event::{Notice, Output};

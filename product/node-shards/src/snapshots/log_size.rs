@@ -2,7 +2,7 @@
 //!
 //! Snapshots are due when the log reaches the *threshold*: half the size of all tables, and at
 //! least `snapshot_log_bytes`. The work of replaying costly entries counts as log. Snapshots are
-//! due *early*, below the threshold, when the disk has little room left (`shards/growth.rs`).
+//! due *early*, below the threshold, when the disk has little room left (`growth.rs`).
 
 use flotilla_node_base::facts::Facts;
 use flotilla_raft::Time;

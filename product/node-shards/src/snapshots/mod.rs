@@ -53,9 +53,9 @@ const WINDOW_CHUNKS: u32 = 8;
 /// All snapshots in progress on this node.
 #[derive(Debug, Default)]
 pub struct Snapshots {
-    /// Measures the logs, to tell when a snapshot is due.
+    /// Measures the shared log, to tell when a snapshot is due.
     pub log: LogMeter,
-    /// Spaces the rounds of snapshots.
+    /// Queues the shards that wait for a snapshot, and spaces the rounds.
     pub schedule: Schedule,
     /// Makes snapshots.
     pub creator: Creator,

@@ -13,7 +13,7 @@
 //!
 //! `receive.rs` is the other end. A *repair* is a snapshot for a replica that has lost its state.
 //! Such a snapshot may come from any replica, and its term says so. A transfer changes no state of
-//! Raft here: the caller tells the core of each end (`shards/root/snapshots.rs`).
+//! Raft here: the caller tells the core of each end (`root/snapshots.rs`).
 
 use flotilla_node_base::event::{ConnId, Notice, Now, Output, ReadChunk, SnapshotChunk};
 use flotilla_node_base::facts::Facts;

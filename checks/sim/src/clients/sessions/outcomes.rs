@@ -329,7 +329,7 @@ fn operation(
     pending: &Pending,
     steps: Vec<(Step, Option<Value>)>,
 ) -> Operation {
-    // A node that runs a command on borrowed values takes the time from the wall clocks (P16).
+    // A node that computes a command itself takes the time from the wall clocks (P16).
     let error_ms = cluster.time_error_ms();
     let highest_ms = cluster.checkers.shard_clocks.bounds_ms().1.max(right_ms(cluster.now));
     Operation {

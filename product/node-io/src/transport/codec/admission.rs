@@ -1,7 +1,7 @@
 //! Requests for new replicas, and the leader's answer.
 //!
 //! A node needs a new replica where the cluster map moves a shard to it, and where its replica is
-//! *dead*: may have forgotten a vote or an entry (P4). `cluster/replace_replica.rs` has the
+//! *dead*: may have forgotten a vote or an entry (P4). `node-cluster/replace_replica.rs` has the
 //! protocol, and `mod.rs` the types of the byte tables.
 
 use flotilla_raft::ReplicaId;

@@ -1,36 +1,36 @@
 //! The *control messages*: all messages between nodes that are too rare or too small for a binary
 //! format of their own. The body of a packet is the JSON of one [`Control`].
 //!
-//! This file only defines the messages. The files in the table send them, `link_events.rs` passes
-//! each to its handler, and `docs/internals/protocols.md` has the protocols. A link delivers a
-//! message at most once and in order. A link that breaks loses messages, so a protocol repeats its
-//! messages or does without them.
+//! This file only defines the messages. The files in the table send them, `node/link_events.rs`
+//! passes each to its handler, and `docs/internals/protocols.md` has the protocols. A link delivers
+//! a message at most once and in order. A link that breaks loses messages, so a protocol repeats
+//! its messages or does without them.
 //!
 //! The cluster's feature level rises only once all nodes know the next level. An unknown variant
 //! closes the link, so **the sender of a new message must check the level**.
 //!
 //! | message | sent in |
 //! |---|---|
-//! | `Directory`, `Join`, `Refused` | `cluster/`: `addresses.rs`, `joining.rs`, `founding_gossip.rs` |
-//! | `Stopping`, `StopSeen` | `cluster/stopping.rs`; the answer in `link_events.rs` |
-//! | `Removed` | `cluster/replace_replica.rs` |
-//! | `Report` | `cluster/planning.rs` |
-//! | `Lease` | `clients/metadata/` |
-//! | `LongRead` | `shards/replica/reads.rs` |
-//! | `Allowances` | `shards/root/capacity.rs` |
-//! | `Sentinel` | `clients/sentinel/` |
-//! | `Found` | `sharding/sampling.rs` |
-//! | `GroupCalls` | `sharding/sampling.rs` |
-//! | `LongTurns` | `io/grace_period.rs` |
-//! | `Probe`, `Echo`, `Vitals` | `health_checks.rs`; the echo in `link_events.rs` |
-//! | `WakingKeys` | `shards/leader/early_replies.rs` |
-//! | `Uses` | `shards/cache/leased_uses.rs` |
-//! | `Abandoned` | `long_work.rs` |
-//! | `CursorQuestion`, `CursorAnswer` | `clients/cursors.rs` |
+//! | `Directory`, `Join`, `Refused` | `node-cluster`: `addresses.rs`, `joining.rs`, `founding_gossip.rs` |
+//! | `Stopping`, `StopSeen` | `node-cluster/stopping.rs`; the answer in `node/link_events.rs` |
+//! | `Removed` | `node-cluster/replace_replica.rs` |
+//! | `Report` | `node-cluster/planning.rs` |
+//! | `Lease` | `node-clients/metadata/` |
+//! | `LongRead` | `node-shards/replica/reads.rs` |
+//! | `Allowances` | `node-shards/root/capacity.rs` |
+//! | `Sentinel` | `node-clients/sentinel/` |
+//! | `Found` | `node-sharding/sampling.rs` |
+//! | `GroupCalls` | `node-sharding/sampling.rs` |
+//! | `LongTurns` | `grace_period.rs` |
+//! | `Probe`, `Echo`, `Vitals` | `node/health_checks.rs`; the echo in `node/link_events.rs` |
+//! | `WakingKeys` | `node-shards/leader/early_replies.rs` |
+//! | `Uses` | `node-shards/cache/leased_uses.rs` |
+//! | `Abandoned` | `node/long_work.rs` |
+//! | `CursorQuestion`, `CursorAnswer` | `node-clients/cursors.rs` |
 //!
 //! `Lease`, `Probe`, `Echo` and `Vitals` travel in a binary form instead
 //! ([`super::pulse`]), since even idle nodes send them all the time. From a node that is no member,
-//! `link_events.rs` ignores all but the first row.
+//! `node/link_events.rs` ignores all but the first row.
 //!
 //! # The wire format
 //! Nodes of different releases read each other's JSON. So the names of variants and fields are
@@ -203,7 +203,7 @@ pub struct Assignment {
 ///
 /// A node asks each peer for a *grant*, and the grants of a majority of the meta shard's voters are
 /// a lease. A change is acknowledged only once the voters of each shard report it as `settled`.
-/// So no holder misses an acknowledged change. `clients/metadata/lease.rs` has the proof.
+/// So no holder misses an acknowledged change. `node-clients/metadata/lease.rs` has the proof.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataLeaseMessage {
     /// The version of the users, functions and scripts that is in force on the sender.

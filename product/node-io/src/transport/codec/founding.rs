@@ -1,4 +1,5 @@
-//! The messages by which nodes agree on a cluster's founding record (`cluster/founding/mod.rs`).
+//! The messages by which nodes agree on a cluster's founding record
+//! (`node-cluster/founding/mod.rs`).
 //!
 //! A *layout* is the list of nodes that a node was started with. The founding record adds all
 //! nodes' disks, and the first placement of slots and replicas. The sender may be a stranger, so

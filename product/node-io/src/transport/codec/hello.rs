@@ -5,7 +5,7 @@
 //! its disk was replaced or rolled back (P4). The layout (`founding.rs`) is the one with which the
 //! cluster was founded.
 //!
-//! This module only encodes and decodes; `cluster/hello.rs` judges a hello. Nodes of different
+//! This module only encodes and decodes; `node-cluster/hello.rs` judges a hello. Nodes of different
 //! releases must be able to read each other's hellos.
 
 use flotilla_shard::{ClusterId, NodeId, StorageId};
@@ -112,7 +112,7 @@ pub struct Hello {
     pub seeds: Seeds,
 }
 
-/// The addresses at which a node looks for its cluster (`cluster/founding/seeds.rs`).
+/// The addresses at which a node looks for its cluster (`node-cluster/founding/seeds.rs`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Seeds {

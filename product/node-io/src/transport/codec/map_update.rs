@@ -1,6 +1,6 @@
 //! Updates between nodes on the cluster map, and on an upgrade of its feature level.
 //!
-//! `cluster/feature_level.rs` has the protocol, and `mod.rs` the types of the byte table.
+//! `node-cluster/feature_level.rs` has the protocol, and `mod.rs` the types of the byte table.
 
 use flotilla_shard::ClusterMap;
 

@@ -22,7 +22,7 @@
 //! | 14 | [`Control`] | JSON | addresses, joins, stops, reports for the planner (P21 to P23) |
 //! | 15 | Challenge | a nonce | goes before the hello where links have a secret (P20) |
 //! | 16 | Tracking | [`TrackingItems`] | the keys that clients cache, and their changes (P28) |
-//! | 17 | Options | JSON | the options that all nodes should share (`cluster/start_options.rs`) |
+//! | 17 | Options | JSON | the options that all nodes should share (`node-cluster/start_options.rs`) |
 //! | 20 | Pulse | [`pulse`] | the lease on users and functions, probes, health reports (P19, P33) |
 //!
 //! In the byte tables `number` is an unsigned LEB128 number of at most 64 bits, `flag` a byte that

@@ -81,11 +81,11 @@ pub enum Reply<'a> {
 /// A node's report of long work, which tells the origin that the node is alive (P34).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BusyReport {
-    /// The shard that the sender leads, and its term; both are 0 for a computation.
+    /// The shard that the sender leads; 0 for a computation.
     pub shard: ShardId,
-    /// The term of the leader that reports.
+    /// The sender's term in that shard; 0 for a computation.
     pub term: Term,
-    /// What keeps the leader busy.
+    /// The work that keeps the sender busy.
     pub activity: Activity,
     /// The time for which a script or function has run.
     pub elapsed_ms: u64,

@@ -8,7 +8,7 @@
 //! reached its index, and passes the checks for locks and expiry again in its turn.
 //!
 //! A job runs a heavy read with the shard's table. A search may also scan vectors without the table
-//! (`shards/searches.rs`).
+//! (`searches.rs`).
 
 use std::collections::{BTreeSet, VecDeque};
 

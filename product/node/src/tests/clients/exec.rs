@@ -222,7 +222,7 @@ fn a_pop_goes_on_to_the_next_key_if_the_first_expires_meanwhile() {
     }
 }
 
-/// The node borrows the keys' values and writes the results back.
+/// A shard borrows the other shards' values, and the results go back to those shards.
 #[test]
 fn what_is_lent_comes_back_whole() {
     for mut host in hosts() {

@@ -1,4 +1,4 @@
-//! Tests of `status::figures` in a whole node.
+//! Tests of `figures` in a whole node.
 
 use std::collections::BTreeMap;
 
