@@ -146,7 +146,7 @@ faults! {
     Leave,
     /// An operator changes the number of replicas, or the time after which a node is replaced.
     ChangeSetting,
-    /// All nodes stop, and start with the latest program on disks of a level that it does not serve.
+    /// All nodes stop, and start with the latest program on disks of a level that it migrates.
     Migration,
     /// A node is at its memory limit for a while.
     MemoryFull,

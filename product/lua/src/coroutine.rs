@@ -4,7 +4,7 @@
 //! only while its caller waits for it, so a simulation stays deterministic.
 //!
 //! This has nothing to do with Lua's own coroutines. The node uses it for a call that runs while
-//! all shards are locked (`node-coordinator/borrow/exclusive.rs`).
+//! all shards are locked (`node-coordinator/at_origin/exclusive.rs`).
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 

@@ -4,7 +4,7 @@
 //! pipeline of a hundred takes as long as one command. The batch runs atomically, which clients
 //! cannot distinguish from serial execution.
 //!
-//! `transactions.rs` fills a batch from the commands that the client has already sent, and hands it
+//! `cross_shard.rs` fills a batch from the commands that the client has already sent, and hands it
 //! to the coordinator. The client has no other open command, and starts none until the batch has
 //! its replies. Each command keeps its own reply.
 

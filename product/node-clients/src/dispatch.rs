@@ -24,7 +24,7 @@
 //! Two kinds of commands start without a call of `check_node`. A refused command has passed the
 //! check at its first start, and only `CLIENT PAUSE` is checked again (`restarts.rs`). A command
 //! that joins a batch, in the pass in which the batch's first command has passed the check, relies
-//! on that check (`transactions.rs`, `eval.rs`).
+//! on that check (`cross_shard.rs`, `eval.rs`).
 //!
 //! # Permissions and room
 //!

@@ -177,7 +177,7 @@ impl Clients {
             self.acl.claim_all();
         }
         if self.acl.version() > backend.cluster.founding.users() {
-            // The previous release reads this number if the upgrade is rolled back.
+            // The next start needs this number before it has loaded the users.
             backend.cluster.founding.note_users(self.acl.version());
         }
     }

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | is invalid, is redirected, or asks no shard | nobody: the reply is immediate |
 //! | may block, such as `BLPOP` | the blocked clients (`wakeups.rs`) |
-//! | has keys in several shards, or writes to several | the coordinator (`transactions.rs`) |
+//! | has keys in several shards, or writes to several | the coordinator (`cross_shard.rs`) |
 //! | `SCAN` over several shards | the coordinator |
 //! | any other | the request queues |
 //!

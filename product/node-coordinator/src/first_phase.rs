@@ -8,7 +8,7 @@
 //! | attempt | first round | later rounds | commit |
 //! |---|---|---|---|
 //! | split by key | secondary shards | none | `RUN` |
-//! | on [borrowed](super::borrow) values | all shards | secondary shards with writes | `RUN` |
+//! | on [borrowed](super::at_origin) values | all shards | secondary shards with writes | `RUN` |
 //! | at [home](super::home) | shards that lend values | shards with further keys | the call |
 //!
 //! There are no deadlocks, because a transaction waits only in a shard above all shards where it

@@ -11,7 +11,7 @@
 //! | lacks keys of other shards | keeps all locks, borrows these keys too, and calls again |
 //! | may not wait for a locked key | releases all locks, waits for the home, and begins again |
 //! | needs replies from outside, as to `INFO` | releases all locks, gets them, and begins again |
-//! | needs all keys, or lacks keys again and again | [locks all shards](super::borrow) |
+//! | needs all keys, or lacks keys again and again | [locks all shards](super::at_origin) |
 //!
 //! The home is the primary shard of the [two-phase commit](super::first_phase). In each case of the
 //! table, the call has changed no data.

@@ -13,8 +13,8 @@
 //! | reads | one or two rounds without locks | [`validated_read`] |
 //! | writes that split by key, such as `MSET` | a two-phase commit | [`transaction`] |
 //! | scripts, and others such as `RENAME` | the same, in one shard, on lent values | [`home`] |
-//! | moves of one element, such as `LMOVE` | the same, planned by this node | [`borrow`] |
-//! | calls that no shard can run | the same, with whole shards locked | [`borrow`] |
+//! | moves of one element, such as `LMOVE` | the same, planned by this node | [`at_origin`] |
+//! | calls that no shard can run | the same, with whole shards locked | [`at_origin`] |
 //! | writes and pops on the keys of a running one | one commit for a batch | [`batching`] |
 //! | `SCAN` | rounds of reads until the page is full | [`scan`] |
 //! | a move of keys | a copy, and a two-phase commit | [`transfer`] |
@@ -34,8 +34,8 @@
 // A layer is no library: its documentation is read with its private items.
 #![allow(rustdoc::private_intra_doc_links)]
 
+pub mod at_origin;
 pub mod batching;
-pub mod borrow;
 mod commands;
 mod first_phase;
 pub mod gather;
@@ -72,8 +72,8 @@ use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
 use self::transfer::Transfer;
+pub use at_origin::ComputationJob;
 use batching::BatchKey;
-pub use borrow::ComputationJob;
 pub use commands::{Commands, FetchedReplies, shards_of};
 use loans::Sizes;
 use read_batches::ReadBatches;

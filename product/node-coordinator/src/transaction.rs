@@ -1,7 +1,7 @@
 //! Drives a transaction whose writes are known through its [first phase](super::first_phase).
 //!
 //! The writes are a client's commands, split by shard, or the results of a
-//! [computation](super::borrow). Each secondary shard gets its writes together with `HOLD`, the
+//! [computation](super::at_origin). Each secondary shard gets its writes together with `HOLD`, the
 //! prepare: the shard locks their keys, and replies from a dry run. Then the primary shard gets its
 //! writes together with `RUN`, and its entry commits the transaction.
 //!

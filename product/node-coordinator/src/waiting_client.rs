@@ -2,7 +2,7 @@
 //!
 //! The coordinator lies below the clients, and can't see a connection. So a client's commands carry
 //! a [`WaitingClient`], which returns to the clients with the replies
-//! (`node-clients/transactions.rs`). The client may have closed by then. For the few facts that may
+//! (`node-clients/cross_shard.rs`). The client may have closed by then. For the few facts that may
 //! change meanwhile, the coordinator asks [`Callers`].
 
 use std::sync::Arc;

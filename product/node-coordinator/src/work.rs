@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 
 use flotilla_node_base::id_map::IdHashMap;
 
-use super::borrow::{Computation, Offloaded};
+use super::at_origin::{Computation, Offloaded};
 use super::home::CallAtHome;
 use super::reachability::Delayed;
 use super::scan::Scan;

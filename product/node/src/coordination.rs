@@ -3,7 +3,7 @@
 //!
 //! The coordinator calls no higher part. The clients carry out its outputs, such as a reply; the
 //! outcome of a move of keys goes to the planner. The clients themselves begin their commands in
-//! the coordinator (`node-clients/transactions.rs`).
+//! the coordinator (`node-clients/cross_shard.rs`).
 #![cfg_attr(
     not(test),
     deny(

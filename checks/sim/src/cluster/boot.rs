@@ -1,8 +1,9 @@
 //! Starts processes, recovers their logs, and ends them.
 
 use flotilla_node::{Boot, BootError, Durability, Node, Options, Secrets, Serve};
+use flotilla_node_cluster::founding::NodeState;
 use flotilla_raft::{EntryKind, Payload};
-use flotilla_shard::{FEATURE_LEVEL, Layout, META, NodeId, Site};
+use flotilla_shard::{ClusterMap, FEATURE_LEVEL, Layout, META, NodeId, OLDEST_SERVED_LEVEL, Site};
 use flotilla_storage::{Disk as _, DyingDisk, FailingDisk, Log, MemoryDisk, RecoveredLane};
 
 use super::{Cluster, DOWNTIME_MIN, Loss};
@@ -11,10 +12,9 @@ use crate::config::Mutant;
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::family::LOST_SEED;
 use crate::fault::Fault;
-use crate::faults::upgrades::state_at_boot;
 use crate::hosts::{EVEN_ZONES, ZONE_OF_MACHINE};
 use crate::layout::CLUSTER_PORT;
-use crate::machine::{DiskFault, Process};
+use crate::machine::{DiskFault, Machine, Process};
 use crate::marks::Mark;
 use crate::network::{Party, Piece};
 use crate::read_errors::ReadErrorDisk;
@@ -417,4 +417,16 @@ fn drop_payloads(lane: &mut RecoveredLane) {
     entries
         .filter(|it| it.kind == EntryKind::Normal)
         .for_each(|it| it.payload = Payload::default());
+}
+
+/// The node state with which a machine starts, given the one on its disk.
+fn state_at_boot(machine: &Machine, stored: Vec<u8>) -> Vec<u8> {
+    if machine.outdated_state.as_ref() != Some(&stored) {
+        return stored;
+    }
+    let mut state = NodeState::decode(&stored, FEATURE_LEVEL).expect("the node has written it");
+    let map = state.cluster_map().expect("the cluster is founded");
+    state.least_level = OLDEST_SERVED_LEVEL - 1;
+    state.map = Some(ClusterMap { level: state.least_level, ..map });
+    state.encode()
 }

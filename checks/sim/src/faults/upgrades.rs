@@ -2,7 +2,7 @@
 //! operator raises the level of the cluster.
 
 use flotilla_node_cluster::founding::NodeState;
-use flotilla_shard::{ClusterMap, FEATURE_LEVEL, OLDEST_SERVED_LEVEL};
+use flotilla_shard::{FEATURE_LEVEL, OLDEST_SERVED_LEVEL};
 use flotilla_storage::examine;
 
 use super::processes;
@@ -57,18 +57,6 @@ pub(super) fn begin_migration(cluster: &mut Cluster, random: &mut Random) -> boo
         machine.outdated_state = stored_state(machine);
     }
     true
-}
-
-/// The node state with which a machine starts, given the one on its disk.
-pub(crate) fn state_at_boot(machine: &Machine, stored: Vec<u8>) -> Vec<u8> {
-    if machine.outdated_state.as_ref() != Some(&stored) {
-        return stored;
-    }
-    let mut state = NodeState::decode(&stored, FEATURE_LEVEL).expect("the node has written it");
-    let map = state.cluster_map().expect("the cluster is founded");
-    state.least_level = OLDEST_SERVED_LEVEL - 1;
-    state.map = Some(ClusterMap { level: state.least_level, ..map });
-    state.encode()
 }
 
 fn stored_state(machine: &Machine) -> Option<Vec<u8>> {

@@ -7,7 +7,7 @@
 //! `commands/mod.rs` has the default columns, and the rules for rows.
 //!
 //! The node enforces the differences. The node refuses `SETUSER` and `DELUSER` when they are queued
-//! after `MULTI` (`node-clients/connection/transaction.rs`), and `LOAD` and `SAVE` at `EXEC`
+//! after `MULTI` (`node-clients/connection/queueing.rs`), and `LOAD` and `SAVE` at `EXEC`
 //! (`node-clients/multi.rs`). `access/limits.rs` has the limits on rules and on the log.
 //! `passwords` names the arguments that logs must not show.
 

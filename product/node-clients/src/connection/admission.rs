@@ -16,8 +16,7 @@
 
 use flotilla_access::Renames;
 use flotilla_kv::command::{
-    ClientVerb, FlotillaVerb, Local, Rejected, Role, Route, Spec, SubscriptionKind,
-    missing_search_error, resolve,
+    ClientVerb, Local, Rejected, Role, Route, Spec, SubscriptionKind, missing_search_error, resolve,
 };
 use flotilla_kv::execute::with_trimming_block;
 use flotilla_kv::keyspace::DATABASES;
@@ -35,10 +34,6 @@ use super::{Client, Protocol};
 
 /// The prefix of the error for a rejected `EXEC`.
 const EXEC_ABORTED: &str = "EXECABORT Transaction discarded because of: ";
-
-/// `FLOTILLA RELAY` is exempt from the feature level: no other node sees this command, and
-/// `flotilla upgrade` may need it.
-const RELAY: Route = Route::Local(Local::Flotilla(FlotillaVerb::Relay));
 
 impl Client {
     /// Looks up and checks the request just decoded, for a cluster at feature level `level`.
@@ -169,7 +164,7 @@ impl Client {
         } else if self.connected.port_kind == PortKind::Sentinel && !is_of_sentinel(spec) {
             self.errors.add_rejected(spec);
             encode::error(out, sentinel_error(spec));
-        } else if needed > level && spec.route != RELAY {
+        } else if needed > level {
             self.errors.add_rejected(spec);
             let with = if spec.level > level { "" } else { " with this option" };
             let what = spec.name.replace('|', " ").to_ascii_uppercase() + with;

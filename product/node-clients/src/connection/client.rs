@@ -7,7 +7,7 @@
 //! | `buffer`, `start`, `decoder`, `args` | `input.rs` decodes requests, and `admission.rs` checks them |
 //! | `replies`, `encoding`, `skipped`, `expected_bytes` | `replying.rs` orders the replies, and applies back pressure |
 //! | `session`, `pending_session`, `denials` | `session.rs`, `identity.rs` |
-//! | `transaction`, `watch`, `tracker` | `transaction.rs`, `watch.rs`, `tracking_mode.rs` |
+//! | `transaction`, `watch`, `tracker` | `queueing.rs`, `watch.rs`, `tracking_mode.rs` |
 //!
 //! The *current command* is the one that [`Client::next`] has returned last: `last` and `args`.
 
@@ -22,11 +22,11 @@ use flotilla_raft::Time;
 use flotilla_resp::limits::{ARGUMENTS_MAX, INLINE_BYTES_MAX};
 use flotilla_resp::{Limits, RequestDecoder};
 
+use super::queueing::Transaction;
 use super::replies::{Encoding, Replies};
 use super::replying::EXPECTED_INITIAL_BYTES;
 use super::session::{PendingSession, Protocol, Session};
 use super::tracking_mode::Tracker;
-use super::transaction::Transaction;
 use super::watch::Watch;
 use crate::stats::errors::Errors;
 

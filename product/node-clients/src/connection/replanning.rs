@@ -30,9 +30,9 @@ use flotilla_node_base::event::ConnId;
 use flotilla_node_requests::shard_reply::KEYS_MOVED;
 use flotilla_raft::Time;
 
+use super::queueing::Transaction;
 use super::replies::{Encoding, Tail};
 use super::session::{PendingSession, Session};
-use super::transaction::Transaction;
 use super::watch::Watch;
 use super::{Client, Connections, Start, StartedCommand, Wait};
 

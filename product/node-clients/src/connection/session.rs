@@ -15,8 +15,8 @@ use flotilla_node_requests::shard_reply::{ReplyKind, is_error};
 
 use super::Client;
 use super::identity::{self, Identity};
+use super::queueing::Transaction;
 use super::replies::Encoding;
-use super::transaction::Transaction;
 
 /// The version of the Redis protocol that a connection uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

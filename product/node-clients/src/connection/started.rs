@@ -11,7 +11,7 @@ use flotilla_resp::encode;
 
 use super::Client;
 use super::identity::Identity;
-use super::transaction::Queued;
+use super::queueing::Queued;
 use super::watch::Watch;
 use crate::stats::timing::{line_of, shortened};
 

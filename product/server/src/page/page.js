@@ -15,7 +15,7 @@
  * @typedef {{id: number, round_trip_micros: ?number, sync_micros: number, pause_micros: number, lag_entries: number,
  *   used_memory: number, max_memory: number}} NodeHealth
  * @typedef {{id: number, keys: number, bytes: number, writes_per_second: number, reads_per_second: number}} ShardHealth
- * @typedef {{state: keyof VERDICTS, findings: Finding[], tolerance: ?{lines: string[]}, nodes: NodeHealth[],
+ * @typedef {{state: keyof typeof VERDICTS, findings: Finding[], tolerance: ?{lines: string[]}, nodes: NodeHealth[],
  *   shards: ShardHealth[]}} Health
  * @typedef {{shard: number, from: number[], to: number[]}} ReplicaMove
  * @typedef {{me: number, cluster: string, health: Health, waiting_for: string[],

@@ -1,7 +1,7 @@
 //! The rows of `MULTI`, `EXEC`, `WATCH` and their relatives.
 //!
 //! No shard sees these commands. The client's node queues a transaction
-//! (`node-clients/connection/transaction.rs`), and plans it at `EXEC` (`node-clients/exec`). The
+//! (`node-clients/connection/queueing.rs`), and plans it at `EXEC` (`node-clients/exec`). The
 //! node then sends internal commands to the shards, which [`two_phase`] and [`watch`] execute.
 //!
 //! `commands/mod.rs` has the default columns, and the rules for rows.
