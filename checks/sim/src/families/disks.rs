@@ -19,7 +19,7 @@ pub(super) fn segments(config: &mut Config, mix: &mut FaultMix, _: &mut Random) 
     mix.add(&[
         (Fault::Crash, 4),
         (Fault::CrashWriter, 16),
-        (Fault::CrashAtMoment, 8),
+        (Fault::CrashAtMoment, 16),
         (Fault::Kill, 3),
         (Fault::SlowDisk, 4),
         (Fault::PowerLoss, 2),

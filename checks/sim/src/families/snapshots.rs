@@ -15,7 +15,7 @@ pub(super) fn snapshots(config: &mut Config, mix: &mut FaultMix, random: &mut Ra
         (Fault::Crash, 4),
         (Fault::CrashLeader, 3),
         (Fault::CrashWriter, 6),
-        (Fault::CrashAtMoment, 12),
+        (Fault::CrashAtMoment, 16),
         (Fault::Kill, 2),
         (Fault::Isolate, 4),
         (Fault::SlowDisk, 4),
