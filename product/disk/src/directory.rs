@@ -22,7 +22,18 @@ pub struct DirectoryLock {
     path: PathBuf,
     /// Dropped before the `flock`, so that the next holder of that lock finds no claim.
     claim: Claim,
-    _locked: File,
+    _locked: Flock,
+}
+
+/// A locked file. Closing it would leave the lock to a child process that is just being spawned.
+#[derive(Debug)]
+struct Flock(File);
+
+impl Drop for Flock {
+    fn drop(&mut self) {
+        // After a failure, the lock ends with the file's last handle.
+        _ = flock(&self.0, FlockOperation::Unlock);
+    }
 }
 
 impl DirectoryLock {
@@ -40,7 +51,8 @@ pub fn lock_directory(path: &Path) -> io::Result<DirectoryLock> {
     create_durably(path)?;
     let directory = File::open(path)?;
     flock(&directory, FlockOperation::NonBlockingLockExclusive)?;
-    let claim = Claim::take(&directory)?;
+    let directory = Flock(directory);
+    let claim = Claim::take(&directory.0)?;
     Ok(DirectoryLock { path: path.to_owned(), claim, _locked: directory })
 }
 
@@ -84,6 +96,9 @@ mod tests {
         let held = lock_directory(&path).expect("a new directory");
         let error = lock_directory(&path).expect_err("the directory is locked");
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
+        // As a child process has it between its fork and its exec.
+        let DirectoryLock { _locked: Flock(file), .. } = &held;
+        let _inherited = file.try_clone().expect("a second handle");
         drop(held);
         lock_directory(&path).expect("the lock is released");
     }
