@@ -15,7 +15,7 @@ pub(super) fn segments(config: &mut Config, mix: &mut FaultMix, _: &mut Random) 
     config.node.snapshot_log_bytes = 6 << 10;
     config.workload.filler = 800;
     config.workload.rest = 12 * MILLI;
-    mix.every /= 2;
+    mix.every /= 4;
     mix.add(&[
         (Fault::Crash, 4),
         (Fault::CrashWriter, 16),
