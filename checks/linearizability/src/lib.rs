@@ -406,7 +406,7 @@ fn word_of(state: &KeyState) -> u64 {
 }
 
 /// An operation in words.
-pub fn described(operation: &Operation) -> String {
+fn described(operation: &Operation) -> String {
     let text = |bytes: &[u8]| {
         let text = bytes.escape_ascii().to_string();
         let from = text.len().saturating_sub(60);

@@ -5,7 +5,7 @@ use flotilla_shard::Layout;
 
 use crate::clock::{MILLI, Micros};
 use crate::family::{
-    CALM, COPIES, IDLE, LATE, LOST_SEED, ORDERLY, PAIRS, PLANNING, RACES, SHORT, STAGED,
+    CALM, COPIES, IDLE, LATE, LOST_SEED, ORDERLY, PAIRS, PIPELINES, PLANNING, RACES, SHORT, STAGED,
 };
 use crate::fault::{Fault, Planned};
 use crate::features::{Feature, Features};
@@ -96,7 +96,7 @@ impl Config {
 
     /// Whether the sessions and the operator have only a second or so to bring features together.
     pub(crate) fn is_dense(&self) -> bool {
-        self.is_short() || self.family == PAIRS
+        self.is_short() || matches!(self.family, PAIRS | PIPELINES)
     }
 
     /// Whether nothing fails in this run: nodes only stop, join and leave as an operator asks.
@@ -230,6 +230,8 @@ pub struct Workload {
     pub streams_percent: u64,
     /// The share of transactions that append to and read lists, percent.
     pub appends_percent: u64,
+    /// The extra share of commands that append to a string or read it, percent.
+    pub tokens_percent: u64,
     /// The extra share of commands on keys that are written together, percent.
     pub groups_percent: u64,
     /// The share of commands that run in a script, percent.
@@ -242,6 +244,8 @@ pub struct Workload {
     pub ballast: u64,
     /// The share of pipelines whose client disconnects before the replies, per mille.
     pub impatient_permille: u64,
+    /// Whether clients give up every request that is not answered in time.
+    pub has_timeouts: bool,
     /// The share of pipelines that are followed by another one before the replies, percent.
     pub eager_percent: u64,
     /// Whether there are clients of queues and channels too.

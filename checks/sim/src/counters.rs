@@ -235,9 +235,9 @@ counters! {
     chains_ended,
     /// Changes in the restores that have passed the audit.
     changes_restored,
-    /// Orders of one connection's writes that were checked.
+    /// Orders of one connection's calls that were checked.
     orders_checked,
-    /// Transactions over several lists that were searched for cycles.
+    /// Transactions over several keys that were searched for cycles.
     transactions_checked,
     /// Calls of sessions that the model has put in order.
     calls_checked,
@@ -247,7 +247,7 @@ counters! {
     watches_checked,
     /// Acknowledged changes of users, functions and loaded scripts.
     documents_changed,
-    /// Short runs: those of the families `short`, `races`, `staged`, `parts` and `pairs`.
+    /// Short runs: those of the families `short`, `races`, `pipelines`, `staged`, `parts`, `pairs`.
     short_runs,
     /// Their reads by a lease.
     short_leased_reads,
@@ -259,6 +259,10 @@ counters! {
     short_calls_checked,
     /// Their calls for which the search gave up.
     short_calls_undecided,
+    /// Their orders of one connection's calls that were checked.
+    short_orders_checked,
+    /// Their clients that disconnected before their reply.
+    short_walked_away,
     /// Runs of consensus groups alone.
     groups,
     /// Entries that they committed.
@@ -368,6 +372,8 @@ impl Counters {
             short_faults: self.faults.iter().sum(),
             short_calls_checked: self.calls_checked,
             short_calls_undecided: self.calls_undecided,
+            short_orders_checked: self.orders_checked,
+            short_walked_away: self.walked_away,
             slow_jobs: self.slow_jobs,
             slow_search_jobs: self.slow_search_jobs,
             marks: self.marks,

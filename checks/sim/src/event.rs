@@ -82,6 +82,8 @@ pub(crate) enum ClientEvent {
     SetReads,
     /// A session closes this connection.
     HangUp { session: usize, id: u64 },
+    /// A session disconnects if the call with this number is still unanswered.
+    SessionTimeout { session: usize, call: u64 },
     /// A client that does not read asks for large replies.
     LargeRead { client: usize, id: u64 },
     /// The client of a `LargeRead` resumes reading its replies.

@@ -34,7 +34,7 @@ const LONG_RUNS_FOR_PAIRS: u64 = 348;
 const SHORT_RUNS_FOR_PAIRS: u64 = 3_480;
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 123] = [
+const FLOORS: [(&str, u64); 125] = [
     ("kills_checked", 900),
     ("trials_beside_watches", 1_300),
     ("read_indexes_checked", 800_000),
@@ -85,6 +85,8 @@ const FLOORS: [(&str, u64); 123] = [
     ("key_events_checked", 1_500),
     ("budgets_checked", 30_000),
     ("short_faults", 4_000),
+    ("short_orders_checked", 150_000),
+    ("short_walked_away", 4_000),
     ("short_calls_checked", 500_000),
     ("turns", 5_000_000),
     ("events", 15_000_000),

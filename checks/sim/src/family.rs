@@ -15,6 +15,8 @@ pub(crate) const SICKNESS: &str = "sickness";
 pub(crate) const SHORT: &str = "short";
 /// A short run whose sessions contend for a few keys in several shards.
 pub(crate) const RACES: &str = "races";
+/// A short run whose clients pipeline over shards, and give up while their node hangs.
+pub(crate) const PIPELINES: &str = "pipelines";
 /// A short run with a few scenarios of the family `idle`.
 pub(crate) const STAGED: &str = "staged";
 /// A short run with nearly all features, under a few rare faults.

@@ -157,6 +157,23 @@ impl Features {
         Self::NONE.with(Feature::Commands).with_some(&chances, random).with_searches(random)
     }
 
+    /// Draws appends, and features that change their way or copy their keys.
+    pub(crate) fn draw_for_pipelines(seed: u64) -> Self {
+        let chances = [
+            (Feature::Commands, 35),
+            (Feature::Transactions, 70),
+            (Feature::Collections, 50),
+            (Feature::Blocking, 50),
+            (Feature::Scripts, 40),
+            (Feature::Leases, 30),
+            (Feature::Moves, 25),
+            (Feature::Replication, 40),
+            ZONES,
+        ];
+        let random = &mut Random::new(seed ^ 0x919e_u64 << 40);
+        Self::NONE.with(Feature::Appends).with_some(&chances, random)
+    }
+
     /// Adds searches to many runs with moves, and the types of values that searches need.
     fn with_searches(self, random: &mut Random) -> Self {
         if self.has(Feature::Search) || (self.has(Feature::Moves) && random.chance(35)) {

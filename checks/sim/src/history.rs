@@ -21,8 +21,8 @@ pub struct History {
     places: BTreeMap<String, usize>,
     /// The time to live of each value that has one. No two writes share a value.
     lives: BTreeMap<Vec<u8>, Micros>,
-    /// The operations of each command or transaction on lists.
-    on_lists: Vec<Vec<OperationId>>,
+    /// The operations of each command or transaction on append-only keys.
+    requests: Vec<Vec<OperationId>>,
 }
 
 impl History {
@@ -45,15 +45,14 @@ impl History {
         OperationId { key: place, number: operations.len() - 1 }
     }
 
-    /// Records that these operations on lists are one command or transaction.
+    /// Records that these operations on append-only keys are one command or transaction.
     pub(crate) fn join(&mut self, ids: &[OperationId]) {
-        self.on_lists.push(ids.to_vec());
+        self.requests.push(ids.to_vec());
     }
 
-    /// The operations of each command or transaction on lists, with the names of their lists.
-    pub(crate) fn on_lists(&self) -> Vec<Vec<(&str, &Operation)>> {
-        let step = |id: &OperationId| (self.key(*id), self.operation(*id));
-        self.on_lists.iter().map(|ids| ids.iter().map(step).collect()).collect()
+    /// The operations of each command or transaction on append-only keys, in the order sent.
+    pub(crate) fn requests(&self) -> &[Vec<OperationId>] {
+        &self.requests
     }
 
     /// Records a value's time to live.

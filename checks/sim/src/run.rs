@@ -8,7 +8,7 @@ use crate::clock::Micros;
 use crate::config::Config;
 use crate::counters::Counters;
 use crate::families::config_of;
-use crate::family::{GROUPS, HURT_GROUPS, LANES, PACKETS, PAIRS, PARTS, STAGED};
+use crate::family::{GROUPS, HURT_GROUPS, LANES, PACKETS, PAIRS, PARTS, PIPELINES, STAGED};
 use crate::features::Features;
 use crate::groups;
 use crate::lanes;
@@ -99,14 +99,14 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
         let is_short = world.cluster.config.is_short() || family == STAGED;
         match family {
             STAGED => phases::run_staged(world)?,
-            PAIRS => phases::run_pairs(world)?,
+            PAIRS | PIPELINES => phases::run_with_basic_clients(world)?,
             _ if is_short => phases::run_short(world)?,
             _ => phases::run_all(world)?,
         }
         let counters = phases::check_histories(world)?;
         let meetings = world.cluster.meetings();
         let mut report = Report { seed, family, digest: world.digest(), counters, meetings };
-        if is_short || family == PAIRS {
+        if is_short || matches!(family, PAIRS | PIPELINES) {
             report.counters = counters.of_short_run();
         } else {
             groups::run_beside(&mut report)?;

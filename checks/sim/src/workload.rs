@@ -12,7 +12,6 @@ use crate::config::Workload;
 use crate::history::{Call, KeyReply};
 use crate::random::Random;
 
-pub(crate) use collections::is_list;
 use streams::Taken;
 pub(crate) use streams::has_nothing;
 
@@ -368,6 +367,13 @@ struct Key {
     open: u64,
 }
 
+impl Key {
+    /// Whether one more operation keeps the search for the key's order short.
+    fn is_usable(&self) -> bool {
+        self.open < OPEN_MAX && self.open + self.unknown < UNKNOWN_MAX
+    }
+}
+
 /// Generates the basic clients' commands.
 #[derive(Debug)]
 pub(crate) struct Commands {
@@ -429,6 +435,9 @@ impl Commands {
     }
 
     fn next_plain(&mut self, random: &mut Random) -> Command {
+        if self.options.tokens_percent > 0 && random.chance(self.options.tokens_percent) {
+            return self.tokens(random);
+        }
         if self.options.appends_percent > 0 && random.chance(self.options.appends_percent) {
             return self.of_lists(random);
         }
@@ -489,8 +498,7 @@ impl Commands {
         if self.reads(random) {
             return Command::get(&key);
         }
-        self.last_value += 1;
-        let token = format!("t{};", self.last_value).into_bytes();
+        let token = self.token();
         let words: [&[u8]; 3] = [b"APPEND", key.as_bytes(), &token];
         Command::new(&words, &key, Call::Append(token.clone()), Shape::Number)
     }
@@ -573,7 +581,7 @@ impl Commands {
         let most = if kind == Kind::Expiring { EXPIRING_OPERATIONS_MAX } else { OPERATIONS_MAX };
         let keys = &mut self.keys[kind as usize];
         keys.retain(|key| key.operations < most && key.unknown < UNKNOWN_MAX);
-        let usable = |key: &&mut Key| key.open < OPEN_MAX && key.open + key.unknown < UNKNOWN_MAX;
+        let usable = |key: &&mut Key| key.is_usable();
         while keys.iter_mut().filter(usable).count() < self.options.keys {
             self.last_key += 1;
             let first = ["r", "c", "t", "x", "g", "h", "m", "z", "l", "w", "s"][kind as usize];

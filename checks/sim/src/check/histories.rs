@@ -1,17 +1,18 @@
 //! Runs all checks of the basic clients' histories at the end of a run.
 
 use super::linearizability::{Verdict, check};
-use super::{View, expiry, once, order, serializability};
+use super::serializability::{self, Access, Transaction};
+use super::{View, expiry, once};
 use crate::clock::{Micros, SECOND};
 use crate::counters::Counters;
 use crate::fault::Fault;
-use crate::history::{History, KeyReply, KeyState, Operation, Outcome};
+use crate::history::{Call, History, KeyReply, KeyState, Operation, OperationId, Outcome};
 
 /// A key may outlive its time by this much, plus the error of the clocks: a new leader first learns
 /// the time from a quorum.
 const EXPIRY_SLACK: Micros = 3 * SECOND;
 
-/// Checks the history of every key, and the transactions over lists.
+/// Checks the history of every key, and the order of all calls on append-only keys.
 pub(crate) fn check_all(
     view: View<'_>,
     history: &History,
@@ -37,7 +38,6 @@ pub(crate) fn check_all(
         let last = last_state(operations);
         let of_key = |error| format!("key {key}: {error}");
         once::check(operations, &last).map_err(of_key)?;
-        counters.orders_checked += order::check(operations, &last).map_err(of_key)?;
         counters.expiries_checked +=
             expiry::check(operations, |value| history.life_of(value), slack).map_err(of_key)?;
         counters.operations_checked += operations.len() as u64;
@@ -47,8 +47,39 @@ pub(crate) fn check_all(
             return Err(format!("key {key} has outlived its time"));
         }
     }
-    counters.transactions_checked += serializability::check(&history.on_lists())?;
+    let transactions: Vec<_> =
+        history.requests().iter().filter_map(|ids| transaction_of(history, ids)).collect();
+    let checked = serializability::check(&transactions)?;
+    counters.transactions_checked += checked.transactions;
+    counters.orders_checked += checked.orders;
     Ok(())
+}
+
+/// The operations of one request as a transaction; `None` if the request was refused.
+fn transaction_of<'a>(history: &'a History, ids: &[OperationId]) -> Option<Transaction<'a>> {
+    let first = history.operation(ids[0]);
+    if first.outcome == Outcome::Refused {
+        return None;
+    }
+    let mut accesses = Vec::new();
+    for id in ids {
+        let operation = history.operation(*id);
+        let access = match (&operation.call, &operation.outcome) {
+            (Call::Append(element), _) => Access::Append(element),
+            (_, Outcome::Known(KeyReply::Value(value))) => {
+                Access::Read(value.as_deref().unwrap_or_default())
+            }
+            _ => continue,
+        };
+        accesses.push((history.key(*id), access));
+    }
+    Some(Transaction {
+        accesses,
+        sent: first.invoked,
+        ended: first.returned,
+        is_answered: first.outcome != Outcome::Unknown,
+        connection: first.connection,
+    })
 }
 
 /// The value that the final read of a key saw.

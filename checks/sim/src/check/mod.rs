@@ -14,13 +14,12 @@
 //! | a node recovers all its durable writes | `recovery.rs` |
 //! | every key's history is linearizable | [`linearizability`] |
 //! | a write to several keys is atomic | `atomicity.rs` |
-//! | transactions over lists are strictly serializable | `serializability.rs` |
+//! | all calls on append-only keys have one order | `serializability.rs` |
 //! | all commands, transactions and scripts fit a sequential model | `sequential.rs` |
 //! | a change of users or functions holds on every node | `metadata.rs` |
 //! | a node with a lease on users has every acknowledged change | `metadata_leases.rs` |
 //! | no lock outlives its transaction | `locks.rs` |
 //! | `KEYS` lists exactly the existing keys | `listing.rs` |
-//! | one connection's commands keep their order | `order.rs` |
 //! | every write takes effect exactly once | `once.rs` |
 //! | every slot has one owner | `slots.rs` |
 //! | replicas are placed by committed, sound goals | `placements.rs` |
@@ -81,7 +80,6 @@ pub(crate) mod metadata;
 mod metadata_leases;
 mod monotonic;
 pub mod once;
-pub mod order;
 mod pipelines;
 pub(crate) mod placements;
 mod promotions;

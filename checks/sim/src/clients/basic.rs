@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use flotilla_node::PortKind;
 
+use super::PATIENCE;
 use crate::check::steadiness::OpenRequest;
 use crate::clock::{Micros, SECOND};
 use crate::cluster::{BEGIN, Cluster};
@@ -17,7 +18,7 @@ use crate::event::ClientEvent;
 use crate::history::{Call, History, KeyReply, OperationId, Outcome};
 use crate::marks::Mark;
 use crate::network::{Link, Party, Piece};
-use crate::workload::{Command, Commands, Shape, is_list};
+use crate::workload::{Command, Commands, Shape};
 use client::{Ask, Client, Pending};
 
 /// A client whose dial failed tries again after about this time.
@@ -32,8 +33,6 @@ const STRICT_REST: Micros = 2_000;
 const EAGER_WITHIN: Micros = 10_000;
 /// Such a client has at most this many unanswered requests.
 const EAGER_MAX: usize = 40;
-/// An impatient client disconnects within this time.
-const PATIENCE: Micros = 300_000;
 
 /// All basic clients, and their history.
 #[derive(Debug)]
@@ -196,7 +195,7 @@ impl BasicClients {
     fn ask(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
         let workload = &cluster.config.workload;
         let (pipeline, impatient) = (workload.pipeline_max, workload.impatient_permille);
-        let eager = workload.eager_percent;
+        let (eager, has_timeouts) = (workload.eager_percent, workload.has_timeouts);
         let mut count =
             if cluster.random.chance(60) { 1 } else { cluster.random.between(1, pipeline) };
         if self.all[at].strict {
@@ -228,7 +227,8 @@ impl BasicClients {
         } else if eager > 0 && self.all[at].sends_random && cluster.random.chance(eager) {
             let delay = cluster.random.heavy_tailed(EAGER_WITHIN / 10).min(EAGER_WITHIN);
             cluster.after(delay, ClientEvent::SendMore { client: at, id });
-        } else if !self.all[at].strict && cluster.random.below(1_000) < impatient {
+        } else if !self.all[at].strict && (has_timeouts || cluster.random.below(1_000) < impatient)
+        {
             let (dials, sent) = (self.all[at].dials, cluster.now);
             let delay = cluster.random.below(PATIENCE);
             cluster.after(delay, ClientEvent::ClientTimeout { client: at, dials, sent });
@@ -284,7 +284,7 @@ impl BasicClients {
                 self.expect_expiry(cluster, key, value, lives_ms, command.has_absolute_expiry());
             }
         }
-        if command.parts.first().is_some_and(|(name, _)| is_list(name)) {
+        if command.is_on_append_only_keys() {
             self.history.join(&ids);
         }
         ids
@@ -372,14 +372,24 @@ impl BasicClients {
         }
     }
 
+    /// Gives up if a request from `sent` or before has no reply. The client then repeats its
+    /// appends at another node.
     pub(super) fn patience(&mut self, cluster: &mut Cluster, at: usize, dials: u64, sent: Micros) {
-        let client = &self.all[at];
-        let waits = client.waiting.front().is_some_and(|pending| pending.sent == sent);
-        if client.dials == dials && waits {
-            cluster.counters.walked_away += 1;
-            cluster.trace_line(|| format!("client {at} disconnects"));
-            self.hang_up(cluster, at);
+        let client = &mut self.all[at];
+        let waits = client.waiting.front().is_some_and(|pending| pending.sent <= sent);
+        if client.dials != dials || !waits {
+            return;
         }
+        cluster.counters.walked_away += 1;
+        cluster.trace_line(|| format!("client {at} disconnects"));
+        let others = cluster.all_but(client.home);
+        if !others.is_empty() {
+            client.moves_to = Some(*cluster.random.pick(&others));
+        }
+        let given_up: Vec<Command> = client.waiting.iter().map(|it| it.command.clone()).collect();
+        self.hang_up(cluster, at);
+        let repeated = given_up.iter().filter_map(|command| self.commands.repeat(command));
+        self.all[at].script.extend(repeated.map(|command| Ask { command, again: None }));
     }
 
     /// Closes a client's connection. The client dials again soon.

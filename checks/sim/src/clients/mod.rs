@@ -2,7 +2,7 @@
 //!
 //! | kind | sends | checked by |
 //! |---|---|---|
-//! | [`basic`] | the commands of [`crate::workload`] | the linearizability of each key |
+//! | [`basic`] | the commands of [`crate::workload`] | the linearizability of each key; a graph |
 //! | [`workers`] | blocking commands and messages | a count of all jobs and messages |
 //! | [`sessions`] | any command, from [`crate::mixed`] | a sequential model |
 //! | [`cachers`] | tracked reads of the sessions' keys | later reads |
@@ -34,6 +34,7 @@ mod searcher;
 pub(crate) mod sessions;
 pub(crate) mod workers;
 
+use crate::clock::{MILLI, Micros};
 use crate::cluster::Cluster;
 use crate::event::ClientEvent;
 use crate::network::{Party, Piece};
@@ -50,6 +51,9 @@ use scripted::ScriptedClients;
 use searcher::{Searcher, Teller};
 use sessions::Sessions;
 use workers::Workers;
+
+/// A client with a timeout gives up within this time.
+const PATIENCE: Micros = 300 * MILLI;
 
 /// All clients of a run.
 #[derive(Debug)]
@@ -118,6 +122,9 @@ impl Clients {
             ClientEvent::SessionStep { session } => sessions.session_step(cluster, session),
             ClientEvent::WakeSessions { at } => sessions.wake_sessions(cluster, at),
             ClientEvent::HangUp { session, id } => sessions.hang_up_session(cluster, session, id),
+            ClientEvent::SessionTimeout { session, call } => {
+                sessions.time_out(cluster, session, call);
+            }
             ClientEvent::Poll { party: Party::Cacher { at } } => {
                 self.cachers.poll(cluster, at, sessions.present_keys());
             }

@@ -18,6 +18,7 @@ use flotilla_node::PortKind;
 use flotilla_resp::{Value, parse_value};
 use flotilla_shard::FEATURE_LEVEL;
 
+use super::PATIENCE;
 use crate::check::metadata::{MetadataChanges, MetadataRecord};
 use crate::check::sequential::brief;
 use crate::clock::{MILLI, Micros, right_ms};
@@ -309,6 +310,9 @@ impl Sessions {
             if cluster.random.chance(HANG_UP_PERCENT) {
                 let delay = cluster.random.below(4 * cluster.config.latency);
                 cluster.after(delay, ClientEvent::HangUp { session: at, id });
+            } else if cluster.config.workload.has_timeouts {
+                let (call, delay) = (self.last_call, cluster.random.below(PATIENCE));
+                cluster.after(delay, ClientEvent::SessionTimeout { session: at, call });
             }
         }
         cluster.trace.mix_bytes(&bytes);
@@ -474,6 +478,14 @@ impl Sessions {
             cluster.send_piece(id, 0, Piece::Half);
             cluster.network.leave(id, 0);
             self.session_loses(cluster, at, id);
+        }
+    }
+
+    /// A session gives up if it still awaits the replies to this call.
+    pub(super) fn time_out(&mut self, cluster: &mut Cluster, at: usize, call: u64) {
+        let Session { link: Link::Up(id), connection, .. } = &self.all[at] else { return };
+        if connection.waiting.iter().any(|pending| pending.number == call) {
+            self.hang_up_session(cluster, at, *id);
         }
     }
 

@@ -16,7 +16,7 @@ mod transactions;
 use crate::config::Config;
 use crate::family::{
     CALM, COPIES, GROUPS, HURT_GROUPS, IDLE, LANES, LATE, LOCKS, LOST_SEED, ORDERLY, PACKETS,
-    PAIRS, PARTS, PLANNING, RACES, RESTARTS, SHORT, SICKNESS, STAGED,
+    PAIRS, PARTS, PIPELINES, PLANNING, RACES, RESTARTS, SHORT, SICKNESS, STAGED,
 };
 use crate::fault::FaultMix;
 use crate::features::{Feature, Features};
@@ -28,8 +28,8 @@ pub use pairs::seed_aimed_at;
 /// The multiples of this prime are the seeds of long runs. All other runs are short.
 pub const LONG_EVERY: u64 = 29;
 /// The seeds of short runs go to these families in turn.
-const SHORT_CYCLE: [&str; 10] =
-    [SHORT, RACES, STAGED, SHORT, RACES, PARTS, SHORT, RACES, STAGED, SHORT];
+const SHORT_CYCLE: [&str; 11] =
+    [SHORT, RACES, STAGED, SHORT, RACES, PARTS, SHORT, RACES, STAGED, SHORT, PIPELINES];
 /// One of this many short runs is of the family `pairs` instead: a prime, so that the workers of
 /// `sim-many` share these costly runs.
 const PAIRS_EVERY: u64 = 19;
@@ -41,7 +41,7 @@ const CYCLE: u64 = 139;
 const SCENARIO_EVERY: u64 = 5;
 
 /// All families. The order of the rows and their shares decide which family a seed gets.
-pub(crate) const FAMILIES: [Family; 54] = [
+pub(crate) const FAMILIES: [Family; 55] = [
     Family::new("founding", 1, consensus::founding),
     Family::new("leaders crash", 1, consensus::leaders_crash),
     Family::new("power loss", 2, consensus::power_loss),
@@ -94,6 +94,7 @@ pub(crate) const FAMILIES: [Family; 54] = [
     Family::new(SHORT, 0, short::short),
     Family::new(PARTS, 0, own_world).limit(no_features),
     Family::new(RACES, 0, short::races),
+    Family::new(PIPELINES, 0, short::pipelines),
     Family::new(PAIRS, 0, pairs::pairs),
     Family::new(STAGED, 0, short::staged).limit(only_zones),
     Family::new(IDLE, 0, transactions::idle).limit(only_zones),
@@ -188,6 +189,7 @@ pub fn family(name: &str, seed: u64) -> Config {
     let features = match name {
         SHORT => Features::draw_few(seed),
         RACES => Features::draw_for_races(seed),
+        PIPELINES => Features::draw_for_pipelines(seed),
         PAIRS => pairs::features_of(seed),
         // Clocks drift only in these families, and would seldom meet both features by chance.
         "clocks" | "swarm" if seed.is_multiple_of(3) => {

@@ -42,6 +42,8 @@ const BURSTS: u64 = 14;
 /// reads then meet clocks that have stood still, and keys that have expired without an entry.
 const LULL_PERCENT: u64 = 12;
 const LULLS: u64 = 5;
+/// A basic client of the family `pipelines` sends about this many.
+const PIPELINES_PER_CLIENT: u64 = 80;
 
 pub(super) fn short(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     calm(config, mix, random);
@@ -115,6 +117,44 @@ pub(super) fn races(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     workload.session_rest = span / 4;
     config.faults_until = config.tempo.clients_from + span;
     if has_faults {
+        add_faults(config, mix, span, random);
+    }
+}
+
+/// Basic clients pipeline appends and reads over several shards, and give up late requests. In some
+/// runs a node hangs or is cut off for longer than a write that was given up may be on its way.
+pub(super) fn pipelines(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
+    calm(config, mix, random);
+    let has_outage = random.chance(40);
+    let (nodes, replicas) = *random.pick(if has_outage {
+        &[(3, 1), (3, 3), (3, 3), (4, 3)][..]
+    } else {
+        &[(1, 1), (2, 1), (3, 1), (3, 3), (3, 3)]
+    });
+    let shards = random.between(if has_outage { 1 } else { 2 }, 3);
+    config.layout = local(nodes, shards as usize, replicas);
+    config.detours = detours(nodes, random);
+    config.tempo = Tempo::SHORT;
+    config.forcing = Forcing::default().with_late_requests(random);
+    config.node.snapshot_log_bytes = 1 << 20;
+    let span = if has_outage { 3_000 } else { 500 } * MILLI;
+    config.faults_until = config.tempo.clients_from + span;
+    let workload = &mut config.workload;
+    (workload.plain_clients, workload.cluster_clients) = (6, random.position(2));
+    (workload.rest, workload.pace) = (span / PIPELINES_PER_CLIENT, 0);
+    (workload.tokens_percent, workload.appends_percent) = (75, 80);
+    (workload.read_percent, workload.filler) = (45, 0);
+    workload.session_rest = span / BURSTS;
+    workload.has_timeouts = true;
+    if has_outage {
+        // A long pause lasts two to five election timeouts.
+        config.node.election_timeout_ms = 500;
+        config.node.request_timeout_ms = *random.pick(&[1_000, 3_000]);
+        config.fault_duration_max = span;
+        (mix.from, mix.every) = (config.tempo.clients_from + random.below(span / 10), span / 2);
+        mix.add(&[(Fault::LongPause, 6), (Fault::Isolate, 2), (Fault::IsolateLeader, 1)]);
+        mix.add(&[(Fault::OneWay, 1), (Fault::Clog, 2), (Fault::DiskStall, 2), (Fault::Kill, 1)]);
+    } else if random.chance(25) {
         add_faults(config, mix, span, random);
     }
 }

@@ -50,7 +50,7 @@ const SNAPSHOT_WITHIN: Micros = 60 * SECOND;
 const UNLOCKED_WITHIN: Micros = 2 * SECOND;
 /// All replicas agree within this time after the last request, plus the backlog's time.
 const CONVERGED_WITHIN: Micros = 5 * SECOND;
-/// In the family `pairs`, all nodes run and have their links this long after the repair.
+/// In a short run, all nodes run and have their links this long after the repair.
 const SETTLED_WITHIN: Micros = 300 * MILLI;
 /// Moves of keys end within this many times [`ANSWERED_WITHIN`], also on slow links.
 const MOVE_WAITS_MAX: u32 = 6;
@@ -116,13 +116,15 @@ pub(crate) fn run_short(world: &mut World) -> Result<(), String> {
     await_agreement(world, world.now() + CONVERGED_WITHIN)
 }
 
-/// Runs the phases of the family `pairs`. Its clients are those of a long run, whose fixed waits
-/// would take ten times as long as these faults.
-pub(crate) fn run_pairs(world: &mut World) -> Result<(), String> {
+/// Runs the phases of a short run with the clients of a long run, whose fixed waits would take ten
+/// times as long as these faults.
+pub(crate) fn run_with_basic_clients(world: &mut World) -> Result<(), String> {
     world.run_for(world.cluster.config.faults_until)?;
     world.clients.stop_random_commands();
     world.clients.workers.stop_producing();
     world.faults.repair_all(&mut world.cluster);
+    // A node that hangs may still have requests, whose effects the audits must see.
+    world.run_until(world.cluster.stalls_end_at())?;
     // A damaged node may restart once more, and auditors bear no lost connection.
     world.run_for(SETTLED_WITHIN)?;
     if world.cluster.config.joiners > 0 {

@@ -1,4 +1,5 @@
-//! Transactions and scripts that append to lists and read lists, in any shards.
+//! Append-only keys: lists, and strings of tokens. Each appended element is unique, so their values
+//! show the order of all commands. Transactions and scripts use lists in any shards.
 
 use std::collections::BTreeSet;
 
@@ -33,6 +34,49 @@ impl Commands {
         let words = words.join(&NEXT.to_vec());
         Command { words, parts, shape: Shape::Steps, lives_ms: None, transaction, script }
     }
+
+    /// A new element for an append-only key.
+    pub(super) fn token(&mut self) -> Vec<u8> {
+        self.last_value += 1;
+        format!("t{};", self.last_value).into_bytes()
+    }
+
+    /// The same command with new elements, if the command appends and its keys are still in use.
+    pub(crate) fn repeat(&mut self, command: &Command) -> Option<Command> {
+        let appends = command.parts.iter().any(|(_, call)| matches!(call, Call::Append(_)));
+        if !appends || !command.is_on_append_only_keys() {
+            return None;
+        }
+        let keys = self.keys.iter_mut().flatten().filter(|key| key.is_usable());
+        let keys: Vec<_> =
+            keys.filter(|key| command.parts.iter().any(|(name, _)| *name == key.name)).collect();
+        if keys.len() < command.parts.len() {
+            return None;
+        }
+        for key in keys {
+            key.operations += 1;
+            key.open += 1;
+        }
+        let mut repeated = command.clone();
+        for (_, call) in &mut repeated.parts {
+            let Call::Append(element) = call else { continue };
+            let word = repeated.words.iter_mut().find(|word| *word == element);
+            *element = self.token();
+            word.expect("the command names its element").clone_from(element);
+        }
+        Some(repeated)
+    }
+}
+
+impl Command {
+    pub(crate) fn is_on_append_only_keys(&self) -> bool {
+        self.parts.first().is_some_and(|(name, _)| is_append_only(name))
+    }
+}
+
+/// Whether a name of the history is a list, or a string of tokens.
+fn is_append_only(name: &str) -> bool {
+    matches!(name.as_bytes(), [b'l' | b't', b'0'..=b'9', ..])
 }
 
 /// The answers in the reply to a transaction over lists.

@@ -36,11 +36,6 @@ fn letter(name: &str) -> Option<u8> {
     }
 }
 
-/// Whether a name of the history is a list.
-pub(crate) fn is_list(name: &str) -> bool {
-    letter(name) == Some(b'l')
-}
-
 /// The key of a name of the history, if it is about a collection.
 pub(super) fn key_of(name: &str) -> Option<Vec<u8>> {
     letter(name).map(|_| parts(name).0.into())
@@ -120,8 +115,7 @@ impl Commands {
 
     /// Appends a unique element to a list.
     pub(super) fn append(&mut self, list: &str) -> Command {
-        self.last_value += 1;
-        let token = format!("t{};", self.last_value).into_bytes();
+        let token = self.token();
         let call = Call::Append(token.clone());
         Command::new(&[b"RPUSH", list.as_bytes(), &token], list, call, Shape::Count)
     }

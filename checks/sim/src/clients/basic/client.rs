@@ -20,7 +20,7 @@ pub(crate) struct Client {
     pub(crate) dials: u64,
     /// The bytes of an incomplete reply.
     pub(crate) unread: Vec<u8>,
-    /// The machine that `MOVED` has named. The client goes there once it has all its replies.
+    /// The machine of the next connection. After `MOVED`, the client first awaits all its replies.
     pub(crate) moves_to: Option<usize>,
     /// Whether the client has half-closed its connection.
     pub(crate) half_closed: bool,
