@@ -1,30 +1,38 @@
-//! Batches a cross-shard command with the pipelined commands behind it.
+//! Batches pipelined commands for several shards, so that they keep their order without a wait at
+//! each change of shard (P8).
 //!
-//! Writes pipelined behind a cross-shard write join its transaction, and reads join a read, so a
-//! pipeline of a hundred takes as long as one command. The batch runs atomically, which clients
-//! cannot distinguish from serial execution.
+//! A batch begins with a command over several shards, or in a pipeline that changes shards. A batch
+//! that begins with a write is one transaction, and any other is one validated read. So a pipeline
+//! of a hundred takes about as long as one command. The batch runs atomically, which clients cannot
+//! distinguish from serial execution.
 //!
 //! `cross_shard.rs` fills a batch from the commands that the client has already sent, and hands it
 //! to the coordinator. The client has no other open command, and starts none until the batch has
-//! its replies. Each command keeps its own reply.
+//! its replies. Each command keeps its own reply. If the batch fails as a whole, its commands start
+//! again one by one.
 
 use flotilla_kv::Args;
-use flotilla_kv::command::{Flag, Merge, Route, Spec};
+use flotilla_kv::command::{Family, Flag, Merge, Route, Spec};
 use flotilla_kv::rare::Limit;
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_coordinator::Commands;
 use flotilla_node_coordinator::gather::{Gather, Member};
 use flotilla_node_requests::{Request, RequestList};
+use flotilla_shard::slot_of;
 
+use crate::Clients;
 use crate::connection::Client;
 
-/// The most commands in a write batch.
-const COMMANDS_MAX: usize = 128;
-/// The most commands in a read batch, whose replies may be long.
+/// The most commands in a batch that writes.
+const COMMANDS_MAX: usize = 512;
+/// The most commands in a batch that only reads, if the client's last replies were short.
+const SHORT_READS_MAX: usize = 128;
+/// The most reads in any other batch. Replies may be long, and replicas store those of a
+/// transaction.
 const READS_MAX: usize = 16;
 /// No command joins a batch whose requests have this many bytes.
-const BYTES_MAX: usize = 64 << 10;
+const BYTES_MAX: usize = 256 << 10;
 
 /// A batch of one client's pipelined commands.
 pub struct Batch {
@@ -38,29 +46,53 @@ pub struct Batch {
     spans_shards: bool,
     /// The total length of the requests, bytes.
     bytes: usize,
+    /// The number of reads that may still join.
+    reads_left: usize,
+    /// The slots of the commands that may wake a blocked client.
+    pushed: Vec<u16>,
 }
 
 impl Batch {
     /// An empty batch, whose first command will be `spec`.
-    pub fn new(spec: &Spec) -> Self {
+    pub fn new(client: &Client, spec: &Spec) -> Self {
+        // A call of a script counts as the node's command, and may write.
+        let is_write = spec.is_write() || spec.is_of_node();
+        let reads_left = match (is_write, client.expects_short_replies()) {
+            (false, true) => SHORT_READS_MAX,
+            (false, false) => READS_MAX,
+            // A tracking client must get each reply in order with the leader's invalidations (P28).
+            (true, true) if client.tracker.is_none() => READS_MAX,
+            (true, _) => 0,
+        };
         Self {
             requests: RequestList::new(),
             members: Vec::new(),
             places: Vec::new(),
-            // A call of a script counts as the node's command, and may write.
-            is_write: spec.is_write() || spec.is_of_node(),
+            is_write,
             spans_shards: false,
             bytes: 0,
+            reads_left,
+            pushed: Vec::new(),
         }
     }
 
     /// Adds the client's current command, and reserves its reply slot. For any command but the
     /// first, the caller must have asked [`Self::has_room`] and [`Self::admits`].
-    pub fn add(&mut self, client: &mut Client, requests: RequestList, merge: Option<Merge>) {
+    pub fn add(
+        &mut self,
+        client: &mut Client,
+        spec: &Spec,
+        (requests, merge): (RequestList, Option<Merge>),
+    ) {
         self.places.push(client.defer_with_command());
         self.members.push(Member::Parts(requests.len(), merge));
         self.spans_shards |= requests.iter().any(|request| request.spans_shards);
         self.bytes += requests.iter().map(|request| request.args().bytes().len()).sum::<usize>();
+        if !spec.is_write() {
+            self.reads_left = self.reads_left.saturating_sub(1);
+        } else if may_wake(spec) {
+            self.pushed.extend(key_slots(spec, client.args()));
+        }
         if self.requests.is_empty() {
             self.requests = requests;
         } else {
@@ -81,21 +113,24 @@ impl Batch {
 
     /// Whether another command may join. The simulator may shrink a batch to two commands.
     pub(crate) fn has_room(&self) -> bool {
-        let commands_max = if self.is_write { COMMANDS_MAX } else { READS_MAX };
         !self.spans_shards
-            && self.members.len() < Limit::BatchedCommands.of(commands_max, 2)
+            && self.members.len() < Limit::BatchedCommands.of(COMMANDS_MAX, 2)
             && self.bytes < BYTES_MAX
     }
 
-    /// Whether such a command may join. Reads do not join writes, because every replica would have
-    /// to store their replies. A blocking command would not block in a transaction. A `SORT` with
-    /// patterns reads keys that it does not name, which neither locks nor read versions would
-    /// cover.
+    /// Whether such a command may join, if it may be in a batch at all.
     pub(crate) fn admits(&self, spec: &Spec, args: Args<'_>) -> bool {
-        spec.route == Route::Keyed
-            && spec.is_write() == self.is_write
-            && !spec.has(Flag::Blocking)
-            && !spec.reads_pattern_keys(args)
+        // As in Redis, a blocked client gets a pushed element before the next command does (P17).
+        let is_pushed = |slot| self.pushed.contains(&slot);
+        if !self.pushed.is_empty() && spec.may_see_queue() && key_slots(spec, args).any(is_pushed) {
+            return false;
+        }
+        if spec.is_write() { self.is_write } else { self.reads_left > 0 }
+    }
+
+    /// Whether the commands are for several shards.
+    pub(crate) fn changes_shards(&self) -> bool {
+        are_cross_shard(&self.requests)
     }
 
     /// Whether the coordinator must lock the batch's keys. Otherwise it first reads each shard
@@ -103,6 +138,39 @@ impl Batch {
     pub fn needs_locks(&self) -> bool {
         self.is_write || self.spans_shards
     }
+}
+
+impl Clients {
+    /// Whether a command may share a batch with other commands.
+    pub(crate) fn may_batch(&self, facts: &Facts, spec: &Spec, args: Args<'_>) -> bool {
+        // The shards of a transaction publish their keyspace events in any order.
+        if spec.is_write() && self.pubsub.wants_key_events() {
+            return false;
+        }
+        // A blocking command would not block in a transaction. A `SORT` with patterns reads keys
+        // that it does not name, which neither locks nor read versions would cover.
+        facts.data_shards.len() > 1
+            && spec.route == Route::Keyed
+            && spec.has_keys()
+            && !spec.has(Flag::Blocking)
+            && !spec.reads_pattern_keys(args)
+    }
+}
+
+/// Whether a write may give data to a key on which a client is blocked.
+fn may_wake(spec: &Spec) -> bool {
+    match spec.family {
+        Family::List | Family::SortedSet | Family::Stream => spec.may_feed_queue(),
+        // `RESTORE`, and commands such as `RENAME`, but not `DEL` or `EXPIRE`.
+        Family::Generic => {
+            spec.has(Flag::DenyOom) || (!spec.has_one_key() && spec.combine.is_none())
+        }
+        _ => false,
+    }
+}
+
+fn key_slots<'a>(spec: &'a Spec, args: Args<'a>) -> impl Iterator<Item = u16> {
+    spec.keys(args).into_iter().flatten().map(|(_, key)| slot_of(key).0)
 }
 
 /// Whether the requests span several shards.

@@ -15,7 +15,7 @@ use flotilla_node_coordinator::scan::Scan;
 use flotilla_node_coordinator::{Commands, Coordinator, CoordinatorEnv, Effect, WaitingClient};
 use flotilla_node_io::Io;
 use flotilla_node_requests::plan::Plan;
-use flotilla_node_requests::shard_reply::{KEYS_MOVED, is_refusal};
+use flotilla_node_requests::shard_reply::{KEYS_MOVED, is_refusal, is_uncertain};
 use flotilla_node_requests::{RequestList, Requests};
 use flotilla_node_shards::Shards;
 
@@ -88,7 +88,7 @@ impl Clients {
         }
     }
 
-    /// Starts an atomic cross-shard command, batched with the commands behind it.
+    /// Starts a command in the coordinator, batched with the commands behind it.
     pub(super) fn start_cross_shard(
         &mut self,
         facts: &Facts,
@@ -96,17 +96,19 @@ impl Clients {
         backend: &mut Backend<'_>,
         conn: ConnId,
         spec: &Spec,
-        (requests, merge): (RequestList, Option<Merge>),
+        plan: (RequestList, Option<Merge>),
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         // An open command might still be resent, and would then take effect after this one.
         if caller.client.pending() > 0 {
             return Start::Wait(Wait::Replies);
         }
-        let mut batch = Batch::new(spec);
-        batch.add(&mut caller.client, requests, merge);
+        let mut batch = Batch::new(&caller.client, spec);
+        batch.add(&mut caller.client, spec, plan);
         let next = self.fill_batch(facts, io, backend.shards, backend.requests, conn, &mut batch);
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        // A pipeline that has settled in one shard is cheaper without batches.
+        caller.changes_shards &= batch.changes_shards();
         let needs_locks = batch.needs_locks();
         let commands = batch.into_commands(facts, &mut caller.client, conn);
         if needs_locks {
@@ -121,8 +123,7 @@ impl Clients {
     /// joined, which the caller must park.
     ///
     /// Each command is admitted and planned like any other. `check_node`'s decision on the batch's
-    /// first command holds for all: only reads of keys join a read, and only writes of keys join a
-    /// write.
+    /// first command holds for all: only commands on keys join, and no write joins a read.
     fn fill_batch(
         &mut self,
         facts: &Facts,
@@ -138,10 +139,11 @@ impl Clients {
             let next = caller.decode(&facts.options, level, &mut self.stats, facts.last_now);
             let Next::Command(spec) = next else { break };
             self.tracking.on_command(&mut caller.client, spec);
-            if !batch.admits(spec, caller.client.args()) {
+            let client = &self.connections.get(conn)?.client;
+            if !self.may_batch(facts, spec, client.args()) || !batch.admits(spec, client.args()) {
                 return Some(spec);
             }
-            let plan = plan_command(facts, io, shards, &caller.client, spec);
+            let plan = plan_command(facts, io, shards, client, spec);
             // A command with an immediate reply gets that reply when it starts by itself.
             let Plan::Requests(requests, merge) = plan else { return Some(spec) };
             // A command that can't be split takes another path through the coordinator.
@@ -154,7 +156,7 @@ impl Clients {
                 self.connections.connection(conn)?.wait(why);
                 return Some(spec);
             }
-            batch.add(&mut self.connections.get_mut(conn)?.client, requests, merge);
+            batch.add(&mut self.connections.get_mut(conn)?.client, spec, (requests, merge));
         }
         None
     }
@@ -223,7 +225,7 @@ impl Clients {
     }
 
     /// Sends a paused client its replies, cancels its watches and resumes it. `replies` has one
-    /// reply for each of the client's slots, or a single one that answers all.
+    /// reply for each of the client's slots, or a single error for all.
     #[expect(clippy::indexing_slicing, reason = "the node builds a reply for each command")]
     pub(super) fn answer_waiting(
         &mut self,
@@ -235,6 +237,10 @@ impl Clients {
     ) {
         let WaitingClient { conn, ref places, ref watch, usual_bytes, is_write, .. } = *client;
         let first = replies[0].as_ref();
+        // The cause may concern only some commands of the batch, and none has been applied.
+        if places.len() > replies.len() && first != KEYS_MOVED && !is_uncertain(first) {
+            return self.answer_waiting(facts, io, backend, client, &[KEYS_MOVED][..]);
+        }
         // A transaction that starts again after a move of keys still needs its watch.
         if first != KEYS_MOVED {
             backend.requests.unwatch(facts, watch);

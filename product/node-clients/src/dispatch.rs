@@ -15,8 +15,8 @@
 //!
 //! # Invariants
 //! - A client's commands start in their order: nothing starts while an earlier command is parked.
-//! - In each shard they also take effect in that order (P8). The fast path keeps the same rules as
-//!   `submit.rs`, or else leaves the command to that module.
+//! - They also take effect in that order (P8). The fast path keeps the same rules as `submit.rs`,
+//!   or else leaves the command to that module.
 //! - A command that needs the cluster starts only while the node holds its metadata lease (P19).
 //! - After a shard has refused a command because keys have moved, the client starts nothing new
 //!   until its refused commands have started again (P14).
@@ -290,10 +290,7 @@ impl Clients {
             Route::Keyed | Route::Meta | Route::EveryShard(_) | Route::Scan => {
                 self.start_in_shards(facts, io, backend, conn, spec, now)
             }
-            Route::Script(_) => {
-                let was_pipelined = false;
-                self.start_script(facts, io, backend, conn, spec, was_pipelined)
-            }
+            Route::Script(_) => self.start_script(facts, io, backend, conn, spec),
             Route::Watch => self.start_watch(facts, io, backend.shards, backend.requests, conn),
             // This `EXEC` has started already. It stays parked, and so holds back the next command,
             // until its outcome says whether its changes of the connection count.
@@ -363,6 +360,9 @@ fn check_node(
 ) -> NodeCheck {
     if caller.is_paused(spec) {
         return NodeCheck::Wait(Wait::Pause);
+    }
+    if let Some(error) = caller.refusal(spec) {
+        return reject(caller, spec, error);
     }
     // A node that leaves waits for its last requests, and so starts no new work.
     if facts.run_state.is_draining && turns_away(facts, caller, spec) {
@@ -441,8 +441,8 @@ impl<'a> FastPath<'a> {
         }
         let slot = slot_of(key);
         let shard = map.owner_in(slot, key)?;
-        // A push must not overtake its client's writes in other shards; `submit.rs` makes it wait.
-        if spec.may_feed_queue() && caller.needs_order(shard) {
+        // `submit.rs` orders a pipeline that changes shards.
+        if caller.is_open_outside(shard) || caller.wants_batch() {
             return None;
         }
         let Caller { client, open, .. } = caller;

@@ -37,9 +37,6 @@ const CLIENT_IS_GONE: &[u8] = b"-ERR the script's client has closed its connecti
 
 impl Clients {
     /// Starts a client's call of a script or function, outside a transaction.
-    ///
-    /// `was_pipelined` marks a pipelined call that starts again after a move of keys. The client's
-    /// later commands may have run, so the call stays pipelined whatever the new prediction is.
     pub(crate) fn start_script(
         &mut self,
         facts: &Facts,
@@ -47,7 +44,6 @@ impl Clients {
         backend: &mut Backend<'_>,
         conn: ConnId,
         spec: &'static Spec,
-        was_pipelined: bool,
     ) -> Start {
         let Self { scripts, connections, pubsub, stats, .. } = self;
         let Some(client) = connections.get(conn).map(|it| &it.client) else { return Start::Done };
@@ -59,18 +55,7 @@ impl Clients {
                 return Start::Done;
             }
         };
-        // A script that may add to a queue is a push, and follows its client's writes in other
-        // shards.
-        let must_be_idle = match pipelining {
-            Pipelining::Free { feeds_queue } => {
-                feeds_queue
-                    && connections
-                        .get(conn)
-                        .is_some_and(|it| it.has_writes_outside(call.first_request().shard))
-            }
-            Pipelining::Batched | Pipelining::Alone => true,
-        };
-        if must_be_idle && client.pending() > 0 {
+        if pipelining != Pipelining::Free && client.pending() > 0 {
             return Start::Wait(Wait::Replies);
         }
         if call.first_request().spans_shards {
@@ -89,7 +74,7 @@ impl Clients {
         ) {
             return Start::Wait(why);
         }
-        self.start_job(facts, io, backend, conn, call, (pipelining, was_pipelined))
+        self.start_job(facts, io, backend, conn, call, pipelining)
     }
 
     /// Starts a client's `SCRIPT KILL` or `FUNCTION KILL`.
@@ -121,15 +106,11 @@ impl Clients {
         backend: &mut Backend<'_>,
         conn: ConnId,
         mut calls: ScriptCommands,
-        (pipelining, was_pipelined): (Pipelining, bool),
+        pipelining: Pipelining,
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let place = caller.client.defer_with_command();
-        if was_pipelined || matches!(pipelining, Pipelining::Free { .. }) {
-            // A single shard that refuses this call refuses all later commands too.
-            if facts.data_shards.len() > 1 {
-                caller.client.note_pipelined_script(place);
-            }
+        if pipelining == Pipelining::Free {
             let job = Job::pipelined(conn, calls, place);
             self.submit_job(facts, io, backend, job);
             return Start::Done;

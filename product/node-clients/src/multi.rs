@@ -23,7 +23,7 @@ use flotilla_node_io::Io;
 use flotilla_node_requests::{Intent, Requests, positions_of};
 use flotilla_node_shards::Shards;
 
-use crate::connection::{Caller, Queued, Start, Wait};
+use crate::connection::{Queued, Start, Wait};
 use crate::exec::{ExecPath, ExecPlan, ExecPlanner, plan_watch};
 use crate::pubsub::message_of;
 use crate::scripts::{Job, NodeView};
@@ -64,11 +64,8 @@ impl Clients {
         ) {
             return Start::Wait(why);
         }
-        if self
-            .connections
-            .get(conn)
-            .is_some_and(|caller| awaits_earlier_replies(facts, caller, &plan))
-        {
+        let is_busy = self.connections.get(conn).is_some_and(|it| it.client.pending() > 0);
+        if is_busy && plan.needs_idle_client(facts) {
             return Start::Wait(Wait::Replies);
         }
         // Monitors have seen a transaction that starts again after a move of keys.
@@ -338,19 +335,4 @@ impl Clients {
         }
         reply
     }
-}
-
-/// Whether a planned transaction could overtake one of its client's open commands.
-fn awaits_earlier_replies(facts: &Facts, caller: &Caller, plan: &ExecPlan) -> bool {
-    if caller.client.pending() == 0 {
-        return false;
-    }
-    if plan.needs_idle_client(facts) {
-        return true;
-    }
-    // A worker that pops an id must find the data that the client has written to other shards (P8).
-    let has_writes_elsewhere =
-        plan.requests.first().is_some_and(|first| caller.has_writes_outside(first.shard));
-    let mut queued = caller.client.queued().unwrap_or_default().iter();
-    has_writes_elsewhere && queued.any(|command| command.spec.may_feed_queue())
 }

@@ -9,17 +9,20 @@
 //! too large for that, the node asks the planner to move the keys into one shard, and the call
 //! waits. The call has had no effect, and afterwards starts again like a refused command.
 
+use flotilla_kv::command::Spec;
 use flotilla_kv::execute::home_call::TOO_MUCH;
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_coordinator::WaitingClient;
 use flotilla_node_io::Io;
+use flotilla_node_requests::errors;
 use flotilla_node_requests::shard_reply::KEYS_MOVED;
 use flotilla_node_shards::Shards;
 use flotilla_raft::Time;
 use flotilla_shard::SlotMap;
 
-use crate::connection::{Replan, Start, Wait};
+use crate::connection::{Caller, Replan, Start, Wait};
+use crate::plan::shard_of;
 use crate::{Backend, Clients};
 
 /// A refused command gets its error once it is this old and the node finds no newer map,
@@ -104,25 +107,17 @@ impl Clients {
             // queue resends (P19). But a restart must obey `CLIENT PAUSE`, on which a backup
             // relies.
             let is_paused = self.connections.connection(conn).is_some_and(|it| it.is_paused(spec));
-            let Some(client) = self.connections.get_mut(conn).map(|it| &mut it.client) else {
-                return false;
-            };
+            let Some(caller) = self.connections.get_mut(conn) else { return false };
             let start = if is_paused {
                 Start::Wait(Wait::Pause)
-            } else if client.is_pipeline_paused() {
+            } else if caller.client.is_pipeline_paused() {
                 // A command that has just started again must run alone, as a transaction over
                 // several shards does. The later refused commands wait for its reply.
                 Start::Wait(Wait::Replies)
-            } else if facts.last_now.time.since(client.last_input_at()) > REPLANNED_MICROS_MAX
-                && facts.map_epoch() == backend.sharding.refused_epoch()
-            {
-                // Another attempt by the same map would be refused again. During a restart,
-                // `last_input_at` is the arrival of the refused command.
-                client.reply(KEYS_MOVED);
+            } else if let Some(error) = error_of_restart(facts, io, backend, caller, spec) {
+                let place = caller.client.defer();
+                caller.fill(place, &error);
                 Start::Done
-            } else if restart.is_pipelined_script() {
-                let was_pipelined = true;
-                self.start_script(facts, io, backend, conn, spec, was_pipelined)
             } else {
                 self.start_command(facts, io, backend, conn, spec, facts.last_now)
             };
@@ -161,4 +156,28 @@ impl Clients {
         self.connections.drain_all();
         self.blocked.on_new_map(facts, io, shards, has_skipped);
     }
+}
+
+/// The error for a refused command that must not start again, or would only wait in vain.
+fn error_of_restart(
+    facts: &Facts,
+    io: &Io,
+    backend: &Backend<'_>,
+    caller: &Caller,
+    spec: &Spec,
+) -> Option<Vec<u8>> {
+    if let Some(error) = caller.refusal(spec) {
+        return Some(error.to_vec());
+    }
+    // During a restart, `last_input_at` is the arrival of the refused command.
+    let age_micros = facts.last_now.time.since(caller.client.last_input_at());
+    // Another attempt by the same map would be refused again.
+    if age_micros > REPLANNED_MICROS_MAX && facts.map_epoch() == backend.sharding.refused_epoch() {
+        return Some(KEYS_MOVED.to_vec());
+    }
+    // The commands of a batch that has timed out would otherwise time out again, one by one.
+    let (shard, ..) = shard_of(spec, caller.client.args(), facts.map.as_ref()?)?;
+    let is_due = age_micros + facts.deadline_slack() >= facts.options.request_timeout_ms * 1_000;
+    let is_lost = backend.shards.target_of(facts, io, shard).is_none();
+    (is_due && is_lost).then(|| errors::no_leader(facts, shard).into_bytes())
 }

@@ -7,6 +7,7 @@
 //! | is invalid, is redirected, or asks no shard | nobody: the reply is immediate |
 //! | may block, such as `BLPOP` | the blocked clients (`wakeups.rs`) |
 //! | has keys in several shards, or writes to several | the coordinator (`cross_shard.rs`) |
+//! | begins a batch of a pipeline that changes shards | the coordinator |
 //! | `SCAN` over several shards | the coordinator |
 //! | any other | the request queues |
 //!
@@ -15,19 +16,19 @@
 //! that reply, or that the client is gone.
 //!
 //! # Order
-//! A client's commands take effect in their order in each shard (P8). A read bypasses the log, so:
+//! A client's commands take effect in their order (P8). Only a shard can order requests, and a read
+//! bypasses the shard's log. So:
 //!
+//! - A command waits while its client has open requests in another shard. A pipeline that has had
+//!   to wait goes on in [batches](super::batch), which the coordinator runs atomically.
 //! - A write waits while a read of its client is open in the same shard, unless that read has not
 //!   left yet and can go through the log too ([`Clients::prepare_to_submit`]).
 //! - A read never waits here. The request queue tells the leader of the client's last open write.
-//! - A *push*, which may add to a list, set, sorted set or stream, also waits for its client's
-//!   writes in other shards ([`order_push`]). After `HSET job:17 …` and `LPUSH jobs 17`, a worker
-//!   that pops 17 must find the hash.
 //! - A command for the blocked clients or the coordinator waits there for all earlier replies,
 //!   which keeps the rules above too.
 
 use flotilla_kv::command::{Combine, Merge, Route, Spec, blocking_timeout};
-use flotilla_node_base::event::{ConnId, Now, PortKind};
+use flotilla_node_base::event::{ConnId, Now};
 use flotilla_node_base::facts::Facts;
 use flotilla_node_coordinator::gather::Gather;
 use flotilla_node_io::Io;
@@ -103,23 +104,10 @@ impl Clients {
         if (spec.is_write() || spec.has_keys()) && are_cross_shard(&requests) {
             return self.start_cross_shard(facts, io, backend, conn, spec, (requests, merge));
         }
-        if spec.may_feed_queue()
-            && let Some(caller) = self.connections.get_mut(conn)
+        if self.connections.get(conn).is_some_and(Caller::wants_batch)
+            && self.may_batch(facts, spec, first.args())
         {
-            match order_push(caller, spec, first) {
-                PushOrder::Send => {}
-                PushOrder::Wait => return Start::Wait(Wait::Replies),
-                PushOrder::BeginTransaction => {
-                    return self.start_cross_shard(
-                        facts,
-                        io,
-                        backend,
-                        conn,
-                        spec,
-                        (requests, merge),
-                    );
-                }
-            }
+            return self.start_cross_shard(facts, io, backend, conn, spec, (requests, merge));
         }
         // One shard may have too few keys for a page, so the coordinator goes on to others.
         if spec.route == Route::Scan && facts.data_shards.len() > 1 {
@@ -137,10 +125,10 @@ impl Clients {
     /// Prepares a client's requests for their queues. Returns the reason why they must wait, or
     /// `None` if they may be submitted now, or if the client is gone.
     ///
-    /// Requests wait if a queue is full. Writes also wait beyond their
-    /// [limits](super::write_limits), and behind their client's open reads. Where possible, this
-    /// function moves those reads into the log instead. That keeps their order, and so does no harm
-    /// if the writes wait for another reason.
+    /// Requests wait behind their client's open requests in other shards, and if a queue is full.
+    /// Writes also wait beyond their [limits](super::write_limits), and behind their client's open
+    /// reads. Where possible, this function moves those reads into the log instead. That keeps
+    /// their order, and so does no harm if the writes wait for another reason.
     pub(super) fn prepare_to_submit(
         &mut self,
         facts: &Facts,
@@ -150,6 +138,11 @@ impl Clients {
         is_write: bool,
         requests: &[Request],
     ) -> Option<Wait> {
+        let caller = self.connections.get_mut(conn)?;
+        if requests.iter().any(|request| caller.is_open_outside(request.shard)) {
+            caller.changes_shards = true;
+            return Some(Wait::Replies);
+        }
         if is_write && let Some(why) = self.wait_of_writes(shards, queues, conn, requests) {
             return Some(why);
         }
@@ -247,39 +240,4 @@ impl Clients {
         let reply_to = |part| ReplyTo::Part { conn, gather, part };
         queues.submit_for_client(facts, &mut caller.open, requests, intent, reply_to);
     }
-}
-
-/// The way in which a push keeps its order with its client's writes in other shards.
-enum PushOrder {
-    /// No such write is open, and the push goes to its queue.
-    Send,
-    /// The push waits for the replies to those writes.
-    Wait,
-    /// The push has waited, and now takes the pipelined writes behind it into one transaction.
-    /// Otherwise each later push of the pipeline would wait for a commit again.
-    BeginTransaction,
-}
-
-/// Decides how a push starts, and records in `caller` whether the push waits.
-fn order_push(caller: &mut Caller, spec: &Spec, push: &Request) -> PushOrder {
-    let must_wait = caller.has_writes_outside(push.shard);
-    let has_waited = caller.replace_awaits_writes(must_wait);
-    if must_wait {
-        return PushOrder::Wait;
-    }
-    // A transaction pays only for a pipeline that has had to wait, and that goes on.
-    if !has_waited || caller.client.unread() == 0 {
-        return PushOrder::Send;
-    }
-    // The commands of a cluster client share no transaction over several slots.
-    if caller.client.port_kind() != PortKind::Plain {
-        return PushOrder::Send;
-    }
-    // A transaction would not lock the keys that the patterns of a `SORT` find.
-    if spec.reads_pattern_keys(push.args()) {
-        return PushOrder::Send;
-    }
-    // A transaction waits for all earlier replies. The push must then take this path again.
-    caller.replace_awaits_writes(caller.client.pending() > 0);
-    PushOrder::BeginTransaction
 }

@@ -19,9 +19,10 @@ use flotilla_kv::execute::home_call::Keys;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_requests::errors;
 use flotilla_raft::Time;
+use flotilla_shard::ShardId;
 
 use super::validated_read::is_optimistic;
-use super::{Commands, Coordinator, CoordinatorEnv};
+use super::{Commands, Coordinator, CoordinatorEnv, shards_of};
 
 /// A batch with this many requests takes no further commands, which bounds the size of its entries.
 pub(super) const REQUESTS_MAX: usize = 512;
@@ -34,6 +35,9 @@ const OWN_BYTES_MAX: usize = 4 << 10;
 pub enum BatchKey {
     /// Each shard executes its own commands, whose first keys have these slots.
     Split(Vec<u16>),
+    /// The commands are a part of a pipeline, for these shards. Such parts of different clients
+    /// seldom have the same keys, but would often wait for each other at a hot one.
+    Pipeline(Vec<ShardId>),
     /// The commands run in their home, on these declared keys.
     Call(Keys),
     /// One element is popped from these lists, or else from these sorted sets.
@@ -70,6 +74,9 @@ impl BatchKey {
 
     /// The key of commands that are split by shard.
     fn of_split(commands: &Commands) -> Option<Self> {
+        if commands.client.places.len() > 1 {
+            return Some(Self::Pipeline(shards_of(&commands.requests, &commands.client.watch)));
+        }
         let slots = sorted(commands.requests.iter().map(|request| request.slot).collect());
         // Commands without keys need not have any shard in common.
         if slots.contains(&WHOLE_SHARD) {

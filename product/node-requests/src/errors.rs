@@ -82,7 +82,7 @@ pub const IF_NODES_ARE_LOST: &str =
 /// The error for a request that has timed out without an effect: any read, or a write that was
 /// never sent or that a leader has refused in each attempt. The text names the usual cause, but a
 /// read that a live leader has not served in time gets this error too.
-pub(super) fn no_leader(facts: &Facts, shard: ShardId) -> String {
+pub fn no_leader(facts: &Facts, shard: ShardId) -> String {
     let seconds = timeout_seconds(facts);
     format!(
         "-CLUSTERDOWN shard {shard} has had no leader within reach for {seconds} s; the command \

@@ -152,7 +152,7 @@ impl<'a> Finish<'a> {
     }
 
     /// Parses a `FINISH` or a `deliver`; `None` for any other command.
-    pub(crate) fn of(args: Args<'a>) -> Option<Self> {
+    pub fn of(args: Args<'a>) -> Option<Self> {
         if Internal::Deliver.matches(args) {
             Some(Self { id: id_in(args)?, is_committed: true, results: args.get(AFTER_ID) })
         } else if Internal::Finish.matches(args) {

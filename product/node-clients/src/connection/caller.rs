@@ -49,8 +49,8 @@ pub struct Caller {
     pub open: OpenByShard,
     /// Whether a command was refused because the node is cut off.
     is_refused: bool,
-    /// Whether the next command has waited for writes in other shards, so as not to overtake them.
-    has_awaited_writes: bool,
+    /// Whether the client's pipelines change shards, so that its commands form batches (P8).
+    pub(crate) changes_shards: bool,
     /// Whether the node lets the driver read from the socket.
     is_reading: bool,
     /// Whether the client has closed its sending side.
@@ -62,6 +62,9 @@ pub struct Caller {
     /// Whether a write was applied, or may have been, since the client was last idle. No error may
     /// then invite the client to resend its pipeline (`error_codes.rs`).
     pub(super) has_written: bool,
+    /// Whether a write has got `UNCERTAIN` since the client was last idle. The rest of the pipeline
+    /// is then refused, since it could take effect before that write.
+    pub(crate) has_uncertain_write: bool,
     /// Whether the client waits for the reply to a change of metadata, such as a user or a
     /// function.
     changes_metadata: bool,
@@ -86,12 +89,13 @@ impl Caller {
             counted: Census::default(),
             wait: None,
             is_refused: false,
-            has_awaited_writes: false,
+            changes_shards: false,
             is_reading: true,
             ended: false,
             has_given_up: false,
             is_congested: false,
             has_written: false,
+            has_uncertain_write: false,
             changes_metadata: false,
             lease_wait: None,
             version_check: None,
@@ -105,7 +109,10 @@ impl Caller {
     #[inline(always)]
     pub(super) fn feed(&mut self, bytes: &[u8], now: Now) {
         // Bytes that arrive at an idle client begin a new pipeline.
-        self.has_written &= self.client.pending() > 0 || self.client.unread() > 0;
+        if self.client.pending() == 0 && !self.has_input() {
+            self.has_written = false;
+            self.has_uncertain_write = false;
+        }
         self.client.feed(bytes, now);
     }
 
@@ -115,24 +122,18 @@ impl Caller {
         self.client.unread() + parked
     }
 
-    /// Whether the client has open writes in another shard than this one. `logged` counts the
-    /// writes, and the reads that go through the log.
-    pub fn has_writes_outside(&self, shard: ShardId) -> bool {
-        self.open.iter().any(|(of, open)| *of != shard && open.logged > open.logged_reads)
-    }
-
-    /// Whether a command that may push to a list, set, sorted set or stream in `shard` could
-    /// overtake an earlier write, or has had to wait for one. Such a command must leave the fast
-    /// path: a worker that pops the pushed id must find the data that the client wrote before.
+    /// Whether the client has open requests in another shard than this one. Only a shard orders
+    /// requests, so a command for `shard` must then wait (P8).
     #[inline]
-    pub(crate) fn needs_order(&self, shard: ShardId) -> bool {
-        self.has_awaited_writes || self.has_writes_outside(shard)
+    pub fn is_open_outside(&self, shard: ShardId) -> bool {
+        self.open.iter().any(|(of, open)| *of != shard && open.reads + open.logged > 0)
     }
 
-    /// Records whether the client's command waits for its writes in other shards. Returns whether
-    /// it was waiting before this call.
-    pub(crate) fn replace_awaits_writes(&mut self, waits: bool) -> bool {
-        std::mem::replace(&mut self.has_awaited_writes, waits)
+    /// Whether the current command should take the commands behind it into a batch. Otherwise the
+    /// pipeline would wait at each change of shard.
+    #[inline]
+    pub(crate) fn wants_batch(&self) -> bool {
+        self.changes_shards && self.client.unread() > 0
     }
 
     /// Records that a request to `shard` has completed.

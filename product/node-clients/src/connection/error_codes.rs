@@ -6,15 +6,37 @@
 //! command since it was last idle has changed data or still may. Otherwise the code becomes
 //! `UNAVAILABLE`, which no library retries automatically.
 //!
-//! This rule holds only for replies that pass [`Caller::fill`], so each reply of a shard must go
+//! A write that has got `UNCERTAIN` may still be applied. The commands that are pipelined behind it,
+//! and have not started, would overtake it, and so get `UNAVAILABLE` too.
+//!
+//! These rules hold only for replies that pass [`Caller::fill`], so each reply of a shard must go
 //! through that function.
 
-use flotilla_node_requests::shard_reply::{is_error, is_unreachable, split_code};
+use flotilla_kv::command::{Route, Spec};
+use flotilla_node_requests::shard_reply::{is_error, is_uncertain, is_unreachable, split_code};
 
 use crate::connection::Caller;
 use crate::stats::timing::TimedCommand;
 
+/// The error for a command that its client has sent before it could know of an `UNCERTAIN`.
+const BEHIND_UNCERTAIN: &[u8] = b"-UNAVAILABLE an earlier write of this pipeline may still be \
+    applied, so this command was not executed; send it again\r\n";
+
 impl Caller {
+    /// The error for a command that must not start, since it could take effect out of order.
+    #[inline(always)]
+    pub(crate) fn refusal(&self, spec: &Spec) -> Option<&'static [u8]> {
+        if !self.has_uncertain_write {
+            return None;
+        }
+        let is_of_connection = match spec.route {
+            Route::Local(_) | Route::Subscribe(_) | Route::Unsubscribe(_) => true,
+            Route::Exec => self.client.has_started(spec),
+            _ => false,
+        };
+        (!is_of_connection).then_some(BEHIND_UNCERTAIN)
+    }
+
     /// Sets the reply in the reply slot `place`, and returns the command that the reply belongs to.
     #[inline(always)]
     pub(crate) fn fill(&mut self, place: u64, reply: &[u8]) -> TimedCommand {
@@ -26,6 +48,7 @@ impl Caller {
 
     #[cold]
     fn fill_error(&mut self, place: u64, error: &[u8]) -> TimedCommand {
+        self.has_uncertain_write |= is_uncertain(error);
         if is_unreachable(error) && !self.may_retry() {
             return self.client.answer(place, &[b"-UNAVAILABLE", split_code(error).1].concat());
         }

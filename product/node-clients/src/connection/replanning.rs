@@ -16,6 +16,8 @@
 //!
 //! Another refusal or map takes a restarting client back to draining.
 //!
+//! The commands of a batch that has failed as a whole start again in the same way, one by one.
+//!
 //! A command starts again on the usual path, which reads the client's current command. So
 //! `restarts.rs` calls [`Connections::next_replan`], which swaps the refused command into the
 //! client, then starts the command, and then calls [`Connections::end_restart`], which swaps back.
@@ -65,13 +67,6 @@ pub struct Restart {
     current: Current,
 }
 
-impl Restart {
-    /// Whether the command calls a script, and later commands may have run in other shards.
-    pub(crate) fn is_pipelined_script(&self) -> bool {
-        self.command.is_pipelined_script
-    }
-}
-
 /// The fields of a client that the start of a command reads or changes, and that later commands
 /// change too. Each has the name of its field in [`Client`].
 struct Current {
@@ -107,7 +102,13 @@ impl Current {
 impl Connections {
     /// Keeps a command that a shard has refused, to start it again.
     pub fn replan(&mut self, conn: ConnId, place: u64, command: StartedCommand) {
-        self.drain(conn).refused.insert(place, command);
+        let refused = &mut self.drain(conn).refused;
+        refused.insert(place, command);
+        // No error of one command may invite the client to repeat the others, which will still run.
+        let has_others = refused.len() > 1;
+        if let Some(caller) = self.callers.get_mut(&conn) {
+            caller.note_reply(has_others);
+        }
     }
 
     /// Makes all clients with open commands drain, since the node has a new map. A blocked client

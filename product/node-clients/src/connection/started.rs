@@ -29,8 +29,6 @@ pub struct StartedCommand {
     /// The client's watch as a `WATCH` or an `EXEC` has found it, so that the command can start
     /// again.
     pub(super) watch: Option<Box<Watch>>,
-    /// Whether the command calls a script, and later commands may have run in other shards.
-    pub(super) is_pipelined_script: bool,
 }
 
 impl StartedCommand {
@@ -101,13 +99,6 @@ impl Client {
         }
     }
 
-    /// Records that later commands may run in other shards before the stored call of a script.
-    pub(crate) fn note_pipelined_script(&mut self, place: u64) {
-        if let Some(command) = self.replies.command_mut(place) {
-            command.is_pipelined_script = true;
-        }
-    }
-
     /// The stored command of a reply slot.
     pub(crate) fn stored_command(&mut self, place: u64) -> Option<&StartedCommand> {
         self.replies.command_mut(place).map(|command| &*command)
@@ -121,12 +112,6 @@ impl Client {
     /// A command of this client with these arguments.
     pub fn started(&self, args: ArgsBuf) -> StartedCommand {
         let identity = self.session.identity.clone();
-        StartedCommand {
-            args,
-            queued: Vec::new(),
-            identity,
-            watch: None,
-            is_pipelined_script: false,
-        }
+        StartedCommand { args, queued: Vec::new(), identity, watch: None }
     }
 }

@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_kv::command::{Route, Spec, find};
+use flotilla_kv::command::{Route, find};
 use flotilla_kv::scripts::{CallView, Named};
 use flotilla_node_base::small_map::SmallMap;
 use flotilla_raft::Time;
@@ -68,8 +68,6 @@ pub(super) struct Habits {
     pub(super) publishes: bool,
     /// A command that only the node can answer, such as `INFO`.
     pub(super) calls_node: bool,
-    /// A command that may add to a queue, such as `LPUSH`.
-    pub(super) feeds_queue: bool,
 }
 
 /// The way in which a call names a text.
@@ -131,7 +129,6 @@ impl History {
         let mut habits = known.unwrap_or_else(|| Habits::of(call.text.unwrap_or_default()));
         for spec in call.args.iter().filter_map(|arg| find(arg)) {
             habits.publishes |= matches!(spec.route, Route::Publish(_));
-            habits.feeds_queue |= spec.may_feed_queue();
         }
         habits
     }
@@ -141,7 +138,6 @@ impl History {
         let known = &mut self.entry(name).habits;
         known.publishes |= habits.publishes;
         known.calls_node |= habits.calls_node;
-        known.feeds_queue |= habits.feeds_queue;
     }
 
     /// Searches a script's text for undeclared keys, once.
@@ -200,7 +196,6 @@ impl Habits {
             .filter(|(before, _)| before.trim_ascii_end().ends_with(b"("));
         Self {
             publishes: pieces().any(is_publish),
-            feeds_queue: pieces().any(feeds_queue),
             calls_node: first_arguments.any(|(_, name)| is_node_command(name)),
         }
     }
@@ -208,10 +203,6 @@ impl Habits {
 
 fn is_publish(name: &[u8]) -> bool {
     find(name).is_some_and(|spec| matches!(spec.route, Route::Publish(_)))
-}
-
-fn feeds_queue(name: &[u8]) -> bool {
-    find(name).is_some_and(Spec::may_feed_queue)
 }
 
 fn is_node_command(name: &[u8]) -> bool {
@@ -238,7 +229,7 @@ mod tests {
     #[test]
     fn habits_are_read_from_string_literals() {
         let of = |text: &str| {
-            let Habits { publishes, calls_node, .. } = Habits::of(text.as_bytes());
+            let Habits { publishes, calls_node } = Habits::of(text.as_bytes());
             (publishes, calls_node)
         };
         assert_eq!(of("return redis.call('hget', KEYS[1], 'info')"), (false, false));

@@ -51,9 +51,8 @@ pub(crate) struct ScriptCommands {
 /// The rule that orders a call among its client's other commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pipelining {
-    /// The call is pipelined like any write. If it may add to a queue, it must not overtake the
-    /// client's writes in other shards.
-    Free { feeds_queue: bool },
+    /// The call is pipelined like any write.
+    Free,
     /// The call forms one job with the calls behind it in the same shard. The client waits for it.
     Batched,
     /// The client waits for the call.
@@ -86,12 +85,7 @@ impl Scripts {
         let call = script.call(args, &mut words);
         let shard = self.choose_shard(view, client, &call, script.flags)?;
         let pipelining = match shard {
-            Some(shard) if self.may_pipeline(view, &call, client.user(), shard) => {
-                let is_sharded = view.facts.data_shards.len() > 1;
-                Pipelining::Free {
-                    feeds_queue: is_sharded && self.history.habits(&call).feeds_queue,
-                }
-            }
+            Some(shard) if self.may_pipeline(view, &call, client.user(), shard) => Pipelining::Free,
             Some(_) if self.may_batch(view, &call) => Pipelining::Batched,
             _ => Pipelining::Alone,
         };

@@ -9,7 +9,7 @@
 //! | a command that may give an awaited key data | its takers |
 //! |---|---|
 //! | a push, or a command such as `RENAME` | commands on that key, but no further pushes; scripts that declare that key or none; commands on all keys |
-//! | a script that may write | the same for any awaited key, but no scripts |
+//! | a script that may write, or the commit of a prepared transaction | the same for any awaited key, but no scripts |
 //!
 //! Scripts don't wait for scripts. A queue such as BullMQ names its awaited key in nearly all its
 //! scripts, and each would need a commit of its own.
@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 
 use flotilla_kv::command::{Family, blocking_timeout, entry_of};
 use flotilla_kv::entry::Chunk;
+use flotilla_kv::execute::transaction_commands::Finish;
 use flotilla_kv::scripts::{ScriptCall, declared_keys};
 use flotilla_kv::{Args, AwaitedKey, Machine};
 use flotilla_raft::Index;
@@ -48,7 +49,7 @@ pub(crate) struct Pushes {
 #[derive(Clone, Debug, Default)]
 struct PushedKeys {
     keys: Vec<AwaitedKey>,
-    /// Whether one of the commands is a script, which may push to any key.
+    /// Whether one of the commands is a script or a commit, which may push to any key.
     has_script: bool,
 }
 
@@ -104,7 +105,9 @@ impl PushedKeys {
                 self.insert(key);
             }
         } else if spec.is_own() && !self.has_script {
-            self.has_script = ScriptCall::of(args).is_some_and(|call| !call.is_read_only);
+            // The commit of a transaction does not name the keys that its prepare has written.
+            self.has_script = ScriptCall::of(args).is_some_and(|call| !call.is_read_only)
+                || Finish::of(args).is_some_and(|finish| finish.is_committed);
         }
     }
 

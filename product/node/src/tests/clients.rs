@@ -19,6 +19,7 @@ mod local_ahead;
 mod local_commands;
 mod metadata;
 mod over_shards;
+mod pipelines;
 mod pubsub;
 mod pubsub_filters;
 mod pubsub_notifications;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_node_base::event::Event;
+use flotilla_node_base::event::{ConnId, Event};
 use flotilla_node_cluster::founding::NodeState;
 use flotilla_shard::{FEATURE_LEVEL, ShardId};
 
@@ -14,13 +14,16 @@ use crate::testing::{CLIENT, Host};
 fn what_fills_a_frame_leaves_the_rest_to_the_next() {
     let mut host = Host::start(None, BTreeMap::new());
     host.node.facts.options.max_write_bytes = 1;
-    let bytes = b"SET a 1\r\nSET b 2\r\nSET c 3\r\nSET d 4\r\n";
-    host.node.handle(host.now, Event::Received { conn: CLIENT, bytes });
+    let other = ConnId(2);
+    host.ask_as(other, "PING");
+    host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: b"SET a 1\r\n" });
+    host.node.handle(host.now, Event::Received { conn: other, bytes: b"SET b 2\r\n" });
     let write = host.node.end_turn(host.now, &mut Vec::new()).expect("a write is due");
     assert_eq!((write.writes.len(), host.node.unwritten().len()), (1, 1), "one of two shards");
     host.carry_out_all(Vec::new(), Some(write));
     host.wait(10_000);
-    assert_eq!(host.take_answer(), "+OK\r\n".repeat(4));
+    assert_eq!(host.take_answer(), "+OK\r\n");
+    assert_eq!(host.take_answer_of(other), "+PONG\r\n+OK\r\n");
     assert!(host.node.unwritten().is_empty());
 }
 

@@ -7,19 +7,19 @@ use flotilla_shard::{ShardId, slot_of};
 
 use crate::testing::{CLIENT, Host};
 
-fn host() -> Host {
+pub(super) fn host() -> Host {
     Host::with_shards(3, None, BTreeMap::new())
 }
 
 /// A key that begins with `name`, in this data shard.
-fn key(host: &Host, name: &str, shard: u32) -> String {
+pub(super) fn key(host: &Host, name: &str, shard: u32) -> String {
     let map = host.node.facts.map.as_ref().expect("the cluster is founded");
     let is_there = |key: &String| map.owner(slot_of(key.as_bytes())) == Some(ShardId(shard));
     (0..1_000).map(|number| format!("{name}{number}")).find(is_there).expect("a key of each shard")
 }
 
 /// Sends lines at once, and returns the replies on one line.
-fn ask(host: &mut Host, lines: &str) -> String {
+pub(super) fn ask(host: &mut Host, lines: &str) -> String {
     host.tell(Event::Received { conn: CLIENT, bytes: format!("{lines}\n").as_bytes() });
     host.wait(30_000);
     host.take_answer().replace("\r\n", " ").trim_end().to_owned()
@@ -49,7 +49,7 @@ fn fill(host: &mut Host, command: &str, words: impl Iterator<Item = String>) {
 }
 
 /// Runs `work`, and returns the number and the bytes of the entries that it adds to all logs.
-fn logged(host: &mut Host, work: impl FnOnce(&mut Host)) -> (usize, usize) {
+pub(super) fn logged(host: &mut Host, work: impl FnOnce(&mut Host)) -> (usize, usize) {
     let ends: BTreeMap<_, _> = host
         .disk
         .iter()
@@ -350,30 +350,6 @@ fn a_lender_with_a_full_disk_takes_a_result_that_fits_into_its_reserve() {
 }
 
 #[test]
-fn a_push_waits_for_earlier_writes_in_other_shards_and_a_set_does_not() {
-    let mut host = host();
-    let (data, other) = (key(&host, "data", 1), key(&host, "other", 2));
-    let script = format!("EVAL \"return redis.call('LPUSH', KEYS[1], 1)\" 1 {other}");
-    ask(&mut host, &format!("{script}\n").repeat(16));
-    for (second, waits) in [
-        (format!("LPUSH {other} 1"), true),
-        (format!("MULTI\nLPUSH {other} 1\nEXEC"), true),
-        (script, true),
-        (format!("SET {other} 1"), false),
-    ] {
-        let lines = format!("SET {data} 1\n{second}\n");
-        host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: lines.as_bytes() });
-        let mut outputs = Vec::new();
-        let write = host.node.end_turn(host.now, &mut outputs);
-        let caller = host.node.clients.connections.get(CLIENT).expect("the client is connected");
-        assert_eq!(caller.has_writes_outside(ShardId(1)), !waits, "{second}");
-        assert!(caller.has_writes_outside(ShardId(2)), "the data is not committed yet");
-        host.carry_out_all(outputs, write);
-        assert!(!ask(&mut host, "PING").contains('-'), "{second}");
-    }
-}
-
-#[test]
 fn a_sort_with_patterns_shares_a_transaction_with_a_swap() {
     let mut host = host();
     let tag = format!("{{{}}}", key(&host, "tag", 1));
@@ -405,7 +381,7 @@ fn begin_stalled_move(host: &mut Host) {
 }
 
 #[test]
-fn a_pipelined_script_that_restarts_after_a_move_uses_no_key_of_another_shard() {
+fn a_pipelined_script_that_restarts_after_a_move_sees_no_later_command() {
     let mut host = Host::with_shards(4, None, BTreeMap::new());
     let [own, later] = [1, 3].map(|shard| key(&host, "k", shard));
     let eval = "EVAL return(redis.call(ARGV[1],ARGV[2])) 1";
@@ -419,9 +395,7 @@ fn a_pipelined_script_that_restarts_after_a_move_uses_no_key_of_another_shard() 
     let undeclared = key(&host, "undeclared", 3);
     host.ask_as(ConnId(4), &format!("{eval} {later} GET {undeclared}"));
     host.wait(1_000_000);
-    // A call over several shards would read the 2 of the client's later command.
-    let replies = host.take_answer();
-    assert!(replies.starts_with("-UNAVAILABLE ") && replies.ends_with("+OK\r\n"), "{replies}");
+    assert_eq!(host.take_answer(), "$-1\r\n+OK\r\n");
 }
 
 #[test]

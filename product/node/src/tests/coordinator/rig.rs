@@ -89,8 +89,8 @@ impl Rig {
         if spec.has(Flag::Blocking) {
             caller.block(id);
         }
-        let mut batch = Batch::new(spec);
-        batch.add(&mut caller.client, requests, merge);
+        let mut batch = Batch::new(&caller.client, spec);
+        batch.add(&mut caller.client, spec, (requests, merge));
         let begin = if batch.needs_locks() { Coordinator::begin } else { Coordinator::begin_read };
         let commands = batch.into_commands(facts, &mut caller.client, conn);
         self.drive(|coordinator, env, _| begin(coordinator, env, commands));
