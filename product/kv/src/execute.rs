@@ -57,6 +57,7 @@ use crate::command::{Family, Rejected, Role, Run, Spec, entry_of, find};
 use crate::feed::Tag;
 use crate::level::set_level;
 use crate::limits::SMALL_WORK_MAX;
+use crate::publications::is_publish;
 use crate::scope::Scope;
 use crate::state::{ShardState, ShardView};
 pub(crate) use call::{Lookup, ReadCall, WriteCall, argument, keyed_slot, null_array, write_all};
@@ -328,7 +329,9 @@ pub(crate) fn may_have_long_reply(args: Args<'_>) -> bool {
 #[inline]
 fn admit(scope: &Scope<'_>, args: Args<'_>) -> Option<&'static Spec> {
     let spec = entry_of(args)?;
-    (spec.allows(args.len()) && spec.has_keys() == scope.slot.is_some()).then_some(spec)
+    // A transaction's message has the slot of one of its commands.
+    let fits_scope = spec.has_keys() == scope.slot.is_some() || is_publish(args);
+    (spec.allows(args.len()) && fits_scope).then_some(spec)
 }
 
 /// The error for a command that was not admitted.

@@ -13,6 +13,7 @@
 //! | many commands in one request | `execute::compound`, `execute::read_batch` |
 //! | scripts, metadata, moves of keys | `scripts`, `metadata`, `moves` |
 //! | the stream of changes | `changes`, `feed` |
+//! | messages and keyspace events | `publications` |
 //! | searches | `indexes` |
 //! | the rest | this module |
 //!
@@ -94,6 +95,10 @@ commands! {
     ComputeReadOnly = b"compute_ro",
     /// Reads a shard for the transaction that locks it.
     ReadLocked = b"read_locked",
+    /// Number, publications: publishes them, and replies with the number.
+    Publish = b"publish",
+    /// Reports the keyspace events of the commands before it in a prepare.
+    ReportEvents = b"report_events",
     /// Reports the versions of the cluster's metadata.
     Versions = b"VERSIONS",
     /// Kind, version, changes: changes metadata by compare-and-swap.

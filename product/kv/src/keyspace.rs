@@ -116,6 +116,8 @@ pub struct Keyspace {
     snapshot_view: Option<Box<SnapshotView>>,
     /// The observers of changes, if there are any.
     observers: Option<Box<Observers>>,
+    /// Whether any client may get a published message.
+    records_messages: bool,
     /// The emptied undo log of the last script, whose buffers the next script uses.
     spare_undo: Option<Box<undo::Undo>>,
     /// Index of the entry being applied; changed tables record this index.
@@ -242,6 +244,7 @@ impl Keyspace {
             free_queue: FreeQueue::default(),
             snapshot_view: None,
             observers: None,
+            records_messages: false,
             spare_undo: None,
             index: 0,
             has_had_large_value: false,

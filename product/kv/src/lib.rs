@@ -77,6 +77,7 @@ pub mod machine;
 pub mod metadata;
 pub mod moves;
 pub mod permissions;
+pub mod publications;
 pub mod rare;
 pub mod scope;
 pub mod scripts;
@@ -105,6 +106,7 @@ pub use keyspace::{AwaitedChanges, AwaitedKey, Found, ItemDigest, KeyEvent, Keys
 pub use machine::{Answer, Answers, Diverged, Expiring, LOOKED_AT, Machine, Outcome, ReadOutcome};
 pub use metadata::{Metadata, MetadataChange, MetadataKind, change_metadata};
 pub use prefix_set::PrefixSet;
+pub use publications::{Publication, Recorded};
 pub use replay::Replay;
 pub use scope::{Scope, SlotSet};
 pub use snapshot::{Audit, Audited, KeySums, Part, Restorer, SnapshotItem, SnapshotKey, Walked};

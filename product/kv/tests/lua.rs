@@ -11,6 +11,7 @@ use flotilla_kv::{
     Answers, ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Restorer,
     TABLE_VERSION, WHOLE_SHARD,
 };
+use flotilla_kv::{Publication, Recorded};
 use flotilla_shard::{SLOTS, Slot, slot_of};
 use lines::request;
 
@@ -176,18 +177,16 @@ fn a_script_is_one_command() {
         "redis.call('SADD', KEYS[1], 1, 2, 3, 4, 5, 6, 7) return redis.call('SPOP', KEYS[1])";
     shard.run(random, &["s"], &[]);
     let says = "redis.call('PUBLISH', 'news', 'x') return redis.call('SPUBLISH', 'more', 'y')";
-    let to_publish =
+    let messages =
         [(false, "news", "x"), (true, "more", "y")].map(|(is_sharded, channel, message)| Message {
             is_sharded,
             channel: channel.into(),
             message: message.into(),
         });
-    let done = ScriptOutput {
-        reply: b":0\r\n".to_vec(),
-        to_publish: to_publish.into(),
-        used_undeclared_keys: false,
-    };
+    let done = ScriptOutput { reply: b":0\r\n".to_vec(), has_published: true, ..<_>::default() };
+    shard.machines[0].record(Recorded::Messages);
     assert_eq!(shard.run(says, &[], &[]), [ScriptReply::Done(done)]);
+    assert_eq!(shard.machines[0].take_publications(), messages.map(Publication::Message));
 }
 
 #[test]

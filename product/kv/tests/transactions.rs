@@ -491,11 +491,10 @@ fn watch_of_an_unpurged_key_emits_its_expiry_once() {
     // The purge stops at a locked key.
     shard.apply(1, &[HOLD, "INCR c"]);
     shard.now_ms += 9;
-    shard.machine.set_listeners(true);
+    shard.machine.record(flotilla_kv::Recorded::Events);
     shard.apply(2, &["FLOTILLA WATCH 2 1 5 b"]);
-    let events = shard.machine.take_key_events();
-    let events: Vec<_> = events.iter().map(|it| (it.event, it.key.as_slice())).collect();
-    assert_eq!(events, [("expired", b"b".as_slice())]);
+    let expired = flotilla_kv::KeyEvent { database: 0, key: b"b".into(), event: "expired".into() };
+    assert_eq!(shard.machine.take_publications(), [flotilla_kv::Publication::Event(expired)]);
 }
 
 #[test]

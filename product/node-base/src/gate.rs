@@ -11,6 +11,8 @@ use flotilla_shard::FEATURE_LEVEL;
 pub enum Gate {
     /// Flotilla's importer gets the commands that set the whole state of a stream.
     StreamStateCommands,
+    /// Replies wait until the subscribers have their messages, which every replica sends.
+    OrderedMessages,
     /// A node stores its seeds and their epoch, which keep a cluster apart from its clones.
     StoredSeeds,
     /// A node without a password starts even if its operator has not chosen a `protected-mode`.

@@ -39,7 +39,7 @@ pub enum Step<'a> {
     ReadBegan(u64),
     /// The read with this number ends after one round, with this read version of the shard.
     ReadUnvalidated(u64, &'a [u8]),
-    /// The node withholds a message from a peer, under a filter lease. The step names the meta
+    /// The node withholds a message from a peer without a subscriber. The step names the meta
     /// shard.
     Filtered(NodeId, &'a Message),
 }

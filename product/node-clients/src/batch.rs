@@ -143,8 +143,8 @@ impl Batch {
 impl Clients {
     /// Whether a command may share a batch with other commands.
     pub(crate) fn may_batch(&self, facts: &Facts, spec: &Spec, args: Args<'_>) -> bool {
-        // The shards of a transaction publish their keyspace events in any order.
-        if spec.is_write() && self.pubsub.wants_key_events() {
+        // Below level 6, the shards of a transaction publish their keyspace events in any order.
+        if spec.is_write() && self.pubsub.wants_key_events() && !self.pubsub.is_ordered() {
             return false;
         }
         // A blocking command would not block in a transaction. A `SORT` with patterns reads keys

@@ -23,7 +23,7 @@ impl Clients {
     pub fn count_buffers(&mut self, used: &mut Buffers, now: Time) {
         let (requests, replies) = self.connections.buffered_bytes(now);
         used[Buffer::Requests] += requests as u64;
-        used[Buffer::Replies] += (replies + self.pubsub.inbox_bytes()) as u64;
+        used[Buffer::Replies] += (replies + self.pubsub.bytes()) as u64;
         used[Buffer::Tracking] = self.tracking.bytes() as u64;
         used[Buffer::Scripts] = self.scripts.cached_bytes() as u64;
     }

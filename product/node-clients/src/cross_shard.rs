@@ -74,8 +74,9 @@ impl Clients {
                 self.answer_waiting(facts, io, backend, &client, &replies);
             }
             Effect::TooLarge { client, keys } => self.gather_keys(facts, io, backend, client, keys),
-            Effect::Publish(messages) => {
-                self.pubsub.publish(facts, io, &mut self.connections, messages);
+            Effect::Publish(publications) => {
+                let Self { pubsub, connections, .. } = self;
+                pubsub.publish_computed(facts, io, backend.shards, connections, publications);
             }
             Effect::Notes(conn, notes) => {
                 self.record_notes(facts, io, backend.sharding, conn, notes);

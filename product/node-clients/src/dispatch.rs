@@ -62,7 +62,6 @@ use crate::metadata::changes::changes_metadata;
 use crate::metadata::gate::Decision;
 use crate::metadata::reloads::Reload;
 use crate::plan::{CommandPlanner, shard_of};
-use crate::pubsub::message_of;
 use crate::replication::changes_data;
 use crate::stats::Stats;
 use crate::users::audit;
@@ -262,11 +261,10 @@ impl Clients {
         spec: &'static Spec,
         now: Now,
     ) -> Start {
-        // The messages of committed transactions must precede a later `PUBLISH` or `SUBSCRIBE`.
+        // At level 5, committed transactions' messages must precede a later `PUBLISH` or `SUBSCRIBE`.
         if spec.is_of_node() {
             self.pubsub.publish_committed(facts, io, &mut self.connections);
         }
-        let has_congested_link = self.connections.has_congested_link();
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let client = &mut caller.client;
         if runs_alone(spec) && client.pending() > 0 {
@@ -305,17 +303,8 @@ impl Clients {
                 self.start_searches(facts, io, backend, conn)
             }
             Route::Exec if client.may_execute() => self.start_transaction(facts, io, backend, conn),
-            // A message may go to every peer, and no request queue limits messages.
-            Route::Publish(_) if has_congested_link => Start::Wait(Wait::Capacity),
-            Route::Publish(kind) => {
-                let message = message_of(kind, client.args());
-                let reply = self.pubsub.publish_command(facts, io, &mut self.connections, message);
-                self.reply_locally(conn, &reply)
-            }
-            Route::Subscribe(kind) => {
-                let reply = self.pubsub.subscribe(caller, kind, now.time);
-                self.reply_locally(conn, &reply)
-            }
+            Route::Publish(_) => self.start_publishing(facts, io, conn, spec),
+            Route::Subscribe(_) => self.start_subscribing(facts, conn, spec),
             Route::Unsubscribe(kind) => {
                 let reply = self.pubsub.unsubscribe(caller, kind);
                 self.reply_locally(conn, &reply)

@@ -270,7 +270,7 @@ impl Clients {
         let Finished { conn, place, client, replies, notes, messages } = finished;
         self.tracking.on_script_end(conn, &notes.calls);
         self.record_notes(facts, io, backend.sharding, conn, notes);
-        self.pubsub.publish(facts, io, &mut self.connections, messages);
+        self.pubsub.publish_unordered(facts, io, &mut self.connections, messages);
         match client {
             Some(client) => self.answer_waiting(facts, io, backend, &client, &replies),
             // A pipelined job has one call.

@@ -65,6 +65,7 @@ mod lifecycle;
 pub mod local;
 mod local_ahead;
 mod local_commands;
+mod messages;
 pub mod metadata;
 mod multi;
 mod node_view;
@@ -215,20 +216,21 @@ impl Clients {
         self.sentinel.on_peer_lost(node);
     }
 
-    /// Asks a peer for its subscriber counts, unless this node has them.
-    pub fn request_subscriber_counts(
+    /// Handles the arrival of any packet of a peer, before its content.
+    #[inline]
+    pub fn on_peer_heard(&mut self, facts: &Facts, io: &mut Io, node: NodeId) {
+        self.pubsub.on_peer_heard(facts, io, node);
+    }
+
+    /// Handles a peer's packet of messages and subscriber counts.
+    pub fn on_channels(
         &mut self,
         facts: &Facts,
         io: &mut Io,
         node: NodeId,
-        now: Time,
-    ) {
-        self.pubsub.request_counts(facts, io, node, now);
-    }
-
-    /// Handles a peer's packet of messages and subscriber counts.
-    pub fn on_channels(&mut self, io: &mut Io, node: NodeId, body: &[u8]) -> Result<(), LinkError> {
-        self.pubsub.on_packet(io, &mut self.settings, node, body)
+        body: &[u8],
+    ) -> Result<(), LinkError> {
+        self.pubsub.on_packet(facts, io, (&mut self.settings, &mut self.metadata), node, body)
     }
 
     /// Handles a peer's message about the metadata lease.
@@ -237,9 +239,14 @@ impl Clients {
         facts: &Facts,
         io: &mut Io,
         node: NodeId,
-        message: MetadataLeaseMessage,
+        mut message: MetadataLeaseMessage,
         now: Time,
     ) {
+        self.pubsub.on_peer_heard(facts, io, node);
+        // A peer that another node has given up must learn that before it serves again (P18).
+        if self.pubsub.withholds_grant(node) {
+            message.asks_at = None;
+        }
         self.metadata.on_message(facts, io, node, message, now);
         // Every running peer sends these messages regularly, so they also serve as signs of life.
         self.sentinel.on_heard(node);

@@ -218,7 +218,10 @@ impl Clients {
                 // The client's later commands don't wait for this command's keys. So the command
                 // must not run in a restart, even if its function has been loaded by then.
                 queued.reply.get_or_insert_with(|| reply.clone());
+            } else if matches!(member, Member::Parts(..)) {
+                // A shard executes the command, also a `PUBLISH`.
             } else if let Route::Publish(kind) = queued.spec.route {
+                // Below level 6, this node publishes when it has the reply.
                 is_provisional |= !plan.requests.is_empty();
                 let message = message_of(kind, queued.args.as_args());
                 let reply = self.pubsub.publish_reply(message.is_sharded, &message.channel);

@@ -26,7 +26,7 @@ impl Clients {
         backend: &mut Backend<'_>,
         now: Now,
     ) {
-        self.pubsub.confirm_subscriptions(&mut self.connections, now.time);
+        self.exchange_messages(facts, io, backend.shards);
         self.pace_for_saves(facts, backend.shards, now.time);
         while let Some(conn) = self.connections.next_ready() {
             // A very long request blocks each node that copies it, so the node asks for a grace
@@ -54,9 +54,6 @@ impl Clients {
         backend: &mut Backend<'_>,
         now: Now,
     ) {
-        if self.metadata.may_deliver_messages() {
-            self.pubsub.publish_key_events(facts, io, backend.shards, &mut self.connections);
-        }
         self.pubsub.publish_committed(facts, io, &mut self.connections);
         self.process_wakeups(facts, io, backend);
         self.answer_scripts(facts, io, backend, now);
@@ -79,7 +76,6 @@ impl Clients {
             || self.blocked.has_work()
             || self.metadata.has_news()
             || !io.notifications.woken.is_empty()
-            || (!io.notifications.key_events.is_empty() && self.metadata.may_deliver_messages())
     }
 
     /// Whether this turn may deliver more messages, and so make another pass.
@@ -100,13 +96,7 @@ impl Clients {
     ) {
         self.connections.end_passes();
         self.connections.release_idle_buffers(now);
-        self.pubsub.publish_committed(facts, io, &mut self.connections);
-        self.pubsub.renew_budget();
-        // The peers' messages come after this turn's commands, so a `SUBSCRIBE` of this turn gets
-        // them.
-        if self.metadata.may_deliver_messages() {
-            self.pubsub.deliver_peer_messages(&mut self.connections);
-        }
+        self.flush_messages(facts, io, shards, queues);
         if self.tracking.is_used() {
             self.tracking.end_turn(facts, io, shards, &mut self.connections);
         }
@@ -115,13 +105,6 @@ impl Clients {
         if facts.run_state.is_draining || facts.run_state.is_cut_off {
             self.close_idle(facts, io, shards, queues);
         }
-    }
-
-    /// Tells the peers and the shards of changed subscriptions.
-    #[inline]
-    pub fn share_subscriptions(&mut self, facts: &Facts, io: &mut Io, shards: &mut Shards) {
-        self.pubsub.end_turn(facts, io);
-        shards.set_key_events(self.pubsub.wants_key_events(), self.pubsub.wants_new_key_events());
     }
 
     /// Records the duration of a turn in the statistics, microseconds.

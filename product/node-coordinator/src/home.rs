@@ -29,7 +29,7 @@ use flotilla_kv::command::{Spec, entry_of};
 use flotilla_kv::execute::home_call::{HomeCall, HomeReply, Keys, TOO_MUCH};
 use flotilla_kv::rare::Branch;
 use flotilla_kv::scripts::{ScriptCall, ScriptNotes, ScriptReply, ScriptSetting};
-use flotilla_kv::{Args, ArgsBuf};
+use flotilla_kv::{Args, ArgsBuf, Publication};
 use flotilla_node_base::limits::BORROWED_BYTES_MAX;
 use flotilla_node_requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply, errors};
 use flotilla_shard::ShardId;
@@ -441,7 +441,7 @@ fn answer(env: &mut CoordinatorEnv<'_>, mut commands: Commands, replies: &mut It
     let mut messages = Vec::new();
     for (part, reply) in (0..commands.requests.len()).zip(replies) {
         if let ScriptReply::Done(done) = notes.take_from(reply) {
-            messages.extend(done.to_publish);
+            messages.extend(done.to_publish.into_iter().map(Publication::Message));
             commands.gather.answer(part, &done.reply);
         }
     }

@@ -56,10 +56,11 @@ pub mod work;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use flotilla_kv::Publication;
 use flotilla_kv::command::Merge;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::home_call::TOO_MUCH;
-use flotilla_kv::scripts::{Message, ScriptNotes};
+use flotilla_kv::scripts::ScriptNotes;
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
@@ -144,7 +145,7 @@ pub enum Effect {
         keys: Vec<Vec<u8>>,
     },
     /// Publish the messages of committed scripts.
-    Publish(Vec<Message>),
+    Publish(Vec<Publication>),
     /// Record the calls and denials of a client's scripts.
     Notes(ConnId, ScriptNotes),
     /// Execute node-local commands for a client's scripts, and begin the commands again.
@@ -219,6 +220,7 @@ impl Coordinator {
             Purpose::Compute => self.on_home_reply(env, number, reply),
             Purpose::Prepare | Purpose::Commit => self.on_vote(env, number, reply),
             Purpose::Command(part) => self.on_command_reply(env, number, part, reply),
+            Purpose::Events => self.on_events(env, number, reply),
             Purpose::Decision | Purpose::Recovery => self.on_decision_reply(env, number, reply),
             Purpose::Reachability => self.on_reachability_reply(env, number, reply),
             Purpose::Read(_) | Purpose::Mark(_) => self.on_read_reply(env, number, request, reply),

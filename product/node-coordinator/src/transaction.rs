@@ -5,11 +5,17 @@
 //! prepare: the shard locks their keys, and replies from a dry run. Then the primary shard gets its
 //! writes together with `RUN`, and its entry commits the transaction.
 //!
-//! Invariants: replies, messages and keyspace events leave only after the primary shard has
-//! committed; a retry follows only an attempt that is certainly aborted.
+//! That entry also publishes all messages and keyspace events of the transaction, in the order of
+//! its commands (P18). So while a client listens to events, each prepare reports its own.
+//!
+//! Invariants: replies leave only after the primary shard has committed; a retry follows only an
+//! attempt that is certainly aborted.
 
-use flotilla_kv::KeyEvent;
-use flotilla_kv::scripts::Message;
+use std::collections::{BTreeMap, VecDeque};
+
+use flotilla_kv::Publication;
+use flotilla_kv::publications::{publish, read_report, report_events};
+use flotilla_node_base::gate::Gate;
 use flotilla_node_requests::shard_reply::KEYS_MOVED;
 use flotilla_node_requests::{CoordinatorRequest, Request, RequestKind, ShardReply, errors};
 use flotilla_raft::Time;
@@ -28,6 +34,9 @@ pub struct Transaction {
     parts: Vec<Part>,
     /// Set if the transaction writes back the results of a computation.
     results: Option<Results>,
+    /// The keyspace events of each part of the secondary shards that were asked for them; `None`
+    /// until the reply.
+    events: BTreeMap<ShardId, Option<VecDeque<Vec<Publication>>>>,
 }
 
 /// A request that a shard executes in the transaction.
@@ -43,9 +52,8 @@ pub(super) struct Part {
 pub(super) struct Results {
     /// The client's replies, unless the shards supply them.
     pub(super) replies: Option<Vec<Vec<u8>>>,
-    /// The messages of scripts.
-    pub(super) to_publish: Vec<Message>,
-    pub(super) events: Vec<KeyEvent>,
+    /// The messages and keyspace events.
+    pub(super) publications: Vec<Publication>,
 }
 
 impl Transaction {
@@ -55,27 +63,25 @@ impl Transaction {
         parts: Vec<Part>,
         results: Option<Results>,
     ) -> Self {
-        Self { attempt, commands, parts, results }
-    }
-
-    /// Sends a shard `HOLD` or `RUN`, and then the shard's parts.
-    fn send(&self, env: &mut CoordinatorEnv<'_>, shard: ShardId, first: Outgoing, deadline: Time) {
-        let parts = self.parts.iter().filter(|part| part.request.shard == shard).map(|part| {
-            Outgoing::copy_of(CoordinatorRequest::Command(part.reply_index), &part.request)
-        });
-        let requests = std::iter::once(first).chain(parts);
-        env.submit(RequestKind::Write, shard, self.attempt.number(), requests, deadline);
+        Self { attempt, commands, parts, results, events: BTreeMap::new() }
     }
 
     /// Asks a secondary shard to prepare.
-    fn prepare(&self, env: &mut CoordinatorEnv<'_>, shard: ShardId) {
+    fn prepare(&mut self, env: &mut CoordinatorEnv<'_>, shard: ShardId) {
         let hold = self.attempt.hold(self.commands.client.watch_in(shard));
         let hold = Outgoing::without_slot(CoordinatorRequest::Prepare, hold);
-        self.send(env, shard, hold, self.commands.deadline);
+        let parts = self.parts.iter().filter(|part| part.request.shard == shard);
+        let report = (env.wants_key_events && env.facts.has(Gate::OrderedMessages)).then(|| {
+            self.events.insert(shard, None);
+            Outgoing::without_slot(CoordinatorRequest::Events, report_events())
+        });
+        let requests = std::iter::once(hold).chain(parts.map(Part::outgoing)).chain(report);
+        let deadline = self.commands.deadline;
+        env.submit(RequestKind::Write, shard, self.attempt.number(), requests, deadline);
     }
 
     /// Asks the primary shard to commit.
-    fn commit(&self, env: &mut CoordinatorEnv<'_>) {
+    fn commit(&mut self, env: &mut CoordinatorEnv<'_>) {
         // A blocked client must learn the primary shard's outcome, or a popped element could be
         // lost.
         let is_blocked =
@@ -83,7 +89,33 @@ impl Transaction {
         let deadline = if is_blocked { Time::NEVER } else { self.commands.deadline };
         let primary = self.attempt.primary();
         let run = self.attempt.run(self.commands.client.watch_in(primary));
-        self.send(env, primary, Outgoing::without_slot(CoordinatorRequest::Commit, run), deadline);
+        let mut requests = vec![Outgoing::without_slot(CoordinatorRequest::Commit, run)];
+        // The publications that follow the last of these requests.
+        let mut pending = Vec::new();
+        for part in &self.parts {
+            if part.request.shard != primary {
+                let events = self.events.get_mut(&part.request.shard).and_then(Option::as_mut);
+                pending.extend(events.and_then(VecDeque::pop_front).unwrap_or_default());
+                continue;
+            }
+            // Of a computation's writes, Redis announces that of the primary shard first.
+            if self.results.is_none() {
+                requests.extend(take_to_publish(&mut pending));
+            }
+            requests.push(part.outgoing());
+        }
+        if let Some(results) =
+            self.results.as_mut().filter(|_| env.facts.has(Gate::OrderedMessages))
+        {
+            pending.append(&mut results.publications);
+        }
+        requests.extend(take_to_publish(&mut pending));
+        env.submit(RequestKind::Write, primary, self.attempt.number(), requests, deadline);
+    }
+
+    /// Whether a secondary shard has yet to report its keyspace events.
+    fn awaits_events(&self) -> bool {
+        self.events.values().any(Option::is_none)
     }
 
     /// Whether all clients of the batch have all their replies.
@@ -92,6 +124,19 @@ impl Transaction {
         self.commands.batched.iter().rev().all(|member| member.gather.is_complete())
             && self.commands.gather.is_complete()
     }
+}
+
+impl Part {
+    fn outgoing(&self) -> Outgoing {
+        Outgoing::copy_of(CoordinatorRequest::Command(self.reply_index), &self.request)
+    }
+}
+
+/// Moves publications, if there are any, into a request for the primary shard.
+fn take_to_publish(publications: &mut Vec<Publication>) -> Option<Outgoing> {
+    let publications = std::mem::take(publications);
+    let request = || Outgoing::without_slot(CoordinatorRequest::Ignored, publish(0, &publications));
+    (!publications.is_empty()).then(request)
 }
 
 /// Moves the requests of a whole batch into one numbered list.
@@ -178,9 +223,26 @@ impl Coordinator {
         }
     }
 
+    /// Stores the keyspace events of a prepare, which follow its vote.
+    pub(super) fn on_events(
+        &mut self,
+        env: &mut CoordinatorEnv<'_>,
+        number: u64,
+        reply: ShardReply<'_>,
+    ) {
+        let Some(transaction) = self.work.get_mut::<Transaction>(number) else { return };
+        let Some(events) = read_report(reply.bytes) else {
+            return self.take_step(env, number, Step::TimedOut(reply.shard));
+        };
+        transaction.events.insert(reply.shard, Some(events.into()));
+        if transaction.attempt.is_locked() {
+            self.take_step(env, number, Step::Locked);
+        }
+    }
+
     /// Carries out a step of the first phase.
     fn take_step(&mut self, env: &mut CoordinatorEnv<'_>, number: u64, step: Step<'_>) {
-        let Some(transaction) = self.work.get::<Transaction>(number) else { return };
+        let Some(transaction) = self.work.get_mut::<Transaction>(number) else { return };
         match step {
             Step::Wait => {}
             Step::Lock(shards) => {
@@ -188,6 +250,7 @@ impl Coordinator {
                     transaction.prepare(env, shard);
                 }
             }
+            Step::Locked if transaction.awaits_events() => {}
             // Close to the deadline, a sure abort serves the client better than an unknown outcome.
             Step::Locked if !transaction.commands.has_time_to_commit(env.facts) => {
                 let error = errors::not_locked(env.facts, transaction.attempt.primary());
@@ -217,9 +280,9 @@ impl Coordinator {
             return;
         }
         let Transaction { mut commands, results, .. } = self.end_transaction(env, number);
-        let Results { mut replies, to_publish, events } = results.unwrap_or_default();
-        env.io.notifications.key_events.extend(events);
-        env.effects.push(Effect::Publish(to_publish));
+        let Results { mut replies, publications } = results.unwrap_or_default();
+        // Only a commit below level 6 has left these.
+        env.effects.push(Effect::Publish(publications));
 
         let batch_key = commands.batch_key.take();
         let mut empty_pops = Vec::new();
@@ -246,7 +309,7 @@ impl Coordinator {
 
     /// Releases all locks and retries in shard order, which cannot deadlock.
     fn retry_transaction(&mut self, env: &mut CoordinatorEnv<'_>, number: u64) {
-        let Transaction { attempt, mut commands, parts, results } =
+        let Transaction { attempt, mut commands, parts, results, .. } =
             self.end_transaction(env, number);
         assert!(attempt.is_aborted(), "commands that may have committed never run again");
         commands.is_sequential = true;

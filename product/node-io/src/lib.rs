@@ -11,10 +11,8 @@ mod health;
 pub mod led_slots;
 pub mod transport;
 
-use std::collections::VecDeque;
-
 use flotilla_access::Secrets;
-use flotilla_kv::KeyEvent;
+use flotilla_kv::Recorded;
 use flotilla_kv::entry::Origin;
 use flotilla_node_base::boot::Boot;
 use flotilla_node_base::buffer_pool::BufferPool;
@@ -71,8 +69,8 @@ pub struct Notifications {
     pub map_may_change: bool,
     /// Wakeups for blocked clients whose keys now have data.
     pub woken: Vec<(ShardId, BlockedId)>,
-    /// Keyspace events of the shards led here, if any client subscribes to them.
-    pub key_events: VecDeque<KeyEvent>,
+    /// The publications that some subscriber may get, and that the replicas must record.
+    pub recorded: Recorded,
     /// The kills that have arrived in this turn, with their senders.
     pub kills: Vec<(Origin, Kill)>,
     /// Whether a client of this node has turned `CLIENT TRACKING` on.

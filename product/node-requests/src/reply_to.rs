@@ -107,6 +107,8 @@ pub enum CoordinatorRequest {
     Commit,
     /// The transaction's command with this index.
     Command(u32),
+    /// The keyspace events of a prepare.
+    Events,
     /// The first query about the borrowed key with this index, such as `DUMP`.
     KeyValue(u32),
     /// The second query about the borrowed key with this index, such as `PEXPIRETIME`.

@@ -8,7 +8,7 @@
 //! | part | owns |
 //! |---|---|
 //! | `replicas`, `replica`, `leader` | the local replicas; one shard's Raft core and table; a leader's queues, clock and blocked clients |
-//! | `dormant`, `garbage`, `apply_budget`, `replies` | the data of shards without a running replica; tables that are being freed; a turn's limit on applied entries; the replies of a turn |
+//! | `dormant`, `garbage`, `apply_budget`, `replies`, `held_replies` | the data of shards without a running replica; tables that are being freed; a turn's limit on applied entries; the replies of a turn; those that wait for subscribers |
 //! | `snapshots` | the log's size, the queue of due shards, and the snapshots that are created, sent, received or loaded |
 //! | `growth`, `disk_full`, `cache`, `buffers`, `archive_pace` | the measured disk and memory, and the shards that can't grow; a log that rejects writes; the plan for eviction; the shards' share of the memory budget; the writes that wait for an archiver |
 //! | `indexing`, `readiness`, `searches` | the catalog and upkeep of search indexes; their recovery; the scans of vectors |
@@ -29,6 +29,7 @@ pub mod election_log;
 pub mod forwarded;
 pub mod garbage;
 pub mod growth;
+pub mod held_replies;
 pub mod indexing;
 pub mod leader;
 pub mod leader_table;
@@ -64,6 +65,7 @@ use crate::dormant::Dormant;
 use crate::election_log::ElectionLog;
 use crate::garbage::Garbage;
 use crate::growth::Growth;
+use crate::held_replies::HeldReplies;
 use crate::indexing::Indexing;
 use crate::leader::clock::Clock;
 use crate::leader::idle_entry::IdleCheck;
@@ -85,6 +87,8 @@ pub struct Shards {
     pub replicas: Replicas,
     /// The replies of local replicas, until they are delivered to clients or peers.
     pub replies: Replies,
+    /// The replies that wait until subscribers have their messages.
+    pub held_replies: HeldReplies,
     dormant: Dormant,
     /// The values that wait to be freed.
     pub garbage: Garbage,
@@ -148,6 +152,7 @@ impl Shards {
             log_writes,
             lacks_replicas: false,
             replies: Replies::default(),
+            held_replies: HeldReplies::default(),
             dormant: Dormant::new(boot, is_known),
             garbage: Garbage::default(),
             apply_budget: ApplyBudget::default(),

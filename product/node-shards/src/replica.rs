@@ -23,6 +23,7 @@
 
 pub mod apply;
 pub mod offload;
+pub mod publishing;
 mod reads;
 pub mod repair;
 mod round_trips;
@@ -162,6 +163,10 @@ pub struct Replica {
     /// The last log index at startup. Until that entry is applied, the table is older than before
     /// the restart.
     found_until: Index,
+    /// The term at startup.
+    found_term: Term,
+    /// The entry after which this replica has published all messages; `None` while it replays.
+    publishes_since: Option<Index>,
     /// The last index before `applied` at which a transaction over several shards may have been
     /// open.
     transaction_at: Index,
@@ -212,6 +217,7 @@ impl Replica {
         hash_seed: u64,
     ) -> Self {
         let found_until = raft.last_index();
+        let found_term = raft.term();
         let state = if snapshot.index == Index(0) {
             State::Serving(Box::new(empty))
         } else {
@@ -229,6 +235,8 @@ impl Replica {
             ready_at: BTreeMap::new(),
             applied: snapshot.index,
             found_until,
+            found_term,
+            publishes_since: None,
             transaction_at: Index(snapshot.index.0.saturating_sub(1)),
             cut: None,
             snapshot,
@@ -575,6 +583,7 @@ impl Replica {
             lead.trials = Trials::after(meta.index);
         }
         self.applied = meta.index;
+        self.publishes_since = None;
         // The snapshot does not say when its last transaction ended.
         self.transaction_at = Index(meta.index.0.saturating_sub(1));
         self.cut = None;

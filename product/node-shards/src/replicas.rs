@@ -97,8 +97,6 @@ bitflags! {
         const RESERVATIONS = 1 << 12;
         /// The replica leads, has applied its term's first entry, and has its table here.
         const LEADS = 1 << 13;
-        /// The replica records keyspace events.
-        const EVENTS = 1 << 14;
     }
 }
 
@@ -125,14 +123,13 @@ impl Summary {
         flags.set(Flags::GARBAGE, replica.has_garbage());
         flags.set(Flags::LACKS_SNAPSHOT, replica.mending_snapshot().is_some());
         flags.set(Flags::TRANSACTIONS, machine.is_some_and(Machine::has_open_transactions));
-        flags.set(Flags::EVENTS, machine.is_some_and(Machine::has_listeners));
         let mut wakeups_at = Time::NEVER;
         // A leader can serve and propose only once its term's first entry is applied, and while its
         // table is here.
         let open = replica.lead.as_ref().filter(|_| replica.is_open());
         if let Some((lead, machine)) = open.zip(machine) {
             let has_wakeups =
-                machine.has_pending_events() || lead.wakeups.has_unchecked(replica.applied);
+                machine.has_awaited_changes() || lead.wakeups.has_unchecked(replica.applied);
             flags.insert(Flags::LEADS);
             flags.set(Flags::WORK, lead.has_work(replica.applied));
             flags.set(Flags::STAGED, lead.has_staged());

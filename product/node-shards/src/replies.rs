@@ -16,6 +16,7 @@ use flotilla_node_io::transport::codec::RefusalReason;
 use flotilla_shard::ShardId;
 
 use crate::leader::trackers::Invalidation;
+use crate::replica::publishing::Published;
 
 /// A longer reply to a read may be *postponed* while there is no memory for it: the reply is
 /// dropped, and the origin repeats the read later (P35).
@@ -108,6 +109,8 @@ pub struct Replies {
 
     /// The changes of tracked keys, which are delivered before the answers.
     pub invalidations: Vec<Invalidation>,
+    /// The messages of the applied entries, which are sent before the answers.
+    pub published: Vec<Published>,
 }
 
 impl Replies {
@@ -133,7 +136,8 @@ impl Replies {
         self.store(&reply).start
     }
 
-    /// Removes all answers, and keeps the allocation up to a limit. The invalidations stay.
+    /// Removes all answers, and keeps the allocation up to a limit. The invalidations and messages
+    /// stay.
     pub fn clear(&mut self) {
         // Enough for a pass with long replies, so that the next pass need not allocate.
         const KEPT_BYTES: usize = 8 << 20;

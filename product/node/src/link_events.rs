@@ -246,7 +246,7 @@ impl Node {
         if let Some(peer) = io.peers.map.get_mut(&node) {
             peer.heard_at = now.time;
         }
-        clients.request_subscriber_counts(facts, io, node, now.time);
+        clients.on_peer_heard(facts, io, node);
         // The kinds of the first arm have returned above.
         match packet.kind {
             PacketKind::Hello
@@ -289,7 +289,7 @@ impl Node {
             PacketKind::Wakeups => {
                 shards.on_wakeup_packet(facts, io, node, body).map_err(to_text)?;
             }
-            PacketKind::Channels => clients.on_channels(io, node, body).map_err(to_text)?,
+            PacketKind::Channels => clients.on_channels(facts, io, node, body).map_err(to_text)?,
             PacketKind::Tracking => {
                 self.with_clients(|clients, facts, io, backend| {
                     clients.on_tracking(facts, io, backend, node, body)

@@ -151,8 +151,7 @@ impl Node {
             clients.end_turn(facts, io, shards, requests, now);
             cluster.raise_level(facts, io, shards, now);
             self.dispatch_notifications(now);
-            let Self { facts, io, shards, cluster, clients, .. } = self;
-            clients.share_subscriptions(facts, io, shards);
+            let Self { facts, io, shards, cluster, .. } = self;
             cluster.notify_unknown_disks(facts, io, now);
             // The packets and the write come last, and so carry all that the turn has produced.
             shards.flush_peers(facts, io, now);

@@ -89,6 +89,9 @@ impl Node {
             let mut backend = Backend { shards, cluster, requests, coordinator, sharding };
             clients.deliver_invalidations(facts, io, &mut backend, invalidations);
         }
+        // No reply shows an entry before the subscribers have its messages (P18).
+        clients.exchange_messages(facts, io, shards);
+        shards.held_replies.exchange(&mut shards.replies);
         if shards.replies.items.is_empty() {
             shards.replies.clear();
             return self.dispatch_notifications(now);
@@ -118,7 +121,7 @@ impl Node {
         replies.clear();
         // The emptied buffer goes back for its memory, unless the delivery has produced new
         // replies.
-        if self.shards.replies.items.is_empty() {
+        if self.shards.replies.items.is_empty() && self.shards.replies.published.is_empty() {
             self.shards.replies = replies;
         }
         self.dispatch_notifications(now);

@@ -1,7 +1,15 @@
-//! Pub/sub delivery (P18): a subscriber gets one publisher's messages in order and at most once.
-//! Without faults it gets every message, and `PUBLISH` returns the number of receivers.
+//! The messages of workers (P18). A subscriber gets one publisher's messages in order and at most
+//! once, at every feature level. `deliveries.rs` judges the rest.
+//!
+//! A script publishes each value of a counter. So a subscriber must get consecutive numbers, also
+//! those whose publishers have had no reply (R3).
 
 use std::collections::BTreeMap;
+
+/// The counter's key, and its channel.
+pub(crate) const COUNTER: &str = "news:count";
+/// The script that raises the counter.
+pub(crate) const COUNT: &str = "return redis.call('PUBLISH', KEYS[1], redis.call('INCR', KEYS[1]))";
 
 /// A publishing client, and the number of its connection.
 pub(crate) type Publisher = (usize, u64);
@@ -10,6 +18,10 @@ pub(crate) type Publisher = (usize, u64);
 #[derive(Debug, Default)]
 pub(crate) struct Heard {
     latest: BTreeMap<(Publisher, Vec<u8>), u64>,
+    /// Whether the subscriber has the promise of R3.
+    pub(crate) is_ordered: bool,
+    /// The last value of the counter.
+    count: Option<u64>,
 }
 
 /// The text of a message.
@@ -29,6 +41,18 @@ impl Heard {
         match self.latest.insert(from, number) {
             Some(latest) if latest >= number => {
                 Err(format!("received message {number} of client {client} after {latest}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Records and checks a value of the counter.
+    pub(crate) fn hear_count(&mut self, text: &[u8]) -> Result<(), String> {
+        let count = str::from_utf8(text).ok().and_then(|text| text.parse().ok());
+        let count = count.ok_or_else(|| format!("{} is no count", text.escape_ascii()))?;
+        match self.count.replace(count) {
+            Some(last) if self.is_ordered && count != last + 1 => {
+                Err(format!("received the count {count} after {last}"))
             }
             _ => Ok(()),
         }

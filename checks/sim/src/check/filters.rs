@@ -21,7 +21,7 @@ pub(super) fn check(
     if view.config.drift_ppm > DRIFT_PPM_MAX {
         return Ok(false);
     }
-    // A grant ends with its link, which would have lost the message anyway.
+    // A node that can't be reached may have given up the session, and the notice is on its way.
     if process.node.has_confirmed_subscriber(message) && view.network.are_linked(at, other) {
         let channel = message.channel.escape_ascii();
         return Err(format!("withholds a message on {channel} from a subscriber of node {peer}"));

@@ -41,6 +41,7 @@
 //! | no read and no early commit comes between a push and its pop | `reservations.rs` |
 //! | a shard executes a connection's commands in their order | `pipelines.rs` |
 //! | a read over several shards skips its second round only if no key has changed | `versions.rs` |
+//! | a subscriber gets each message once and in order, or is closed | `deliveries.rs` |
 //! | no filter withholds a message from a subscriber | `filters.rs` |
 //! | a backlog has the effects of its entries | `backlogs.rs`, through `shortcuts.rs` |
 //! | a stored snapshot has the state of its index | `snapshots.rs` |
@@ -62,6 +63,7 @@ pub(crate) mod channels;
 mod confirmations;
 pub(crate) mod convergence;
 pub(crate) mod copies;
+pub(crate) mod deliveries;
 mod durability;
 mod election_safety;
 pub mod expiry;

@@ -297,8 +297,7 @@ impl Sessions {
                 self.send_call(cluster, at, call, generation, &mut bytes);
             }
         } else if role == Role::Subscriber {
-            let (machine, next_call) = (session.connection.machine, self.last_call + 1);
-            return self.messages.subscribe(id, machine, next_call);
+            return self.messages.deliveries.subscribe(cluster, id, session.connection.machine);
         } else {
             let depth =
                 if role == Role::Stranger { 1 } else { *cluster.random.pick(&[1, 1, 2, 3]) };
@@ -445,7 +444,8 @@ impl Sessions {
             let links = cluster.network.links_of(self.all[at].connection.machine);
             let news =
                 cluster.network.waiting().into_iter().filter(|it| links.contains(&(it.0, it.1)));
-            self.messages.events.subscribe(news.map(|it| it.2).fold(cluster.now, Micros::max));
+            let known_at = news.map(|it| it.2).fold(cluster.now, Micros::max);
+            self.messages.events.subscribe(cluster, known_at);
         }
         self.read_back(cluster, at, &pending);
         let session = &mut self.all[at];
@@ -508,7 +508,7 @@ impl Sessions {
         if self.all[at].role == Role::Subscriber {
             self.messages.events.unsubscribe();
         }
-        self.messages.unsubscribe(id);
+        self.messages.deliveries.close(id);
         step_session_later(cluster, at, usual);
     }
 

@@ -12,7 +12,8 @@ use flotilla_node::PortKind;
 use flotilla_resp::{Value, encode_command, parse_value};
 
 use crate::causes::Cause;
-use crate::check::channels::{Heard, message};
+use crate::check::channels::{COUNT, COUNTER, Heard, message};
+use crate::check::deliveries::{Deliveries, Publishing, promises_order};
 use crate::check::jobs::{Jobs, Pushed};
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::{Cluster, actors_of_group, keys_in};
@@ -69,7 +70,7 @@ impl Role {
 }
 
 /// The workers of a run.
-const ROLES: [Role; 11] = [
+const ROLES: [Role; 12] = [
     Role::Produces,
     Role::Produces,
     Role::Takes,
@@ -78,6 +79,7 @@ const ROLES: [Role; 11] = [
     Role::Moves,
     Role::Consumes,
     Role::Consumes,
+    Role::Publishes,
     Role::Publishes,
     Role::Listens,
     Role::Listens,
@@ -97,6 +99,8 @@ enum Asked {
     Group,
     /// Publishes a message.
     Publish,
+    /// Raises the counter, and publishes its value.
+    Count,
     /// Subscribes to all channels.
     Listen,
     /// Reads the jobs of a queue.
@@ -149,6 +153,7 @@ pub(crate) struct Workers {
     all: Vec<Worker>,
     jobs: Jobs,
     messages: u64,
+    deliveries: Deliveries,
     /// The replies to the auditors' reads of queues.
     lists: Vec<Vec<Vec<u8>>>,
     /// The element that each client of the line has got, by the client's place.
@@ -279,6 +284,9 @@ impl Workers {
                 let line = format!("{read} STREAMS {one} {other} > >");
                 request(&line, Asked::Take { from: one, may_lose: 0, forever })
             }
+            Role::Publishes if cluster.random.chance(40) => {
+                (["EVAL", COUNT, "1", COUNTER].map(str::to_owned).into(), Asked::Count)
+            }
             Role::Publishes => {
                 self.messages += 1;
                 let channel = *cluster.random.pick(&CHANNELS);
@@ -287,7 +295,11 @@ impl Workers {
             }
             Role::Listens => {
                 let by_name = cluster.random.chance(50);
-                let line = if by_name { "SUBSCRIBE news:0 news:1" } else { "PSUBSCRIBE news:*" };
+                let line = if by_name {
+                    "SUBSCRIBE news:count news:0 news:1"
+                } else {
+                    "PSUBSCRIBE news:*"
+                };
                 request(line, Asked::Listen)
             }
             Role::Audits => return None,
@@ -320,7 +332,7 @@ impl Workers {
                 Ok(Some((reply, length))) => {
                     read += length;
                     cluster.trace_line(|| format!("worker {at} reads {reply:?}"));
-                    if let Err(wrong) = self.worker_has(cluster, at, &reply) {
+                    if let Err(wrong) = self.worker_has(cluster, at, id, &reply) {
                         return cluster.fail(format!("worker {at}: {wrong}"));
                     }
                 }
@@ -338,10 +350,11 @@ impl Workers {
         &mut self,
         cluster: &mut Cluster,
         at: usize,
+        id: u64,
         reply: &Value,
     ) -> Result<(), String> {
         if self.all[at].role == Role::Listens && reply.as_error().is_none() {
-            return self.worker_hears(cluster, at, reply);
+            return self.worker_hears(cluster, at, id, reply);
         }
         let asked = self.all[at].asked.take();
         let (words, asked) = asked.ok_or_else(|| format!("got {reply:?} without a request"))?;
@@ -355,7 +368,8 @@ impl Workers {
         let jobs = &mut self.jobs;
         let texts = jobs_in(reply);
         match (&asked, reply) {
-            (Asked::Group, Value::Simple(_)) | (Asked::Change, Value::Integer(_)) => {}
+            (Asked::Group, Value::Simple(_))
+            | (Asked::Change | Asked::Count, Value::Integer(_)) => {}
             (Asked::Group, Value::Error(error)) if error.starts_with("BUSYGROUP") => {}
             (Asked::Take { .. }, Value::Error(error)) if error.starts_with("NOGROUP") => {
                 self.all[at].script.extend(create_groups());
@@ -375,7 +389,18 @@ impl Workers {
             (Asked::Element(place), _) if texts.len() == 1 => {
                 self.line.insert(*place, String::from_utf8_lossy(&texts[0]).into_owned());
             }
-            (Asked::Publish, Value::Integer(count)) => self.listeners.push(*count),
+            (Asked::Publish, Value::Integer(count)) => {
+                self.listeners.push(*count);
+                let Worker { home, since, .. } = self.all[at];
+                let publishing = Publishing {
+                    connection: id,
+                    position: (since, 0),
+                    sent: since,
+                    answered: cluster.now,
+                    faulty_from: (!cluster.is_calm_at(since)).then_some(home),
+                };
+                self.deliveries.publish(words[1..].join(" ").as_bytes(), publishing);
+            }
             (Asked::List, Value::Array(_) | Value::Null) => self.lists.push(texts),
             _ => return Err(format!("{reply:?} is not a valid reply to {}", words.join(" "))),
         }
@@ -394,7 +419,7 @@ impl Workers {
         let code = error.split(' ').next().unwrap_or_default();
         match code {
             // A blocking pop has no deadline, so its outcome is never uncertain.
-            "UNCERTAIN" if matches!(asked.1, Asked::Push(_) | Asked::Group) => {}
+            "UNCERTAIN" if matches!(asked.1, Asked::Push(_) | Asked::Group | Asked::Count) => {}
             "OOM" if !cluster.has_lacked_memory() => return Err(format!("{error} has no cause")),
             // A worker does not record when it has sent a request.
             "BUSY" if !cluster.has_cause_anywhere(Cause::LongScript, 0) => {
@@ -424,18 +449,27 @@ impl Workers {
         &mut self,
         cluster: &mut Cluster,
         at: usize,
+        id: u64,
         reply: &Value,
     ) -> Result<(), String> {
         let worker = &mut self.all[at];
         let Value::Array(parts) = reply else { return Err(format!("{reply:?} is not a message")) };
         let words: Vec<&[u8]> = parts.iter().filter_map(Value::as_bytes).collect();
         match words.as_slice() {
-            [b"subscribe", b"news:1"] | [b"psubscribe", _] => worker.listens = true,
+            [b"subscribe", b"news:1"] | [b"psubscribe", _] => {
+                worker.listens = true;
+                worker.heard.is_ordered = promises_order(cluster);
+                self.deliveries.subscribe(cluster, id, worker.home);
+            }
             [b"subscribe", _] => {}
             [b"message", channel, text] | [b"pmessage", _, channel, text] => {
                 cluster.counters.messages_heard += 1;
                 cluster.record_now_on_machine(Feature::Channels, worker.home);
+                if *channel == COUNTER.as_bytes() {
+                    return worker.heard.hear_count(text);
+                }
                 worker.heard.hear(channel, text)?;
+                self.deliveries.receive(id, &[*channel, text].join(&b' '))?;
             }
             _ => return Err(format!("{reply:?} is not a message")),
         }
@@ -492,6 +526,9 @@ impl Workers {
     fn worker_leaves(&mut self, cluster: &mut Cluster, at: usize) {
         let home = cluster.random.position(cluster.machines.len());
         let worker = &mut self.all[at];
+        if let Link::Up(id) = worker.link {
+            self.deliveries.close(id);
+        }
         worker.unread.clear();
         (worker.link, worker.home, worker.listens) = (Link::None, home, false);
         worker.heard = Heard::default();

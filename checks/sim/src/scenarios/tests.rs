@@ -16,6 +16,7 @@ mod slot_shares;
 mod slow_reads;
 mod split_networks;
 mod splits;
+mod subscribers;
 
 use flotilla_node::PortKind;
 use flotilla_resp::Value;

@@ -155,14 +155,15 @@ mod tests {
 
     #[test]
     fn a_leader_with_listeners_records_the_same_backlog_as_a_follower() {
-        let [leader, follower] = [true, false].map(|has_listeners| {
-            let state = &mut ShardState::new(1);
-            state.keyspace.set_listeners(has_listeners);
-            run(state, 1, "SET k v PXAT 3");
-            run(state, 2, "FLOTILLA backlog_open mark 0");
-            run(state, 4, "set k w");
-            state.keyspace.backlog().and_then(|it| it.page(Cursor::default(), 999))
-        });
+        let [leader, follower] =
+            [crate::Recorded::Events, crate::Recorded::Nothing].map(|recorded| {
+                let state = &mut ShardState::new(1);
+                state.keyspace.record(recorded);
+                run(state, 1, "SET k v PXAT 3");
+                run(state, 2, "FLOTILLA backlog_open mark 0");
+                run(state, 4, "set k w");
+                state.keyspace.backlog().and_then(|it| it.page(Cursor::default(), 999))
+            });
         assert!(leader == follower && leader.is_some_and(|it| it.contains(&b'w')));
     }
 

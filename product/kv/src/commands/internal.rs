@@ -11,6 +11,7 @@
 //! | [calls at home](home_call) | a call over several shards, which runs in one of them on values that the others lend |
 //! | [feeds] and [backlog] | copies and changes of the keys, for Redis replicas and archivers |
 //! | [moves](crate::moves) | the steps by which keys move between shards |
+//! | [publications] | the messages and keyspace events of a transaction |
 //! | [search] | a shard's part of a search, and checked changes of indexes |
 //!
 //! The sending node chooses the shard, so here a `route` mostly says how the shard locks. A request
@@ -31,6 +32,7 @@ use crate::args::{Args, ArgsBuf};
 use crate::command::{Combine, Cost, Merge, Role, Route, Run, Spec, find};
 use crate::execute::{Failure, compound, home_call, lending, read_batch};
 use crate::internal::Internal;
+use crate::publications;
 use crate::scope::SlotSet;
 
 /// The template of a request whose arguments are pairs of a key and an encoded command.
@@ -97,6 +99,17 @@ const DELIVER: Spec = Spec {
     run: Run::Write(two_phase::done),
     ..COMPUTE
 };
+
+const PUBLISH: Spec = Spec {
+    name: "flotilla|publish",
+    level: 6,
+    run: Run::Write(publications::run_publish),
+    ..FEED_CLOSE
+};
+
+/// A prepare answers this request itself, so the row's function runs only at the commit.
+const REPORT_EVENTS: Spec =
+    Spec { name: "flotilla|report_events", arity: 2, run: MOVE.run, ..PUBLISH };
 
 const FEED_CLOSE: Spec = Spec {
     name: "flotilla|feed_close",
@@ -238,7 +251,9 @@ const CHANGE_INDEX: Spec = Spec {
 };
 
 /// All rows of this file.
-static HIDDEN: [Spec; 33] = [
+static HIDDEN: [Spec; 35] = [
+    PUBLISH,
+    REPORT_EVENTS,
     SEARCH,
     DROP_INDEXES,
     DROP_INDEX,

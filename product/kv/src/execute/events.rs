@@ -15,6 +15,7 @@ use flotilla_shard::slot_of;
 use crate::args::Args;
 use crate::command::{Event, Events, Role, Spec, entry_of};
 use crate::keyspace::{Entry, TableId};
+use crate::publications::Recorded;
 use crate::scope::Scope;
 use crate::scripts::key_in_other_database;
 use crate::state::ShardState;
@@ -92,7 +93,7 @@ pub(super) fn write_and_notify(
     }
     for it in named {
         let is_new = || !it.existed && keyspace.find(it.at, it.key, scope.now_ms).is_some();
-        if keyspace.has_new_key_events() && is_new() {
+        if keyspace.recorded_events() == Recorded::All && is_new() {
             keyspace.emit_event(it.at, it.key, "new");
         }
         let events = events_of(spec, args, &it, keyspace.find(it.at, it.key, scope.now_ms));
@@ -145,6 +146,7 @@ mod tests {
     use super::*;
     use crate::args::ArgsBuf;
     use crate::command::{all, split};
+    use crate::publications::Publication;
     use crate::scope::SlotSet;
     use crate::state::ShardState;
 
@@ -166,7 +168,7 @@ mod tests {
     fn events_are_those_of_redis() {
         let mut state = ShardState::new(1);
         let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
-        state.keyspace.set_listeners(true);
+        state.keyspace.record(Recorded::Events);
         state.set_level(FEATURE_LEVEL);
         let mut wrong = Vec::new();
         for (number, line) in EVENTS.lines().enumerate() {
@@ -191,7 +193,8 @@ mod tests {
                 assert_ne!(reply.first(), Some(&b'-'), "{command}: {}", reply.escape_ascii());
             }
             state.keyspace.purge(now_ms + 500, 9);
-            let emitted = state.keyspace.take_events().into_iter().map(|it| {
+            let emitted = state.keyspace.take_publications().into_iter().map(|it| {
+                let Publication::Event(it) = it else { panic!("{command} has a message") };
                 let database =
                     if it.database > 0 { format!("{}:", it.database) } else { String::new() };
                 format!("{} {database}{}", it.event, it.key.escape_ascii())

@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | watches | to break when a watched key changes | yes | `watches.rs` |
 //! | blocked clients | the changes of their awaited keys | no | here, `machine/awaited.rs` |
-//! | keyspace notifications | the events of each command | no | here, `execute/events.rs` |
+//! | subscribers | the events and messages of each command | no | here, `publications.rs` |
 //! | clients that cache values | the names of changed keys | no | `changed_keys.rs` |
 //! | eviction | the uses of keys | no | `usage.rs` |
 //! | feeds, backlog and moves | effects and old values | in part | `feeds.rs` |
@@ -18,6 +18,7 @@
 //! A `SET` may bypass `change.rs` if `ignores_strings` holds, and `drop_idle_observers` drops all
 //! state if `is_empty` holds. So a new observer must appear in these predicates.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use flotilla_shard::Slot;
@@ -29,6 +30,7 @@ use super::slots::TableId;
 use super::undo::Undo;
 use super::usage::Usage;
 use super::watches::{Watched, Watches};
+use crate::publications::{Publication, Recorded};
 
 /// The state of all observers.
 #[derive(Debug, Default)]
@@ -43,8 +45,10 @@ pub(super) struct Observers {
     /// The undo log, during an attempt. Watches and blocked clients then learn of a change only
     /// when the attempt is kept.
     pub(super) undo: Option<Box<Undo>>,
-    /// Pending keyspace events, if any client has subscribed to them.
-    pub(super) events: Option<Vec<KeyEvent>>,
+    /// The messages and keyspace events that the node has yet to take.
+    pub(super) publications: Vec<Publication>,
+    /// Whether any client may get a keyspace event.
+    has_listeners: bool,
     /// Whether the events include `new`, for each key that a command creates.
     has_new_key_events: bool,
     /// The keys that the current command has changed, while its keyspace events are being derived.
@@ -76,7 +80,7 @@ pub struct KeyEvent {
     /// The key.
     pub key: Vec<u8>,
     /// The event's name, usually that of a command.
-    pub event: &'static str,
+    pub event: Cow<'static, str>,
 }
 
 /// Changes to awaited keys since the last poll.
@@ -96,7 +100,7 @@ pub struct AwaitedKey(pub(super) TableId, pub(super) u64);
 impl Observers {
     /// Whether no observer is active, and none has anything left to report.
     pub(super) fn is_empty(&self) -> bool {
-        self.ignores_strings() && self.dirty_keys.is_none()
+        self.ignores_strings() && self.dirty_keys.is_none() && self.publications.is_empty()
     }
 
     /// Whether no observer must learn that one string replaces another. No index holds a string.
@@ -104,7 +108,7 @@ impl Observers {
     pub(super) fn ignores_strings(&self) -> bool {
         !self.tracks_keys()
             && self.changes == AwaitedChanges::default()
-            && self.events.is_none()
+            && !self.has_listeners
             && self.feeds.is_none()
     }
 
@@ -179,24 +183,21 @@ impl super::Keyspace {
         (changes != AwaitedChanges::default()).then_some(changes)
     }
 
-    /// Whether changes to awaited keys or keyspace events are pending.
-    pub(crate) fn has_pending_events(&self) -> bool {
-        self.observers.as_ref().is_some_and(|observers| {
-            let has_events = observers.events.as_ref().is_some_and(|events| !events.is_empty());
-            has_events || observers.changes != AwaitedChanges::default()
-        })
+    /// Whether changes to awaited keys are pending.
+    pub(crate) fn has_awaited_changes(&self) -> bool {
+        self.observers.as_ref().is_some_and(|it| it.changes != AwaitedChanges::default())
     }
 
     /// Whether keyspace events are recorded.
     #[inline]
     pub(crate) fn has_listeners(&self) -> bool {
-        self.observers.as_ref().is_some_and(|observers| observers.events.is_some())
+        self.observers.as_ref().is_some_and(|observers| observers.has_listeners)
     }
 
     /// Whether keyspace events or effects are recorded.
     #[inline]
     pub(crate) fn records_commands(&self) -> bool {
-        self.observers.as_ref().is_some_and(|it| it.events.is_some() || it.feeds.is_some())
+        self.observers.as_ref().is_some_and(|it| it.has_listeners || it.feeds.is_some())
     }
 
     /// Whether a plain `SET` of this key in database 0 needs no more than an item for the backlog:
@@ -208,43 +209,59 @@ impl super::Keyspace {
         !self.has_listeners() && self.feeds().is_some_and(is_enough)
     }
 
-    /// Starts or stops recording keyspace events.
-    pub(crate) fn set_listeners(&mut self, any: bool) {
-        if any != self.has_listeners() {
-            self.observers.get_or_insert_default().events = any.then(Vec::new);
-            self.drop_idle_observers();
+    /// Sets the publications that are recorded from now on.
+    #[inline]
+    pub fn record(&mut self, recorded: Recorded) {
+        self.records_messages = recorded >= Recorded::Messages;
+        let events = if recorded >= Recorded::Events { recorded } else { Recorded::Nothing };
+        if events != self.recorded_events() {
+            self.record_events(events);
         }
     }
 
-    /// Starts recording keyspace events, `new` among them.
-    pub fn record_events(&mut self) {
-        self.set_listeners(true);
-        self.set_new_key_events(true);
+    /// Like `record`, only for keyspace events. The end of a dry run takes this back.
+    pub(crate) fn record_events(&mut self, recorded: Recorded) {
+        let observers = self.observers.get_or_insert_default();
+        observers.has_listeners = recorded >= Recorded::Events;
+        observers.has_new_key_events = recorded == Recorded::All;
+        self.drop_idle_observers();
     }
 
-    /// Whether the recorded events include `new`.
-    pub(crate) fn has_new_key_events(&self) -> bool {
-        self.observers.as_ref().is_some_and(|observers| observers.has_new_key_events)
-    }
-
-    /// Adds `new` to the events that are being recorded, or leaves that event out.
-    pub(crate) fn set_new_key_events(&mut self, are_wanted: bool) {
-        if let Some(observers) = &mut self.observers {
-            observers.has_new_key_events = are_wanted;
+    /// The keyspace events that are recorded.
+    #[inline]
+    pub(crate) fn recorded_events(&self) -> Recorded {
+        match &self.observers {
+            Some(observers) if observers.has_new_key_events => Recorded::All,
+            Some(observers) if observers.has_listeners => Recorded::Events,
+            _ => Recorded::Nothing,
         }
     }
 
-    /// Takes the keyspace events since the last call.
-    pub fn take_events(&mut self) -> Vec<KeyEvent> {
-        let events = self.observers.as_mut().and_then(|observers| observers.events.as_mut());
-        events.map_or_default(std::mem::take)
+    /// Takes the publications since the last call.
+    #[inline]
+    pub fn take_publications(&mut self) -> Vec<Publication> {
+        let Some(observers) = self.observers.as_mut().filter(|it| !it.publications.is_empty())
+        else {
+            return Vec::new();
+        };
+        let publications = std::mem::take(&mut observers.publications);
+        self.drop_idle_observers();
+        publications
+    }
+
+    /// Records a message, or an event of a command that has run elsewhere.
+    pub(crate) fn publish(&mut self, publication: Publication) {
+        if self.records_messages {
+            self.observers.get_or_insert_default().publications.push(publication);
+        }
     }
 
     /// Records a keyspace event.
     pub(crate) fn emit_event(&mut self, at: TableId, key: &[u8], event: &'static str) {
         let database = self.database_of(at.database());
-        if let Some(events) = self.observers.as_mut().and_then(|it| it.events.as_mut()) {
-            events.push(KeyEvent { database, key: key.to_vec(), event });
+        if let Some(observers) = self.observers.as_mut().filter(|it| it.has_listeners) {
+            let event = KeyEvent { database, key: key.to_vec(), event: event.into() };
+            observers.publications.push(Publication::Event(event));
         }
     }
 

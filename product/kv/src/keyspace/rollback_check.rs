@@ -33,7 +33,7 @@ struct Summary {
     /// A hash of the watches.
     watches: u64,
     /// The lengths of the lists that a rollback must truncate: this one and the next two.
-    events: usize,
+    publications: usize,
     changed_keys: usize,
     effect_bytes: usize,
 }
@@ -60,7 +60,6 @@ impl Summary {
     #[cold]
     fn of(keyspace: &Keyspace, reads_values: bool) -> Self {
         let observers = keyspace.observers.as_deref();
-        let events = observers.and_then(|observers| observers.events.as_ref());
         let changed_keys = observers.and_then(|observers| observers.changed_keys.as_ref());
         Self {
             keys: keyspace.len(),
@@ -70,7 +69,7 @@ impl Summary {
             values: reads_values.then(|| hash_of_values(keyspace)),
             databases: keyspace.databases,
             watches: keyspace.watches().map_or(0, Watches::digest),
-            events: events.map_or(0, Vec::len),
+            publications: observers.map_or(0, |observers| observers.publications.len()),
             changed_keys: changed_keys.map_or(0, ChangedKeys::len),
             effect_bytes: keyspace.feeds().map_or(0, Feeds::len),
         }

@@ -52,8 +52,8 @@ pub(super) struct Undo {
     positions: HashTable<usize>,
     /// The changed keys of which watches and blocked clients have yet to learn.
     touched: Vec<Touch>,
-    /// Number of pending keyspace events when the attempt began.
-    events: usize,
+    /// Number of pending publications when the attempt began.
+    publications: usize,
     /// Number of recorded changes of keys when the attempt began.
     changed_keys: usize,
     /// Bytes of the entry's effects when the attempt began.
@@ -254,7 +254,7 @@ impl Keyspace {
         undo.check = RollbackCheck::begin(self);
         undo.covers_flushes = covers_flushes;
         let observers = self.observers.get_or_insert_default();
-        undo.events = observers.events.as_ref().map_or(0, Vec::len);
+        undo.publications = observers.publications.len();
         undo.changed_keys = observers.changed_keys.as_ref().map_or(0, ChangedKeys::len);
         undo.effects = observers.feeds.as_ref().map_or(0, |feeds| feeds.len());
         observers.undo = Some(undo);
@@ -288,9 +288,7 @@ impl Keyspace {
         if let Some(watches) = undo.watches {
             observers.watches = watches;
         }
-        if let Some(events) = &mut observers.events {
-            events.truncate(undo.events);
-        }
+        observers.publications.truncate(undo.publications);
         if let Some(changed_keys) = &mut observers.changed_keys {
             changed_keys.truncate(undo.changed_keys);
         }

@@ -137,6 +137,8 @@ gates! {
     /// The effects of a write have the whole state of a stream: its consumers' times, its released
     /// entries and its producers.
     ExactStreamEffects = 6,
+    /// The replicas publish a script's messages, and its reply does not carry them.
+    LoggedMessages = 6,
     /// A generated stream id has the time of day, also while the shard's clock is ahead of it.
     WallClockIds = 6,
     /// A logged command that reads or claims stream entries returns all of them, or fails.

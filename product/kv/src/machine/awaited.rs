@@ -1,4 +1,4 @@
-//! The host's view of changes to keys: for blocked clients, for keyspace notifications, and for
+//! The host's view of changes to keys: for blocked clients, for subscribers, and for
 //! client-side caching.
 //!
 //! For each of these, the host switches the recording on, applies entries, and takes what they have
@@ -12,7 +12,8 @@ use super::Machine;
 use crate::args::Args;
 use crate::command::{Family, Readiness, entry_of};
 use crate::commands::stream::reading;
-use crate::keyspace::{AwaitedChanges, AwaitedKey, ChangedKeys, KeyEvent};
+use crate::keyspace::{AwaitedChanges, AwaitedKey, ChangedKeys};
+use crate::publications::{Publication, Recorded};
 use crate::values::{Rows, SortedSet, list};
 
 /// Tracking of awaited keys, for the shard's leader. None of this is replicated state.
@@ -36,9 +37,9 @@ impl Machine {
         self.state.keyspace.take_awaited_changes()
     }
 
-    /// Whether changes to awaited keys or keyspace events are pending.
-    pub fn has_pending_events(&self) -> bool {
-        self.state.keyspace.has_pending_events()
+    /// Whether changes to awaited keys are pending.
+    pub fn has_awaited_changes(&self) -> bool {
+        self.state.keyspace.has_awaited_changes()
     }
 
     /// Whether keyspace events are recorded.
@@ -46,24 +47,16 @@ impl Machine {
         self.state.keyspace.has_listeners()
     }
 
-    /// Starts or stops recording keyspace events.
-    pub fn set_listeners(&mut self, any: bool) {
-        self.state.keyspace.set_listeners(any);
+    /// Sets the publications that are recorded from now on.
+    #[inline]
+    pub fn record(&mut self, recorded: Recorded) {
+        self.state.keyspace.record(recorded);
     }
 
-    /// Whether the recorded events include `new`, for each key that a command creates.
-    pub fn has_new_key_events(&self) -> bool {
-        self.state.keyspace.has_new_key_events()
-    }
-
-    /// Adds `new` to the events that are being recorded, or leaves that event out.
-    pub fn set_new_key_events(&mut self, are_wanted: bool) {
-        self.state.keyspace.set_new_key_events(are_wanted);
-    }
-
-    /// Takes the keyspace events since the last call.
-    pub fn take_key_events(&mut self) -> Vec<KeyEvent> {
-        self.state.keyspace.take_events()
+    /// Takes the messages and keyspace events since the last call.
+    #[inline]
+    pub fn take_publications(&mut self) -> Vec<Publication> {
+        self.state.keyspace.take_publications()
     }
 
     /// Starts recording the names of the keys that entries change.

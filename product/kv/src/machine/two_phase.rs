@@ -50,13 +50,14 @@ use super::moves::is_of_move;
 use crate::args::Args;
 use crate::command::{Role, Spec, entry_of};
 use crate::commands::transactions::two_phase::ABORTED;
-use crate::entry::Chunk;
+use crate::entry::{Chunk, ChunkCommand};
 use crate::execute::home_call::{HomeReply, is_home_call};
 use crate::execute::lending::is_too_large;
 use crate::execute::transaction_commands::{Finish, Hold};
 use crate::feed::Tag;
 use crate::level::Gate;
 use crate::limits::DRY_RUN_BYTES_MAX;
+use crate::publications::{Publication, Recorded, is_publish, is_report, write_report};
 use crate::transactions::{Prepared, QueuedGroup, State};
 
 /// The error of a prepare whose dry run would copy more than [`DRY_RUN_BYTES_MAX`].
@@ -109,7 +110,8 @@ impl Execution<'_> {
         if self.state.keyspace.dry_run_bytes(request.locks.keys()) > DRY_RUN_BYTES_MAX {
             return self.reply_to_group(group, |out| encode::error(out, TOO_LONG), sink);
         }
-        let specs = commands.iter().filter_map(|command| entry_of(command.args));
+        let on_data = commands.iter().filter(|command| !is_publish(command.args));
+        let specs = on_data.filter_map(|command| entry_of(command.args));
         let has_writes = specs.clone().any(Spec::is_write);
         // Copies of the locked keys can't undo a write without keys, such as `FLUSHDB`.
         let has_keyless_write = specs.filter(|spec| !spec.has_keys()).any(Spec::is_write);
@@ -119,6 +121,11 @@ impl Execution<'_> {
         } else {
             None
         };
+        let records_events = backup.is_some() && reports_events(commands);
+        if records_events {
+            self.state.keyspace.record_events(Recorded::All);
+        }
+        let mut events = Vec::new();
         let mut to_commit = Group::new();
         let is_loan = |args| entry_of(args).is_some_and(|spec| spec.role == Role::Lend);
         for command in group {
@@ -127,8 +134,20 @@ impl Execution<'_> {
             if !self.is_reply_cache_full(command) && !is_loan(command.args) {
                 to_commit.push(*command);
             }
-            let outcome = self.execute(command, None, &mut sink.answers.bytes);
+            let out = &mut sink.answers.bytes;
+            let outcome = if is_report(command.args) {
+                // The first list is that of the `HOLD`.
+                let events = events.get(1..).unwrap_or_default();
+                self.reply_without_executing(command, |out| write_report(events, out), out)
+            } else {
+                self.execute(command, None, out)
+            };
             sink.report(command.seq, outcome);
+            if records_events {
+                let mut recorded = self.state.keyspace.take_publications();
+                recorded.retain(|it| matches!(it, Publication::Event(_)));
+                events.push(recorded);
+            }
         }
         if let Some(backup) = backup {
             self.state.end_dry_run(&request.locks, backup);
@@ -264,6 +283,12 @@ impl Execution<'_> {
         // The client has the replies of the prepare, so these are dropped.
         let mut replies = Vec::new();
         let commands: Group<'_> = Chunk::validated(&group).commands().skip(1).collect();
+        let recorded = self.state.keyspace.recorded_events();
+        // The primary shard has published the events of the prepare.
+        let is_quiet = recorded != Recorded::Nothing && reports_events(&commands);
+        if is_quiet {
+            self.state.keyspace.record_events(Recorded::Nothing);
+        }
         for (at, command) in commands.iter().enumerate() {
             prefetch(&self.state.keyspace, &commands, at);
             let slot = command.slot;
@@ -275,6 +300,9 @@ impl Execution<'_> {
                 self.state.write(&scope, command.args, &mut replies);
                 replies.clear();
             }
+        }
+        if is_quiet {
+            self.state.keyspace.record_events(recorded);
         }
         // The results below come from another shard, which may have been at a higher level.
         self.state.set_level(entry_level);
@@ -295,6 +323,11 @@ impl Execution<'_> {
 /// A prepare without a stored level ran below [`Gate::PreparedLevels`], so its commit does too.
 fn commit_level(prepare_level: Option<u8>, entry_level: u8) -> u8 {
     prepare_level.unwrap_or(entry_level.min(Gate::PreparedLevels.level() - 1))
+}
+
+/// Whether a prepare's commands end with the request for their keyspace events.
+fn reports_events(commands: &[ChunkCommand<'_>]) -> bool {
+    commands.last().is_some_and(|last| is_report(last.args))
 }
 
 /// The keys of a write, or of a loan to a call that may write.

@@ -259,6 +259,7 @@ pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         state.transactions = transactions;
         let reply = run.reply;
         let to_publish = run.to_publish;
+        let has_published = run.has_published;
         // Below feature level 2 a limit undoes nothing, and its error is an ordinary reply.
         if !run.notes.questions.is_empty() {
             attempt.questions = Some(run.notes);
@@ -266,7 +267,12 @@ pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
             attempt.stop = Some((stop, reply));
         } else {
             let used_undeclared_keys = !attempt.others.is_empty();
-            let done = ScriptReply::Done(ScriptOutput { reply, to_publish, used_undeclared_keys });
+            let done = ScriptReply::Done(ScriptOutput {
+                reply,
+                to_publish,
+                has_published,
+                used_undeclared_keys,
+            });
             run.notes.write_around(&done.into_bytes(), out);
         }
     } else {

@@ -11,6 +11,7 @@
 //! | `ALL` | nothing | all keys of all shards are needed |
 //! | `SAID` | the reply, then the messages | the script ran, and publishes these messages |
 //! | `MORE` | as for `SAID` | the script ran, and used undeclared keys |
+//! | `SENT`, `BOTH` | the reply | like `SAID` and `MORE`, from level 6 on: the shard has published |
 //!
 //! The first three answers mean that nothing has changed. A message is three elements: 1 for
 //! `SPUBLISH` or else 0, the channel, and the payload.
@@ -42,8 +43,10 @@ pub enum ScriptReply {
 pub struct ScriptOutput {
     /// The script's reply in RESP3.
     pub reply: Vec<u8>,
-    /// The messages that the script publishes.
+    /// Below level 6: the messages that the client's node must publish.
     pub to_publish: Vec<Message>,
+    /// From that level on: whether the script has published a message.
+    pub has_published: bool,
     /// Whether the script used undeclared keys.
     pub used_undeclared_keys: bool,
 }
@@ -89,7 +92,7 @@ impl ScriptNeeds {
 impl ScriptOutput {
     /// Whether the reply alone is the answer.
     fn is_bare(&self) -> bool {
-        self.to_publish.is_empty() && !self.used_undeclared_keys
+        self.to_publish.is_empty() && !self.has_published && !self.used_undeclared_keys
     }
 }
 
@@ -111,9 +114,15 @@ impl ScriptReply {
         match self {
             Self::Needs(needs) => needs.write_to(out),
             Self::Done(output) if output.is_bare() => out.extend_from_slice(&output.reply),
-            Self::Done(ScriptOutput { reply, to_publish, used_undeclared_keys }) => {
+            Self::Done(ScriptOutput { reply, to_publish, has_published, used_undeclared_keys }) => {
                 encode::push_header(out, 2 + 3 * to_publish.len());
-                encode::bulk(out, if *used_undeclared_keys { b"MORE" } else { b"SAID" });
+                let tag = match (has_published, used_undeclared_keys) {
+                    (false, false) => b"SAID",
+                    (false, true) => b"MORE",
+                    (true, false) => b"SENT",
+                    (true, true) => b"BOTH",
+                };
+                encode::bulk(out, tag);
                 encode::bulk(out, reply);
                 for Message { is_sharded, channel, message } in to_publish {
                     encode::integer(out, i64::from(*is_sharded));
@@ -141,8 +150,9 @@ impl ScriptReply {
         match word.as_slice() {
             b"TEXT" => needs.text = true,
             b"ALL" => needs.all = true,
-            b"SAID" | b"MORE" => {
-                let used_undeclared_keys = word == b"MORE";
+            b"SAID" | b"MORE" | b"SENT" | b"BOTH" => {
+                let has_published = word == b"SENT" || word == b"BOTH";
+                let used_undeclared_keys = word == b"MORE" || word == b"BOTH";
                 let reply = bytes().unwrap_or_default();
                 let mut to_publish = Vec::new();
                 while let Some(number) = bytes() {
@@ -151,7 +161,12 @@ impl ScriptReply {
                     let message = bytes().unwrap_or_default();
                     to_publish.push(Message { is_sharded, channel, message });
                 }
-                return Self::Done(ScriptOutput { reply, to_publish, used_undeclared_keys });
+                return Self::Done(ScriptOutput {
+                    reply,
+                    to_publish,
+                    has_published,
+                    used_undeclared_keys,
+                });
             }
             _ => {
                 // The tag is `KEYS`.
@@ -174,11 +189,11 @@ mod tests {
         let keys = vec![(0, b"a".to_vec()), (15, b"".to_vec())];
         let (channel, message) = (b"news".to_vec(), b"x".to_vec());
         let to_publish = vec![Message { is_sharded: true, channel, message }, Message::default()];
-        let (reply, used_undeclared_keys) = (b"*1\r\n:1\r\n".to_vec(), false);
-        let done = ScriptOutput { reply, to_publish: Vec::new(), used_undeclared_keys };
+        let done = ScriptOutput { reply: b"*1\r\n:1\r\n".to_vec(), ..ScriptOutput::default() };
         for reply in [
             ScriptReply::Done(done.clone()),
             ScriptReply::Done(ScriptOutput { used_undeclared_keys: true, ..done.clone() }),
+            ScriptReply::Done(ScriptOutput { has_published: true, ..done.clone() }),
             ScriptReply::Done(ScriptOutput { to_publish, ..done }),
             ScriptReply::Needs(ScriptNeeds { keys, ..ScriptNeeds::default() }),
             ScriptReply::Needs(ScriptNeeds { text: true, ..ScriptNeeds::default() }),

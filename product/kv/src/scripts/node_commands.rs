@@ -3,8 +3,8 @@
 //! the call's [setting](super::setting).
 //!
 //! A *question* is a command that only the client's node can answer. If the call lacks that reply,
-//! the run is rolled back, and the node calls again with the reply. A script publishes nothing
-//! itself: its reply carries the messages to the node.
+//! the run is rolled back, and the node calls again with the reply. A script's messages join the
+//! entry's [publications](crate::publications).
 
 use flotilla_lua::Command;
 use flotilla_resp::{Value, parse_value};
@@ -16,6 +16,7 @@ use crate::command::{Flag, Local, Route, Spec, SubscriptionKind};
 use crate::keyspace::DATABASES;
 use crate::level::Gate;
 use crate::parse::parse_i64;
+use crate::publications::Publication;
 
 const NOT_POSSIBLE: &str =
     "ERR This command is not possible in a script: it is about a node or a connection";
@@ -61,11 +62,17 @@ impl Runner<'_, '_> {
         Value::Array(parts.map(|it| Value::Bulk(it.to_string().into())).into())
     }
 
-    /// Keeps a message for the client's node to publish, and replies with its receivers.
+    /// Publishes a message, and replies with its receivers.
     fn publish(&mut self, words: &[&[u8]], is_sharded: bool) -> Value {
         let channel = words[1].to_vec();
         let message = words[2].to_vec();
-        self.run.to_publish.push(Message { is_sharded, channel, message });
+        let message = Message { is_sharded, channel, message };
+        if Gate::LoggedMessages.is_open(self.host.level) {
+            self.host.state.keyspace.publish(Publication::Message(message));
+            self.run.has_published = true;
+        } else {
+            self.run.to_publish.push(message);
+        }
         self.published_bytes += words[1].len() + words[2].len() + size_of::<Message>();
         if let Some(receivers) = self.setting.receivers(words[1], is_sharded) {
             return Value::Integer(receivers as i64);

@@ -173,8 +173,10 @@ pub struct ScriptHost<'a> {
 pub struct ScriptRun {
     /// The script's reply in RESP3.
     pub reply: Vec<u8>,
-    /// The messages that the script publishes.
+    /// Below level 6: the messages that the client's node must publish.
     pub to_publish: Vec<Message>,
+    /// From that level on: whether the script has published a message.
+    pub has_published: bool,
     /// The notes for the client's node.
     pub notes: ScriptNotes,
     /// Set if a limit has stopped the script. The caller must roll back the script's changes.

@@ -9,8 +9,8 @@
 //! its slot was reserved. A job thread converts a long reply, which would stall the event loop.
 //!
 //! A push, such as a published message, overtakes the outstanding replies. The exception is a
-//! *barrier*: a front slot without a reply, which holds back everything while a `SUBSCRIBE` waits
-//! for other nodes (`pubsub/filters.rs`).
+//! *barrier*: a front slot without a reply, which holds back everything while a `SUBSCRIBE` or a
+//! `PUBLISH` waits for other nodes (`pubsub/waiters.rs`).
 //!
 //! # Invariants
 //! - The front reply slot has no reply yet: its command is outstanding, or its reply is being
@@ -144,7 +144,7 @@ impl Replies {
         }
     }
 
-    /// Holds back all later replies and pushes. No reply may be outstanding: `SUBSCRIBE` starts
+    /// Holds back all later replies and pushes. No reply may be outstanding: such a command starts
     /// only after its client's earlier commands.
     pub(super) fn set_barrier(&mut self) {
         assert!(self.places.is_empty(), "a barrier is the front place");

@@ -179,14 +179,13 @@ impl Client {
         self.expected_bytes = usual_bytes;
     }
 
-    /// Holds back the current command's reply, all pushes and the next command, until
+    /// Holds back the current command's reply, and all later replies and pushes, until
     /// [`Client::release_output`]. No reply may be outstanding.
     pub(crate) fn hold_output(&mut self) {
         self.replies.set_barrier();
-        self.pause_pipeline();
     }
 
-    /// Ends [`Client::hold_output`].
+    /// Ends [`Client::hold_output`], and a pause of the pipeline.
     pub(crate) fn release_output(&mut self) {
         self.replies.lift_barrier();
         self.resume_pipeline(EXPECTED_INITIAL_BYTES);

@@ -24,10 +24,12 @@ mod watch;
 
 use flotilla_kv::command::{Route, Spec};
 use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::publications::is_publish;
 use flotilla_kv::rare::Limit;
 use flotilla_node_base::buffer_pool::BufferPool;
 use flotilla_node_base::event::PortKind;
 use flotilla_node_base::facts::Facts;
+use flotilla_node_base::gate::Gate;
 use flotilla_node_coordinator::gather::{Gather, Member};
 use flotilla_node_coordinator::scan::count_of;
 use flotilla_node_coordinator::shards_of;
@@ -42,6 +44,7 @@ use flotilla_shard::{META, ShardId};
 
 use crate::connection::{Client, Queued};
 use crate::plan::CommandPlanner;
+use crate::pubsub::message_of;
 use crate::scripts::{NodeView, Scripts, TransactionScripts, is_script};
 
 pub(super) use watch::plan_watch;
@@ -131,6 +134,8 @@ struct Draft {
     members: Vec<Member>,
     scripts: TransactionScripts,
     has_scripts: bool,
+    /// Whether a request publishes a message.
+    publishes: bool,
     /// Whether a command lists or counts all keys.
     lists: bool,
     /// Whether a command flushes or swaps databases.
@@ -176,10 +181,28 @@ impl ExecPlanner<'_> {
             };
             draft.members.push(member);
         }
+        if draft.publishes {
+            self.address_messages(&mut draft.requests);
+        }
         if !draft.is_exclusive && self.must_lock_all(&draft) {
             return self.plan_as(Draft { is_exclusive: true, ..Draft::default() });
         }
         self.choose_path(draft)
+    }
+
+    /// Sends the messages to the shard whose entry commits the transaction: the highest one (P18).
+    fn address_messages(&self, requests: &mut [Request]) {
+        let others = || requests.iter().filter(|it| !is_publish(it.args()));
+        let watched = self.client.watch.checks(self.facts);
+        let used = others().map(|it| it.shard).chain(watched.keys().copied());
+        let highest = used.filter(|shard| *shard != META).max();
+        let Some(shard) = highest.or(self.facts.data_shards.first().copied()) else { return };
+        // After a move of keys, the shard refuses the messages together with this slot's command.
+        let slot = others().find(|it| it.shard == shard).map_or(WHOLE_SHARD, |it| it.slot);
+        for request in requests.iter_mut().filter(|it| is_publish(it.args())) {
+            request.shard = shard;
+            request.slot = slot;
+        }
     }
 
     /// Whether a transaction must be an exclusive call on all data shards. Each shard can answer a
@@ -217,6 +240,15 @@ impl ExecPlanner<'_> {
         }
         if is_script(spec) {
             return Ok(self.plan_script(draft, queued));
+        }
+        if let Route::Publish(kind) = spec.route
+            && self.facts.has(Gate::OrderedMessages)
+        {
+            // `address_messages` chooses the shard.
+            let command = self.view.publish_command(message_of(kind, args));
+            draft.requests.push(Request::whole(META, WHOLE_SHARD, command));
+            draft.publishes = true;
+            return Ok(Member::Parts(1, None));
         }
         if spec.is_of_node() {
             return Ok(Member::Answered(Vec::new()));
@@ -285,7 +317,15 @@ impl ExecPlanner<'_> {
     fn choose_path(&self, draft: Draft) -> Result<ExecPlan, Vec<u8>> {
         let Self { facts, client, .. } = *self;
         let Draft {
-            mut requests, members, scripts, has_scripts, lists, flushes, is_exclusive, ..
+            mut requests,
+            members,
+            scripts,
+            has_scripts,
+            publishes,
+            lists,
+            flushes,
+            is_exclusive,
+            ..
         } = draft;
         // As in Redis Cluster, a transaction on the cluster port must stay within one slot.
         let same_slot = |[one, next]: &[Request; 2]| one.slot == next.slot;
@@ -295,8 +335,9 @@ impl ExecPlanner<'_> {
         let watch = client.watch.checks(facts);
         let queued = client.queued().unwrap_or_default();
         let is_watched = !watch.is_empty();
-        // The check of a watch and the call of a script are in the log, even if nothing is written.
-        let is_write = is_watched || has_scripts || queued.iter().any(|it| it.spec.is_write());
+        // The check of a watch, a script and a message are in the log, even if nothing is written.
+        let is_write =
+            is_watched || has_scripts || publishes || queued.iter().any(|it| it.spec.is_write());
         let spans_shards = requests.iter().any(|request| request.spans_shards);
         let path = if spans_shards || shards_of(&requests, &watch).len() > 1 {
             // A script, or a command that can't be split, runs on copies of its keys that other

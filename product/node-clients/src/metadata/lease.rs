@@ -38,6 +38,8 @@ const GRANT_TICKS: u64 = 8;
 const FALLBACK_TICKS: u32 = 4;
 /// From this many ticks without such a grant on, the node prepares for that fallback.
 const DOUBT_TICKS: u32 = 2;
+/// A running peer asks for a grant more often than once in this many ticks.
+const HEARD_TICKS: u64 = 3;
 /// After this many ticks without a renewal, the node counts as cut off.
 const CUT_OFF_TICKS: u32 = 10;
 
@@ -84,12 +86,12 @@ impl<'a> Voters<'a> {
     }
 
     /// The highest value that a majority has reached, of the present and of the future voters.
-    fn of_majority<T: Copy + Default + Ord>(self, value: impl Fn(&NodeId) -> T) -> T {
+    pub(super) fn of_majority<T: Copy + Default + Ord>(self, value: impl Fn(&NodeId) -> T) -> T {
         self.reached_by(|voters| voters / 2 + 1, value)
     }
 
     /// The highest value that at least one node of each possible majority has reached.
-    fn of_half<T: Copy + Default + Ord>(self, value: impl Fn(&NodeId) -> T) -> T {
+    pub(super) fn of_half<T: Copy + Default + Ord>(self, value: impl Fn(&NodeId) -> T) -> T {
         self.reached_by(|voters| voters.div_ceil(2), value)
     }
 
@@ -118,6 +120,8 @@ struct PeerLease {
     granted_at: Option<Time>,
     /// The end of this node's last grant to the peer.
     holds_until: Time,
+    /// The arrival of the peer's last message.
+    heard_at: Time,
 }
 
 impl MetadataLease {
@@ -178,6 +182,7 @@ impl MetadataLease {
     ) -> Option<MetadataLeaseMessage> {
         let unknown = PeerLease { holds_until: self.forgotten_until, ..PeerLease::default() };
         let peer = self.peers.get_or_insert(from, || unknown);
+        peer.heard_at = now;
         peer.version = message.version;
         peer.settled = message.settled;
         // A grant returns the time of this node's request, which can't be in the future.
@@ -286,6 +291,24 @@ impl MetadataLease {
         let Some(peer) = self.peers.get(&from) else { return false };
         let repeats = peer.version == message.version && peer.settled == message.settled;
         repeats && self.is_valid(now) && self.ticks_without_meta < DOUBT_TICKS
+    }
+
+    /// Whether a peer may hold a grant of this node.
+    pub(crate) fn has_granted(&self, node: NodeId, now: Time) -> bool {
+        now < self.peers.get(&node).map_or(self.forgotten_until, |peer| peer.holds_until)
+    }
+
+    /// Whether a peer's lease messages arrive.
+    pub(crate) fn has_heard(&self, node: NodeId, now: Time) -> bool {
+        let heard_micros = HEARD_TICKS * self.tick_micros;
+        self.peers.get(&node).is_some_and(|peer| now.since(peer.heard_at) < heard_micros)
+    }
+
+    /// The end of the last grant of `node` to this node, which is `me`.
+    pub(super) fn granted_by_until(&self, me: NodeId, node: NodeId, now: Time) -> Time {
+        let of_peer = || self.peers.get(&node)?.granted_at;
+        let granted_at = if node == me { Some(now) } else { of_peer() };
+        granted_at.map_or(Time(0), |at| at + LEASE_TICKS * self.tick_micros)
     }
 
     /// The version in force on this node.

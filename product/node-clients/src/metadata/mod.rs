@@ -18,6 +18,7 @@ pub(crate) mod changes;
 pub(crate) mod gate;
 pub mod lease;
 mod libraries;
+pub(crate) mod quorums;
 pub(crate) mod reloads;
 pub(crate) mod unclaimed;
 
@@ -164,6 +165,12 @@ impl MetadataState {
         if self.is_current() && !self.lease.is_valid(now) {
             self.freshness = Freshness::CatchingUp;
         }
+    }
+
+    /// Asks the peers for grants out of turn, if this node has no lease.
+    pub(crate) fn ask_again(&mut self) {
+        self.asked_on.clear();
+        self.has_news = true;
     }
 
     /// Makes the next pass call [`Self::update`].

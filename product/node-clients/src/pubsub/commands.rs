@@ -3,11 +3,10 @@
 //!
 //! Each function runs on the client's node, and makes the reply in RESP3. Except for `PUBSUB`, a
 //! command starts only after its client's earlier replies (`runs_alone` in `dispatch.rs`).
-//! The counts in the replies include the subscribers of other nodes, as far as this node has heard
-//! of them.
+//! The counts in the replies include the subscribers of other nodes.
 //!
-//! Invariant: a client's own set of subscriptions and the node's table change together. The
-//! exception is a client of the Sentinel port, which is never in the table.
+//! Invariant: a client's own set of subscriptions and the node's tables change together. The
+//! exception is a client of the Sentinel port, which is in no table.
 
 use std::collections::BTreeMap;
 
@@ -16,16 +15,12 @@ use flotilla_kv::command::{Local, PubSubVerb, Route, Spec, SubscriptionKind};
 use flotilla_kv::execute::Glob;
 use flotilla_kv::scripts::Message;
 use flotilla_node_base::event::{ConnId, PortKind};
-use flotilla_node_base::facts::Facts;
 use flotilla_node_base::limits::SUBSCRIPTIONS_MAX;
-use flotilla_node_io::Io;
 use flotilla_node_io::transport::codec::Topic;
-use flotilla_raft::Time;
 use flotilla_resp::encode;
 
 use super::PubSub;
-use super::delivery::channel_topic;
-use crate::connection::{Caller, Connections};
+use crate::connection::{Caller, Subscription};
 
 const TOO_MANY: &[u8] = b"ERR a client can subscribe to at most 1048576 channels and patterns";
 
@@ -33,22 +28,9 @@ const TOO_MANY: &[u8] = b"ERR a client can subscribe to at most 1048576 channels
 const MATCHED_NAME_BYTES: usize = 8;
 
 impl PubSub {
-    /// Executes a client's `PUBLISH` or `SPUBLISH`, and returns the reply.
-    pub(crate) fn publish_command(
-        &mut self,
-        facts: &Facts,
-        io: &mut Io,
-        connections: &mut Connections,
-        message: Message,
-    ) -> Vec<u8> {
-        let reply = self.publish_reply(message.is_sharded, &message.channel);
-        self.publish(facts, io, connections, [message]);
-        reply
-    }
-
     /// The reply to a `PUBLISH` or `SPUBLISH` to this channel: the number of receivers.
     pub(crate) fn publish_reply(&self, is_sharded: bool, channel: &[u8]) -> Vec<u8> {
-        let receivers = self.receiver_count(channel_topic(is_sharded), channel);
+        let receivers = self.receiver_count(is_sharded, channel);
         let mut reply = Vec::new();
         encode::integer(&mut reply, receivers as i64);
         reply
@@ -56,17 +38,12 @@ impl PubSub {
 
     /// Executes a client's `SUBSCRIBE`, `PSUBSCRIBE` or `SSUBSCRIBE`, and returns the reply.
     ///
-    /// The subscriptions count at once on this node. But a peer with a filter lease drops the
-    /// messages for which it knows no subscriber (`filters.rs`). So the client's output waits until
-    /// those peers know: the reply promises that no later message is missed.
+    /// Adds the new subscriptions to `joining`. The caller must pass these to [`Self::join`].
     pub(crate) fn subscribe(
-        &mut self,
         caller: &mut Caller,
         kind: SubscriptionKind,
-        now: Time,
+        joining: &mut Vec<Subscription>,
     ) -> Vec<u8> {
-        let mut has_added = false;
-        let conn = ConnId(caller.client.id());
         let topic = topic_of(kind);
         let mut reply = Vec::new();
         for name in names_in(caller.client.args()) {
@@ -79,13 +56,9 @@ impl PubSub {
             if caller.subscriptions.insert(&subscription)
                 && caller.client.port_kind() != PortKind::Sentinel
             {
-                self.add(conn, &subscription);
-                has_added = true;
+                joining.push(subscription.clone());
             }
             reply.extend(confirm(caller, topic, "subscribe", Some(&subscription.1)));
-        }
-        if has_added && self.grants.begin_wait(conn, now) {
-            caller.client.hold_output();
         }
         reply
     }

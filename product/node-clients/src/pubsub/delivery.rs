@@ -1,119 +1,168 @@
-//! Sends messages to local subscribers and to peers.
+//! Delivers the batches of the sessions to the local subscribers (P18).
 //!
-//! The publisher's node delivers a message to its own subscribers at once, and sends it to the
-//! linked peers. A peer keeps the message in its [`Inbox`] until the end of its turn, and forwards
-//! nothing. Links and the inbox keep their order, so one client's messages arrive in order, at most
-//! once.
+//! All replicas of a shard send the same messages. The node keeps its *position* in each shard's
+//! log, and delivers an entry's messages from the first copy that goes beyond that position.
 //!
-//! A budget per turn keeps a flood of messages from delaying the node's other work. This file
-//! charges the budget, and never drops a message for it: callers ask [`PubSub::has_budget`] before
-//! they publish more.
-
-use std::cell::LazyCell;
-use std::collections::VecDeque;
+//! A replica that has restarted, or has loaded a snapshot, has skipped entries. Its batch then
+//! waits until another replica has covered that gap. If none does, the node closes its subscribers.
+//!
+//! A budget per turn keeps a flood of messages from delaying the node's other work. The node
+//! acknowledges only delivered batches, so the budget slows the publishers too.
+//!
+//! Invariant: a batch that the budget has interrupted goes on before any other.
 
 use flotilla_kv::rare::Limit;
 use flotilla_kv::scripts::Message;
 use flotilla_node_base::event::PortKind;
 use flotilla_node_base::facts::Facts;
-use flotilla_node_base::probe::{self, Step};
-use flotilla_node_io::Io;
-use flotilla_node_io::transport::codec::{ChannelUpdate, Topic};
+use flotilla_node_io::transport::codec::{
+    ChannelItem, ChannelItems, ChannelUpdate, EntryHead, Topic,
+};
 use flotilla_resp::encode;
-use flotilla_shard::{META, NodeId};
+use flotilla_shard::NodeId;
 
-use super::PubSub;
 use super::notifications::key_of_event;
-use super::peers::{pubsub_peers, send_to};
+use super::{Env, PubSub};
 use crate::connection::Connections;
 
-/// The bytes of messages that a turn delivers and sends, after which later messages wait.
+/// The bytes of messages that a turn delivers, after which later messages wait.
 pub const BYTES_PER_TURN: usize = 4 << 20;
 /// The fixed cost of a message for one receiver, in bytes.
 const MESSAGE_COST_BYTES: usize = 128;
-/// With more bytes in the inbox, a turn delivers messages whatever its budget. That bounds the
-/// memory, since nothing slows the peers.
-const INBOX_BYTES_MAX: usize = 16 << 20;
+/// A batch waits this long for a gap to be covered, microseconds. Replicas tell their positions at
+/// each tick.
+const GAP_MICROS_MAX: u64 = 1_000_000;
 
 /// The subscribers of a node that get a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Audience {
     All,
-    /// Only the clients of the plain port. A cluster client subscribes on each node, and must get a
-    /// keyspace event from only one.
+    /// Only the clients of the plain port.
     PlainPort,
 }
 
-/// The messages from peers that are not delivered yet.
-#[derive(Debug, Default)]
-pub(super) struct Inbox {
-    messages: VecDeque<(Audience, Message)>,
-    /// The cost of these messages for one receiver each.
-    bytes: usize,
+/// A batch whose delivery the budget has interrupted.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Interrupted {
+    peer: NodeId,
+    /// The number of the session.
+    number: u64,
 }
 
-impl Inbox {
-    pub(super) fn push(&mut self, audience: Audience, message: Message) {
-        self.bytes += cost_of(&message);
-        self.messages.push_back((audience, message));
-    }
-
-    fn pop(&mut self) -> Option<(Audience, Message)> {
-        self.messages.pop_front().inspect(|(_, message)| self.bytes -= cost_of(message))
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.messages.is_empty()
-    }
+/// The end of an attempt to deliver a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    Delivered,
+    /// An entry waits behind a gap.
+    Stalled,
+    /// The turn's budget is spent.
+    Interrupted,
 }
 
 impl PubSub {
-    /// Publishes messages to the subscribers on all nodes.
-    pub fn publish(
-        &mut self,
-        facts: &Facts,
-        io: &mut Io,
-        connections: &mut Connections,
-        messages: impl IntoIterator<Item = Message>,
-    ) {
-        for message in messages {
-            self.broadcast(facts, io, connections, &message, |_| Audience::All);
+    /// Delivers the received batches, one of each session in turn, within the budget.
+    pub(super) fn deliver_batches(&mut self, facts: &Facts, env: &mut Env<'_>) {
+        if !self.may_deliver(env.metadata.may_deliver_messages()) {
+            return;
+        }
+        if let Some(Interrupted { peer, number }) = self.interrupted.take() {
+            let session = self.sessions.get(&peer);
+            if !session.is_some_and(|it| it.number == number && !it.is_absent()) {
+                // The session has ended, perhaps in the middle of an entry.
+                self.close_subscribers();
+            } else if self.deliver_batch(facts, env, peer) == Progress::Interrupted {
+                return;
+            }
+        }
+        let mut has_progressed = true;
+        while std::mem::take(&mut has_progressed) {
+            let waiting = self.sessions.values().filter(|session| !session.inbox.is_empty());
+            let mut peers: Vec<NodeId> = waiting.map(|session| session.peer).collect();
+            // A peer that fills each turn's budget must not starve the others.
+            peers.sort_by_key(|peer| Some(*peer) <= self.last_served);
+            for peer in peers {
+                if !self.has_budget() {
+                    return;
+                }
+                self.last_served = Some(peer);
+                match self.deliver_batch(facts, env, peer) {
+                    Progress::Delivered => has_progressed = true,
+                    Progress::Stalled => {}
+                    Progress::Interrupted => return,
+                }
+            }
         }
     }
 
-    /// Publishes the messages of the transactions that have committed.
-    #[inline]
-    pub(crate) fn publish_committed(
-        &mut self,
-        facts: &Facts,
-        io: &mut Io,
-        connections: &mut Connections,
-    ) {
-        if let Some(messages) = self.transactions.take_committed() {
-            self.publish(facts, io, connections, messages);
-        }
+    /// Whether the node may deliver batches. Without subscribers, stale users do no harm.
+    pub(super) fn may_deliver(&self, has_current_users: bool) -> bool {
+        has_current_users || !self.subscribers.has_local()
     }
 
-    /// Delivers the messages from peers within the budget, and renews the budget. Local requests
-    /// run first, because a client may subscribe and have another client publish without waiting
-    /// for the confirmation.
-    pub(crate) fn deliver_peer_messages(&mut self, connections: &mut Connections) {
-        while (self.has_budget() || self.inbox.bytes > INBOX_BYTES_MAX)
-            && let Some((audience, message)) = self.inbox.pop()
-        {
-            self.deliver(connections, audience, &message);
+    /// Delivers the first batch of a session's inbox, from where its delivery has stopped.
+    fn deliver_batch(&mut self, facts: &Facts, env: &mut Env<'_>, peer: NodeId) -> Progress {
+        let Some(session) = self.sessions.get_mut(&peer) else { return Progress::Delivered };
+        let Some(batch) = session.inbox.pop_front() else { return Progress::Delivered };
+        let mut items = ChannelItems::new(batch.get(session.offset..).unwrap_or_default());
+        // A batch stops only before an entry, or before a message that is no copy.
+        let mut is_copy = false;
+        let mut done_bytes;
+        let progress = loop {
+            done_bytes = items.position();
+            // `on_packet` has refused malformed batches.
+            let Some(Ok(item)) = items.next() else { break Progress::Delivered };
+            match item.2 {
+                ChannelUpdate::Message(_) | ChannelUpdate::ForeignEvent(_) if is_copy => {}
+                ChannelUpdate::Message(_) | ChannelUpdate::ForeignEvent(_) => {
+                    if !self.has_budget() {
+                        break Progress::Interrupted;
+                    }
+                    if let Some((audience, message)) = message_in(item) {
+                        self.deliver(env.connections, audience, &message);
+                    }
+                }
+                ChannelUpdate::Unlogged => is_copy = false,
+                ChannelUpdate::Entry(head) => match self.advance_position(facts, peer, head) {
+                    Some(is_new) => is_copy = !is_new,
+                    None => break Progress::Stalled,
+                },
+                _ => self.on_update(facts, env, peer, item),
+            }
+        };
+        let Some(session) = self.sessions.get_mut(&peer) else { return progress };
+        if progress == Progress::Delivered {
+            session.on_delivered(facts);
+        } else {
+            session.offset += done_bytes;
+            session.inbox.push_front(batch);
         }
-        self.renew_budget();
+        if progress == Progress::Interrupted {
+            self.interrupted = Some(Interrupted { peer, number: session.number });
+        }
+        progress
+    }
+
+    /// Moves a shard's position to an entry that `peer` has sent. Returns whether the entry is new,
+    /// or `None` if the entry must wait behind a gap.
+    fn advance_position(&mut self, facts: &Facts, peer: NodeId, head: EntryHead) -> Option<bool> {
+        let now = facts.last_now.time;
+        let position = self.positions.get(&head.shard).copied().unwrap_or_default();
+        let session = self.sessions.get_mut(&peer)?;
+        let stalled_at = session.stalled_at.take().unwrap_or(now);
+        if head.since > position && self.subscribers.has_local() {
+            if now.since(stalled_at) < GAP_MICROS_MAX {
+                session.stalled_at = Some(stalled_at);
+                return None;
+            }
+            self.close_subscribers();
+        }
+        self.positions.insert(head.shard, position.max(head.index));
+        Some(head.index > position)
     }
 
     /// Renews the budget: once for a turn's own messages, and once for those of peers.
     pub(crate) fn renew_budget(&mut self) {
         self.spent_bytes = 0;
-    }
-
-    /// The bytes of the peers' messages that wait for delivery.
-    pub(crate) fn inbox_bytes(&self) -> usize {
-        self.inbox.bytes
     }
 
     /// Whether this turn may deliver more messages. The simulator may shrink the budget to one
@@ -122,47 +171,14 @@ impl PubSub {
         self.spent_bytes < Limit::DeliveredBytes.of(BYTES_PER_TURN, 1)
     }
 
-    /// Publishes a message on each node to the audience that `audience_of` names for that node.
-    /// Skips the peers that are known to have no subscriber.
-    pub(super) fn broadcast(
-        &mut self,
-        facts: &Facts,
-        io: &mut Io,
-        connections: &mut Connections,
-        message: &Message,
-        audience_of: impl Fn(NodeId) -> Audience,
-    ) {
-        self.deliver(connections, audience_of(facts.me), message);
-        let Message { channel, message: payload, .. } = message;
-        let topic = channel_topic(message.is_sharded);
-        let subscribers = &self.subscribers;
-        let patterns = LazyCell::new(|| subscribers.patterns_for(topic, channel));
-        for node in pubsub_peers(facts, io) {
-            let is_wanted = subscribers.has_remote(node, topic, channel)
-                || patterns.iter().any(|it| subscribers.has_remote(node, Topic::Pattern, it));
-            // The peer's counts may be late, so only a filter lease allows the skip (`filters.rs`).
-            if !is_wanted && self.counts.try_skip(facts, io, node) {
-                // The simulator checks that no subscriber needed this message.
-                if let Some(probe) = probe::installed() {
-                    probe(META, Step::Filtered(node, message));
-                }
-                continue;
-            }
-            let update = match audience_of(node) {
-                Audience::All => ChannelUpdate::Message(payload),
-                Audience::PlainPort => ChannelUpdate::ForeignEvent(payload),
-            };
-            send_to(io, node, (topic, channel, update));
-            if let Some(link) = io.peers.link(node) {
-                // The node closes a congested link on which too many messages pile up.
-                connections.note_message(link, channel.len() + payload.len());
-            }
-        }
-    }
-
     /// Delivers a message to the local subscribers; a keyspace notification only to those whose
     /// user has a permission for the key.
-    fn deliver(&mut self, connections: &mut Connections, audience: Audience, message: &Message) {
+    pub(super) fn deliver(
+        &mut self,
+        connections: &mut Connections,
+        audience: Audience,
+        message: &Message,
+    ) {
         self.spent_bytes += cost_of(message);
         let topic = channel_topic(message.is_sharded);
         let channel = &message.channel[..];
@@ -193,7 +209,7 @@ pub(super) fn channel_topic(is_sharded: bool) -> Topic {
 }
 
 /// The cost of a message for one receiver, bytes.
-fn cost_of(message: &Message) -> usize {
+pub(super) fn cost_of(message: &Message) -> usize {
     message.channel.len() + message.message.len() + MESSAGE_COST_BYTES
 }
 
@@ -214,4 +230,15 @@ pub(crate) fn encode_push(
         encode::bulk(&mut push, word);
     }
     push
+}
+
+/// The message in an item, with its audience; `None` for other items.
+pub(super) fn message_in((topic, name, update): ChannelItem<'_>) -> Option<(Audience, Message)> {
+    let (audience, payload) = match update {
+        ChannelUpdate::Message(payload) => (Audience::All, payload),
+        ChannelUpdate::ForeignEvent(payload) => (Audience::PlainPort, payload),
+        _ => return None,
+    };
+    let is_sharded = topic == Topic::ShardChannel;
+    Some((audience, Message { is_sharded, channel: name.to_vec(), message: payload.to_vec() }))
 }

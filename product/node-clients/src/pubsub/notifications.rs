@@ -4,35 +4,27 @@
 //! nodes share this setting, and the latest change wins. While the setting is empty, a subscription
 //! that names the events' channels asks for all events.
 //!
-//! A shard's leader records an event after it has applied the command, and only while
-//! [`PubSub::wants_key_events`] holds. The leader's node then publishes the event like any message.
-//! No log has the events, so a node that dies may lose some.
+//! A replica records the events of a command that it applies only while
+//! [`PubSub::wants_key_events`] holds. `sending.rs` publishes them with the entry's other messages.
 //!
 //! The setting is no metadata: each node keeps it in memory, and tells its peers. The letters are
 //! those of Redis. `K` and `E` choose the channels, `A` stands for all classes but `n`, and the
 //! others are classes ([`class_of`]).
 
-use flotilla_kv::KeyEvent;
 use flotilla_kv::scripts::Message;
+use flotilla_kv::{KeyEvent, Recorded};
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;
 use flotilla_node_io::transport::codec::{ChannelItem, ChannelUpdate, Topic};
-use flotilla_node_shards::Shards;
-use flotilla_shard::slot_of;
 
 use super::PubSub;
-use super::delivery::Audience;
-use super::peers::send_to_peers;
 use super::subscribers::Subscribers;
-use crate::connection::Connections;
 use crate::settings::{Settings, table};
 
 /// The name of the setting.
 pub const SETTING: &str = table::EVENTS;
 /// The prefix of the events' channels.
 const PREFIX: &[u8] = b"__key";
-/// With more waiting events than this, a turn publishes them whatever its budget.
-const WAITING_MAX: usize = 1 << 20;
 
 /// The cluster's value of the setting.
 #[derive(Debug, Default)]
@@ -94,13 +86,19 @@ impl EventClasses {
     }
 
     /// The messages for an event: its name on the key's channel, and the key on its own channel.
-    fn messages_of(&self, KeyEvent { database, key, event }: KeyEvent) -> [Option<Message>; 2] {
-        if !self.has(class_of(event)) {
+    pub(super) fn messages_of(
+        &self,
+        KeyEvent { database, key, event }: KeyEvent,
+    ) -> [Option<Message>; 2] {
+        if !self.has(class_of(&event)) {
             return [None, None];
         }
         let message = |channel, message| Message { is_sharded: false, channel, message };
         let of_key = self.uses('K').then(|| {
-            message([format!("__keyspace@{database}__:").as_bytes(), &key].concat(), event.into())
+            message(
+                [format!("__keyspace@{database}__:").as_bytes(), &key].concat(),
+                event.as_bytes().into(),
+            )
         });
         let channel = || format!("__keyevent@{database}__:{event}").into_bytes();
         [of_key, self.uses('E').then(|| message(channel(), key))]
@@ -148,46 +146,35 @@ impl PubSub {
             // heard of.
             let version = self.classes.version.saturating_add(1).max(facts.last_now.wall_ms);
             self.classes = EventClasses { letters: letters.to_owned(), version };
-            self.classes.item().inspect(|item| send_to_peers(facts, io, *item));
+            let update = ChannelUpdate::EventClasses(version);
+            self.tell_peers(facts, io, (Topic::Channel, letters.as_bytes(), update));
             self.update_wants_key_events();
-        }
-    }
-
-    /// Publishes waiting events on all nodes, within the turn's budget.
-    pub(crate) fn publish_key_events(
-        &mut self,
-        facts: &Facts,
-        io: &mut Io,
-        shards: &Shards,
-        connections: &mut Connections,
-    ) {
-        while self.has_budget() || io.notifications.key_events.len() > WAITING_MAX {
-            let Some(event) = io.notifications.key_events.pop_front() else { return };
-            // A cluster client subscribes on each primary, so on the cluster port only the primary
-            // of the key's slot delivers the event.
-            let primary = shards.primary_of(facts, io, slot_of(&event.key)).unwrap_or(facts.me);
-            let audience_of = |node| {
-                if node == primary { Audience::All } else { Audience::PlainPort }
-            };
-            for message in self.classes.messages_of(event).into_iter().flatten() {
-                self.broadcast(facts, io, connections, &message, audience_of);
-            }
         }
     }
 
     /// Decides anew whether any subscriber wants events, after a change of the subscribers or of
     /// the setting.
     pub(super) fn update_wants_key_events(&mut self) {
-        self.wants_key_events = self.classes.are_wanted_by(&self.subscribers);
+        self.wants_key_events =
+            [&self.subscribers, &self.joining].iter().any(|it| self.classes.are_wanted_by(it));
+        self.is_busy = true;
     }
 
-    /// Whether leaders must record keyspace events.
+    /// Whether any subscriber may get a keyspace event.
     pub(crate) fn wants_key_events(&self) -> bool {
         self.wants_key_events
     }
 
-    /// Whether leaders must record the event `new` too.
-    pub(crate) fn wants_new_key_events(&self) -> bool {
-        self.wants_key_events && self.classes.has('n')
+    /// The publications that the replicas must record.
+    pub(super) fn recorded(&self) -> Recorded {
+        if self.wants_key_events && self.classes.has('n') {
+            Recorded::All
+        } else if self.wants_key_events {
+            Recorded::Events
+        } else if self.subscribers.has_any() || self.joining.has_any() {
+            Recorded::Messages
+        } else {
+            Recorded::Nothing
+        }
     }
 }

@@ -91,9 +91,43 @@ impl Subscribers {
         self.totals[topic.index()].get(name).copied().unwrap_or(0)
     }
 
-    /// Whether another node has a subscriber of a name.
-    pub(super) fn has_remote(&self, node: NodeId, topic: Topic, name: &[u8]) -> bool {
+    /// Whether a node has a subscriber of a name. `me` is this node.
+    pub(super) fn has(&self, me: NodeId, node: NodeId, topic: Topic, name: &[u8]) -> bool {
+        if node == me {
+            return self.local(topic).contains_key(name);
+        }
         self.remote.get(&node).is_some_and(|counts| counts[topic.index()].contains_key(name))
+    }
+
+    /// Whether a node has any subscriber. `me` is this node.
+    pub(super) fn has_any_of(&self, me: NodeId, node: NodeId) -> bool {
+        if node == me {
+            return self.has_local();
+        }
+        self.remote.get(&node).is_some_and(|counts| counts.iter().any(|names| !names.is_empty()))
+    }
+
+    /// Whether this node has any subscriber.
+    #[inline]
+    pub(super) fn has_local(&self) -> bool {
+        self.local.iter().any(|names| !names.is_empty())
+    }
+
+    /// Whether any node has a subscriber.
+    pub(super) fn has_any(&self) -> bool {
+        self.totals.iter().any(|names| !names.is_empty())
+    }
+
+    /// Whether a local subscriber would get a message to this channel.
+    pub(super) fn has_local_receiver(&self, topic: Topic, channel: &[u8]) -> bool {
+        let is_local = |pattern: &&[u8]| self.local(Topic::Pattern).contains_key(*pattern);
+        self.local(topic).contains_key(channel)
+            || self.patterns_for(topic, channel).iter().any(is_local)
+    }
+
+    /// The local subscribers, some of them more than once.
+    pub(super) fn local_conns(&self) -> impl Iterator<Item = ConnId> {
+        self.local.iter().flat_map(BTreeMap::values).flatten().copied()
     }
 
     /// The names that have a subscriber on any node, with their counts.

@@ -12,7 +12,10 @@
 
 use flotilla_access::User;
 use flotilla_kv::ArgsBuf;
+use flotilla_kv::Publication;
 use flotilla_kv::following::READ_ONLY;
+use flotilla_kv::publications::publish;
+use flotilla_kv::scripts::Message;
 use flotilla_kv::scripts::{
     CallReport, CallView, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX, ScriptSetting,
     Subscription, SubscriptionKind, UNTRIED_INSTRUCTIONS_MAX, receivers_question,
@@ -83,6 +86,12 @@ impl<'a> NodeView<'a> {
             if connections.has_monitors() { CallReport::Commands } else { CallReport::Counts };
         let instructions_max = instruction_limit(facts, stats.timing.slow_script_micros);
         Self { facts, shards, pubsub, report, samples: &stats.samples, instructions_max }
+    }
+
+    /// The command by which a transaction's shard publishes a message.
+    pub(crate) fn publish_command(&self, message: Message) -> ArgsBuf {
+        let receivers = self.pubsub.receiver_count(message.is_sharded, &message.channel);
+        publish(receivers, &[Publication::Message(message)])
     }
 
     /// Whether a script with these habits may need a reply of this node, and so a restart.

@@ -83,8 +83,10 @@ struct Run {
     needs: ScriptNeeds,
     /// The scripts' questions, and their records for the statistics, the monitors and the ACL log.
     notes: ScriptNotes,
-    /// The messages that the scripts publish.
+    /// Below level 6: the messages that this node must publish.
     messages: Vec<Message>,
+    /// Whether a script has published a message.
+    has_published: bool,
     /// Whether a script has used undeclared keys.
     used_undeclared_keys: bool,
 }
@@ -212,7 +214,7 @@ impl Job {
                 if run.used_undeclared_keys {
                     history.record_undeclared_keys(name);
                 }
-                if !run.messages.is_empty() {
+                if run.has_published {
                     history.record_habits(name, Habits { publishes: true, ..Habits::default() });
                 }
             }
@@ -382,6 +384,7 @@ impl Run {
     fn unwrap_reply(&mut self, reply: &[u8]) -> Vec<u8> {
         match self.notes.take_from(reply) {
             ScriptReply::Done(mut done) => {
+                self.has_published |= done.has_published || !done.to_publish.is_empty();
                 self.messages.append(&mut done.to_publish);
                 self.used_undeclared_keys |= done.used_undeclared_keys;
                 done.reply

@@ -8,10 +8,11 @@
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::exclusive::LockedKeys;
 use flotilla_kv::execute::home_call::Keys;
+use flotilla_kv::publications::is_publish;
 use flotilla_kv::scripts::{
-    Message, ScriptAccess, ScriptCall, ScriptHost, ScriptSetting, all_pattern_keys, run_script_with,
+    ScriptAccess, ScriptCall, ScriptHost, ScriptSetting, all_pattern_keys, run_script_with,
 };
-use flotilla_kv::{Args, KeyEvent, Keyspace, Scope, ShardState, Slot, SlotSet};
+use flotilla_kv::{Args, Keyspace, Publication, Recorded, Scope, ShardState, Slot, SlotSet};
 use flotilla_lua::Interrupt;
 use flotilla_node_requests::Request;
 use flotilla_resp::encode;
@@ -50,9 +51,8 @@ pub(super) struct Computed {
     pub(super) to_gather: Keys,
     /// The input that scripts still lack. The run counts only if there is none.
     pub(super) missing: MissingInput,
-    /// The messages of scripts.
-    pub(super) to_publish: Vec<Message>,
-    pub(super) events: Vec<KeyEvent>,
+    /// The messages and keyspace events.
+    pub(super) publications: Vec<Publication>,
 }
 
 /// Commands, and all their input but the values of their keys.
@@ -80,8 +80,9 @@ impl Execution<'_> {
             Ok(writes) => requests_of(writes, map, !records_events),
             Err(error) => return Computed { error: Some(error), to_gather, ..Computed::default() },
         };
-        let events = if records_events { state.keyspace.take_events() } else { Vec::new() };
-        Computed { writes, replies, missing, to_publish, events, ..Computed::default() }
+        let mut publications = state.keyspace.take_publications();
+        publications.extend(to_publish);
+        Computed { writes, replies, missing, publications, ..Computed::default() }
     }
 }
 
@@ -96,7 +97,8 @@ struct Executor<'a, 'b> {
     /// The replies to the scripts' earlier questions.
     answers: &'a FetchedReplies,
     may_ask_for_receivers: bool,
-    to_publish: Vec<Message>,
+    /// Below level 6: the messages of scripts.
+    to_publish: Vec<Publication>,
 }
 
 impl<'a, 'b> Executor<'a, 'b> {
@@ -107,9 +109,8 @@ impl<'a, 'b> Executor<'a, 'b> {
         state.set_random_seed(environment.seed);
         state.set_level(environment.level);
         state.advance_script_clock(environment.after_micros);
-        if environment.records_events {
-            state.keyspace.record_events();
-        }
+        let recorded = if environment.records_events { Recorded::All } else { Recorded::Messages };
+        state.keyspace.record(recorded);
         if let Some(interrupt) = &execution.interrupt {
             state.set_script_budget(environment.instructions_max, interrupt.clone());
         }
@@ -146,7 +147,7 @@ impl<'a, 'b> Executor<'a, 'b> {
         }
         let mut reply = Vec::new();
         // This fetches the command's keys, or gets the reply from the shards.
-        if self.access.answers(&mut self.state, args, &mut reply) {
+        if !is_publish(args) && self.access.answers(&mut self.state, args, &mut reply) {
             return reply;
         }
         // The patterns of `SORT` may name too many keys.
@@ -173,8 +174,8 @@ impl<'a, 'b> Executor<'a, 'b> {
         let known = self.answers.iter().map(|(asked, reply)| (asked.as_args(), &reply[..]));
         setting.answers.extend(known);
         let host = ScriptHost { state, slots, now_ms, database: args.database(), level };
-        let mut run = run_script_with(host, script, &setting, access);
-        self.to_publish.append(&mut run.to_publish);
+        let run = run_script_with(host, script, &setting, access);
+        self.to_publish.extend(run.to_publish.into_iter().map(Publication::Message));
         missing.notes.extend(run.notes);
         missing.stop = run.stop.map(|stop| (stop, run.reply.clone()));
         run.reply

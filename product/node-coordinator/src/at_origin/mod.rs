@@ -120,7 +120,7 @@ impl Computation {
     /// The transaction that commits the writes and the meta shard's commands. That transaction runs
     /// even without writes: the primary shard confirms that all locks were held throughout.
     fn into_transaction(self, computed: Computed) -> Transaction {
-        let Computed { writes, to_publish, events, .. } = computed;
+        let Computed { writes, publications, .. } = computed;
         let parts = self.parts_of(writes);
         let Self { attempt, commands, method, .. } = self;
         // The replies to a pop, an `XREADGROUP` or the meta shard's commands come from the shards.
@@ -129,7 +129,7 @@ impl Computation {
         let adds_keys = method.is_none();
         let has_writes = |shard| parts.iter().any(|part| part.request.shard == shard);
         let attempt = attempt.write_back(adds_keys, has_writes);
-        Transaction::new(attempt, commands, parts, Some(Results { replies, to_publish, events }))
+        Transaction::new(attempt, commands, parts, Some(Results { replies, publications }))
     }
 
     /// The writes and then the meta shard's commands, each with the destination of its reply.

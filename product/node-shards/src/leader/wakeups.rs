@@ -532,7 +532,6 @@ pub(crate) fn wake_clients(facts: &Facts, io: &mut Io, replicas: &mut Replicas, 
             let when = Now { time: now, ..facts.last_now };
             send_wakeups(facts, io, shard, lead.wakeups.collect_wakeups(machine, when));
             send_wakeups(facts, io, shard, lead.wakeups.take_late_errors(machine, *applied));
-            io.notifications.key_events.extend(machine.take_key_events());
         }
     }
 }
@@ -550,31 +549,6 @@ pub(crate) fn await_attempts(replicas: &mut Replicas) {
         {
             lead.pushes.on_applied(*applied);
             lead.await_attempts(machine);
-        }
-    }
-}
-
-/// Turns the recording of keyspace events on or off. Only leaders record them.
-///
-/// `has_new_keys` adds the event `new`, for each key that a command creates.
-#[inline]
-pub(crate) fn set_key_events(replicas: &mut Replicas, are_wanted: bool, has_new_keys: bool) {
-    if !are_wanted && !replicas.summary().has(Flags::EVENTS) {
-        return;
-    }
-    for shard in replicas.shards_of(|it| it.has(Flags::EVENTS | Flags::LEADS)) {
-        let Some(replica) = replicas.get(shard) else { continue };
-        let leads = replica.lead.is_some();
-        let wants_events = are_wanted && leads;
-        let wants_new_keys = has_new_keys && leads;
-        let is_stale = |it: &Machine| {
-            it.has_listeners() != wants_events || it.has_new_key_events() != wants_new_keys
-        };
-        if replica.machine().is_some_and(is_stale)
-            && let Some(machine) = replicas.get_mut(shard).and_then(Replica::machine_mut)
-        {
-            machine.set_listeners(wants_events);
-            machine.set_new_key_events(wants_new_keys);
         }
     }
 }

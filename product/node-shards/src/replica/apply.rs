@@ -72,6 +72,7 @@ impl Replica {
     ) -> Result<Option<Index>, Halt> {
         let elements_max = facts.options.inline_elements_max(self.shard);
         let leads = self.lead.is_some();
+        let recorded = self.recorded(facts, io);
         // The number of entries that are prefetched and not applied yet.
         let mut ahead = 0;
         let mut last = None;
@@ -82,6 +83,7 @@ impl Replica {
             }
             let State::Serving(machine) = &mut self.state else { break };
             let Some(entry) = self.queue.pop_front() else { break };
+            machine.record(recorded);
             // A broken entry is reported when it is applied.
             let is_heavy = || machine.is_heavy(payload_of(&entry), elements_max);
             if catch_unwind(AssertUnwindSafe(is_heavy)).unwrap_or(false) {
@@ -97,6 +99,7 @@ impl Replica {
             let applied = apply_entry(machine, &entry, is_answered, &mut self.answers);
             let cost = applied.cost_bytes;
             self.record_applied(&entry, applied)?;
+            self.queue_published(&entry, replies);
             self.show_answers(&self.answers);
             if is_tracked {
                 self.invalidate_changed_keys(replies);
@@ -123,6 +126,7 @@ impl Replica {
         replies: &mut Replies,
     ) -> Result<(), Halt> {
         self.record_applied(entry, applied)?;
+        self.queue_published(entry, replies);
         self.show_answers(answers);
         self.invalidate_changed_keys(replies);
         if let Some(lead) = &mut self.lead {

@@ -212,11 +212,6 @@ impl Shards {
         wakeups::await_attempts(&mut self.replicas);
     }
 
-    /// Turns the recording of keyspace events on or off. Only leaders record them.
-    pub fn set_key_events(&mut self, are_wanted: bool, has_new_keys: bool) {
-        wakeups::set_key_events(&mut self.replicas, are_wanted, has_new_keys);
-    }
-
     /// Handles a message of this node or a peer about its subscription to a shard led here.
     pub fn on_tracking_item(
         &mut self,
@@ -248,9 +243,22 @@ impl Shards {
         args: Args<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), NeedsLeader> {
+        if self.may_show_unpublished(shard) {
+            return Err(NeedsLeader::Stale);
+        }
         let reader =
             LeasedReader { replicas: &self.replicas, cache: &self.cache, clock: &self.clock };
         reader.read(facts, shard, slot, spec, args, out)
+    }
+
+    /// Whether a shard's table may have a change whose messages a subscriber still lacks (P18).
+    #[inline]
+    fn may_show_unpublished(&self, shard: ShardId) -> bool {
+        let is_after_gap = |replica: &Replica| replica.published_through().is_none();
+        self.held_replies.holds(shard)
+            || (self.held_replies.has_subscribers
+                && (!self.replies.published.is_empty()
+                    || self.replicas.get(shard).is_some_and(is_after_gap)))
     }
 
     /// The confirming term that the local replica of a shard sends with forwarded reads (P6).
@@ -279,6 +287,7 @@ impl Shards {
     pub fn has_local_work(&self) -> bool {
         let replicas = self.replicas.summary();
         replicas.has(Flags::WORK | Flags::WAKEUPS | Flags::STAGED)
+            || self.held_replies.has_released()
     }
 
     /// The time at which staged commands are proposed: now, if there are any.

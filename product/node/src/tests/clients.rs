@@ -21,7 +21,6 @@ mod metadata;
 mod over_shards;
 mod pipelines;
 mod pubsub;
-mod pubsub_filters;
 mod pubsub_notifications;
 mod redis_replicas;
 mod redis_replicas_copy_filter;

@@ -152,7 +152,7 @@ impl Sessions {
         evictable: Evictable,
         counters: &mut Counters,
     ) -> Result<(), String> {
-        self.messages.check_delivered()?;
+        self.messages.deliveries.check()?;
         counters.key_events_checked = self.messages.events.check()?;
         for (number, generation) in self.generations.iter().enumerate() {
             let operations = self.history_of(cluster, number);

@@ -1,13 +1,15 @@
-//! Keyspace events (P18). A subscriber gets no more events than commands have run. In a calm
-//! cluster, it gets one for each command that was sent after its subscription had reached all
-//! nodes.
+//! Keyspace events (P18). A subscriber gets no more events than commands have run. A subscriber whose
+//! connection lasts gets one for each answered command that was sent after its subscription (R3).
+//! Below level 6, that holds only in a calm cluster, once the subscription has reached all nodes.
 
 use std::collections::BTreeMap;
 
 use flotilla_resp::Value;
 
 use crate::acts::Key;
+use crate::check::deliveries::promises_order;
 use crate::clock::Micros;
+use crate::cluster::Cluster;
 use crate::mixed::{PREFIX, Step};
 
 /// Each of these commands has one event of its own name, which no other command has.
@@ -24,8 +26,10 @@ pub(super) fn key_in(message: &Value) -> Option<Key> {
 
 #[derive(Debug, Default)]
 pub(super) struct KeyEvents {
-    /// The arrival of the present subscriber's subscription to events at the last node.
+    /// The time from which the present subscriber is owed events.
     since: Option<Micros>,
+    /// Whether that holds under faults too.
+    is_ordered: bool,
     /// By channel and key.
     counts: BTreeMap<(Vec<u8>, Vec<u8>), Count>,
 }
@@ -39,8 +43,10 @@ struct Count {
 }
 
 impl KeyEvents {
-    pub(super) fn subscribe(&mut self, known_at: Micros) {
-        self.since = Some(known_at);
+    /// Records the reply to a subscription, which reaches the last node at `known_at`.
+    pub(super) fn subscribe(&mut self, cluster: &Cluster, known_at: Micros) {
+        self.is_ordered = promises_order(cluster);
+        self.since = Some(if self.is_ordered { cluster.now } else { known_at });
     }
 
     pub(super) fn unsubscribe(&mut self) {
@@ -48,15 +54,21 @@ impl KeyEvents {
         self.counts.values_mut().for_each(|count| (count.owed, count.received) = (0, 0));
     }
 
-    /// Records a command that has run or may have. `calm_at` is the start of a call without faults.
-    pub(super) fn record(&mut self, step: &Step, reply: Option<&Value>, calm_at: Option<Micros>) {
+    /// Records a command that has run or may have. `is_calm` says that its call has met no fault.
+    pub(super) fn record(
+        &mut self,
+        step: &Step,
+        reply: Option<&Value>,
+        sent: Micros,
+        is_calm: bool,
+    ) {
         if COUNTED.contains(&step.spec.name) && reply.is_none_or(|it| it.as_error().is_none()) {
             let channel =
                 format!("__keyevent@{}__:{}", step.args.as_args().database(), step.spec.name);
             let count = self.counts.entry((channel.into(), step.words()[1].into())).or_default();
             count.possible += 1;
-            count.owed +=
-                u64::from(reply.is_some() && self.since.is_some() && self.since < calm_at);
+            let is_owed = self.since.is_some_and(|at| at < sent) && (self.is_ordered || is_calm);
+            count.owed += u64::from(reply.is_some() && is_owed);
         }
     }
 

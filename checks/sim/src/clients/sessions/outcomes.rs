@@ -5,6 +5,7 @@ use flotilla_resp::Value;
 
 use super::judge::Judge;
 use super::{Pending, Sessions};
+use crate::check::deliveries::Publishing;
 use crate::check::metadata::{MetadataRecord, Permissions};
 use crate::check::sequential::{Kind, Operation};
 use crate::clock::{MILLI, Micros, right_ms};
@@ -63,7 +64,7 @@ impl Sessions {
         }
         count_meetings(cluster, pending, &steps);
         self.judge_lost_right(cluster, at, pending)?;
-        self.record_messages(cluster, at, pending, &steps)?;
+        self.record_messages(cluster, at, id, pending, &steps)?;
         self.record(
             cluster,
             at,
@@ -151,22 +152,29 @@ impl Sessions {
         &mut self,
         cluster: &mut Cluster,
         at: usize,
+        id: u64,
         pending: &Pending,
         ran: &[(Step, Option<Value>)],
     ) -> Result<(), String> {
         let (machine, is_calm) =
             (self.all[at].connection.machine, cluster.is_calm_at(pending.sent));
         for (step, reply) in ran {
-            let is_owed = is_calm && cluster.config.is_short();
-            self.messages.events.record(step, reply.as_ref(), is_owed.then_some(pending.sent));
+            let is_calm = is_calm && cluster.config.is_short();
+            self.messages.events.record(step, reply.as_ref(), pending.sent, is_calm);
         }
-        for step in pending.call.steps().filter(|step| is_publish(step.spec)) {
+        for (place, step) in pending.call.steps().filter(|step| is_publish(step.spec)).enumerate() {
             let text = step.words()[2];
             if ran.iter().any(|(it, _)| is_publish(it.spec) && it.words()[2] == text) {
-                let reaches = |other| is_calm || other == machine;
-                self.messages.publish(text, (pending.number, cluster.now), reaches);
+                let publishing = Publishing {
+                    connection: id,
+                    position: (pending.number, place),
+                    sent: pending.sent,
+                    answered: cluster.now,
+                    faulty_from: (!is_calm).then_some(machine),
+                };
+                self.messages.deliveries.publish(text, publishing);
             } else {
-                self.messages.refuse(text)?;
+                self.messages.deliveries.refuse(text)?;
             }
         }
         Ok(())
@@ -246,7 +254,7 @@ impl Sessions {
             return;
         }
         for (step, _) in &steps {
-            self.messages.events.record(step, None, None);
+            self.messages.events.record(step, None, pending.sent, false);
         }
         cluster.counters.unknown += 1;
         let is_one_command = matches!(pending.call, Call::Single(Item::Command(_)));

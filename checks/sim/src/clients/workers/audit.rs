@@ -39,7 +39,7 @@ impl Workers {
         last
     }
 
-    /// Checks that all subscribers got the last message, and that `PUBLISH` counted them.
+    /// Checks that all subscribers got their messages, and that the last `PUBLISH` counted them.
     pub(crate) fn check_last(&self, last: LastMessage) -> Result<(), String> {
         let LastMessage { publisher, number: last } = last;
         let listeners = self.all.iter().filter(|worker| worker.role == Role::Listens);
@@ -56,7 +56,7 @@ impl Workers {
                 return Err(format!("a client of node {} missed {channel}", worker.home + 1));
             }
         }
-        Ok(())
+        self.deliveries.check()
     }
 
     /// Reads the jobs that are left in these queues.

@@ -4,7 +4,7 @@ use flotilla_resp::Value;
 
 use super::{Conversation, MOMENT, Stage, ask, has_settled};
 use crate::clock::{Micros, SECOND};
-use crate::faults::network::{connections_between, reset_link};
+use crate::faults::network::reset_link;
 use crate::wait::await_step;
 use crate::world::World;
 
@@ -12,7 +12,7 @@ use crate::world::World;
 const TOPICS: [(&str, &str); 3] = [("", "news"), ("P", "n*"), ("P", "*s")];
 const SUBSCRIBERS: usize = 3;
 const CHANGES: usize = 10;
-/// All nodes know all subscribers within this time after a change.
+/// All nodes know within this time that a subscriber has left.
 const COUNTED_WITHIN: Micros = 3 * SECOND;
 /// The subscriptions that match the channel `late`, each with the verb that publishes there.
 const LATE_TOPICS: [[&str; 3]; 3] = [
@@ -37,19 +37,18 @@ pub(super) fn come_and_go(world: &mut World, _: &Stage) -> Result<(), String> {
     for (client, _) in all {
         client.hang_up(world);
     }
-    subscribe_behind_a_filter(world)
+    subscribe_behind_a_cut(world)
 }
 
-/// A client subscribes while a publisher's node filters, and perhaps can't hear of subscriptions.
-/// The reply comes soon, and the very next message arrives, unless the link breaks.
-fn subscribe_behind_a_filter(world: &mut World) -> Result<(), String> {
+/// A client subscribes while a publisher's node perhaps can't hear its node. The reply comes soon,
+/// and the very next message arrives.
+fn subscribe_behind_a_cut(world: &mut World) -> Result<(), String> {
     let near = world.cluster.random.position(3);
     let far = (near + 1) % 3;
     let [subscribe, name, publish] = LATE_TOPICS[world.cluster.random.position(LATE_TOPICS.len())];
     let subscriber = Conversation::open(world, near)?;
     subscriber.ask(world, &[&["HELLO", "3"]])?;
     let publisher = Conversation::open(world, far)?;
-    let links = connections_between(&world.cluster, near, far);
     publisher.ask(world, &[&[publish, "unwanted", "x"][..]; 8])?;
     world.run_for(2 * MOMENT)?;
     if world.cluster.random.below(3) > 0 {
@@ -63,9 +62,7 @@ fn subscribe_behind_a_filter(world: &mut World) -> Result<(), String> {
     publisher.ask_during_cut(world, &[publish, "late", "x"])?;
     world.cluster.set_cut([]);
     let until = world.now() + COUNTED_WITHIN;
-    while subscriber.received(world).is_empty()
-        && connections_between(&world.cluster, near, far) == links
-    {
+    while subscriber.received(world).is_empty() {
         if world.now() >= until {
             return Err(format!("a message after the reply to {subscribe} never arrives"));
         }

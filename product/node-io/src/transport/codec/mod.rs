@@ -74,7 +74,10 @@ pub use hello::{
     SEEDS_FORMAT, Seeds,
 };
 pub use map_update::MapUpdate;
-pub use messages::{ChannelItem, ChannelItems, ChannelUpdate, Topic, put_channel};
+pub use messages::{
+    AbsenceStep, ChannelItem, ChannelItems, ChannelUpdate, EntryHead, Segment, SegmentKind, Topic,
+    put_channel,
+};
 pub use packet::{Announcement, Capacities, Capacity, Packet, PacketKind};
 pub use raft_codec::{RaftEncoder, RaftPacket, decode_raft};
 pub(crate) use raft_codec::{begin_raft, length_of};

@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 
 use flotilla_kv::Machine;
-use flotilla_node_base::event::{ConnId, Event};
+use flotilla_node_base::event::{ConnId, Event, Output};
 use flotilla_node_clients::pubsub::NAMES_PER_TURN;
 use flotilla_node_clients::pubsub::delivery::BYTES_PER_TURN;
+use flotilla_node_io::transport::peers::Peer;
+use flotilla_shard::FEATURE_LEVEL;
 
+use crate::node::Node;
 use crate::testing::{CLIENT, Host, PEER};
 
 const LISTENER: ConnId = ConnId(2);
@@ -153,6 +156,7 @@ fn subscribers_receive_keyspace_notifications() {
     let expected = ["set", "expire", "expired"].map(both).concat();
     assert_eq!(words.collect::<Vec<_>>().join(" "), expected);
     host.tell(Event::Closed { conn: LISTENER });
+    host.ask("SET a x");
     assert!(
         host.node
             .shards
@@ -211,13 +215,47 @@ fn a_client_that_listens_by_resp2_does_nothing_else() {
 
 #[test]
 fn a_peer_that_ignores_the_request_for_its_counts_is_asked_again() {
-    let (mut host, link) = Host::with_peer();
-    let (facts, io, pubsub) = (&host.node.facts, &mut host.node.io, &mut host.node.clients.pubsub);
-    io.peers.map.get_mut(&PEER).expect("the host has a peer").link = Some(link);
+    let mut host = Host::knowing(FEATURE_LEVEL - 1);
+    let Node { facts, io, clients, .. } = &mut host.node;
+    let peer = Peer::new("127.0.0.1:7002".to_owned(), true);
+    io.peers.map.get_or_insert(PEER, || peer).link = Some(ConnId(9));
+    let began = facts.last_now.time;
     let pause = facts.options.election_timeout_ms * 1_000;
     let asks = [0, pause - 1, pause].map(|micros| {
-        pubsub.request_counts(facts, io, PEER, host.now.time + micros);
+        facts.last_now.time = began + micros;
+        clients.on_peer_heard(facts, io, PEER);
         io.peers.outbox(PEER).and_then(|outbox| outbox.first.pop()).is_some()
     });
     assert_eq!(asks, [true, false, true]);
+}
+
+#[test]
+fn a_publisher_does_not_overtake_a_subscriber_of_its_node() {
+    let mut host = Host::start(None, BTreeMap::new());
+    host.ask_as(LISTENER, "PING");
+    host.take_answer_of(LISTENER);
+    let publisher = ConnId(3);
+    host.ask_as(publisher, "PING");
+    let bytes = b"SUBSCRIBE news\nSUBSCRIBE more\nPING\n";
+    host.node.handle(host.now, Event::Received { conn: LISTENER, bytes });
+    host.ask_as(publisher, "PUBLISH news hello");
+    assert_eq!(host.take_answer_of(publisher), ":1\r\n");
+    let answer = host.take_answer_of(LISTENER);
+    let words: Vec<_> = answer.lines().filter(|it| it.starts_with(char::is_alphabetic)).collect();
+    assert_eq!(words.join(" "), "subscribe news subscribe more message news hello pong");
+}
+
+#[test]
+fn waiting_subscriber_is_closed_at_its_output_limit() {
+    let mut host = Host::start(None, BTreeMap::new());
+    host.may_warn = true;
+    host.ask_args(&["CONFIG", "SET", "client-output-buffer-limit", "pubsub 8kb 0 0"]);
+    host.ask_as(LISTENER, "SUBSCRIBE news");
+    host.node.handle(host.now, Event::Received { conn: LISTENER, bytes: b"SUBSCRIBE more\n" });
+    let publish = format!("PUBLISH news {}\n", "x".repeat(9_000));
+    host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: publish.as_bytes() });
+    let mut outputs = Vec::new();
+    let write = host.node.end_turn(host.now, &mut outputs);
+    assert!(outputs.iter().any(|it| matches!(it, Output::Abort { conn: LISTENER })));
+    host.carry_out_all(outputs, write);
 }

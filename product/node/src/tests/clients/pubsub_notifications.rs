@@ -5,13 +5,17 @@ use std::collections::BTreeMap;
 use flotilla_node_base::event::{ConnId, Event, PortKind};
 use flotilla_node_clients::pubsub::notifications::SETTING;
 use flotilla_node_io::transport::codec::{ChannelItem, ChannelUpdate, Topic, put_channel};
+use flotilla_shard::FEATURE_LEVEL;
 
 use crate::testing::{CLIENT, Host, PEER};
 
 const LISTENER: ConnId = ConnId(2);
 
 fn host(shards: usize, classes: &str, pattern: &str) -> Host {
-    let mut host = Host::with_shards(shards, None, BTreeMap::new());
+    listening(Host::with_shards(shards, None, BTreeMap::new()), classes, pattern)
+}
+
+fn listening(mut host: Host, classes: &str, pattern: &str) -> Host {
     host.ask_args(&["CONFIG", "SET", SETTING, classes]);
     host.ask_as(LISTENER, &format!("PSUBSCRIBE {pattern}"));
     host.take_answer_of(LISTENER);
@@ -63,17 +67,18 @@ fn commands_over_several_shards_have_their_own_events() {
     }
 }
 
+/// Passes an item outside a session, as at level 5.
 fn tell_of_peer(host: &mut Host, item: ChannelItem<'_>) {
     let mut body = Vec::new();
     put_channel(&mut body, item);
-    let crate::node::Node { io, clients, .. } = &mut host.node;
-    clients.pubsub.on_packet(io, &mut clients.settings, PEER, &body).expect("a valid packet");
+    let crate::node::Node { facts, io, clients, .. } = &mut host.node;
+    clients.on_channels(facts, io, PEER, &body).expect("a valid packet");
     host.tell(Event::Wake);
 }
 
 #[test]
 fn the_latest_setting_of_any_node_counts() {
-    let mut host = host(1, "El", "*");
+    let mut host = listening(Host::knowing(FEATURE_LEVEL - 1), "El", "*");
     tell_of_peer(&mut host, (Topic::Channel, b"gE", ChannelUpdate::EventClasses(1)));
     assert_eq!(heard(&mut host, "RPUSH l x\nDEL l"), "rpush l");
     tell_of_peer(&mut host, (Topic::Channel, b"gE", ChannelUpdate::EventClasses(1 << 60)));
@@ -83,7 +88,7 @@ fn the_latest_setting_of_any_node_counts() {
 
 #[test]
 fn a_cluster_port_has_only_the_events_of_the_shards_that_its_node_leads() {
-    let mut host = host(1, "E$", "*");
+    let mut host = listening(Host::knowing(FEATURE_LEVEL - 1), "E$", "*");
     let (conn, remote, local) = (ConnId(3), "127.0.0.1:6".into(), "127.0.0.1:8001".into());
     host.take_answer_of(conn);
     host.tell(Event::Accepted { conn, port_kind: PortKind::Cluster, remote, local });
