@@ -7,9 +7,10 @@ from redis.cluster import RedisCluster
 
 SHOP = "#!lua name=shop\nredis.register_function('price', function() return 1 end)"
 ALL = {"target_nodes": RedisCluster.ALL_NODES}
+PRIMARIES = {"target_nodes": RedisCluster.PRIMARIES}
 
 cluster = RedisCluster.from_url(os.environ["NODES"].split()[0])
-assert len(cluster.get_primaries()) > 1
+assert len(cluster.get_nodes()) > 1
 
 
 def refusal(call, *arguments):
@@ -45,7 +46,7 @@ assert set(cluster.acl_deluser("ann", **ALL).values()) == {1}
 keys = [f"key:{number}".encode() for number in range(30)]
 for key in keys:
     cluster.set(key, 1)
-assert cluster.dbsize(**ALL) == len(keys)
-assert sorted(cluster.keys(**ALL)) == sorted(keys)
+assert cluster.dbsize(**PRIMARIES) == len(keys)
+assert sorted(cluster.keys(**PRIMARIES)) == sorted(keys)
 cluster.flushall()
-assert cluster.dbsize(**ALL) == 0
+assert cluster.dbsize(**PRIMARIES) == 0

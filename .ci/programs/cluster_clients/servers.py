@@ -3,6 +3,7 @@
 import subprocess
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -10,8 +11,9 @@ import redis
 
 HOST = "127.0.0.1"
 CLUSTER_PORT_OFFSET = 1000
+BUS_PORT_OFFSET = 10
+SLOTS = 16384
 PATIENCE_SECONDS = 90
-REPLICAS_PER_SHARD = 3
 # The planner takes its next step within this time.
 STEADY_SECONDS = 2
 ZONES = "abc"
@@ -85,29 +87,40 @@ class Cluster:
 
 
 class Valkey(Cluster):
-    """Three primaries, each with one replica."""
+    """Up to four primaries, each with one replica."""
 
-    def __init__(self, directory: Path, server: Path, first_port: int) -> None:
+    def __init__(self, directory: Path, server: Path, first_port: int, primaries: int) -> None:
         super().__init__(directory)
         self.server = server
-        self.ports = range(first_port, first_port + 6)
+        self.ports = range(first_port, first_port + 2 * primaries)
         self.seed = first_port
 
     def start(self) -> None:
         for port in self.ports:
             flags = (
-                f"--port {port} --bind {HOST} --cluster-enabled yes --cluster-port {port + 10} "
+                f"--port {port} --bind {HOST} --cluster-enabled yes --cluster-port {port + BUS_PORT_OFFSET} "
                 f"--cluster-config-file {port}.conf --dbfilename {port}.rdb "
                 "--repl-diskless-sync-delay 0 --repl-ping-replica-period 1"
             )
             self.spawn(port, [str(self.server), *flags.split(), "--save", ""])
         wait_for("Valkey listens", lambda: all(ask(port, "PING") for port in self.ports))
-        addresses = [f"{HOST}:{port}" for port in self.ports]
-        create = ["--cluster", "create", *addresses, "--cluster-replicas", "1", "--cluster-yes"]
-        subprocess.run([self.server.with_name("valkey-cli"), *create], check=True, capture_output=True)
+        self.join()
         wait_for("the map has all replicas", lambda: all(self.replicas_by_primary(self.seed).values()))
         wait_for("Valkey serves", lambda: all(b"state:ok" in ask(it, "CLUSTER", "INFO") for it in self.ports))
         self.await_one_map()
+
+    def join(self) -> None:
+        """Forms the cluster. `valkey-cli --cluster create` needs at least three primaries."""
+        count = len(self.ports) // 2
+        primaries, replicas = self.ports[:count], self.ports[count:]
+        for number, port in enumerate(primaries):
+            ask(port, "CLUSTER", "ADDSLOTSRANGE", SLOTS * number // count, SLOTS * (number + 1) // count - 1)
+            ask(port, "CLUSTER", "SET-CONFIG-EPOCH", number + 1)
+        for port in self.ports[1:]:
+            ask(port, "CLUSTER", "MEET", HOST, self.seed, self.seed + BUS_PORT_OFFSET)
+        for primary, replica in zip(primaries, replicas, strict=True):
+            replicate = partial(ask, replica, "CLUSTER", "REPLICATE", ask(primary, "CLUSTER", "MYID"))
+            wait_for("the replica knows its primary", replicate)
 
     def await_replicas(self) -> None:
         def has_caught_up() -> bool:
@@ -144,7 +157,7 @@ class Flotilla(Cluster):
         known = f"cluster_known_nodes:{nodes}\r".encode()
         wait_for("all nodes have joined", lambda: known in ask(self.seed, "CLUSTER", "INFO"))
         self.settle()
-        self.await_balance(min(nodes, shards * REPLICAS_PER_SHARD))
+        self.await_balance(min(nodes, shards))
 
     def await_balance(self, primaries: int) -> None:
         """Waits until replicas and leaders have spread. A client with an older map would miss a new primary."""

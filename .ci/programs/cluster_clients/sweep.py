@@ -1,5 +1,5 @@
 """Sends every command that cluster clients send to several nodes, through five libraries, to Flotilla
-and to Valkey Cluster, and compares the results. `run` in this directory starts the sweep.
+and to a Valkey Cluster with as many primaries, and compares the results. `run` in this directory starts the sweep.
 """
 
 import argparse
@@ -8,11 +8,12 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
+import redis
 from libraries import Library, start_libraries
 from servers import Cluster, Flotilla, Valkey, ask
 from steps import (
@@ -39,11 +40,12 @@ Client = tuple[Library, str]
 
 
 class Sweep:
-    def __init__(self, clients: list[Client], policies: dict[str, Policy]) -> None:
+    def __init__(self, clients: list[Client], new_oracle: Callable[[int], Valkey]) -> None:
         self.clients = clients
-        self.policies = policies
-        # The oracle's results, by client and step.
-        self.expected: dict[Client, list[Any]] = {}
+        self.new_oracle = new_oracle
+        self.policies: dict[str, Policy] = {}
+        # The oracle's results, by its number of primaries, and then by client and step.
+        self.learned: dict[int, dict[Client, list[Any]]] = {}
         self.failures = 0
 
     def compare(self, where: str, found: Any, expected: Any) -> None:
@@ -70,28 +72,39 @@ class Sweep:
             if step.name in KEY_WRITES:
                 cluster.await_replicas()
 
-    def learn(self, oracle: Valkey) -> None:
-        """Records the oracle's results."""
+    def expected(self, primaries: int) -> dict[Client, list[Any]]:
+        """The results of an oracle with so many primaries."""
+        if primaries not in self.learned:
+            with closing(self.new_oracle(primaries)) as oracle:
+                oracle.start()
+                self.learned[primaries] = self.learn(oracle)
+        return self.learned[primaries]
+
+    def learn(self, oracle: Valkey) -> dict[Client, list[Any]]:
+        policies = policies_in(ask(oracle.seed, "COMMAND"))
+        self.policies = {name: policy for name, policy in policies.items() if name not in ABSENT}
         dump = dump_of_library(oracle)
+        results = {client: list(self.results(oracle, client, dump)) for client in self.clients}
         for client in self.clients:
-            self.expected[client] = list(self.results(oracle, client, dump))
-            found = self.expected[client][STEPS.index(READS[-1])]
+            found = results[client][STEPS.index(READS[-1])]
             assert found == sorted(KEYS), f"the driver of {client[0].name} scans {found} in Valkey"
-        self.check_replicas("Valkey", oracle)
+        self.check_roles("Valkey", oracle)
+        return results
 
     def check(self, state: str, cluster: Flotilla) -> None:
         """Takes all steps with each client."""
+        of_oracle = self.expected(len(cluster.replicas_by_primary(cluster.seed)))
         began = time.monotonic()
         dump = dump_of_library(cluster)
         for client in self.clients:
             results = self.results(cluster, client, dump)
-            for step, found, expected in zip(STEPS, results, self.expected[client], strict=True):
+            for step, found, expected in zip(STEPS, results, of_oracle[client], strict=True):
                 self.compare(describe(state, client, step), found, expected)
-        self.check_replicas(state, cluster)
+        self.check_roles(state, cluster)
         print(f"{time.monotonic() - began:6.1f} s  {state}", flush=True)
 
-    def check_replicas(self, state: str, cluster: Cluster) -> None:
-        """Each replica has one primary, and lists that primary's keys."""
+    def check_roles(self, state: str, cluster: Cluster) -> None:
+        """Each replica lists the keys of its one primary, and only that primary flushes them."""
         self.send(self.clients[0], WRITE)
         cluster.await_replicas()
         roles = cluster.replicas_by_primary(cluster.seed)
@@ -103,30 +116,44 @@ class Sweep:
                 scanned = set(ask(replica, "SCAN", 0, "COUNT", 1000)[1])
                 found = set(ask(replica, "KEYS", "*")), ask(replica, "DBSIZE"), keys - scanned
                 self.compare(f"{state}: KEYS, DBSIZE and SCAN at a replica", found, (keys, len(keys), set()))
+                self.compare(f"{state}: FLUSHALL at a replica", refusal_of(replica, "FLUSHALL"), redis.ReadOnlyError)
+            others = {other: ask(other, "DBSIZE") for other in roles if other != primary}
+            ask(primary, "FLUSHALL")
+            left = {it: ask(it, "DBSIZE") for it in roles}
+            self.compare(f"{state}: the keys after FLUSHALL at one primary", left, others | {primary: 0})
 
     def check_leave(self, state: str, cluster: Flotilla, place: int) -> None:
         """Clients that know the map from before a leave write, read and scan until after its end."""
+        of_oracle = self.expected(len(cluster.replicas_by_primary(cluster.seed)))
         for client in self.clients:
             self.connect(cluster, client)
         with subprocess.Popen(cluster.command("leave", cluster.address_of(place)), stdout=subprocess.DEVNULL) as leave:
             while leave.poll() is None:
-                self.check_keys(f"{state}, during a leave", self.clients[1:])
+                self.check_keys(f"{state}, during a leave", self.clients[1:], of_oracle)
         assert leave.returncode == 0, "the leave has failed"
         time.sleep(AFTER_LEAVE_SECONDS)
         # The first client has not noticed the leave.
-        self.check_keys(f"{state}, after a leave", self.clients)
+        self.check_keys(f"{state}, after a leave", self.clients, of_oracle)
         cluster.kill(cluster.port_of(place))
         cluster.settle()
 
-    def check_keys(self, state: str, clients: list[Client]) -> None:
+    def check_keys(self, state: str, clients: list[Client], of_oracle: dict[Client, list[Any]]) -> None:
         for client in clients:
             for step in (WRITE, *READS):
-                expected = self.expected[client][STEPS.index(step)]
+                expected = of_oracle[client][STEPS.index(step)]
                 self.compare(describe(state, client, step), self.send(client, step), expected)
 
 
 def describe(state: str, client: Client, step: Step) -> str:
     return f"{state}: {client[0].name} ({client[1]}): {step.name} {' '.join(step.arguments)[:40]!r}"
+
+
+def refusal_of(port: int, *words: str) -> type[redis.RedisError] | None:
+    try:
+        ask(port, *words)
+    except redis.RedisError as error:
+        return type(error)
+    return None
 
 
 def dump_of_library(cluster: Cluster) -> str:
@@ -143,7 +170,7 @@ def sweep_layout(sweep: Sweep, cluster: Flotilla, nodes: int, shards: int) -> No
     sweep.check(state, cluster)
     cluster.lead_from_first_zone()
     sweep.check(f"{state}, leader-zone", cluster)
-    # Six nodes lose a primary while they have replicas, and four while they have none.
+    # Six nodes lose a primary under a leader zone, and four without one.
     if nodes == 4:
         cluster.run("set", "leader-zone", "off")
         cluster.settle()
@@ -160,7 +187,8 @@ def sweep_briefly(sweep: Sweep, cluster: Flotilla, nodes: int, shards: int) -> N
     sweep.check(state, cluster)
     cluster.lead_from_first_zone()
     sweep.check(f"{state}, leader-zone", cluster)
-    sweep.check_leave(state, cluster, 1)
+    if nodes > 3:
+        sweep.check_leave(state, cluster, 1)
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -181,7 +209,7 @@ def main() -> None:
     if options.layout:
         layouts, sweep_states = [options.layout], sweep_layout
     elif options.short:
-        layouts, sweep_states = [(4, 1)], sweep_briefly
+        layouts, sweep_states = [(4, 1), (3, 3)], sweep_briefly
     else:
         layouts, sweep_states = LAYOUTS, sweep_layout
     with ExitStack() as stack:
@@ -190,12 +218,13 @@ def main() -> None:
         chosen = slice(1, 2) if options.short else slice(None)
         clients = [(library, read_policy) for library in libraries for read_policy in library.read_policies[chosen]]
 
-        with closing(Valkey(directory / "valkey", options.valkey_server, options.port + 20)) as oracle:
-            oracle.start()
-            policies = policies_in(ask(oracle.seed, "COMMAND"))
-            policies = {name: policy for name, policy in policies.items() if name not in ABSENT}
-            sweep = Sweep(clients, policies)
-            sweep.learn(oracle)
+        def new_oracle(primaries: int) -> Valkey:
+            return Valkey(directory / f"valkey-{primaries}", options.valkey_server, options.port + 20, primaries)
+
+        sweep = Sweep(clients, new_oracle)
+        # The first oracle also tells the policies.
+        sweep.expected(min(layouts[0]))
+        policies = sweep.policies
         unswept = set(policies) - {step.name for step in STEPS}
         assert not unswept, f"these commands have a request policy, but no step: {unswept}"
 

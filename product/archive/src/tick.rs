@@ -137,13 +137,15 @@ impl<'a> Change<'a> {
 
     /// The commands alone.
     pub fn commands(self) -> impl Iterator<Item = Args<'a>> {
-        let commands = self.items().filter(|(tag, _)| !matches!(tag, Tag::Loss | Tag::Settings));
-        commands.map(|(_, command)| command)
+        let is_note = |tag| matches!(tag, Tag::Loss | Tag::Settings | Tag::ShardFlush);
+        self.items().filter(move |(tag, _)| !is_note(*tag)).map(|(_, command)| command)
     }
 
-    /// The change's `FLUSHALL`, or its `FLUSHDB` of `database`. With `None`, any database counts.
+    /// The change's `FLUSHALL`, or its `FLUSHDB` of `database`. With `None`, any database counts. The
+    /// flush may cover only some shards.
     pub fn flush(self, database: Option<u8>) -> Option<Args<'a>> {
-        self.commands().find(|command| {
+        let of_shards = self.items().filter(|(tag, _)| *tag == Tag::ShardFlush);
+        self.commands().chain(of_shards.map(|(_, flush)| flush)).find(|command| {
             let is_meant = database.is_none_or(|wanted| wanted == command.database());
             let is_named =
                 |name| command.name().is_some_and(|word| word.eq_ignore_ascii_case(name));

@@ -39,6 +39,15 @@ pub const LEASE_MS: u64 = 30_000;
 /// The start of the id of a feed for `SAVE` or `BGSAVE`. All other ids are hexadecimal.
 pub const SAVE_ID_PREFIX: &str = "save";
 
+/// The last word of a flush that covers only some shards. No reader may repeat such a flush, so its
+/// effects are a `DEL` for each key, and a [`Tag::ShardFlush`].
+pub const FLUSH_BY_KEY: &[u8] = b"by_key";
+
+/// Whether a flush ends with [`FLUSH_BY_KEY`].
+pub(crate) fn is_flush_by_key(flush: Args<'_>) -> bool {
+    flush.iter().last() == Some(FLUSH_BY_KEY)
+}
+
 /// The servers by their numbers in a request.
 pub(crate) const SERVERS: [Server; 6] = [
     Server::Redis7,
@@ -84,6 +93,8 @@ pub enum Tag {
     StreamState,
     /// The name of a part of the users and settings, and its whole content. Only archivers use it.
     Settings,
+    /// A note that the `DEL`s before it are this flush of one shard. A restore looks for flushes.
+    ShardFlush,
 }
 
 impl Tag {
@@ -92,7 +103,7 @@ impl Tag {
         (Self::End as u8..=Self::Tick as u8).contains(&(self as u8))
     }
 
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::File,
         Self::Command,
         Self::FieldExpiry,
@@ -108,6 +119,7 @@ impl Tag {
         Self::Entry,
         Self::StreamState,
         Self::Settings,
+        Self::ShardFlush,
     ];
 }
 

@@ -340,12 +340,6 @@ impl Machine {
         self.state.keyspace.slot_len(slot)
     }
 
-    /// Each database that has keys, with its numbers of keys and of expiring keys in some slots.
-    pub fn key_counts_in(&self, slots: &SlotSet) -> Vec<(u8, (u64, u64))> {
-        let keyspace = &self.state.keyspace;
-        keyspace.used_databases().map(|it| (it, keyspace.len_in(it, slots))).collect()
-    }
-
     /// Appends the reply of `CLUSTER GETKEYSINSLOT`.
     pub fn list_slot_keys(&self, slot: Slot, count: usize, out: &mut Vec<u8>) {
         crate::level::set_level(self.state.context.level);

@@ -87,7 +87,7 @@ impl SlotSet {
     }
 
     /// A set that is not empty as an argument of a command, such as `0-99,200-200`.
-    pub(crate) fn to_text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let ranges = self.ranges().into_iter().map(|(first, last)| format!("{first}-{last}"));
         ranges.collect::<Vec<_>>().join(",")
     }

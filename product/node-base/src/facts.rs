@@ -6,8 +6,6 @@
 //! Nothing here is replicated. The maps, the feature level and the cluster's settings are this
 //! node's copies of replicated state, and may lag. Before the founding, those copies are empty.
 
-pub mod slot_shares;
-
 use flotilla_kv::TransactionId;
 use flotilla_kv::entry::Origin;
 use flotilla_raft::Time;
@@ -18,7 +16,6 @@ use flotilla_shard::{
     ShardId, SlotMap,
 };
 
-use self::slot_shares::Share;
 use crate::boot::{Boot, Durability};
 use crate::budget::Budget;
 use crate::event::Now;
@@ -78,9 +75,6 @@ pub struct Facts {
     pub level: u8,
     /// The settings that all nodes share.
     pub cluster_settings: ClusterSettings,
-    /// The ranges of slots that each voter serves to cluster clients, ascending by slot; only for
-    /// the shards that are divided so.
-    pub slot_shares: Vec<Share>,
     /// Every frame of the log up to this one was found durable at this boot.
     pub recovered_through: u64,
     /// Every frame of the log up to this one is durable.
@@ -181,7 +175,6 @@ impl Facts {
                 search_work_max: SEARCH_TIMEOUT_MS_MAX * WORK_PER_MS,
                 has_read_leases: None,
             },
-            slot_shares: Vec::new(),
             recovered_through: boot.durable_through,
             durable_through: boot.durable_through,
             budget: Budget::default(),

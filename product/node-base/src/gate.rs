@@ -22,6 +22,9 @@ pub enum Gate {
     LosslessCopies,
     /// A search index holds documents of any cost, and those with an invalid shape or vector.
     CompleteIndexes,
+    /// All nodes announce a shard's leader as its one primary, and a flush on a cluster port
+    /// deletes only the keys of that primary.
+    LeadersAsPrimaries,
 }
 
 impl Gate {

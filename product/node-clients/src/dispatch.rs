@@ -61,7 +61,7 @@ use crate::metadata::MetadataState;
 use crate::metadata::changes::changes_metadata;
 use crate::metadata::gate::Decision;
 use crate::metadata::reloads::Reload;
-use crate::plan::{CommandPlanner, shard_of};
+use crate::plan::{CommandPlanner, has_outdated_map, shard_of};
 use crate::replication::changes_data;
 use crate::stats::Stats;
 use crate::users::audit;
@@ -111,6 +111,12 @@ impl Clients {
     ) -> ControlFlow<()> {
         // The command may be answered at once, and may change the client's subscriptions or watch.
         self.connections.schedule_flush(conn);
+        if let Some(caller) = self.connections.get_mut(conn)
+            && has_outdated_map(facts, io, backend.shards, &caller.client, spec)
+        {
+            caller.stop();
+            return ControlFlow::Continue(());
+        }
         let start = self.start_in_order(facts, io, backend, conn, spec, now);
         self.connections.recount(conn);
         // A command that this node executes itself has no queue to hold it back. Without a budget

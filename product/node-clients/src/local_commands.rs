@@ -142,6 +142,7 @@ impl Clients {
         // The client may scan by this map, also if this node loses slots before the next tick.
         if reads_slot_map(spec) {
             backend.shards.note_led_slots(facts, io);
+            self.connections.get_mut(conn)?.client.map_read_at = facts.last_now.time;
         }
         let client = &self.connections.get(conn)?.client;
         let mut reply = Vec::new();

@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 
 use flotilla_access::{AccessLog, Secrets, Users};
-use flotilla_kv::SlotSet;
 use flotilla_kv::command::PubSubVerb;
 use flotilla_node_base::boot::Durability;
 use flotilla_node_base::event::{ConnId, Now};
@@ -116,20 +115,8 @@ impl View for Overview<'_> {
     }
 
     fn announced_keys(&self, status: &Status) -> BTreeMap<u8, (u64, u64)> {
-        let mut databases = BTreeMap::<u8, (u64, u64)>::new();
-        for (shard, slots) in self.shards.counted_slots(self.facts, self.io) {
-            // The table is missing if this node has no replica, or while a job has the table.
-            let counts = match self.shards.replicas.get(shard).and_then(|it| it.machine()) {
-                Some(machine) => machine.key_counts_in(&slots),
-                None => self.estimate_keys(status, shard, &slots),
-            };
-            for (database, (keys, expiring)) in counts {
-                let sum = databases.entry(database).or_default();
-                *sum = (sum.0 + keys, sum.1 + expiring);
-            }
-        }
-        databases.retain(|_, (keys, _)| *keys > 0);
-        databases
+        let listed = self.shards.listed_shards(self.facts, self.io);
+        status.databases_of_shards(|shard| listed.contains(&ShardId(shard)))
     }
 
     fn keys_in_slot(&self, slot: Slot) -> Option<u64> {
@@ -193,25 +180,5 @@ impl View for Overview<'_> {
 
     fn process(&self) -> Process {
         self.clients.stats.process
-    }
-}
-
-impl Overview<'_> {
-    /// Estimates the keys of some slots as their part of the shard's totals. Returns each database
-    /// with its numbers of all keys and of expiring keys.
-    fn estimate_keys(
-        &self,
-        status: &Status,
-        shard: ShardId,
-        slots: &SlotSet,
-    ) -> Vec<(u8, (u64, u64))> {
-        let ranges = self.facts.map.as_ref().map_or_default(|map| map.ranges_of(shard));
-        let owned = SlotSet::from_ranges(&ranges);
-        let counted = owned.iter().filter(|slot| slots.contains(*slot)).count() as u64;
-        let part = |total: u64| (total * counted).checked_div(owned.len() as u64).unwrap_or(total);
-        let totals = status.databases_of_shards(|id| id == shard.0).into_iter();
-        totals
-            .map(|(database, (keys, expiring))| (database, (part(keys), part(expiring))))
-            .collect()
     }
 }

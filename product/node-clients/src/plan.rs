@@ -7,7 +7,7 @@
 //!
 //! On the cluster port the node behaves like a primary of a Redis Cluster: a command must keep to
 //! one slot, and gets `MOVED` for a slot of another node. A redirect only spreads the load, since
-//! every node can forward every command.
+//! every node can forward every command. A command on all keys covers that primary's shards.
 //!
 //! # Invariants
 //! - The requests of a plan are grouped by shard, so that one shard's parts join into one atomic
@@ -16,23 +16,29 @@
 //! - A node sends no `MOVED` if the other node might send the client back.
 
 use flotilla_kv::args::{Args, ArgsBuf};
-use flotilla_kv::command::{Merge, Part, Route, Spec, split_by, split_read};
+use flotilla_kv::command::{Merge, Part, Role, Route, Spec, split_by, split_read};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::may_leave_slot;
+use flotilla_kv::feed::FLUSH_BY_KEY;
 use flotilla_node_base::buffer_pool::BufferPool;
 use flotilla_node_base::event::PortKind;
 use flotilla_node_base::facts::Facts;
+use flotilla_node_base::gate::Gate;
 use flotilla_node_io::Io;
 use flotilla_node_requests::errors::{NOT_FOUNDED, NOT_SERVED, SEVERAL_SLOTS};
 use flotilla_node_requests::plan::{Plan, Planner, ScanScope};
 use flotilla_node_requests::{Request, RequestList};
 use flotilla_node_shards::Shards;
 use flotilla_node_shards::cache::tiny_sizes::refusal_of_change;
-use flotilla_shard::{META, ShardId, Slot, SlotMap, slot_of};
+use flotilla_shard::{FEATURE_LEVEL, META, NodeId, ShardId, Slot, SlotMap, slot_of};
 use smallvec::SmallVec;
 
 use crate::connection::Client;
 use crate::status::report::cluster_address;
+
+/// The reply of a replica's cluster port to a flush, as in Redis.
+pub(crate) const FLUSH_AT_REPLICA: &[u8] =
+    b"-READONLY You can't write against a read only replica.\r\n";
 
 /// Plans a client's current command, which stands outside a transaction. Refuses a command that may
 /// grow a shard without space.
@@ -55,6 +61,29 @@ pub fn plan_command(
     let Plan::Requests(requests, _) = &plan else { return plan };
     let concerned = requests.iter().map(|request| request.shard);
     shards.growth.refusal(spec, concerned).map_or(plan, Plan::Reply)
+}
+
+/// Whether a cluster client's command on all keys may go by a map in which this node has other
+/// slots. The node then closes the connection, which makes a library read the map again.
+pub(crate) fn has_outdated_map(
+    facts: &Facts,
+    io: &mut Io,
+    shards: &Shards,
+    client: &Client,
+    spec: &Spec,
+) -> bool {
+    // An `EXEC` that has started must get its outcome.
+    if client.port_kind() != PortKind::Cluster || client.has_started(spec) {
+        return false;
+    }
+    let is_on_all_keys = |spec: &Spec| matches!(spec.route, Route::EveryShard(_));
+    let mut queued = client.queued().unwrap_or_default().iter();
+    let is_in_transaction = spec.route == Route::Exec && queued.any(|it| is_on_all_keys(it.spec));
+    if !is_on_all_keys(spec) && !is_in_transaction {
+        return false;
+    }
+    shards.note_led_slots(facts, io);
+    client.map_read_at < io.led_slots.listed.outdated_at
 }
 
 /// The slots that a client's `SCAN` covers.
@@ -100,15 +129,13 @@ impl<'a> CommandPlanner<'a> {
                 let request = Request::whole(META, WHOLE_SHARD, pool.copy(args));
                 Plan::Requests(SmallVec::from([request]), None)
             }
-            Route::EveryShard(merge) => {
-                // Primaries change without notice to clients, so a write goes to every shard:
-                // flushing a shard twice is harmless, but missing one is not.
-                let port_kind = if spec.is_write() { PortKind::Plain } else { port_kind };
-                Plan::Requests(
-                    Planner::of(self.facts, self.io, self.shards).to_every_shard(args, port_kind),
-                    Some(merge),
-                )
+            Route::EveryShard(merge) if spec.is_write() && port_kind == PortKind::Cluster => {
+                self.plan_write_of_primary(spec, args, merge)
             }
+            Route::EveryShard(merge) => Plan::Requests(
+                Planner::of(self.facts, self.io, self.shards).to_every_shard(args, port_kind),
+                Some(merge),
+            ),
             Route::Scan => Planner::of(self.facts, self.io, self.shards).plan_scan(
                 args,
                 scan_scope(client),
@@ -117,6 +144,25 @@ impl<'a> CommandPlanner<'a> {
             // The node itself executes all other commands.
             _ => Plan::Reply(Vec::new()),
         }
+    }
+
+    /// Plans a write of all keys on the cluster port. A flush covers this primary's shards.
+    fn plan_write_of_primary(self, spec: &Spec, args: Args<'_>, merge: Merge) -> Plan {
+        let Self { facts, io, shards } = self;
+        let planner = Planner::of(facts, io, shards);
+        let is_flush = matches!(spec.role, Role::FlushAll | Role::FlushDatabase);
+        if !is_flush || !facts.has(Gate::LeadersAsPrimaries) {
+            return Plan::Requests(planner.to_every_shard(args, PortKind::Plain), Some(merge));
+        }
+        if shards.own_primary(facts, io).is_some() {
+            return Plan::Reply(FLUSH_AT_REPLICA.to_vec());
+        }
+        let mut flush = ArgsBuf::from(args);
+        // The readers of the stream of changes would take a plain flush for one of all shards.
+        if shards.listed_shards(facts, io) != facts.data_shards {
+            flush.push(FLUSH_BY_KEY);
+        }
+        Plan::Requests(planner.to_every_shard(flush.as_args(), PortKind::Cluster), Some(merge))
     }
 
     /// Plans a command with keys: one request if they share a slot, else one per part.
@@ -185,8 +231,7 @@ impl<'a> CommandPlanner<'a> {
         }
         let Self { facts, io, shards } = self;
         let has_slot = |primary| shards.primary_of(facts, io, slot) == Some(primary);
-        shards.replicas.get(shard).is_some()
-            || shards.primary_of_replica(facts, io, facts.me).is_some_and(has_slot)
+        shards.replicas.get(shard).is_some() || shards.own_primary(facts, io).is_some_and(has_slot)
     }
 
     /// Whether a cluster client's command has one key, and has come to the right node.
@@ -206,7 +251,10 @@ impl<'a> CommandPlanner<'a> {
     /// queues the request. Cluster clients know only slots, so a node forwards their pinned keys.
     pub(crate) fn moved(self, client: &Client, slot: Slot) -> Option<Vec<u8>> {
         let primary = self.shards.primary_of(self.facts, self.io, slot)?;
-        if !self.io.peers.is_linked(primary) || self.may_have_new_primary(slot) {
+        if !self.io.peers.is_linked(primary) || self.may_have_moved(slot) {
+            return None;
+        }
+        if !self.facts.has(Gate::LeadersAsPrimaries) && self.runs_previous_release(primary) {
             return None;
         }
         let (ip, port) = cluster_address(self.facts, self.io, primary)?;
@@ -214,21 +262,17 @@ impl<'a> CommandPlanner<'a> {
         Some(format!("-MOVED {slot} {ip}:{port}\r\n").into_bytes())
     }
 
-    /// Whether a slot's primary may have another view, by which it would send a client back.
-    fn may_have_new_primary(self, slot: Slot) -> bool {
-        let Some(map) = &self.facts.map else { return false };
-        let next = self.facts.next_map.as_ref();
-        // The slot's primary is its leader. A recorded move may have changed the owner already.
-        let Some(share) = self.facts.share_of(slot) else {
-            return next.is_some_and(|next| next.owner(slot) != map.owner(slot));
-        };
-        // The leader may not know yet that this node has given up its share.
-        if share.node == self.facts.me {
-            return true;
-        }
-        // A move of other slots, or of a replica, shifts the shares too.
-        next.is_some_and(|next| next.epoch() != map.epoch())
-            || self.facts.members.placement(share.shard).is_some_and(|it| it.goal.is_some())
+    /// Whether a recorded move may have given a slot to another shard already. The slot's primary
+    /// might then send a client back.
+    fn may_have_moved(self, slot: Slot) -> bool {
+        let (Some(map), Some(next)) = (&self.facts.map, &self.facts.next_map) else { return false };
+        next.owner(slot) != map.owner(slot)
+    }
+
+    /// Whether a peer runs the previous release. Such a leader redirects some slots to followers.
+    fn runs_previous_release(self, node: NodeId) -> bool {
+        let hello = self.io.peers.map.get(&node).and_then(|peer| peer.hello.as_ref());
+        hello.is_some_and(|hello| hello.levels.known < FEATURE_LEVEL)
     }
 }
 

@@ -46,6 +46,8 @@ impl Clients {
         } else if client.pending() > 0 {
             return Start::Wait(Wait::Replies);
         } else {
+            // A transfer on the cluster port begins with the node's present slots.
+            backend.shards.note_led_slots(facts, io);
             let uses_psync = verb == ReplicaVerb::PartialSync;
             let bytes_max = self.settings.replica_bytes_max();
             match self.redis_replicas.begin(
@@ -78,12 +80,6 @@ impl Clients {
             self.begin_cross_shard(facts, io, backend, commands);
         }
         Start::Done
-    }
-
-    /// Tells the transfers on the cluster port of this node's present slots. Such a transfer has
-    /// only those slots, and ends when they change.
-    pub fn note_copied_slots(&mut self, facts: &Facts, io: &Io, shards: &Shards) {
-        self.redis_replicas.note_slots(facts, io, shards);
     }
 
     /// Continues the transfers, if one is due.

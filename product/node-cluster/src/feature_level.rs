@@ -67,7 +67,6 @@ impl Cluster {
         facts.cluster_map = self.founding.cluster_map();
         facts.level = facts.cluster_map.as_ref().map_or(0, |map| map.level);
         facts.members = self.founding.members().unwrap_or_default();
-        facts.divide_slots();
         facts.run_state.is_draining = facts.has_no_voters_left();
         io.notifications.map_may_change = true;
         if facts.is_migrating() {
@@ -272,7 +271,6 @@ impl Cluster {
         if let Some(members) = map.membership.clone() {
             self.adopt_members(facts, io, members);
         }
-        facts.divide_slots();
         facts.cluster_map = Some(map);
         io.notifications.map_may_change = true;
     }

@@ -123,34 +123,6 @@ impl Io {
         lead.is_none_or(|lead| !lead.behind.contains(&node))
     }
 
-    /// Whether a node has a cluster port, is not stopping, and has no hung disk.
-    pub fn takes_cluster_clients(&self, facts: &Facts, node: NodeId) -> bool {
-        let is_hung = |report: &Vitals| report.hung_sync_micros.is_some();
-        if !self.has_cluster_port(facts, node) {
-            return false;
-        }
-        if node == facts.me {
-            return !facts.run_state.is_stopping && !is_hung(&self.health.own_report);
-        }
-        let Some(peer) = self.peers.map.get(&node) else { return false };
-        peer.stop_ticket.is_none() && !self.report_of(node).is_some_and(is_hung)
-    }
-
-    /// Whether a node has a cluster port, as a node does by default.
-    pub fn has_cluster_port(&self, facts: &Facts, node: NodeId) -> bool {
-        if node == facts.me {
-            return facts.ports.cluster > 0;
-        }
-        let hello = self.peers.map.get(&node).and_then(|peer| peer.hello.as_ref());
-        hello.is_none_or(|hello| hello.cluster_port > 0)
-    }
-
-    /// Whether a peer hears another voter of its shard; `None` if no report has the peer's links.
-    pub fn reports_hearing(&self, peer: NodeId, voter: NodeId) -> Option<bool> {
-        let report = self.report_of(peer).filter(|report| !report.links.is_empty())?;
-        Some(peer == voter || report.links.contains_key(&voter))
-    }
-
     /// Whether a peer has reported that it leads a shard with keys.
     pub fn has_reported_keys(&self, facts: &Facts, shard: ShardId) -> bool {
         let reports =

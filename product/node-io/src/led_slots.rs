@@ -1,4 +1,4 @@
-//! The slots whose primary this node was lately, which the `SCAN` of a cluster client must cover.
+//! The slots whose primary this node was lately, which a client with an older map expects here.
 //!
 //! A cluster client scans each primary that it knows, in any order. A slot may meanwhile go to a
 //! node that the client has finished, or does not know. So a node also lists the slots that it has
@@ -8,9 +8,14 @@
 //! the earlier of two: when the client connected, and since when any node has been scanned without
 //! a long pause. Too early a time only repeats keys, which `SCAN` may do.
 //!
+//! `KEYS`, `DBSIZE`, a flush and a copy must cover no slot twice, so a node can't add the lost
+//! slots to these. The node instead refuses a connection that is older than the last change of its
+//! [`ListedSlots`], and the client reads the map again.
+//!
 //! `node-requests/plan.rs` asks for the slots of each page.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use flotilla_kv::SlotSet;
 use flotilla_raft::Time;
@@ -28,7 +33,9 @@ const FORMER_MAX: usize = 64;
 /// This node's present and former slots, and the times of scans.
 #[derive(Debug, Default)]
 pub struct LedSlots {
-    /// This node's ranges at the last look.
+    /// All slots that this node lists, also those without keys.
+    pub listed: ListedSlots,
+    /// This node's ranges at the last look, without those of empty shards.
     ranges: Vec<(Slot, Slot)>,
     /// The earlier sets of slots, each with the time of its end, oldest first.
     former: VecDeque<(Time, SlotSet)>,
@@ -85,6 +92,32 @@ impl LedSlots {
             Some((first, last)) if now.since(last) < PAUSE_MICROS_MAX => first,
             _ => now,
         }
+    }
+}
+
+/// The slots whose keys a cluster port lists, and the times of their changes.
+#[derive(Debug, Default)]
+pub struct ListedSlots {
+    /// The slots at the last look.
+    pub slots: Arc<SlotSet>,
+    /// The time of their last change.
+    pub changed_at: Time,
+    /// The last change that has ended a time with slots. A map from before it expects other keys
+    /// here, whereas a map from a time without slots sends no client here.
+    pub outdated_at: Time,
+}
+
+impl ListedSlots {
+    /// Records the present slots.
+    pub fn update(&mut self, slots: SlotSet, now: Time) {
+        if slots == *self.slots {
+            return;
+        }
+        if !self.slots.is_empty() {
+            self.outdated_at = now;
+        }
+        self.slots = Arc::new(slots);
+        self.changed_at = now;
     }
 }
 

@@ -4,14 +4,14 @@
 //! coordinator calls it for the later rounds of a `SCAN`. Planning changes no state.
 //!
 //! On the plain port, such a command covers all data shards. On the cluster port, the node poses as
-//! one primary of a Redis Cluster, and a client asks every primary. A read there covers only the
-//! slots that this node announces, or each key would count once for each node.
+//! one primary of a Redis Cluster, and a client asks every primary. A command there covers only
+//! the shards that this node lists (`node-shards/primaries.rs`).
 //!
 //! Because of pins, a shard may have keys of any slot.
 
 use flotilla_kv::SlotSet;
 use flotilla_kv::args::{Args, ArgsBuf};
-use flotilla_kv::command::{Merge, entry_of};
+use flotilla_kv::command::Merge;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::cursor as parse_cursor;
 use flotilla_kv::keyspace::ScanPosition;
@@ -63,33 +63,29 @@ impl<'a> Planner<'a> {
         Self { facts, io, shards }
     }
 
-    /// Sends a keyless command to every shard or, on the cluster port, to this node's slots.
+    /// Sends a keyless command to every shard or, on the cluster port, to this node's shards.
     pub fn to_every_shard(self, args: Args<'_>, port_kind: PortKind) -> RequestList {
         if port_kind != PortKind::Cluster {
             return to_each(self.facts.data_shards.clone(), args);
         }
-        let request =
-            |(shard, slots)| Request::whole(shard, WHOLE_SHARD, Self::limited(args, &slots));
-        self.shards.counted_slots(self.facts, self.io).into_iter().map(request).collect()
+        to_each(self.shards.listed_shards(self.facts, self.io), args)
     }
 
-    /// Limits a read of all keys to some slots.
+    /// Limits a `SCAN` to some slots.
     fn limited(args: Args<'_>, slots: &SlotSet) -> ArgsBuf {
-        if slots.len() < usize::from(SLOTS)
-            && let Some(limited) = entry_of(args).and_then(|spec| spec.within_slots(args, slots))
-        {
-            return limited;
+        let mut scan = ArgsBuf::from(args);
+        if slots.len() < usize::from(SLOTS) {
+            scan.push(b"SLOTS");
+            scan.push(slots.to_text().as_bytes());
         }
-        args.into()
+        scan
     }
 
     /// The slots in a scope: all, or this node's present and recent ones.
     fn slots_to_scan(self, scope: ScanScope) -> SlotSet {
         let ScanScope::OfNode { connected_at } = scope else { return SlotSet::new().complement() };
         let mut ranges = self.io.led_slots.expected(connected_at, self.facts.last_now.time);
-        ranges.extend(
-            self.shards.own_ranges(self.facts, self.io).map(|share| (share.first, share.last)),
-        );
+        ranges.extend(self.shards.listed_slots(self.facts, self.io).ranges());
         SlotSet::from_ranges(&ranges)
     }
 

@@ -1,34 +1,48 @@
-//! The primary of each slot: the node to which cluster clients send the slot's keys (P10).
+//! The roles of the nodes for cluster clients (P10). These functions serve the `CLUSTER` commands,
+//! redirects, and the commands on all keys of a cluster port.
 //!
-//! The primary is the holder of the slot's [share](flotilla_node_base::facts::slot_shares). The
-//! shard's leader has the slots without a share, and those whose holder can't serve. Any node can
-//! forward any command, so a wrong primary costs only a hop. But clients add up the primaries'
-//! keys, so all nodes should name the same ones: they judge a holder by whether the leader hears
-//! that node.
+//! Each shard has one *primary*: its leader. Any node can forward any command, so a wrong primary
+//! costs only a hop. As in Redis Cluster, a node has one role, since clients keep one for each
+//! address:
 //!
-//! A *share* is a range of one shard's slots that a follower's node holds, so that all nodes have
-//! cluster clients. These functions only read, and serve `CLUSTER` commands and redirects.
+//! | node | role | lists |
+//! |---|---|---|
+//! | leads shards | primary, and no replica of the shards that it follows | the shards that it leads |
+//! | follows | *replica* of the primary of one of its shards | the shards of that primary |
+//! | a client may know both this node and that primary as primaries | primary without slots | nothing |
 //!
-//! As in Redis Cluster, a node is a primary, or the *replica* of one primary, or has no keys. A
-//! replica lists and reads all keys of its primary. A node that lacks its slots only for a while is
-//! no replica: a client with an older map would count the primary's keys twice.
+//! So while each node holds one shard, all of a shard's nodes list that whole shard, and an old map
+//! is as good as a new one. Where nodes hold several shards, an election may change the *number* of
+//! primaries, and no answer is right for both maps (`node-io/led_slots.rs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::SlotSet;
 use flotilla_node_base::facts::Facts;
-use flotilla_node_base::facts::slot_shares::Share;
 use flotilla_node_io::Io;
 use flotilla_shard::{MemberState, NodeId, ShardId, Slot, SlotMap};
 
 use crate::leader_table::Leaders;
 use crate::replicas::Replicas;
 
+/// A range of one shard's slots, both ends included, and their primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlotRange {
+    /// The first slot of the range.
+    pub first: Slot,
+    /// The last slot of the range.
+    pub last: Slot,
+    /// The shard that owns the slots.
+    pub shard: ShardId,
+    /// The node that is announced as their primary.
+    pub node: NodeId,
+}
+
 /// The roles of the nodes, as cluster clients see them.
 #[derive(Clone, Debug)]
 pub struct Roles {
     /// All ranges of slots, ascending, each with its primary.
-    pub ranges: Vec<Share>,
+    pub ranges: Vec<SlotRange>,
     /// The primary of each replica.
     pub replicas: BTreeMap<NodeId, NodeId>,
 }
@@ -40,112 +54,70 @@ pub(super) struct Primaries<'a> {
 }
 
 impl Primaries<'_> {
-    /// The primary of a slot; `None` if that is a leader which this node does not reach.
+    /// The primary of a slot; `None` if this node reaches no leader of the slot's shard.
     pub(super) fn primary_of(&self, facts: &Facts, io: &Io, slot: Slot) -> Option<NodeId> {
-        match facts.share_of(slot) {
-            Some(share) if self.is_served(facts, io, share) => Some(share.node),
-            _ => self
-                .leaders
-                .reachable(facts, io, self.replicas, facts.map.as_ref()?.owner(slot)?)
-                .map(|(_, leader)| leader),
-        }
+        let shard = facts.map.as_ref()?.owner(slot)?;
+        self.leaders.reachable(facts, io, self.replicas, shard).map(|(_, leader)| leader)
     }
 
     /// All ranges of slots, ascending, each with the primary that this node announces.
-    pub(super) fn primaries(&self, facts: &Facts, io: &Io) -> Vec<Share> {
-        let mut primaries = Vec::new();
-        let mut shares = facts.slot_shares.iter().copied().peekable();
-        for &(first, last, shard) in facts.map.iter().flat_map(SlotMap::ranges) {
-            let Some(node) = self.announced_leader(facts, io, shard) else { continue };
-            if facts.share_of(first).is_none() {
-                primaries.push(Share { first, last, shard, node });
-            }
-            while let Some(share) = shares.next_if(|share| share.last <= last) {
-                primaries.push(if self.is_served(facts, io, share) {
-                    share
-                } else {
-                    Share { node, ..share }
-                });
-            }
-        }
-        primaries
+    pub(super) fn primaries(&self, facts: &Facts, io: &Io) -> Vec<SlotRange> {
+        let with_primary = |&(first, last, shard)| {
+            Some(SlotRange { first, last, shard, node: self.announced_leader(facts, io, shard)? })
+        };
+        facts.map.iter().flat_map(SlotMap::ranges).filter_map(with_primary).collect()
     }
 
     /// The primaries and replicas that this node announces.
     pub(super) fn roles(&self, facts: &Facts, io: &Io) -> Roles {
-        let with_primary = |node| Some((node, self.primary_of_replica(facts, io, node)?));
+        let ranges = self.primaries(facts, io);
+        let with_primary = |node| Some((node, primary_of_replica(facts, &ranges, node)?));
         let replicas = io.node_ids(facts).filter_map(with_primary).collect();
-        Roles { ranges: self.primaries(facts, io), replicas }
+        Roles { ranges, replicas }
     }
 
-    /// The primary as whose replica a node appears: the first primary of the node's first shard.
-    pub(super) fn primary_of_replica(
-        &self,
-        facts: &Facts,
-        io: &Io,
-        node: NodeId,
-    ) -> Option<NodeId> {
-        let leads = |shard: &ShardId| self.announced_leader(facts, io, *shard) == Some(node);
-        if facts.members.state_of(node) != MemberState::Active
-            || is_meant_as_primary(facts, io, node)
-            || facts.data_shards.iter().any(leads)
-        {
-            return None;
-        }
-        let ranges = facts.map.as_ref()?.ranges().iter();
-        let held = ranges.filter(|(.., shard)| facts.members.voters_of(*shard).contains(&node));
-        let &(first, _, shard) = held.min_by_key(|(.., shard)| *shard)?;
-        match facts.share_of(first) {
-            Some(share) if self.is_served(facts, io, share) => Some(share.node),
-            _ => self.announced_leader(facts, io, shard),
-        }
+    /// The primary as whose replica this node appears; `None` if this node is no replica.
+    pub(super) fn own_primary(&self, facts: &Facts, io: &Io) -> Option<NodeId> {
+        primary_of_replica(facts, &self.primaries(facts, io), facts.me)
     }
 
-    /// The shards whose keys this node counts for cluster clients, with the slots that count. Keys
-    /// that are pinned to a shard have slots of other shards, and count at its first primary.
+    /// The shards whose keys this node lists for cluster clients, ascending.
     ///
     /// A shard with only pinned keys counts at the primary of slot 0. That shard's leader may have
     /// no slots, and then no client asks the leader.
-    pub(super) fn counted_slots(&self, facts: &Facts, io: &Io) -> Vec<(ShardId, SlotSet)> {
-        let primaries = self.primaries(facts, io);
-        let listed = self.listed_primary(facts, io);
-        let mut counted = Vec::new();
-        for &shard in &facts.data_shards {
-            let ranges = || primaries.iter().copied().filter(|range| range.shard == shard);
-            let first = ranges().next().or(primaries.first().copied()).map(|range| range.node);
-            // The first primary counts all slots but those of the shard's other primaries.
-            let slots = if first == Some(listed) {
-                slots_of(ranges().filter(|range| range.node != listed)).complement()
-            } else {
-                slots_of(ranges().filter(|range| range.node == listed))
-            };
-            if !slots.is_empty() {
-                counted.push((shard, slots));
-            }
-        }
-        counted
+    pub(super) fn listed_shards(&self, facts: &Facts, io: &Io) -> Vec<ShardId> {
+        let ranges = self.primaries(facts, io);
+        let listed = listed_primary(facts, &ranges);
+        let is_listed = |shard: &ShardId| {
+            let range = ranges.iter().find(|range| range.shard == *shard).or(ranges.first());
+            range.is_some_and(|range| range.node == listed)
+        };
+        facts.data_shards.iter().copied().filter(is_listed).collect()
     }
 
-    /// The ranges of this node or, if the node is a replica, of its primary.
-    pub(super) fn own_ranges(&self, facts: &Facts, io: &Io) -> impl Iterator<Item = Share> + use<> {
-        let listed = self.listed_primary(facts, io);
-        self.primaries(facts, io).into_iter().filter(move |range| range.node == listed)
+    /// The slots of this node or, if the node is a replica, of its primary.
+    pub(super) fn listed_slots(&self, facts: &Facts, io: &Io) -> SlotSet {
+        let ranges = self.listed_ranges(facts, io).map(|range| (range.first, range.last));
+        SlotSet::from_ranges(&ranges.collect::<Vec<_>>())
     }
 
-    /// The slots that a tool which copies a Redis Cluster, node by node, expects from this node.
-    pub(super) fn copied_slots(&self, facts: &Facts, io: &Io) -> SlotSet {
-        slots_of(self.own_ranges(facts, io))
-    }
-
-    /// Records this node's ranges, so that a cluster client's `SCAN` still covers them after they
-    /// have gone to another node (`node-io/led_slots.rs`).
+    /// Records this node's ranges, for the clients that still expect them here after they have gone
+    /// to another node (`node-io/led_slots.rs`).
     pub(super) fn note_led_slots(&self, facts: &Facts, io: &mut Io) {
         let Some(map) = &facts.map else { return };
         // A scan can miss nothing in an empty shard, unless keys of its slots are pinned elsewhere.
         let is_empty = |shard: ShardId| !map.has_pins() && self.is_known_empty(facts, io, shard);
-        let own = self.own_ranges(facts, io).filter(|share| !is_empty(share.shard));
-        let ranges = own.map(|share| (share.first, share.last)).collect();
+        let listed = self.listed_ranges(facts, io).filter(|range| !is_empty(range.shard));
+        let ranges = listed.map(|range| (range.first, range.last)).collect();
         io.led_slots.update(ranges, facts.last_now.time);
+        let slots = self.listed_slots(facts, io);
+        io.led_slots.listed.update(slots, facts.last_now.time);
+    }
+
+    fn listed_ranges(&self, facts: &Facts, io: &Io) -> impl Iterator<Item = SlotRange> + use<> {
+        let ranges = self.primaries(facts, io);
+        let listed = listed_primary(facts, &ranges);
+        ranges.into_iter().filter(move |range| range.node == listed)
     }
 
     /// Whether this node knows that a shard has no keys. An empty table alone may be outdated.
@@ -162,26 +134,6 @@ impl Primaries<'_> {
         is_current && !io.has_reported_keys(facts, shard)
     }
 
-    /// The primary whose keys this node lists.
-    fn listed_primary(&self, facts: &Facts, io: &Io) -> NodeId {
-        self.primary_of_replica(facts, io, facts.me).unwrap_or(facts.me)
-    }
-
-    /// Whether the holder of a share serves it.
-    fn is_served(&self, facts: &Facts, io: &Io, Share { shard, node, .. }: Share) -> bool {
-        if !io.takes_cluster_clients(facts, node) {
-            return false;
-        }
-        // A holder always serves its own share. If it trusted a stale report of the leader, it
-        // would send the client to the leader, and the leader would send the client back.
-        if node == facts.me {
-            return true;
-        }
-        let by_leader =
-            self.heard_leader(facts, io, shard).and_then(|it| io.reports_hearing(it, node));
-        by_leader.unwrap_or_else(|| io.hears(facts, node, facts.last_now.time))
-    }
-
     /// A shard's leader or else its first voter, so that no reply waits for an election.
     fn announced_leader(&self, facts: &Facts, io: &Io, shard: ShardId) -> Option<NodeId> {
         self.heard_leader(facts, io, shard).or(facts.members.voters_of(shard).first().copied())
@@ -194,13 +146,31 @@ impl Primaries<'_> {
     }
 }
 
-/// Whether a node has slots whenever the cluster is healthy.
-fn is_meant_as_primary(facts: &Facts, io: &Io, node: NodeId) -> bool {
-    let is_preferred = |shard: &ShardId| facts.members.voters_of(*shard).first() == Some(&node);
-    let has_share = facts.slot_shares.iter().any(|share| share.node == node);
-    io.has_cluster_port(facts, node) && (has_share || facts.data_shards.iter().any(is_preferred))
+/// The primary whose keys this node lists.
+fn listed_primary(facts: &Facts, ranges: &[SlotRange]) -> NodeId {
+    primary_of_replica(facts, ranges, facts.me).unwrap_or(facts.me)
 }
 
-fn slots_of(shares: impl Iterator<Item = Share>) -> SlotSet {
-    SlotSet::from_ranges(&shares.map(|share| (share.first, share.last)).collect::<Vec<_>>())
+/// The primary as whose replica a node appears, given the primaries of all ranges.
+fn primary_of_replica(facts: &Facts, ranges: &[SlotRange], node: NodeId) -> Option<NodeId> {
+    if ranges.iter().any(|range| range.node == node) {
+        return None;
+    }
+    let shards: BTreeSet<ShardId> = ranges.iter().map(|range| range.shard).collect();
+    let voters = |shard: &ShardId| facts.members.voters_of(*shard);
+    let prefers = |shard: &ShardId, leader: NodeId| voters(shard).first() == Some(&leader);
+    let preferring = shards.iter().find(|shard| prefers(shard, node));
+    let held = shards.iter().find(|shard| voters(shard).contains(&node));
+    // A node without replicas may have been the primary of the only shard.
+    let only = shards.first().filter(|_| shards.len() == 1);
+    let followed = preferring.or(held).or(only)?;
+    let primary = ranges.iter().find(|range| range.shard == *followed)?.node;
+
+    // A client that knows both nodes as primaries would count the keys twice.
+    let was_primary = preferring.is_some() || facts.members.state_of(node) != MemberState::Active;
+    let has_other_shard = shards.iter().any(|shard| shard != followed && prefers(shard, primary));
+    if was_primary && has_other_shard {
+        return None;
+    }
+    Some(primary)
 }

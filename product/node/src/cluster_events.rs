@@ -95,7 +95,6 @@ impl Node {
         self.adopt_layout(&record.layout, now);
         let Self { facts, io, cluster, .. } = self;
         facts.map = Some(record.map.clone());
-        facts.divide_slots();
         facts.record = Some(record);
         cluster.begin_with_map(facts, io);
         self.requests.open_queues(&self.facts);

@@ -84,7 +84,6 @@ impl Node {
         self.send_probes(&audience, now);
         // The tick also serves as the timer for the slots that cluster clients expect here.
         self.shards.note_led_slots(&self.facts, &mut self.io);
-        self.clients.note_copied_slots(&self.facts, &self.io, &self.shards);
         self.send_report(&audience, tick.ends_period, now);
         self.shards.watch_lease_holders(&self.facts, &mut self.io, tick, now.time);
         self.count_outages(tick, now);

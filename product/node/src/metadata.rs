@@ -58,12 +58,7 @@ impl Node {
     /// Copies the settings that the meta shard stores with the placement of keys to the facts.
     fn copy_settings(&mut self) {
         let Self { facts, io, shards, sharding, .. } = self;
-        let leader_zone = sharding.leader_zone();
-        if facts.cluster_settings.leader_zone != leader_zone {
-            facts.cluster_settings.leader_zone = leader_zone;
-            // Nodes outside that zone get no share of the slots.
-            facts.divide_slots();
-        }
+        facts.cluster_settings.leader_zone = sharding.leader_zone();
         if facts.cluster_settings.sentinel_name != sharding.sentinel_name() {
             sharding.sentinel_name().clone_into(&mut facts.cluster_settings.sentinel_name);
         }

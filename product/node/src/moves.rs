@@ -69,7 +69,6 @@ impl Node {
         clients.before_new_map(facts, io, shards, &map);
         facts.data_shards = map.shards().into_iter().collect();
         facts.map = Some(map);
-        facts.divide_slots();
         // The queues need the new shards and generations before any command is planned again.
         requests.open_queues(facts);
         sharding.on_new_map();

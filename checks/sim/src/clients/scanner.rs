@@ -13,6 +13,9 @@
 //! An election, a lost link or a silent node can give slots to another primary and back between two
 //! equal maps. So a round judges only `SCAN` if one of its primaries has changed its map meanwhile.
 //!
+//! None of these excuses applies while one shard has all slots: any map of that time must do. So
+//! some rounds then go by the map of an earlier round.
+//!
 //! In some runs the scanner uses plain ports, where one node has all keys.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +37,8 @@ const PACE: Micros = 240 * MILLI;
 const PATIENCE: Micros = 2 * SECOND;
 /// The number of keys that stay. Nearly always, each of five primaries has one.
 const STAYING: usize = 16;
+/// The chance that a round goes by an earlier map of one shard.
+const OLD_MAP_PERCENT: u64 = 50;
 
 /// The client.
 #[derive(Debug)]
@@ -43,6 +48,8 @@ pub(super) struct Scanner {
     port: PortKind,
     /// Whether the cluster has acknowledged the keys that stay.
     has_keys: bool,
+    /// An earlier round's map of one shard, and the epoch of its placement of keys.
+    old_map: Option<(Vec<Range>, u64)>,
     round: Option<Round>,
 }
 
@@ -105,7 +112,8 @@ impl Scanner {
         if let Some(first) = pollers.first() {
             first.wake_after(cluster, MILLI);
         }
-        Self { pollers, port: port.unwrap_or(PortKind::Plain), has_keys: false, round: None }
+        let port = port.unwrap_or(PortKind::Plain);
+        Self { pollers, port, has_keys: false, old_map: None, round: None }
     }
 
     /// One of the keys that stay, for the operator who moves keys.
@@ -254,7 +262,9 @@ impl Scanner {
         }
         match purpose {
             Purpose::Map => return self.on_map(cluster, reply),
-            Purpose::SameMap if map_in(cluster, reply)? != round.map => return Err(Break::Void),
+            Purpose::SameMap if !round.may_go_on(&map_in(cluster, reply)?) => {
+                return Err(Break::Void);
+            }
             Purpose::Name if !round.map.iter().any(|it| it.1 == *reply && it.2 == at) => {
                 return Err(Break::Void);
             }
@@ -278,7 +288,16 @@ impl Scanner {
     }
 
     fn on_map(&mut self, cluster: &mut Cluster, reply: &Value) -> Result<(), Break> {
-        let map = map_in(cluster, reply)?;
+        let mut map = map_in(cluster, reply)?;
+        let epoch = cluster.checkers.slots.newest_epoch();
+        if is_of_one_shard(&map) {
+            match &self.old_map {
+                Some((old, at)) if *at == epoch && cluster.random.chance(OLD_MAP_PERCENT) => {
+                    map.clone_from(old);
+                }
+                _ => self.old_map = Some((map.clone(), epoch)),
+            }
+        }
         let primaries: BTreeSet<usize> = map.iter().map(|(.., machine)| *machine).collect();
         if !primaries.iter().all(|at| self.pollers[*at].is_connected()) {
             self.round = None;
@@ -319,6 +338,11 @@ impl Round {
         Ok(())
     }
 
+    /// Whether the round counts, if one of its primaries has this map.
+    fn may_go_on(&self, map: &[Range]) -> bool {
+        *map == self.map || (is_of_one_shard(map) && is_of_one_shard(&self.map))
+    }
+
     /// Whether a primary has changed its map since the scanner asked, if only for a moment.
     fn has_map_changed(&self, cluster: &Cluster) -> bool {
         let mut announced = self.map.iter().filter_map(|(.., at)| cluster.hosts.announced.get(at));
@@ -334,7 +358,8 @@ impl Round {
         cluster.counters.scans_checked += 1;
         cluster.counters.scans_without_a_node += u64::from(self.lacks_node);
         cluster.counters.scans_across_moves += u64::from(has_moved);
-        if (has_moved || self.has_map_changed(cluster)) && !self.map.is_empty() {
+        let has_new_primaries = !is_of_one_shard(&self.map) && self.has_map_changed(cluster);
+        if (has_moved || has_new_primaries) && !self.map.is_empty() {
             return Ok(());
         }
         let mut listed = BTreeSet::new();
@@ -349,6 +374,10 @@ impl Round {
         }
         Ok(())
     }
+}
+
+fn is_of_one_shard(map: &[Range]) -> bool {
+    map.len() == 1
 }
 
 /// Whether a member of the cluster is down.

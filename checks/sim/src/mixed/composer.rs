@@ -423,19 +423,16 @@ impl Composer {
         }))
     }
 
-    /// Draws a command for a cluster port. There, listings and the patterns of `SORT` see only some
-    /// of the keys.
+    /// Draws a command for a cluster port. There, listings, flushes and the patterns of `SORT` see
+    /// only some of the keys.
     fn cluster_step(&mut self, caller: Caller, theme: &Theme, is_queued: bool) -> Step {
         let is_read_only = caller.cluster_client.is_some_and(|client| client.is_read_only);
         if is_read_only && !is_queued && self.random().chance(30) {
             let key = self.random().position(theme.used_keys);
             return theme.read(theme.plain_read(key), key);
         }
-        let may_flush = caller.role == Role::Default && !is_queued;
         self.step_on(theme, theme.own_key(caller), |spec| {
-            let is_flush = is_of_keyspace(spec) && spec.is_write();
-            let has_keys = spec.has_keys() && !is_among(spec, "sort sort_ro");
-            has_keys || is_publish(spec) || (is_flush && may_flush)
+            (spec.has_keys() && !is_among(spec, "sort sort_ro")) || is_publish(spec)
         })
     }
 

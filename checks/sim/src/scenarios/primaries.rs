@@ -1,5 +1,5 @@
 //! A cluster client that asks every primary gets each key and each event once (P10). A replica
-//! lists and reads the keys of its primary.
+//! lists and reads the keys of its primary, and a flush deletes the keys of one primary.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +11,14 @@ use super::conversation::Conversation;
 use crate::clock::MILLI;
 use crate::world::World;
 
-const KEYS: usize = 24;
+/// The number of keys that the primaries have together.
+pub(super) const KEYS: usize = 24;
 
 /// The keys that each primary should have, by machine.
 pub(super) type KeysByPrimary = BTreeMap<usize, Vec<String>>;
 
 /// Writes keys into an empty and calm cluster, by the map of one machine. Checks each primary's
-/// answers, and that one flush removes all keys.
+/// answers, and then flushes them all.
 pub(super) fn check_primaries(world: &mut World, at: usize) -> Result<KeysByPrimary, String> {
     let primaries = keys_by_primary(world, at)?;
     let mut clients = Vec::new();
@@ -43,21 +44,41 @@ pub(super) fn check_primaries(world: &mut World, at: usize) -> Result<KeysByPrim
         let keys = &primaries[&primary];
         let client = Conversation::open_port(world, replica, PortKind::Cluster)?;
         check_listings(world, client, keys, "slave")?;
+        client.send(world, &[&["FLUSHALL"]]);
+        let refusal = client.replies(world)?.remove(0);
+        if !refusal.as_error().is_some_and(|error| error.starts_with("READONLY")) {
+            return Err(format!("a replica answers a flush with {refusal:?}"));
+        }
         client.ask(world, &[&["READONLY"]])?;
         for key in keys {
             client.ask(world, &[&["GET", key]])?;
         }
     }
-    let (client, ..) = *world.cluster.random.pick(&clients);
-    let flushes: [&[&[&str]]; 3] = [
-        &[&["FLUSHDB"]],
-        &[&["MULTI"], &["FLUSHALL"], &["EXEC"]],
-        &[&["EVAL", "return redis.call('FLUSHALL')", "0"]],
-    ];
-    let flush = *world.cluster.random.pick(&flushes);
-    client.ask(world, flush)?;
-    let left = Conversation::open(world, at)?.ask(world, &[&["KEYS", "*"]])?;
-    expect("the keys after a flush", texts(elements(&left[0])), &[])?;
+    let plain = Conversation::open(world, at)?;
+    let mut left: Vec<String> = primaries.values().flatten().cloned().collect();
+    for (client, _, keys) in &clients {
+        let flushes: [&[&[&str]]; 3] =
+            [&[&["FLUSHDB"]], &[&["FLUSHALL", "ASYNC"]], &[&["MULTI"], &["FLUSHALL"], &["EXEC"]]];
+        let flush = *world.cluster.random.pick(&flushes);
+        client.ask(world, flush)?;
+        left.retain(|key| !keys.contains(key));
+        let listed = plain.ask(world, &[&["KEYS", "*"]])?;
+        expect("the keys after a flush", texts(elements(&listed[0])), &left)?;
+    }
+    Ok(primaries)
+}
+
+/// Writes some keys for each primary, and returns them in order.
+#[cfg(test)]
+pub(super) fn fill(world: &mut World, at: usize) -> Result<KeysByPrimary, String> {
+    let mut primaries = keys_by_primary(world, at)?;
+    let writer = Conversation::open(world, at)?;
+    for keys in primaries.values_mut() {
+        keys.sort();
+        for key in keys {
+            writer.ask(world, &[&["SET", key, "0"]])?;
+        }
+    }
     Ok(primaries)
 }
 

@@ -2,6 +2,7 @@
 
 mod backlogs;
 mod cluster_copiers;
+mod cluster_primaries;
 mod cluster_replicas;
 mod cluster_scans;
 mod dead_links;
@@ -12,20 +13,17 @@ mod leased_mixes;
 mod leaving_nodes;
 mod recovering_indexes;
 mod sick_holders;
-mod slot_shares;
 mod slow_reads;
 mod split_networks;
 mod splits;
 mod subscribers;
 
-use flotilla_node::PortKind;
 use flotilla_resp::Value;
 use flotilla_shard::ShardId;
 
 use super::conversation::{Conversation, key_in};
 use super::costs::{check_costs, quiet_world};
 use super::delays::run_delays;
-use super::steps::join_one;
 use crate::check::locks::locked;
 use crate::clock::{MILLI, SECOND};
 use crate::cluster::Loss;
@@ -82,18 +80,6 @@ fn a_queue_of_orphaned_transactions_ends_after_one_timeout() -> Result<(), Strin
 }
 
 #[test]
-fn cluster_port_of_a_node_without_slots_lists_no_keys() -> Result<(), String> {
-    let world = &mut world_with_joiners(1)?;
-    let fourth = join_one(world)?;
-    await_balance(world)?;
-    Conversation::open(world, fourth)?.ask(world, &[&["SET", "key", "value"]])?;
-    let client = Conversation::open_port(world, fourth, PortKind::Cluster)?;
-    let replies = client.ask(world, &[&["DBSIZE"], &["KEYS", "*"], &["RANDOMKEY"]])?;
-    assert_eq!(replies, [Value::Integer(0), Value::Array(Vec::new()), Value::Null]);
-    Ok(())
-}
-
-#[test]
 fn destination_behind_misleading_options_lands_in_its_shard() -> Result<(), String> {
     const SCRIPT: &str = "return(redis.call(unpack(ARGV)))";
     let world = &mut quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 3)?;
@@ -124,6 +110,11 @@ fn world_with_joiners(joiners: usize) -> Result<World, String> {
 
 fn world_of_one_shard() -> Result<World, String> {
     quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 1)
+}
+
+/// Each of the three nodes leads one shard, and follows the other two.
+fn world_of_three_shards() -> Result<World, String> {
+    quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 3)
 }
 
 fn world_of_two_shards() -> Result<World, String> {

@@ -109,8 +109,8 @@ const PORTS: &str = "\
 | keys | all | keys in [the node's slots](sharding.md#cluster-clients); after `READONLY`, also \
 reads of the shards and the primary that it replicates; other keys return `MOVED` |
 | `KEYS`, `SCAN`, `DBSIZE` | the whole keyspace | the slots of the node, or of a replica's primary |
-| `FLUSHALL`, `FLUSHDB` | the whole keyspace | the whole keyspace, also at a node whose `ROLE` is \
-`slave`, where Redis answers `READONLY` |
+| `FLUSHALL`, `FLUSHDB` | the whole keyspace | the slots of the node; a replica answers \
+`READONLY` |
 | databases | 16 | 1 |
 ";
 

@@ -144,7 +144,7 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         summary: "Returns the ID of this node's shard.",
         since: "7.2.0",
         difference: "A node may hold replicas of several shards; the reply identifies the first \
-                     shard, or share of a shard, whose slots the node has.",
+                     shard whose slots the node has.",
         route: Route::Local(Local::Cluster(ClusterVerb::MyShardId)),
         ..CLUSTER
     },

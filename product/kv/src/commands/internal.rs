@@ -28,12 +28,10 @@ use flotilla_resp::encode;
 use super::generic::whole;
 use super::transactions::two_phase;
 use super::{NODE, backlog, feeds, metadata, search};
-use crate::args::{Args, ArgsBuf};
 use crate::command::{Combine, Cost, Merge, Role, Route, Run, Spec, find};
 use crate::execute::{Failure, compound, home_call, lending, read_batch};
 use crate::internal::Internal;
 use crate::publications;
-use crate::scope::SlotSet;
 
 /// The template of a request whose arguments are pairs of a key and an encoded command.
 const COMPOUND: Spec = Spec {
@@ -181,7 +179,7 @@ const READ_LOCKED: Spec = Spec {
     ..FEED_CLOSE
 };
 
-/// `DBSIZE` for some slots. See [`Spec::within_slots`], also for the next two rows.
+/// `DBSIZE` for some slots. Only logs and nodes of levels 4 and 5 have this row and the next two.
 const DBSIZE_IN: Spec = Spec {
     name: "flotilla|dbsize_in",
     arity: 3,
@@ -300,23 +298,5 @@ impl Internal {
             Internal::VERBS.iter().map(|verb| row(verb).expect("each verb has a row")).collect()
         });
         ROWS[self as usize]
-    }
-}
-
-impl Spec {
-    /// Rewrites `DBSIZE`, `KEYS`, `RANDOMKEY` or `SCAN` to cover only `slots`, which must not be
-    /// empty. A node needs that for a cluster client, to which it announces only some slots of a
-    /// shard. Returns `None` for any other command.
-    pub fn within_slots(&self, args: Args<'_>, slots: &SlotSet) -> Option<ArgsBuf> {
-        let slots = slots.to_text();
-        if self.route == Route::Scan {
-            let mut scan = ArgsBuf::from(args);
-            scan.push(b"SLOTS");
-            scan.push(slots.as_bytes());
-            return Some(scan);
-        }
-        let limited = Internal::decode(format!("{}_in", self.name).as_bytes())?;
-        let arguments = [slots.as_bytes()].into_iter().chain(args.iter().skip(1));
-        Some(limited.encode(arguments).with_context_of(args))
     }
 }

@@ -29,7 +29,7 @@ use smallvec::SmallVec;
 use crate::args::Args;
 use crate::command::{Effect, Event, Events, Role, Spec, stream_reads};
 use crate::commands::stream::trims_oldest_only;
-use crate::feed::Tag;
+use crate::feed::{Tag, is_flush_by_key};
 use crate::functions::library_codes;
 use crate::keyspace::{BEFORE_ANY_EXPIRY_MS, Entry, Feeds, Keyspace, TableId};
 use crate::level::Gate;
@@ -249,7 +249,8 @@ impl<'a> Recording<'a> {
         let has_failed = reply.starts_with(b"-");
         // A write without keys is a flush or a swap of databases.
         if !self.spec.has_keys() && !has_failed {
-            return feeds.push_args(Tag::Databases, self.args);
+            let tag = if is_flush_by_key(self.args) { Tag::ShardFlush } else { Tag::Databases };
+            return feeds.push_args(tag, self.args);
         }
         // The command has changed nothing, so its expired keys and fields are still stored here.
         // This takes back the removals that `add_key` has recorded for them.

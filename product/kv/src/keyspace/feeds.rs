@@ -386,6 +386,26 @@ impl Keyspace {
         });
     }
 
+    /// Records for the readers that all keys of these databases are about to be removed.
+    pub(crate) fn feed_removal_of_all(&mut self, databases: impl Iterator<Item = u8>) {
+        if !self.has_readers() {
+            return;
+        }
+        self.with_feeds(|keyspace, feeds| {
+            for database in databases.filter(|it| keyspace.database_len(*it).0 > 0) {
+                keyspace.keys_of_database(database, BEFORE_ANY_EXPIRY_MS, &mut |key| {
+                    feeds.push(Tag::Command, database, &[b"DEL", key]);
+                });
+            }
+        });
+    }
+
+    /// Whether the shard has a backlog or a feed.
+    #[inline]
+    pub(crate) fn has_readers(&self) -> bool {
+        self.feeds().is_some_and(Feeds::has_readers)
+    }
+
     /// Records the removal of up to `at_most` fields of a hash that have expired at `now_ms`.
     pub(crate) fn feed_expired_fields(
         &mut self,

@@ -92,9 +92,8 @@ gates! {
     CheckedArchives = 4,
     /// A write with a long reply waits until its node has fetched the earlier replies.
     PostponedWrites = 4,
-    /// A follower's node may get a *share* of its shard's slots. The node announces that share to
-    /// cluster clients, and lists only the keys of that share.
-    SlotShares = 4,
+    /// A `SCAN` may be limited to some slots.
+    ScansOfSlots = 4,
 
     /// The definition of a search index may have `GEOSHAPE` and `PHONETIC`.
     ShapesAndPhonetics = 5,
@@ -145,6 +144,8 @@ gates! {
     WholeStreamReplies = 6,
     /// A change of a stream's consumer groups, producers or last id breaks no watch.
     UnwatchedGroups = 6,
+    /// A flush may cover only some shards, and its effects then name each key.
+    FlushesByKey = 6,
 }
 
 impl Gate {

@@ -24,6 +24,7 @@ use crate::entry::{Chunk, EntryView};
 use crate::execute::home_call::{commands_of, is_long_call};
 use crate::execute::options::Comparison;
 use crate::execute::{BYTES_PER_ELEMENT, ELEMENT_BYTES, MAX_VALUE_BYTES, compound};
+use crate::feed::is_flush_by_key;
 use crate::level::Gate;
 use crate::parse::parse_i64;
 use crate::scripts::{ScriptCall, is_long, level_of_call};
@@ -56,9 +57,13 @@ impl Machine {
         let may_release_work = || {
             self.state.lock_queue().is_some_and(|it| it.has_deferred() || self.moves.is_active())
         };
+        // For its readers, a shard may have to name each key of a flush.
+        let keyspace = &self.state.keyspace;
+        let may_walk_keys = || keyspace.has_readers() && keyspace.len() as usize > elements;
         // Most shards have only small values, and their short entries need no estimate.
-        (self.state.keyspace.has_had_large_value
+        (keyspace.has_had_large_value
             || entry.len() / ELEMENT_BYTES > elements
+            || may_walk_keys()
             || may_release_work())
             && self.estimate(entry, elements) > elements
     }
@@ -155,6 +160,7 @@ impl Machine {
                     self.moves.commit_work(&self.state.keyspace)
                 }
                 Cost::Arguments if scans_strings(spec) || compares_digest(spec, args) => values(),
+                Cost::Arguments if flushes_by_key(spec, args) => self.state.keyspace.len() as usize,
                 Cost::Arguments if draws_key(spec) => DRAW_ELEMENTS,
                 Cost::Arguments if pads_string(spec) => self.cost_of_padding(spec, args),
                 Cost::Arguments | Cost::Page => self.cost_by_options(spec, args).unwrap_or(0),
@@ -250,6 +256,11 @@ fn pads_string(spec: &Spec) -> bool {
     spec.padding.is_some()
         && matches!(spec.family, Family::String | Family::Bitmap)
         && spec.has_one_key()
+}
+
+/// Whether a command is a flush whose effects name each key.
+fn flushes_by_key(spec: &Spec, args: Args<'_>) -> bool {
+    matches!(spec.role, Role::FlushAll | Role::FlushDatabase) && is_flush_by_key(args)
 }
 
 /// Whether a command is `RANDOMKEY`.

@@ -36,6 +36,8 @@ pub struct Client {
     pub(super) connected: Connected,
     /// The time at which the client connected.
     pub(super) since: Time,
+    /// The time at which the client last read the map of slots here, or else connected.
+    pub(crate) map_read_at: Time,
     pub(super) last_input_at: Time,
     /// All bytes that have arrived on the connection.
     pub(super) received_bytes: u64,
@@ -102,6 +104,7 @@ impl Client {
         let mut client = Self {
             connected,
             since: now.time,
+            map_read_at: now.time,
             last_input_at: now.time,
             received_bytes: 0,
             session: Session::new(users),

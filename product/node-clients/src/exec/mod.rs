@@ -43,7 +43,7 @@ use flotilla_resp::encode;
 use flotilla_shard::{META, ShardId};
 
 use crate::connection::{Client, Queued};
-use crate::plan::CommandPlanner;
+use crate::plan::{CommandPlanner, FLUSH_AT_REPLICA};
 use crate::pubsub::message_of;
 use crate::scripts::{NodeView, Scripts, TransactionScripts, is_script};
 
@@ -412,5 +412,6 @@ fn may_grow(
 /// Whether one command's reply rejects or redirects the whole transaction.
 fn fails_transaction(reply: &[u8]) -> bool {
     is_refusal(reply)
+        || reply == FLUSH_AT_REPLICA
         || matches!(ErrorCode::of(reply), Some(ErrorCode::Moved | ErrorCode::CrossSlot))
 }

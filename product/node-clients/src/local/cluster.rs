@@ -21,11 +21,10 @@ use std::fmt::Write;
 
 use flotilla_kv::command::ClusterVerb;
 use flotilla_node_base::event::PortKind;
-use flotilla_node_base::facts::slot_shares::Share;
 use flotilla_node_base::small_map::SmallMap;
-use flotilla_node_shards::primaries::Roles;
+use flotilla_node_shards::primaries::{Roles, SlotRange};
 use flotilla_resp::encode;
-use flotilla_shard::{META, NodeId, SLOTS, Slot, slot_of};
+use flotilla_shard::{META, MemberState, NodeId, SLOTS, Slot, slot_of};
 
 use super::{View, error_about, integer, text};
 use crate::connection::{Client, Protocol, reachable_ip};
@@ -104,7 +103,7 @@ pub(super) struct Topology<'a> {
     dialled: &'a str,
     nodes: SmallMap<u32, &'a NodeStatus>,
     /// The ranges with their masters, ascending.
-    ranges: Vec<Share>,
+    ranges: Vec<SlotRange>,
     /// All nodes shown as the master of some range.
     masters: BTreeSet<u32>,
     /// The master of each replica.
@@ -122,11 +121,13 @@ impl<'a> Topology<'a> {
         Self { status, dialled, nodes, ranges, masters, replicas }
     }
 
-    /// A master, then its replicas.
+    /// A master, then its replicas. Clients should not begin to read at a replica that leaves.
     fn members(&self, master: NodeId) -> Vec<&'a NodeStatus> {
+        let status_of = |node: &NodeId| self.nodes.get(&node.0).copied();
         let replicas = self.replicas.iter().filter(|(_, of)| **of == master);
-        let members = [master].into_iter().chain(replicas.map(|(replica, _)| *replica));
-        members.filter_map(|node| self.nodes.get(&node.0).copied()).collect()
+        let replicas = replicas.filter_map(|(replica, _)| status_of(replica));
+        let staying = replicas.filter(|replica| replica.state == MemberState::Active);
+        status_of(&master).into_iter().chain(staying).collect()
     }
 
     /// The IP at which the client can reach a node.
@@ -153,10 +154,10 @@ impl<'a> Topology<'a> {
         }
     }
 
-    /// `CLUSTER SHARDS`: an entry for each master of each shard.
+    /// `CLUSTER SHARDS`: an entry for each shard.
     fn shards(&self, out: &mut Vec<u8>) {
         let mut entries = BTreeMap::<_, Vec<Slot>>::new();
-        for Share { first, last, shard, node } in &self.ranges {
+        for SlotRange { first, last, shard, node } in &self.ranges {
             entries.entry((shard.0, node.0)).or_default().extend([*first, *last]);
         }
         encode::array_header(out, entries.len());
@@ -226,7 +227,7 @@ impl<'a> Topology<'a> {
             self.status.epoch,
             if node.linked { "connected" } else { "disconnected" },
         );
-        for Share { first, last, .. } in self.ranges.iter().filter(|it| it.node.0 == node.id) {
+        for SlotRange { first, last, .. } in self.ranges.iter().filter(|it| it.node.0 == node.id) {
             _ = if first == last {
                 write!(line, " {first}")
             } else {
@@ -239,12 +240,6 @@ impl<'a> Topology<'a> {
     /// The master shown for a node; `None` for a master.
     pub(super) fn master_of(&self, node: u32) -> Option<&'a NodeStatus> {
         self.nodes.get(&self.replicas.get(&NodeId(node))?.0).copied()
-    }
-
-    /// The first range in the lowest shard of a master, or of a replica's master.
-    fn first_range_of(&self, node: u32) -> Option<&Share> {
-        let master = self.master_of(node).map_or(node, |master| master.id);
-        self.ranges.iter().filter(|range| range.node.0 == master).min_by_key(|range| range.shard)
     }
 
     /// `CLUSTER INFO`. The state is `ok` while every slot has an owner with a known leader.
@@ -306,15 +301,13 @@ impl<'a> Topology<'a> {
         self.nodes.get(&self.status.me).map_or("", |node| node.name.as_str())
     }
 
-    /// A 40-digit hex name for this node's first entry in `CLUSTER SHARDS`. The name consists of
-    /// the cluster's id, the number of the shard's masters before this one, and the shard's number.
+    /// A 40-digit hex name for this node's first entry in `CLUSTER SHARDS`: the cluster's id, and
+    /// the number of the shard.
     fn my_shard_name(&self) -> String {
-        let (share, shard) = self.first_range_of(self.status.me).map_or((0, META), |own| {
-            let before =
-                self.ranges.iter().filter(|it| it.shard == own.shard && it.first < own.first);
-            (before.map(|range| range.node).collect::<BTreeSet<_>>().len(), own.shard)
-        });
-        format!("{:0<32.32}{share:04x}{:04x}", self.status.cluster, shard.0)
+        let master = self.master_of(self.status.me).map_or(self.status.me, |master| master.id);
+        let own = self.ranges.iter().filter(|range| range.node.0 == master);
+        let shard = own.map(|range| range.shard).min().unwrap_or(META);
+        format!("{:0<32.32}{:08x}", self.status.cluster, shard.0)
     }
 }
 

@@ -59,7 +59,6 @@ use flotilla_shard::{META, ShardId};
 
 use self::format::{CommandSet, Format, NEWER_VERSION, NeededVersions};
 use self::handshake::{Configured, Handshake, Resume};
-use self::slots::AnnouncedSlots;
 use self::transfer::Transfer;
 use crate::connection::{Client, Connections};
 
@@ -73,8 +72,6 @@ pub struct RedisReplicas {
     handshakes: IdMap<ConnId, Handshake>,
     /// The readers that get a copy or the stream of changes.
     pub transfers: BTreeMap<ConnId, Transfer>,
-    /// The slots that this node's cluster port sends.
-    announced: AnnouncedSlots,
     /// The time of the next `advance`; 0 for at once.
     due_at: Time,
     needed_versions: NeededVersions,
@@ -85,7 +82,6 @@ struct TransferEnv<'a> {
     facts: &'a Facts,
     io: &'a mut Io,
     shards: &'a Shards,
-    announced: &'a AnnouncedSlots,
     requests: &'a mut Requests,
     client: &'a mut Client,
     needed_versions: &'a mut NeededVersions,
@@ -131,7 +127,6 @@ impl RedisReplicas {
         Self {
             handshakes: IdMap::default(),
             transfers: BTreeMap::new(),
-            announced: AnnouncedSlots::default(),
             due_at: Time::NEVER,
             needed_versions: NeededVersions::default(),
         }
@@ -189,7 +184,7 @@ impl RedisReplicas {
         if handshake.is_native {
             admit_native(client)?;
         } else if client.port_kind() == PortKind::Cluster && !handshake.wants_all_slots {
-            handshake.slots = Some(self.announced.admit(facts, io, shards, client)?);
+            handshake.slots = Some(slots::admit(facts, io, shards, client)?);
         }
         // A Redis replica gets a copy unless it can probably continue. Other readers get an error.
         // This node's replica of the meta shard may lag, so the transfer checks again at the
@@ -225,12 +220,6 @@ impl RedisReplicas {
         let transfer = Transfer::new(facts, feed, handshake, resume, format);
         self.due_at = Time(0);
         Ok(self.transfers.entry(conn).or_insert(transfer).open_requests(facts))
-    }
-
-    /// Looks at the node's slots. The next [`RedisReplicas::advance`] ends the transfers that have
-    /// begun with other slots.
-    pub(crate) fn note_slots(&mut self, facts: &Facts, io: &Io, shards: &Shards) {
-        self.announced.update(facts, io, shards);
     }
 
     /// If a client waits for its feeds, returns the reply that replaces that of the shards. `None`
@@ -277,7 +266,6 @@ impl RedisReplicas {
                 facts,
                 io,
                 shards,
-                announced: &self.announced,
                 requests,
                 client,
                 needed_versions: &mut self.needed_versions,

@@ -92,8 +92,8 @@ impl Output {
     /// Writes an effect, or notes its loss. Returns the number of commands.
     fn effect(&mut self, tag: Tag, words: Args<'_>, known: CommandSet) -> usize {
         let (needed, loss) = match tag {
-            // A Redis replica gets no users and settings.
-            Tag::Settings => return 0,
+            // A Redis replica gets no users and settings, and of a shard's flush only the `DEL`s.
+            Tag::Settings | Tag::ShardFlush => return 0,
             Tag::Loss => {
                 self.losses.extend(KeyLoss::of_item(words).filter(|it| self.has_key(&it.key)));
                 return 0;

@@ -20,7 +20,6 @@ use flotilla_kv::{Args, ArgsBuf, SlotSet};
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;
 use flotilla_node_shards::Shards;
-use flotilla_raft::Time;
 use flotilla_shard::{SLOTS, Slot, slot_of};
 
 use crate::connection::Client;
@@ -34,53 +33,28 @@ const PRIMARY_WITHOUT_PORT: &str = "NOMASTERLINK another primary has no cluster 
 /// So many of a replication id's 20 bytes name its slots. Clients can't guess the others.
 const FINGERPRINT_BYTES: usize = 8;
 
-/// The slots that this node's cluster port sends, and the time of their last change.
-#[derive(Debug, Default)]
-pub(super) struct AnnouncedSlots {
-    slots: Arc<SlotSet>,
-    changed_at: Time,
-}
-
-impl AnnouncedSlots {
-    /// Records the node's present slots and, if they have changed, the time.
-    pub(super) fn update(&mut self, facts: &Facts, io: &Io, shards: &Shards) {
-        let slots = shards.copied_slots(facts, io);
-        if slots != *self.slots {
-            *self = Self { slots: Arc::new(slots), changed_at: facts.last_now.time };
-        }
+/// The slots for a new transfer to a client of the cluster port, or the error for that client.
+pub(super) fn admit(
+    facts: &Facts,
+    io: &Io,
+    shards: &Shards,
+    client: &Client,
+) -> Result<ReplicaSlots, &'static str> {
+    let listed = &io.led_slots.listed;
+    if client.connected_at() < listed.changed_at {
+        return Err(CHANGED);
     }
-
-    /// The slots for a new transfer to this client, or the error for the client.
-    pub(super) fn admit(
-        &mut self,
-        facts: &Facts,
-        io: &Io,
-        shards: &Shards,
-        client: &Client,
-    ) -> Result<ReplicaSlots, &'static str> {
-        self.update(facts, io, shards);
-        if client.connected_at() < self.changed_at {
-            return Err(CHANGED);
-        }
-        let slots = ReplicaSlots(Arc::clone(&self.slots));
-        let primaries = shards.primaries(facts, io);
-        let mut others: Vec<_> = primaries.iter().map(|range| range.node).collect();
-        others.retain(|node| *node != facts.me);
-        others.sort_unstable();
-        others.dedup();
-        // The map names such a node's plain port, which sends all keys.
-        if !slots.is_whole()
-            && others.iter().any(|node| cluster_address(facts, io, *node).is_none())
-        {
-            return Err(PRIMARY_WITHOUT_PORT);
-        }
-        Ok(slots)
+    let slots = ReplicaSlots(Arc::clone(&listed.slots));
+    let primaries = shards.primaries(facts, io);
+    let mut others: Vec<_> = primaries.iter().map(|range| range.node).collect();
+    others.retain(|node| *node != facts.me);
+    others.sort_unstable();
+    others.dedup();
+    // The map names such a node's plain port, which sends all keys.
+    if !slots.is_whole() && others.iter().any(|node| cluster_address(facts, io, *node).is_none()) {
+        return Err(PRIMARY_WITHOUT_PORT);
     }
-
-    /// Whether these slots are still those of this node.
-    pub(super) fn are(&self, slots: &ReplicaSlots) -> bool {
-        self.slots == slots.0
-    }
+    Ok(slots)
 }
 
 /// The slots of one transfer.

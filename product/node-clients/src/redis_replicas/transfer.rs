@@ -251,7 +251,12 @@ impl Transfer {
             return Ok(Time::NEVER);
         }
         // Another primary now sends some of these keys, or no primary sends the new ones.
-        if self.handshake.slots.as_ref().is_some_and(|slots| !env.announced.are(slots)) {
+        if self
+            .handshake
+            .slots
+            .as_ref()
+            .is_some_and(|slots| slots.0 != env.io.led_slots.listed.slots)
+        {
             return Err(OTHER_SLOTS.to_owned());
         }
         self.acknowledge(env);

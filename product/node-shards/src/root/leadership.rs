@@ -17,14 +17,13 @@
 use flotilla_kv::SlotSet;
 use flotilla_node_base::event::{Notice, Now};
 use flotilla_node_base::facts::Facts;
-use flotilla_node_base::facts::slot_shares::Share;
 use flotilla_node_io::Io;
 use flotilla_node_io::transport::codec::Capacity;
 use flotilla_raft::{Input, ReplicaId, Time};
 use flotilla_shard::{Membership, NodeId, ShardId, Slot};
 
 use crate::disk_full::Shortage;
-use crate::primaries::{Primaries, Roles};
+use crate::primaries::{Primaries, Roles, SlotRange};
 use crate::slow_leader::Handover;
 use crate::{Shards, disk_full, slow_leader};
 
@@ -173,13 +172,13 @@ impl Shards {
         self.leaders.reachable(facts, io, &self.replicas, shard)
     }
 
-    /// The primary of a slot; `None` if that is a leader which this node does not reach.
+    /// The primary of a slot; `None` if this node reaches no leader of the slot's shard.
     pub fn primary_of(&self, facts: &Facts, io: &Io, slot: Slot) -> Option<NodeId> {
         self.primary_view().primary_of(facts, io, slot)
     }
 
     /// All ranges of slots, ascending, each with the primary that this node announces.
-    pub fn primaries(&self, facts: &Facts, io: &Io) -> Vec<Share> {
+    pub fn primaries(&self, facts: &Facts, io: &Io) -> Vec<SlotRange> {
         self.primary_view().primaries(facts, io)
     }
 
@@ -188,27 +187,22 @@ impl Shards {
         self.primary_view().roles(facts, io)
     }
 
-    /// The primary as whose replica cluster clients see a node; `None` if the node is no replica.
-    pub fn primary_of_replica(&self, facts: &Facts, io: &Io, node: NodeId) -> Option<NodeId> {
-        self.primary_view().primary_of_replica(facts, io, node)
+    /// The primary as whose replica cluster clients see this node; `None` if it is no replica.
+    pub fn own_primary(&self, facts: &Facts, io: &Io) -> Option<NodeId> {
+        self.primary_view().own_primary(facts, io)
     }
 
-    /// The shards whose keys this node counts for cluster clients, with the slots that count.
-    pub fn counted_slots(&self, facts: &Facts, io: &Io) -> Vec<(ShardId, SlotSet)> {
-        self.primary_view().counted_slots(facts, io)
+    /// The shards whose keys this node lists for cluster clients, ascending.
+    pub fn listed_shards(&self, facts: &Facts, io: &Io) -> Vec<ShardId> {
+        self.primary_view().listed_shards(facts, io)
     }
 
-    /// The ranges of this node or, if the node is a replica, of its primary.
-    pub fn own_ranges(&self, facts: &Facts, io: &Io) -> impl Iterator<Item = Share> {
-        self.primary_view().own_ranges(facts, io)
+    /// The slots of this node or, if the node is a replica, of its primary.
+    pub fn listed_slots(&self, facts: &Facts, io: &Io) -> SlotSet {
+        self.primary_view().listed_slots(facts, io)
     }
 
-    /// The slots that a copier of a Redis Cluster expects from this node.
-    pub fn copied_slots(&self, facts: &Facts, io: &Io) -> SlotSet {
-        self.primary_view().copied_slots(facts, io)
-    }
-
-    /// Records this node's ranges for later scans.
+    /// Records this node's ranges, for clients with an older map.
     pub fn note_led_slots(&self, facts: &Facts, io: &mut Io) {
         self.primary_view().note_led_slots(facts, io);
     }

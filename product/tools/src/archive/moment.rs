@@ -260,6 +260,8 @@ impl CollectedChanges {
                 }
             } else if tag == Tag::Loss {
                 self.losses.add(word(0), word(1));
+            } else if tag == Tag::ShardFlush {
+                // The change has a `DEL` for each key of this flush.
             } else if is_among(words, &[b"function"]) {
                 // After each change of functions, the stream has `FUNCTION FLUSH`, and then
                 // `FUNCTION LOAD code` for each library. A node records no other form, so the third

@@ -41,7 +41,7 @@ pub(super) fn overtake_requests(world: &mut World, stage: &Stage) -> Result<(), 
     await_placement(world)
 }
 
-/// The node that leads no shard has a share of the slots, and answers for exactly those.
+/// Each leader answers for exactly its shard, and the node that leads none for its primary.
 pub(super) fn ask_every_primary(world: &mut World, stage: &Stage) -> Result<(), String> {
     // The reports of an earlier fault must be outdated.
     world.run_for(SECOND)?;

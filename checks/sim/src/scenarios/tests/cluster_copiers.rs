@@ -7,10 +7,11 @@ use flotilla_rdb::{Reader, Record};
 use flotilla_resp::parse_value;
 use flotilla_shard::ShardId;
 
-use super::{Features, LOCKS, family_with, quiet_world, world_of_one_shard};
+use super::cluster_primaries::pin_keys;
+use super::{Features, LOCKS, family_with, quiet_world, world_of_three_shards};
 use crate::clock::SECOND;
 use crate::scenarios::conversation::Conversation;
-use crate::scenarios::primaries::{KeysByPrimary, elements, keys_by_primary, texts};
+use crate::scenarios::primaries::{elements, fill, texts};
 use crate::wait::await_leader;
 use crate::world::World;
 
@@ -98,19 +99,6 @@ fn take_line(rest: &mut &[u8]) -> String {
     String::from_utf8_lossy(rest.split_off(..=end).expect("it was found").trim_ascii()).into_owned()
 }
 
-/// Writes some keys for each primary, and returns them in order.
-fn fill(world: &mut World, at: usize) -> Result<KeysByPrimary, String> {
-    let mut primaries = keys_by_primary(world, at)?;
-    let writer = Conversation::open(world, at)?;
-    for keys in primaries.values_mut() {
-        keys.sort();
-        for key in keys {
-            writer.ask(world, &[&["SET", key, "0"]])?;
-        }
-    }
-    Ok(primaries)
-}
-
 fn write(world: &mut World, command: &[&str]) -> Result<(), String> {
     Conversation::open(world, 0)?.ask(world, &[command])?;
     world.run_for(SECOND / 2)
@@ -124,7 +112,7 @@ fn each_primary_sends_only_the_keys_and_changes_of_its_slots() -> Result<(), Str
     for (shards, request) in [(1, "PSYNC ? -1"), (2, "SYNC"), (3, "PSYNC ? -1")] {
         let world = &mut quiet_world(1, &family_with(LOCKS, 1, Features::NONE), shards)?;
         let primaries = fill(world, 0)?;
-        assert_eq!(primaries.len(), 3);
+        assert_eq!(primaries.len(), shards);
         write(world, &["FUNCTION", "LOAD", LIBRARY])?;
         let mut copiers = BTreeMap::new();
         for primary in primaries.keys() {
@@ -134,7 +122,7 @@ fn each_primary_sends_only_the_keys_and_changes_of_its_slots() -> Result<(), Str
         for key in &firsts {
             write(world, &["INCR", key])?;
         }
-        write(world, &[&["EVAL", DELETE, "3"], &firsts[..]].concat())?;
+        write(world, &[&["EVAL", DELETE, &shards.to_string()], &firsts[..]].concat())?;
         write(world, &["FLUSHALL"])?;
         write(world, &["FUNCTION", "FLUSH"])?;
         for (primary, keys) in &primaries {
@@ -148,9 +136,25 @@ fn each_primary_sends_only_the_keys_and_changes_of_its_slots() -> Result<(), Str
     Ok(())
 }
 
+/// A `FLUSHALL` in the stream would delete the keys of the other primaries too.
+#[test]
+fn flush_of_one_primary_reaches_a_stream_as_the_removal_of_its_keys() -> Result<(), String> {
+    let world = &mut world_of_three_shards()?;
+    let primaries = fill(world, 0)?;
+    let whole = Copier::start(world, 0, "REPLCONF capa all-slots\r\nPSYNC ? -1")?;
+    let other = Copier::start(world, 2, "PSYNC ? -1")?;
+    Conversation::open_port(world, 1, PortKind::Cluster)?.ask(world, &[&["FLUSHALL"]])?;
+    world.run_for(SECOND / 2)?;
+    let mut changes = whole.received(world).changes;
+    changes.sort();
+    assert_eq!(changes, primaries[&1].iter().map(|key| format!("DEL {key}")).collect::<Vec<_>>());
+    assert_eq!(other.received(world).changes, [""; 0]);
+    Ok(())
+}
+
 #[test]
 fn a_stream_continues_only_for_the_same_slots() -> Result<(), String> {
-    let world = &mut world_of_one_shard()?;
+    let world = &mut world_of_three_shards()?;
     let primaries = fill(world, 0)?;
     let whole = Copier::start(world, 0, "REPLCONF capa all-slots\r\nPSYNC ? -1")?.received(world);
     assert_eq!(whole.keys.len(), primaries.values().flatten().count());
@@ -175,15 +179,19 @@ fn a_stream_continues_only_for_the_same_slots() -> Result<(), String> {
 
 #[test]
 fn a_change_of_slots_ends_the_streams_and_refuses_earlier_connections() -> Result<(), String> {
-    let world = &mut world_of_one_shard()?;
-    let leader = await_leader(world, ShardId(1))?;
-    let [dead, other] = [(leader + 1) % 3, (leader + 2) % 3];
-    fill(world, leader)?;
-    let changed = Copier::start(world, leader, "PSYNC ? -1")?;
-    let unchanged = Copier::start(world, other, "PSYNC ? -1")?;
-    let late = Copier::connect(world, leader, PortKind::Cluster)?;
+    let world = &mut world_of_three_shards()?;
+    let dead = await_leader(world, ShardId(1))?;
+    fill(world, dead)?;
+    let mut survivors = BTreeMap::new();
+    for at in [(dead + 1) % 3, (dead + 2) % 3] {
+        let streaming = Copier::start(world, at, "PSYNC ? -1")?;
+        survivors.insert(at, (streaming, Copier::connect(world, at, PortKind::Cluster)?));
+    }
     world.cluster.power_off(dead);
     world.run_for(3 * SECOND)?;
+    let leader = await_leader(world, ShardId(1))?;
+    let (changed, late) = survivors.remove(&leader).expect("a survivor leads");
+    let (_, (unchanged, _)) = survivors.pop_first().expect("two nodes survive");
     assert_eq!([changed.is_open(world), unchanged.is_open(world)], [false, true]);
     late.send(world, "SYNC")?;
     assert!(late.received(world).answer.contains("slots have changed"));
@@ -196,7 +204,9 @@ fn a_change_of_slots_ends_the_streams_and_refuses_earlier_connections() -> Resul
 
 #[test]
 fn a_command_that_joins_keys_of_two_primaries_ends_their_streams() -> Result<(), String> {
-    let world = &mut world_of_one_shard()?;
+    let world = &mut world_of_three_shards()?;
+    // Keys of different shards have effects of their own.
+    pin_keys(world)?;
     let primaries = fill(world, 0)?;
     let mut copiers = Vec::new();
     for machine in 0..3 {
@@ -217,7 +227,7 @@ fn a_command_that_joins_keys_of_two_primaries_ends_their_streams() -> Result<(),
 /// A copier that repeated the swap of each primary would swap three times.
 #[test]
 fn a_swap_of_databases_ends_the_streams_of_all_primaries() -> Result<(), String> {
-    let world = &mut world_of_one_shard()?;
+    let world = &mut world_of_three_shards()?;
     fill(world, 0)?;
     let whole = Copier::start(world, 0, "REPLCONF capa all-slots\r\nPSYNC ? -1")?;
     let part = Copier::start(world, 1, "PSYNC ? -1")?;

@@ -5,7 +5,7 @@ use flotilla_resp::Value;
 use flotilla_shard::sharding::Edit;
 use flotilla_shard::{Membership, ShardId};
 
-use super::{Features, LOCKS, family_with, quiet_world};
+use super::{Features, LOCKS, family_with, quiet_world, world_of_three_shards};
 use crate::clock::SECOND;
 use crate::family::PLANNING;
 use crate::scenario::Scenario;
@@ -60,7 +60,7 @@ fn replica_of_several_shards_has_one_primary() -> Result<(), String> {
 /// Clients with the older map still add up the keys of all three nodes.
 #[test]
 fn restarted_primary_counts_no_keys_of_another_primary() -> Result<(), String> {
-    let world = &mut quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 3)?;
+    let world = &mut world_of_three_shards()?;
     let writer = Conversation::open(world, 0)?;
     for shard in 1..=3 {
         let key = key_in(world, ShardId(shard), "key");

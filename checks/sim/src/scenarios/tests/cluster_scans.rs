@@ -7,11 +7,12 @@ use flotilla_resp::Value;
 use flotilla_shard::ShardId;
 use flotilla_shard::sharding::{Edit, ShardCount};
 
-use super::world_of_one_shard;
+use super::{world_of_one_shard, world_of_three_shards};
 use crate::clock::SECOND;
 use crate::scenarios::conversation::Conversation;
+use crate::scenarios::primaries::{elements, texts};
 use crate::scenarios::steps::{await_placement, edit_sharding};
-use crate::wait::await_leader;
+use crate::wait::{await_leader, await_step};
 use crate::world::World;
 
 const KEYS: usize = 90;
@@ -47,9 +48,8 @@ impl Scanner {
     }
 }
 
-/// A cluster of one shard with keys, and that shard's leader.
-fn filled_world() -> Result<(World, usize), String> {
-    let mut world = world_of_one_shard()?;
+/// The cluster with keys, and the leader of its first shard.
+fn filled(mut world: World) -> Result<(World, usize), String> {
     let leader = await_leader(&mut world, ShardId(1))?;
     let writer = Conversation::open(&mut world, leader)?;
     for number in 0..KEYS {
@@ -69,7 +69,7 @@ fn split(world: &mut World) -> Result<(), String> {
 #[test]
 #[ignore = "slow"]
 fn a_begun_scan_misses_no_key_across_a_split() -> Result<(), String> {
-    let (mut world, leader) = filled_world()?;
+    let (mut world, leader) = filled(world_of_one_shard()?)?;
     let mut scanner = Scanner::default();
     scanner.read_page(&mut world, leader)?;
     split(&mut world)?;
@@ -82,11 +82,11 @@ fn a_begun_scan_misses_no_key_across_a_split() -> Result<(), String> {
 }
 
 #[test]
-fn a_scan_misses_no_key_that_moves_to_a_finished_node() -> Result<(), String> {
-    let (mut world, leader) = filled_world()?;
+fn a_scan_misses_no_key_that_moves_to_an_unknown_primary() -> Result<(), String> {
+    let (mut world, leader) = filled(world_of_one_shard()?)?;
     let mut scanner = Scanner::default();
-    scanner.finish(&mut world, (leader + 1) % 3)?;
-    scanner.finish(&mut world, (leader + 2) % 3)?;
+    // A scan of another client is under way, so the nodes remember their slots.
+    Scanner::default().read_page(&mut world, (leader + 1) % 3)?;
     split(&mut world)?;
     scanner.finish(&mut world, leader)?;
     assert_eq!(scanner.distinct_keys(), KEYS);
@@ -96,7 +96,7 @@ fn a_scan_misses_no_key_that_moves_to_a_finished_node() -> Result<(), String> {
 #[test]
 #[ignore = "slow"]
 fn a_scan_after_a_split_lists_each_key_once() -> Result<(), String> {
-    let (mut world, leader) = filled_world()?;
+    let (mut world, leader) = filled(world_of_one_shard()?)?;
     split(&mut world)?;
     let mut scanner = Scanner::default();
     scanner.finish(&mut world, leader)?;
@@ -108,34 +108,45 @@ fn a_scan_after_a_split_lists_each_key_once() -> Result<(), String> {
 }
 
 #[test]
-fn a_scan_by_an_old_map_covers_the_share_of_a_returned_node() -> Result<(), String> {
-    let (mut world, leader) = filled_world()?;
-    let absent = (leader + 1) % 3;
+fn a_scan_by_an_old_map_covers_the_shard_of_a_returned_node() -> Result<(), String> {
+    let (mut world, absent) = filled(world_of_three_shards()?)?;
     world.cluster.power_off(absent);
     world.run_for(2 * SECOND)?;
+    let successor = await_leader(&mut world, ShardId(1))?;
+    let other = (0..3).find(|at| ![absent, successor].contains(at)).expect("a third node");
     let mut scanner = Scanner::default();
-    scanner.finish(&mut world, (leader + 2) % 3)?;
+    scanner.finish(&mut world, other)?;
     world.cluster.power_on(absent);
+    await_step(&mut world, "the node leads again", |it| it.leader_of(ShardId(1)) == Some(absent))?;
     world.run_for(3 * SECOND)?;
-    scanner.finish(&mut world, leader)?;
+    scanner.finish(&mut world, successor)?;
     assert_eq!((scanner.distinct_keys(), scanner.keys.len()), (KEYS, KEYS));
     Ok(())
 }
 
 #[test]
-fn a_scan_covers_the_shares_that_a_node_had_before_its_replay() -> Result<(), String> {
-    let (mut world, _) = filled_world()?;
+fn a_scan_covers_the_shard_that_a_node_had_before_its_replay() -> Result<(), String> {
+    let (mut world, first) = filled(world_of_three_shards()?)?;
+    let mut scanner = Scanner::default();
+    scanner.finish(&mut world, (first + 1) % 3)?;
+    scanner.finish(&mut world, (first + 2) % 3)?;
     for at in 0..3 {
         world.cluster.power_off(at);
     }
-    // Alone, the first voter is the primary of all slots, and can apply no entry.
-    world.cluster.power_on(0);
+    // Alone, the first voter is the primary of its shard, and can apply no entry.
+    world.cluster.power_on(first);
     world.run_for(10 * SECOND)?;
-    world.cluster.power_on(1);
-    world.cluster.power_on(2);
+    let client = Conversation::open_port(&mut world, first, PortKind::Cluster)?;
+    // The peers don't hear the node, and so one of them takes its shard.
+    world.cluster.set_cut([1, 2].map(|it| (first, (first + it) % 3)));
+    world.cluster.power_on((first + 1) % 3);
+    world.cluster.power_on((first + 2) % 3);
+    await_leader(&mut world, ShardId(1))?;
+    world.cluster.set_cut([]);
     world.run_for(SECOND)?;
-    let mut scanner = Scanner::default();
-    scanner.finish(&mut world, 0)?;
+    assert_ne!(world.cluster.leader_of(ShardId(1)), Some(first));
+    let page = client.ask(&mut world, &[&["SCAN", "0", "COUNT", "1000"]])?.remove(0);
+    scanner.keys.extend(texts(elements(&elements(&page)[1])).into_iter().map(String::into_bytes));
     assert_eq!(scanner.distinct_keys(), KEYS);
     Ok(())
 }

@@ -43,7 +43,7 @@ fn nodes_that_join_one_by_one_form_a_trio_without_a_copy() -> Result<(), String>
     }
     let members = world.cluster.newest_members().ok_or("the cluster has no map")?;
     assert!(members.voters_of(ShardId(2)).iter().all(|node| node.0 > 3));
-    assert_eq!(check_primaries(world, 0)?.len(), 6);
+    assert_eq!(check_primaries(world, 0)?.len(), 2);
     Ok(())
 }
 

@@ -8,9 +8,9 @@ use crate::support::{Cluster, PortRange, RedisServer, Wire, wait_for};
 const KEYS: usize = 60;
 
 impl Scene {
-    /// Three primaries of one shard, with keys of which some fill several pages of a copy.
+    /// Three primaries with keys of which some fill several pages of a copy.
     fn of_three_primaries() -> Self {
-        let scene = Self::new(3, 1);
+        let scene = Self::new(3, 3);
         let mut wire = scene.wire();
         for key in 0..KEYS {
             let line = match key % 20 {
@@ -22,8 +22,8 @@ impl Scene {
             assert!(!ask(&mut wire, &line).starts_with('-'), "{line}");
         }
         let mut wire = Wire::connect(scene.cluster_port(2)).expect("it listens");
-        let masters = |wire: &mut Wire| ask(wire, "CLUSTER NODES").matches("master").count();
-        wait_for("three primaries", || (masters(&mut wire) == 3).then_some(()));
+        let has_three = |wire: &mut Wire| ask(wire, "CLUSTER INFO").contains("cluster_size:3");
+        wait_for("three primaries", || has_three(&mut wire).then_some(()));
         scene
     }
 
@@ -83,9 +83,9 @@ fn tools_get_each_key_once_at_a_cluster_port() {
 /// A copier would ask the replica once for each primary behind which the map lists the replica.
 #[test]
 #[ignore = "slow"]
-fn replica_of_a_divided_shard_copies_one_primary() {
+fn replica_of_two_shards_copies_one_primary() {
     let mut nodes = Cluster::of_serve();
-    nodes.set_flag("--shards", 1);
+    nodes.set_flag("--shards", 2);
     for (place, zone) in [(1, "--zone=a"), (2, "--zone=a"), (3, "--zone=b")] {
         nodes.start_node_with(place, &[zone]);
     }

@@ -4,12 +4,14 @@
 //! to the shard of its cursor. So each function here covers only one shard. `keyspace/scan.rs` has
 //! the order of keys and the format of cursors.
 //!
-//! Each read also has a form for [some slots](crate::command::Spec::within_slots). With that form,
-//! a node answers a cluster client for the slots that it announces.
+//! Each read also has a form for some slots. A node sends that of `SCAN` for a cluster client. The
+//! other forms remain for old logs.
 //!
 //! Flushes, and the reads of scripts and transactions, run on every replica from the log. Their
 //! limits, and the work that they count, must then stay as they were at the entry's feature level.
 //! A command that exceeds the event loop's lowered limit is repeated as a job (`execute/work.rs`).
+
+use std::ops::Range;
 
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
@@ -17,6 +19,7 @@ use crate::execute::pages::PageSize;
 use crate::execute::{
     Failure, ReadCall, WriteCall, check_lowered_limit, check_work, record_work, reply_max,
 };
+use crate::feed::is_flush_by_key;
 use crate::keyspace::{DATABASES, KeyPage, Keyspace, cursor_at, cursor_slot};
 use crate::limits::LISTED_KEYS_MAX;
 use crate::parse::{Glob, until_nul};
@@ -49,8 +52,7 @@ fn slots_in(text: &[u8]) -> Result<SlotSet, Failure> {
 
 /// `FLUSHALL [ASYNC | SYNC]`
 pub(crate) fn flushall(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    check_flush(call)?;
-    call.state.keyspace.note_flush();
+    begin_flush(call, 0..DATABASES)?;
     if call.state.keyspace.undoes_flushes() {
         (0..DATABASES).try_for_each(|database| remove_each(call, database))?;
     } else {
@@ -62,12 +64,12 @@ pub(crate) fn flushall(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
 
 /// `FLUSHDB [ASYNC | SYNC]`
 pub(crate) fn flushdb(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    check_flush(call)?;
-    call.state.keyspace.note_flush();
+    let database = call.args.database();
+    begin_flush(call, database..database + 1)?;
     if call.state.keyspace.undoes_flushes() {
-        remove_each(call, call.args.database())?;
+        remove_each(call, database)?;
     } else {
-        call.state.keyspace.clear_database(call.args.database());
+        call.state.keyspace.clear_database(database);
     }
     encode::ok(out);
     Ok(())
@@ -85,11 +87,18 @@ fn remove_each(call: &mut WriteCall<'_>, database: u8) -> Result<(), Failure> {
     Ok(())
 }
 
-fn check_flush(call: &WriteCall<'_>) -> Result<(), Failure> {
+/// Checks the options of a flush of these databases, and tells the observers of their keys.
+fn begin_flush(call: &mut WriteCall<'_>, databases: Range<u8>) -> Result<(), Failure> {
+    let is_by_key = is_flush_by_key(call.args) && Gate::FlushesByKey.is_open(call.level());
+    let option_count = call.args.len() - 1 - usize::from(is_by_key);
     let known =
         |word: &[u8]| word.eq_ignore_ascii_case(b"async") || word.eq_ignore_ascii_case(b"sync");
-    if call.args.len() > 2 || !call.args.iter().skip(1).all(known) {
+    if option_count > 1 || !call.args.iter().skip(1).take(option_count).all(known) {
         return Err(Failure::Syntax);
+    }
+    call.state.keyspace.note_flush();
+    if is_by_key {
+        call.state.keyspace.feed_removal_of_all(databases);
     }
     Ok(())
 }
@@ -292,7 +301,7 @@ impl<'a> Page<'a> {
                 b"slots" if value == b"all" && Gate::WideScans.is_open(call.level()) => {
                     page.skips_other_shards = true;
                 }
-                b"slots" if Gate::SlotShares.is_open(call.level()) => {
+                b"slots" if Gate::ScansOfSlots.is_open(call.level()) => {
                     page.slots = Some(slots_in(value)?);
                 }
                 _ => return Err(Failure::Syntax),

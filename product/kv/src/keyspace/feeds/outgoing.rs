@@ -112,7 +112,7 @@ impl Outgoing {
     pub(super) fn take_replays(&mut self, mut unit: &[u8]) -> Vec<u8> {
         let mut others = Vec::new();
         while let Some((tag, words)) = take_item(&mut unit) {
-            if tag == Tag::Databases {
+            if matches!(tag, Tag::Databases | Tag::ShardFlush) {
                 self.on_flush_or_swap(words);
             }
             if tag == Tag::Replay {

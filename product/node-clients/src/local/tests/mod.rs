@@ -11,9 +11,8 @@ use flotilla_access::{AccessLog, Secrets, Users};
 use flotilla_kv::command::{PubSubVerb, Route, find};
 use flotilla_node_base::boot::Durability;
 use flotilla_node_base::event::{Now, PortKind};
-use flotilla_node_base::facts::slot_shares::Share;
 use flotilla_node_base::options::Options;
-use flotilla_node_shards::primaries::Roles;
+use flotilla_node_shards::primaries::{Roles, SlotRange};
 use flotilla_raft::Time;
 use flotilla_shard::{FEATURE_LEVEL, NodeId, ShardId, Slot};
 
@@ -52,7 +51,7 @@ impl View for World {
             let shard = ShardId(status.id);
             let node = NodeId(status.leader.unwrap_or(status.voters[0]));
             for &(first, last) in &status.ranges {
-                ranges.push(Share { first: Slot(first), last: Slot(last), shard, node });
+                ranges.push(SlotRange { first: Slot(first), last: Slot(last), shard, node });
             }
         }
         let mut replicas = BTreeMap::from([(NodeId(3), NodeId(1)), (NodeId(4), NodeId(2))]);
