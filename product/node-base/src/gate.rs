@@ -9,6 +9,8 @@ use flotilla_shard::FEATURE_LEVEL;
 /// A behaviour that begins at [`FEATURE_LEVEL`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gate {
+    /// Reads of all keys, the ticks of archives, and backups see all shards at one cut.
+    Cuts,
     /// Flotilla's importer gets the commands that set the whole state of a stream.
     StreamStateCommands,
     /// Replies wait until the subscribers have their messages, which every replica sends.

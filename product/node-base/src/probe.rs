@@ -33,6 +33,8 @@ pub enum Step<'a> {
     ReadIndex(ReadId, Index),
     /// The replica has answered a read outside the log.
     Replied(Reply<'a>),
+    /// The leader has answered a read at the barrier of a cut, which may yet prove invalid.
+    RepliedAtCut(Reply<'a>),
     /// The node passes a shard's reply to a client.
     Delivered(Delivery),
     /// The read over several shards with this number begins, and needs this shard.

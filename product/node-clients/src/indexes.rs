@@ -6,7 +6,7 @@
 //! client's permissions first, by its own catalog (`search/admission.rs`).
 //!
 //! A client has at most one search, and starts no other command meanwhile. A search takes no locks,
-//! and sees each shard at a different moment.
+//! and reads several shards at a cut (P40).
 
 use flotilla_kv::command::{IndexChange, Role, Route, Spec, entry_of};
 use flotilla_kv::entry::WHOLE_SHARD;
@@ -228,6 +228,7 @@ impl Clients {
             facts,
             catalog,
             requests: backend.requests,
+            coordinator: backend.coordinator,
             conn,
             open: &mut caller.open,
             has_room,

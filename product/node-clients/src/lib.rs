@@ -55,6 +55,7 @@ pub mod config_rollback;
 mod configuration;
 mod cross_shard;
 mod cursors;
+mod cut_reads;
 mod dispatch;
 mod eval;
 pub mod exec;

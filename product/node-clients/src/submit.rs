@@ -8,6 +8,7 @@
 //! | may block, such as `BLPOP` | the blocked clients (`wakeups.rs`) |
 //! | has keys in several shards, or writes to several | the coordinator (`cross_shard.rs`) |
 //! | begins a batch of a pipeline that changes shards | the coordinator |
+//! | lists or counts the keys of several shards | the coordinator, at a cut (`cut_reads.rs`) |
 //! | `SCAN` over several shards | the coordinator |
 //! | any other | the request queues |
 //!
@@ -99,8 +100,7 @@ impl Clients {
         if blocking_timeout(first.args()).is_some() {
             return self.start_blocking(facts, io, backend, conn, spec, now);
         }
-        // These commands are atomic over their shards. The others list or count all keys, and may
-        // see each shard at a different moment.
+        // The other commands list or count all keys.
         if (spec.is_write() || spec.has_keys()) && are_cross_shard(&requests) {
             return self.start_cross_shard(facts, io, backend, conn, spec, (requests, merge));
         }
@@ -114,8 +114,11 @@ impl Clients {
             return self.start_scan(facts, io, backend, conn, requests, merge);
         }
         if are_cross_shard(&requests) {
-            // Only a read of all keys is left here. If one shard refuses it after a move of keys,
-            // all shards repeat it (P14). The repeated read must not see the client's later writes.
+            if let Some(merge) = merge.filter(|_| self.needs_cut(facts, conn)) {
+                return self.start_at_cut(facts, backend, conn, requests, merge);
+            }
+            // If one shard refuses such a read after a move of keys, all shards repeat it (P14).
+            // The repeated read must not see the client's later writes.
             self.connections.await_open_commands(conn);
         }
         self.send_requests(facts, backend.requests, conn, spec, requests, merge);

@@ -34,6 +34,7 @@ use flotilla_node_base::limits::BORROWED_BYTES_MAX;
 use flotilla_node_requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply, errors};
 use flotilla_shard::ShardId;
 
+use super::cut::Commit;
 use super::first_phase::{FirstPhase, Step};
 use super::loans::{KeyGroup, LoanError, Loans};
 use super::restart::{MissingInput, RESTARTS_FOR_RECEIVERS};
@@ -280,8 +281,9 @@ impl Coordinator {
             Some(args) => {
                 // A home that lacks keys locks those that the call has used so far.
                 call.attempt.expect_locks_in_primary();
-                let request = Outgoing::without_slot(CoordinatorRequest::Compute, args);
-                env.submit(RequestKind::Write, home, number, [request], call.commands.deadline);
+                let requests = vec![Outgoing::without_slot(CoordinatorRequest::Compute, args)];
+                let deadline = call.commands.deadline;
+                self.commit_pause.submit(env, Commit { primary: home, number, requests, deadline });
             }
             // Each call by itself may fit into an entry.
             None if call.commands.is_batch() => self.split_batch(env, number),

@@ -16,6 +16,7 @@
 //! | moves of one element, such as `LMOVE` | the same, planned by this node | [`at_origin`] |
 //! | calls that no shard can run | the same, with whole shards locked | [`at_origin`] |
 //! | writes and pops on the keys of a running one | one commit for a batch | [`batching`] |
+//! | reads of all keys, such as `KEYS` or a search | reads at one cut through all shards | [`cut`] |
 //! | `SCAN` | rounds of reads until the page is full | [`scan`] |
 //! | a move of keys | a copy, and a two-phase commit | [`transfer`] |
 //!
@@ -37,6 +38,7 @@
 pub mod at_origin;
 pub mod batching;
 mod commands;
+pub mod cut;
 mod first_phase;
 pub mod gather;
 pub mod home;
@@ -76,6 +78,7 @@ use self::transfer::Transfer;
 pub use at_origin::ComputationJob;
 use batching::BatchKey;
 pub use commands::{Commands, FetchedReplies, shards_of};
+use cut::{CommitPause, Cuts};
 use loans::Sizes;
 use read_batches::ReadBatches;
 use recovery::Recovery;
@@ -100,6 +103,8 @@ pub struct Coordinator {
     /// The jobs that the driver has not taken yet.
     jobs: VecDeque<ComputationJob>,
     read_batches: ReadBatches,
+    cuts: Cuts,
+    commit_pause: CommitPause,
     /// The sizes of large values, by which a call chooses the shard that runs it.
     sizes: Sizes,
     recovery: Recovery,
@@ -188,12 +193,13 @@ impl Coordinator {
     /// Whether [`Coordinator::send_shared`] has work to do.
     #[inline]
     pub fn has_shared(&self) -> bool {
-        self.read_batches.is_due()
+        self.read_batches.is_due() || self.cuts.is_due()
     }
 
-    /// Sends the read batches that need not wait for further reads.
+    /// Sends the read batches that need not wait for further reads, and begins the next cut.
     pub fn send_shared(&mut self, env: &mut CoordinatorEnv<'_>) {
         self.read_batches.send(env, self.work.numbers(Class::ValidatedRead).len());
+        self.begin_cut(env);
     }
 
     /// Handles the reply of `shard` to a request of the work `number`. Ignores replies to work that
@@ -226,6 +232,9 @@ impl Coordinator {
             Purpose::Read(_) | Purpose::Mark(_) => self.on_read_reply(env, number, request, reply),
             Purpose::ReadBatch => self.on_read_batch_reply(env, number, reply),
             Purpose::LockedRead => self.on_locked_read(number, reply),
+            Purpose::CutBegin => self.on_cut_begun(env, reply),
+            Purpose::CutRead { .. } => self.on_cut_read(number, reply),
+            Purpose::CutEnd => self.on_cut_ended(env, reply),
             Purpose::ScanPage => self.on_scan_reply(env, shards, number, reply),
             Purpose::Transfer => self.on_transfer_reply(env, number, reply),
             Purpose::Ignored => {}

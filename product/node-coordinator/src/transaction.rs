@@ -22,6 +22,7 @@ use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
 use super::commands::ScriptInput;
+use super::cut::Commit;
 use super::first_phase::{FirstPhase, Step};
 use super::{Commands, Coordinator, CoordinatorEnv, Effect, Outgoing, shards_of};
 
@@ -80,8 +81,8 @@ impl Transaction {
         env.submit(RequestKind::Write, shard, self.attempt.number(), requests, deadline);
     }
 
-    /// Asks the primary shard to commit.
-    fn commit(&mut self, env: &mut CoordinatorEnv<'_>) {
+    /// The requests that ask the primary shard to commit.
+    fn commit(&mut self, env: &CoordinatorEnv<'_>) -> Commit {
         // A blocked client must learn the primary shard's outcome, or a popped element could be
         // lost.
         let is_blocked =
@@ -110,7 +111,7 @@ impl Transaction {
             pending.append(&mut results.publications);
         }
         requests.extend(take_to_publish(&mut pending));
-        env.submit(RequestKind::Write, primary, self.attempt.number(), requests, deadline);
+        Commit { primary, number: self.attempt.number(), requests, deadline }
     }
 
     /// Whether a secondary shard has yet to report its keyspace events.
@@ -256,7 +257,10 @@ impl Coordinator {
                 let error = errors::not_locked(env.facts, transaction.attempt.primary());
                 self.fail_transaction(env, number, error.as_bytes());
             }
-            Step::Locked => transaction.commit(env),
+            Step::Locked => {
+                let commit = transaction.commit(env);
+                self.commit_pause.submit(env, commit);
+            }
             Step::Committed => self.conclude(env, number),
             Step::Retry => self.retry_transaction(env, number),
             Step::TimedOut(shard) => {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use flotilla_access::User;
 use flotilla_kv::WatchCheck;
 use flotilla_node_base::event::ConnId;
+use flotilla_node_base::facts::Facts;
 use flotilla_node_requests::WatchChecks;
 use flotilla_shard::ShardId;
 
@@ -46,4 +47,6 @@ pub trait Callers {
     fn has_left(&self, conn: ConnId) -> bool;
     /// Whether `CLIENT PAUSE` is in force.
     fn are_paused(&self) -> bool;
+    /// Whether the clients have memory for a long reply.
+    fn have_room(&self, facts: &Facts) -> bool;
 }

@@ -55,7 +55,7 @@ impl Requests {
         let Some((to, is_reserved)) = owner else { return false };
         // A read that was sent again with room for its reply must get through. The node's own work
         // never waits: its replies are bounded, or others wait for its locks.
-        let may_wait = !is_reserved && to.may_fail_or_postpone();
+        let may_wait = !is_reserved && to.may_wait_for_room();
         // An empty reply is the leader's postponement, and leaves nothing to deliver. So even a
         // read that may not wait for room here must then run again. The simulator may also force a
         // postponement.

@@ -131,6 +131,15 @@ pub enum CoordinatorRequest {
     Mark(u32),
     /// The parts of several cross-shard reads for one shard.
     ReadBatch,
+    /// The request for a shard's barrier in a cut (P40).
+    CutBegin,
+    /// A read at that barrier.
+    CutRead {
+        /// Whether the node had room for a long reply when it sent the read.
+        has_room: bool,
+    },
+    /// The release of that barrier.
+    CutEnd,
     /// A shard's share of a `SCAN` page.
     ScanPage,
     /// A read of an exclusive computation.
@@ -212,6 +221,17 @@ impl ReplyTo {
                 !matches!(request, Decision | Ignored | LockedRead | Recovery | Transfer)
             }
             _ => self.conn() != ConnId::NOBODY,
+        }
+    }
+
+    /// Whether a long reply may wait for room. A cut must not, since it holds the shards' writes.
+    pub(super) fn may_wait_for_room(self) -> bool {
+        use CoordinatorRequest::{CutBegin, CutEnd, CutRead};
+        match self {
+            Self::Coordinator {
+                request: CutBegin | CutEnd | CutRead { has_room: true }, ..
+            } => false,
+            _ => self.may_fail_or_postpone(),
         }
     }
 

@@ -23,6 +23,7 @@ pub mod apply_budget;
 pub mod archive_pace;
 pub mod buffers;
 pub mod cache;
+pub mod cut;
 pub mod disk_full;
 pub mod dormant;
 pub mod election_log;

@@ -531,12 +531,13 @@ impl Replica {
     }
 
     /// Whether committed entries wait that could be applied now. An entry must not overtake a heavy
-    /// entry, nor change the table under a read that waits for its job.
+    /// entry, nor change the table under a read that waits for its job or at a barrier.
     pub(crate) fn has_backlog(&self) -> bool {
         !self.queue.is_empty()
             && self.deferred_until.is_none()
             && self.machine().is_some()
             && !self.needs_job()
+            && !self.is_pinned()
     }
 
     /// Whether committed entries wait that need no other node to be applied.

@@ -97,6 +97,8 @@ bitflags! {
         const RESERVATIONS = 1 << 12;
         /// The replica leads, has applied its term's first entry, and has its table here.
         const LEADS = 1 << 13;
+        /// The leader takes part in a cut.
+        const BARRIERS = 1 << 14;
     }
 }
 
@@ -123,6 +125,8 @@ impl Summary {
         flags.set(Flags::GARBAGE, replica.has_garbage());
         flags.set(Flags::LACKS_SNAPSHOT, replica.mending_snapshot().is_some());
         flags.set(Flags::TRANSACTIONS, machine.is_some_and(Machine::has_open_transactions));
+        let has_barriers = |lead: &LeaderState| lead.reads.barriers.are_active();
+        flags.set(Flags::BARRIERS, replica.lead.as_ref().is_some_and(has_barriers));
         let mut wakeups_at = Time::NEVER;
         // A leader can serve and propose only once its term's first entry is applied, and while its
         // table is here.

@@ -6,6 +6,9 @@
 //! read passes the checks for moves, locks and expiry again, and a last job answers it from the
 //! present state. The distances are only a cache: that job measures the vectors that have changed.
 //!
+//! A search at a [cut](crate::cut) loses its barrier during the scan. The leader then only reports
+//! the scan, and the search's attempt in the next cut finds the distances.
+//!
 //! Later reads overtake the scan. None is of the same client, since a search runs alone.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,9 +23,11 @@ use flotilla_node_base::facts::Facts;
 use flotilla_search::{Distances, Scan};
 use flotilla_shard::ShardId;
 
-use crate::leader::LeaderRead;
+use crate::cut::SCANNED_REPLY;
+use crate::leader::barriers::Answers;
 use crate::leader::heavy_reads::HeavyReads;
 use crate::replicas::{Flags, Replicas};
+use crate::replies::Replies;
 
 /// The most scans under way on a node. Each keeps old vectors alive. The origin of a further search
 /// asks again.
@@ -47,7 +52,14 @@ pub struct Scans {
 }
 
 /// Identifies a read, also after its origin has sent it again.
-type ReadKey = (ShardId, Origin, u64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ReadKey {
+    shard: ShardId,
+    origin: Origin,
+    /// The read's id; or for a read at a cut, the number that all its attempts share.
+    number: u64,
+    is_of_cut: bool,
+}
 
 /// A search for a job with the shard's table.
 #[derive(Debug)]
@@ -63,6 +75,8 @@ pub(super) struct HeavySearch {
 #[derive(Debug)]
 struct RunningScan {
     read: ReadKey,
+    /// The id of the request that waits for the scan.
+    id: u64,
     /// The number of parts that have not returned.
     jobs_left: usize,
     scanned: Vec<Distances>,
@@ -81,8 +95,13 @@ pub struct ScanJob {
 
 impl Scans {
     /// Prepares the job for a search, with the result of its scan if there is one.
-    pub(super) fn begin_search(&mut self, shard: ShardId, reads: HeavyReads) -> HeavySearch {
-        let own = key_of(shard, reads.first());
+    pub(super) fn begin_search(&mut self, shard: ShardId, mut reads: HeavyReads) -> HeavySearch {
+        // A cut needs the distances in all shards at once. So a search at a cut gets one scan, and
+        // without a result or a free scan its job measures the vectors.
+        if reads.cut.is_some_and(|(_, history)| history.has_scanned || self.is_full()) {
+            reads.scan_work_max = u64::MAX;
+        }
+        let own = key_of(shard, &reads);
         let place = self.results.iter().position(|(key, _)| *key == own);
         let result = place.and_then(|place| self.results.remove(place));
         HeavySearch { reads, scanned: result.map(|(_, scanned)| scanned), scan: None }
@@ -105,28 +124,43 @@ impl Scans {
     ) -> Option<HeavyReads> {
         let HeavySearch { mut reads, scan, .. } = search;
         let Some(scan) = scan else { return Some(reads) };
-        if self.under_way.len() >= Limit::VectorScans.of(SCANS_MAX, 1) {
+        if self.is_full() && reads.cut.is_none() {
             reads.add_reply(NotReady::Busy.reply().to_vec());
             return Some(reads);
         }
         let lead = replicas.lead_mut(shard)?;
         // Without its heavy reads, the leader has rejected the search meanwhile.
         if lead.reads.end_heavy_turn() {
-            let read = key_of(shard, reads.first());
             let interrupt = lead.reads.begin_scan(reads.first().clone());
-            self.begin_scan(read, *scan, &interrupt, facts.options.job_threads);
+            let running = RunningScan {
+                read: key_of(shard, &reads),
+                id: reads.first().id,
+                jobs_left: 0,
+                scanned: Vec::new(),
+            };
+            self.begin_scan(running, *scan, &interrupt, facts.options.job_threads);
         }
         None
     }
 
     /// Handles a part of a scan. After the last part the search gets its turn, if it still waits.
-    pub(super) fn finish_scan(&mut self, replicas: &mut Replicas, job: ScanJob) {
+    pub(super) fn finish_scan(
+        &mut self,
+        replicas: &mut Replicas,
+        job: ScanJob,
+        replies: &mut Replies,
+    ) {
         let Some(scan) = self.finish_part(job.number, job.distances) else { return };
-        let (shard, origin, id) = scan.read;
+        let ReadKey { shard, origin, is_of_cut, .. } = scan.read;
         if !job.interrupt.is_raised()
             && let Some(lead) = replicas.lead_mut(shard)
-            && lead.reads.end_scan(origin, id)
+            && let Some(read) = lead.reads.end_scan(origin, scan.id)
         {
+            if is_of_cut {
+                Answers { shard, replies }.send(&read, SCANNED_REPLY);
+            } else {
+                lead.reads.resume_search(read);
+            }
             // A read that is rejected from here on never takes its result, so the oldest results
             // are dropped.
             self.results.truncate(2 * SCANS_MAX);
@@ -154,7 +188,7 @@ impl Scans {
             // This call also advances the queue's pause, so it runs even without a free
             // thread.
             if lead.is_heavy_turn_due(applied, last, facts.last_now.time) && free > 0 {
-                lead.reads.begin_heavy_turn();
+                lead.reads.begin_heavy_turn(applied, facts.last_now.time);
                 free -= 1;
                 self.next_shard = ShardId(shard.0.wrapping_add(1));
             }
@@ -162,7 +196,13 @@ impl Scans {
     }
 
     /// Splits a scan over those of the `threads` that have no other scan.
-    fn begin_scan(&mut self, read: ReadKey, scan: Scan, interrupt: &Interrupt, threads: usize) {
+    fn begin_scan(
+        &mut self,
+        running: RunningScan,
+        scan: Scan,
+        interrupt: &Interrupt,
+        threads: usize,
+    ) {
         let busy: usize = self.under_way.values().map(|scan| scan.jobs_left).sum();
         // A short scan is not worth several threads.
         let worthwhile = (scan.work() / PART_WORK_MIN) as usize;
@@ -170,7 +210,7 @@ impl Scans {
         let jobs = Limit::VectorScans.of(threads.saturating_sub(busy).min(worthwhile).max(1), 3);
         let number = self.next_number;
         self.next_number += 1;
-        self.under_way.insert(number, RunningScan { read, jobs_left: jobs, scanned: Vec::new() });
+        self.under_way.insert(number, RunningScan { jobs_left: jobs, ..running });
         for part in scan.split(jobs) {
             let interrupt = interrupt.clone();
             let job = ScanJob { number, interrupt, part: Some(part), distances: None };
@@ -187,6 +227,12 @@ impl Scans {
             return None;
         }
         self.under_way.remove(&number)
+    }
+
+    /// Whether no further scan should begin. The searches at cuts whose jobs have begun may exceed
+    /// the limit, by one for each shard.
+    fn is_full(&self) -> bool {
+        self.under_way.len() >= Limit::VectorScans.of(SCANS_MAX, 1)
     }
 }
 
@@ -222,6 +268,8 @@ impl ScanJob {
     }
 }
 
-fn key_of(shard: ShardId, read: &LeaderRead) -> ReadKey {
-    (shard, read.origin, read.id)
+fn key_of(shard: ShardId, reads: &HeavyReads) -> ReadKey {
+    let read = reads.first();
+    let number = reads.cut.map_or(read.id, |(_, history)| history.number);
+    ReadKey { shard, origin: read.origin, number, is_of_cut: reads.cut.is_some() }
 }

@@ -16,6 +16,7 @@
 )]
 
 use flotilla_node_base::event::Now;
+use flotilla_node_coordinator::cut::{CutOutcome, CutReader};
 use flotilla_node_coordinator::{Coordinator, CoordinatorEnv};
 use flotilla_node_requests::{CoordinatorRequest, ShardReply};
 use flotilla_node_shards::Shards;
@@ -37,6 +38,21 @@ impl Node {
             self.with_clients(|clients, facts, io, backend| {
                 clients.carry_out(facts, io, backend, effect);
             });
+        }
+        while let Some((reader, outcome)) = self.coordinator.take_cut_outcome() {
+            self.on_cut_outcome(reader, outcome);
+        }
+    }
+
+    /// Passes the outcome of a read at a cut to its owner.
+    fn on_cut_outcome(&mut self, reader: CutReader, outcome: CutOutcome) {
+        match reader {
+            CutReader::Command(command) => self.with_clients(|clients, facts, io, backend| {
+                clients.finish_command_at_cut(facts, io, backend, *command, outcome);
+            }),
+            CutReader::Search(conn) => self.with_clients(|clients, facts, io, backend| {
+                clients.continue_search_at_cut(facts, io, backend, conn, outcome);
+            }),
         }
     }
 
@@ -61,6 +77,7 @@ impl Node {
         self.coordinate(|coordinator, env, shards| {
             coordinator.retry_second_phases(env, now.time);
             coordinator.expire_waiting(env, now.time);
+            coordinator.run_cut_timers(env, now.time);
             coordinator.recover(env, shards, now);
             coordinator.continue_transfer(env, now.time);
         });
@@ -74,6 +91,7 @@ impl Node {
             .next_second_phase_at()
             .min(coordinator.next_expiry_at(facts))
             .min(coordinator.next_recovery_at(shards))
+            .min(coordinator.next_cut_timer_at())
             .min(coordinator.transfer_due_at())
     }
 }

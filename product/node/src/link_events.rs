@@ -385,6 +385,11 @@ impl Node {
                     shards.abandon_reads(shard, origin, &ids);
                 }
             }
+            (Control::PauseCommits(micros), Some(node)) => {
+                self.coordinate(|coordinator, env, _| {
+                    coordinator.on_commit_pause(env, node, micros)
+                });
+            }
             (Control::CursorQuestion(number, question), Some(node)) => {
                 clients.on_cursor_question(io, node, number, question, now.time);
             }

@@ -153,7 +153,8 @@ impl Node {
 
     /// Tells a busy leader of the reads whose clients have gone, so that it need not run them.
     fn abandon_reads(&mut self, shard: ShardId, now: Time) {
-        let ids = self.requests.reads_for(shard, |to| self.clients.has_abandoned(to, now));
+        let has_abandoned = |to| self.clients.has_abandoned(self.coordinator.owner_of(to), now);
+        let ids = self.requests.reads_for(shard, has_abandoned);
         if ids.is_empty() {
             return;
         }

@@ -178,6 +178,7 @@ impl Node {
             shards.await_attempts();
             shards.evict(facts, io, now);
             shards.propose(facts, io, now);
+            shards.advance_barriers(now);
             shards.serve_reads(facts, io, now, |facts, _| {
                 clients.connections().reply_room(facts, 0) > 0
             });

@@ -46,6 +46,7 @@ impl Node {
             .min(io.next_dial_at(facts))
             .min(io.health.tick_at)
             .min(shards.next_entry_at(facts))
+            .min(shards.next_barrier_timer_at())
             .min(shards.next_sending_at(facts))
             .min(shards.full_disk.deadline())
             .min(shards.handbacks.deadline())

@@ -231,7 +231,7 @@ fn check_locks(reply: Reply<'_>) -> Result<(), String> {
 }
 
 /// Compares a reply with a plain read of its table.
-fn compare(reply: Reply<'_>) -> Result<(), String> {
+pub(super) fn compare(reply: Reply<'_>) -> Result<(), String> {
     let Reply { args, slot, clock_ms, table, is_of_leader, bytes, .. } = reply;
     if !is_of_leader && reads_expired_key(reply) {
         return failure(reply, "the key has expired");

@@ -23,6 +23,7 @@ use super::backlogs::BacklogCheck;
 use super::confirmations::ConfirmedRead;
 use super::pipelines::Pipelines;
 use super::read_clocks::{ClockSource, TimedRead};
+use super::reads;
 use super::reads::Reads;
 use super::reservations::Reservations;
 use super::versions::Versions;
@@ -176,6 +177,7 @@ impl Turn {
                 truth.reads.on_released(read);
             }
             Step::Replied(reply) => return self.on_reply(shard, reply),
+            Step::RepliedAtCut(reply) => reads::compare(reply)?,
             Step::Delivered(delivery) => {
                 counts.positions += u64::from(truth.pipelines.on_delivered(delivery)?);
             }

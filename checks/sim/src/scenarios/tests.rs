@@ -5,6 +5,7 @@ mod cluster_copiers;
 mod cluster_primaries;
 mod cluster_replicas;
 mod cluster_scans;
+mod cuts;
 mod dead_links;
 mod fan_out;
 mod late_frames;

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use flotilla_node_base::event::ConnId;
+use flotilla_node_base::facts::Facts;
 use flotilla_node_coordinator::{Callers, WaitingClient};
 use flotilla_node_requests::WatchChecks;
 
@@ -39,5 +40,9 @@ impl Callers for Connections {
 
     fn are_paused(&self) -> bool {
         self.is_paused()
+    }
+
+    fn have_room(&self, facts: &Facts) -> bool {
+        self.reply_room(facts, 0) > 0
     }
 }

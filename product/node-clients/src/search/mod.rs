@@ -35,7 +35,8 @@ use flotilla_kv::index_catalog::Catalog;
 use flotilla_kv::rare::Limit;
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
-use flotilla_node_coordinator::WaitingClient;
+use flotilla_node_coordinator::cut::CutOutcome;
+use flotilla_node_coordinator::{Coordinator, WaitingClient};
 use flotilla_node_requests::{Intent, OpenByShard, ReplyTo, RequestList, Requests};
 use flotilla_raft::Time;
 use flotilla_resp::encode;
@@ -73,6 +74,7 @@ pub(crate) struct Env<'a> {
     pub(crate) facts: &'a Facts,
     pub(crate) catalog: &'a Catalog,
     pub(crate) requests: &'a mut Requests,
+    pub(crate) coordinator: &'a mut Coordinator,
     pub(crate) conn: ConnId,
     /// The client's open requests.
     pub(crate) open: &'a mut OpenByShard,
@@ -86,6 +88,8 @@ pub(crate) enum Event<'a> {
     PauseEnded,
     /// A shard has replied, or its request has failed.
     Reply(ShardId, &'a [u8]),
+    /// The round's read at a cut has ended.
+    Cut(CutOutcome),
     /// A job has merged the parts of a round.
     Merged(Merged),
 }

@@ -2,7 +2,8 @@
 //!
 //! A round asks each shard, and then merges the parts. The [`flotilla_search::Gatherer`] of each
 //! command decides what its next round fetches. All commands end in the same round, so each shard
-//! answers all of them from one state.
+//! answers all of them from one state. Several shards are read at a cut (P40), so their states are
+//! those of one moment.
 //!
 //! A shard that is not ready is asked again after a pause, so it holds up no other read of this
 //! node. A search whose long parts find no room drops all its parts, and repeats the round after a
@@ -20,6 +21,8 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::reply_too_long;
 use flotilla_kv::indexes::{Batch, NotReady};
 use flotilla_node_base::facts::Facts;
+use flotilla_node_base::gate::Gate;
+use flotilla_node_coordinator::cut::{CutOutcome, CutReader};
 use flotilla_node_requests::shard_reply::{KEYS_MOVED, bulk_in, is_error};
 use flotilla_node_requests::{Intent, Request};
 use flotilla_node_shards::indexing::inline_search_work;
@@ -116,6 +119,7 @@ impl Rounds {
             Event::Start => self.begin(env),
             Event::PauseEnded => self.ask(env),
             Event::Reply(shard, reply) => self.on_reply(env, shard, reply),
+            Event::Cut(outcome) => self.on_cut(env, outcome),
             Event::Merged(outcomes) => self.on_merged(env, outcomes),
         }
     }
@@ -142,6 +146,10 @@ impl Rounds {
         if !is_defined || env.facts.map_epoch() != self.map_epoch {
             return Step::Fails(KEYS_MOVED.to_vec());
         }
+        let needs_cut = self.needs_cut(env.facts);
+        if needs_cut {
+            self.parts.clear();
+        }
         let shards = env.facts.data_shards.iter().enumerate();
         let lacking = shards.filter(|(_, shard)| !self.parts.contains_key(shard));
         let reads = lacking.map(|(position, shard)| {
@@ -152,20 +160,53 @@ impl Rounds {
             Request::whole(*shard, WHOLE_SHARD, batch.encode())
         });
         let reads = reads.collect();
-        self.open = env.send(reads, Intent::Read);
+        if needs_cut {
+            let reader = CutReader::Search(env.conn);
+            env.coordinator.read_at_cut(env.facts, env.requests, reader, reads);
+        } else {
+            self.open = env.send(reads, Intent::Read);
+        }
         Step::Waits
+    }
+
+    /// Whether the round must see all shards at one moment. Statistics only weigh the words of the
+    /// next round.
+    fn needs_cut(&self, facts: &Facts) -> bool {
+        self.shard_count > 1
+            && facts.has(Gate::Cuts)
+            && !self.asked_members().all(|member| member.gatherer.needs_statistics())
+    }
+
+    /// Handles the replies of all shards at a cut.
+    fn on_cut(&mut self, env: &mut Env<'_>, outcome: CutOutcome) -> Step {
+        match outcome {
+            Ok(replies) => {
+                for (shard, reply) in replies {
+                    self.keep_or_fail(env, shard, &reply);
+                }
+                self.end_round(env)
+            }
+            Err(error) => Step::Fails(error),
+        }
     }
 
     /// Handles a shard's reply, and after the round's last reply takes the next step. The request
     /// queues end each request exactly once, with a reply or an error, so `open` reaches 0.
     fn on_reply(&mut self, env: &mut Env<'_>, shard: ShardId, reply: &[u8]) -> Step {
+        self.keep_or_fail(env, shard, reply);
+        self.open -= 1;
+        if self.open > 0 { Step::Waits } else { self.end_round(env) }
+    }
+
+    /// Keeps a shard's parts, or else the round's first error.
+    fn keep_or_fail(&mut self, env: &Env<'_>, shard: ShardId, reply: &[u8]) {
         if let Err(error) = self.record(env, shard, reply) {
             self.failure.get_or_insert(error);
         }
-        self.open -= 1;
-        if self.open > 0 {
-            return Step::Waits;
-        }
+    }
+
+    /// Takes the step that follows the round's last reply.
+    fn end_round(&mut self, env: &mut Env<'_>) -> Step {
         if let Some(error) = self.failure.take() {
             return Step::Fails(error);
         }

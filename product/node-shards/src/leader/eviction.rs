@@ -56,6 +56,11 @@ impl Eviction {
         if self.was_above_limit { index.max(self.proposed) } else { index }
     }
 
+    /// Whether the shard has keys to evict.
+    pub(super) fn has_excess(&self) -> bool {
+        self.low_water.is_some()
+    }
+
     /// The lowest recent allowance; `u64::MAX` without any. The report of a silent node expires, so
     /// that a dead node evicts no keys.
     pub fn allowance(&self, facts: &Facts, now: Time) -> u64 {
@@ -137,6 +142,10 @@ fn evict_from(replica: &mut Replica, excess: Option<Excess>, now: Time) -> Evict
         return EvictionStep::Nothing;
     }
     eviction.holds_writes &= is_outrun;
+    // The pass that releases the barrier takes the next step.
+    if lead.reads.barriers.hold_writes() {
+        return EvictionStep::Nothing;
+    }
     if now < eviction.not_before {
         return EvictionStep::Searching;
     }

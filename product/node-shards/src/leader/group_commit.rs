@@ -134,6 +134,7 @@ impl Replica {
         let due = quiet
             && expired
             && !lead.trials.blocks_proposals()
+            && !lead.reads.barriers.hold_writes()
             && lead.shortage == Shortage::None
             && now.time.since(lead.clock_entry_at) >= CLOCK_ENTRY_MICROS;
         if due {

@@ -9,10 +9,12 @@ use flotilla_kv::execute::{
 };
 use flotilla_kv::indexes::Query;
 use flotilla_kv::machine::{Machine, ReadOutcome};
-use flotilla_node_base::probe;
+use flotilla_node_base::probe::{self, Step};
 use flotilla_shard::{NodeId, ShardId};
 
 use super::LeaderRead;
+use super::cut_reads::show_reply;
+use crate::cut::{BarrierId, ReadHistory};
 use crate::replies::count_work;
 
 /// A read that is too heavy for the event loop, with the reads that are joined to it.
@@ -26,6 +28,8 @@ pub(crate) struct HeavyReads {
     /// The work above which a search scans its vectors in further jobs, while its shard goes on
     /// (`searches.rs`).
     pub(crate) scan_work_max: u64,
+    /// The read's barrier and its earlier attempts, if the read is part of a cut.
+    pub(crate) cut: Option<(BarrierId, ReadHistory)>,
     /// The outcome and the reply of each read that was executed.
     pub(super) results: Vec<(ReadOutcome, Vec<u8>)>,
 }
@@ -34,8 +38,14 @@ impl HeavyReads {
     /// The limits are defaults: `replica/reads.rs` sets those in force before the job begins.
     pub(super) fn new(reads: Vec<LeaderRead>, now_ms: u64) -> Self {
         assert!(!reads.is_empty(), "a job has at least one read");
-        let results = Vec::new();
-        Self { reads, now_ms, bytes_max: MAX_REPLY_BYTES, scan_work_max: u64::MAX, results }
+        Self {
+            reads,
+            now_ms,
+            bytes_max: MAX_REPLY_BYTES,
+            scan_work_max: u64::MAX,
+            cut: None,
+            results: Vec::new(),
+        }
     }
 
     /// The node that has sent the reads.
@@ -67,7 +77,11 @@ impl HeavyReads {
     pub(crate) fn show_replies(&self, shard: ShardId, table: &Machine) {
         let Some(probe) = probe::installed() else { return };
         for (read, (_, reply)) in self.reads.iter().zip(&self.results) {
-            probe(shard, read.replied(table, self.now_ms, reply));
+            if self.cut.is_some() {
+                show_reply(shard, read, table, reply);
+            } else {
+                probe(shard, Step::Replied(read.reply(table, self.now_ms, reply)));
+            }
         }
     }
 

@@ -12,7 +12,9 @@
 //!   applied, and the origin may say so to its client.
 
 mod access_times;
+pub(crate) mod barriers;
 pub mod clock;
+mod cut_reads;
 mod early_replies;
 pub(crate) mod epoch_gate;
 pub mod eviction;
@@ -279,8 +281,8 @@ impl LeaderState {
     }
 
     /// Whether staged batches must wait: for the Raft core, a lagging replica, a snapshot, an
-    /// archiver, the verdict on a long script, an eviction, a push that may wake a client, or that
-    /// client's pop.
+    /// archiver, the verdict on a long script, an eviction, a push that may wake a client, that
+    /// client's pop, or a cut.
     fn is_held(&self) -> bool {
         self.blocked
             || self.is_delayed
@@ -290,6 +292,7 @@ impl LeaderState {
             || self.eviction.holds_writes
             || self.pushes.holds_writes()
             || self.wakeups.reservations.holds_writes()
+            || self.reads.barriers.hold_writes()
     }
 
     /// Allows proposals again, since the Raft core may have capacity.
@@ -388,6 +391,7 @@ impl LeaderState {
     /// Removes the batches of the entry that was appended at `index`. Other proposals, such as a
     /// cluster map, hold no batches.
     pub(crate) fn on_proposed(&mut self, id: RequestId, index: Index, now: Time) {
+        self.reads.barriers.on_proposed();
         let Some((_, count)) = self.in_entry.take_if(|(own, _)| *own == id) else { return };
         self.pushes.on_proposed(index);
         let proposed = self.staged.drain(..count);
@@ -423,7 +427,10 @@ impl LeaderState {
     pub(crate) fn wants_clock_entry(&self) -> bool {
         let waits =
             (self.wants_entry && self.shortage == Shortage::None) || self.reads.wants_clock_entry();
-        waits && !self.blocked && !self.trials.blocks_proposals()
+        waits
+            && !self.blocked
+            && !self.trials.blocks_proposals()
+            && !self.reads.barriers.hold_writes()
     }
 
     /// Whether the leader has work to do now, apart from proposing staged batches.
@@ -432,6 +439,7 @@ impl LeaderState {
             || self.wants_clock_entry()
             || self.has_servable(applied)
             || self.pushes.may_release(applied)
+            || self.reads.barriers.have_done()
     }
 
     /// Records that an entry was appended at `index`. Every entry has a timestamp, so any entry

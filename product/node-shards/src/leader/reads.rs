@@ -26,10 +26,13 @@ use flotilla_resp::encode;
 use flotilla_shard::{META, ShardId};
 
 use super::access_times::AccessTimes;
+use super::barriers::Answers;
+use super::cut_reads::finish_answer;
 use super::heavy_reads::HeavyReads;
 use super::hot_keys::HotKeys;
 use super::read_queue::ReadGroup;
 use super::{LeaderState, refuse};
+use crate::cut::AGAIN_REPLY;
 use crate::read_index::{ReadIndex, parse_request};
 use crate::replies::{NO_WRITE, Replies, ShardAnswer, count_work};
 
@@ -42,7 +45,7 @@ const KEYS_BYTES: usize = SERVED_BYTES_PER_TURN;
 /// The cost of a `SCAN` or a search, in reply bytes.
 const SCAN_BYTES: usize = 256 << 10;
 /// The cost of an attempt at a read that turns out to be heavy, in reply bytes.
-const ATTEMPT_BYTES: usize = 128 << 10;
+pub(super) const ATTEMPT_BYTES: usize = 128 << 10;
 
 /// The reply to a read whose client has gone.
 const ABANDONED: &[u8] = b"-ERR the client has closed its side of the connection while this read \
@@ -89,13 +92,13 @@ impl LeaderRead {
     }
 
     /// Describes the reply to this read, for the simulator.
-    pub(super) fn replied<'a>(
+    pub(super) fn reply<'a>(
         &'a self,
         table: &'a Machine,
         clock_ms: u64,
         bytes: &'a [u8],
-    ) -> Step<'a> {
-        Step::Replied(Reply {
+    ) -> Reply<'a> {
+        Reply {
             read: ReadId::Queued(self.origin, self.id),
             args: self.args.as_args(),
             slot: self.slot,
@@ -103,7 +106,7 @@ impl LeaderRead {
             table,
             is_of_leader: true,
             bytes,
-        })
+        }
     }
 }
 
@@ -121,13 +124,15 @@ struct RunStart {
 impl LeaderState {
     /// Queues a read, or replies with a rejection.
     pub fn queue_read(&mut self, shard: ShardId, mut read: LeaderRead, replies: &mut Replies) {
-        if self.gate.admits_read(read.origin, read.epoch, read.after_writes) {
-            read.before = if read.after_writes { self.next_batch } else { 0 };
-            self.reads.push(read);
-        } else {
+        if !self.gate.admits_read(read.origin, read.epoch, read.after_writes) {
             // The leader has missed or rejected a request of this epoch, so the read could miss a
             // write of its connection. The origin resends its requests in a new epoch.
             refuse(shard, read.origin, read.epoch, NO_WRITE, replies);
+        } else if read.cut_request().is_some() {
+            self.on_cut_request(read, &mut Answers { shard, replies });
+        } else {
+            read.before = if read.after_writes { self.next_batch } else { 0 };
+            self.reads.push(read);
         }
     }
 
@@ -163,12 +168,13 @@ impl LeaderState {
     ///
     /// A node checks that a shard has a living quorum by a read of the whole shard (P4,
     /// `node/quorum_checks.rs`). So the lease confirms nothing while such a read
-    /// waits. Searches and requests for a read index are never that check.
+    /// waits. Searches, cuts and requests for a read index are never that check.
     pub(crate) fn confirm_by_lease(&mut self, last: Index, index: Index) {
         let needs_quorum = |read: &LeaderRead| {
             read.slot == WHOLE_SHARD
                 && parse_request(read.args.as_args()).is_none()
                 && !Query::is_in(read.args.as_args())
+                && read.cut_request().is_none()
         };
         if !self.reads.unconfirmed().any(needs_quorum) {
             // This round never reaches the Raft core: the lease ends it below, after the older
@@ -199,6 +205,10 @@ impl LeaderState {
 
     /// Whether a heavy read waits, and the short requests that go first are served.
     pub(crate) fn is_heavy_turn_due(&mut self, applied: Index, last: Index, now: Time) -> bool {
+        // A job would take the table, and the writes that a cut holds would miss their turn.
+        if self.reads.barriers.hold_writes() && self.has_proposals() {
+            return false;
+        }
         self.reads.is_heavy_turn_due(applied, last, &self.wakeups.reservations, now)
     }
 
@@ -222,6 +232,9 @@ impl LeaderState {
             expiring.as_mut().is_some_and(|expiring| expiring.is_read_by(read.args.as_args()))
         };
         let now_ms = machine.clock_ms().max(clock_ms.unwrap_or(0));
+        if self.reads.has_confirmed_end() {
+            self.take_confirmed_ends(&mut Answers { shard, replies });
+        }
         self.reads.resume_unlocked(machine, applied);
         let has_locks = machine.lock_queue_end().is_some() || self.reads.has_resumed_reads();
         let mut serving =
@@ -230,9 +243,13 @@ impl LeaderState {
             let reservations = &mut self.wakeups.reservations;
             let next =
                 self.reads.take_servable(shard, applied, machine, reservations, now_ms, &mut due);
-            let Some(mut group) = next else { return };
+            let Some(mut group) = next else { break };
             let served = self.serve_group(&mut group, &mut serving);
             self.reads.put_back(group, served);
+        }
+        if self.reads.has_barrier_work(applied) && self.reads.heavy_reads().is_none() {
+            self.serve_barriers(&mut serving);
+            self.reads.take_barrier_turn(applied, now_ms);
         }
     }
 
@@ -266,6 +283,12 @@ impl LeaderState {
                 served += 1;
                 continue;
             }
+            // The barrier of this `end` is gone, or has got an earlier copy.
+            if read.cut_request().is_some() {
+                Answers { shard, replies: serving.replies }.send(read, AGAIN_REPLY);
+                served += 1;
+                continue;
+            }
             let is_held_back = !joined && self.reads.holds_back(read);
             // The meta shard has no jobs, so its runs ignore the budget.
             let may_read = !is_held_back && (!is_over || shard == META);
@@ -295,7 +318,7 @@ impl LeaderState {
         let read_now = || machine.try_read(args, place, now_ms, elements_max, &mut replies.bytes);
         let Some(outcome) = count_work(&mut work, read_now) else { return false };
         if let Some(probe) = probe::installed() {
-            probe(shard, read.replied(machine, now_ms, &replies.bytes[start..]));
+            probe(shard, Step::Replied(read.reply(machine, now_ms, &replies.bytes[start..])));
         }
         let uses = (&mut self.hot_keys, &mut self.access_times, now_ms);
         answer(shard, read, (outcome, start), uses, Some(machine), replies);
@@ -371,36 +394,40 @@ impl LeaderState {
             let start = replies.store_owned(reply);
             // The buffer grows once, and so does not copy a transaction's replies again.
             replies.bytes.reserve(later_bytes);
-            let uses = (&mut self.hot_keys, &mut self.access_times, done.now_ms);
-            answer(shard, read, (outcome, start), uses, None, replies);
+            if let Some((barrier, _)) = done.cut {
+                finish_answer(shard, read, barrier, (outcome, start), replies);
+            } else {
+                let uses = (&mut self.hot_keys, &mut self.access_times, done.now_ms);
+                answer(shard, read, (outcome, start), uses, None, replies);
+            }
         }
     }
 }
 
 /// The state and the budget with which one call serves reads.
-struct Serving<'a> {
-    shard: ShardId,
-    applied: Index,
-    machine: &'a Machine,
-    now_ms: u64,
-    elements_max: usize,
+pub(super) struct Serving<'a> {
+    pub(super) shard: ShardId,
+    pub(super) applied: Index,
+    pub(super) machine: &'a Machine,
+    pub(super) now_ms: u64,
+    pub(super) elements_max: usize,
     /// Whether reads may wait for locks, or have just returned from that wait.
     has_locks: bool,
     /// The cost of the reads so far beyond their replies, in reply bytes.
     work: usize,
-    replies: &'a mut Replies,
+    pub(super) replies: &'a mut Replies,
 }
 
 impl Serving<'_> {
     /// Whether the budget is used.
     #[inline]
-    fn is_over(&self) -> bool {
+    pub(super) fn is_over(&self) -> bool {
         self.replies.bytes.len() + self.work
             >= Limit::ServedBytes.of(SERVED_BYTES, TINY_SERVED_BYTES)
     }
 
     #[inline]
-    fn charge(&mut self, work: usize) {
+    pub(super) fn charge(&mut self, work: usize) {
         self.work += work;
         self.replies.work += work;
     }
@@ -415,7 +442,7 @@ impl Serving<'_> {
 }
 
 /// The extra cost of a read, in reply bytes: a short reply may follow a scan of many keys.
-fn work_of(read: &LeaderRead) -> usize {
+pub(super) fn work_of(read: &LeaderRead) -> usize {
     if read.slot != WHOLE_SHARD {
         return 0;
     }

@@ -301,7 +301,7 @@ fn parts_of_a_command_are_served_at_one_moment() {
     lead.serve(SHARD, Index(0), &machine, (None, usize::MAX), &mut replies);
     replies.bytes.clear();
     assert!(served(&mut replies).is_empty() && lead.is_heavy_turn_due(Index(0), Index(0), Time(0)));
-    lead.reads.begin_heavy_turn();
+    lead.reads.begin_heavy_turn(Index(0), Time(0));
     lead.serve(SHARD, Index(0), &machine, (None, usize::MAX), &mut replies);
     // No entry is applied while a job has the table.
     let mut rest = lead.reads.heavy_reads().cloned().expect("a job serves a run beyond the budget");
@@ -433,7 +433,7 @@ fn heavy_read_keeps_its_turn_when_it_overtakes_a_woken_client() {
     lead.wakeups.reservations.add(client, Claim { keys: Vec::new(), is_cross_shard: true }, true);
     let mut group = super::read_queue::ReadGroup::resumed(vec![locked_listing()]);
     lead.reads.set_aside(&mut group, 0, &machine, 0);
-    lead.reads.begin_heavy_turn();
+    lead.reads.begin_heavy_turn(Index(0), Time(0));
     lead.serve(SHARD, Index(0), &machine, (None, 1), &mut Replies::default());
     assert!(lead.reads.heavy_reads().is_some());
 }

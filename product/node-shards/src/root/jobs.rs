@@ -69,7 +69,7 @@ impl Shards {
 
     /// Handles a part of a scan. After the last part the search gets its turn, if it still waits.
     pub fn finish_scan(&mut self, job: ScanJob) {
-        self.scans.finish_scan(&mut self.replicas, job);
+        self.scans.finish_scan(&mut self.replicas, job, &mut self.replies);
     }
 
     /// Gives the waiting heavy reads their turns, as far as threads are free: a table that waits

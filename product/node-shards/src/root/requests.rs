@@ -135,6 +135,30 @@ impl Shards {
         }
     }
 
+    /// Places the barriers of cuts, and answers their requests that need no table (P40). Must
+    /// follow [`Self::propose`], so that the writes which one barrier has held precede the next.
+    #[inline]
+    pub fn advance_barriers(&mut self, now: Now) {
+        if !self.replicas.summary().has(Flags::BARRIERS) {
+            return;
+        }
+        for shard in self.replicas.shards_of(|it| it.has(Flags::BARRIERS)) {
+            if let Some(replica) = self.replicas.get_mut(shard) {
+                replica.advance_barriers(now.time, &mut self.replies);
+            }
+        }
+    }
+
+    /// The time at which a barrier next needs [`Self::advance_barriers`].
+    #[inline]
+    pub fn next_barrier_timer_at(&self) -> Time {
+        if !self.replicas.summary().has(Flags::BARRIERS) {
+            return Time::NEVER;
+        }
+        let leads = self.replicas.values().filter_map(|replica| replica.lead.as_ref());
+        leads.map(|lead| lead.reads.barriers.deadline()).min().unwrap_or(Time::NEVER)
+    }
+
     /// Handles an origin's notice that the clients of these reads have gone.
     pub fn abandon_reads(&mut self, shard: ShardId, origin: Origin, ids: &BTreeSet<u64>) {
         if let Some(lead) = self.replicas.lead_mut(shard) {

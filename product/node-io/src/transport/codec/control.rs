@@ -25,6 +25,7 @@
 //! | `Probe`, `Echo`, `Vitals` | `node/health_checks.rs`; the echo in `node/link_events.rs` |
 //! | `WakingKeys` | `node-shards/leader/early_replies.rs` |
 //! | `Uses` | `node-shards/cache/leased_uses.rs` |
+//! | `PauseCommits` | `node-coordinator/cut/pause.rs` |
 //! | `Abandoned` | `node/long_work.rs` |
 //! | `CursorQuestion`, `CursorAnswer` | `node-clients/cursors.rs` |
 //!
@@ -75,6 +76,9 @@ pub enum Control {
     /// The clients of the sender's reads with these ids have gone. The receiver, the shard's
     /// leader, need not run those reads.
     Abandoned(ShardId, BTreeSet<u64>),
+    /// The sender makes a cut through all shards. The receiver keeps the commits of its cross-shard
+    /// transactions for this many microseconds; 0 ends the pause (P40).
+    PauseCommits(u64),
     /// A question about a cursor of the receiver, with a number that the answer repeats.
     CursorQuestion(u64, CursorQuestion),
     /// The answer to the receiver's question with this number.

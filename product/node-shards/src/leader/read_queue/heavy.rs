@@ -21,6 +21,7 @@ use flotilla_raft::{Index, Time};
 use super::locked::end_of_joined;
 use super::{ReadGroup, ReadQueue};
 use crate::leader::LeaderRead;
+use crate::leader::barriers::BarrierRead;
 use crate::leader::heavy_reads::HeavyReads;
 use crate::leader::reservations::Reservations;
 use crate::read_index::parse_request;
@@ -37,6 +38,10 @@ pub(super) struct HeavyQueue {
     /// The searches whose scans are under way, each with the means to stop its scan.
     scanning: Vec<(LeaderRead, Interrupt)>,
     pause: Pause,
+    /// The time at which a barrier's heavy read has got the turn, until that read has the table.
+    pub(super) barrier_turn: Option<Time>,
+    /// Whether a barrier has had the last turn. Barriers and `turns` alternate.
+    was_barrier_last: bool,
 }
 
 /// The state of the requests that go before the next turn.
@@ -85,6 +90,7 @@ impl HeavyQueue {
 
     /// Removes and returns all reads, and stops their scans.
     pub(super) fn take(&mut self) -> Vec<LeaderRead> {
+        self.barrier_turn = None;
         self.take_if(|_| true)
     }
 
@@ -126,7 +132,9 @@ impl ReadGroup {
 impl ReadQueue {
     /// Whether a heavy read has the table, or its turn to get it.
     pub(crate) fn has_heavy_turn(&self) -> bool {
-        self.heavy_reads.is_some() || self.ready.iter().any(|group| group.has_turn)
+        self.heavy_reads.is_some()
+            || self.heavy_queue.barrier_turn.is_some()
+            || self.ready.iter().any(|group| group.has_turn)
     }
 
     /// Advances the pause, and returns whether a heavy read waits and the short requests that go
@@ -142,6 +150,8 @@ impl ReadQueue {
             return false;
         }
         if let Pause::Begins = self.heavy_queue.pause {
+            // The entries behind a barrier wait for its heavy reads.
+            let last = self.barriers.pinned_index().unwrap_or(last);
             self.heavy_queue.pause = Pause::Until(last, now + PAUSE_MICROS_MAX);
             self.rounds.values_mut().chain(&mut self.ready).for_each(|it| it.goes_first = true);
         }
@@ -155,12 +165,17 @@ impl ReadQueue {
             }
             self.heavy_queue.pause = Pause::None;
         }
-        !self.heavy_queue.turns.is_empty()
+        !self.heavy_queue.turns.is_empty() || self.barriers.have_heavy_read(applied)
     }
 
     /// Makes the next heavy read servable, ahead of the later reads of its connection.
-    pub(crate) fn begin_heavy_turn(&mut self) {
-        if let Some(mut reads) = self.heavy_queue.turns.pop_front() {
+    pub(crate) fn begin_heavy_turn(&mut self, applied: Index, now: Time) {
+        let queue = &mut self.heavy_queue;
+        queue.was_barrier_last = self.barriers.have_heavy_read(applied)
+            && (queue.turns.is_empty() || !queue.was_barrier_last);
+        if queue.was_barrier_last {
+            queue.barrier_turn = Some(now);
+        } else if let Some(mut reads) = self.heavy_queue.turns.pop_front() {
             // If the heavy read meets a lock, the connection's later reads must wait behind it.
             for group in self.ready.iter_mut().filter(|group| group.has_passed_locks) {
                 let later = group.reads.extract_if(.., |read| may_follow(&reads[0], read));
@@ -173,11 +188,23 @@ impl ReadQueue {
         }
     }
 
+    /// Gives the table to a barrier's heavy read, if the barriers have the turn.
+    pub(in crate::leader) fn take_barrier_turn(&mut self, applied: Index, now_ms: u64) {
+        if let Some(now) = self.heavy_queue.barrier_turn.take()
+            && let Some((barrier, waiting)) = self.barriers.take_heavy_read(applied, now)
+        {
+            let BarrierRead { read, history } = waiting;
+            let mut reads = HeavyReads::new(vec![read], now_ms);
+            reads.cut = Some((barrier, history));
+            self.heavy_reads = Some(reads);
+        }
+    }
+
     /// Ends the turn of the heavy reads, and begins the pause. Returns false if they were rejected
     /// meanwhile.
     pub(crate) fn end_heavy_turn(&mut self) -> bool {
         self.heavy_queue.pause = Pause::Begins;
-        self.heavy_reads.take().is_some()
+        self.take_heavy_reads().is_some()
     }
 
     /// Sets the run of joined reads at `first` aside, since it is heavy or must wait behind a heavy
@@ -211,13 +238,14 @@ impl ReadQueue {
 
     /// Takes the table from the heavy reads, and begins no pause.
     pub(in crate::leader) fn take_heavy_reads(&mut self) -> Option<HeavyReads> {
+        self.barriers.running = None;
         self.heavy_reads.take()
     }
 
     /// Whether reads wait for a job, or for their scan.
     #[inline]
     pub(crate) fn has_waiting_heavy_reads(&self) -> bool {
-        !self.heavy_queue.is_empty()
+        !self.heavy_queue.is_empty() || self.barriers.have_heavy_reads()
     }
 
     /// Removes those of these reads that wait so, and stops their scans.
@@ -236,12 +264,16 @@ impl ReadQueue {
         interrupt
     }
 
-    /// Gives the next turn to a search whose scan has ended. Returns whether that search waits.
-    pub(crate) fn end_scan(&mut self, origin: Origin, id: u64) -> bool {
+    /// Removes and returns a search whose scan has ended, if that search still waits.
+    pub(crate) fn end_scan(&mut self, origin: Origin, id: u64) -> Option<LeaderRead> {
         let is_own = |(read, _): &(LeaderRead, _)| read.origin == origin && read.id == id;
-        let Some(place) = self.heavy_queue.scanning.iter().position(is_own) else { return false };
-        self.heavy_queue.turns.push_front(vec![self.heavy_queue.scanning.remove(place).0]);
-        true
+        let place = self.heavy_queue.scanning.iter().position(is_own)?;
+        Some(self.heavy_queue.scanning.remove(place).0)
+    }
+
+    /// Gives the next turn to such a search.
+    pub(crate) fn resume_search(&mut self, read: LeaderRead) {
+        self.heavy_queue.turns.push_front(vec![read]);
     }
 
     /// Whether an earlier read of this read's connection may be set aside.

@@ -7,6 +7,7 @@
 //! | for its index | `ready` | that index is applied, and no woken client has reserved its keys |
 //! | for locks | [`locked`] | it returns to `ready` |
 //! | for a job | [`heavy`] | it returns to `ready`, and then gets the table |
+//! | for the index of a cut | [`barriers`](super::barriers) | it is served; it passes no other stage |
 //!
 //! Invariants:
 //! - No group is served before its index is applied.
@@ -33,6 +34,7 @@ use flotilla_shard::ShardId;
 use self::heavy::HeavyQueue;
 use self::locked::LockedReads;
 use super::LeaderRead;
+use super::barriers::Barriers;
 use super::heavy_reads::HeavyReads;
 use super::reservations::{ReadWait, Reservations};
 
@@ -57,6 +59,8 @@ pub(crate) struct ReadQueue {
     heavy_queue: HeavyQueue,
     /// The heavy reads that have the table. No other read is served meanwhile.
     heavy_reads: Option<HeavyReads>,
+    /// The cuts through this shard, with their reads.
+    pub(crate) barriers: Barriers,
 }
 
 /// Arrival and confirmation. A read that must see a write waits until all staged batches below its
@@ -169,7 +173,30 @@ impl ReadQueue {
         let is_free =
             |group: &ReadGroup| !reservations.holds(group.wait) || self.has_lock_holders(applied);
         let is_ready = self.ready.front().is_some_and(|it| it.index <= applied && is_free(it));
-        (is_ready || self.locked.needs_check(applied)) && self.heavy_reads.is_none()
+        let is_of_cut = self.has_barrier_work(applied) || self.has_confirmed_end();
+        (is_ready || is_of_cut || self.locked.needs_check(applied)) && self.heavy_reads.is_none()
+    }
+
+    /// Whether a barrier has reads for the event loop, or the turn for a heavy read.
+    #[inline]
+    pub(super) fn has_barrier_work(&self, applied: Index) -> bool {
+        self.barriers.have_servable(applied) || self.heavy_queue.barrier_turn.is_some()
+    }
+
+    /// Whether a quorum has confirmed the `end` of a cut. No other request of a cut comes here.
+    #[inline]
+    pub(super) fn has_confirmed_end(&self) -> bool {
+        let mut reads = self.ready.iter().flat_map(|group| &group.reads);
+        self.barriers.await_end() && reads.any(|read| read.cut_request().is_some())
+    }
+
+    /// Removes and returns those requests.
+    pub(super) fn take_confirmed_ends(&mut self) -> Vec<LeaderRead> {
+        let is_end = |read: &mut LeaderRead| read.cut_request().is_some();
+        let groups = self.ready.iter_mut();
+        let ends = groups.flat_map(|group| group.reads.extract_if(.., is_end)).collect();
+        self.ready.retain(|group| !group.reads.is_empty());
+        ends
     }
 
     /// Makes the reads ready that no longer wait for locks, in the order of their connections.
@@ -294,6 +321,7 @@ impl ReadQueue {
         reads.extend(self.heavy_reads.take().into_iter().flat_map(|heavy| heavy.reads));
         reads.extend(self.heavy_queue.take());
         reads.extend(self.locked.take());
+        reads.extend(self.barriers.take_requests());
         reads
     }
 
