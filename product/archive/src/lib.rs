@@ -21,12 +21,14 @@
 //! | the archiver cuts them into segments, spools and uploads these | [`Cutter`], [`Archiver`] |
 //! | the names say which times can be restored | [`Catalog`], [`Restorable`] |
 //! | a time of day becomes the id of a change | [`TimeSearch`] |
+//! | that id goes back to a state of the single order | [`MomentSearch`] |
 //! | a restore replays the changes up to that id on a base | [`ChangeFilter`] |
 
 mod archiver;
 mod catalog;
 mod clock;
 mod filter;
+mod moments;
 mod segment;
 mod stream;
 mod tick;
@@ -35,6 +37,7 @@ pub use self::archiver::Archiver;
 pub use self::catalog::{BaseBackup, Catalog, Restorable, Span};
 pub use self::clock::{TICK_PAUSE_MS_MAX, TimeSearch};
 pub use self::filter::ChangeFilter;
+pub use self::moments::MomentSearch;
 pub use self::segment::{Block, Cutter, Point, Segment};
 pub use self::stream::{Ack, Gone, Incoming, MalformedTick, Start, continuation};
 pub use self::tick::{Change, ChangeId, TickChanges};

@@ -68,7 +68,7 @@ pub type Indexes = BTreeMap<u32, u64>;
 /// The first entry that some reader needs, by shard; `None` if no reader is left.
 pub type Needs = Option<Indexes>;
 
-/// A cut through the backlogs of all data shards. The stream advances from one to the next.
+/// An end of each data shard's backlog. The stream advances from one tick to the next.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tick {
     /// The time of day in milliseconds, unless that would not exceed the previous id.
@@ -82,6 +82,9 @@ pub struct Tick {
     /// The time of day. From feature level 4 on, as are users and settings in the stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wall_ms: Option<u64>,
+    /// Whether `ends` are those of one moment (P40); `None` below feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_cut: Option<bool>,
 }
 
 impl Tick {
@@ -110,6 +113,9 @@ pub struct Poll {
     pub complete_ms: u64,
     /// As in [`Tick`].
     pub quiet_ms: u64,
+    /// As in [`Tick`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_cut: Option<bool>,
     /// The cluster's settings, if the stream has other ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<Settings>,
@@ -247,6 +253,10 @@ impl Readers {
 
     /// Makes the next tick, and gives up the readers that are gone.
     pub(crate) fn tick(&mut self, poll: &Poll, times: Times) -> &Tick {
+        // The poll of a former leader may follow a later one, whose ends then stay.
+        let is_late = |(shard, span): (&u32, &Span)| self.last.ends.get(shard) > Some(&span.last);
+        let keeps_torn_ends = self.last.is_cut != Some(true) && poll.spans.iter().any(is_late);
+        self.last.is_cut = poll.is_cut.map(|is_cut| is_cut && !keeps_torn_ends);
         // A silent shard keeps its end, and a late answer lowers none.
         for (shard, span) in &poll.spans {
             let end = self.last.ends.entry(*shard).or_default();
@@ -506,6 +516,18 @@ mod tests {
         readers.tick(&poll(0, 20), at(500));
         let tick = readers.tick(&poll(0, 15), at(100));
         assert_eq!((tick.id, tick.ends[&1]), (501, 20));
+    }
+
+    #[test]
+    fn late_cut_behind_a_tick_that_is_none_makes_no_cut() {
+        let readers = &mut with(&[]);
+        let mut tick = |last, is_cut| {
+            readers.tick(&Poll { is_cut: Some(is_cut), ..poll(0, last) }, at(500)).is_cut
+        };
+        assert_eq!(
+            [tick(20, false), tick(15, true), tick(20, true)],
+            [false, false, true].map(Some)
+        );
     }
 
     #[test]

@@ -6,6 +6,9 @@
 //! The meta shard stores each reader's position. Each round polls the data shards, and logs a tick
 //! if something has changed. The reply to the tick says which effects some reader still needs.
 //!
+//! A restore ends only at a tick that is a cut (P40). So while Flotilla's own readers follow several
+//! shards, each round also reads the ends at a cut. The polls stand in if a shard is silent.
+//!
 //! # Invariants
 //! - A tick names only committed entries, since a poll is a linearizable read.
 //! - A tick covers every write that was acknowledged before its `complete_ms`. A restore reports
@@ -29,9 +32,12 @@ use flotilla_kv::changes::{self, Needs, Poll, Readers, Span};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::{Machine, MetadataKind};
 use flotilla_node_base::facts::Facts;
+use flotilla_node_base::gate::Gate;
+use flotilla_node_coordinator::Coordinator;
+use flotilla_node_coordinator::cut::{CutOutcome, CutReader};
 use flotilla_node_requests::queue::Submission;
 use flotilla_node_requests::shard_reply::{ShardReply, bulk_in};
-use flotilla_node_requests::{ReplyTo, RequestKind, Requests};
+use flotilla_node_requests::{ReplyTo, Request, RequestKind, Requests};
 use flotilla_node_shards::Shards;
 use flotilla_raft::Time;
 use flotilla_shard::sharding::from_json;
@@ -61,6 +67,12 @@ pub struct Ticker {
     /// Each shard's reply since the last round, by the shard's number: the first and the last entry
     /// of its backlog.
     pub spans: BTreeMap<u32, Span>,
+    /// The number of the round's read at a cut, until that read ends.
+    pub cut_read: Option<u64>,
+    /// Whether a single shard had keys at the round's start, so that its poll is a cut.
+    pub has_one_shard: bool,
+    /// The spans at the round's cut, which replace those of the polls.
+    pub cut: Option<BTreeMap<u32, Span>>,
     /// The start of the last complete round that has found nothing new, by the wall clock; 0 for
     /// none. The next tick reports it: the previous tick was still complete at that time.
     pub quiet_ms: u64,
@@ -101,7 +113,13 @@ impl Ticker {
     }
 
     /// Begins or ends a round, if that is due.
-    pub fn advance(&mut self, facts: &Facts, shards: &Shards, requests: &mut Requests) {
+    pub fn advance(
+        &mut self,
+        facts: &Facts,
+        shards: &Shards,
+        requests: &mut Requests,
+        coordinator: &mut Coordinator,
+    ) {
         let Some((meta, readers)) = led_readers(shards) else { return };
         let now = facts.last_now.time;
         if facts.is_migrating() {
@@ -111,19 +129,35 @@ impl Ticker {
             return;
         }
         match std::mem::take(&mut self.phase) {
-            Phase::Idle => self.poll(facts, requests),
+            Phase::Idle => {
+                self.poll(facts, requests);
+                self.begin_cut(facts, requests, coordinator, readers);
+            }
+            // All shards have answered, so the cut will end too.
+            Phase::Polling { began, began_ms, awaited }
+                if awaited.is_empty() && self.cut_read.is_some() =>
+            {
+                self.phase = Phase::Polling { began, began_ms, awaited };
+                self.due_at = Time::NEVER;
+            }
             Phase::Polling { began, began_ms, awaited } => {
                 // A silent shard may have acknowledged writes that the tick lacks, and 0 then
                 // claims no time. So may any shard after its reply, which is why the start of the
                 // round counts.
                 let complete_ms = if awaited.is_empty() { began_ms } else { 0 };
-                let spans = std::mem::take(&mut self.spans);
+                if let Some(number) = self.cut_read.take() {
+                    coordinator.cancel_cut_read(number);
+                }
+                let is_cut = self.cut.is_some() || (self.has_one_shard && awaited.is_empty());
+                let is_cut = facts.has(Gate::Cuts).then_some(is_cut);
+                let mut spans = std::mem::take(&mut self.spans);
+                spans.extend(self.cut.take().unwrap_or_default());
                 // A time from before the clock was set back would later pass for a recent one.
                 if self.quiet_ms > began_ms {
                     self.quiet_ms = 0;
                 }
                 let settings = unrecorded_settings(facts, readers);
-                let poll = Poll { spans, complete_ms, quiet_ms: self.quiet_ms, settings };
+                let poll = Poll { spans, complete_ms, quiet_ms: self.quiet_ms, is_cut, settings };
                 assert!(!poll.spans.contains_key(&META.0), "a tick names the ends of data shards");
                 self.due_at = began + ROUND_EVERY_MICROS;
                 if self.needs_tick(&poll, meta, readers, now) {
@@ -175,6 +209,37 @@ impl Ticker {
         }
     }
 
+    /// Handles the outcome of the round's read at a cut.
+    pub fn on_cut(&mut self, facts: &Facts, outcome: CutOutcome) {
+        self.cut_read = None;
+        let Phase::Polling { awaited, .. } = &mut self.phase else { return };
+        self.cut = outcome.ok().and_then(|replies| spans_in(&replies));
+        if self.cut.is_some() {
+            awaited.clear();
+        }
+        if awaited.is_empty() {
+            self.due_at = facts.last_now.time;
+        }
+    }
+
+    /// Reads the ends of the backlogs at a cut, if a reader may restore from the tick.
+    fn begin_cut(
+        &mut self,
+        facts: &Facts,
+        requests: &mut Requests,
+        coordinator: &mut Coordinator,
+        readers: &Readers,
+    ) {
+        let shards = shards_with_keys(facts);
+        self.has_one_shard = shards.len() == 1;
+        if facts.has(Gate::Cuts) && !self.has_one_shard && has_own_reader(readers) {
+            let read = |shard| Request::whole(shard, WHOLE_SHARD, changes::span());
+            let reads = shards.into_iter().map(read).collect();
+            self.cut_read =
+                Some(coordinator.read_at_cut(facts, requests, CutReader::Ticker, reads));
+        }
+    }
+
     /// Asks all data shards. The round waits only for those that have keys, or are about to.
     fn poll(&mut self, facts: &Facts, requests: &mut Requests) {
         self.asked.values_mut().for_each(|is_of_round| *is_of_round = false);
@@ -189,8 +254,7 @@ impl Ticker {
                 self.asked.insert(shard, true);
             }
         }
-        let next = facts.next_map.iter().flat_map(flotilla_shard::SlotMap::shards);
-        let awaited = facts.data_shards.iter().copied().chain(next).collect();
+        let awaited = shards_with_keys(facts);
         let began = facts.last_now.time;
         self.phase = Phase::Polling { began, began_ms: facts.last_now.wall_ms, awaited };
         self.due_at = began + SILENCE_MAX_MICROS;
@@ -212,7 +276,9 @@ impl Ticker {
         if has_new_functions || has_new_effects || has_new_settings || has_no_reader {
             self.lingers_until = now + LINGER_MICROS;
         }
-        now < self.lingers_until || self.idle_at <= now
+        // A restore reaches the last effects only through a cut.
+        let is_first_cut = poll.is_cut == Some(true) && readers.last.is_cut == Some(false);
+        now < self.lingers_until || self.idle_at <= now || is_first_cut
     }
 
     /// Frees the effects that no reader needs, or ends the backlogs if no reader is left.
@@ -239,6 +305,27 @@ impl Ticker {
             }
         }
     }
+}
+
+/// The shards that have keys, or are about to.
+fn shards_with_keys(facts: &Facts) -> BTreeSet<ShardId> {
+    let next = facts.next_map.iter().flat_map(flotilla_shard::SlotMap::shards);
+    facts.data_shards.iter().copied().chain(next).collect()
+}
+
+/// Whether the stream has a reader that is no Redis replica, such as an archiver.
+fn has_own_reader(readers: &Readers) -> bool {
+    readers.all.values().any(|reader| reader.server.is_none() && !reader.is_lost)
+}
+
+/// The spans of the shards that have a backlog; `None` if a shard has replied with an error.
+fn spans_in(replies: &[(ShardId, Vec<u8>)]) -> Option<BTreeMap<u32, Span>> {
+    let mut spans = BTreeMap::new();
+    for (shard, reply) in replies {
+        let span: Option<Span> = from_json(bulk_in(reply)?)?;
+        spans.extend(span.map(|span| (shard.0, span)));
+    }
+    Some(spans)
 }
 
 /// The cluster's settings, if the stream must still get them.

@@ -20,14 +20,17 @@
 //! | line feed | the rest of an integer or an error in RESP | `Settled` or `Failed` |
 //!
 //! The body of `end` has four numbers for each transaction: its node, incarnation and number, and
-//! its primary shard, or `u64::MAX` if this shard has committed it.
+//! its primary shard, or `u64::MAX` if this shard has committed it. The body for a [`snapshot`] has
+//! two: the leader's node, and the index.
 
 use flotilla_kv::args::{Args, ArgsBuf};
 use flotilla_kv::{Machine, TransactionId, TransactionRole};
-use flotilla_shard::ShardId;
+use flotilla_raft::Index;
+use flotilla_shard::{NodeId, ShardId};
 
-/// No command has this name, so no client can send the requests.
+/// No command has these names, so no client can send the requests.
 const NAME: &[u8] = b"cut";
+const SNAPSHOT: &[u8] = b"cut snapshot";
 
 const AT_BARRIER: u8 = 1;
 const AGAIN: u8 = 2;
@@ -53,7 +56,7 @@ pub enum Request<'a> {
         cut: u64,
         /// The read's earlier attempts.
         history: ReadHistory,
-        /// A read of the whole shard.
+        /// A read of the whole shard, or [`snapshot`].
         args: Args<'a>,
     },
     /// Releases the barrier.
@@ -104,6 +107,15 @@ pub struct OpenTransactions {
     pub prepared: Vec<(TransactionId, ShardId)>,
     /// The transactions that the shard has committed, and whose other shards may lack the decision.
     pub committed: Vec<TransactionId>,
+}
+
+/// A snapshot that a leader has begun at a barrier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CutSnapshot {
+    /// The leader's node, which writes the file.
+    pub node: NodeId,
+    /// The barrier's index.
+    pub index: Index,
 }
 
 impl<'a> Request<'a> {
@@ -199,6 +211,28 @@ impl OpenTransactions {
         }
         all
     }
+}
+
+impl CutSnapshot {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        to_bytes(&[self.node.0.into(), self.index.0])
+    }
+
+    /// Parses the body of the reply to a [`snapshot`].
+    pub fn decode(body: &[u8]) -> Option<Self> {
+        let [node, index] = numbers_in(body)[..] else { return None };
+        Some(Self { node: NodeId(node.try_into().ok()?), index: Index(index) })
+    }
+}
+
+/// The read that begins a snapshot at the barrier, for a backup (P25).
+pub fn snapshot() -> ArgsBuf {
+    ArgsBuf::from_slices(&[SNAPSHOT])
+}
+
+/// Whether a read is a [`snapshot`].
+pub(crate) fn is_snapshot(args: Args<'_>) -> bool {
+    args.name() == Some(SNAPSHOT)
 }
 
 fn to_bytes(numbers: &[u64]) -> Vec<u8> {

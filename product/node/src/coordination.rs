@@ -53,6 +53,8 @@ impl Node {
             CutReader::Search(conn) => self.with_clients(|clients, facts, io, backend| {
                 clients.continue_search_at_cut(facts, io, backend, conn, outcome);
             }),
+            CutReader::Ticker => self.ticker.on_cut(&self.facts, outcome),
+            CutReader::Backup => self.on_backup_cut(outcome),
         }
     }
 

@@ -35,6 +35,7 @@
 //! explains our own words.
 
 mod api;
+mod backup_cut;
 mod cluster_events;
 mod coordination;
 mod figures;
@@ -71,6 +72,7 @@ pub mod laws {
     }
 }
 
+pub use backup_cut::BackupCut;
 pub use figures::{Figures, SlowCommand};
 pub use flotilla_access::{
     HttpDenial, HttpResource, LinkSecrets, NO_PROOF, PasswordHash, Renames, Secrets, Users,
@@ -79,6 +81,7 @@ pub use flotilla_kv::Relocation;
 pub use flotilla_lua::REDIS_VERSION;
 pub use flotilla_node_base::boot::{Boot, BootError, Durability};
 pub use flotilla_node_base::event::*;
+pub use flotilla_node_base::gate::Gate;
 pub use flotilla_node_base::health::meters::TcpState;
 pub use flotilla_node_base::health::tolerance::{Tolerance, Voter};
 pub use flotilla_node_base::health::{
@@ -108,6 +111,7 @@ pub use flotilla_node_cluster::settings::{
 pub use flotilla_node_io::transport::codec::{PREFACE as LINK_PREFACE, describe_link};
 pub use flotilla_node_sharding::{ShardingReport, sharding_edit};
 pub use flotilla_node_shards::cache::tiny_sizes::refusal_of_limit;
+pub use flotilla_node_shards::cut::CutSnapshot;
 pub use flotilla_node_shards::max_memory::memory_bytes;
 pub use flotilla_node_shards::snapshots::on_request::SnapshotAnswer;
 pub use inspect::Inspection;

@@ -33,6 +33,8 @@ use flotilla_node_sharding::ticker::Ticker;
 use flotilla_node_shards::Shards;
 use flotilla_raft::Input;
 
+use crate::BackupCut;
+
 /// The maximum number of passes in a turn. Further work waits, so that sockets are not starved.
 const PASSES_MAX: usize = 32;
 
@@ -49,6 +51,8 @@ pub struct Node {
     pub(crate) sharding: ShardingState,
     pub(crate) ticker: Ticker,
     pub(crate) clients: Clients,
+    /// The outcome of a backup's cut, until the driver takes it.
+    pub(crate) backup_cut: Option<BackupCut>,
 }
 
 impl Node {

@@ -79,6 +79,7 @@ impl Node {
             coordinator: Coordinator::default(),
             sharding: ShardingState::default(),
             ticker: Ticker::default(),
+            backup_cut: None,
             clients: Clients::new(&facts, access),
             facts,
             io,

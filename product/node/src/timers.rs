@@ -93,8 +93,8 @@ impl Node {
         self.with_clients(|clients, facts, io, backend| {
             clients.run_command_timers(facts, io, backend, now);
         });
-        let Self { facts, io, shards, cluster, requests, ticker, clients, .. } = self;
-        ticker.advance(facts, shards, requests);
+        let Self { facts, io, shards, cluster, requests, coordinator, ticker, clients, .. } = self;
+        ticker.advance(facts, shards, requests, coordinator);
         clients.run_connection_timers(facts, io, shards, requests, now.time);
         shards.retry_transfers(facts, io, now);
         shards.transfer_to_preferred(facts, io, now);

@@ -116,6 +116,8 @@ async fn serve(
         .with_state((Arc::clone(&shared), tls.clone()));
     let copies = Router::new()
         .route("/backup/{shard}/{from}/{bytes_per_second}", post(backup))
+        .route("/backup/moment", post(moment))
+        .route("/backup/keep/{snapshots}", post(keep))
         .route("/backup/pause/{millis}", post(pause))
         .route("/backup/cut/{shards}", post(cut))
         .with_state((Arc::clone(&shared), Arc::new(backups)));
@@ -317,7 +319,39 @@ async fn backup(
     }
 }
 
-/// Pauses the commands on keys of this node's clients, so that open transactions end before a cut.
+/// Has the leaders of all data shards begin their snapshots at one cut. Responds with each
+/// snapshot's shard, node and index.
+async fn moment(
+    State((shared, backups)): State<(Arc<SharedState>, Arc<AdminEnd>)>,
+    requester: Requester,
+) -> Response {
+    if let Err(refusal) = authorize(&shared, &requester, HttpResource::DataShard).await {
+        return refusal;
+    }
+    backups.make_cut().await.map_err(|it| refused(&it)).into_response()
+}
+
+/// Keeps the files of the listed snapshots, such as `1:90,4:17`, until the client disconnects.
+async fn keep(
+    State((shared, backups)): State<(Arc<SharedState>, Arc<AdminEnd>)>,
+    Path(snapshots): Path<String>,
+    requester: Requester,
+) -> Response {
+    if let Err(refusal) = authorize(&shared, &requester, HttpResource::DataShard).await {
+        return refusal;
+    }
+    let parse = |name: &str| {
+        let (shard, index) = name.split_once(':')?;
+        Some((ShardId(shard.parse().ok()?), Index(index.parse().ok()?)))
+    };
+    let Some(snapshots) = snapshots.split(',').map(parse).collect() else {
+        let text = "name snapshots by shard and index, as in 1:90,4:17\n";
+        return (StatusCode::BAD_REQUEST, text).into_response();
+    };
+    backups.keep(snapshots).await.map(Body::new).map_err(|it| refused(&it)).into_response()
+}
+
+/// Pauses the commands on keys of this node's clients, for a backup below feature level 6.
 async fn pause(
     State((shared, backups)): State<(Arc<SharedState>, Arc<AdminEnd>)>,
     Path(millis): Path<u64>,
@@ -329,7 +363,7 @@ async fn pause(
     backups.pause(Duration::from_millis(millis)).map_err(|it| refused(&it)).into_response()
 }
 
-/// Makes a cut (`backup.rs`) of the listed shards, such as `1,4,7`. Responds with the snapshots'
+/// Begins snapshots of the listed shards, such as `1,4,7`, during that pause. Responds with their
 /// indexes, and keeps their files until the client disconnects.
 async fn cut(
     State((shared, backups)): State<(Arc<SharedState>, Arc<AdminEnd>)>,

@@ -9,12 +9,13 @@
 //! blocking thread reads and packs the chunks, one at a time and at a bounded rate. So the lane
 //! pays only for one channel poll per turn and for the snapshot itself.
 //!
-//! Each transaction over several shards must be in all copies or in none (P25). If the client finds
-//! otherwise, it pauses the nodes' clients, so that open transactions end, and asks for a *cut*:
-//! snapshots of several shards that begin in one turn. The client then copies those one by one.
+//! The copies of several shards must be of one moment (P25). So the client first asks one node for
+//! a *cut*, at which all leaders begin their snapshots. The client then asks each leader's node to
+//! keep those snapshots, and copies them one by one. Below feature level 6, the client pauses the
+//! nodes' clients instead, and has each node begin the snapshots of its shards in one turn.
 //!
 //! # Invariants
-//! - A node sends one copy at a time, and keeps one cut at a time.
+//! - A node sends one copy at a time, and keeps the snapshots of at most [`CUTS_MAX`] cuts.
 //! - A file is pinned exactly as long as a [`PinnedFile`] of it exists. A copy drops its pin when
 //!   the file is sent, or when the receiver disconnects or reads nothing for [`STALLED_AFTER`]. A
 //!   cut drops its pins when its receiver disconnects.
@@ -26,7 +27,7 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use flotilla_disk::FileDisk;
-use flotilla_node::{Node, Now, SnapshotAnswer};
+use flotilla_node::{BackupCut, Node, Now, SnapshotAnswer};
 use flotilla_raft::Index;
 use flotilla_shard::ShardId;
 use flotilla_storage::{Log, SnapshotError, SnapshotFile, SnapshotReader, SnapshotWriter};
@@ -48,6 +49,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest pause of clients that a backup may ask for. The pause ends by itself, so a backup
 /// that dies can't stop the clients.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The most cuts whose snapshots a node keeps. A further one replaces the oldest.
+const CUTS_MAX: usize = 4;
 /// The lowest and the highest rate of a copy. A requested rate is clamped to these.
 const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 const BYTES_PER_SECOND_MAX: u64 = 1 << 30;
@@ -60,19 +63,26 @@ enum Message {
     CopyRequest(CopyRequest),
     /// Releases one pin of this snapshot file.
     Release { name: String },
+    /// Makes a cut through all shards.
+    MakeCut(oneshot::Sender<BackupCut>),
+    /// Pins the snapshots at these indexes, as long as `answers` has a receiver.
+    Keep { snapshots: Vec<(ShardId, Index)>, answers: CutAnswers },
     /// Pauses the node's clients.
     Pause(Duration),
     /// Begins snapshots of these shards, and pins them as long as `answers` has a receiver.
-    Cut { shards: Vec<ShardId>, answers: mpsc::Sender<Result<Vec<Index>, Refusal>> },
+    Cut { shards: Vec<ShardId>, answers: CutAnswers },
 }
 
-/// The snapshots that were begun in one turn.
+/// Carries the indexes of a node's snapshots once. Afterwards the channel only shows whether the
+/// requester remains.
+type CutAnswers = mpsc::Sender<Result<Vec<Index>, Refusal>>;
+
+/// This node's snapshots of one cut.
 #[derive(Debug)]
 struct Cut {
     /// For each shard, the snapshot's index and, once it is durable, its file.
     snapshots: Vec<(ShardId, Index, Option<PinnedFile>)>,
-    /// Carries the indexes once. Afterwards the channel only shows whether the requester remains.
-    answers: mpsc::Sender<Result<Vec<Index>, Refusal>>,
+    answers: CutAnswers,
 }
 
 /// A request for a durable snapshot of a shard.
@@ -114,7 +124,13 @@ impl Drop for PinnedFile {
 /// Creates the lane's end and the admin thread's end of the backup channel.
 pub(crate) fn ends(disk: FileDisk, waker: Arc<dyn Wake>) -> (LaneEnd, AdminEnd) {
     let (to_lane, messages) = to_lane(waker);
-    let lane = LaneEnd { messages, to_lane: to_lane.clone(), asked: None, cut: None };
+    let lane = LaneEnd {
+        messages,
+        to_lane: to_lane.clone(),
+        asked: None,
+        awaited_cut: None,
+        cuts: Vec::new(),
+    };
     (lane, AdminEnd { to_lane, disk, one: Arc::new(Semaphore::new(1)) })
 }
 
@@ -126,7 +142,9 @@ pub(crate) struct LaneEnd {
     /// The request that waits for its snapshot. The node stores no request, so each turn asks
     /// again.
     asked: Option<CopyRequest>,
-    cut: Option<Cut>,
+    /// The requester of the cut that this node is making.
+    awaited_cut: Option<oneshot::Sender<BackupCut>>,
+    cuts: Vec<Cut>,
 }
 
 impl LaneEnd {
@@ -137,12 +155,21 @@ impl LaneEnd {
             match message {
                 Message::CopyRequest(request) => self.asked = Some(request),
                 Message::Release { name } => log.release_snapshot(&name),
+                Message::MakeCut(answer) => self.make_cut(node, answer),
+                Message::Keep { snapshots, answers } => self.keep(Ok(snapshots), answers),
                 Message::Pause(time) => node.pause_for_backup(now, time.as_micros() as u64),
                 Message::Cut { shards, answers } => self.begin_cut(node, shards, answers),
             }
         }
-        if self.cut.is_some() {
-            self.pin_cut(log);
+        if self.awaited_cut.is_some()
+            && let Some(cut) = node.take_backup_cut()
+            && let Some(answer) = self.awaited_cut.take()
+        {
+            // The requester may be gone.
+            drop(answer.send(cut));
+        }
+        if !self.cuts.is_empty() {
+            self.pin_cuts(log);
         }
         // A request whose client has gone needs no snapshot.
         let Some(request) = self.asked.take_if(|request| !request.answer.is_closed()) else {
@@ -150,9 +177,9 @@ impl LaneEnd {
         };
         // A cut is consistent only at its exact indexes, while the node might offer a later
         // snapshot.
-        let mut cut = self.cut.iter().flat_map(|cut| &cut.snapshots);
+        let mut kept = self.cuts.iter().flat_map(|cut| &cut.snapshots);
         let pinned =
-            cut.find(|(shard, index, _)| (*shard, *index) == (request.shard, request.from));
+            kept.find(|(shard, index, _)| (*shard, *index) == (request.shard, request.from));
         if let Some((.., Some(held))) = pinned {
             return drop(request.answer.send(Ok(self.pin(log, held.file.clone()))));
         }
@@ -177,30 +204,43 @@ impl LaneEnd {
         drop(request.answer.send(answer));
     }
 
-    /// Begins a cut, and sends its indexes to the requester. An earlier cut loses its pins.
-    fn begin_cut(
-        &mut self,
-        node: &mut Node,
-        shards: Vec<ShardId>,
-        answers: mpsc::Sender<Result<Vec<Index>, Refusal>>,
-    ) {
-        let indexes: Result<Vec<Index>, _> =
-            shards.iter().map(|it| node.pin_snapshot_index(*it)).collect();
-        // After a refusal for any shard, the cut has no snapshots.
-        let begun = shards.into_iter().zip(indexes.iter().flatten());
-        let snapshots = begun.map(|(shard, index)| (shard, *index, None)).collect();
-        // If the requester is gone, the next turn ends the cut.
-        let _ = answers.try_send(indexes.map_err(Refusal::NotNow));
-        self.cut = Some(Cut { snapshots, answers });
+    /// Has the node make a cut through all shards, unless it is making one.
+    fn make_cut(&mut self, node: &mut Node, answer: oneshot::Sender<BackupCut>) {
+        if self.awaited_cut.is_some() {
+            return drop(answer.send(Err("this node makes the cut of another backup".to_owned())));
+        }
+        node.begin_backup_cut();
+        self.awaited_cut = Some(answer);
     }
 
-    /// Pins the snapshots of the cut that have become durable, or ends a cut that nobody wants.
-    fn pin_cut(&mut self, log: &mut Log) {
-        let Some(mut cut) = self.cut.take().filter(|cut| !cut.answers.is_closed()) else { return };
-        for (shard, index, held) in cut.snapshots.iter_mut().filter(|it| it.2.is_none()) {
+    /// Begins snapshots of these shards in this turn, as a backup below feature level 6 asks.
+    fn begin_cut(&mut self, node: &mut Node, shards: Vec<ShardId>, answers: CutAnswers) {
+        let begin = |shard| Ok((shard, node.pin_snapshot_index(shard).map_err(Refusal::NotNow)?));
+        self.keep(shards.into_iter().map(begin).collect(), answers);
+    }
+
+    /// Keeps snapshots that have begun, and sends their indexes to the requester.
+    fn keep(&mut self, begun: Result<Vec<(ShardId, Index)>, Refusal>, answers: CutAnswers) {
+        let snapshots =
+            begun.iter().flatten().map(|&(shard, index)| (shard, index, None)).collect();
+        let indexes = begun.map(|all| all.into_iter().map(|(_, index)| index).collect());
+        // If the requester is gone, the next turn ends the cut.
+        let _ = answers.try_send(indexes);
+        if self.cuts.len() == CUTS_MAX {
+            self.cuts.remove(0);
+        }
+        self.cuts.push(Cut { snapshots, answers });
+    }
+
+    /// Pins the snapshots of the cuts that have become durable, and ends the cuts that nobody wants.
+    fn pin_cuts(&mut self, log: &mut Log) {
+        let mut cuts = std::mem::take(&mut self.cuts);
+        cuts.retain(|cut| !cut.answers.is_closed());
+        let snapshots = cuts.iter_mut().flat_map(|cut| &mut cut.snapshots);
+        for (shard, index, held) in snapshots.filter(|it| it.2.is_none()) {
             *held = log.snapshot_at(*shard, *index).cloned().map(|file| self.pin(log, file));
         }
-        self.cut = Some(cut);
+        self.cuts = cuts;
     }
 
     /// Pins the shard's snapshot at `index`. Fails if the log has replaced that snapshot.
@@ -238,17 +278,40 @@ impl AdminEnd {
         self.to_lane.send(Message::Pause(time.min(PAUSE_MAX))).map_err(|_| stopping())
     }
 
-    /// Begins snapshots of these shards in one turn. The body is a line with their indexes, and
-    /// then an empty line each second: the files are pinned until the receiver disconnects.
+    /// Has all leaders begin their snapshots at one cut. Returns a line with `SHARD:NODE:INDEX` for
+    /// each data shard, separated by commas.
+    pub(crate) async fn make_cut(&self) -> Result<String, Refusal> {
+        let (answer, answered) = oneshot::channel();
+        self.to_lane.send(Message::MakeCut(answer)).map_err(|_| stopping())?;
+        let cut = answered.await.map_err(|_| stopping())?.map_err(Refusal::NotNow)?;
+        let names = cut.iter().map(|(shard, at)| format!("{shard}:{}:{}", at.node, at.index));
+        Ok(names.collect::<Vec<_>>().join(",") + "\n")
+    }
+
+    /// Keeps this node's snapshots of a cut. The body is that of [`Self::pin_while_connected`].
+    pub(crate) async fn keep(&self, snapshots: Vec<(ShardId, Index)>) -> Result<CopyBody, Refusal> {
+        self.pin_while_connected(|answers| Message::Keep { snapshots, answers }).await
+    }
+
+    /// Begins snapshots of these shards in one turn, and keeps them likewise.
     pub(crate) async fn cut(&self, shards: Vec<ShardId>) -> Result<CopyBody, Refusal> {
+        self.pin_while_connected(|answers| Message::Cut { shards, answers }).await
+    }
+
+    /// Sends the lane a request for snapshots. The body is a line with their indexes, and then an
+    /// empty line each second: the files are pinned until the receiver disconnects.
+    async fn pin_while_connected(
+        &self,
+        request: impl FnOnce(CutAnswers) -> Message,
+    ) -> Result<CopyBody, Refusal> {
         let (answers, mut pins) = mpsc::channel(1);
-        self.to_lane.send(Message::Cut { shards, answers }).map_err(|_| stopping())?;
+        self.to_lane.send(request(answers)).map_err(|_| stopping())?;
         let indexes = pins.recv().await.ok_or_else(stopping)??;
         let mut line = indexes.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let (pieces, sent) = mpsc::channel(1);
         tokio::spawn(async move {
             // This task keeps `pins`, and so the cut. Only a write shows that the receiver has
-            // gone. The lane closes `pins` when another cut replaces this one.
+            // gone. The lane closes `pins` when later cuts replace this one.
             while !pins.is_closed() && pieces.send(Ok((line + "\n").into())).await.is_ok() {
                 line = String::new();
                 tokio::time::sleep(Duration::from_secs(1)).await;

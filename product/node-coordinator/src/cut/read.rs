@@ -23,6 +23,10 @@ pub enum CutReader {
     Command(Box<(WaitingClient, Gather)>),
     /// A round of this client's search.
     Search(ConnId),
+    /// The round that makes the next tick of the stream of changes (P38).
+    Ticker,
+    /// A backup, whose snapshots begin at the cut (P25).
+    Backup,
 }
 
 /// Each shard's reply, in the order of the requests; or an error for the whole read.
@@ -159,6 +163,7 @@ impl CutRead {
         match &self.reader {
             CutReader::Command(command) => Some(command.0.conn),
             CutReader::Search(conn) => Some(*conn),
+            CutReader::Ticker | CutReader::Backup => None,
         }
     }
 }

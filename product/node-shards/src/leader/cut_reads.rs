@@ -16,7 +16,7 @@ use flotilla_shard::ShardId;
 use super::barriers::{Answers, BarrierRead, LogState};
 use super::reads::{ATTEMPT_BYTES, Serving, work_of};
 use super::{LeaderRead, LeaderState};
-use crate::cut::{AGAIN_REPLY, BarrierId, OpenTransactions, Request};
+use crate::cut::{AGAIN_REPLY, BarrierId, OpenTransactions, Request, is_snapshot};
 use crate::replica::Replica;
 use crate::replies::{Replies, ShardAnswer, count_work};
 
@@ -60,7 +60,8 @@ impl LeaderState {
     }
 
     /// Serves the reads of the barriers at the applied index, up to the budget. At least one read
-    /// is served, so that other reads can't starve a cut.
+    /// is served, so that other reads can't starve a cut. Leaves the requests for snapshots in
+    /// `snapshot_reads`.
     #[cold]
     pub(super) fn serve_barriers(&mut self, serving: &mut Serving<'_>) {
         let Serving { applied, machine, .. } = *serving;
@@ -73,6 +74,9 @@ impl LeaderState {
                 // An ordinary read of the whole shard waits for the missing entries.
                 let args = ArgsBuf::from_slices(&[b"DBSIZE"]);
                 self.reads.push(LeaderRead { args, ..waiting.read });
+            } else if is_snapshot(args) && !machine.is_outdated_read(args, waiting.read.generation)
+            {
+                self.snapshot_reads.push((barrier.id, waiting.read));
             } else if !try_answer(&waiting.read, barrier.id, serving) {
                 serving.charge(ATTEMPT_BYTES);
                 barrier.heavy_reads.push_back(waiting);

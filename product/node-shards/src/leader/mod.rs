@@ -40,6 +40,7 @@ use flotilla_node_io::transport::codec::RefusalReason;
 use flotilla_raft::{Index, Payload, ReplicaId, RequestId, Term, Time};
 use flotilla_shard::{NodeId, ShardId};
 
+use crate::cut::BarrierId;
 use crate::disk_full::Shortage;
 use crate::forwarded::EncodedBatch;
 use crate::leader::access_times::AccessTimes;
@@ -146,6 +147,9 @@ pub struct LeaderState {
     /// The followers that have got a read index above their applied index. The node sends them the
     /// missing entries at once, so that they can serve their reads.
     pub(crate) lagging_readers: Vec<ReplicaId>,
+    /// The reads that ask for a snapshot at their barrier. The node begins those snapshots before
+    /// it applies another entry.
+    pub(crate) snapshot_reads: Vec<(BarrierId, LeaderRead)>,
     /// The entries that may wake blocked clients, and so must not commit early.
     waking: early_replies::Waking,
     hot_keys: HotKeys,
@@ -187,6 +191,7 @@ impl LeaderState {
             trials: Trials::default(),
             catalog_version: None,
             lagging_readers: Vec::new(),
+            snapshot_reads: Vec::new(),
             waking: early_replies::Waking::default(),
             hot_keys: HotKeys::default(),
             access_times: AccessTimes::default(),

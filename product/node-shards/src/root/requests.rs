@@ -122,6 +122,10 @@ impl Shards {
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
             let clock_ms = self.clock.of_shard(facts, replica, now).map(|clock| clock.clock_ms);
             replica.serve_reads(facts, io, clock_ms, &mut self.replies, &has_room);
+            if replica.lead.as_ref().is_some_and(|lead| !lead.snapshot_reads.is_empty()) {
+                self.begin_snapshots_of_cuts(facts, io, shard);
+            }
+            let Some(replica) = self.replicas.get_mut(shard) else { continue };
             // A follower that has got a read index needs the entries up to there at once.
             if let Some(lead) =
                 replica.lead.as_mut().filter(|lead| !lead.lagging_readers.is_empty())

@@ -15,6 +15,8 @@ use flotilla_raft::{Index, Input, ReplicaId, Term, Time};
 use flotilla_shard::{NodeId, ShardId, Slot};
 
 use crate::Shards;
+use crate::cut::CutSnapshot;
+use crate::leader::barriers::Answers;
 use crate::snapshots::Snapshots;
 use crate::snapshots::on_request::SnapshotAnswer;
 use crate::snapshots::receive::Received;
@@ -45,6 +47,23 @@ impl Shards {
         shard: ShardId,
     ) -> Result<Index, String> {
         self.snapshots.pin_index(facts, io, &mut self.replicas, shard)
+    }
+
+    /// Begins the snapshot that backups have asked for at the applied index, and answers them.
+    #[cold]
+    pub(super) fn begin_snapshots_of_cuts(&mut self, facts: &Facts, io: &mut Io, shard: ShardId) {
+        let begun = self.pin_snapshot_index(facts, io, shard);
+        let Some(lead) = self.replicas.lead_mut(shard) else { return };
+        let mut answers = Answers { shard, replies: &mut self.replies };
+        for (barrier, read) in lead.snapshot_reads.drain(..) {
+            match &begun {
+                Ok(index) => {
+                    let snapshot = CutSnapshot { node: facts.me, index: *index };
+                    answers.send_at(barrier, &read, &snapshot.encode());
+                }
+                Err(reason) => answers.send(&read, format!("-ERR {reason}\r\n").as_bytes()),
+            }
+        }
     }
 
     /// Schedules a snapshot for a peer that has lost its state and needs a newer one than this node

@@ -1,10 +1,10 @@
 //! Snapshots that a backup asks for.
 //!
-//! The server's `backup.rs` calls both functions on the event loop:
+//! Both functions run on the event loop:
 //! - `request` gives a durable snapshot at a given index *or later*. A durable snapshot that is
 //!   recent enough is reused.
-//! - `pin_index` begins a snapshot at exactly the applied index. A backup that would split a
-//!   transaction calls it for several shards in one turn. Those snapshots are a *cut* (P25).
+//! - `pin_index` begins a snapshot at exactly the applied index. A leader calls it at the barrier
+//!   of a backup's cut (P25).
 //!
 //! Both only queue the shard. `rounds.rs` then has the snapshot written like any other, a little in
 //! each turn; the snapshot compacts the log, and may serve a follower as well. Nothing here keeps
@@ -96,7 +96,7 @@ impl Snapshots {
     /// Success promises no file at that index. On a full disk the file begins late, and may fail.
     /// A later call for the shard replaces the snapshot. `rounds.rs` cancels it if a transfer is in
     /// the way by then, such as a partly received file whose sender may still return. The backup
-    /// then gets a later snapshot from `request`, and checks its copies for split transactions.
+    /// then gets a later snapshot from `request`, and makes a new cut.
     pub(crate) fn pin_index(
         &mut self,
         facts: &Facts,

@@ -10,6 +10,7 @@
 //! (`product/archive/src/catalog.rs`).
 //!
 //! # Invariants
+//! - A restore ends at the last *moment* up to the wanted point: a state of the single order.
 //! - No other point in time ever stands in: a [`Refusal`] names the nearest ones, and leaves the
 //!   choice to the user.
 //! - Other files may stand in for a damaged one, since they give the same keys. An unreachable
@@ -19,7 +20,7 @@
 use std::ops::ControlFlow;
 
 use anyhow::{bail, ensure};
-use flotilla_archive::{BaseBackup, ChangeId, Point, TICK_PAUSE_MS_MAX, TimeSearch};
+use flotilla_archive::{BaseBackup, ChangeId, MomentSearch, Point, TICK_PAUSE_MS_MAX, TimeSearch};
 use flotilla_cli::progress::Progress;
 use flotilla_server::utc;
 
@@ -117,6 +118,7 @@ impl Archive<'_> {
             Wanted::BeforeFlush(database) => only_flush(self, database, progress)?,
         };
         for goal in self.goals(wanted, end) {
+            let goal = Goal { end: self.last_moment(goal, progress)?, ..goal };
             // A base that has later changes is no use, but an older one may be.
             let Some(rebuilt) = rebuild_from(self, goal, progress)? else { continue };
             if let Wanted::Time(ms) = wanted {
@@ -127,6 +129,27 @@ impl Archive<'_> {
         // The flush was found, so the refusal names its id, and offers the points next to it.
         let is_flush = matches!(wanted, Wanted::BeforeFlush(_));
         bail!(self.refusal(if is_flush { Wanted::Before(end) } else { wanted }))
+    }
+
+    /// The first id after the last moment up to a goal's end. A base is a moment too.
+    fn last_moment(&mut self, goal: Goal, progress: &mut Progress) -> anyhow::Result<ChangeId> {
+        let Goal { base, end, .. } = goal;
+        let mut segments = self.catalog.segments_after(base.start());
+        segments.retain(|segment| segment.after < end.tick);
+        // Nearly each tick is a cut, unless a shard was down.
+        let mut count = 2;
+        loop {
+            let last = &segments[segments.len().saturating_sub(count)..];
+            let mut search = MomentSearch::new(end);
+            self.visit(base.start(), last, progress, &mut |tick| {
+                search.read(tick);
+                Ok(ControlFlow::Continue(()))
+            })?;
+            if search.found.is_some() || last.len() == segments.len() {
+                return Ok(search.found.unwrap_or(ChangeId::after(base.after).min(end)));
+            }
+            count *= 4;
+        }
     }
 
     /// The bases from which a replay can reach `end`, the newest first.

@@ -4,9 +4,8 @@
 //! index, so it contains nothing uncommitted. This index is at least the highest log index that a
 //! majority of the shard's voters reported after the backup began. Every write acknowledged by then
 //! is in the log of one of these voters, and therefore in the snapshot. Each snapshot is read back
-//! from disk and verified before the next shard is requested. If the snapshots may split a
-//! transaction or a move of keys, all shards are copied again from one point in time
-//! (`consistent`).
+//! from disk and verified before the next shard is requested. Several data shards are copied
+//! from their leaders instead, whose snapshots are of one moment (`cut`).
 //!
 //! Without a majority, `from_data` makes the same files from the directories of stopped nodes.
 //!
@@ -15,7 +14,8 @@
 //! with `take`, and `export` and `compare` use `copy_data`.
 
 mod check;
-mod consistent;
+mod compat;
+mod cut;
 mod effects;
 mod fetch;
 mod folder;
@@ -34,12 +34,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_cli::login::{self, Login};
 use flotilla_cli::progress::{Progress, mib};
+use flotilla_node::Gate;
 use flotilla_resp::Value;
 use flotilla_server::{utc, wall_ms};
 use flotilla_shard::META;
 
 use self::check::Verified;
-use self::consistent::{Cut, Indexes};
+use self::cut::{Cut, Indexes};
 use self::fetch::{Refused, SnapshotRequest, fetch};
 use self::folder::{Folder, settle};
 use crate::archive::{self, store::Store, store::is_url};
@@ -55,7 +56,7 @@ pub(crate) use self::effects::last_effects;
 pub(crate) use self::manifest::{FILE as MANIFEST, Manifest, ShardCopy};
 pub(crate) use self::users::{RestoredMetadata, User, read_meta, read_metadata};
 
-/// The maximum number of cuts per backup (`consistent.rs`). A cut is lost if any of its nodes
+/// The maximum number of cuts per backup (`cut.rs`). A cut is lost if any of its nodes
 /// fails, and the backup then makes another.
 const CUTS_MAX: usize = 4;
 /// The timeout for checking the user's permissions.
@@ -228,15 +229,16 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// Copies all data shards until the copies split no transaction.
+    /// Copies all data shards until the copies are of one moment.
     fn copy_consistently(
         &self,
         view: &ClusterView,
         progress: &mut Progress,
     ) -> anyhow::Result<Manifest> {
+        let has_cuts = Gate::Cuts.is_open(view.level);
         copy_with_cuts(
             |cut, began_ms, progress| self.copy_all(view, cut, began_ms, progress),
-            || self.cut(),
+            |progress| if has_cuts { self.cut(progress) } else { self.cut_in_pause() },
             progress,
         )
     }
@@ -256,7 +258,7 @@ impl<'a> Task<'a> {
     }
 
     /// Copies all data shards one by one, using the cut's snapshots if there are any. Returns
-    /// `None` as soon as the copies may split a transaction or a move.
+    /// `None` as soon as the copies may be of different moments.
     fn copy_all(
         &self,
         view: &ClusterView,
@@ -270,14 +272,19 @@ impl<'a> Task<'a> {
         let shards = self.shards_to_copy(view, cut);
         // A single shard is always consistent.
         let may_split = shards.len() > 1;
+        let needs_cut = may_split && Gate::Cuts.is_open(view.level);
+        if needs_cut && cut.indexes.is_empty() {
+            return Ok(None);
+        }
         let mut indexes = Indexes::new();
         for shard in shards {
             let (copy, verified) = self.copy(shard, cut, progress)?;
             indexes.insert(shard, copy.index);
-            // A cut's indexes were checked when it was made. But a node may have lost its snapshot,
-            // and a copy at another index needs a new check. An error counts as a no.
+            // A node may have lost its snapshot of the cut. Below level 6, copies at other indexes
+            // may still pass the check, in which an error counts as a no.
             let is_of_cut = indexes.iter().all(|(of, at)| cut.indexes.get(of) == Some(at));
-            if may_split && !is_of_cut && !self.are_consistent(&indexes).unwrap_or(false) {
+            let is_consistent = || !needs_cut && self.are_consistent(&indexes).unwrap_or(false);
+            if may_split && !is_of_cut && !is_consistent() {
                 return Ok(None);
             }
             progress.say(&format!(
@@ -456,10 +463,10 @@ impl<'a> Task<'a> {
 /// cut, and the time up to which the copies have all acknowledged writes.
 fn copy_with_cuts(
     mut copy: impl FnMut(&Cut, u64, &mut Progress) -> anyhow::Result<Option<Manifest>>,
-    mut make_cut: impl FnMut() -> anyhow::Result<Cut>,
+    mut make_cut: impl FnMut(&mut Progress) -> anyhow::Result<Cut>,
     progress: &mut Progress,
 ) -> anyhow::Result<Manifest> {
-    // The first attempt has no cut, and so pauses no client.
+    // The first attempt has no cut, which a single shard does not need.
     let mut cut = Cut::default();
     // The manifest promises the writes up to this time, which must precede a cut's snapshots.
     let mut began_ms = wall_ms();
@@ -467,9 +474,9 @@ fn copy_with_cuts(
         if let Some(manifest) = copy(&cut, began_ms, progress)? {
             return Ok(manifest);
         }
-        progress.say("transactions or moves span shards: all shards are copied at one moment");
+        progress.say("all shards are copied at one moment");
         began_ms = wall_ms();
-        cut = make_cut()?;
+        cut = make_cut(progress)?;
     }
     bail!("nodes lost their snapshots {CUTS_MAX} times: try again when all nodes are up")
 }
@@ -688,7 +695,7 @@ mod tests {
                 let has_cut = !cut.indexes.is_empty();
                 Ok(has_cut.then(|| Manifest::new("c1", "b1", 0, began_ms)))
             },
-            || {
+            |_| {
                 snapshots_ms = wall_ms();
                 // A cut ends some time after its snapshots have begun.
                 while wall_ms() == snapshots_ms {

@@ -1,5 +1,6 @@
 //! Reads of all keys see one state of the single order, on three shards beside writers (P40).
 
+use flotilla_node::{CutSnapshot, Node, SnapshotAnswer};
 use flotilla_resp::Value;
 use flotilla_shard::ShardId;
 use flotilla_shard::sharding::{Edit, ShardCount};
@@ -98,6 +99,10 @@ impl Scene {
         Ok(())
     }
 
+    fn node(&mut self, at: usize) -> &mut Node {
+        &mut self.world.cluster.machines[at].process.as_mut().expect("the node runs").node
+    }
+
     fn run_for(&mut self, span: Micros) -> Result<(), String> {
         for _ in 0..span / STEP {
             for client in self.writers.iter_mut().chain(&mut self.readers) {
@@ -190,6 +195,27 @@ fn sums_stay_right_through_a_failover_and_a_split() -> Result<(), String> {
     edit_sharding(&mut scene.world, &Edit::Shards(ShardCount::Fixed(4)))?;
     scene.run_for(2 * SECOND)?;
     scene.check(|reply| has_sum(reply, &["0"]) || reply.as_error().is_some());
+    Ok(())
+}
+
+#[test]
+fn backup_has_one_index_of_each_shard_beside_transactions() -> Result<(), String> {
+    let mut scene = Scene::new()?;
+    scene.add_transfers()?;
+    scene.run_for(SECOND / 10)?;
+    scene.node(0).begin_backup_cut();
+    scene.world.cluster.schedule_turn(0);
+    scene.run_for(SECOND / 2)?;
+    let cut = scene.node(0).take_backup_cut().ok_or("the cut has no outcome")??;
+    assert_eq!(cut.iter().map(|(shard, _)| *shard).collect::<Vec<_>>(), SHARDS);
+    for (shard, CutSnapshot { node, index }) in cut {
+        let leader = await_leader(&mut scene.world, shard)?;
+        assert_eq!(scene.world.cluster.id_of(leader), node);
+        assert_eq!(
+            scene.node(leader).request_snapshot(shard, index),
+            SnapshotAnswer::Durable(index)
+        );
+    }
     Ok(())
 }
 

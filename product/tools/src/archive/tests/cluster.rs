@@ -186,6 +186,7 @@ impl Wire for Stream {
                 complete_ms: write.time_ms,
                 quiet_ms: 0,
                 wall_ms: Some(write.time_ms),
+                is_cut: Some(true),
             };
             let passed = Indexes::from([(1, index + 1)]);
             push_item(Tag::Tick, 0, &[&to_json(&head), &to_json(&passed)], buffer);

@@ -1,4 +1,5 @@
-//! Ensures that a backup contains each cross-shard transaction completely or not at all (P25).
+//! Copies a cluster below feature level 6, whose nodes make no cuts (`cut.rs`). Such a backup has
+//! each cross-shard transaction completely or not at all, but its shards are of different moments.
 //!
 //! Shards are copied at different indexes. These indexes are *consistent* if no shard has had a
 //! transaction open from its index on, as seen after all indexes were fixed. Without transactions,
@@ -20,10 +21,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use flotilla_shard::META;
 
-use super::fetch::{HttpResponse, post};
+use super::cut::{APPLIED_WITHIN, Cut, Indexes, LOOK_EVERY};
 use super::{Sources, Task, answering};
 use crate::view::{ClusterView, NodeView, ReplicaView, ShardView};
 
@@ -32,24 +33,6 @@ const PAUSE_FIRST: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The time limit for all attempts at a cut.
 const CUT_WITHIN: Duration = Duration::from_secs(30);
-/// A replica applies the last entry of its log within this time, unless that entry never commits.
-const APPLIED_WITHIN: Duration = Duration::from_secs(2);
-/// The pause between two polls of the cluster's status.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
-
-/// The index of each shard's copy.
-pub(super) type Indexes = BTreeMap<u32, u64>;
-
-/// Snapshots at consistent indexes, which their nodes keep for as long as this value lives.
-#[derive(Default)]
-pub(super) struct Cut {
-    /// Empty in the default, which stands for no cut.
-    pub(super) indexes: Indexes,
-    /// The node that has each shard's snapshot.
-    pub(super) nodes: BTreeMap<u32, u32>,
-    /// A node keeps its snapshots until this connection closes.
-    connections: Vec<HttpResponse>,
-}
 
 impl Task<'_> {
     /// Whether copies at these indexes are known to split no transaction. False also if a shard
@@ -86,25 +69,8 @@ impl Task<'_> {
         Ok(open.is_empty())
     }
 
-    /// Whether these indexes are known to cover all data shards that exist by now.
-    pub(super) fn has_all_shards(&self, indexes: &Indexes) -> anyhow::Result<bool> {
-        let until = Instant::now() + APPLIED_WITHIN;
-        let mut end = u64::MAX;
-        while Instant::now() < until {
-            let view = self.look()?;
-            let [meta, shards @ ..] = &view.shards[..] else { break };
-            // The meta shard commits each added shard, so a node that is up to date lists them all.
-            end = Sources::of(&view, META.0).map_or(end, |sources| sources.from.min(end));
-            if answering(meta).any(|replica| replica.applied >= end) {
-                return Ok(shards.iter().all(|shard| indexes.contains_key(&shard.id)));
-            }
-            std::thread::sleep(LOOK_EVERY);
-        }
-        Ok(false)
-    }
-
     /// Makes a cut, lengthening the pause until the open transactions end within it.
-    pub(super) fn cut(&self) -> anyhow::Result<Cut> {
+    pub(super) fn cut_in_pause(&self) -> anyhow::Result<Cut> {
         let until = Instant::now() + CUT_WITHIN;
         let mut pause = PAUSE_FIRST;
         loop {
@@ -150,16 +116,6 @@ impl Task<'_> {
         ensure!(self.are_consistent(&cut.indexes)?, "a transaction began during the pause");
         ensure!(self.has_all_shards(&cut.indexes)?, "shards are being added, or shard 0 is down");
         Ok(cut)
-    }
-
-    /// Sends a request to a node's HTTP port, and fails unless the status is 200.
-    fn ask(&self, node: &NodeView, path: &str) -> anyhow::Result<HttpResponse> {
-        let mut answer = post(&node.http_address(), &self.login, path, APPLIED_WITHIN)?;
-        match answer.code {
-            200 => Ok(answer),
-            403 => bail!("{} denied {path}; {}", node.address, super::REQUIRED_PERMISSIONS),
-            code => Err(anyhow!("{}: {} ({code})", node.address, answer.line()?.trim())),
-        }
     }
 }
 
