@@ -187,7 +187,9 @@ fn on_step(shard: ShardId, step: Step<'_>) {
     let seen = match step {
         Step::Applied(table, _) => Seen::Entry { index: table.applied_index() },
         Step::Replied(it) if it.read == ReadId::Leased => Seen::Leased { text: text_of(it.args) },
-        Step::Replied(it) => Seen::Read { text: text_of(it.args), reply_bytes: it.bytes.len() },
+        Step::Replied(it) | Step::RepliedAtCut(it) => {
+            Seen::Read { text: text_of(it.args), reply_bytes: it.bytes.len() }
+        }
         _ => return,
     };
     STEPS.with_borrow_mut(|steps| steps.push((shard, seen)));
