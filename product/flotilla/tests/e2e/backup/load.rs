@@ -9,7 +9,7 @@ use redis::Connection;
 
 use crate::support::client;
 
-/// Writers, each with keys of its own that are in one slot.
+/// Writers, each with keys of its own, in any shards.
 const WRITERS: usize = 3;
 /// Keys of a writer.
 const KEYS: usize = 8;
@@ -118,5 +118,5 @@ pub(crate) fn percentile(
 }
 
 fn key(writer: usize, place: usize) -> String {
-    format!("{{writer{writer}}}:{place}")
+    format!("writer{writer}:{place}")
 }

@@ -73,6 +73,22 @@ fn a_backup_under_load_is_restored_into_clusters_of_other_shapes() {
     }
 }
 
+#[test]
+fn backup_of_several_shards_has_no_write_without_the_earlier_ones() {
+    let source = Cluster::of_shards(3, 3).start();
+    let load = Load::start(&[source.port(1), source.port(2), source.port(3)]);
+    wait_for("some writes", || load.rounds().iter().all(|round| *round > 2).then_some(()));
+    let directory = temporary();
+    let acknowledged = load.rounds();
+    succeeded(backup(source.port(2), directory.path(), &[]));
+    load.stop();
+    drop(source);
+
+    let target = Cluster::of_run(1).start();
+    succeeded(restore(target.port(1), directory.path(), &[]));
+    load::check(&mut client(target.port(1)), &acknowledged);
+}
+
 /// Says how long writes took without and during the backup.
 fn check_waits(times: &[(Instant, Duration)], before: Instant, begin: Instant, end: Instant) {
     let [without, during] =
