@@ -219,7 +219,7 @@ impl Transfer {
     ) -> MoveStatus {
         // The writers change keys faster than the copy follows, even with the spare pages.
         let is_outrun = self.bytes_left == 0;
-        // A backup pauses the nodes so that all transactions end (P25). No switch may begin then.
+        // A backup below level 6 pauses the nodes, so that all transactions end (P25).
         if env.callers.are_paused() {
             if is_outrun {
                 return MoveStatus::Over;

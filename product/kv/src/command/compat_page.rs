@@ -39,9 +39,9 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ),
     (
         "Whole-keyspace commands",
-        "`KEYS`, `SCAN`, `DBSIZE`, `FLUSHALL`, `FLUSHDB` and `SWAPDB` run on each shard \
-         separately, so they are atomic across shards only inside `MULTI`/`EXEC` or a script, \
-         which then [locks all shards](sharding.md#scripts-that-need-all-keys).",
+        "`KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHALL`, `FLUSHDB` and `SWAPDB` are atomic across \
+         shards. Inside `MULTI`/`EXEC` or a script, they and `SCAN` \
+         [lock all shards](sharding.md#scripts-that-need-all-keys).",
     ),
     (
         "Transactions",

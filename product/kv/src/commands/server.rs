@@ -117,8 +117,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Counts the keys in the current database.",
         since: "1.0.0",
         family: Family::Server,
-        difference: "Not atomic across shards: each shard is counted separately. On the cluster \
-                     port, counts only the slots of this node, or of a replica's primary.",
+        difference: "On the cluster port, counts only the slots of this node, or of a replica's \
+                     primary.",
         run: Run::Read(whole::dbsize),
         route: Route::EveryShard(Merge::Combine(Combine::Sum)),
         ..NODE

@@ -255,7 +255,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.0.0",
         family: Family::Generic,
         complexity: "O(N) in the number of keys",
-        difference: "Not atomic across shards: each shard is read separately.",
         cost: Cost::Shard,
         run: Run::Read(whole::keys),
         route: Route::EveryShard(Merge::Combine(Combine::Concat)),
@@ -446,7 +445,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "4.0.0",
         family: Family::Generic,
         level: 1,
-        difference: "Not atomic across shards: each shard swaps the databases separately.",
         run: Run::Write(rename_copy::swapdb),
         route: Route::EveryShard(Merge::Combine(Combine::AllOk)),
         ..NODE
