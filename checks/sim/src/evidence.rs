@@ -85,7 +85,7 @@ const FLOORS: [(&str, u64); 125] = [
     ("key_events_checked", 1_500),
     ("budgets_checked", 30_000),
     ("short_faults", 4_000),
-    ("short_orders_checked", 150_000),
+    ("short_orders_checked", 85_000),
     ("short_walked_away", 4_000),
     ("short_calls_checked", 500_000),
     ("turns", 5_000_000),

@@ -40,19 +40,12 @@ struct Executions {
 #[derive(Debug, Default)]
 pub(super) struct Pipelines {
     reads_served: u64,
-    /// By the generation of the shard's ownership: the entry that has begun it.
-    moves: BTreeMap<u32, Index>,
     executed: HashMap<(u64, RequestId), Executions, foldhash::fast::FixedState>,
     /// By origin and connection: the last answered commands, by their places.
     answered: BTreeMap<(u64, u64), BTreeMap<u64, Executions>>,
 }
 
 impl Pipelines {
-    /// Records the generation of a table that has applied `index`.
-    pub(super) fn on_applied(&mut self, index: Index, generation: u32) {
-        self.moves.entry(generation).or_insert(index);
-    }
-
     /// Records the writes of an entry. Later answers to a write only repeat its reply.
     pub(super) fn on_executed(&mut self, index: Index, answers: &Answers) {
         for (number, answer) in answers.iter().enumerate() {
@@ -94,9 +87,7 @@ impl Pipelines {
             answered.pop_first();
         }
         for (before, after) in [earlier, later].into_iter().flatten() {
-            // The earlier command may have come from another shard, together with its key (P14).
-            let is_between = |at: &Index| after.last.index < *at && *at <= before.first.index;
-            if after.last < before.first && !self.moves.values().any(is_between) {
+            if after.last < before.first {
                 return Err(format!(
                     "around command {place} of connection {conn}, a command at {:?} has overtaken \
                      one at {:?}",

@@ -38,10 +38,6 @@ pub(crate) struct Operation {
     pub(crate) steps: Vec<(Step, Option<Value>)>,
     /// The keys that the operation sees; the others count as absent, and do not change.
     pub(crate) view: KeySet,
-    /// The keys in the shards that the operation uses.
-    pub(crate) shard_keys: KeySet,
-    /// The declared keys of the steps that ran in scripts.
-    pub(crate) declared: KeySet,
     pub(crate) sent: Micros,
     /// The end of time if the outcome is unknown.
     pub(crate) returned: Micros,
@@ -52,6 +48,13 @@ pub(crate) struct Operation {
     pub(crate) connection: u64,
     /// The call's number, which rises with each call that is sent.
     pub(crate) call: u64,
+}
+
+impl Operation {
+    /// Whether the same connection has sent the other operation later.
+    fn precedes(&self, other: &Self) -> bool {
+        self.connection == other.connection && self.call < other.call
+    }
 }
 
 /// How an operation's steps count.
@@ -224,26 +227,11 @@ impl Search<'_> {
         Ok(false)
     }
 
-    /// Whether an earlier operation of the same connection must be placed first (P8): one in the
-    /// same shard, or any write before a command that may add to a queue.
+    /// Whether an earlier operation of the same connection must be placed first.
     fn waits(&self, at: usize) -> bool {
         let own = &self.operations[at];
-        let precedes = |other: &Operation| {
-            let is_own_watch = matches!(
-                (other.kind, own.kind),
-                (Kind::Watch(_), Kind::Exec(_) | Kind::Aborted(_))
-            );
-            let is_data_of_id = || {
-                own.steps.iter().any(|(step, _)| step.spec.may_feed_queue())
-                    && other.steps.iter().any(|(step, _)| step.spec.is_write())
-            };
-            (other.connection == own.connection && other.call < own.call && !other.is_optional)
-                && (is_own_watch || other.shard_keys & own.shard_keys != 0 || is_data_of_id())
-        };
-        self.operations
-            .iter()
-            .zip(&self.is_placed)
-            .any(|(it, is_placed)| !is_placed && precedes(it))
+        let mut others = self.operations.iter().zip(&self.is_placed);
+        others.any(|(other, is_placed)| !is_placed && !other.is_optional && other.precedes(own))
     }
 
     /// The keys and fields that must have expired before an operation, and those that may have.

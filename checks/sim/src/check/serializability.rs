@@ -6,7 +6,7 @@
 //! - the other appends right behind its element, or reads up to its element;
 //! - the other appends the first element that it has not read;
 //! - it had ended before the other was sent;
-//! - its connection has sent the other later, and both use the same key.
+//! - its connection has sent the other later.
 //!
 //! The history has one order if these dependencies have no cycle. No search is needed, so the
 //! history may be long. `sequential.rs` judges short histories of any commands by the same rules.
@@ -139,11 +139,9 @@ fn add_connections(graph: &mut Graph, done: &[&Transaction<'_>]) -> u64 {
     let mut latest = BTreeMap::new();
     let mut count = 0;
     for (at, transaction) in done.iter().enumerate() {
-        for (key, _) in &transaction.accesses {
-            let earlier = latest.insert((transaction.connection, key), at);
-            count += u64::from(earlier.is_some());
-            graph.add(earlier, Some(at));
-        }
+        let earlier = latest.insert(transaction.connection, at);
+        count += u64::from(earlier.is_some());
+        graph.add(earlier, Some(at));
     }
     count
 }

@@ -17,7 +17,7 @@ use flotilla_kv::{ArgsBuf, WHOLE_SHARD};
 use flotilla_node::Node;
 use flotilla_node::probe::{self, ReadId, Reply, Step};
 use flotilla_raft::{Index, Time};
-use flotilla_shard::{META, NodeId, ShardId, Slot, slot_of};
+use flotilla_shard::{META, NodeId, ShardId, slot_of};
 
 use super::backlogs::BacklogCheck;
 use super::confirmations::ConfirmedRead;
@@ -165,8 +165,6 @@ impl Turn {
         match step {
             Step::Applied(table, entry) => {
                 truth.reservations.on_applied(machine, table, entry);
-                let generation = table.generation(Slot(0));
-                truth.pipelines.on_applied(Index(table.applied_index()), generation);
                 counts.lagging_replies += truth.reads.on_applied(table)?;
                 counts.replays += u64::from(truth.backlog.on_applied(machine, table, entry)?);
             }

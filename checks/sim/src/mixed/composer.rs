@@ -457,10 +457,8 @@ impl Composer {
             let ending = Ending::Branch;
             return Item::Script(Script { source, steps, declared, is_read_only, ending });
         }
-        // The checker orders a pipeline by the keys of its steps, and patterns may name fewer.
-        let may_hide = !is_tidy || !steps.iter().any(Step::has_key_patterns);
         let hidden_percent = if self.arguments.is_short { 60 } else { 30 };
-        let hides = may_hide && self.random().chance(if is_tidy { 2 } else { hidden_percent });
+        let hides = self.random().chance(if is_tidy { 2 } else { hidden_percent });
         let declared = if hides { used & self.random().below(ALL_KEYS.into()) as u8 } else { used };
         let fails = self.random().chance(theme.foci.percent(Focus::Failures, 8));
         let needs_trial = self.uses(Feature::Kills, theme.foci.percent(Focus::Trials, 7));

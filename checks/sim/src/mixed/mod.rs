@@ -140,11 +140,6 @@ impl Step {
         self.args.as_args().iter().any(|word| word.len() as u64 > SMALL_VALUE_BYTES_MAX)
     }
 
-    /// Whether the command is a `SORT` with `BY` or `GET`.
-    fn has_key_patterns(&self) -> bool {
-        self.spec.reads_pattern_keys(self.args.as_args())
-    }
-
     /// Whether only the reply tells the command's effect.
     pub(crate) fn has_random_effect(&self) -> bool {
         let has_automatic_id = self.spec.name == "xadd" && self.has_word("*");

@@ -19,8 +19,6 @@ fn operation(kind: Kind, line: &str, reply: &str, (sent, returned): (u64, u64)) 
         is_optional: reply.is_none(),
         steps: if matches!(kind, Kind::Aborted(_)) { Vec::new() } else { vec![(step, reply)] },
         view: ALL_KEYS,
-        shard_keys: ALL_KEYS,
-        declared: 0,
         sent,
         returned,
         clocks_ms: (sent, returned),
@@ -56,20 +54,20 @@ fn a_connection_keeps_its_order() {
 }
 
 #[test]
-fn a_push_follows_the_earlier_writes_of_its_connection_in_all_shards() {
+fn a_connection_keeps_its_order_over_all_keys() {
     let elsewhere = |line: &str, reply, times| {
         let mut operation = plain(&line.replace(" k", " mix:0:b"), reply, times);
         operation.steps[0].0.keys = 2;
-        Operation { shard_keys: 2, ..operation }
+        operation
     };
-    let data = Operation { shard_keys: 1, ..plain("INCR k", ":1", (1, 9)) };
-    let (id_seen, data_missed) =
-        (elsewhere("EXISTS k", ":1", (3, 4)), plain("EXISTS k", ":0", (5, 6)));
-    let may_overtake = |line| {
-        let id = Operation { connection: data.connection, ..elsewhere(line, ":1", (2, 9)) };
-        has_order(&[&data, &id, &id_seen, &data_missed])
+    let data = plain("INCR k", ":1", (1, 9));
+    let flag_seen = elsewhere("EXISTS k", ":1", (3, 4));
+    let data_missed = plain("EXISTS k", ":0", (5, 6));
+    let may_overtake = |connection| {
+        let flag = Operation { connection, ..elsewhere("INCR k", ":1", (2, 9)) };
+        has_order(&[&data, &flag, &flag_seen, &data_missed])
     };
-    assert_eq!(["INCR k", "RPUSH k x"].map(may_overtake), [true, false]);
+    assert_eq!([data.connection, 2].map(may_overtake), [false, true]);
 }
 
 #[test]

@@ -65,6 +65,16 @@ fn a_connection_keeps_its_order_although_it_has_given_up() {
 }
 
 #[test]
+fn a_flag_follows_the_data_of_its_connection() {
+    let overtakes = |connection| {
+        let flag = Transaction { connection, ..answered("y+b;", 2, 9) };
+        let (seen, missed) = (answered("y=b;", 3, 4), answered("x=", 5, 6));
+        has_cycle(&[answered("x+a;", 1, 9), flag, seen, missed, answered("x=a;", 10, 11)])
+    };
+    assert_eq!([1, 2].map(overtakes), [true, false]);
+}
+
+#[test]
 fn half_of_an_unanswered_transaction_is_noticed() {
     let history = [given_up("x+a; y+b;", 1, Micros::MAX), answered("x=a; y=", 10, 11)];
     assert!(check(&history).is_err_and(|why| why.contains("lost")));

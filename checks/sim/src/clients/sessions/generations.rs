@@ -45,6 +45,25 @@ impl Generation {
         self.group_reads.iter().any(|(from, to)| *from <= operation.returned && began <= *to)
     }
 
+    /// The sets of keys that a command on all keys sees at one moment each.
+    fn views_of(
+        &self,
+        cluster: &Cluster,
+        operation: &Operation,
+        shards: Vec<KeySet>,
+    ) -> Vec<KeySet> {
+        let (step, _) = &operation.steps[0];
+        // One `SCAN` may read several pages of a shard.
+        if step.spec.name == "scan" {
+            return members(operation.view).map(|key| 1 << key).collect();
+        }
+        if !step.is_search() {
+            return shards;
+        }
+        let writes = self.cross_shard_writes_during(cluster, operation);
+        shards.into_iter().flat_map(|keys| views_of_search(keys, &writes)).collect()
+    }
+
     /// The keys that each cross-shard transaction writes, if it overlaps `search` in time.
     fn cross_shard_writes_during(&self, cluster: &Cluster, search: &Operation) -> Vec<KeySet> {
         let mut writes = Vec::new();
@@ -52,7 +71,7 @@ impl Generation {
             if *is_split || other.returned < search.sent || search.returned < other.sent {
                 continue;
             }
-            let mut used = other.declared | self.watched_keys(other);
+            let mut used = self.watched_keys(other);
             let mut written: KeySet = 0;
             for (step, _) in &other.steps {
                 used |= step.keys;
@@ -179,33 +198,13 @@ impl Sessions {
             all.filter(|(it, _)| it.sent <= ended && !generation.is_excused(it))
         {
             operation.is_optional |= operation.returned > ended;
-            // A command that the node rejects reaches no shard, and so has no order there. A script
-            // reaches the shards of its declared keys, whatever its commands are.
-            let is_sent =
-                |it: &&Step| is_split || it.spec.argument_error(it.args.as_args()).is_none();
-            let steps = operation.steps.iter().map(|(step, _)| step).filter(is_sent);
-            let used = steps.fold(operation.declared, |all, step| all | step.keys);
-            let shards = keys_by_shard(cluster, &theme.keys, &operation);
-            let concerned = shards.iter().filter(|keys| **keys & used & operation.view != 0);
             if is_split {
-                // One `SCAN` may read several pages of a shard.
-                let is_paged = operation.steps.iter().any(|(step, _)| step.spec.name == "scan");
-                let is_search = operation.steps.iter().any(|(step, _)| step.is_search());
-                let writes =
-                    is_search.then(|| generation.cross_shard_writes_during(cluster, &operation));
-                for &shard_keys in concerned {
-                    let views: Vec<KeySet> = if is_paged {
-                        members(shard_keys).map(|key| 1 << key).collect()
-                    } else if let Some(writes) = &writes {
-                        views_of_search(shard_keys, writes)
-                    } else {
-                        vec![shard_keys]
-                    };
-                    let part = |view| Operation { view, shard_keys, ..operation.clone() };
-                    history.extend(views.into_iter().map(part));
-                }
+                let shards = keys_by_shard(cluster, &theme.keys, &operation);
+                let views = generation.views_of(cluster, &operation, shards);
+                history
+                    .extend(views.into_iter().map(|view| Operation { view, ..operation.clone() }));
             } else {
-                history.push(Operation { shard_keys: concerned.sum(), ..operation });
+                history.push(operation);
             }
         }
         history

@@ -14,7 +14,7 @@ use crate::fault::Fault;
 use crate::marks::Mark;
 use crate::mixed::call::{Call, Closing, Ending, Item, Source};
 use crate::mixed::composer::{Role, is_publish, timeout_ms};
-use crate::mixed::{ALL_KEYS, KeySet, Keys, Step, members};
+use crate::mixed::{ALL_KEYS, Step};
 
 /// In a calm cluster, a blocked client is woken within this time.
 const WOKEN_WITHIN: Micros = 350 * MILLI;
@@ -208,15 +208,7 @@ impl Sessions {
                 if is_calm || awake >= cluster.calm_from {
                     operation.sent = awake;
                 }
-                // The node looks at each key at a moment of its own.
-                let part = |key: usize| Operation {
-                    kind: Kind::TimedOut,
-                    view: 1 << key,
-                    ..operation.clone()
-                };
-                return generation
-                    .operations
-                    .extend(members(step.keys).map(|key| (part(key), false)));
+                operation.kind = Kind::TimedOut;
             }
             // Rights count when a command takes effect, however long it was blocked.
             let allows = |version| version > 0 && Permissions::of(version).allows(step);
@@ -228,9 +220,8 @@ impl Sessions {
         }
         let is_split = match &pending.call {
             Call::Single(Item::Command(step)) => step.is_of_keyspace() || step.is_search(),
-            call => matches!(call, Call::Watch(_)),
+            _ => false,
         };
-        operation.declared = declared_keys(&pending.call, &operation, &generation.theme.keys);
         generation.operations.push((operation, is_split));
     }
 
@@ -344,8 +335,6 @@ fn operation(
         kind: Kind::Plain,
         steps,
         view: ALL_KEYS,
-        shard_keys: 0,
-        declared: 0,
         sent: pending.sent,
         returned: cluster.now,
         is_optional: false,
@@ -353,21 +342,6 @@ fn operation(
         connection,
         call: pending.number,
     }
-}
-
-/// The keys that a call's scripts have declared, and have used in a step of the operation.
-fn declared_keys(call: &Call, operation: &Operation, keys: &Keys) -> KeySet {
-    let has_run = |step: &&Step| operation.steps.iter().any(|(it, _)| it.words() == step.words());
-    let mut declared = 0;
-    for item in call.items() {
-        let Item::Script(script) = item else { continue };
-        for key in script.steps.iter().filter(has_run).flat_map(|step| members(step.keys)) {
-            if script.declared.contains(&keys.names[key]) {
-                declared |= 1 << key;
-            }
-        }
-    }
-    declared
 }
 
 /// Undoes the overflow of the highest delivery count on its way through a Lua number.
