@@ -518,7 +518,7 @@ pub(crate) fn write_key(
 fn key_piece(old: &OldItem<'_>) -> Piece {
     let mut piece =
         if old.database > 0 { piece(DATABASE, &[&[old.database]]) } else { Piece::new() };
-    piece.extend(&piece_of_key(old));
+    piece.extend_from_slice_copy(&piece_of_key(old));
     piece
 }
 
@@ -537,7 +537,7 @@ fn piece_of_key(old: &OldItem<'_>) -> Piece {
 fn piece(kind: u8, fields: &[&[u8]]) -> Piece {
     let mut bytes = Piece::from([kind]);
     for field in fields {
-        bytes.extend(*field);
+        bytes.extend_from_slice_copy(field);
     }
     bytes
 }

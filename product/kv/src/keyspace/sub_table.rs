@@ -188,7 +188,7 @@ impl SubTable {
         let view = self.arena.view(item_ref.offset());
         if Arena::is_small(view.key_len, view.value().len() + tail.len()) {
             let mut body = Body::from(view.body);
-            body.extend(tail);
+            body.extend_from_slice_copy(tail);
             let (key, value) = body.split_at(view.key_len);
             let expires_at_ms = view.expires_at_ms;
             self.arena.remove(item_ref.offset());

@@ -118,8 +118,10 @@ impl ScriptCalls {
         let mut text = SmallVec::<u8, 64>::new();
         for CallCount { name, calls, rejected, failed } in &self.counts {
             text.clear();
-            text.extend([calls, rejected, failed].map(|count| count.to_le_bytes()).as_flattened());
-            text.extend(name.as_bytes());
+            text.extend_from_slice_copy(
+                [calls, rejected, failed].map(|count| count.to_le_bytes()).as_flattened(),
+            );
+            text.extend_from_slice_copy(name.as_bytes());
             put([b"N", &text]);
         }
         for (code, errors) in &self.errors {
