@@ -43,6 +43,8 @@ enum Plan {
     Chaos,
     /// A rolling upgrade from the release in FLOTILLA_LAST_RELEASE, and the way back
     Upgrade,
+    /// That release at a feature level that is no longer served, and the stop that migrates it
+    Migration,
 }
 
 impl Plan {
@@ -52,6 +54,7 @@ impl Plan {
             Self::SeveralShards => "soak::several_shards",
             Self::Chaos => "soak::chaos",
             Self::Upgrade => "soak::upgrade",
+            Self::Migration => "soak::migration",
         }
     }
 }

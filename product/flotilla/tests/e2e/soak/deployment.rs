@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_cli::login::Login;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use super::plan::Plan;
@@ -55,13 +56,12 @@ impl Deployment {
     /// Starts the three seeds of a plan, and waits until they serve.
     pub(super) fn found(plan: Plan, shards: u64, host: &'static str) -> Self {
         let mut cluster = Self::prepare(plan, shards, host);
-        match plan {
-            Plan::Everything => {
-                cluster.nodes.prepare_ailments(PLACES.len());
-                cluster.nodes.spread_over_zones();
-            }
-            Plan::Chaos => {}
-            Plan::Upgrade => cluster.old_places.extend(&cluster.nodes.seeds),
+        if !plan.spares_clients() {
+            cluster.nodes.prepare_ailments(PLACES.len());
+            cluster.nodes.spread_over_zones();
+        }
+        if plan.begins_old() {
+            cluster.old_places.extend(&cluster.nodes.seeds);
         }
         cluster.start_seeds()
     }
@@ -108,7 +108,8 @@ impl Deployment {
     /// Starts the node of a place with that place's program.
     pub(super) fn start_node(&mut self, place: usize) {
         let is_old = self.old_places.contains(&place);
-        let flags: &[&str] = if is_old { &[] } else { &IO_THREADS };
+        let old_flags = [&*format!("--known-level={}", self.plan.first_level())];
+        let flags: &[&str] = if is_old { &old_flags } else { &IO_THREADS };
         self.with_program(is_old, |nodes| nodes.start_node_with(place, flags));
     }
 
@@ -168,6 +169,11 @@ impl Deployment {
             // A node serves one backup at a time.
             archive::wait_until_printed(archiver, "stored a base");
         }
+    }
+
+    /// Kills the archiver. The next one continues its archive.
+    pub(super) fn stop_archiver(&mut self) {
+        self.archiver.iter().for_each(|archiver| archiver.signal(Signal::KILL));
     }
 
     /// A session of the user `default` with any node that runs or will run.

@@ -4,13 +4,12 @@ use std::path::Path;
 use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
-use flotilla_shard::FEATURE_LEVEL;
+use flotilla_shard::{FEATURE_LEVEL, OLDEST_SERVED_LEVEL};
 use flotilla_sim::Random;
 use rustix::process::Signal;
 
 use super::deployment::{Deployment, PLACES};
 use super::ledger::{Counts, Ledger};
-use super::plan::Plan;
 use super::roster::Duty;
 use super::session::{Session, Setback, text};
 use super::workloads::reports;
@@ -71,6 +70,8 @@ pub(super) enum Fault {
     Upgrade(usize),
     /// The node at a place restarts with the old release.
     Downgrade(usize),
+    /// All nodes are killed, and start with the program under test. Each is killed once more.
+    Migrate,
     /// The cluster goes to the latest feature level.
     FinishUpgrade,
 }
@@ -86,7 +87,7 @@ pub(super) fn strike_until(
         let shards = cluster.shards;
         let mut operator = Operator { cluster, ledger, random, scope, added: 0, shards };
         let plan = operator.cluster.plan;
-        let is_upgrade = plan == Plan::Upgrade;
+        let is_upgrade = plan.begins_old();
         if is_upgrade {
             operator.check_stage();
         }
@@ -147,6 +148,7 @@ impl Operator<'_, '_> {
             | Fault::BackupFromData
             | Fault::FinishUpgrade
             | Fault::Follow
+            | Fault::Migrate
             | Fault::Reshard
             | Fault::Regroup
             | Fault::SwitchReads => {
@@ -209,6 +211,7 @@ impl Operator<'_, '_> {
                 self.cluster.old_places.insert(place);
                 self.replace_program(place, self.cluster.plan.first_level());
             }
+            Fault::Migrate => self.migrate(&running),
             Fault::FinishUpgrade => self.finish_upgrade(place),
             Fault::Add => {
                 self.added = place;
@@ -306,6 +309,25 @@ impl Operator<'_, '_> {
             assert!(code == Some(1) && said.contains("install this version on"), "{said}");
         }
         self.session_at(place).insist("the node reads by its lease", workloads::reads_by_lease);
+    }
+
+    /// The kills leave prepared transactions in the old logs, and then strike the migration.
+    fn migrate(&mut self, running: &[usize]) {
+        assert_eq!(self.cluster.nodes.status(running[0]).level, self.cluster.plan.first_level());
+        self.cluster.stop_archiver();
+        running.iter().for_each(|place| self.kill(*place));
+        self.cluster.old_places.clear();
+        running.iter().for_each(|place| self.start(*place));
+        for place in running {
+            self.watch(100, 700);
+            self.kill(*place);
+            self.start(*place);
+        }
+        self.cluster.wait_until_well();
+        for place in running {
+            assert_eq!(self.cluster.nodes.status(*place).level, OLDEST_SERVED_LEVEL);
+        }
+        self.cluster.start_archiver();
     }
 
     /// Closes the way back: the old program then refuses the disk at a place, and spoils nothing.

@@ -66,6 +66,12 @@ fn upgrade() {
     soak(Plan::Upgrade, setting("SHARDS", 3));
 }
 
+#[test]
+#[ignore = "needs the last release in FLOTILLA_LAST_RELEASE"]
+fn migration() {
+    soak(Plan::Migration, setting("SHARDS", 3));
+}
+
 fn setting(name: &str, default: u64) -> u64 {
     let text = std::env::var(format!("FLOTILLA_SOAK_{name}"));
     text.map_or(default, |text| text.parse().expect("a whole number"))

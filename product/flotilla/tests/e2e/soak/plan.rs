@@ -28,29 +28,44 @@ pub(super) enum Plan {
     Chaos,
     /// Nodes of the last release are upgraded one by one, go back, and are upgraded for good.
     Upgrade,
+    /// A cluster in zones, at a level that is no longer served, stops once under load. Its nodes are
+    /// killed while they migrate.
+    Migration,
 }
 
 impl Plan {
     /// The feature level at the founding.
     pub(super) fn first_level(self) -> u8 {
-        if self == Self::Upgrade { OLDEST_SERVED_LEVEL } else { FEATURE_LEVEL }
+        match self {
+            Self::Everything | Self::Chaos => FEATURE_LEVEL,
+            Self::Upgrade => OLDEST_SERVED_LEVEL,
+            Self::Migration => OLDEST_SERVED_LEVEL - 1,
+        }
+    }
+
+    /// Whether the cluster begins with the last release's program, and so has only one round.
+    pub(super) fn begins_old(self) -> bool {
+        self.first_level() < FEATURE_LEVEL
     }
 
     /// Whether the workloads edit and search large JSON documents.
     pub(super) fn has_reports(self) -> bool {
-        self != Self::Chaos
+        matches!(self, Self::Everything | Self::Upgrade)
     }
 
     /// Whether one node fails at a time, so that the clients of the others must notice nothing.
     pub(super) fn spares_clients(self) -> bool {
-        self != Self::Everything
+        matches!(self, Self::Chaos | Self::Upgrade)
     }
 
     pub(super) fn workloads(self) -> Vec<Workload> {
         let lists = match self {
             Self::Everything => vec![workloads::all(), strangers::all(), recorders(2, 1)],
             Self::Chaos => vec![workloads::never_refused(), recorders(6, 0)],
-            Self::Upgrade => vec![workloads::light(), recorders(4, 1)],
+            Self::Upgrade => {
+                vec![workloads::light(), workloads::reports::workloads(15), recorders(4, 1)]
+            }
+            Self::Migration => vec![workloads::light(), recorders(4, 1)],
         };
         lists.into_iter().flatten().collect()
     }
@@ -76,6 +91,9 @@ impl Plan {
                 others.extend(shards.map(Fault::KillLeader));
             }
             Self::Upgrade => return upgrade(),
+            Self::Migration => {
+                return vec![Fault::Migrate, Fault::Archive, Fault::FinishUpgrade, Fault::Backup];
+            }
         }
         // A node is added before that node is wiped and before any is removed.
         let mut faults = vec![Fault::Add, Fault::WipeAdded, Fault::Remove];

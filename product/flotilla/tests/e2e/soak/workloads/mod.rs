@@ -92,7 +92,6 @@ pub(super) fn light() -> Vec<Workload> {
         vec![auditor(10)],
         search::workloads(),
         vec![documents::workload(15)],
-        reports::workloads(15),
         library::workloads(),
     ];
     lists.into_iter().flatten().collect()
