@@ -92,6 +92,10 @@ pub struct ChunkHead {
     pub unsettled: Option<Vec<u64>>,
 }
 
+/// The generation of a command that its origin has withdrawn. The shard answers with the reply to
+/// an earlier copy, or else refuses the command like an outdated one.
+pub const WITHDRAWN: u32 = u32::MAX;
+
 /// One command of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkCommand<'a> {

@@ -27,6 +27,8 @@ pub enum Gate {
     /// All nodes announce a shard's leader as its one primary, and a flush on a cluster port
     /// deletes only the keys of that primary.
     LeadersAsPrimaries,
+    /// A node withdraws the writes of a client that has closed, instead of sending them late.
+    WithdrawnWrites,
 }
 
 impl Gate {

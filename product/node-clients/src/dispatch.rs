@@ -356,7 +356,7 @@ fn check_node(
     if caller.is_paused(spec) {
         return NodeCheck::Wait(Wait::Pause);
     }
-    if let Some(error) = caller.refusal(spec) {
+    if let Some(error) = caller.refusal(spec, facts.last_now.time) {
         return reject(caller, spec, error);
     }
     // A node that leaves waits for its last requests, and so starts no new work.

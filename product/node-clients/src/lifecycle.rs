@@ -11,7 +11,9 @@
 use flotilla_node_base::event::{ConnId, Notice, Now, Output, PortKind};
 use flotilla_node_base::facts::Facts;
 use flotilla_node_base::log_line::{LogLine, LogTopic};
+use flotilla_node_coordinator::Coordinator;
 use flotilla_node_io::Io;
+use flotilla_node_requests::queue::pending::Write;
 use flotilla_node_requests::{ReplyTo, Requests};
 use flotilla_node_shards::Shards;
 use flotilla_raft::Time;
@@ -70,12 +72,13 @@ impl Clients {
         shards: &mut Shards,
         queues: &mut Requests,
         conn: ConnId,
+        now: Time,
     ) {
         // A blocked client may be gone for good, and an element popped for it would be lost.
         if self.close_if_blocked(facts, io, shards, queues, conn) {
             return;
         }
-        let is_client = self.connections.on_ended(conn, facts.last_now.time);
+        let is_client = self.connections.on_ended(conn, now);
         // Any other connection is a link, or has not said what it is, and ends at once.
         if !is_client && io.links.forget(conn) {
             io.outputs.push(Output::Close { conn });
@@ -227,6 +230,22 @@ impl Clients {
     /// Whether any client waits for a reply.
     pub fn has_waiting_client(&self) -> bool {
         self.connections.iter().any(|caller| self.waits(caller))
+    }
+
+    /// Whether a queued write must not run any more, since its client has closed (P7). A write of
+    /// the coordinator may have several clients; the others start their commands again.
+    #[inline]
+    pub fn withdraws(&mut self, coordinator: &Coordinator, write: &Write, now: Time) -> bool {
+        let connections = &mut self.connections;
+        let mut is_late = |conn| connections.withdraws_write(conn, write.is_uncertain(), now);
+        match write.reply_to {
+            ReplyTo::Client { conn, .. }
+            | ReplyTo::Part { conn, .. }
+            | ReplyTo::Script { conn, .. } => is_late(conn),
+            ReplyTo::Blocked { number, .. } => self.blocked.conn_of(number).is_none_or(is_late),
+            ReplyTo::Coordinator { number, .. } => coordinator.clients_of(number).any(is_late),
+            _ => false,
+        }
     }
 
     /// Whether the client of a read has gone, so that a busy leader may drop the read.

@@ -163,10 +163,10 @@ fn error_of_restart(
     facts: &Facts,
     io: &Io,
     backend: &Backend<'_>,
-    caller: &Caller,
+    caller: &mut Caller,
     spec: &Spec,
 ) -> Option<Vec<u8>> {
-    if let Some(error) = caller.refusal(spec) {
+    if let Some(error) = caller.refusal(spec, facts.last_now.time) {
         return Some(error.to_vec());
     }
     // During a restart, `last_input_at` is the arrival of the refused command.

@@ -28,12 +28,17 @@ impl Clients {
     ) {
         self.exchange_messages(facts, io, backend.shards);
         self.pace_for_saves(facts, backend.shards, now.time);
+        let is_held = self.connections.holds_commands(now.time);
         while let Some(conn) = self.connections.next_ready() {
             // A very long request blocks each node that copies it, so the node asks for a grace
             // period (P35). The sum over all queues is taken only while such a request exists.
             let queued_bytes =
                 self.connections.has_long_requests().then(|| backend.requests.bytes());
-            self.drain(facts, io, backend, conn, now);
+            if is_held {
+                self.connections.hold(conn);
+            } else {
+                self.drain(facts, io, backend, conn, now);
+            }
             if let Some(earlier_bytes) = queued_bytes {
                 self.connections.account_long_request(conn);
                 let arriving = self.connections.get(conn).filter(|caller| !caller.is_waiting());

@@ -65,7 +65,7 @@ pub(super) struct HomeHistory {
 #[derive(Debug)]
 pub struct CallAtHome {
     attempt: FirstPhase,
-    commands: Commands,
+    pub(super) commands: Commands,
     loans: Loans,
     /// The number of times that the home has asked for further keys.
     extensions: u32,

@@ -252,6 +252,14 @@ impl Coordinator {
         self.work.lowest_undecided().into_iter().chain(self.switch_number()).min()
     }
 
+    /// The clients whose commands a write of the work `number` may commit.
+    pub fn clients_of(&self, number: u64) -> impl Iterator<Item = ConnId> {
+        let of_transaction =
+            self.work.get::<transaction::Transaction>(number).map(|it| &it.commands);
+        let of_call = || self.work.get::<home::CallAtHome>(number).map(|it| &it.commands);
+        of_transaction.or_else(of_call).into_iter().flat_map(Commands::all).map(|it| it.client.conn)
+    }
+
     /// Whether no transaction, computation or second phase is in progress.
     pub fn is_idle(&self) -> bool {
         self.lowest().is_none()

@@ -30,7 +30,7 @@ use super::{Commands, Coordinator, CoordinatorEnv, Effect, Outgoing, shards_of};
 #[derive(Debug)]
 pub struct Transaction {
     attempt: FirstPhase,
-    commands: Commands,
+    pub(super) commands: Commands,
     /// The requests of all clients of the batch, kept for a retry.
     parts: Vec<Part>,
     /// Set if the transaction writes back the results of a computation.

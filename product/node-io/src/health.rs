@@ -30,6 +30,7 @@ impl Io {
     pub fn on_echo(&mut self, node: NodeId, sent_at: u64, now: Time) {
         if let Some(peer) = self.peers.map.get_mut(&node) {
             peer.meter.on_echo(Time(sent_at), now);
+            peer.transit.on_echo(Time(sent_at), now);
         }
     }
 

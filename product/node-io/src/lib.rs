@@ -9,6 +9,7 @@
 pub mod grace_period;
 mod health;
 pub mod led_slots;
+pub mod transit;
 pub mod transport;
 
 use flotilla_access::Secrets;

@@ -17,6 +17,7 @@
 use flotilla_kv::rare::Branch;
 use flotilla_node_base::event::{ConnId, Now};
 use flotilla_node_base::facts::Facts;
+use flotilla_node_base::gate::Gate;
 use flotilla_node_io::Io;
 use flotilla_node_io::transport::codec::{Request, RequestEncoder};
 use flotilla_node_shards::Shards;
@@ -26,7 +27,7 @@ use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
 
 use super::Requests;
-use super::queue::RequestQueue;
+use super::queue::{RequestQueue, Write};
 
 /// The work that a queue needs now.
 pub enum Due {
@@ -102,6 +103,22 @@ impl Requests {
     pub fn low_water_mark(&self, lowest_transaction: Option<u64>) -> u64 {
         let lowest = self.queues.active().filter_map(RequestQueue::lowest_pending);
         lowest.chain(lowest_transaction).min().unwrap_or(self.last_seq + 1)
+    }
+
+    /// Withdraws those of a shard's unsent writes whose clients have closed (P7).
+    #[inline]
+    pub fn withdraw(
+        &mut self,
+        facts: &Facts,
+        shard: ShardId,
+        now: Time,
+        is_withdrawn: impl FnMut(&Write) -> bool,
+    ) {
+        if Gate::WithdrawnWrites.is_open(facts.level)
+            && let Some(queue) = self.queues.get_mut(shard)
+        {
+            queue.withdraw(now, is_withdrawn);
+        }
     }
 
     /// Passes a shard's unsent requests to its leader on this node.

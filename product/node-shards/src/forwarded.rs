@@ -17,6 +17,7 @@ use flotilla_node_io::transport::codec::{
     LinkError, ReadOutcome, Reply, ReplyEncoder, Request, Requests, WriteOutcome,
 };
 use flotilla_node_io::transport::peers::Peer;
+use flotilla_raft::Time;
 use flotilla_shard::{FEATURE_LEVEL, NodeId, ShardId};
 
 use crate::leader::{LeaderRead, refuse};
@@ -49,6 +50,7 @@ pub(super) fn on_requests(
     replies: &mut Replies,
     from: NodeId,
     body: &[u8],
+    now: Time,
 ) -> Result<(), LinkError> {
     // Without a link, the sender's incarnation is unknown. The peer resends on its next link.
     let Some(sender) = io.peers.map.get(&from).and_then(Peer::origin) else {
@@ -63,7 +65,8 @@ pub(super) fn on_requests(
             }
             Request::Kill(kill) => io.notifications.kills.push((sender, kill)),
             Request::Writes { shard, chunk } => {
-                on_writes(facts, replicas, replies, shard, chunk, sender)?;
+                let is_late = io.is_late(facts, from, now);
+                on_writes(facts, replicas, replies, shard, chunk, sender, is_late)?;
             }
             Request::Read {
                 shard,
@@ -111,6 +114,7 @@ fn on_writes(
     shard: ShardId,
     bytes: &[u8],
     from: Origin,
+    is_late: bool,
 ) -> Result<(), LinkError> {
     let wrong = LinkError::Value { field: "batch of a request queue" };
     let chunk = Chunk::parse(bytes).map_err(|_| wrong)?;
@@ -122,9 +126,12 @@ fn on_writes(
     let epoch = head.epoch;
     let first_seq = first.seq;
     let commands = chunk.count();
-    // A replica with an older program could not apply a command of a later feature level. The
-    // epoch's later writes are refused too, since they must not overtake this batch.
-    if facts.level < FEATURE_LEVEL && chunk.commands().any(|it| is_of_later_level(facts, it.args)) {
+    // A replica with an older program could not apply a command of a later feature level.
+    let is_too_new =
+        facts.level < FEATURE_LEVEL && chunk.commands().any(|it| is_of_later_level(facts, it.args));
+    // The clients of a late batch may have written elsewhere since. The epoch's later writes are
+    // refused too, since they must not overtake this batch.
+    if is_too_new || is_late {
         if let Some(lead) = replicas.lead_mut(shard) {
             lead.refuse_epoch(from, epoch);
         }

@@ -151,7 +151,9 @@ impl Node {
     fn send_probes(&mut self, audience: &Audience, now: Now) {
         // The status and the metrics show the round trip to every peer.
         let other = self.io.health.in_turn(&audience.others);
-        for node in audience.neighbours.iter().copied().chain(other) {
+        let is_due = |node: &NodeId| Some(*node) == other || self.io.needs_probe(*node, now.time);
+        let others: Vec<NodeId> = audience.others.iter().copied().filter(is_due).collect();
+        for node in audience.neighbours.iter().copied().chain(others) {
             self.io.queue_control(node, &Control::Probe(now.time.0));
         }
     }

@@ -104,11 +104,15 @@ impl Node {
     /// early.
     fn on_link_received(&mut self, conn: ConnId, bytes: &[u8], now: Now) {
         let Some(link) = self.io.links.get_mut(conn) else { return };
+        let is_part = link.reader.unfinished() > 0;
         link.reader.feed(bytes);
         // A long packet arrives slowly, but each part shows that its sender is alive.
         if let Some(peer) = link.node.and_then(|node| self.io.peers.map.get_mut(&node)) {
             peer.meter.received_bytes += bytes.len() as u64;
             if peer.link == Some(conn) {
+                if is_part {
+                    peer.transit.on_part(now.time.since(peer.heard_at));
+                }
                 peer.heard_at = now.time;
             }
         }
@@ -296,7 +300,9 @@ impl Node {
                 })
                 .map_err(to_text)?;
             }
-            PacketKind::Requests => shards.on_requests(facts, io, node, body).map_err(to_text)?,
+            PacketKind::Requests => {
+                shards.on_requests(facts, io, node, body, now.time).map_err(to_text)?;
+            }
             PacketKind::Replies => self.on_replies(body, now).map_err(to_text)?,
             PacketKind::Snapshot => {
                 shards.on_snapshot(io, conn, node, body, now).map_err(to_text)?;
@@ -376,6 +382,9 @@ impl Node {
                 cluster.delete_replica(facts, io, shards, (shard, ReplicaId(id)));
             }
             (Control::Lease(message), Some(node)) => {
+                if let Some((peer, at)) = io.peers.map.get_mut(&node).zip(message.grants) {
+                    peer.transit.on_echo(Time(at), now.time);
+                }
                 clients.on_lease_message(facts, io, node, message, now.time);
                 cluster.compare_options(facts, io, node);
             }
@@ -429,6 +438,8 @@ impl Node {
         }
         if let Some(peer) = self.io.peers.map.get_mut(&node) {
             peer.on_up(conn, hello);
+            // The peer sends no request before it has this node's hello.
+            peer.transit.on_echo(now.time, now.time);
         }
         self.shards.clock.on_new_link(node);
         self.cluster.send_map(&self.facts, &mut self.io, node);

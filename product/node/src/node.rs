@@ -62,6 +62,7 @@ impl Node {
             return;
         }
         let Self { facts, io, shards, requests, clients, .. } = self;
+        clients.connections_mut().watch_stall(io.health.tick_at, now.time);
         match event {
             Event::Accepted { conn, port_kind, remote, local } => {
                 self.on_accepted(Connected { id: conn.0, port_kind, remote, local }, now);
@@ -79,7 +80,7 @@ impl Node {
             Event::Closed { conn }
                 if clients.connections_mut().outlives_connection(conn, now.time) => {}
             Event::Closed { conn } => self.on_closed(conn, now),
-            Event::Ended { conn } => clients.on_ended(facts, io, shards, requests, conn),
+            Event::Ended { conn } => clients.on_ended(facts, io, shards, requests, conn, now.time),
             Event::Congested { conn, congested } => {
                 clients.connections_mut().on_congested(conn, congested);
             }
@@ -127,6 +128,7 @@ impl Node {
         let mut write = None;
         self.facts.last_now = now;
         self.shards.clock.end_turn(now);
+        self.clients.connections_mut().watch_stall(self.io.health.tick_at, now.time);
         // Before a long value blocks the event loop, the node asks its peers to tolerate its
         // silence (`long_turns.rs`). That turn does nothing else, so that the request leaves before
         // the long work begins.

@@ -68,6 +68,9 @@ impl Node {
                     low_water_mark = None;
                 }
                 Due::Send(node) => {
+                    requests.withdraw(facts, shard, now.time, |write| {
+                        clients.withdraws(coordinator, write, now.time)
+                    });
                     let mark = *low_water_mark
                         .get_or_insert_with(|| requests.low_water_mark(coordinator.lowest()));
                     if node == facts.me {
@@ -153,9 +156,9 @@ impl Node {
                 else {
                     return;
                 };
-                // `NotOwner` means that the keys have moved. A shard first looks in its session for
-                // the reply to an earlier attempt, and only then checks the owner. So no attempt
-                // was applied.
+                // `NotOwner` means that the keys have moved, or that the write was withdrawn. A shard
+                // first looks in its session for the reply to an earlier attempt, and only then
+                // checks the owner. So no attempt was applied.
                 let ShardAnswer::Written { reply, .. } = answer else {
                     let may_be_applied = false;
                     return self.on_moved(shard, write.generation, write.failed(may_be_applied));

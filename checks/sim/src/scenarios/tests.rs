@@ -10,6 +10,7 @@ mod dead_links;
 mod fan_out;
 mod late_frames;
 mod late_kills;
+mod late_writes;
 mod leased_mixes;
 mod leaving_nodes;
 mod recovering_indexes;

@@ -35,13 +35,13 @@ use flotilla_resp::encode;
 use smallvec::SmallVec;
 
 use super::Machine;
-use super::answers::{AnswerSink, Answers};
+use super::answers::{AnswerSink, Answers, Outcome};
 use super::batch::{Execution, PREFETCH_MIN};
 use super::locks::locks_of;
 use super::moves::is_of_move;
 use super::scripts::has_scripts;
 use super::trial::awaits_verdict;
-use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin};
+use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin, WITHDRAWN};
 use crate::execute::home_call::{HomeCall, HomeReply, RESULT_NOT_STORED, is_home_call, may_wait};
 use crate::execute::transaction_commands::{Finish, Hold, Locking, begun_by};
 use crate::keyspace::{Keyspace, LOOKED_AT};
@@ -93,6 +93,13 @@ impl Execution<'_> {
             return;
         }
         let origin = sink.head.origin;
+        // The group was resent while it waits. Its first copy will run, and be answered.
+        if self.state.lock_queue().is_some_and(|lock_queue| lock_queue.has_waiting(origin, last)) {
+            return;
+        }
+        if group[0].generation == WITHDRAWN {
+            return group.iter().for_each(|command| sink.report(command.seq, Outcome::NotOwner));
+        }
         if self.state.lock_queue().is_none()
             && !has_scripts(group)
             && Hold::of(group[0].args).is_none()
@@ -101,10 +108,6 @@ impl Execution<'_> {
         {
             // Nothing is locked here, and the group locks nothing.
             return self.execute_all(group, sink);
-        }
-        // The group was resent while it waits. Its first copy will run, and be answered.
-        if self.state.lock_queue().is_some_and(|lock_queue| lock_queue.has_waiting(origin, last)) {
-            return;
         }
         let locks = locks_of(
             self.state,

@@ -295,6 +295,11 @@ impl BlockedClients {
         self.all.len() - self.unresolved.len()
     }
 
+    /// The connection of a blocked client.
+    pub(crate) fn conn_of(&self, number: u64) -> Option<ConnId> {
+        self.all.get(&number).map(|it| it.client.conn)
+    }
+
     /// Whether a client is blocked with no attempt in flight.
     pub(crate) fn is_waiting(&self, number: u64) -> bool {
         self.all.get(&number).is_some_and(|it| !it.progress.is_attempting())

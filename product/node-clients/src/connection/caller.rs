@@ -24,6 +24,7 @@ use flotilla_kv::command::Spec;
 use flotilla_node_base::event::Now;
 use flotilla_node_base::options::Options;
 use flotilla_node_requests::{OpenByShard, RequestKind};
+use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
 use super::long_requests::LongRequest;
@@ -55,8 +56,10 @@ pub struct Caller {
     is_reading: bool,
     /// Whether the client has closed its sending side.
     pub(super) ended: bool,
-    /// Whether the client seems to have closed its receiving side too (`slow_clients.rs`).
+    /// Whether the client seems to have closed its receiving side too (`closed_clients.rs`).
     pub(super) has_given_up: bool,
+    /// The time from which no write of the client leaves the node.
+    pub(super) writes_until: Time,
     /// Whether unread replies are piling up.
     pub(super) is_congested: bool,
     /// Whether a write was applied, or may have been, since the client was last idle. No error may
@@ -93,6 +96,7 @@ impl Caller {
             is_reading: true,
             ended: false,
             has_given_up: false,
+            writes_until: Time::NEVER,
             is_congested: false,
             has_written: false,
             has_uncertain_write: false,

@@ -14,6 +14,7 @@ use flotilla_node_base::id_map::IdMap;
 use flotilla_raft::Time;
 
 use super::caller::Caller;
+use super::closed_clients::Stall;
 use super::holdings::ClientMemory;
 use super::idle_clients::IdleClients;
 use super::long_requests::LongRequests;
@@ -41,8 +42,9 @@ pub struct Connections {
     pub(super) idle: IdleClients,
     pub(super) monitors: Monitors,
     /// The clients whose connections broke before all their commands had started, and when
-    /// (`slow_clients.rs`). An entry outlasts its client until the next flush.
+    /// (`closed_clients.rs`). An entry outlasts its client until the next flush.
     pub(super) gone: BTreeMap<ConnId, Time>,
+    pub(super) stall: Stall,
     /// The long replies that wait for a job, which converts them to RESP2.
     pub(super) conversions: VecDeque<(ConnId, Conversion)>,
     /// The setting `stream-node-max-entries`, of which each client has a copy.
@@ -162,6 +164,6 @@ impl Connections {
 
     /// The time of the next timer: the end of a pause, or a sweep for idle clients.
     pub(crate) fn deadline(&self) -> Time {
-        self.schedule.pause.deadline().min(self.idle.deadline())
+        self.schedule.pause.deadline().min(self.idle.deadline()).min(self.stall.deadline())
     }
 }

@@ -12,9 +12,13 @@
 //! These rules hold only for replies that pass [`Caller::fill`], so each reply of a shard must go
 //! through that function.
 
+use std::hint::cold_path;
+
 use flotilla_kv::command::{Route, Spec};
 use flotilla_node_requests::shard_reply::{is_error, is_uncertain, is_unreachable, split_code};
+use flotilla_raft::Time;
 
+use super::pause::may_write;
 use crate::connection::Caller;
 use crate::stats::timing::TimedCommand;
 
@@ -22,19 +26,30 @@ use crate::stats::timing::TimedCommand;
 const BEHIND_UNCERTAIN: &[u8] = b"-UNAVAILABLE an earlier write of this pipeline may still be \
     applied, so this command was not executed; send it again\r\n";
 
+/// The error for a write whose client may have given up (`closed_clients.rs`).
+const CLOSED: &[u8] = b"-UNAVAILABLE the client has closed its side of the connection while this \
+    write waited, so it was not applied; keep the connection open until the reply\r\n";
+
 impl Caller {
     /// The error for a command that must not start, since it could take effect out of order.
     #[inline(always)]
-    pub(crate) fn refusal(&self, spec: &Spec) -> Option<&'static [u8]> {
-        if !self.has_uncertain_write {
+    pub(crate) fn refusal(&mut self, spec: &Spec, now: Time) -> Option<&'static [u8]> {
+        if !self.has_uncertain_write && !self.ended {
             return None;
         }
+        cold_path();
         let is_of_connection = match spec.route {
             Route::Local(_) | Route::Subscribe(_) | Route::Unsubscribe(_) => true,
-            Route::Exec => self.client.has_started(spec),
-            _ => false,
+            _ => self.client.has_started(spec),
         };
-        (!is_of_connection).then_some(BEHIND_UNCERTAIN)
+        if is_of_connection {
+            return None;
+        }
+        if self.has_uncertain_write {
+            return Some(BEHIND_UNCERTAIN);
+        }
+        let is_late = may_write(&self.client, spec) && !self.admits_last_write(now);
+        is_late.then_some(CLOSED)
     }
 
     /// Sets the reply in the reply slot `place`, and returns the command that the reply belongs to.

@@ -54,6 +54,7 @@ mod admission;
 pub mod caller;
 mod census;
 mod client;
+mod closed_clients;
 mod connections;
 mod description;
 mod error_codes;

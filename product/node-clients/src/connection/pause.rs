@@ -65,7 +65,7 @@ impl Pause {
 
 /// Whether a command may write or publish. Only the `_RO` variants of a script count as reads, and
 /// `EXEC` counts by its queued commands.
-fn may_write(client: &Client, spec: &Spec) -> bool {
+pub(super) fn may_write(client: &Client, spec: &Spec) -> bool {
     match spec.route {
         Route::Script(_) => !spec.has(Flag::ReadOnly),
         Route::Publish(_) => true,

@@ -43,7 +43,8 @@ pub(crate) enum Wait {
     Replies,
     /// The client does not read its replies. The driver reports when its send buffer has drained.
     Congestion,
-    /// A request queue or a link is full. [`Connections::release_throttled`] wakes the client.
+    /// A request queue or a link is full, or the node has just stalled.
+    /// [`Connections::release_throttled`] wakes the client.
     Capacity,
     /// The users, functions or scripts are changing, or this node may lack a change. `metadata`
     /// wakes the client.

@@ -36,6 +36,7 @@ use flotilla_node_base::timeouts::{REDIAL_MICROS_MAX, UNHEARD_MICROS};
 use flotilla_raft::{Message, Time};
 use flotilla_shard::{Layout, NodeId, ShardId};
 
+use crate::transit::Transit;
 use crate::transport::codec::{
     Announcement, Capacities, Control, FrameNumber, FrameWriter, Hello, MapUpdate, PacketKind,
     RaftEncoder, begin_raft, length_of,
@@ -217,6 +218,8 @@ pub struct Peer {
     pub map_update: MapUpdate,
     /// The measurements of the way to the peer's address.
     pub meter: LinkMeter,
+    /// The age of the packets on the link.
+    pub transit: Transit,
     /// The arrival of the peer's last health report on this link, and that report.
     pub(crate) vitals: Option<(Time, Box<Vitals>)>,
     /// The durable frame of this node's log that was last sent on this link.
@@ -249,6 +252,7 @@ impl Peer {
             place: 0,
             map_update: MapUpdate::default(),
             meter: LinkMeter::default(),
+            transit: Transit::default(),
             vitals: None,
             durable_sent: 0,
             pause: REDIAL_MICROS,

@@ -14,7 +14,7 @@
 //!   joined.
 //! - A read never leaves before an earlier write of its connection that is still pending (P8).
 
-use flotilla_kv::entry::{ChunkHead, ChunkWriter, Origin};
+use flotilla_kv::entry::{ChunkHead, ChunkWriter, Origin, WITHDRAWN};
 use flotilla_kv::rare::Branch;
 use flotilla_node_shards::forwarded::EncodedBatch;
 use flotilla_raft::Time;
@@ -36,6 +36,20 @@ impl RequestQueue {
     fn next_urgent(&self) -> Option<usize> {
         let is_next = |write: &Write| write.is_urgent() && write.seq > self.last_urgent;
         Some(self.sent + self.writes.range(self.sent..).position(is_next)?)
+    }
+
+    /// Marks the unsent writes that must not run any more, if they may be sent now. They keep their
+    /// numbers, so that the shard can still answer with the reply to an earlier copy.
+    #[inline]
+    pub(crate) fn withdraw(&mut self, now: Time, mut is_withdrawn: impl FnMut(&Write) -> bool) {
+        if now < self.not_before.max(self.disk_full_until) {
+            return;
+        }
+        for write in self.writes.range_mut(self.sent..) {
+            if is_withdrawn(write) {
+                write.generation = WITHDRAWN;
+            }
+        }
     }
 
     /// Returns the next batch of writes, if one may be sent now, and counts its writes as sent.

@@ -34,8 +34,8 @@ const CLOCK_ENTRY_MICROS: u64 = 5_000;
 /// The entries that a leader has proposed and not applied yet.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
-    /// The index of each entry, and the time of its proposal.
-    entries: VecDeque<(Index, Time)>,
+    /// The index of each entry, the time of its proposal, and whether it has commands.
+    entries: VecDeque<(Index, Time, bool)>,
     /// The commands of all entries in this term.
     total: u64,
 }
@@ -43,15 +43,22 @@ pub(crate) struct InFlight {
 impl InFlight {
     /// Records an entry with `commands` commands that was appended to the log.
     pub(crate) fn add(&mut self, index: Index, commands: usize, at: Time) {
-        self.entries.push_back((index, at));
+        self.entries.push_back((index, at, commands > 0));
         self.total += commands as u64;
     }
 
     /// Removes the entries up to `applied`, and records their commit times in `times`.
     pub(crate) fn complete(&mut self, applied: Index, now: Time, times: &mut Durations) {
-        while let Some((_, at)) = self.entries.pop_front_if(|(index, _)| *index <= applied) {
+        while let Some((_, at, _)) = self.entries.pop_front_if(|(index, ..)| *index <= applied) {
             times.record(now.since(at), 1);
         }
+    }
+
+    /// The time at which the oldest commands above the index `committed` were proposed.
+    pub(crate) fn uncommitted_since(&self, committed: Index) -> Option<Time> {
+        let mut entries = self.entries.iter();
+        let oldest = entries.find(|(index, _, has_commands)| *has_commands && *index > committed);
+        oldest.map(|(_, at, _)| *at)
     }
 
     /// The number of commands that were proposed in this term.

@@ -47,6 +47,9 @@ const SCAN_BYTES: usize = 256 << 10;
 /// The cost of an attempt at a read that turns out to be heavy, in reply bytes.
 pub(super) const ATTEMPT_BYTES: usize = 128 << 10;
 
+/// A write whose entry is uncommitted for this long may have been given up (P7).
+const OVERDUE_MICROS: u64 = 500_000;
+
 /// The reply to a read whose client has gone.
 const ABANDONED: &[u8] = b"-ERR the client has closed its side of the connection while this read \
     waited for long work; keep the connection open until the reply\r\n";
@@ -133,6 +136,16 @@ impl LeaderState {
         } else {
             read.before = if read.after_writes { self.next_batch } else { 0 };
             self.reads.push(read);
+        }
+    }
+
+    /// Makes the unconfirmed reads wait for all writes so far, if a commit is overdue. The client of
+    /// such a write may have given up, and may now read to learn whether the write has happened.
+    #[inline]
+    pub(crate) fn await_overdue_writes(&mut self, committed: Index, now: Time) {
+        let since = self.in_flight.uncommitted_since(committed);
+        if since.is_some_and(|since| now.since(since) >= OVERDUE_MICROS) {
+            self.reads.await_writes(self.next_batch);
         }
     }
 

@@ -24,6 +24,7 @@ impl Replica {
         let raft = &mut self.raft;
         let lead = self.lead.as_mut()?;
         let last = raft.last_index();
+        lead.await_overdue_writes(raft.commit_index(), now);
         lead.confirm_by_terms(last, |sender| raft.confirmed_by(sender.replica, sender.term));
         if let Some(index) = raft.leased_index(now) {
             lead.confirm_by_lease(last, index);

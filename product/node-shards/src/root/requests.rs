@@ -39,8 +39,9 @@ impl Shards {
         io: &mut Io,
         from: NodeId,
         body: &[u8],
+        now: Time,
     ) -> Result<(), LinkError> {
-        forwarded::on_requests(facts, io, &mut self.replicas, &mut self.replies, from, body)
+        forwarded::on_requests(facts, io, &mut self.replicas, &mut self.replies, from, body, now)
     }
 
     /// Queues a replica's answer for the node that has forwarded the request.

@@ -1,6 +1,7 @@
 //! Rights and limits hold on every path from a command to its effect.
 
 mod blocking;
+mod closed_clients;
 mod config;
 mod config_rollback;
 mod connection_error_codes;

@@ -16,8 +16,11 @@ fn what_fills_a_frame_leaves_the_rest_to_the_next() {
     host.node.facts.options.max_write_bytes = 1;
     let other = ConnId(2);
     host.ask_as(other, "PING");
+    let map = host.node.facts.map.as_ref().expect("the cluster is founded");
+    let far = (b'b'..=b'z').find(|key| map.owner_of(&[*key]) != map.owner_of(b"a"));
+    let far = format!("SET {} 2\r\n", char::from(far.expect("a key of the other shard")));
     host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: b"SET a 1\r\n" });
-    host.node.handle(host.now, Event::Received { conn: other, bytes: b"SET b 2\r\n" });
+    host.node.handle(host.now, Event::Received { conn: other, bytes: far.as_bytes() });
     let write = host.node.end_turn(host.now, &mut Vec::new()).expect("a write is due");
     assert_eq!((write.writes.len(), host.node.unwritten().len()), (1, 1), "one of two shards");
     host.carry_out_all(Vec::new(), Some(write));

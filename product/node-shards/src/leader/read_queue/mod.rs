@@ -86,6 +86,16 @@ impl ReadQueue {
         self.pending_reads.retain(|read| read.origin != origin || read.epoch >= epoch);
     }
 
+    /// Makes the pending reads depend on the staged batches below the number `before`, and so on
+    /// the whole log.
+    #[cold]
+    pub(super) fn await_writes(&mut self, before: u64) {
+        for read in self.pending_reads.iter_mut().filter(|read| !read.after_writes) {
+            read.after_writes = true;
+            read.before = before;
+        }
+    }
+
     /// Whether a quorum round can begin for pending reads.
     pub(super) fn has_reads_to_confirm(&self, first_unproposed: u64) -> bool {
         self.pending_reads.first().is_some_and(|read| read.before <= first_unproposed)
@@ -316,7 +326,7 @@ impl ReadQueue {
 
     /// Removes all reads but those in an open quorum round, which join `ready` when it ends.
     pub(super) fn take_all_but_rounds(&mut self) -> Vec<LeaderRead> {
-        let mut reads: Vec<LeaderRead> = std::mem::take(&mut self.pending_reads);
+        let mut reads: Vec<LeaderRead> = mem::take(&mut self.pending_reads);
         reads.extend(self.ready.drain(..).flat_map(|group| group.reads));
         reads.extend(self.heavy_reads.take().into_iter().flat_map(|heavy| heavy.reads));
         reads.extend(self.heavy_queue.take());

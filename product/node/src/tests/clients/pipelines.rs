@@ -13,13 +13,13 @@ const OTHER: ConnId = ConnId(2);
 const THIRD: ConnId = ConnId(3);
 
 /// Keeps a shard from logging anything for this long.
-fn stall(host: &mut Host, shard: u32, micros: u64) {
+pub(super) fn stall(host: &mut Host, shard: u32, micros: u64) {
     host.may_warn = true;
     let replica = host.node.shards.replicas.get_mut(ShardId(shard));
     replica.expect("the node has all shards").deferred_until = Some(host.now.time + micros);
 }
 
-fn ask_other(host: &mut Host, command: &str) -> String {
+pub(super) fn ask_other(host: &mut Host, command: &str) -> String {
     host.ask_as(OTHER, command);
     host.wait(10_000);
     host.take_answer_of(OTHER)

@@ -52,7 +52,7 @@ fn forward(host: &mut Host, epoch: u64, words: &[&[u8]]) -> u64 {
     let mut body = Vec::new();
     RequestEncoder::new(&mut body).push(Request::Writes { shard, chunk: &chunk.finish() });
     let Node { facts, io, shards, .. } = &mut host.node;
-    shards.on_requests(facts, io, PEER, &body).expect("the packet is valid");
+    shards.on_requests(facts, io, PEER, &body, host.now.time).expect("the packet is valid");
     host.wait(10_000);
     host.node.shards.replicas.get(shard).map_or(0, |replica| replica.raft.last_index().0)
 }
