@@ -106,11 +106,16 @@ impl Connections {
     /// Whether a client's queued write must be withdrawn. All its later writes then are, too.
     #[inline]
     pub fn withdraws_write(&mut self, conn: ConnId, is_resent: bool, now: Time) -> bool {
-        let Some(caller) = self.callers.get_mut(&conn) else { return true };
-        if caller.ended && is_resent {
-            caller.writes_until = now;
+        let writes_until = match self.callers.get_mut(&conn) {
+            Some(caller) if !caller.ended => return false,
+            Some(caller) => Some(&mut caller.writes_until),
+            None => self.last_writes.get_mut(&conn),
+        };
+        let Some(writes_until) = writes_until else { return true };
+        if is_resent {
+            *writes_until = now;
         }
-        caller.writes_until <= now
+        *writes_until <= now
     }
 
     /// Records the end of a client's input. Returns false if `conn` is not a client's connection.
@@ -127,10 +132,19 @@ impl Connections {
     pub fn outlives_connection(&mut self, conn: ConnId, now: Time) -> bool {
         let Some(caller) = self.callers.get_mut(&conn) else { return false };
         // The commands of a congested or blocked client wait for an event that may never come.
-        if !caller.has_input() || caller.is_congested || caller.blocked_id().is_some() {
+        if caller.is_congested || caller.blocked_id().is_some() {
             return false;
         }
         caller.end(&self.stall, now);
+        if !caller.has_input() {
+            while self.last_writes.first_key_value().is_some_and(|(_, until)| *until <= now) {
+                self.last_writes.pop_first();
+            }
+            if caller.client.pending() > 0 {
+                self.last_writes.insert(conn, caller.writes_until);
+            }
+            return false;
+        }
         caller.has_given_up = true;
         caller.client.set_unsent(0);
         self.output_buffers.remove(conn);

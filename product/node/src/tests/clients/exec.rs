@@ -105,6 +105,7 @@ fn a_transaction_is_done_only_if_what_it_watches_is_untouched() {
         assert!(answers(&mut host, in_vain).ends_with("*-1 $1 3 "));
         answers(&mut host, "WATCH k");
         host.now.time = host.now.time + 3_300_000_000;
+        host.wait(30_000);
         assert_eq!(answers(&mut host, "WATCH l\nMULTI\nEXEC"), "+OK +OK *-1 ");
         let in_time = answers(&mut host, "SET k 1 PX 50\nWATCH k\nMULTI\nGET n");
         assert!(in_time.ends_with("+QUEUED "), "{in_time}");
