@@ -108,8 +108,11 @@ impl Deployment {
     /// Starts the node of a place with that place's program.
     pub(super) fn start_node(&mut self, place: usize) {
         let is_old = self.old_places.contains(&place);
-        let old_flags = [&*format!("--known-level={}", self.plan.first_level())];
-        let flags: &[&str] = if is_old { &old_flags } else { &IO_THREADS };
+        let flags: &[&str] = match (is_old, self.plan) {
+            (false, _) => &IO_THREADS,
+            (true, Plan::Migration) => &["--known-level=4"],
+            (true, _) => &[],
+        };
         self.with_program(is_old, |nodes| nodes.start_node_with(place, flags));
     }
 
