@@ -9,7 +9,7 @@
 //! a long pause. Too early a time only repeats keys, which `SCAN` may do.
 //!
 //! `KEYS`, `DBSIZE`, a flush and a copy must cover no slot twice, so a node can't add the lost
-//! slots to these. The node instead refuses a connection that is older than the last change of its
+//! slots to these. The node instead refuses a connection that is older than such a change of its
 //! [`ListedSlots`], and the client reads the map again.
 //!
 //! `node-requests/plan.rs` asks for the slots of each page.
@@ -102,18 +102,22 @@ pub struct ListedSlots {
     pub slots: Arc<SlotSet>,
     /// The time of their last change.
     pub changed_at: Time,
-    /// The last change that has ended a time with slots. A map from before it expects other keys
-    /// here, whereas a map from a time without slots sends no client here.
+    /// The last change after which the primaries of an older map may not add up.
     pub outdated_at: Time,
 }
 
 impl ListedSlots {
-    /// Records the present slots.
-    pub fn update(&mut self, slots: SlotSet, now: Time) {
+    /// Records the present slots, which are those of another node if this one `is_replica`.
+    pub fn update(&mut self, slots: SlotSet, is_replica: bool, now: Time) {
         if slots == *self.slots {
             return;
         }
-        if !self.slots.is_empty() {
+        // A map from a time without slots sends no client here. A node gives up all its slots only
+        // to a primary that clients know, and that primary's gain makes up for the loss.
+        let is_handover = self.slots.is_empty()
+            || slots.is_empty()
+            || (!is_replica && !self.slots.intersects(&slots.complement()));
+        if !is_handover {
             self.outdated_at = now;
         }
         self.slots = Arc::new(slots);
@@ -126,6 +130,23 @@ mod tests {
     use super::*;
 
     const MINUTE: u64 = 60_000_000;
+
+    #[test]
+    fn only_a_loss_of_some_slots_or_a_change_of_a_replica_outdates_a_map() {
+        let mut listed = ListedSlots::default();
+        let steps = [
+            (Some(9), false, false),
+            (Some(19), false, false),
+            (Some(9), false, true),
+            (Some(19), true, true),
+            (None, false, false),
+        ];
+        for (now, (last, is_replica, outdates)) in (1..).map(Time).zip(steps) {
+            let ranges: Vec<_> = last.map(|last| (Slot(0), Slot(last))).into_iter().collect();
+            listed.update(SlotSet::from_ranges(&ranges), is_replica, now);
+            assert_eq!((listed.changed_at, listed.outdated_at == now), (now, outdates));
+        }
+    }
 
     #[test]
     fn a_lost_slot_is_listed_only_while_a_client_may_expect_it() {

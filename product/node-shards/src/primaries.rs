@@ -111,7 +111,8 @@ impl Primaries<'_> {
         let ranges = listed.map(|range| (range.first, range.last)).collect();
         io.led_slots.update(ranges, facts.last_now.time);
         let slots = self.listed_slots(facts, io);
-        io.led_slots.listed.update(slots, facts.last_now.time);
+        let is_replica = self.own_primary(facts, io).is_some();
+        io.led_slots.listed.update(slots, is_replica, facts.last_now.time);
     }
 
     fn listed_ranges(&self, facts: &Facts, io: &Io) -> impl Iterator<Item = SlotRange> + use<> {
