@@ -141,8 +141,8 @@ impl<'a> Change<'a> {
         self.items().filter(move |(tag, _)| !is_note(*tag)).map(|(_, command)| command)
     }
 
-    /// The change's `FLUSHALL`, or its `FLUSHDB` of `database`. With `None`, any database counts. The
-    /// flush may cover only some shards.
+    /// The change's `FLUSHALL`, or its `FLUSHDB` of `database`. With `None`, any database counts.
+    /// The flush may cover only some shards.
     pub fn flush(self, database: Option<u8>) -> Option<Args<'a>> {
         let of_shards = self.items().filter(|(tag, _)| *tag == Tag::ShardFlush);
         self.commands().chain(of_shards.map(|(_, flush)| flush)).find(|command| {

@@ -107,6 +107,8 @@ commands! {
     Cache = b"CACHE",
     /// Version, placement: replaces the placement of keys.
     StoreSharding = b"store_sharding",
+    /// Name, command: stores a command that controls the clients of all nodes.
+    StoreControl = b"store_control",
     /// A step of a move of keys that changes the shard.
     Move = b"move",
     /// A step that reads.

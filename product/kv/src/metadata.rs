@@ -14,6 +14,8 @@
 //! - A list of changes applies as a whole or not at all, and raises its kind's version by one.
 //! - A kind's `bytes`, `digest` and `by_number` agree with its records.
 
+pub mod client_control;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
@@ -38,7 +40,7 @@ pub enum MetadataKind {
     Users = 3,
 }
 
-/// A kind of records by its number: a [`MetadataKind`], the settings or the indexes. The public
+/// A kind of records by its number: a [`MetadataKind`], or one of the constants below. The public
 /// type is exhaustive, and can't get another variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Kind(pub(crate) u8);
@@ -51,12 +53,13 @@ pub(crate) const SHARDING_BYTES_MAX: usize = 16 << 20;
 const JOURNAL_NAMES_MAX: usize = 1_024;
 
 /// The kinds from 1 on, each with its name and the byte limit for its records, names included.
-const KINDS: [(&str, usize); 5] = [
+const KINDS: [(&str, usize); 6] = [
     ("functions", FUNCTIONS_BYTES_MAX),
     ("scripts", SCRIPTS_BYTES_MAX),
     ("users", USERS_BYTES_MAX),
     ("settings", 2 * SHARDING_BYTES_MAX),
     (crate::index_catalog::KIND_NAME, INDEX_DEFINITIONS_BYTES_MAX),
+    ("controls", client_control::CONTROLS_BYTES_MAX),
 ];
 
 impl Kind {
@@ -65,6 +68,8 @@ impl Kind {
     pub(crate) const SETTINGS: Self = Self(4);
     /// The [definitions and aliases](crate::index_catalog) of search indexes.
     pub(crate) const INDEXES: Self = Self(5);
+    /// The [commands that control clients](client_control).
+    pub(crate) const CONTROLS: Self = Self(6);
 
     fn of_number(number: u8) -> Option<Self> {
         (1..=KINDS.len()).contains(&number.into()).then_some(Self(number))

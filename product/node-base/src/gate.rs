@@ -27,6 +27,8 @@ pub enum Gate {
     /// All nodes announce a shard's leader as its one primary, and a flush on a cluster port
     /// deletes only the keys of that primary.
     LeadersAsPrimaries,
+    /// On the plain port, `CLIENT KILL`, `MONITOR` and the like cover the clients of all nodes.
+    ControlOfAllClients,
     /// A node withdraws the writes of a client that has closed, instead of sending them late.
     WithdrawnWrites,
 }

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `exec` | the plan of `EXEC` and `WATCH` |
 //! | `blocking`, `scripts`, `local` | blocked clients; scripts and functions; `INFO`, `CLIENT`, `CONFIG` and the other node-local commands |
-//! | `batch`, `redis_replicas`, `sentinel`, `users` | pipelined commands that share a transaction; the stream of changes for Redis servers and archivers; the node that Sentinel names, and its events; ACL users |
+//! | `batch`, `control`, `redis_replicas`, `sentinel`, `users` | pipelined commands that share a transaction; `CLIENT KILL` and the like for all nodes; the stream of changes for Redis servers and archivers; the node that Sentinel names, and its events; ACL users |
 //! | `plan`, `metadata`, `pubsub`, `search`, `tracking` | a command's split by shard; the metadata lease; subscriptions; the rounds of searches; the keys that clients cache |
 //! | `connection` | each client's protocol state and permissions; the table of clients, and why each waits |
 //! | `stats` | command counters, latencies, the slow log |
@@ -51,8 +51,10 @@ mod answers;
 pub mod batch;
 pub mod blocking;
 mod buffers;
+mod client_control;
 pub mod config_rollback;
 mod configuration;
+mod control;
 mod cross_shard;
 mod cursors;
 mod cut_reads;
@@ -111,6 +113,7 @@ use crate::blocking::BlockedClients;
 use crate::config_rollback::ConfigRollback;
 use crate::configuration::FirstSettings;
 use crate::connection::Connections;
+use crate::control::ClientControl;
 use crate::metadata::MetadataState;
 use crate::protected_mode::ProtectedMode;
 use crate::pubsub::PubSub;
@@ -137,6 +140,8 @@ pub struct Clients {
     pub pubsub: PubSub,
     /// The keys that clients cache, for `CLIENT TRACKING`.
     pub tracking: Tracking,
+    /// The commands that control the clients of all nodes, such as `CLIENT KILL`.
+    control: ClientControl,
     sentinel: Sentinel,
     /// The Redis servers and archivers that read the stream of changes from this node.
     pub redis_replicas: RedisReplicas,
@@ -189,6 +194,7 @@ impl Clients {
             blocked: BlockedClients::default(),
             pubsub: PubSub::default(),
             tracking: Tracking::new(&Settings::default()),
+            control: ClientControl::default(),
             sentinel: Sentinel::default(),
             redis_replicas: RedisReplicas::new(),
             scripts: Scripts::default(),
@@ -215,6 +221,7 @@ impl Clients {
         self.blocked.on_peer_lost(node);
         self.tracking.on_peer_lost(node);
         self.sentinel.on_peer_lost(node);
+        self.end_control_link(node);
     }
 
     /// Handles the arrival of any packet of a peer, before its content.
@@ -248,6 +255,8 @@ impl Clients {
         if self.pubsub.withholds_grant(node) {
             message.asks_at = None;
         }
+        // A node that has restarted or hung must know the pause before it has a lease.
+        self.control.pause.report_to(io, node, now);
         self.metadata.on_message(facts, io, node, message, now);
         // Every running peer sends these messages regularly, so they also serve as signs of life.
         self.sentinel.on_heard(node);

@@ -19,7 +19,7 @@ use flotilla_node_shards::Shards;
 use flotilla_raft::Time;
 
 use crate::Clients;
-use crate::connection::{Caller, Client, Closing, Connected, Flushed};
+use crate::connection::{Caller, Client, Closing, Connected, Flushed, id_base_of};
 
 /// A client that seems to have given up may only have stopped sending. So its reads still wait this
 /// long for a busy leader, microseconds.
@@ -45,6 +45,7 @@ impl Clients {
             self.sentinel.on_connected(conn, &connected.remote);
         }
         let mut client = Client::new(connected, &facts.options, self.acl.users(), now);
+        client.id_base = id_base_of(facts.me);
         // Without the metadata lease, the user `default` may have got a password that this node
         // lacks.
         if now.time >= self.metadata.current_until() {
@@ -274,6 +275,6 @@ impl Clients {
 fn log_connection(io: &mut Io, client: &Client, message: &str) {
     if io.logs_details() {
         let line = LogLine::debug(LogTopic::Client, message);
-        io.log(line.with("id", client.id()).with("client", client.remote()));
+        io.log(line.with("id", client.public_id()).with("client", client.remote()));
     }
 }

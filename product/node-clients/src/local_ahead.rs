@@ -32,10 +32,19 @@ impl Clients {
     pub(super) fn answer_ahead(
         &mut self,
         facts: &Facts,
-        io: &Io,
-        backend: &Backend<'_>,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
         conn: ConnId,
     ) -> Option<Wait> {
+        let client = &mut self.connections.get_mut(conn)?.client;
+        if client.queued()?.iter().any(|queued| local::is_control(queued.spec)) {
+            // The client's user may have changed since the commands were queued.
+            client.check_queued();
+            let exec = client.timed_command().spec?;
+            if let Some(why) = self.await_all_nodes(facts, io, backend.requests, conn, exec) {
+                return Some(why);
+            }
+        }
         let client = &mut self.connections.get_mut(conn)?.client;
         let count = client.queued()?.len();
         let local_count: usize = client.queued()?.iter().map(local_count_of).sum();
@@ -85,6 +94,10 @@ impl Clients {
     ) -> Option<Vec<u8>> {
         let spec = queued.spec;
         let client = &mut self.connections.get_mut(conn)?.client;
+        // The outcome of all nodes serves only once.
+        if client.control_outcome(queued.args.as_args()).is_some() {
+            return None;
+        }
         // A node-local command runs as its client's current command, so `EXEC` is put back
         // afterwards.
         let args = ArgsBuf::from(client.args());

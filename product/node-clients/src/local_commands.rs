@@ -41,6 +41,11 @@ impl Clients {
         spec: &'static Spec,
         now: Now,
     ) -> Start {
+        if local::is_control(spec)
+            && let Some(why) = self.await_all_nodes(facts, io, backend.requests, conn, spec)
+        {
+            return Start::Wait(why);
+        }
         let Some((change, reply)) = self.answer_local(facts, io, backend, conn, spec, now) else {
             return Start::Done;
         };
@@ -156,6 +161,9 @@ impl Clients {
             now,
         };
         let mut change = local::answer(client, spec, &view, &mut reply);
+        if local::is_control(spec) {
+            self.connections.get_mut(conn)?.client.drop_control_outcome();
+        }
         let is_administrative = change.action.as_ref().is_some_and(NodeAction::is_administrative);
         let is_pending = change.users.is_some() || change.policy.is_some();
         if !is_pending && let Some(action) = change.action.take() {
@@ -218,18 +226,8 @@ impl Clients {
                 self.reconfigure(facts, io, backend.shards, changes, now);
             }
             NodeAction::Stop(shutdown) => self.shut_down(facts, io, backend.shards, shutdown),
-            NodeAction::Unblock { id, is_error } => {
-                self.unblock(facts, io, backend, ConnId(id), is_error);
-            }
-            NodeAction::Close(conns) => {
-                self.close_all(
-                    facts,
-                    io,
-                    backend.shards,
-                    backend.requests,
-                    conns,
-                    Closing::Orderly,
-                );
+            NodeAction::Unblock { .. } | NodeAction::Close(_) => {
+                self.act_on_clients(facts, io, backend, action);
             }
             NodeAction::Pause { until, paused } => self.connections.begin_pause(until, paused),
             NodeAction::EndPause => self.connections.end_pause(),
@@ -259,6 +257,21 @@ impl Clients {
                 }
             }
             NodeAction::ResetAclLog => self.acl.reset_log(),
+        }
+    }
+
+    /// Performs an action that closes or unblocks clients.
+    pub(super) fn act_on_clients(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        action: NodeAction,
+    ) {
+        if let NodeAction::Unblock { id, is_error } = action {
+            self.unblock(facts, io, backend, ConnId(id), is_error);
+        } else if let NodeAction::Close(conns) = action {
+            self.close_all(facts, io, backend.shards, backend.requests, conns, Closing::Orderly);
         }
     }
 

@@ -64,7 +64,8 @@ impl Clients {
         self.answer_user_changes(facts, io, backend, finished);
     }
 
-    /// Handles the meta shard's reply to a change of users or of the eviction policy.
+    /// Handles the meta shard's reply to a change of users or of the eviction policy, or to a
+    /// command for the clients of all nodes.
     pub(super) fn on_users_reply(
         &mut self,
         facts: &Facts,
@@ -77,6 +78,7 @@ impl Clients {
         self.acl.on_reset_reply(facts, io, number, reply);
         self.acl.on_first_users_reply(facts, number, reply);
         self.on_first_policy_reply(facts, number, reply);
+        self.control.requests.on_stored(number, reply);
         let finished = self.acl.on_reply(number, reply);
         self.answer_user_changes(facts, io, backend, finished);
         self.metadata.request_update();
@@ -104,6 +106,7 @@ impl Clients {
             self.searches.cursors.follow(backend.shards.indexing.catalog());
             self.scripts.refresh(backend.shards);
             self.apply_users(facts, io, backend);
+            self.apply_controls(facts, io, backend, now);
         }
         self.check_min_replicas(facts, backend.shards);
     }
@@ -158,6 +161,7 @@ impl Clients {
         for reply in self.metadata.acknowledge_changes(facts, backend.requests, now) {
             self.answer_change(facts, io, backend, &reply);
         }
+        self.continue_controls(facts, io, backend, now);
     }
 
     /// Stops relying on the users of this node if the metadata lease has ended since the last pass.

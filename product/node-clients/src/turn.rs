@@ -105,6 +105,7 @@ impl Clients {
         if self.tracking.is_used() {
             self.tracking.end_turn(facts, io, shards, &mut self.connections);
         }
+        self.end_control_turn(facts, io, now.time);
         self.sentinel.end_turn(facts, io, &mut self.connections);
         self.flush(facts, io, shards, queues);
         if facts.run_state.is_draining || facts.run_state.is_cut_off {

@@ -1,18 +1,18 @@
 //! The roles of the nodes for cluster clients (P10). These functions serve the `CLUSTER` commands,
 //! redirects, and the commands on all keys of a cluster port.
 //!
-//! Each shard has one *primary*: its leader. Any node can forward any command, so a wrong primary
+//! Each shard has one primary: its leader. Any node can forward any command, so a wrong primary
 //! costs only a hop. As in Redis Cluster, a node has one role, since clients keep one for each
 //! address:
 //!
 //! | node | role | lists |
 //! |---|---|---|
 //! | leads shards | primary, and no replica of the shards that it follows | the shards that it leads |
-//! | follows | *replica* of the primary of one of its shards | the shards of that primary |
+//! | follows | replica of the primary of one of its shards | the shards of that primary |
 //! | a client may know both this node and that primary as primaries | primary without slots | nothing |
 //!
 //! So while each node holds one shard, all of a shard's nodes list that whole shard, and an old map
-//! is as good as a new one. Where nodes hold several shards, an election may change the *number* of
+//! is as good as a new one. Where nodes hold several shards, an election may change the number of
 //! primaries, and no answer is right for both maps (`node-io/led_slots.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};

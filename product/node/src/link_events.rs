@@ -407,6 +407,9 @@ impl Node {
                     clients.on_cursor_answer(facts, io, backend, number, answer);
                 });
             }
+            (Control::Clients(message), Some(node)) => {
+                clients.on_clients_message(facts, io, node, message, now.time);
+            }
             (Control::Allowances(allowances), Some(node)) => {
                 shards.on_allowances(node, &allowances, now.time);
             }

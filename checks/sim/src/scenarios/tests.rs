@@ -1,6 +1,7 @@
 //! Runs the scenarios about zones, and about calls over several shards, by themselves.
 
 mod backlogs;
+mod client_control;
 mod cluster_copiers;
 mod cluster_primaries;
 mod cluster_replicas;

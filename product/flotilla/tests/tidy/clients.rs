@@ -10,7 +10,7 @@ const LAYERS: [&str; 7] = [
     "stats",
     "connection",
     "metadata plan pubsub search tracking",
-    "batch redis_replicas sentinel users",
+    "batch control redis_replicas sentinel users",
     "blocking local scripts",
     "exec",
 ];

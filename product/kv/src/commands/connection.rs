@@ -159,8 +159,8 @@ const CLIENT_COMMANDS: &[Spec] = &[
         name: "client|id",
         summary: "Returns the connection's ID.",
         since: "5.0.0",
-        difference: "IDs increase within one node. Each start of a node begins at a random number \
-                     of 13 digits, so an ID names no client of another node.",
+        difference: "IDs are unique in the cluster, and increase within one node. They have 13 \
+                     digits or more.",
         route: Route::Local(Local::Client(ClientVerb::Id)),
         ..CLIENT
     },
@@ -181,7 +181,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
                  username] [ADDR ip:port] [LADDR ip:port] [SKIPME YES | NO] [MAXAGE seconds]",
         since: "2.4.0",
         complexity: "O(N) in the number of connections",
-        difference: "Closes only connections to the same node.",
+        difference: "Covers all nodes; on the cluster port, only this node.",
         route: Route::Local(Local::Client(ClientVerb::Kill)),
         ..CLIENT_ADMIN
     },
@@ -189,11 +189,12 @@ const CLIENT_COMMANDS: &[Spec] = &[
         name: "client|list",
         arity: -2,
         tips: &["nondeterministic_output"],
-        summary: "Describes this node's client connections.",
+        summary: "Describes the client connections.",
         syntax: "[TYPE NORMAL | MASTER | REPLICA | PUBSUB] [ID client-id [client-id ...]]",
         since: "2.4.0",
         complexity: "O(N) in the number of connections",
-        difference: "Returns only the fields that apply to Flotilla.",
+        difference: "Covers all nodes; on the cluster port, only this node. Returns only the \
+                     fields that apply to Flotilla.",
         route: Route::Local(Local::Client(ClientVerb::List)),
         ..CLIENT_ADMIN
     },
@@ -225,8 +226,8 @@ const CLIENT_COMMANDS: &[Spec] = &[
         summary: "Delays all commands, or only writes, for a number of milliseconds.",
         syntax: "timeout [WRITE | ALL]",
         since: "3.0.0",
-        difference: "Pauses only clients of the same node. `CLIENT UNPAUSE` is never delayed, and \
-                     keys still expire during the pause.",
+        difference: "Covers all nodes; on the cluster port, only this node. `CLIENT UNPAUSE` is \
+                     never delayed, and keys still expire during the pause.",
         route: Route::Local(Local::Client(ClientVerb::Pause)),
         ..CLIENT_ADMIN
     },
@@ -288,7 +289,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         summary: "Wakes a client that is waiting in a blocking command such as BLPOP.",
         syntax: "client-id [TIMEOUT | ERROR]",
         since: "5.0.0",
-        difference: "Unblocks only clients of the same node.",
+        difference: "Covers all nodes; on the cluster port, only this node.",
         route: Route::Local(Local::Client(ClientVerb::Unblock)),
         ..CLIENT_ADMIN
     },
@@ -296,7 +297,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
         name: "client|unpause",
         summary: "Ends `CLIENT PAUSE`.",
         since: "6.2.0",
-        difference: "Affects only the connected node.",
+        difference: "Covers all nodes; on the cluster port, only this node.",
         route: Route::Local(Local::Client(ClientVerb::Unpause)),
         ..CLIENT_ADMIN
     },

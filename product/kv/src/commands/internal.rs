@@ -169,6 +169,13 @@ const STORE_SHARDING: Spec = Spec {
     ..FEED_CLOSE
 };
 
+const STORE_CONTROL: Spec = Spec {
+    name: "flotilla|store_control",
+    level: 6,
+    run: Run::Write(metadata::store_control),
+    ..STORE_SHARDING
+};
+
 /// A read by the transaction that has locked the shard. As for a move, `Role::Transfer` lets the
 /// read pass the reads that wait for that lock; behind them, the read would wait for ever.
 const READ_LOCKED: Spec = Spec {
@@ -249,7 +256,7 @@ const CHANGE_INDEX: Spec = Spec {
 };
 
 /// All rows of this file.
-static HIDDEN: [Spec; 35] = [
+static HIDDEN: [Spec; 36] = [
     PUBLISH,
     REPORT_EVENTS,
     SEARCH,
@@ -285,6 +292,7 @@ static HIDDEN: [Spec; 35] = [
     MOVE_READ,
     MOVE_LOCK,
     STORE_SHARDING,
+    STORE_CONTROL,
 ];
 
 impl Internal {

@@ -81,6 +81,17 @@ pub(crate) fn store_sharding(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Res
     change_setting(call, SHARDING, Some(call.arg(3)), out)
 }
 
+/// `FLOTILLA store_control name command`: stores a command that controls the clients of all nodes.
+pub(crate) fn store_control(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let name = call.arg(2);
+    let command = call.arg(3);
+    match call.state.metadata.get_or_insert_default().add_control(name, command) {
+        Ok(()) => encode::ok(out),
+        Err(text) => encode::error(out, text),
+    }
+    Ok(())
+}
+
 /// `FLOTILLA EXPIRY PAUSE|RESUME`, in each data shard. While the cluster follows a Redis, only that
 /// server may decide that a key has expired ([`crate::following`]).
 pub(crate) fn switch_expiry(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {

@@ -79,9 +79,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
         flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
         summary: "Streams each command to this connection as the command starts.",
         since: "1.0.0",
-        difference: "Shows only the commands of this node's clients, with timestamps in whole \
-                     milliseconds. Arguments are truncated to 4 KiB. A script's commands appear \
-                     when the script ends, up to the first 64 KiB.",
+        difference: "Covers all nodes; on the cluster port, only this node. Lines of different \
+                     nodes may overtake each other, and a lost link between nodes closes the \
+                     connection. Timestamps are in whole milliseconds. Arguments are truncated to \
+                     4 KiB. A script's commands appear when the script ends, up to the first \
+                     64 KiB.",
         route: Route::Local(Local::Monitor),
         ..ADMIN
     },

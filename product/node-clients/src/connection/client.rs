@@ -21,7 +21,9 @@ use flotilla_node_base::options::Options;
 use flotilla_raft::Time;
 use flotilla_resp::limits::{ARGUMENTS_MAX, INLINE_BYTES_MAX};
 use flotilla_resp::{Limits, RequestDecoder};
+use flotilla_shard::NodeId;
 
+use super::control_progress::ControlProgress;
 use super::queueing::Transaction;
 use super::replies::{Encoding, Replies};
 use super::replying::EXPECTED_INITIAL_BYTES;
@@ -30,10 +32,21 @@ use super::tracking_mode::Tracker;
 use super::watch::Watch;
 use crate::stats::errors::Errors;
 
+/// Each node has this many public ids. A driver numbers its connections below this, and the ids of
+/// 900 nodes stay exact in a double.
+const IDS_PER_NODE: u64 = 10_000_000_000_000;
+
+/// The number that a node adds to its connections' numbers, to make them unique in the cluster.
+pub(crate) fn id_base_of(node: NodeId) -> u64 {
+    u64::from(node.0.saturating_sub(1)) * IDS_PER_NODE
+}
+
 /// One client's connection.
 #[derive(Debug)]
 pub struct Client {
     pub(super) connected: Connected,
+    /// The node's part of the client's public id.
+    pub(crate) id_base: u64,
     /// The time at which the client connected.
     pub(super) since: Time,
     /// The time at which the client last read the map of slots here, or else connected.
@@ -66,6 +79,8 @@ pub struct Client {
     pub(super) transaction: Transaction,
     pub(super) pending_session: Option<Box<PendingSession>>,
     pub(crate) watch: Watch,
+    /// Set once a command has begun to run on all nodes.
+    pub(super) control: Option<Box<ControlProgress>>,
     /// Set while `CLIENT TRACKING` is on.
     pub(crate) tracker: Option<Box<Tracker>>,
     /// The error replies since the node last collected them.
@@ -103,6 +118,7 @@ impl Client {
         let watch = Watch::new(connected.id);
         let mut client = Self {
             connected,
+            id_base: 0,
             since: now.time,
             map_read_at: now.time,
             last_input_at: now.time,
@@ -122,6 +138,7 @@ impl Client {
             transaction: Transaction::default(),
             pending_session: None,
             watch,
+            control: None,
             tracker: None,
             errors: Errors::default(),
             denials: Vec::new(),
@@ -171,9 +188,14 @@ impl Client {
         self.unsent
     }
 
-    /// The client's id, as in `CLIENT ID`.
+    /// The number of the client's connection on this node.
     pub fn id(&self) -> u64 {
         self.connected.id
+    }
+
+    /// The client's id in the whole cluster, as in `CLIENT ID`.
+    pub(crate) fn public_id(&self) -> u64 {
+        self.id_base + self.connected.id
     }
 
     /// The client's address, `ip:port`.

@@ -66,7 +66,7 @@ impl Client {
              psub={} ssub={} multi={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} \
              rbs={reply_room} rbp={reply_room} obl={} oll={} omem={} tot-mem={} events=r cmd={} \
              user={} redir={} resp={} lib-name={} lib-ver={} watch={}",
-            self.id(),
+            self.public_id(),
             self.connected.remote,
             self.connected.local,
             shown(&session.name),

@@ -3,15 +3,16 @@
 //! The node formats a turn's lines once and sends them at the end of the turn. A monitor that does
 //! not read is closed like any other client with too many unread replies.
 //!
-//! A monitor sees only the clients of its own node. The lines have Redis's format, and show no
-//! password (`redacted_args`). They don't wait for the monitor's outstanding replies.
+//! A monitor on the plain port also gets the lines of the other nodes (`control/watchers.rs`). The
+//! lines have Redis's format, and show no password (`redacted_args`). They don't wait for the
+//! monitor's outstanding replies.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use flotilla_kv::Args;
 use flotilla_kv::command::{Flag, Spec};
-use flotilla_node_base::event::{ConnId, Now};
+use flotilla_node_base::event::{ConnId, Now, PortKind};
 
 use super::{Client, Connections};
 use crate::stats::timing::redacted_args;
@@ -23,15 +24,17 @@ const SHOWN_MAX: usize = 4 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Monitors {
     conns: BTreeSet<ConnId>,
+    /// Whether another node has monitors.
+    is_watched: bool,
     /// This turn's lines, as simple strings of RESP.
     lines: String,
 }
 
 impl Monitors {
-    /// Whether any client is monitoring.
+    /// Whether any client of any node is monitoring.
     #[inline]
     pub(super) fn has_any(&self) -> bool {
-        !self.conns.is_empty()
+        !self.conns.is_empty() || self.is_watched
     }
 
     /// Removes a client that has disconnected or stopped monitoring.
@@ -123,6 +126,36 @@ impl Connections {
         }
         if let Some(caller) = self.callers.get_mut(&conn) {
             caller.client.set_monitor(is_monitor);
+        }
+    }
+
+    /// Sets whether the monitors of other nodes need this node's lines.
+    pub(crate) fn set_watched(&mut self, is_watched: bool) {
+        self.monitors.is_watched = is_watched;
+    }
+
+    /// This turn's lines so far.
+    pub(crate) fn monitor_lines(&self) -> &str {
+        &self.monitors.lines
+    }
+
+    /// The monitors that see the clients of all nodes.
+    pub(crate) fn cluster_monitors(&self) -> Vec<ConnId> {
+        let is_plain = |conn: &ConnId| {
+            self.get(*conn).is_some_and(|caller| caller.client.port_kind() == PortKind::Plain)
+        };
+        self.monitors.conns.iter().copied().filter(is_plain).collect()
+    }
+
+    /// Sends another node's lines to those monitors. After a gap (`None`), closes them instead.
+    pub(crate) fn show_lines_of_peer(&mut self, lines: Option<&str>) {
+        for conn in self.cluster_monitors() {
+            let Some(caller) = self.callers.get_mut(&conn) else { continue };
+            match lines {
+                Some(lines) => caller.client.push_lines(lines.as_bytes()),
+                None => caller.stop(),
+            }
+            self.schedule.flush(conn);
         }
     }
 

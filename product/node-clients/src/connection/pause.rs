@@ -1,9 +1,10 @@
 //! `CLIENT PAUSE`: delays the start of commands from this node's clients.
 //!
 //! This file says which commands a pause delays. `dispatch.rs` asks before each command, and
-//! `schedule.rs` wakes the clients when the pause ends. A pause concerns only this node, and
-//! commands that have started go on. Nothing here reads a clock: a pause lasts until the node's
-//! timer ends it.
+//! `schedule.rs` wakes the clients when the pause ends. Commands that have started go on. Nothing
+//! here reads a clock: a pause lasts until the node's timer ends it.
+
+use std::ops::Range;
 
 use flotilla_kv::command::{ClientVerb, Flag, Local, Route, Spec};
 use flotilla_raft::Time;
@@ -13,9 +14,25 @@ use super::Client;
 /// The state of `CLIENT PAUSE`.
 #[derive(Debug, Default)]
 pub struct Pause {
-    /// The end of the pause; `None` without a pause.
-    until: Option<Time>,
-    paused: Paused,
+    /// The pause of only this node.
+    pub(super) of_node: Option<PauseSpan>,
+    /// The pause of the whole cluster (`control/pause.rs`).
+    pub(super) of_cluster: Option<PauseSpan>,
+}
+
+/// One pause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PauseSpan {
+    pub(crate) until: Time,
+    pub(crate) paused: Paused,
+}
+
+impl PauseSpan {
+    /// Joins a pause with an overlapping one: the later end and the stricter mode count.
+    pub(crate) fn joined_with(self, earlier: Option<Self>) -> Self {
+        let Some(earlier) = earlier else { return self };
+        Self { until: self.until.max(earlier.until), paused: self.paused.max(earlier.paused) }
+    }
 }
 
 /// The commands that a pause delays; each kind includes those before it.
@@ -32,34 +49,44 @@ pub enum Paused {
 }
 
 impl Pause {
-    /// Begins a pause. Overlapping pauses take the later end and the stricter mode.
-    pub(super) fn begin(&mut self, until: Time, paused: Paused) {
-        self.paused = self.paused.max(paused);
-        self.until = self.until.max(Some(until));
-    }
-
     /// Whether a pause is in force.
     #[inline]
     pub fn is_on(&self) -> bool {
-        self.until.is_some()
+        self.of_node.is_some() || self.of_cluster.is_some()
     }
 
-    /// The end of the pause.
+    /// The next end of a pause.
     pub(super) fn deadline(&self) -> Time {
-        self.until.unwrap_or(Time::NEVER)
+        self.spans().map(|span| span.until).min().unwrap_or(Time::NEVER)
     }
 
-    /// Whether a client's command must wait. The caller has checked [`Pause::is_on`].
+    /// Whether a client's command must wait.
     pub(super) fn delays(&self, client: &Client, spec: &Spec) -> bool {
         // A pause must not hold up the final dump of a node that stops.
         if client.is_dump_writer() {
             return false;
         }
-        match self.paused {
+        // The command has begun on all nodes, and may be the cause of this pause.
+        if client.control_progress().is_some() {
+            return false;
+        }
+        let Some(paused) = self.spans().map(|span| span.paused).max() else { return false };
+        match paused {
             Paused::Writes => may_write(client, spec),
             Paused::Data => may_write(client, spec) || spec.has_keys() || spec.route == Route::Exec,
             Paused::All => spec.route != Route::Local(Local::Client(ClientVerb::Unpause)),
         }
+    }
+
+    fn spans(&self) -> impl Iterator<Item = PauseSpan> {
+        self.of_node.into_iter().chain(self.of_cluster)
+    }
+}
+
+impl Client {
+    /// The reply slots of the commands that have started, and whose replies can't leave yet.
+    pub(crate) fn started_commands(&self) -> Range<u64> {
+        self.replies.open_reply_slots()
     }
 }
 

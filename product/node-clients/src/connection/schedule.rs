@@ -23,7 +23,7 @@ use flotilla_raft::Time;
 
 use super::caller::Caller;
 use super::monitors::Monitors;
-use super::pause::{Pause, Paused};
+use super::pause::{Pause, PauseSpan, Paused};
 use super::ready_queue::ReadyQueue;
 use super::{Connections, Next};
 use crate::stats::Stats;
@@ -47,7 +47,7 @@ pub(crate) enum Wait {
     /// [`Connections::release_throttled`] wakes the client.
     Capacity,
     /// The users, functions or scripts are changing, or this node may lack a change. `metadata`
-    /// wakes the client.
+    /// wakes the client. While all nodes run its command, `client_control.rs` does.
     Metadata,
     /// `CLIENT PAUSE` is in force. Its end wakes the client.
     Pause,
@@ -174,23 +174,37 @@ impl Connections {
         }
     }
 
-    /// Begins a pause. Overlapping pauses take the later end and the stricter mode.
+    /// Begins a pause of this node. Overlapping pauses take the later end and the stricter mode.
     pub fn begin_pause(&mut self, until: Time, paused: Paused) {
-        self.schedule.pause.begin(until, paused);
+        let of_node = &mut self.schedule.pause.of_node;
+        *of_node = Some(PauseSpan { until, paused }.joined_with(*of_node));
     }
 
-    /// Ends a pause and wakes the paused clients.
+    /// Replaces the cluster's pause.
+    pub(crate) fn set_cluster_pause(&mut self, span: Option<PauseSpan>) {
+        self.schedule.pause.of_cluster = span;
+        self.wake_paused();
+    }
+
+    /// Ends all pauses on this node.
     pub(crate) fn end_pause(&mut self) {
         self.schedule.pause = Pause::default();
-        for conn in std::mem::take(&mut self.schedule.paused) {
-            self.wake(conn);
+        self.wake_paused();
+    }
+
+    /// Ends the pauses whose time is over.
+    pub(crate) fn expire_pause(&mut self, now: Time) {
+        let pause = &mut self.schedule.pause;
+        if pause.deadline() <= now {
+            pause.of_node.take_if(|span| span.until <= now);
+            pause.of_cluster.take_if(|span| span.until <= now);
+            self.wake_paused();
         }
     }
 
-    /// Ends a pause whose time is over.
-    pub(crate) fn expire_pause(&mut self, now: Time) {
-        if self.schedule.pause.deadline() <= now {
-            self.end_pause();
+    fn wake_paused(&mut self) {
+        for conn in std::mem::take(&mut self.schedule.paused) {
+            self.wake(conn);
         }
     }
 

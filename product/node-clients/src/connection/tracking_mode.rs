@@ -144,6 +144,7 @@ impl Client {
 
     /// The reply of `CLIENT GETREDIR`: -1 without tracking, 0 without a redirection.
     pub(crate) fn redirect_id(&self) -> i64 {
-        self.tracker.as_ref().map_or(-1, |tracker| tracker.mode.redirect.unwrap_or(0) as i64)
+        let Some(tracker) = &self.tracker else { return -1 };
+        tracker.mode.redirect.map_or(0, |conn| self.id_base + conn) as i64
     }
 }

@@ -1,12 +1,10 @@
 //! `CLIENT INFO` and `CLIENT LIST`, and the types of clients by which `CLIENT LIST` and
 //! `CLIENT KILL` filter.
 //!
-//! As in Redis Cluster, a listing has only this node's clients. `connection/description.rs` makes
-//! each client's line.
+//! `control.rs` has the rest of `CLIENT LIST`, and `connection/description.rs` makes each client's
+//! line.
 
 use std::collections::BTreeSet;
-
-use flotilla_resp::encode;
 
 use super::{View, error_about, integer, text};
 use crate::connection::{Client, Listed};
@@ -16,40 +14,45 @@ pub(super) fn info(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     text(out, &(client.description(Listed::Asking, view.now()) + "\n"));
 }
 
-/// `CLIENT LIST [TYPE type | ID id [id …]]`: one line per client, by id.
-pub(super) fn list(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
+/// The id and the line of each selected client of this node, except the one with the id `caller`.
+pub(super) fn lines_of_others(
+    selection: &Selection,
+    caller: u64,
+    view: &dyn View,
+) -> Vec<(u64, String)> {
+    let mut blocked = view.blocked_clients();
+    blocked.sort_unstable();
     let mut lines = Vec::new();
-    match selection(client) {
-        Err(error) => return encode::error(out, error),
-        Ok(selection) => {
-            let now = view.now();
-            let mut blocked = view.blocked_clients();
-            blocked.sort_unstable();
-            let mut visit = |other: &Client| {
-                if selection.includes(other) {
-                    let listed = match other.id() {
-                        id if id == client.id() => Listed::Asking,
-                        id if blocked.binary_search(&id).is_ok() => Listed::Blocked,
-                        // Redis shows a client that waits for `CLIENT PAUSE` as blocked too.
-                        id if view.is_client_paused(id) => Listed::Blocked,
-                        _ => Listed::Other,
-                    };
-                    lines.push((other.id(), other.description(listed, now)));
-                }
-            };
-            // `each_client` may or may not visit the calling client.
-            visit(client);
-            view.each_client(&mut |other| {
-                if other.id() != client.id() {
-                    visit(other);
-                }
-            });
+    view.each_client(&mut |other| {
+        if other.public_id() == caller || !selection.includes(other) {
+            return;
         }
+        // Redis shows a client that waits for `CLIENT PAUSE` as blocked too.
+        let is_blocked =
+            blocked.binary_search(&other.id()).is_ok() || view.is_client_paused(other.id());
+        let listed = if is_blocked { Listed::Blocked } else { Listed::Other };
+        lines.push((other.public_id(), other.description(listed, view.now())));
+    });
+    lines
+}
+
+/// The reply of `CLIENT LIST`: the calling client among the `others`, by id.
+pub(super) fn list(
+    client: &Client,
+    selection: &Selection,
+    others: &[(u64, String)],
+    view: &dyn View,
+    out: &mut Vec<u8>,
+) {
+    let own = (client.public_id(), client.description(Listed::Asking, view.now()));
+    let mut lines: Vec<_> = others.iter().collect();
+    if selection.includes(client) {
+        lines.push(&own);
     }
     lines.sort_unstable();
     let mut all = String::new();
     for (_, line) in lines {
-        all.push_str(&line);
+        all.push_str(line);
         all.push('\n');
     }
     text(out, &all);
@@ -57,7 +60,7 @@ pub(super) fn list(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
 
 /// A client's type, in Redis's terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Normal,
     /// A pub/sub subscriber.
     Subscriber,
@@ -92,7 +95,8 @@ pub(super) fn kind_named(name: &[u8]) -> Result<Kind, Vec<u8>> {
 }
 
 /// The filter of `CLIENT LIST`.
-enum Selection {
+#[derive(Debug)]
+pub(crate) enum Selection {
     All,
     Kind(Kind),
     Ids(BTreeSet<i64>),
@@ -103,15 +107,14 @@ impl Selection {
         match self {
             Self::All => true,
             Self::Kind(kind) => Kind::of(client) == *kind,
-            Self::Ids(ids) => ids.contains(&(client.id() as i64)),
+            Self::Ids(ids) => ids.contains(&(client.public_id() as i64)),
         }
     }
 }
 
 /// Parses the filter of `CLIENT LIST`. An `Err` is the text of the client's error.
-fn selection(client: &Client) -> Result<Selection, Vec<u8>> {
-    let args: Vec<&[u8]> = client.args().iter().skip(2).collect();
-    match args.as_slice() {
+pub(super) fn selection(words: &[&[u8]]) -> Result<Selection, Vec<u8>> {
+    match words {
         [] => Ok(Selection::All),
         [option, kind] if option.eq_ignore_ascii_case(b"type") => {
             kind_named(kind).map(Selection::Kind)

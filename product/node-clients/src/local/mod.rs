@@ -43,6 +43,7 @@ use flotilla_shard::partitions::join;
 use crate::connection::{Client, ClientChange};
 pub(crate) use change::{Change, NodeAction};
 pub use config::Reconfigured;
+pub(crate) use control::{ControlCommand, is_control};
 pub(crate) use saving::{SaveReply, SaveStatus};
 pub(crate) use shutdown::Shutdown;
 pub(crate) use view::View;
@@ -83,7 +84,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Wait => wait::wait(client, view, out),
         Local::WaitAof => wait::wait_for_disks(client, view, out),
         Local::Lolwut => debug::lolwut(client, out),
-        Local::Monitor => return done(NodeAction::Monitor, out),
+        Local::Monitor => return control::reply(client, spec, view, out),
         Local::Info => info::reply(client, view, out),
         Local::Sentinel => sentinel::reply(client, view, out),
         Local::Role if client.port_kind() == PortKind::Sentinel => sentinel::role(view, out),
@@ -98,7 +99,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
             modules::search_config(client, out);
         }
         Local::Acl(verb) => return acl::reply(client, verb, view, out),
-        Local::Client(verb) => return client_command(client, verb, view, out),
+        Local::Client(verb) => return client_command(client, spec, verb, view, out),
         Local::Cluster(verb) => cluster::reply(client, verb, view, out),
         Local::Command(_) => command::command_reply(client.args(), out),
         Local::Config(ConfigVerb::Get) => config::get(client, view, out),
@@ -129,11 +130,16 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
 }
 
 /// `CLIENT` and its subcommands, except `HELP`.
-fn client_command(client: &Client, verb: ClientVerb, view: &dyn View, out: &mut Vec<u8>) -> Change {
+fn client_command(
+    client: &Client,
+    spec: &Spec,
+    verb: ClientVerb,
+    view: &dyn View,
+    out: &mut Vec<u8>,
+) -> Change {
     match verb {
-        ClientVerb::Id => encode::integer(out, client.id() as i64),
+        ClientVerb::Id => encode::integer(out, client.public_id() as i64),
         ClientVerb::Info => listing::info(client, view, out),
-        ClientVerb::List => listing::list(client, view, out),
         ClientVerb::GetName if client.name().is_empty() => encode::null(out),
         ClientVerb::GetName => encode::bulk(out, client.name()),
         ClientVerb::SetName => return session::set_name(client, out).into(),
@@ -141,10 +147,11 @@ fn client_command(client: &Client, verb: ClientVerb, view: &dyn View, out: &mut 
         ClientVerb::NoEvict => return session::switch(client, |it| &mut it.no_evict, out).into(),
         ClientVerb::NoTouch => return session::switch(client, |it| &mut it.no_touch, out).into(),
         ClientVerb::Reply => return session::set_replies(client, out),
-        ClientVerb::Kill => return control::kill(client, view, out),
-        ClientVerb::Pause => return control::pause(client, view, out),
-        ClientVerb::Unpause => return done(NodeAction::EndPause, out),
-        ClientVerb::Unblock => return control::unblock(client, view, out),
+        ClientVerb::Kill
+        | ClientVerb::List
+        | ClientVerb::Pause
+        | ClientVerb::Unpause
+        | ClientVerb::Unblock => return control::reply(client, spec, view, out),
         ClientVerb::Tracking => return tracking::switch(client, view, out),
         ClientVerb::Caching => return tracking::choose(client, out),
         ClientVerb::GetRedir => encode::integer(out, client.redirect_id()),

@@ -227,7 +227,7 @@ fn hello_map(client: &Client, protocol: Protocol, view: &dyn View, out: &mut Vec
     encode::bulk(out, b"proto");
     encode::integer(out, protocol.number());
     encode::bulk(out, b"id");
-    encode::integer(out, client.id() as i64);
+    encode::integer(out, client.public_id() as i64);
     for (name, value) in [("mode", mode), ("role", "master")] {
         encode::bulk(out, name);
         encode::bulk(out, value);

@@ -122,6 +122,8 @@ fn options<'a>(client: &'a Client, view: &dyn View) -> Result<Options<'a>, Vec<u
                     return Err("ERR A client can only redirect to a single other client".into());
                 }
                 let id = integer(id).ok_or("ERR value is not an integer or out of range")? as u64;
+                // The id of another node's client becomes a number that no connection has.
+                let id = id.wrapping_sub(client.id_base);
                 if id != client.id() && !view.has_client(id) {
                     return Err("ERR The client ID you want redirect to does not exist".into());
                 }

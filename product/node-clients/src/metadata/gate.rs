@@ -83,6 +83,10 @@ impl MetadataState {
         if caller.client.has_started(spec) || runs_when_cut_off(spec, is_loading) {
             return Decision::Run;
         }
+        // The same holds for a command that has gone to all nodes.
+        if spec.route != Route::Exec && caller.client.control_progress().is_some() {
+            return Decision::Run;
+        }
         if facts.map.is_none() {
             return Decision::Reject(NOT_FOUNDED.to_vec());
         }

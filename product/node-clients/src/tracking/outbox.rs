@@ -217,7 +217,7 @@ fn deliver(connections: &mut Connections, conn: ConnId, keys: &[u8]) {
         caller.client.push_invalidation(keys, redirect.is_some());
         connections.schedule_flush(receiver);
     } else if let Some(caller) = connections.get_mut(conn) {
-        caller.client.note_broken_redirect(receiver.0);
+        caller.client.note_broken_redirect(caller.client.id_base + receiver.0);
         connections.schedule_flush(conn);
     }
 }

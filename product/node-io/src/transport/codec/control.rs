@@ -28,6 +28,7 @@
 //! | `PauseCommits` | `node-coordinator/cut/pause.rs` |
 //! | `Abandoned` | `node/long_work.rs` |
 //! | `CursorQuestion`, `CursorAnswer` | `node-clients/cursors.rs` |
+//! | `Clients` | `node-clients/client_control.rs` |
 //!
 //! `Lease`, `Probe`, `Echo` and `Vitals` travel in a binary form instead
 //! ([`super::pulse`]), since even idle nodes send them all the time. From a node that is no member,
@@ -46,7 +47,7 @@ use flotilla_shard::sharding::Group;
 use flotilla_shard::{Applicant, ClusterMap, NodeId, ShardFacts, ShardId, Site};
 use serde::{Deserialize, Serialize};
 
-use super::LinkError;
+use super::{ClientsMessage, LinkError};
 
 /// One message. The numbers such as P37 name sections of `docs/internals/protocols.md`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +84,8 @@ pub enum Control {
     CursorQuestion(u64, CursorQuestion),
     /// The answer to the receiver's question with this number.
     CursorAnswer(u64, CursorAnswer),
+    /// A step of `CLIENT KILL`, `MONITOR` or another command for the clients of all nodes.
+    Clients(ClientsMessage),
     /// A long value is on its way, and may block each node's event loop for this many microseconds.
     /// Meanwhile the receiver counts silent peers as alive.
     LongTurns(u64),

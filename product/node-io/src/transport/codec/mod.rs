@@ -38,6 +38,7 @@
 //!   sending on this connection: each frame has a number, which is checked too.
 
 mod admission;
+mod client_control;
 mod control;
 mod describe;
 mod founding;
@@ -61,6 +62,10 @@ pub mod laws;
 mod tests;
 
 pub use admission::{AssignmentRequest, ReplicaAssignment, ReplicaRequest};
+pub use client_control::{
+    ClientsMessage, ControlAnswer, ControlId, ControlRequest, FoundClients, MonitorLines,
+    PauseReport,
+};
 pub use control::{
     Announced, Assignment, Control, CursorAction, CursorAnswer, CursorPage, CursorQuestion,
     Directory, MetadataLeaseMessage, Report, SentinelMessage,
