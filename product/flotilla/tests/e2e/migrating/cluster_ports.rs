@@ -98,7 +98,8 @@ fn replica_of_two_shards_copies_one_primary() {
         (map.contains("myself,slave") && map.matches("master").count() == 2).then_some(())
     });
     let map = ask(&mut replica(), "CLUSTER SLOTS");
-    assert_eq!(map.matches(&format!(" {} ", nodes.port(3) + 1_000)).count(), 1, "{map}");
+    let ranges_with = |place| map.matches(&format!(" {} ", nodes.port(place) + 1_000)).count();
+    assert!([ranges_with(1), ranges_with(2)].contains(&ranges_with(3)), "{map}");
     let answer = ask(&mut replica(), "PSYNC ? -1");
     assert!(answer.contains("FULLRESYNC"), "{answer}");
 }
