@@ -79,7 +79,7 @@ impl Node {
         used[Buffer::Requests] += self.requests.bytes() as u64;
         used[Buffer::Disk] += memory.frame_bytes;
         used[Buffer::Requests] += memory.io.request_bytes;
-        used[Buffer::Replies] += memory.io.reply_bytes;
+        used[Buffer::Replies] += memory.io.reply_bytes + shards.held_replies.bytes() as u64;
         used[Buffer::Pool] = io.pool.capacity() as u64;
         let unsent: usize = io.peers.map.values().map(|peer| peer.unsent).sum();
         used[Buffer::Links] = (unsent + io.links.unfinished_bytes()) as u64;

@@ -83,6 +83,8 @@ fn silent_node_closes_its_subscribers_and_delays_a_publisher_once() -> Result<()
             publisher.ask(world, &[&["PUBLISH", "news", &text]])?;
         }
         assert!(world.now() < began + GIVEN_UP_WITHIN, "{} µs", world.now() - began);
+        let is_paused = world.cluster.machines[2].paused_until > world.now();
+        assert!(is_paused || !far.is_open(world), "a reply has passed the subscriber by");
         let late = subscriber(world, 1, &["news"])?;
         world.run_for((began + 4 * SECOND).saturating_sub(world.now()))?;
         world.cluster.set_cut([]);

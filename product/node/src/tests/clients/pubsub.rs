@@ -227,6 +227,9 @@ fn a_peer_that_ignores_the_request_for_its_counts_is_asked_again() {
         io.peers.outbox(PEER).and_then(|outbox| outbox.first.pop()).is_some()
     });
     assert_eq!(asks, [true, false, true]);
+    clients.on_peer_lost(PEER);
+    clients.on_peer_heard(facts, io, PEER);
+    assert!(io.peers.outbox(PEER).is_some_and(|it| !it.first.is_empty()), "on a new link");
 }
 
 #[test]
