@@ -7,7 +7,7 @@ use super::{
     Asked, CHANNELS, FEEDS, MOVED, QUEUES, RANKED, ROLES, Request, Role, Worker, Workers,
     create_groups, publication, request,
 };
-use crate::check::channels::message;
+use crate::check::channels::{COUNTER, message};
 use crate::cluster::Cluster;
 use crate::network::Link;
 
@@ -95,7 +95,7 @@ impl Workers {
         std::mem::take(&mut self.line).into_values().collect()
     }
 
-    /// Reads all queues, and then deletes them.
+    /// Reads all queues, and then deletes them and the counter.
     pub(crate) fn read_all_jobs(&mut self, cluster: &mut Cluster) {
         let moved = MOVED.iter().flat_map(|(from, to)| [*to, *from]);
         let all: Vec<&str> = moved.chain(QUEUES).chain(RANKED).collect();
@@ -105,7 +105,7 @@ impl Workers {
             script.extend([request(&pending, Asked::List), jobs_left(feed)]);
         }
         script.extend(all.iter().copied().map(jobs_left));
-        let removal = format!("DEL {} {}", all.join(" "), FEEDS.join(" "));
+        let removal = format!("DEL {COUNTER} {} {}", all.join(" "), FEEDS.join(" "));
         script.push_back(request(&removal, Asked::Change));
         self.lists.clear();
         self.add_worker(cluster, Role::Audits, script);
