@@ -136,6 +136,10 @@ impl PubSub {
             if !is_suspected(session) {
                 continue;
             }
+            // A peer that sends but hears nothing would renew this node's grant for ever.
+            if lease.has_heard(peer, now) {
+                self.notices.insert((peer, facts.me), Notice::of(session.number));
+            }
             // A suspicion that waits in a cut link would later close a healthy node's subscribers.
             let is_witness = |node: &NodeId| *node != peer && lease.has_heard(*node, now);
             for node in io.linked_nodes().into_iter().filter(is_witness) {
