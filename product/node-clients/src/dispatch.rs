@@ -267,7 +267,7 @@ impl Clients {
         spec: &'static Spec,
         now: Now,
     ) -> Start {
-        // At level 5, committed transactions' messages must precede a later `PUBLISH` or `SUBSCRIBE`.
+        // At level 5, a transaction's messages must precede a later `PUBLISH` or `SUBSCRIBE`.
         if spec.is_of_node() {
             self.pubsub.publish_committed(facts, io, &mut self.connections);
         }

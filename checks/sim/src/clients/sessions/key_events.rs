@@ -1,5 +1,5 @@
-//! Keyspace events (P18). A subscriber gets no more events than commands have run. A subscriber whose
-//! connection lasts gets one for each answered command that was sent after its subscription (R3).
+//! Keyspace events (P18). A subscriber gets no more events than commands have run. A subscriber
+//! that stays connected gets one for each answered command that follows its subscription (R3).
 //! Below level 6, that holds only in a calm cluster, once the subscription has reached all nodes.
 
 use std::collections::BTreeMap;

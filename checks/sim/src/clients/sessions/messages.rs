@@ -1,5 +1,5 @@
-//! Messages that sessions publish, alone, in transactions and in scripts (P18). `check/deliveries.rs`
-//! judges them.
+//! Messages that sessions publish, alone, in transactions and in scripts (P18).
+//! `check/deliveries.rs` judges them.
 
 use flotilla_resp::Value;
 
