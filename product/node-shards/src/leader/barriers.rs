@@ -385,3 +385,6 @@ impl Answers<'_> {
         self.send(request, &reply);
     }
 }
+
+#[cfg(test)]
+mod tests;
