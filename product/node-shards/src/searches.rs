@@ -184,12 +184,17 @@ impl Scans {
             }
             let applied = replica.applied;
             let last = replica.raft.last_index();
+            let has_later_commits = replica.raft.commit_index() > applied;
             let Some(lead) = &mut replica.lead else { continue };
+            // The shard's writes and new reads wait for a barrier's heavy read anyway, so its table
+            // may as well wait for a thread.
+            let is_urgent = has_later_commits && lead.reads.has_barrier_waiting(applied);
             // This call also advances the queue's pause, so it runs even without a free
             // thread.
-            if lead.is_heavy_turn_due(applied, last, facts.last_now.time) && free > 0 {
+            let is_due = lead.is_heavy_turn_due(applied, last, facts.last_now.time);
+            if is_urgent || (is_due && free > 0) {
                 lead.reads.begin_heavy_turn(applied, facts.last_now.time);
-                free -= 1;
+                free = free.saturating_sub(1);
                 self.next_shard = ShardId(shard.0.wrapping_add(1));
             }
         }

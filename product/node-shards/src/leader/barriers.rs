@@ -197,15 +197,6 @@ impl Barriers {
         }
     }
 
-    /// Invalidates the barriers that hold, since the leader has proposed an entry all the same.
-    pub(super) fn on_proposed(&mut self) {
-        for barrier in self.all.iter_mut().filter(|barrier| barrier.holds()) {
-            // No request finds the barrier any more, and the next pass gives it up.
-            barrier.cut = 0;
-            barrier.hold_micros = 0;
-        }
-    }
-
     /// The barrier at `applied` that has work for the event loop.
     pub(super) fn next_to_serve(&mut self, applied: Index) -> Option<&mut Barrier> {
         self.all.iter_mut().find(|barrier| barrier.is_servable(applied))
@@ -328,10 +319,14 @@ impl Barrier {
         reads.chain(self.begin).chain(self.end)
     }
 
-    /// Whether the barrier has held for too long, or a snapshot has taken the table past it.
+    /// Whether the barrier has held for too long, or the log or the table has passed it. A hold does
+    /// not stop a change of the configuration, nor the verdict on a script.
     fn has_failed(&self, log: LogState, now: Time) -> bool {
-        let is_passed = self.index.is_some_and(|index| index < log.applied);
-        (self.holds() && now >= self.expires_at()) || (self.pins() && is_passed)
+        let Some(index) = self.index else { return false };
+        if self.holds() {
+            return now >= self.expires_at() || index < log.last;
+        }
+        self.pins() && index < log.applied
     }
 
     /// The time at which a barrier that still holds is given up.

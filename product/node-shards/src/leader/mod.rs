@@ -396,7 +396,6 @@ impl LeaderState {
     /// Removes the batches of the entry that was appended at `index`. Other proposals, such as a
     /// cluster map, hold no batches.
     pub(crate) fn on_proposed(&mut self, id: RequestId, index: Index, now: Time) {
-        self.reads.barriers.on_proposed();
         let Some((_, count)) = self.in_entry.take_if(|(own, _)| *own == id) else { return };
         self.pushes.on_proposed(index);
         let proposed = self.staged.drain(..count);

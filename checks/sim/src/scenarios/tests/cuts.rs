@@ -231,13 +231,14 @@ fn silent_shard_holds_the_writes_of_the_others_for_100_ms() -> Result<(), String
     world.cluster.set_cut([(healthy, silent)]);
     reader.send(world, &[&["DBSIZE"]]);
     let began = world.now();
-    let mut held = 0;
+    let mut waits = Vec::new();
     while world.now() < began + SECOND / 3 {
         let sent = world.now();
         writer.ask(world, &[&["HSET", &keys[1], "n", "1"]])?;
-        held += Some(world.now() - sent).filter(|waited| *waited > 20 * MILLI).unwrap_or(0);
+        waits.push((world.now() - sent) / MILLI);
     }
-    assert!((80 * MILLI..120 * MILLI).contains(&held), "writes have waited {held} µs");
+    waits.retain(|waited| *waited > 50);
+    assert!(matches!(waits[..], [80..120]), "writes have waited {waits:?} ms");
     world.cluster.set_cut([]);
     assert_eq!(reader.replies(world)?, [Value::Integer(3)]);
     Ok(())

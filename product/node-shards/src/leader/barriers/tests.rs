@@ -113,6 +113,7 @@ fn barrier_that_has_expired_or_met_a_proposal_cannot_be_released() {
 
     rig.begin(2);
     assert_eq!(rig.advance(HOLD_MICROS), [2]);
-    rig.barriers.on_proposed();
+    rig.log.last = Index(10);
+    rig.advance(HOLD_MICROS);
     assert!(!rig.release(2));
 }

@@ -137,6 +137,11 @@ impl ReadQueue {
             || self.ready.iter().any(|group| group.has_turn)
     }
 
+    /// Whether a barrier's heavy read waits for the table at `applied`, and no read has the turn.
+    pub(crate) fn has_barrier_waiting(&self, applied: Index) -> bool {
+        self.barriers.have_heavy_read(applied) && !self.has_heavy_turn()
+    }
+
     /// Advances the pause, and returns whether a heavy read waits and the short requests that go
     /// first are served. `last` is the log's last index.
     pub(in crate::leader) fn is_heavy_turn_due(
