@@ -100,6 +100,8 @@ struct Pending {
     clock_ms: u64,
     /// The feature level of the session's node at that moment.
     level: u8,
+    /// Whether the rules of feature level 6 held at that moment.
+    has_latest_rules: bool,
     replies: Vec<Value>,
 }
 
@@ -368,7 +370,9 @@ impl Sessions {
         // A shard's clock stands still between entries, but reads go by the time of day.
         let clock_ms =
             if cluster.config.is_short() { clock_ms.max(right_ms(sent)) } else { clock_ms };
-        let pending = Pending { call, number, generation, sent, clock_ms, level, replies };
+        let has_latest_rules = cluster.has_latest_rules();
+        let pending =
+            Pending { call, number, generation, sent, clock_ms, level, has_latest_rules, replies };
         connection.waiting.push_back(pending);
     }
 

@@ -142,6 +142,11 @@ impl Cluster {
         processes.into_iter().all(|process| process.node.level() == FEATURE_LEVEL)
     }
 
+    /// Whether the rules that need feature level 6 hold for a call that is sent now.
+    pub(crate) fn has_latest_rules(&self) -> bool {
+        self.config.old_percent == 0 || self.is_upgraded()
+    }
+
     pub(crate) fn all_settled(&self) -> bool {
         let mut processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         processes.all(|process| process.node.has_all_memberships() != Some(false))

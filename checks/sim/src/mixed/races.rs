@@ -25,6 +25,9 @@ const INDEXED: (&str, &str, &str) =
     ("hash", "hset hset hset hgetall rename", "hdel hgetdel hincrby copy del");
 /// The commands that some themes of every type have.
 const GENERIC: &str = "del exists copy rename pexpire pttl dbsize flushdb";
+/// Reads of all keys beside commands that change the set of keys, and the share of their themes.
+const LISTING: &str = "keys keys keys dbsize rename rename del";
+const LISTING_PERCENT: u64 = 20;
 
 /// Draws the type of a theme's keys, and its commands. With long values, the theme has many writes
 /// that reply with a value, and many that lock keys.
@@ -43,6 +46,9 @@ pub(super) fn draw(
     let mut names: Vec<&str> = always.split(' ').collect();
     names.extend(sometimes.split(' ').filter(|_| random.chance(50)));
     names.extend(GENERIC.split(' ').filter(|_| random.chance(25)));
+    if random.chance(LISTING_PERCENT) {
+        names.extend(LISTING.split(' '));
+    }
     names.extend(features.has(Feature::Expiry).then_some(["pexpire"; 3]).into_iter().flatten());
     names.extend(features.has(Feature::Flushes).then_some("flushdb"));
     if has_long_values {

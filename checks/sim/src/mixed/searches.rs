@@ -1,9 +1,8 @@
 //! The searches of sessions (P39), and their specification.
 //!
-//! The searcher creates the indexes. A search counts like `KEYS`: each shard is read at a moment of
-//! its own. At that moment, the rows of the shard's keys must be those of a search without an index
-//! in the model. So a search must wait for locks, expiry and moves like any other read. Only the
-//! keys that a concurrent cross-shard transaction writes may be from another moment of the search.
+//! The searcher creates the indexes. A search reads all keys at one moment, like `KEYS`. Its rows
+//! must be those of a search without an index in the model. So a search must wait for locks, expiry
+//! and moves like any other read.
 
 use std::collections::{BTreeMap, BTreeSet};
 

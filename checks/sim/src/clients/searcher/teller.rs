@@ -1,7 +1,8 @@
 //! The client that moves amounts between accounts while the searcher adds them up.
 //!
-//! A transfer is atomic, and stays within one slot. So in each state of a shard, the balances of
-//! its accounts add up to 0, whichever transfers have failed.
+//! A transfer is atomic, so the balances always add up to 0, whichever transfers have failed. Below
+//! feature level 6 a search reads each shard at its own moment, so runs with old programs keep each
+//! transfer within one slot.
 
 use std::collections::BTreeSet;
 
@@ -65,9 +66,11 @@ impl Teller {
             return;
         }
         let random = &mut cluster.random;
-        let bank = random.below(BANKS);
+        let home = random.below(BANKS);
+        let may_span_shards = cluster.config.old_percent == 0;
         let amount = 1 + random.below(100);
         let [debit, credit] = ["-", ""].map(|sign| {
+            let bank = if may_span_shards { random.below(BANKS) } else { home };
             let account = random.below(ACCOUNTS_PER_BANK);
             // The sessions count the events of `HINCRBY`, and know only their own commands.
             format!("HINCRBYFLOAT {PREFIX}account:{{{bank}}}{account} balance {sign}{amount}")

@@ -26,7 +26,8 @@ const TAGGED_PERCENT: u64 = 15;
 pub(super) struct Generation {
     pub(super) theme: Theme,
     pub(super) calls: usize,
-    /// Each operation, and whether it reaches each shard at a moment of its own.
+    /// Each operation, and whether it is *split* into parts with moments of their own. `SCAN` is
+    /// split, and below feature level 6 so are all commands on all keys.
     pub(super) operations: Vec<(Operation, bool)>,
     /// When the first call was sent whose effect the model can't know, such as an `SPOP` without a
     /// reply. The history is checked up to that moment.
@@ -43,55 +44,6 @@ impl Generation {
         let watch = self.operations.iter().find(|(it, _)| it.call == id);
         let began = watch.map_or(0, |(it, _)| it.sent);
         self.group_reads.iter().any(|(from, to)| *from <= operation.returned && began <= *to)
-    }
-
-    /// The sets of keys that a command on all keys sees at one moment each.
-    fn views_of(
-        &self,
-        cluster: &Cluster,
-        operation: &Operation,
-        shards: Vec<KeySet>,
-    ) -> Vec<KeySet> {
-        let (step, _) = &operation.steps[0];
-        // One `SCAN` may read several pages of a shard.
-        if step.spec.name == "scan" {
-            return members(operation.view).map(|key| 1 << key).collect();
-        }
-        if !step.is_search() {
-            return shards;
-        }
-        let writes = self.cross_shard_writes_during(cluster, operation);
-        shards.into_iter().flat_map(|keys| views_of_search(keys, &writes)).collect()
-    }
-
-    /// The keys that each cross-shard transaction writes, if it overlaps `search` in time.
-    fn cross_shard_writes_during(&self, cluster: &Cluster, search: &Operation) -> Vec<KeySet> {
-        let mut writes = Vec::new();
-        for (other, is_split) in &self.operations {
-            if *is_split || other.returned < search.sent || search.returned < other.sent {
-                continue;
-            }
-            let mut used = self.watched_keys(other);
-            let mut written: KeySet = 0;
-            for (step, _) in &other.steps {
-                used |= step.keys;
-                if step.spec.is_write() {
-                    written |= step.keys;
-                }
-            }
-            let shards = keys_by_shard(cluster, &self.theme.keys, other);
-            if shards.iter().filter(|keys| **keys & used != 0).count() > 1 {
-                writes.push(written);
-            }
-        }
-        writes
-    }
-
-    /// The keys of the watch that an operation checks, if the operation is an `EXEC`.
-    fn watched_keys(&self, operation: &Operation) -> KeySet {
-        let Kind::Exec(id) = operation.kind else { return 0 };
-        let watches = self.operations.iter().filter(|(it, _)| it.kind == Kind::Watch(id));
-        watches.flat_map(|(it, _)| &it.steps).fold(0, |all, (step, _)| all | step.keys)
     }
 
     fn is_over(&self) -> bool {
@@ -199,8 +151,7 @@ impl Sessions {
         {
             operation.is_optional |= operation.returned > ended;
             if is_split {
-                let shards = keys_by_shard(cluster, &theme.keys, &operation);
-                let views = generation.views_of(cluster, &operation, shards);
+                let views = views_of(cluster, &theme.keys, &operation);
                 history
                     .extend(views.into_iter().map(|view| Operation { view, ..operation.clone() }));
             } else {
@@ -211,41 +162,17 @@ impl Sessions {
     }
 }
 
-/// The sets of keys that share a shard throughout an operation.
-fn keys_by_shard(cluster: &Cluster, keys: &Keys, operation: &Operation) -> Vec<KeySet> {
+/// The sets of keys that a split operation sees at one moment each.
+fn views_of(cluster: &Cluster, keys: &Keys, operation: &Operation) -> Vec<KeySet> {
+    let (step, _) = &operation.steps[0];
+    // One `SCAN` may read several pages of a shard, and a search may pass a prepared transaction.
+    if step.spec.name == "scan" || step.is_search() {
+        return members(operation.view).map(|key| 1 << key).collect();
+    }
     let maps = cluster.checkers.slots.maps_between(operation.sent, operation.returned);
-    let mut sets: BTreeMap<Vec<_>, KeySet> = BTreeMap::new();
+    let mut shards: BTreeMap<Vec<_>, KeySet> = BTreeMap::new();
     for (at, key) in keys.names.iter().enumerate() {
-        *sets.entry(maps.clone().map(|map| map.owner_of(key)).collect()).or_default() |= 1 << at;
+        *shards.entry(maps.clone().map(|map| map.owner_of(key)).collect()).or_default() |= 1 << at;
     }
-    sets.into_values().collect()
-}
-
-/// Splits a shard's keys into the sets that a search must show at one moment each. `writes` has the
-/// keys of each concurrent cross-shard transaction.
-///
-/// A search does not wait for a transaction that is prepared after the search arrives (P39). So the
-/// search may show that transaction's keys from before its commit, and other keys from afterwards.
-fn views_of_search(shard_keys: KeySet, writes: &[KeySet]) -> Vec<KeySet> {
-    let mut views: BTreeMap<Vec<bool>, KeySet> = BTreeMap::new();
-    for at in members(shard_keys) {
-        let key: KeySet = 1 << at;
-        let is_written_by = writes.iter().map(|written| written & key != 0).collect();
-        *views.entry(is_written_by).or_default() |= key;
-    }
-    views.into_values().collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn search_is_split_only_between_keys_of_different_transactions() {
-        let shard_keys = 0b1101;
-        assert_eq!(views_of_search(shard_keys, &[]), [shard_keys]);
-        assert_eq!(views_of_search(shard_keys, &[0b0010]), [shard_keys]);
-        assert_eq!(views_of_search(shard_keys, &[0b0111]), [0b1000, 0b0101]);
-        assert_eq!(views_of_search(shard_keys, &[0b0110, 0b0011]), [0b1000, 0b0001, 0b0100]);
-    }
+    shards.into_values().collect()
 }

@@ -220,8 +220,8 @@ impl<'a> Judge<'a> {
             return Err("a command that needs no memory is refused".to_owned());
         }
         if self.is_refusal(std::slice::from_ref(step), reply)? {
-            // Other shards may have done their parts.
-            let is_split = is_alone && step.is_of_keyspace() && step.spec.is_write();
+            // Below feature level 6, other shards may have done their parts.
+            let is_split = is_alone && step.is_flush() && !self.pending.has_latest_rules;
             self.is_uncertain |= is_split && !self.sessions.composer.has_one_shard;
             return Ok(());
         }

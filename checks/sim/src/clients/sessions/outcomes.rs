@@ -219,6 +219,9 @@ impl Sessions {
             }
         }
         let is_split = match &pending.call {
+            Call::Single(Item::Command(step)) if pending.has_latest_rules => {
+                step.spec.name == "scan"
+            }
             Call::Single(Item::Command(step)) => step.is_of_keyspace() || step.is_search(),
             _ => false,
         };
