@@ -21,8 +21,18 @@ pub struct History {
     places: BTreeMap<String, usize>,
     /// The time to live of each value that has one. No two writes share a value.
     lives: BTreeMap<Vec<u8>, Micros>,
-    /// The operations of each command or transaction on append-only keys.
-    requests: Vec<Vec<OperationId>>,
+    /// The commands and transactions on append-only keys, in the order sent.
+    requests: Vec<Request>,
+    /// The times of the replies `UNCERTAIN`.
+    uncertain_at: BTreeMap<OperationId, Micros>,
+}
+
+/// One command or transaction on append-only keys.
+#[derive(Clone, Debug)]
+pub(crate) struct Request {
+    pub(crate) operations: Vec<OperationId>,
+    /// Whether the rules of feature level 6 held when the request was sent.
+    pub(crate) has_latest_rules: bool,
 }
 
 impl History {
@@ -45,14 +55,21 @@ impl History {
         OperationId { key: place, number: operations.len() - 1 }
     }
 
-    /// Records that these operations on append-only keys are one command or transaction.
-    pub(crate) fn join(&mut self, ids: &[OperationId]) {
-        self.requests.push(ids.to_vec());
+    pub(crate) fn record_request(&mut self, request: Request) {
+        self.requests.push(request);
     }
 
-    /// The operations of each command or transaction on append-only keys, in the order sent.
-    pub(crate) fn requests(&self) -> &[Vec<OperationId>] {
+    pub(crate) fn requests(&self) -> &[Request] {
         &self.requests
+    }
+
+    /// Records that a node has answered `UNCERTAIN`.
+    pub(crate) fn record_uncertain(&mut self, id: OperationId, at: Micros) {
+        self.uncertain_at.insert(id, at);
+    }
+
+    pub(crate) fn uncertain_at(&self, id: OperationId) -> Option<Micros> {
+        self.uncertain_at.get(&id).copied()
     }
 
     /// Records a value's time to live.

@@ -1,12 +1,13 @@
 //! Runs all checks of the basic clients' histories at the end of a run.
 
+use super::deadlines::Deadlines;
 use super::linearizability::{Verdict, check};
 use super::serializability::{self, Access, Transaction};
 use super::{View, expiry, once};
 use crate::clock::{Micros, SECOND};
 use crate::counters::Counters;
 use crate::fault::Fault;
-use crate::history::{Call, History, KeyReply, KeyState, Operation, OperationId, Outcome};
+use crate::history::{Call, History, KeyReply, KeyState, Operation, Outcome, Request};
 
 /// A key may outlive its time by this much, plus the error of the clocks: a new leader first learns
 /// the time from a quorum.
@@ -16,6 +17,7 @@ const EXPIRY_SLACK: Micros = 3 * SECOND;
 pub(crate) fn check_all(
     view: View<'_>,
     history: &History,
+    deadlines: &Deadlines,
     counters: &mut Counters,
 ) -> Result<(), String> {
     let mut slack = 2 * view.config.wall_error_ms() * 1_000 + EXPIRY_SLACK;
@@ -47,8 +49,9 @@ pub(crate) fn check_all(
             return Err(format!("key {key} has outlived its time"));
         }
     }
+    let requests = history.requests().iter();
     let transactions: Vec<_> =
-        history.requests().iter().filter_map(|ids| transaction_of(history, ids)).collect();
+        requests.filter_map(|request| transaction_of(history, request, deadlines)).collect();
     let checked = serializability::check(&transactions)?;
     counters.transactions_checked += checked.transactions;
     counters.orders_checked += checked.orders;
@@ -56,7 +59,12 @@ pub(crate) fn check_all(
 }
 
 /// The operations of one request as a transaction; `None` if the request was refused.
-fn transaction_of<'a>(history: &'a History, ids: &[OperationId]) -> Option<Transaction<'a>> {
+fn transaction_of<'a>(
+    history: &'a History,
+    request: &Request,
+    deadlines: &Deadlines,
+) -> Option<Transaction<'a>> {
+    let ids = &request.operations;
     let first = history.operation(ids[0]);
     if first.outcome == Outcome::Refused {
         return None;
@@ -73,11 +81,17 @@ fn transaction_of<'a>(history: &'a History, ids: &[OperationId]) -> Option<Trans
         };
         accesses.push((history.key(*id), access));
     }
+    let is_answered = first.outcome != Outcome::Unknown;
+    let ended = match history.uncertain_at(ids[0]) {
+        _ if is_answered || !request.has_latest_rules => first.returned,
+        Some(at) => deadlines.after(at),
+        None => deadlines.of_connection(first.connection),
+    };
     Some(Transaction {
         accesses,
         sent: first.invoked,
-        ended: first.returned,
-        is_answered: first.outcome != Outcome::Unknown,
+        ended,
+        is_answered,
         connection: first.connection,
     })
 }

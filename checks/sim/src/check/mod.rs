@@ -16,6 +16,7 @@
 //! | a write to several keys is atomic | `atomicity.rs` |
 //! | all calls on append-only keys have one order | `serializability.rs` |
 //! | all commands, transactions and scripts fit a sequential model | `sequential.rs` |
+//! | a write that was given up takes effect soon or never | `deadlines.rs`, through those two |
 //! | a change of users or functions holds on every node | `metadata.rs` |
 //! | a node with a lease on users has every acknowledged change | `metadata_leases.rs` |
 //! | no lock outlives its transaction | `locks.rs` |
@@ -63,6 +64,7 @@ pub(crate) mod channels;
 mod confirmations;
 pub(crate) mod convergence;
 pub(crate) mod copies;
+pub(crate) mod deadlines;
 pub(crate) mod deliveries;
 mod durability;
 mod election_safety;
@@ -119,6 +121,7 @@ use crate::counters::Counters;
 use crate::layout::voters;
 use crate::marks::Mark;
 use confirmations::Confirmations;
+use deadlines::Deadlines;
 use election_safety::{ElectionSafety, Leader};
 use log_matching::LogMatching;
 use metadata_leases::MetadataLeases;
@@ -161,6 +164,7 @@ pub(crate) struct Checkers {
     pub(crate) metadata_leases: MetadataLeases,
     pub(crate) steadiness: Steadiness,
     pub(crate) transfers: Transfers,
+    pub(crate) deadlines: Deadlines,
     nodes: Vec<BTreeMap<ShardId, Seen>>,
 }
 
@@ -218,6 +222,7 @@ impl Checkers {
             metadata_leases: MetadataLeases::new(config),
             steadiness: Steadiness::new(config),
             transfers: Transfers::default(),
+            deadlines: Deadlines::new(config),
             nodes: vec![BTreeMap::new(); nodes],
         }
     }

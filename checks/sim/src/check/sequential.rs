@@ -1,6 +1,8 @@
 //! Strict serializability of the mixed workload: the calls on one generation of keys have an order
 //! in which the model gives their replies, and which keeps real time and each connection's order.
 //!
+//! A call with an unknown outcome takes effect by its [deadline](super::deadlines), or never.
+//!
 //! The search is depth-first, and visits no pair of (placed operations, state) twice [Wing and
 //! Gong, 1993; Lowe, 2017]. Two parts of the state are not in the model:
 //!
@@ -39,10 +41,12 @@ pub(crate) struct Operation {
     /// The keys that the operation sees; the others count as absent, and do not change.
     pub(crate) view: KeySet,
     pub(crate) sent: Micros,
-    /// The end of time if the outcome is unknown.
+    /// If the outcome is unknown: the deadline, or the end of time if there is none.
     pub(crate) returned: Micros,
     /// Whether the operation may have had no effect.
     pub(crate) is_optional: bool,
+    /// Whether the rules of feature level 6 held when the operation was sent.
+    pub(crate) has_latest_rules: bool,
     /// Bounds of the shards' clocks while the operation ran, milliseconds.
     pub(crate) clocks_ms: (u64, u64),
     pub(crate) connection: u64,
@@ -54,6 +58,11 @@ impl Operation {
     /// Whether the same connection has sent the other operation later.
     fn precedes(&self, other: &Self) -> bool {
         self.connection == other.connection && self.call < other.call
+    }
+
+    /// Whether this optional operation can't take effect after the other one.
+    fn lapses_before(&self, other: &Self) -> bool {
+        self.has_latest_rules && (self.returned < other.sent || self.precedes(other))
     }
 }
 
@@ -210,16 +219,17 @@ impl Search<'_> {
                 if is_unchanged && operation.is_optional {
                     continue;
                 }
-                self.is_placed[at] = true;
+                let lapsed = self.lapsing_before(operation);
+                lapsed.iter().chain([&at]).for_each(|it| self.is_placed[*it] = true);
                 self.order.push(at);
                 let is_complete = self.extend(&next, placed ^ mixed(at as u64 + 1))?;
                 self.order.pop();
-                self.is_placed[at] = false;
-                // A read that fits now can't be of more use later.
+                lapsed.iter().chain([&at]).for_each(|it| self.is_placed[*it] = false);
+                // A read that fits now can't be of more use later, unless it ends another's chance.
                 let is_read = operation.kind == Kind::TimedOut
                     || (operation.kind == Kind::Plain
                         && operation.steps.iter().all(|(step, _)| !step.spec.is_write()));
-                if is_complete || (is_read && is_unchanged) {
+                if is_complete || (is_read && is_unchanged && lapsed.is_empty()) {
                     return Ok(is_complete);
                 }
             }
@@ -232,6 +242,14 @@ impl Search<'_> {
         let own = &self.operations[at];
         let mut others = self.operations.iter().zip(&self.is_placed);
         others.any(|(other, is_placed)| !is_placed && !other.is_optional && other.precedes(own))
+    }
+
+    /// The unplaced optional operations that have had no effect if this one comes next.
+    fn lapsing_before(&self, next: &Operation) -> Vec<usize> {
+        let optional =
+            self.operations.iter().enumerate().rev().take_while(|(_, it)| it.is_optional);
+        let lapsing = optional.filter(|(at, it)| !self.is_placed[*at] && it.lapses_before(next));
+        lapsing.map(|(at, _)| at).collect()
     }
 
     /// The keys and fields that must have expired before an operation, and those that may have.

@@ -5,7 +5,7 @@
 //!
 //! - the other appends right behind its element, or reads up to its element;
 //! - the other appends the first element that it has not read;
-//! - it had ended before the other was sent;
+//! - it was answered, or had passed its [deadline](super::deadlines), before the other was sent;
 //! - its connection has sent the other later.
 //!
 //! The history has one order if these dependencies have no cycle. No search is needed, so the

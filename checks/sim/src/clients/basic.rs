@@ -5,17 +5,17 @@ mod expiry;
 mod replies;
 mod slow_readers;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use flotilla_node::PortKind;
 
-use super::PATIENCE;
+use super::{CLOSE_ARRIVES_WITHIN, PATIENCE};
 use crate::check::steadiness::OpenRequest;
 use crate::clock::{Micros, SECOND};
 use crate::cluster::{BEGIN, Cluster};
 use crate::config::{Mutant, Workload};
 use crate::event::ClientEvent;
-use crate::history::{Call, History, KeyReply, OperationId, Outcome};
+use crate::history::{Call, History, KeyReply, OperationId, Outcome, Request};
 use crate::marks::Mark;
 use crate::network::{Link, Party, Piece};
 use crate::workload::{Command, Commands, Shape};
@@ -44,6 +44,9 @@ pub(crate) struct BasicClients {
     listing: BTreeSet<Vec<u8>>,
     /// Whether clients hold back their random commands.
     is_paused: bool,
+    /// The keys of appends with unknown outcomes, by their deadlines. Such keys soon go out of use,
+    /// and only a read after the deadline shows that an append comes too late.
+    given_up: VecDeque<(Micros, String)>,
 }
 
 impl BasicClients {
@@ -56,6 +59,7 @@ impl BasicClients {
             history: History::default(),
             listing: BTreeSet::new(),
             is_paused: false,
+            given_up: VecDeque::new(),
         };
         for number in 0..workload.plain_clients + workload.cluster_clients {
             let port_kind =
@@ -206,7 +210,7 @@ impl BasicClients {
             let ask = match self.all[at].script.pop_front() {
                 Some(ask) => ask,
                 None if self.all[at].sends_random => {
-                    Ask { command: self.commands.next(&mut cluster.random), again: None }
+                    Ask { command: self.draw_command(cluster), again: None }
                 }
                 None => break,
             };
@@ -232,6 +236,14 @@ impl BasicClients {
             let (dials, sent) = (self.all[at].dials, cluster.now);
             let delay = cluster.random.below(PATIENCE);
             cluster.after(delay, ClientEvent::ClientTimeout { client: at, dials, sent });
+        }
+    }
+
+    /// The read of a key whose write has passed its deadline, or else a random command.
+    fn draw_command(&mut self, cluster: &mut Cluster) -> Command {
+        match self.given_up.pop_front_if(|(deadline, _)| *deadline < cluster.now) {
+            Some((_, key)) => Command::read(&key),
+            None => self.commands.next(&mut cluster.random),
         }
     }
 
@@ -274,9 +286,9 @@ impl BasicClients {
         self.all[at].waiting.push_back(Pending { command, operations, before, sent });
     }
 
-    /// Records a command's operations in the history, with an id of their connection.
+    /// Records a command's operations in the history, with the id of their connection.
     fn invoke(&mut self, cluster: &mut Cluster, at: usize, command: &Command) -> Vec<OperationId> {
-        let connection = (at as u64) << 32 | self.all[at].dials;
+        let Link::Up(connection) = self.all[at].link else { unreachable!("the client sends") };
         let mut ids = Vec::new();
         for (key, call) in &command.parts {
             ids.push(self.history.invoke(key, call.clone(), cluster.now, connection));
@@ -285,7 +297,8 @@ impl BasicClients {
             }
         }
         if command.is_on_append_only_keys() {
-            self.history.join(&ids);
+            let has_latest_rules = cluster.has_latest_rules();
+            self.history.record_request(Request { operations: ids.clone(), has_latest_rules });
         }
         ids
     }
@@ -325,10 +338,13 @@ impl BasicClients {
         }
     }
 
-    fn lose_keys(&mut self, command: &Command) {
-        for (key, call) in &command.parts {
-            if !call.is_read() {
-                self.commands.lost(key);
+    /// Notes the keys of a command whose outcome stays unknown.
+    fn lose_keys(&mut self, cluster: &Cluster, command: &Command) {
+        let deadline = cluster.checkers.deadlines.after(cluster.now + CLOSE_ARRIVES_WITHIN);
+        for (key, _) in command.parts.iter().filter(|(_, call)| !call.is_read()) {
+            self.commands.lost(key);
+            if command.is_on_append_only_keys() {
+                self.given_up.push_back((deadline, key.clone()));
             }
         }
     }
@@ -411,7 +427,7 @@ impl BasicClients {
         }
         self.all[at].half_closed = false;
         for pending in std::mem::take(&mut self.all[at].waiting) {
-            self.lose_keys(&pending.command);
+            self.lose_keys(cluster, &pending.command);
             let reads = pending.command.parts.iter().all(|(_, call)| call.is_read());
             if cluster.is_mutant(Mutant::RepeatsRequests) && !reads {
                 let again = Some(pending.operations);

@@ -54,6 +54,8 @@ use workers::Workers;
 
 /// A client with a timeout gives up within this time.
 const PATIENCE: Micros = 300 * MILLI;
+/// A client's close usually reaches its node within this time.
+const CLOSE_ARRIVES_WITHIN: Micros = 5 * MILLI;
 
 /// All clients of a run.
 #[derive(Debug)]

@@ -35,6 +35,7 @@ use crate::network::{Link, Party, Piece};
 use cluster_ports::Redirection;
 use generations::Generation;
 use messages::Messages;
+use read_back::GivenUp;
 
 /// A session without a connection dials after about this time.
 const REDIAL: Micros = 60 * MILLI;
@@ -113,6 +114,8 @@ pub(crate) struct Sessions {
     generations: Vec<Generation>,
     metadata: MetadataChanges,
     messages: Messages,
+    /// The keys of writes with unknown outcomes, by their deadlines.
+    given_up: Vec<GivenUp>,
     last_call: u64,
     /// Whether a session has drawn `SCRIPT KILL` or `FUNCTION KILL` like any other command.
     has_sent_kill: bool,
@@ -137,6 +140,7 @@ impl Sessions {
             generations: Vec::new(),
             metadata: MetadataChanges::default(),
             messages: Messages::default(),
+            given_up: Vec::new(),
             last_call: 0,
             has_sent_kill: false,
             is_ending: false,
@@ -304,7 +308,9 @@ impl Sessions {
             let depth =
                 if role == Role::Stranger { 1 } else { *cluster.random.pick(&[1, 1, 2, 3]) };
             for _ in 0..depth {
-                if !self.read_own_write(cluster, at, &mut bytes) {
+                if !self.read_given_up(cluster, at, &mut bytes)
+                    && !self.read_own_write(cluster, at, &mut bytes)
+                {
                     self.draw_call(cluster, at, &mut bytes);
                 }
             }
@@ -506,7 +512,7 @@ impl Sessions {
             _ => REDIAL,
         };
         for pending in std::mem::take(&mut session.connection.waiting) {
-            self.record_unknown(cluster, at, id, &pending);
+            self.record_unknown(cluster, at, id, &pending, false);
         }
         cluster.trace_line(|| format!("session {at} has no connection"));
         if self.all[at].role == Role::Subscriber {

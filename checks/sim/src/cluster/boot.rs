@@ -378,6 +378,7 @@ impl Cluster {
             if !connection.open[side] {
                 continue;
             }
+            self.checkers.deadlines.on_close(id, self.now);
             let under_way = self.network.under_way(id, side) as u64;
             let kept = self.random.between(0, under_way) as usize;
             self.network.lose(id, side, kept);

@@ -134,6 +134,9 @@ impl Cluster {
                     self.counters.link_bytes += bytes.len() as u64;
                 }
             }
+            if party.machine().is_some() && !matches!(piece, Piece::Bytes(_)) {
+                self.checkers.deadlines.on_close(id, self.now);
+            }
             match (party, piece) {
                 (Party::Node { at, boot, conn }, Piece::Bytes(bytes)) => {
                     let peer = from.and_then(Party::machine).map(|peer| (peer, postmark));
@@ -302,6 +305,7 @@ impl Cluster {
         process.dialing.remove(&conn);
         if let Some((id, side)) = process.connections.remove(&conn) {
             self.trace_line(|| format!("node {} closes {conn:?}", at + 1));
+            self.checkers.deadlines.on_close(id, self.now);
             self.send_piece(id, side, Piece::End);
             self.network.leave(id, side);
         }

@@ -137,7 +137,7 @@ pub(super) fn pipelines(config: &mut Config, mix: &mut FaultMix, random: &mut Ra
     config.tempo = Tempo::SHORT;
     config.forcing = Forcing::default().with_late_requests(random);
     config.node.snapshot_log_bytes = 1 << 20;
-    let span = if has_outage { 3_000 } else { 500 } * MILLI;
+    let span = if has_outage { 2_500 } else { 500 } * MILLI;
     config.faults_until = config.tempo.clients_from + span;
     let workload = &mut config.workload;
     (workload.plain_clients, workload.cluster_clients) = (6, random.position(2));
@@ -147,8 +147,6 @@ pub(super) fn pipelines(config: &mut Config, mix: &mut FaultMix, random: &mut Ra
     workload.session_rest = span / BURSTS;
     workload.has_timeouts = true;
     if has_outage {
-        // A long pause lasts two to five election timeouts.
-        config.node.election_timeout_ms = 500;
         config.node.request_timeout_ms = *random.pick(&[1_000, 3_000]);
         config.fault_duration_max = span;
         (mix.from, mix.every) = (config.tempo.clients_from + random.below(span / 10), span / 2);

@@ -431,7 +431,8 @@ fn await_one_master(world: &mut World) -> Result<(), String> {
 /// Checks the histories of all clients. Returns the final counters.
 pub(crate) fn check_histories(world: &World) -> Result<Counters, String> {
     let mut counters = world.counters();
-    histories::check_all(world.view(), world.history(), &mut counters)?;
+    let deadlines = &world.cluster.checkers.deadlines;
+    histories::check_all(world.view(), world.history(), deadlines, &mut counters)?;
     let evictable = world.clients.operator.evictable(&world.cluster);
     world.clients.sessions.judge_sessions(&world.cluster, evictable, &mut counters)?;
     if counters.completed * SECOND >= BUSY * counters.micros {

@@ -17,6 +17,7 @@ fn operation(kind: Kind, line: &str, reply: &str, (sent, returned): (u64, u64)) 
     Operation {
         kind,
         is_optional: reply.is_none(),
+        has_latest_rules: true,
         steps: if matches!(kind, Kind::Aborted(_)) { Vec::new() } else { vec![(step, reply)] },
         view: ALL_KEYS,
         sent,
@@ -75,6 +76,24 @@ fn an_unknown_outcome_takes_effect_at_most_once() {
     let lost = plain("INCR k", "", (1, 0));
     let has_order = |reply| has_order(&[&lost, &plain("INCR k", reply, (7, 9))]);
     assert_eq!([":1", ":2", ":3"].map(has_order), [true, true, false]);
+}
+
+#[test]
+fn an_unknown_outcome_takes_effect_by_its_deadline_and_in_the_order_of_its_connection() {
+    let lost = plain("INCR k", "", (1, 0));
+    let (missed, seen) = (plain("EXISTS k", ":0", (5, 6)), plain("EXISTS k", ":1", (8, 9)));
+    let may_be_late =
+        |returned| has_order(&[&Operation { returned, ..lost.clone() }, &missed, &seen]);
+    assert_eq!([4, 5].map(may_be_late), [false, true]);
+    assert!(!has_order(&[&lost, &Operation { connection: lost.connection, ..missed }, &seen]));
+}
+
+#[test]
+fn a_read_of_another_key_leaves_an_unknown_outcome_open() {
+    let lost = Operation { returned: 4, ..plain("INCR k", "", (1, 0)) };
+    let mut other = plain("EXISTS mix:0:b", ":0", (5, 6));
+    other.steps[0].0.keys = 2;
+    assert!(has_order(&[&lost, &other, &plain("EXISTS k", ":1", (8, 9))]));
 }
 
 #[test]

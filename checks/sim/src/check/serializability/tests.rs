@@ -75,6 +75,18 @@ fn a_flag_follows_the_data_of_its_connection() {
 }
 
 #[test]
+fn a_write_that_was_given_up_precedes_all_calls_after_its_deadline() {
+    let is_late = |deadline| {
+        has_cycle(&[
+            given_up("x+a;", 1, deadline),
+            answered("x+b;", 5, 6),
+            answered("x=b;a;", 8, 9),
+        ])
+    };
+    assert_eq!([4, 5].map(is_late), [true, false]);
+}
+
+#[test]
 fn half_of_an_unanswered_transaction_is_noticed() {
     let history = [given_up("x+a; y+b;", 1, Micros::MAX), answered("x=a; y=", 10, 11)];
     assert!(check(&history).is_err_and(|why| why.contains("lost")));

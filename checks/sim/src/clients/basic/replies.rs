@@ -241,7 +241,10 @@ impl BasicClients {
             self.settle(cluster, *id, outcome);
         }
         if unknown {
-            self.lose_keys(&pending.command);
+            self.lose_keys(cluster, &pending.command);
+            for id in &pending.operations {
+                self.history.record_uncertain(*id, cluster.now);
+            }
         }
         if code == "MOVED" {
             match error.rsplit(' ').next().and_then(|to| cluster.machine_at(to)) {

@@ -149,6 +149,9 @@ impl Sessions {
         for (mut operation, is_split) in
             all.filter(|(it, _)| it.sent <= ended && !generation.is_excused(it))
         {
+            if operation.returned == Micros::MAX && operation.has_latest_rules {
+                operation.returned = cluster.checkers.deadlines.of_connection(operation.connection);
+            }
             operation.is_optional |= operation.returned > ended;
             if is_split {
                 let views = views_of(cluster, &theme.keys, &operation);

@@ -50,7 +50,7 @@ impl Sessions {
         cluster.counters.completed += u64::from(is_done);
         let kind = self.follow_watch(cluster, at, pending, is_done)?;
         if is_uncertain {
-            self.record_unknown(cluster, at, id, pending);
+            self.record_unknown(cluster, at, id, pending, true);
             return Ok(());
         }
         if let Call::Change(_, record, version) = pending.call {
@@ -228,13 +228,15 @@ impl Sessions {
         generation.operations.push((operation, is_split));
     }
 
-    /// Records a call that may or may not take effect, at any later time.
+    /// Records a call that may or may not take effect. Without a reply, the call gets its deadline
+    /// from the end of its connection, which the node may not have seen yet.
     pub(super) fn record_unknown(
         &mut self,
         cluster: &mut Cluster,
         at: usize,
         id: u64,
         pending: &Pending,
+        has_reply: bool,
     ) {
         let mut steps = Vec::new();
         for item in pending.call.items() {
@@ -264,12 +266,16 @@ impl Sessions {
             let known_until = &mut self.generations[pending.generation].known_until;
             *known_until = pending.sent.saturating_sub(1).min(*known_until);
         }
+        self.read_after_deadline(cluster, pending.generation, &steps);
+        let has_deadline = has_reply && pending.has_latest_rules;
+        let returned =
+            if has_deadline { cluster.checkers.deadlines.after(cluster.now) } else { Micros::MAX };
         let operation = operation(cluster, id, pending, steps);
         let clocks_ms = (operation.clocks_ms.0, u64::MAX);
         self.record(
             cluster,
             at,
-            Operation { returned: Micros::MAX, is_optional: true, clocks_ms, ..operation },
+            Operation { returned, is_optional: true, clocks_ms, ..operation },
             pending,
         );
     }
@@ -341,6 +347,7 @@ fn operation(
         sent: pending.sent,
         returned: cluster.now,
         is_optional: false,
+        has_latest_rules: pending.has_latest_rules,
         clocks_ms: (pending.clock_ms.saturating_sub(error_ms), highest_ms.saturating_add(error_ms)),
         connection,
         call: pending.number,

@@ -1,16 +1,62 @@
 //! Reads that follow a write at once, through another node if possible. A replica is stale for
 //! less than a round trip, which a session that draws its own moments hardly ever meets. Other
-//! reads follow their write in the same pipeline, and must not overtake that write (P8).
+//! reads follow their write in the same pipeline, and must not overtake that write (P8). A write
+//! with an unknown outcome is read back after its deadline.
+
+use flotilla_resp::Value;
 
 use super::{Pending, Session, Sessions};
+use crate::clients::CLOSE_ARRIVES_WITHIN;
+use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::family::RACES;
 use crate::mixed::call::{Call, Item};
 use crate::mixed::composer::Role;
-use crate::mixed::{KEYS, members};
+use crate::mixed::{KEYS, Step, members};
 use crate::network::Link;
 
+/// A key that a write with an unknown outcome may change.
+#[derive(Debug)]
+pub(super) struct GivenUp {
+    deadline: Micros,
+    generation: usize,
+    database: u8,
+    key: usize,
+}
+
 impl Sessions {
+    /// Plans a read of a key that these writes may change. Their generation soon goes out of use,
+    /// and only a read after their deadline shows that they come too late.
+    pub(super) fn read_after_deadline(
+        &mut self,
+        cluster: &Cluster,
+        generation: usize,
+        writes: &[(Step, Option<Value>)],
+    ) {
+        let deadline = cluster.checkers.deadlines.after(cluster.now + CLOSE_ARRIVES_WITHIN);
+        let written = writes.iter().find_map(|(step, _)| Some((step, members(step.keys).next()?)));
+        if let Some((step, key)) = written {
+            let database = step.args.as_args().database();
+            self.given_up.push(GivenUp { deadline, generation, database, key });
+        }
+    }
+
+    /// Sends such a read, if one is due and suits the session. Returns whether so.
+    pub(super) fn read_given_up(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        bytes: &mut Vec<u8>,
+    ) -> bool {
+        let Session { role: Role::Default, connection, .. } = &self.all[at] else { return false };
+        let is_due = |it: &GivenUp| it.deadline < cluster.now && it.database == connection.database;
+        let Some(position) = self.given_up.iter().position(is_due) else { return false };
+        let GivenUp { generation, key, .. } = self.given_up.remove(position);
+        let read = self.generations[generation].theme.read("DUMP", key);
+        self.send_call(cluster, at, Call::Single(Item::Command(read)), generation, bytes);
+        true
+    }
+
     /// Now and then pipelines a read of a key that the session's last call may change. Returns
     /// whether so.
     pub(super) fn read_own_write(
