@@ -239,6 +239,10 @@ counters! {
     orders_checked,
     /// Transactions over several keys that were searched for cycles.
     transactions_checked,
+    /// Copies of all keys in that search, in long and short runs.
+    copies_checked,
+    /// Backups whose snapshots were all loaded, in long and short runs.
+    backups_taken,
     /// Calls of sessions that the model has put in order.
     calls_checked,
     /// Calls of sessions for which that search gave up.
@@ -415,6 +419,8 @@ impl Counters {
             large_writes_read: self.large_writes_read,
             flushes_between_writes: self.flushes_between_writes,
             databases_changed: self.databases_changed,
+            copies_checked: self.copies_checked,
+            backups_taken: self.backups_taken,
             kills_checked: self.kills_checked,
             trials_beside_watches: self.trials_beside_watches,
             key_events_checked: self.key_events_checked,

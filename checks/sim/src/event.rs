@@ -78,6 +78,8 @@ pub(crate) enum ClientEvent {
     Poll { party: Party },
     /// The operator changes the number of shards, or a group.
     MoveKeys,
+    /// The operator takes the next step of a backup.
+    BackUp,
     /// The operator turns read leases on or off.
     SetReads,
     /// A session closes this connection.

@@ -34,7 +34,7 @@ const LONG_RUNS_FOR_PAIRS: u64 = 348;
 const SHORT_RUNS_FOR_PAIRS: u64 = 3_480;
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 125] = [
+const FLOORS: [(&str, u64); 127] = [
     ("kills_checked", 900),
     ("trials_beside_watches", 1_300),
     ("read_indexes_checked", 800_000),
@@ -144,6 +144,8 @@ const FLOORS: [(&str, u64); 125] = [
     ("lane_damages", 100),
     ("lane_holes", 100),
     ("transfers_checked", 500),
+    ("copies_checked", 4_000),
+    ("backups_taken", 600),
     ("calls_checked", 100_000),
     ("watches_checked", 4_800),
     ("documents_changed", 10_000),

@@ -25,6 +25,18 @@ pub struct History {
     requests: Vec<Request>,
     /// The times of the replies `UNCERTAIN`.
     uncertain_at: BTreeMap<OperationId, Micros>,
+    copies: Vec<FullCopy>,
+}
+
+/// A copy of all keys, such as a moment of an archive.
+#[derive(Clone, Debug)]
+pub(crate) struct FullCopy {
+    pub(crate) name: String,
+    /// The copy shows a moment between these times.
+    pub(crate) began: Micros,
+    pub(crate) ended: Micros,
+    /// The append-only keys that exist in the copy.
+    pub(crate) values: BTreeMap<String, Vec<u8>>,
 }
 
 /// One command or transaction on append-only keys.
@@ -61,6 +73,14 @@ impl History {
 
     pub(crate) fn requests(&self) -> &[Request] {
         &self.requests
+    }
+
+    pub(crate) fn record_copy(&mut self, copy: FullCopy) {
+        self.copies.push(copy);
+    }
+
+    pub(crate) fn copies(&self) -> &[FullCopy] {
+        &self.copies
     }
 
     /// Records that a node has answered `UNCERTAIN`.

@@ -12,6 +12,7 @@ use crate::config::Workload;
 use crate::history::{Call, KeyReply};
 use crate::random::Random;
 
+pub(crate) use appends::is_append_only;
 use streams::Taken;
 pub(crate) use streams::has_nothing;
 

@@ -6,6 +6,8 @@ use flotilla_kv::command::resolve;
 use flotilla_kv::{ArgsBuf, Replay};
 use flotilla_rdb::{Kind, Piece as Part, Reader, Record, Writer};
 
+use crate::workload::is_append_only;
+
 /// A time of day after all others in a run.
 pub(crate) const LATE_MS: u64 = 1 << 41;
 const VALID: &str = "the file is in memory, and valid";
@@ -56,6 +58,27 @@ pub(crate) fn contents(keys: &Replay) -> Contents {
     contents_of_file(&file_of(|file| keys.write_to(file)), |part| {
         !matches!(part, Part::Window { .. } | Part::Record(..) | Part::Messages { .. })
     })
+}
+
+/// The values of the append-only keys in an RDB file, as a basic client would read them.
+pub(crate) fn append_only_values(file: &[u8]) -> BTreeMap<String, Vec<u8>> {
+    let mut reader = Reader::open(Box::new(file)).expect(VALID).with_json();
+    let mut values = BTreeMap::new();
+    while let Some(record) = reader.next_record().expect(VALID) {
+        let Record::Key(key) = record else { continue };
+        let name = key.name.escape_ascii().to_string();
+        let mut value = Vec::new();
+        let mut add = |part: Part<'_>| {
+            if let Part::Text(text) = part {
+                value.extend_from_slice(text);
+            }
+        };
+        reader.value(&mut add).expect(VALID);
+        if is_append_only(&name) {
+            values.insert(name, value);
+        }
+    }
+    values
 }
 
 /// The texts leave out times: a wall clock that is set changes the time of day of every expiry.

@@ -2,12 +2,13 @@
 
 use super::deadlines::Deadlines;
 use super::linearizability::{Verdict, check};
-use super::serializability::{self, Access, Transaction};
+use super::serializability::{self, Access, Sender, Transaction};
 use super::{View, expiry, once};
 use crate::clock::{Micros, SECOND};
 use crate::counters::Counters;
 use crate::fault::Fault;
-use crate::history::{Call, History, KeyReply, KeyState, Operation, Outcome, Request};
+use crate::history::{Call, FullCopy, History, KeyReply, KeyState, Operation, Outcome, Request};
+use crate::workload::is_append_only;
 
 /// A key may outlive its time by this much, plus the error of the clocks: a new leader first learns
 /// the time from a quorum.
@@ -50,8 +51,12 @@ pub(crate) fn check_all(
         }
     }
     let requests = history.requests().iter();
-    let transactions: Vec<_> =
+    let mut transactions: Vec<_> =
         requests.filter_map(|request| transaction_of(history, request, deadlines)).collect();
+    if !transactions.is_empty() {
+        transactions.extend(history.copies().iter().map(|copy| read_of_all_keys(history, copy)));
+        counters.copies_checked += history.copies().len() as u64;
+    }
     let checked = serializability::check(&transactions)?;
     counters.transactions_checked += checked.transactions;
     counters.orders_checked += checked.orders;
@@ -92,8 +97,20 @@ fn transaction_of<'a>(
         sent: first.invoked,
         ended,
         is_answered,
-        connection: first.connection,
+        sender: Sender::Connection(first.connection),
     })
+}
+
+fn read_of_all_keys<'a>(history: &'a History, copy: &'a FullCopy) -> Transaction<'a> {
+    let keys = history.keys().map(|(key, _)| key).filter(|key| is_append_only(key));
+    let read = |key| (key, Access::Read(copy.values.get(key).map_or(&[], Vec::as_slice)));
+    Transaction {
+        accesses: keys.map(read).collect(),
+        sent: copy.began,
+        ended: copy.ended,
+        is_answered: true,
+        sender: Sender::Copy(&copy.name),
+    }
 }
 
 /// The value that the final read of a key saw.

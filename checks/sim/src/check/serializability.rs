@@ -31,7 +31,16 @@ pub(crate) struct Transaction<'a> {
     pub(crate) ended: Micros,
     /// Whether the transaction is known to have taken effect.
     pub(crate) is_answered: bool,
-    pub(crate) connection: u64,
+    pub(crate) sender: Sender<'a>,
+}
+
+/// The origin of a transaction.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Sender<'a> {
+    /// A client, on the connection with this id.
+    Connection(u64),
+    /// The copy of all keys with this name, which counts as one read.
+    Copy(&'a str),
 }
 
 /// What a transaction does with one key. Each element ends with `;`.
@@ -139,7 +148,8 @@ fn add_connections(graph: &mut Graph, done: &[&Transaction<'_>]) -> u64 {
     let mut latest = BTreeMap::new();
     let mut count = 0;
     for (at, transaction) in done.iter().enumerate() {
-        let earlier = latest.insert(transaction.connection, at);
+        let Sender::Connection(connection) = transaction.sender else { continue };
+        let earlier = latest.insert(connection, at);
         count += u64::from(earlier.is_some());
         graph.add(earlier, Some(at));
     }
@@ -152,9 +162,12 @@ fn elements_of(value: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 impl fmt::Display for Transaction<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { connection, sent, ended, .. } = self;
+        let Self { sent, ended, .. } = self;
         let outcome = if self.is_answered { "answered" } else { "given up" };
-        write!(f, "  connection {connection}, {sent}..{ended}, {outcome}:")?;
+        match self.sender {
+            Sender::Connection(id) => write!(f, "  connection {id}, {sent}..{ended}, {outcome}:")?,
+            Sender::Copy(name) => write!(f, "  {name}:")?,
+        }
         for (key, access) in &self.accesses {
             let (verb, element) = match access {
                 Access::Append(element) => ("gets", *element),

@@ -3,7 +3,7 @@
 
 use std::error::Error;
 
-use flotilla_kv::Restorer;
+use flotilla_kv::{Machine, Restorer};
 use flotilla_storage::{MemoryDisk, SnapshotFile, SnapshotReader};
 
 use super::state_machine::fingerprint;
@@ -14,9 +14,18 @@ pub(crate) fn state_of(
     file: &SnapshotFile,
     hash_seed: u64,
 ) -> Result<u64, Box<dyn Error>> {
+    Ok(fingerprint(&load(disk, file, hash_seed)?))
+}
+
+/// Loads a snapshot into a new table.
+pub(crate) fn load(
+    disk: &mut MemoryDisk,
+    file: &SnapshotFile,
+    hash_seed: u64,
+) -> Result<Machine, Box<dyn Error>> {
     let (reader, mut restorer) = (SnapshotReader::open_file(disk, file)?, Restorer::new(hash_seed));
     for number in 0..reader.chunks() {
         restorer.chunk(&reader.read(disk, number)?.unwrap_or_default())?;
     }
-    Ok(fingerprint(&restorer.finish()?))
+    Ok(restorer.finish()?)
 }

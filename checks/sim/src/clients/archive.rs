@@ -4,6 +4,8 @@
 //! - No change follows the moment that a restore claims to have reached.
 //! - The deletion of old files leaves the kept time restorable.
 
+mod moments;
+
 use std::collections::BTreeMap;
 
 use flotilla_archive::{
@@ -95,15 +97,9 @@ impl Archive {
 
     /// Restores the moment of each base of a chain, and the present, from the first base.
     pub(super) fn check(&self, cluster: &mut Cluster, chain: Option<u64>) -> Result<(), String> {
-        let mut bases = self.backups.iter().filter(|(base, _)| Some(base.chain) == chain);
-        let (base, first) = bases.next().ok_or("there is no base")?;
+        let (first, ticks) = self.first_base_and_ticks(chain)?;
+        let bases = self.backups.iter().filter(|(base, _)| Some(base.chain) == chain).skip(1);
         let present = Backup::take(cluster).ok_or("no backup succeeds")?;
-        let mut ticks = Vec::new();
-        let mut from = base.after;
-        for segment in self.catalog.segments_after(base.start()) {
-            segment.read(&self.segments[&segment], from, &mut |tick| ticks.extend(tick.bytes))?;
-            from = segment.end;
-        }
         let changes = self.changes_after(first, &ticks, cluster.time_error_ms())?;
         let has_loss = changes.iter().flat_map(|it| it.items()).any(|(tag, _)| tag == Tag::Loss);
         // Below feature level 6, the effects lack some state of streams.
@@ -128,6 +124,19 @@ impl Archive {
         }
         cluster.counters.changes_restored += changes.len() as u64;
         Ok(())
+    }
+
+    /// The first base of a chain, and all ticks after its start.
+    fn first_base_and_ticks(&self, chain: Option<u64>) -> Result<(&Backup, Vec<u8>), String> {
+        let first = self.backups.iter().find(|(base, _)| Some(base.chain) == chain);
+        let (base, backup) = first.ok_or("there is no base")?;
+        let mut ticks = Vec::new();
+        let mut from = base.after;
+        for segment in self.catalog.segments_after(base.start()) {
+            segment.read(&self.segments[&segment], from, &mut |tick| ticks.extend(tick.bytes))?;
+            from = segment.end;
+        }
+        Ok((backup, ticks))
     }
 
     /// The changes that a restore replays on a backup.
@@ -259,7 +268,12 @@ fn committed(cluster: &Cluster) -> Indexes {
 }
 
 /// Runs a read of one key, or else of the pattern `*`.
-fn read(table: &Machine, database: u8, command: &[u8], key: Option<&[u8]>) -> Option<Value> {
+pub(super) fn read(
+    table: &Machine,
+    database: u8,
+    command: &[u8],
+    key: Option<&[u8]>,
+) -> Option<Value> {
     let (mut args, mut reply) = (ArgsBuf::from_slices(&[command, key.unwrap_or(b"*")]), Vec::new());
     args.set_database(database);
     let slot = key.map_or(WHOLE_SHARD, |key| slot_of(key).0);

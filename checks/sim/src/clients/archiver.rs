@@ -17,6 +17,7 @@ use super::poller::{Poller, Received};
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::Cluster;
 use crate::features::Feature;
+use crate::history::FullCopy;
 use crate::network::{Party, Piece};
 
 /// The usual time between two steps.
@@ -122,8 +123,15 @@ impl ArchiverClient {
         amiss.map(|it| format!("the archive: {it}"))
     }
 
-    pub(super) fn stop(mut self, cluster: &mut Cluster) {
+    /// Ends the archiver after its audit. Returns the moments that the archive offers.
+    pub(super) fn stop(mut self, cluster: &mut Cluster) -> Vec<FullCopy> {
         self.poller.hang_up(cluster);
+        // The ticks from below feature level 6 are no cuts, and such an archive has had no audit.
+        if cluster.config.old_percent > 0 || !cluster.is_upgraded() {
+            return Vec::new();
+        }
+        let chain = self.archiver.head().map(|head| head.chain);
+        self.archive.moments(chain).expect("the audit has replayed the same changes")
     }
 
     fn has_old_segment(&self, cluster: &Cluster) -> bool {

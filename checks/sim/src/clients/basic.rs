@@ -15,7 +15,7 @@ use crate::clock::{Micros, SECOND};
 use crate::cluster::{BEGIN, Cluster};
 use crate::config::{Mutant, Workload};
 use crate::event::ClientEvent;
-use crate::history::{Call, History, KeyReply, OperationId, Outcome, Request};
+use crate::history::{Call, FullCopy, History, KeyReply, OperationId, Outcome, Request};
 use crate::marks::Mark;
 use crate::network::{Link, Party, Piece};
 use crate::workload::{Command, Commands, Shape};
@@ -125,6 +125,11 @@ impl BasicClients {
     /// The number of clients, which is the index of the next one.
     pub(crate) fn len(&self) -> usize {
         self.all.len()
+    }
+
+    /// Adds another client's copy of all keys to the history.
+    pub(super) fn record_copy(&mut self, copy: FullCopy) {
+        self.history.record_copy(copy);
     }
 
     pub(crate) fn history(&self) -> &History {

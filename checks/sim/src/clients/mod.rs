@@ -12,12 +12,14 @@
 //! | [`moves`] | numbers of shards, and groups | all other clients; the end of all moves |
 //! | [`redis_replicas`] | `PSYNC` | a new copy |
 //! | [`archiver`] | `PSYNC` | restores from its [`archive`] |
+//! | [`backups`] | cuts of all shards | the graph of the basic clients |
 //! | [`searcher`] | `FT.*` | searches without an index; a sum that transfers keep |
 //! | [`scanner`] | `SCAN`, `KEYS`, `DBSIZE` at all primaries | the keys that stay |
 //! | [`scripted`] | the commands of a scenario | that scenario |
 
 mod archive;
 mod archiver;
+mod backups;
 pub(crate) mod basic;
 pub(crate) mod cachers;
 pub(crate) mod eviction;
@@ -39,6 +41,7 @@ use crate::cluster::Cluster;
 use crate::event::ClientEvent;
 use crate::network::{Party, Piece};
 use archiver::ArchiverClient;
+use backups::Backups;
 use basic::BasicClients;
 use cachers::Cachers;
 use eviction::CacheOperator;
@@ -69,6 +72,7 @@ pub(crate) struct Clients {
     pub(crate) listeners: Listeners,
     replicas: RedisReplicas,
     archiver: Option<ArchiverClient>,
+    backups: Backups,
     killer: Killer,
     searcher: Searcher,
     teller: Teller,
@@ -100,6 +104,7 @@ impl Clients {
             listeners,
             replicas,
             archiver: ArchiverClient::start(cluster),
+            backups: Backups::start(cluster),
             killer,
             searcher: Searcher::start(cluster),
             teller: Teller::start(cluster),
@@ -136,6 +141,11 @@ impl Clients {
             }
             ClientEvent::Poll { party: Party::Archiver } => {
                 self.archiver.iter_mut().for_each(|it| it.poll(cluster));
+            }
+            ClientEvent::BackUp => {
+                if let Some(backup) = self.backups.step(cluster) {
+                    basic.record_copy(backup);
+                }
             }
             ClientEvent::SetReads => leases::switch(cluster),
             ClientEvent::MoveKeys => {
@@ -181,7 +191,7 @@ impl Clients {
     pub(crate) fn audit_readers(&mut self, cluster: &mut Cluster) -> Option<String> {
         let amiss = self.archiver.as_mut().and_then(|archiver| archiver.audit(cluster));
         if let Some(archiver) = self.archiver.take_if(|_| amiss.is_none()) {
-            archiver.stop(cluster);
+            archiver.stop(cluster).into_iter().for_each(|moment| self.basic.record_copy(moment));
         }
         self.replicas.audit(cluster).or(amiss)
     }
@@ -219,7 +229,11 @@ impl Clients {
             (Party::Scripted { at }, piece) => scripted.receive(at, piece),
             (Party::Cacher { at }, piece) => self.cachers.receive(cluster, at, id, piece),
             (Party::Listener { at }, piece) => self.listeners.receive(cluster, at, id, piece),
-            (Party::RedisReplica { at }, piece) => self.replicas.receive(cluster, at, id, piece),
+            (Party::RedisReplica { at }, piece) => {
+                if let Some(copy) = self.replicas.receive(cluster, at, id, piece) {
+                    basic.record_copy(copy);
+                }
+            }
             (Party::Archiver, piece) => {
                 if let Some(archiver) = &mut self.archiver {
                     archiver.receive(cluster, id, piece);

@@ -1,6 +1,6 @@
 //! A Redis that replicates the cluster (P30), with a second keyspace in place of the server.
 //!
-//! - Every copy is a valid RDB file, and no effect fails.
+//! - Every copy is a valid RDB file, and counts as a read of all keys (R4). No effect fails.
 //! - The replica continues at any node. A node that is asked for bytes again sends the same ones.
 //! - After the faults, the replica equals a second one that has just made a new copy.
 
@@ -9,10 +9,11 @@ use flotilla_node::PortKind;
 use flotilla_resp::{Value, parse_value};
 
 use super::poller::{Poller, Received};
-use crate::check::copies::{apply, contents, difference, load};
+use crate::check::copies::{append_only_values, apply, contents, difference, load};
 use crate::clock::{MILLI, Micros};
 use crate::cluster::{Cluster, keys_in};
 use crate::features::Feature;
+use crate::history::FullCopy;
 use crate::network::{Party, Piece};
 
 /// The usual time between two acknowledgements.
@@ -36,6 +37,9 @@ struct Replica {
     /// The offset of the connection's next byte, once its request is answered.
     offset: Option<usize>,
     asked: usize,
+    /// The time of the request, and the full copy that has just arrived.
+    asked_at: Micros,
+    copy: Option<FullCopy>,
 }
 
 impl RedisReplicas {
@@ -65,6 +69,7 @@ impl RedisReplicas {
         let Some(replica) = self.0.get_mut(at) else { return };
         (replica.is_copying, replica.offset) = (false, None);
         replica.poller.on_dialed(id);
+        replica.asked_at = cluster.now;
         let (first, last) = (replica.acknowledged as u64, replica.stream.len() as u64);
         replica.asked = cluster.random.between(first, last) as usize;
         let sync = match replica.keys {
@@ -78,12 +83,20 @@ impl RedisReplicas {
         replica.poller.send(cluster, greeting.map(|command| (command, ())));
     }
 
-    pub(super) fn receive(&mut self, cluster: &mut Cluster, at: usize, id: u64, piece: Piece) {
-        let Some(replica) = self.0.get_mut(at) else { return };
+    /// Takes in bytes. Returns the full copy that they complete.
+    pub(super) fn receive(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        id: u64,
+        piece: Piece,
+    ) -> Option<FullCopy> {
+        let replica = self.0.get_mut(at)?;
         replica.poller.receive(id, piece);
         if let Err(wrong) = replica.read(cluster) {
             cluster.fail(format!("a Redis replica: {wrong}"));
         }
+        replica.copy.take()
     }
 
     /// Takes a step of the audit, and describes what is still amiss. A passed audit ends both.
@@ -123,6 +136,8 @@ impl Replica {
             acknowledged: 0,
             offset: None,
             asked: 0,
+            asked_at: 0,
+            copy: None,
         }
     }
 
@@ -139,6 +154,12 @@ impl Replica {
         if self.is_copying {
             let Some((file, len)) = file_in(unread) else { return Ok(()) };
             self.keys = Some(load(file).map_err(|error| error.to_string())?);
+            self.copy = Some(FullCopy {
+                name: "the full copy of a Redis replica".to_owned(),
+                began: self.asked_at,
+                ended: cluster.now,
+                values: append_only_values(file),
+            });
             (self.is_copying, self.offset) = (false, Some(0));
             unread.drain(..len);
         }

@@ -75,7 +75,7 @@ impl Command {
 }
 
 /// Whether a name of the history is a list, or a string of tokens.
-fn is_append_only(name: &str) -> bool {
+pub(crate) fn is_append_only(name: &str) -> bool {
     matches!(name.as_bytes(), [b'l' | b't', b'0'..=b'9', ..])
 }
 

@@ -9,7 +9,7 @@ fn answered(words: &'static str, sent: Micros, ended: Micros) -> Transaction<'st
         (&word[..1], if &word[1..2] == "+" { Access::Append(value) } else { Access::Read(value) })
     };
     let accesses = words.split(' ').map(access).collect();
-    Transaction { accesses, sent, ended, is_answered: true, connection: sent }
+    Transaction { accesses, sent, ended, is_answered: true, sender: Sender::Connection(sent) }
 }
 
 fn given_up(words: &'static str, sent: Micros, ended: Micros) -> Transaction<'static> {
@@ -58,7 +58,8 @@ fn a_cycle_through_real_time_names_only_its_transactions() {
 #[test]
 fn a_connection_keeps_its_order_although_it_has_given_up() {
     let is_reordered = |connection| {
-        let second = Transaction { connection, ..answered("x+b;", 2, 9) };
+        let second =
+            Transaction { sender: Sender::Connection(connection), ..answered("x+b;", 2, 9) };
         has_cycle(&[given_up("x+a;", 1, 9), second, answered("x=b;a;", 10, 11)])
     };
     assert_eq!([1, 2].map(is_reordered), [true, false]);
@@ -67,7 +68,7 @@ fn a_connection_keeps_its_order_although_it_has_given_up() {
 #[test]
 fn a_flag_follows_the_data_of_its_connection() {
     let overtakes = |connection| {
-        let flag = Transaction { connection, ..answered("y+b;", 2, 9) };
+        let flag = Transaction { sender: Sender::Connection(connection), ..answered("y+b;", 2, 9) };
         let (seen, missed) = (answered("y=b;", 3, 4), answered("x=", 5, 6));
         has_cycle(&[answered("x+a;", 1, 9), flag, seen, missed, answered("x=a;", 10, 11)])
     };
@@ -84,6 +85,21 @@ fn a_write_that_was_given_up_precedes_all_calls_after_its_deadline() {
         ])
     };
     assert_eq!([4, 5].map(is_late), [true, false]);
+}
+
+#[test]
+fn a_copy_has_no_write_without_those_that_were_answered_before() {
+    let is_no_state = |values| {
+        let copy =
+            Transaction { sender: Sender::Copy("a copy"), ..answered(values, 0, Micros::MAX) };
+        has_cycle(&[
+            answered("x+a;", 1, 2),
+            answered("y+b;", 3, 4),
+            answered("x=a; y=b;", 5, 6),
+            copy,
+        ])
+    };
+    assert_eq!(["x= y=", "x=a; y=", "x= y=b;"].map(is_no_state), [false, false, true]);
 }
 
 #[test]
