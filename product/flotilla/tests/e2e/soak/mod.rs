@@ -40,7 +40,7 @@ const SUCCESSES_PER_MINUTE_MIN: u64 = 5;
 /// On a slow machine the workloads go on for so long after the last fault, to get that far.
 const OVERTIME_MAX: Duration = Duration::from_mins(1);
 /// The keys under these prefixes join no group, so that their calls keep spanning shards.
-const UNGROUPED: [&str; 4] = ["account:", "ranking", "report:", "weight:"];
+const UNGROUPED: [&str; 5] = ["account:", "program:", "ranking", "report:", "weight:"];
 
 #[test]
 #[ignore = "takes a minute and needs a release build"]

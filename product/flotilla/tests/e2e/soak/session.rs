@@ -62,6 +62,8 @@ pub(super) struct Session {
     pub(super) address: String,
     /// With a roster, the session keeps to serving nodes, and any setback there is wrong.
     pub(super) roster: Option<Arc<Roster>>,
+    /// The longest wait for a reply, from the next connection on.
+    pub(super) timeout: Duration,
     addresses: Vec<String>,
     tls: Login,
     /// Name and password.
@@ -80,6 +82,7 @@ impl Session {
             step: 0,
             address: String::new(),
             roster: None,
+            timeout: REPLY_TIMEOUT,
             addresses,
             tls,
             user: None,
@@ -185,6 +188,12 @@ impl Session {
         }
     }
 
+    /// Runs commands whose arguments have no spaces in one pipeline. Any error is a setback.
+    pub(super) fn pipeline(&mut self, commands: &[&str]) -> Outcome<Vec<Value>> {
+        let commands: Vec<_> = commands.iter().map(|it| it.split(' ').collect()).collect();
+        self.exchange(&commands)?.into_iter().map(|reply| self.judge(reply)).collect()
+    }
+
     /// Sends commands in one pipeline, and returns their replies as they are.
     pub(super) fn exchange(&mut self, commands: &[Vec<&str>]) -> Outcome<Vec<Value>> {
         self.connect()?;
@@ -235,7 +244,7 @@ impl Session {
         if self.roster.is_some() && self.duty() != Duty::Serving {
             return Err(Setback::NotApplied(format!("{} does not serve", self.address)));
         }
-        let client = self.tls.connect(&self.address, REPLY_TIMEOUT);
+        let client = self.tls.connect(&self.address, self.timeout);
         self.client = Some(client.map_err(|error| match self.duty() {
             Duty::Serving => Setback::Wrong(format!("{error:#}")),
             Duty::Leaving | Duty::Off => Setback::NotApplied(format!("{error:#}")),

@@ -7,6 +7,7 @@ mod cross_shard;
 mod documents;
 mod keys;
 mod library;
+mod programs;
 mod queues;
 pub(super) mod reports;
 mod search;
@@ -64,6 +65,7 @@ pub(super) fn all() -> Vec<Workload> {
     all.push(cluster_clients::workload());
     all.push(library::forwarded_cursors());
     all.extend(caches::workloads());
+    all.extend(programs::workloads());
     all.push(bank::long_scripts());
     all.push(Workload::new("ballast", 2, |session, _| write_ballast(session, session.step)));
     all
@@ -115,6 +117,7 @@ pub(super) fn prepare(session: &mut Session) -> Outcome {
     cross_shard::prepare(session)?;
     search::prepare(session)?;
     caches::prepare(session)?;
+    programs::prepare(session)?;
     keys::prepare(session)
 }
 
