@@ -431,6 +431,7 @@ impl BasicClients {
             self.all[at].home = to;
         }
         self.all[at].half_closed = false;
+        self.all[at].has_uncertain_write = false;
         for pending in std::mem::take(&mut self.all[at].waiting) {
             self.lose_keys(cluster, &pending.command);
             let reads = pending.command.parts.iter().all(|(_, call)| call.is_read());

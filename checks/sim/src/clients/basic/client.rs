@@ -24,6 +24,8 @@ pub(crate) struct Client {
     pub(crate) moves_to: Option<usize>,
     /// Whether the client has half-closed its connection.
     pub(crate) half_closed: bool,
+    /// Whether the connection has had the reply `UNCERTAIN`.
+    pub(crate) has_uncertain_write: bool,
     /// Requests without a reply, oldest first.
     pub(crate) waiting: VecDeque<Pending>,
     /// The commands to send first. Random ones follow if [`Client::sends_random`].
@@ -64,6 +66,7 @@ impl Client {
             unread: Vec::new(),
             moves_to: None,
             half_closed: false,
+            has_uncertain_write: false,
             waiting: VecDeque::new(),
             script: VecDeque::new(),
             sends_random: true,

@@ -176,6 +176,8 @@ impl BasicClients {
             // `UNAVAILABLE` replaces the other codes where several commands were sent.
             "UNAVAILABLE" if error.contains("is loading") => "LOADING",
             "UNAVAILABLE" if error.contains("the script was not executed") => "SCRIPT",
+            "UNAVAILABLE" if error.contains("the client has closed its side") => "WITHDRAWN",
+            "UNAVAILABLE" if error.contains("an earlier write of this pipeline") => "BEHIND",
             "UNAVAILABLE" => "CLUSTERDOWN",
             code => code,
         };
@@ -216,6 +218,9 @@ impl BasicClients {
             "CROSSSLOT" => is_cluster_port && pending.command.has_several_slots(),
             // The node gave up a script that used to finish at once.
             "SCRIPT" => pending.command.script.is_some(),
+            // A node can't tell a half-close from a client that has given up.
+            "WITHDRAWN" => self.all[at].half_closed && !cluster.is_undisturbed_at(pending.sent),
+            "BEHIND" => self.all[at].has_uncertain_write,
             _ => false,
         };
         if !allowed {
@@ -241,6 +246,7 @@ impl BasicClients {
             self.settle(cluster, *id, outcome);
         }
         if unknown {
+            self.all[at].has_uncertain_write = true;
             self.lose_keys(cluster, &pending.command);
             for id in &pending.operations {
                 self.history.record_uncertain(*id, cluster.now);
