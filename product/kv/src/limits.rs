@@ -175,8 +175,7 @@ pub(crate) const GROWTH_BYTES_MAX: u64 = 2 << 30;
 
 /// Messages that one script publishes.
 ///
-/// The script fails and changes nothing. The script's reply carries the messages to the client's
-/// node.
+/// The script fails and changes nothing.
 pub(crate) const PUBLISHED_BYTES_MAX: usize = 64 << 20;
 
 /// All function libraries of a cluster.

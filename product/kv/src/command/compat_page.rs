@@ -25,10 +25,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ),
     (
         "Ordering",
-        "A connection's commands for the same shard take effect in the order sent. Commands for \
-         different shards run concurrently. But a command that adds to a list, set, sorted set or \
-         stream waits for the connection's earlier writes, so a worker that pops an id finds the \
-         data. A script waits likewise if it names such a command.",
+        "A connection's commands take effect in the order sent, also over several shards. A \
+         pipeline is fastest within one shard.",
     ),
     (
         "Multi-key commands",
@@ -59,7 +57,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
          nothing keeps its position in the queue. When more than 32 elements are available, or \
          while the shard changes its leader, clients of different nodes may receive them in a \
          different order. A timeout returns null only if the shards' leaders are reachable, and \
-         `CLUSTERDOWN` otherwise.",
+         `CLUSTERDOWN` otherwise. When a stream expires or is evicted, other commands may run \
+         before its blocked consumers get their error.",
     ),
     (
         "SCAN",
