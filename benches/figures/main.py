@@ -49,6 +49,7 @@ def parse_options() -> argparse.Namespace:
     add("--no-gate", action="store_true", help="count only the hypervisor's load as noise")
     add("--timeout", type=count, default=3600, help="the seconds of a table [default: %(default)s]")
     add("--data", type=Path, metavar="DIR", help="the servers' disk [default: target/figures]")
+    add("--baseline", type=Path, metavar="FILE", help="an earlier build for the table `one-order`")
     add("--embeddings", type=Path, metavar="FILE", help="real vectors for the table `vectors`")
     for flag, default, meaning in (
         ("--valkey", "valkey-server", "the Valkey or Redis to compare with"),
