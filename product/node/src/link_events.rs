@@ -396,7 +396,7 @@ impl Node {
             }
             (Control::PauseCommits(micros), Some(node)) => {
                 self.coordinate(|coordinator, env, _| {
-                    coordinator.on_commit_pause(env, node, micros)
+                    coordinator.on_commit_pause(env, node, micros);
                 });
             }
             (Control::CursorQuestion(number, question), Some(node)) => {

@@ -14,6 +14,7 @@ use flotilla_node_io::transport::codec::{
     ChannelItem, ChannelItems, ChannelUpdate, LinkError, PacketKind, Segment, Topic, put_channel,
 };
 use flotilla_node_shards::held_replies::Ticket;
+use flotilla_node_shards::replica::Replica;
 use flotilla_shard::NodeId;
 
 use super::sending::tell_positions;
@@ -139,7 +140,7 @@ impl PubSub {
         let Some(session) = self.sessions.get_mut(&peer) else { return };
         let former = std::mem::replace(&mut session.phase, Phase::Open);
         if former != Phase::Open {
-            for head in env.shards.replicas.values().filter_map(|it| it.published_through()) {
+            for head in env.shards.replicas.values().filter_map(Replica::published_through) {
                 session.covered.get_or_default(head.shard).opened_at = head.index;
             }
         }

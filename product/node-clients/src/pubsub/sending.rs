@@ -18,6 +18,7 @@ use flotilla_node_io::Io;
 use flotilla_node_io::transport::codec::{ChannelItem, ChannelUpdate, EntryHead, Topic};
 use flotilla_node_shards::Shards;
 use flotilla_node_shards::held_replies::Ticket;
+use flotilla_node_shards::replica::Replica;
 use flotilla_node_shards::replica::publishing::Published;
 use flotilla_shard::{META, NodeId, slot_of};
 
@@ -145,7 +146,7 @@ impl PubSub {
 /// replica that begins later from a gap. The replicas' messages must all be sent.
 pub(super) fn tell_positions(session: &mut Session, shards: &Shards) {
     assert!(shards.replies.published.is_empty(), "a position follows the messages before it");
-    for head in shards.replicas.values().filter_map(|replica| replica.published_through()) {
+    for head in shards.replicas.values().filter_map(Replica::published_through) {
         if session.covered.get(&head.shard).and_then(|it| it.told) != Some(head.index) {
             tell_position(session, head);
         }

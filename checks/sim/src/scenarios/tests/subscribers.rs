@@ -176,7 +176,9 @@ fn no_read_shows_a_write_before_subscribers_have_its_event() -> Result<(), Strin
         world.cluster.set_cut([(leader, far), (third, far)]);
         writer.send(world, &[&["SET", "key", "x"]]);
         world.run_for(900 * MILLI)?;
-        readers.iter().for_each(|reader| reader.send(world, &[&["GET", "key"]]));
+        for reader in &readers {
+            reader.send(world, &[&["GET", "key"]]);
+        }
         world.run_for(50 * MILLI)?;
         assert!(readers.iter().all(|reader| reader.received(world).is_empty()), "{reads}");
         world.cluster.set_cut([]);
@@ -244,7 +246,7 @@ fn restarts_publish_nothing_again_and_close_no_other_nodes_subscriber() -> Resul
     assert!(listener.is_open(world));
 
     (0..3).for_each(|machine| _ = world.cluster.power_off(machine));
-    (0..3).for_each(|machine| _ = world.cluster.power_on(machine));
+    (0..3).for_each(|machine| world.cluster.power_on(machine));
     world.run_for(100 * MILLI)?;
     let listener = subscriber(world, 0, &["news"])?;
     Conversation::open(world, 1)?.ask(world, &[&["EVAL", SCRIPT, "1", "count"]])?;

@@ -315,9 +315,13 @@ impl Operator<'_, '_> {
     fn migrate(&mut self, running: &[usize]) {
         assert_eq!(self.cluster.nodes.status(running[0]).level, self.cluster.plan.first_level());
         self.cluster.stop_archiver();
-        running.iter().for_each(|place| self.kill(*place));
+        for place in running {
+            self.kill(*place);
+        }
         self.cluster.old_places.clear();
-        running.iter().for_each(|place| self.start(*place));
+        for place in running {
+            self.start(*place);
+        }
         for place in running {
             self.watch(100, 700);
             self.kill(*place);
