@@ -24,31 +24,8 @@ use crate::args::{Args, ArgsBuf};
 use crate::execute::compound::next_bulk;
 use crate::execute::{Failure, WriteCall};
 use crate::internal::Internal;
-use crate::keyspace::KeyEvent;
-use crate::scripts::Message;
-
-/// Something that subscribers may get.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Publication {
-    /// A keyspace event.
-    Event(KeyEvent),
-    /// The message of a `PUBLISH` or `SPUBLISH`.
-    Message(Message),
-}
-
-/// The publications that a keyspace records. Each variant includes the earlier ones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Recorded {
-    /// Nobody subscribes.
-    #[default]
-    Nothing,
-    /// Only messages.
-    Messages,
-    /// Also keyspace events, except for `new`.
-    Events,
-    /// Also the event `new`, for each key that a command creates.
-    All,
-}
+use crate::keyspace::{KeyEvent, Message};
+pub use crate::keyspace::{Publication, Recorded};
 
 impl Publication {
     fn write_words(&self, mut put: impl FnMut(&[u8])) {

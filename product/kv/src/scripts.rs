@@ -30,6 +30,7 @@ mod notes;
 mod run;
 mod setting;
 
+pub use crate::keyspace::Message;
 pub use crate::limits::{
     INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX, UNTRIED_INSTRUCTIONS_MAX,
 };
@@ -40,7 +41,7 @@ pub(crate) use cache::ScriptCache;
 pub use call::{CallView, CallWords, ScriptCall, declared_keys};
 pub(crate) use call::{declared_keys_at, is_script};
 pub use calls::{CallCount, CallReport, ScriptCalls};
-pub use needs::{Message, ScriptNeeds, ScriptOutput, ScriptReply};
+pub use needs::{ScriptNeeds, ScriptOutput, ScriptReply};
 pub use node_commands::{is_question, receivers_question};
 pub use notes::ScriptNotes;
 pub(crate) use run::{ELEMENT_WORK, TOO_MANY_PATTERN_KEYS, key_in_other_database_at};

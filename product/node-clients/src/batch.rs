@@ -21,8 +21,8 @@ use flotilla_node_coordinator::gather::{Gather, Member};
 use flotilla_node_requests::{Request, RequestList};
 use flotilla_shard::slot_of;
 
-use crate::Clients;
 use crate::connection::Client;
+use crate::pubsub::PubSub;
 
 /// The most commands in a batch that writes.
 const COMMANDS_MAX: usize = 512;
@@ -140,21 +140,19 @@ impl Batch {
     }
 }
 
-impl Clients {
-    /// Whether a command may share a batch with other commands.
-    pub(crate) fn may_batch(&self, facts: &Facts, spec: &Spec, args: Args<'_>) -> bool {
-        // Below level 6, the shards of a transaction publish their keyspace events in any order.
-        if spec.is_write() && self.pubsub.wants_key_events() && !self.pubsub.is_ordered() {
-            return false;
-        }
-        // A blocking command would not block in a transaction. A `SORT` with patterns reads keys
-        // that it does not name, which neither locks nor read versions would cover.
-        facts.data_shards.len() > 1
-            && spec.route == Route::Keyed
-            && spec.has_keys()
-            && !spec.has(Flag::Blocking)
-            && !spec.reads_pattern_keys(args)
+/// Whether a command may share a batch with other commands.
+pub(crate) fn may_batch(facts: &Facts, pubsub: &PubSub, spec: &Spec, args: Args<'_>) -> bool {
+    // Below level 6, the shards of a transaction publish their keyspace events in any order.
+    if spec.is_write() && pubsub.wants_key_events() && !pubsub.is_ordered() {
+        return false;
     }
+    // A blocking command would not block in a transaction. A `SORT` with patterns reads keys that
+    // it does not name, which neither locks nor read versions would cover.
+    facts.data_shards.len() > 1
+        && spec.route == Route::Keyed
+        && spec.has_keys()
+        && !spec.has(Flag::Blocking)
+        && !spec.reads_pattern_keys(args)
 }
 
 /// Whether a write may give data to a key on which a client is blocked.

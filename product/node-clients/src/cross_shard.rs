@@ -19,7 +19,7 @@ use flotilla_node_requests::shard_reply::{KEYS_MOVED, is_refusal, is_uncertain};
 use flotilla_node_requests::{RequestList, Requests};
 use flotilla_node_shards::Shards;
 
-use crate::batch::Batch;
+use crate::batch::{Batch, may_batch};
 use crate::connection::{Caller, Next, Start, Wait};
 use crate::plan::{plan_command, scan_scope};
 use crate::scripts::{NodeCalls, Suspended};
@@ -141,7 +141,9 @@ impl Clients {
             let Next::Command(spec) = next else { break };
             self.tracking.on_command(&mut caller.client, spec);
             let client = &self.connections.get(conn)?.client;
-            if !self.may_batch(facts, spec, client.args()) || !batch.admits(spec, client.args()) {
+            if !may_batch(facts, &self.pubsub, spec, client.args())
+                || !batch.admits(spec, client.args())
+            {
                 return Some(spec);
             }
             let plan = plan_command(facts, io, shards, client, spec);

@@ -9,7 +9,8 @@
 //! | `exec` | the plan of `EXEC` and `WATCH` |
 //! | `blocking`, `scripts`, `local` | blocked clients; scripts and functions; `INFO`, `CLIENT`, `CONFIG` and the other node-local commands |
 //! | `batch`, `control`, `redis_replicas`, `sentinel`, `users` | pipelined commands that share a transaction; `CLIENT KILL` and the like for all nodes; the stream of changes for Redis servers and archivers; the node that Sentinel names, and its events; ACL users |
-//! | `plan`, `metadata`, `pubsub`, `search`, `tracking` | a command's split by shard; the metadata lease; subscriptions; the rounds of searches; the keys that clients cache |
+//! | `plan`, `pubsub`, `search`, `tracking` | a command's split by shard; subscriptions; the rounds of searches; the keys that clients cache |
+//! | `metadata` | the metadata lease |
 //! | `connection` | each client's protocol state and permissions; the table of clients, and why each waits |
 //! | `stats` | command counters, latencies, the slow log |
 //! | `settings` | the table of settings, and their values |

@@ -1,7 +1,7 @@
 //! Starts `PUBLISH` and `SUBSCRIBE`, and gives [`pubsub`](super::pubsub) its share of each turn.
 //!
 //! The replies of both commands may wait for other nodes, and the client's next command waits for
-//! those replies. So the commands of one kind that a client has pipelined start as one *run*, and
+//! those replies. So the commands of one kind that a client has pipelined start as one run, and
 //! share that wait.
 
 use flotilla_kv::command::{Route, Spec};

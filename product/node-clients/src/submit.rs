@@ -40,7 +40,7 @@ use flotilla_node_requests::{
 use flotilla_node_sharding::Sampled;
 use flotilla_node_shards::Shards;
 
-use crate::batch::are_cross_shard;
+use crate::batch::{are_cross_shard, may_batch};
 use crate::connection::{Caller, Start, Wait};
 use crate::plan::plan_command;
 use crate::{Backend, Clients};
@@ -105,7 +105,7 @@ impl Clients {
             return self.start_cross_shard(facts, io, backend, conn, spec, (requests, merge));
         }
         if self.connections.get(conn).is_some_and(Caller::wants_batch)
-            && self.may_batch(facts, spec, first.args())
+            && may_batch(facts, &self.pubsub, spec, first.args())
         {
             return self.start_cross_shard(facts, io, backend, conn, spec, (requests, merge));
         }

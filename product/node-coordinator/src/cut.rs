@@ -1,4 +1,4 @@
-//! Reads all shards at one *cut*: at indexes that together are a state of the single order (P40).
+//! Reads all shards at one cut: at indexes that together are a state of the single order (P40).
 //!
 //! `KEYS`, searches, the ticks of archives and backups all read this way. A node makes one cut at a
 //! time, and all reads that wait share the next one.

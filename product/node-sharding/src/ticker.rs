@@ -6,8 +6,9 @@
 //! The meta shard stores each reader's position. Each round polls the data shards, and logs a tick
 //! if something has changed. The reply to the tick says which effects some reader still needs.
 //!
-//! A restore ends only at a tick that is a cut (P40). So while Flotilla's own readers follow several
-//! shards, each round also reads the ends at a cut. The polls stand in if a shard is silent.
+//! A restore ends only at a tick that is a cut (P40). So while Flotilla's own readers follow
+//! several shards, each round also reads the ends at a cut. The polls stand in if a shard is
+//! silent.
 //!
 //! # Invariants
 //! - A tick names only committed entries, since a poll is a linearizable read.

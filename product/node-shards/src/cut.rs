@@ -1,4 +1,4 @@
-//! The requests by which a node reads all shards at one *cut*, and the leaders' replies (P40).
+//! The requests by which a node reads all shards at one cut, and the leaders' replies (P40).
 //!
 //! `node-coordinator/cut.rs` sends the requests, and `leader/barriers.rs` answers them. They travel
 //! as reads, and are in no log. Each has the arguments [`NAME`], a verb, and numbers of 8 bytes,
@@ -232,7 +232,7 @@ pub fn snapshot() -> ArgsBuf {
 
 /// Whether a read is a [`snapshot`].
 pub(crate) fn is_snapshot(args: Args<'_>) -> bool {
-    args.name() == Some(SNAPSHOT)
+    args.iter().eq([SNAPSHOT])
 }
 
 fn to_bytes(numbers: &[u64]) -> Vec<u8> {

@@ -156,9 +156,9 @@ impl Node {
                 else {
                     return;
                 };
-                // `NotOwner` means that the keys have moved, or that the write was withdrawn. A shard
-                // first looks in its session for the reply to an earlier attempt, and only then
-                // checks the owner. So no attempt was applied.
+                // `NotOwner` means that the keys have moved, or that the write was withdrawn. A
+                // shard first looks in its session for the reply to an earlier attempt, and only
+                // then checks the owner. So no attempt was applied.
                 let ShardAnswer::Written { reply, .. } = answer else {
                     let may_be_applied = false;
                     return self.on_moved(shard, write.generation, write.failed(may_be_applied));

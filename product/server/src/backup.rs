@@ -10,7 +10,7 @@
 //! pays only for one channel poll per turn and for the snapshot itself.
 //!
 //! The copies of several shards must be of one moment (P25). So the client first asks one node for
-//! a *cut*, at which all leaders begin their snapshots. The client then asks each leader's node to
+//! a cut, at which all leaders begin their snapshots. The client then asks each leader's node to
 //! keep those snapshots, and copies them one by one. Below feature level 6, the client pauses the
 //! nodes' clients instead, and has each node begin the snapshots of its shards in one turn.
 //!
@@ -232,7 +232,8 @@ impl LaneEnd {
         self.cuts.push(Cut { snapshots, answers });
     }
 
-    /// Pins the snapshots of the cuts that have become durable, and ends the cuts that nobody wants.
+    /// Pins the snapshots of the cuts that have become durable, and ends the cuts that nobody
+    /// wants.
     fn pin_cuts(&mut self, log: &mut Log) {
         let mut cuts = std::mem::take(&mut self.cuts);
         cuts.retain(|cut| !cut.answers.is_closed());

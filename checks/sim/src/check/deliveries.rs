@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::clock::Micros;
-use crate::cluster::Cluster;
 
 /// The answered command that has published a message.
 #[derive(Clone, Copy, Debug)]
@@ -41,21 +40,18 @@ struct Subscriber {
     texts: BTreeSet<Vec<u8>>,
 }
 
-/// Whether a client that subscribes now has the promise of R3: the cluster has the level, and the
-/// clocks agree in rate within the fifth that a lease allows.
-pub(crate) fn promises_order(cluster: &Cluster) -> bool {
-    const DRIFT_PPM_MAX: u64 = 90_000;
-    cluster.level() == Some(flotilla_shard::FEATURE_LEVEL)
-        && cluster.is_upgraded()
-        && cluster.config.drift_ppm <= DRIFT_PPM_MAX
-}
-
 impl Deliveries {
     /// Records that a connection has the replies to all its subscriptions.
-    pub(crate) fn subscribe(&mut self, cluster: &Cluster, connection: u64, machine: usize) {
+    pub(crate) fn subscribe(
+        &mut self,
+        connection: u64,
+        machine: usize,
+        now: Micros,
+        is_ordered: bool,
+    ) {
         let subscriber = self.subscribers.entry(connection).or_default();
-        subscriber.since = Some((cluster.now, machine));
-        subscriber.is_ordered = promises_order(cluster);
+        subscriber.since = Some((now, machine));
+        subscriber.is_ordered = is_ordered;
     }
 
     /// Records the end of a connection, which need not be a subscriber's.

@@ -303,7 +303,13 @@ impl Sessions {
                 self.send_call(cluster, at, call, generation, &mut bytes);
             }
         } else if role == Role::Subscriber {
-            return self.messages.deliveries.subscribe(cluster, id, session.connection.machine);
+            let machine = session.connection.machine;
+            return self.messages.deliveries.subscribe(
+                id,
+                machine,
+                cluster.now,
+                cluster.promises_order(),
+            );
         } else {
             let depth =
                 if role == Role::Stranger { 1 } else { *cluster.random.pick(&[1, 1, 2, 3]) };

@@ -13,7 +13,7 @@ use flotilla_resp::{Value, encode_command, parse_value};
 
 use crate::causes::Cause;
 use crate::check::channels::{COUNT, COUNTER, Heard, message};
-use crate::check::deliveries::{Deliveries, Publishing, promises_order};
+use crate::check::deliveries::{Deliveries, Publishing};
 use crate::check::jobs::{Jobs, Pushed};
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::{Cluster, actors_of_group, keys_in};
@@ -458,8 +458,8 @@ impl Workers {
         match words.as_slice() {
             [b"subscribe", b"news:1"] | [b"psubscribe", _] => {
                 worker.listens = true;
-                worker.heard.is_ordered = promises_order(cluster);
-                self.deliveries.subscribe(cluster, id, worker.home);
+                worker.heard.is_ordered = cluster.promises_order();
+                self.deliveries.subscribe(id, worker.home, cluster.now, cluster.promises_order());
             }
             [b"subscribe", _] => {}
             [b"message", channel, text] | [b"pmessage", _, channel, text] => {

@@ -10,6 +10,15 @@ use crate::event::{ClusterEvent, Event};
 use crate::random::Random;
 
 impl Cluster {
+    /// Whether a client that subscribes now has the promise of R3: the cluster has the level, and
+    /// the clocks agree in rate within the fifth that a lease allows.
+    pub(crate) fn promises_order(&self) -> bool {
+        const DRIFT_PPM_MAX: u64 = 90_000;
+        self.level() == Some(FEATURE_LEVEL)
+            && self.is_upgraded()
+            && self.config.drift_ppm <= DRIFT_PPM_MAX
+    }
+
     pub(crate) fn node_at(&self, at: usize) -> Option<&Node> {
         self.machines[at].process.as_ref().map(|process| &process.node)
     }

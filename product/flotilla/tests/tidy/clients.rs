@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use super::{at, code_lines, none, root, rust_files, source_of};
 
 /// The parts of each layer, from the bottom. A part may use only the parts of earlier layers.
-const LAYERS: [&str; 7] = [
+const LAYERS: [&str; 8] = [
     "settings",
     "stats",
     "connection",
-    "metadata plan pubsub search tracking",
+    "metadata",
+    "plan pubsub search tracking",
     "batch control redis_replicas sentinel users",
     "blocking local scripts",
     "exec",

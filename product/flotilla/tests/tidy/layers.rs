@@ -9,8 +9,8 @@ const KV: [&str; 7] = [
     "args hashing internal level limits parse prefix_set rare scope",
     "values",
     "keyspace metadata cache_settings changes feed following index_catalog moves",
-    "command commands entry exclusive execute functions permissions scripts state \
-     transactions",
+    "command commands entry exclusive execute functions permissions publications scripts \
+     state transactions",
     "session",
     "cluster eviction indexes machine replay snapshot",
     "lib",

@@ -30,7 +30,7 @@ use super::slots::TableId;
 use super::undo::Undo;
 use super::usage::Usage;
 use super::watches::{Watched, Watches};
-use crate::publications::{Publication, Recorded};
+use crate::keyspace::{Publication, Recorded};
 
 /// The state of all observers.
 #[derive(Debug, Default)]

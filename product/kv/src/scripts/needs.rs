@@ -16,6 +16,7 @@
 //! The first three answers mean that nothing has changed. A message is three elements: 1 for
 //! `SPUBLISH` or else 0, the channel, and the payload.
 
+use crate::keyspace::Message;
 use flotilla_resp::{Value, encode, parse_value};
 
 /// The input that a script lacks.
@@ -49,17 +50,6 @@ pub struct ScriptOutput {
     pub has_published: bool,
     /// Whether the script used undeclared keys.
     pub used_undeclared_keys: bool,
-}
-
-/// A message that a script publishes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Message {
-    /// Whether the channel is a shard channel (`SSUBSCRIBE`).
-    pub is_sharded: bool,
-    /// The channel.
-    pub channel: Vec<u8>,
-    /// The message.
-    pub message: Vec<u8>,
 }
 
 impl ScriptNeeds {

@@ -5,7 +5,7 @@
 //! an edit stores a new version, which shares most of them. So the undo log and snapshots keep the
 //! old version as they keep any replaced value, and need no journal.
 //!
-//! The form and the *cuts*, the boundaries of the pieces, are replicated state, since digests and
+//! The form and the cuts, the boundaries of the pieces, are replicated state, since digests and
 //! counted work follow them. Below feature level 5, a document stays packed up to `FLAT_BYTES_MAX`,
 //! until its next write at that level. Each JSON write stores its result through [`value_of`].
 

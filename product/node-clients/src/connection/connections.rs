@@ -44,7 +44,8 @@ pub struct Connections {
     /// The clients whose connections broke before all their commands had started, and when
     /// (`closed_clients.rs`). An entry outlasts its client until the next flush.
     pub(super) gone: BTreeMap<ConnId, Time>,
-    /// The dropped clients whose last commands are under way, and until when their writes may leave.
+    /// The dropped clients whose last commands are under way, and until when their writes may
+    /// leave.
     pub(super) last_writes: BTreeMap<ConnId, Time>,
     pub(super) stall: Stall,
     /// The long replies that wait for a job, which converts them to RESP2.

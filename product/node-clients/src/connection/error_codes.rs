@@ -6,8 +6,8 @@
 //! command since it was last idle has changed data or still may. Otherwise the code becomes
 //! `UNAVAILABLE`, which no library retries automatically.
 //!
-//! A write that has got `UNCERTAIN` may still be applied. The commands that are pipelined behind it,
-//! and have not started, would overtake it, and so get `UNAVAILABLE` too.
+//! A write that has got `UNCERTAIN` may still be applied. The commands that are pipelined behind
+//! it, and have not started, would overtake it, and so get `UNAVAILABLE` too.
 //!
 //! These rules hold only for replies that pass [`Caller::fill`], so each reply of a shard must go
 //! through that function.

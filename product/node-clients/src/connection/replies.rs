@@ -9,7 +9,7 @@
 //! its slot was reserved. A job thread converts a long reply, which would stall the event loop.
 //!
 //! A push, such as a published message, overtakes the outstanding replies. The exception is a
-//! *barrier*: a front slot without a reply, which holds back everything while a `SUBSCRIBE` or a
+//! barrier: a front slot without a reply, which holds back everything while a `SUBSCRIBE` or a
 //! `PUBLISH` waits for other nodes (`pubsub/waiters.rs`).
 //!
 //! # Invariants

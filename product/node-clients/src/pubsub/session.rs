@@ -1,7 +1,7 @@
-//! A *session*: a reliable, ordered stream of batches in each direction between two nodes (P18).
+//! A session: a reliable, ordered stream of batches in each direction between two nodes (P18).
 //!
 //! A session outlasts its link. The sender keeps each batch until the receiver has *delivered* it
-//! to its subscribers. A sender without progress *probes* at each tick, directly and through all
+//! to its subscribers. A sender without progress probes at each tick, directly and through all
 //! other nodes. The answer says which batches are missing, and its way becomes the session's route.
 //! So a cut link delays messages by a tick or two, and loses none.
 //!

@@ -2,7 +2,7 @@
 //!
 //! The replies are written at once, behind a barrier that holds back the client's output and its
 //! next command. A publisher waits for its ticket (`sending.rs`). A subscriber waits for two
-//! *rounds*, in each of which every node acknowledges this node's counts:
+//! rounds, in each of which every node acknowledges this node's counts:
 //!
 //! 1. The subscriber is *joining*: the nodes learn to send its messages, but it gets none yet.
 //!    Otherwise it could get one node's message, and miss a later one of another node.

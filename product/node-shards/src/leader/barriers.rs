@@ -1,13 +1,13 @@
 //! A leader's barriers: its shard's part in the cuts that nodes make through all shards (P40).
 //!
-//! A *barrier* marks the end of the log. The leader proposes nothing until the cut's node releases
+//! A barrier marks the end of the log. The leader proposes nothing until the cut's node releases
 //! the barrier, and applies no later entry until the barrier's reads are served.
 //!
 //! | a barrier | until | meanwhile |
 //! |---|---|---|
 //! | waits | the writes that other barriers have held are proposed, and a *gap* has passed | |
 //! | *holds* | `end` arrives, or its time is over | the leader proposes nothing |
-//! | *pins* its index | its reads are served | the leader applies no later entry |
+//! | pins its index | its reads are served | the leader applies no later entry |
 //!
 //! Invariants:
 //! - The leader answers `begin` only once the barrier's index is committed. So every read of the
@@ -319,8 +319,8 @@ impl Barrier {
         reads.chain(self.begin).chain(self.end)
     }
 
-    /// Whether the barrier has held for too long, or the log or the table has passed it. A hold does
-    /// not stop a change of the configuration, nor the verdict on a script.
+    /// Whether the barrier has held for too long, or the log or the table has passed it. A hold
+    /// does not stop a change of the configuration, nor the verdict on a script.
     fn has_failed(&self, log: LogState, now: Time) -> bool {
         let Some(index) = self.index else { return false };
         if self.holds() {

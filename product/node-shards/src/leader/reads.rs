@@ -139,8 +139,8 @@ impl LeaderState {
         }
     }
 
-    /// Makes the unconfirmed reads wait for all writes so far, if a commit is overdue. The client of
-    /// such a write may have given up, and may now read to learn whether the write has happened.
+    /// Makes the unconfirmed reads wait for all writes so far, if a commit is overdue. The client
+    /// of such a write may have given up, and may now read to learn whether the write has happened.
     #[inline]
     pub(crate) fn await_overdue_writes(&mut self, committed: Index, now: Time) {
         let since = self.in_flight.uncommitted_since(committed);

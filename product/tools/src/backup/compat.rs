@@ -3,7 +3,7 @@
 //!
 //! Shards are copied at different indexes. These indexes are *consistent* if no shard has had a
 //! transaction open from its index on, as seen after all indexes were fixed. Without transactions,
-//! indexes are always consistent. Otherwise the backup makes a *cut*: it briefly pauses the clients
+//! indexes are always consistent. Otherwise the backup makes a cut: it briefly pauses the clients
 //! of all nodes, waits for the open transactions to end, and starts the snapshots of all shards at
 //! once. The pause only makes success likely; the same consistency check decides.
 //!

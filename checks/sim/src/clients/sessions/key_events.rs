@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use flotilla_resp::Value;
 
 use crate::acts::Key;
-use crate::check::deliveries::promises_order;
 use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::mixed::{PREFIX, Step};
@@ -45,7 +44,7 @@ struct Count {
 impl KeyEvents {
     /// Records the reply to a subscription, which reaches the last node at `known_at`.
     pub(super) fn subscribe(&mut self, cluster: &Cluster, known_at: Micros) {
-        self.is_ordered = promises_order(cluster);
+        self.is_ordered = cluster.promises_order();
         self.since = Some(if self.is_ordered { cluster.now } else { known_at });
     }
 

@@ -28,8 +28,8 @@ pub(super) enum Plan {
     Chaos,
     /// Nodes of the last release are upgraded one by one, go back, and are upgraded for good.
     Upgrade,
-    /// A cluster in zones, at a level that is no longer served, stops once under load. Its nodes are
-    /// killed while they migrate.
+    /// A cluster in zones, at a level that is no longer served, stops once under load. Its nodes
+    /// are killed while they migrate.
     Migration,
 }
 
