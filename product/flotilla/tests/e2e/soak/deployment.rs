@@ -125,6 +125,11 @@ impl Deployment {
         result
     }
 
+    /// A verb of the oldest program that a node runs.
+    pub(super) fn oldest_verb(&mut self, words: &[&str]) -> Command {
+        self.with_program(!self.old_places.is_empty(), |nodes| nodes.verb(words))
+    }
+
     /// Tells clients how far they may rely on the node at a place.
     pub(super) fn set_duty(&self, place: usize, duty: Duty) {
         self.roster.set(self.nodes.address(place), duty);
@@ -163,8 +168,7 @@ impl Deployment {
             !printed.as_ref().is_some_and(|it| it.contains("can't be restored")),
             "{printed:?}"
         );
-        let mut backup =
-            self.with_program(!self.old_places.is_empty(), |nodes| nodes.verb(&["backup"]));
+        let mut backup = self.oldest_verb(&["backup"]);
         backup.arg("--to").arg(self.nodes.file("archive"));
         let archiver = self.archiver.insert(archive::archiver(backup, &self.nodes.file("")));
         assert!(!archiver.printed().contains("can't be restored"), "{}", archiver.printed());

@@ -90,13 +90,16 @@ fn soak(plan: Plan, shards: u64) {
         session.insist("the ballast is written", workloads::fill);
     }
     session.insist("the first keys are written", workloads::prepare);
-    session.insist("the library is written", workloads::prepare_library);
+    if plan != Plan::Migration {
+        session.insist("the library is written", workloads::prepare_library);
+    }
     if plan.has_reports() {
         session.insist("the reports are written", workloads::reports::prepare);
     }
     cluster.change_password(&mut session);
     for prefix in UNGROUPED {
-        cluster.operate(cluster.nodes.verb(&["groups", "forbid", prefix]));
+        let forbid = cluster.oldest_verb(&["groups", "forbid", prefix]);
+        cluster.operate(forbid);
     }
 
     cluster.start_archiver();

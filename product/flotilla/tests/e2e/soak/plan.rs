@@ -63,7 +63,7 @@ impl Plan {
             Self::Everything => vec![workloads::all(), strangers::all(), recorders(2, 1)],
             Self::Chaos => vec![workloads::never_refused(), recorders(6, 0)],
             Self::Upgrade => {
-                vec![workloads::light(), workloads::reports::workloads(15), recorders(4, 1)]
+                vec![workloads::light(), workloads::of_level_5(), recorders(4, 1)]
             }
             Self::Migration => vec![workloads::light(), recorders(4, 1)],
         };

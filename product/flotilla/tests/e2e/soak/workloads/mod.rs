@@ -94,9 +94,13 @@ pub(super) fn light() -> Vec<Workload> {
         vec![auditor(10)],
         search::workloads(),
         vec![documents::workload(15)],
-        library::workloads(),
     ];
     lists.into_iter().flatten().collect()
+}
+
+/// The further workloads of an upgrade, whose documents and indexes need feature level 5.
+pub(super) fn of_level_5() -> Vec<Workload> {
+    reports::workloads(15).into_iter().chain(library::workloads()).collect()
 }
 
 fn auditor(pauses: u32) -> Workload {

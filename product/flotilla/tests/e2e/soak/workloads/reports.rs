@@ -29,7 +29,7 @@ const PHRASES_PER_SECTION: usize = 14;
 /// The number of edits of each editor.
 type Totals = [i64; EDITORS.len()];
 
-pub(in crate::soak) fn workloads(pauses: u32) -> Vec<Workload> {
+pub(super) fn workloads(pauses: u32) -> Vec<Workload> {
     let workload = |editor: usize| {
         Workload::new(EDITORS[editor], pauses, move |session, ledger| edit(session, ledger, editor))
     };
