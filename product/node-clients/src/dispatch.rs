@@ -273,7 +273,8 @@ impl Clients {
         }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let client = &mut caller.client;
-        if runs_alone(spec) && client.pending() > 0 {
+        // Behind a barrier, all replies are complete.
+        if runs_alone(spec) && client.pending() > 0 && !client.has_barrier() {
             return Start::Wait(Wait::Replies);
         }
         match spec.route {
@@ -355,6 +356,12 @@ fn check_node(
 ) -> NodeCheck {
     if caller.is_paused(spec) {
         return NodeCheck::Wait(Wait::Pause);
+    }
+    // Only subscriptions may change behind a barrier (`pubsub/waiters.rs`).
+    if caller.client.has_barrier()
+        && !matches!(spec.route, Route::Subscribe(_) | Route::Unsubscribe(_))
+    {
+        return NodeCheck::Wait(Wait::Replies);
     }
     if let Some(error) = caller.refusal(spec, facts.last_now.time) {
         return reject(caller, spec, error);

@@ -6,6 +6,7 @@ use flotilla_shard::ShardId;
 
 use super::{world_of_one_shard, world_of_two_shards};
 use crate::clock::{MILLI, Micros, SECOND};
+use crate::cluster::Loss;
 use crate::scenarios::conversation::{Conversation, key_in};
 use crate::wait::await_leader;
 use crate::world::World;
@@ -43,6 +44,25 @@ fn numbers(count: usize) -> Vec<String> {
 
 fn both_ways(one: usize, other: usize) -> [(usize, usize); 2] {
     [(one, other), (other, one)]
+}
+
+/// Celery and Django's channels do not wait for the reply to `SUBSCRIBE`.
+#[test]
+fn subscription_counts_at_once_although_a_node_has_just_died() -> Result<(), String> {
+    let world = &mut world_of_one_shard()?;
+    let dead = await_leader(world, ShardId(1))?;
+    let listener = subscriber(world, (dead + 1) % 3, &[])?;
+    let publisher = Conversation::open(world, (dead + 2) % 3)?;
+    world.cluster.process_ends(dead, Loss::Nothing);
+    world.run_for(50 * MILLI)?;
+    for command in [["SUBSCRIBE", "own"], ["UNSUBSCRIBE", "own"], ["SUBSCRIBE", "news"]] {
+        listener.send(world, &[&command]);
+        world.run_for(50 * MILLI)?;
+    }
+    publisher.ask(world, &[&["PUBLISH", "news", "result"]])?;
+    world.run_for(GIVEN_UP_WITHIN)?;
+    assert_eq!(heard(world, listener)?, ["result"]);
+    Ok(())
 }
 
 #[test]
