@@ -10,7 +10,7 @@
 //!
 //! At the moment between the two steps, each shard's index was the end of its committed log. So the
 //! reads take effect at that moment, unless a transaction is *split*: committed in its primary
-//! shard, and only prepared in another. The node then has all coordinators [pause](pause) their
+//! shard, and only prepared in another. The node then has all coordinators [pause] their
 //! commits, and makes empty cuts until the decisions have arrived.
 //!
 //! Invariants:
