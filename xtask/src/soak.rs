@@ -43,7 +43,7 @@ enum Plan {
     Chaos,
     /// A rolling upgrade from the release in FLOTILLA_LAST_RELEASE, and the way back
     Upgrade,
-    /// That release at a feature level that is no longer served, and the stop that migrates it
+    /// A migration, with a full stop, from the last release at a level that is no longer served
     Migration,
 }
 

@@ -5,8 +5,8 @@
 //! prepare: the shard locks their keys, and replies from a dry run. Then the primary shard gets its
 //! writes together with `RUN`, and its entry commits the transaction.
 //!
-//! That entry also publishes all messages and keyspace events of the transaction, in the order of
-//! its commands (P18). So while a client listens to events, each prepare reports its own.
+//! The committing entry also publishes the transaction's messages and keyspace events, in the order
+//! of its commands (P18). So while a client listens to events, each prepare reports its events.
 //!
 //! Invariants: replies leave only after the primary shard has committed; a retry follows only an
 //! attempt that is certainly aborted.

@@ -43,7 +43,7 @@ pub(crate) enum Sender<'a> {
     Copy(&'a str),
 }
 
-/// What a transaction does with one key. Each element ends with `;`.
+/// A transaction's access to one key. Each element of the key's value ends with `;`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Access<'a> {
     /// Appends this element.

@@ -99,8 +99,8 @@ pub(super) struct Replies {
     /// Whether a [`Tail`] has some of the reply slots. `held` must not be compacted meanwhile,
     /// since the tail's ranges would not follow.
     is_cut: bool,
-    /// How many commands hold the barrier: a front reply slot that has no reply, and also holds
-    /// back pushes.
+    /// The number of waits for other nodes that keep the barrier in place. The last one to end
+    /// releases the output.
     barrier_holders: u32,
     /// The conversions that no job has taken yet.
     conversions: Vec<Conversion>,
