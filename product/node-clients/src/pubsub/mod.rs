@@ -175,8 +175,9 @@ impl PubSub {
                 env.connections.release_throttled();
             }
         }
-        env.io.notifications.recorded = self.recorded();
-        env.shards.held_replies.has_subscribers = self.recorded() != Recorded::Nothing;
+        let recorded = self.recorded();
+        env.io.notifications.recorded = recorded;
+        env.shards.held_replies.has_subscribers = recorded != Recorded::Nothing;
         let first_held = self.sessions.values().filter_map(Session::first_ticket).min();
         let first_held = first_held.unwrap_or(Ticket::NONE);
         env.shards.held_replies.release_below(first_held);

@@ -46,12 +46,9 @@ pub(super) fn admit(
     }
     let slots = ReplicaSlots(Arc::clone(&listed.slots));
     let primaries = shards.primaries(facts, io);
-    let mut others: Vec<_> = primaries.iter().map(|range| range.node).collect();
-    others.retain(|node| *node != facts.me);
-    others.sort_unstable();
-    others.dedup();
+    let mut others = primaries.iter().map(|range| range.node).filter(|node| *node != facts.me);
     // The map names such a node's plain port, which sends all keys.
-    if !slots.is_whole() && others.iter().any(|node| cluster_address(facts, io, *node).is_none()) {
+    if !slots.is_whole() && others.any(|node| cluster_address(facts, io, node).is_none()) {
         return Err(PRIMARY_WITHOUT_PORT);
     }
     Ok(slots)
