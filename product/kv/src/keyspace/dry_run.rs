@@ -22,7 +22,7 @@ use super::item::ItemView;
 use super::observers::Observers;
 use super::rollback_check::RollbackCheck;
 use super::slot_table::SlotTable;
-use super::{BEFORE_ANY_EXPIRY_MS, DATABASES, Keyspace, TableId};
+use super::{BEFORE_ANY_EXPIRY_MS, Keyspace, TableId};
 use crate::values::Owned;
 
 /// A key as locks name it: its slot and its hash. One lock therefore covers the key in all
@@ -111,7 +111,7 @@ impl Keyspace {
 
     /// The items that a lock identifier covers, in all databases, each with its table.
     fn items_at(&self, (slot, hash): LockedKey) -> impl Iterator<Item = (TableId, ItemView<'_>)> {
-        let tables = (0..DATABASES).map(move |database| TableId::new(slot, database));
+        let tables = (0..self.slots.databases()).map(move |database| TableId::new(slot, database));
         let found = tables.filter_map(|at| Some((at, self.slots.get(at)?)));
         found.flat_map(move |(at, table)| {
             table.with_hash(&self.hasher, hash).map(move |item| (at, item))

@@ -1,7 +1,7 @@
 //! The tables of all slots and databases, in pages that are allocated on first use.
 //!
 //! A shard has a table (`slot_table.rs`) for each of the 16384 slots in each of 16 databases, but
-//! uses few of them. So a page holds the tables of 64 neighbouring slots, and a table without a
+//! uses few of them. So a page holds the tables of 8 neighbouring slots, and a table without a
 //! page counts as empty. A page stays until its database is flushed.
 //!
 //! In this file, a `database` is always a table number (`databases.rs`).
@@ -15,8 +15,8 @@ use super::slot_table::SlotTable;
 use crate::hashing::KeyHasher;
 use crate::scope::SlotSet;
 
-/// Number of slots in a page.
-pub(super) const PAGE_SLOTS: usize = 64;
+/// Number of slots in a page. Keys are scattered, so in a small database each takes a whole page.
+pub(super) const PAGE_SLOTS: usize = 8;
 
 /// Number of pages of a database.
 pub(super) const PAGES: usize = SLOTS as usize / PAGE_SLOTS;
@@ -174,9 +174,14 @@ impl Slots {
 
     /// The first table from `from` on that has keys, in any database.
     pub(super) fn next_used(&self, from: TableId) -> Option<TableId> {
+        self.next_used_below(from, SLOTS)
+    }
+
+    /// Like [`Self::next_used`], among the slots below `end`.
+    pub(super) fn next_used_below(&self, from: TableId, end: u16) -> Option<TableId> {
         let mut slot = from.slot().0;
         let mut database = from.database();
-        while slot < SLOTS {
+        while slot < end {
             let number = usize::from(slot) / PAGE_SLOTS;
             let has_page = |pages: &Pages| pages[number].is_some();
             // No database has this page, so its other slots are empty too.

@@ -470,9 +470,16 @@ impl SnapshotView {
         let mut next = at.next();
         while next < TableId::END {
             let next_changed = self.cow_entries.range((next, 0)..).next().map(|(&(at, _), _)| at);
-            let used = [live.next_used(next), self.kept.next_used(next), next_changed];
-            next = used.into_iter().flatten().min().unwrap_or(TableId::END);
-            if next == TableId::END || !self.left_out.contains(next.slot()) {
+            // One of the two is mostly empty, and must not be searched to its end for each table.
+            let end = (next.slot().0 + PAGE_SLOTS as u16).min(SLOTS);
+            let used = [live, &self.kept].map(|slots| slots.next_used_below(next, end));
+            let changed = next_changed.filter(|at| at.slot().0 < end);
+            let Some(first) = used.into_iter().chain([changed]).flatten().min() else {
+                next = TableId::new(end, 0);
+                continue;
+            };
+            next = first;
+            if !self.left_out.contains(next.slot()) {
                 break;
             }
             let wanted = self.left_out.next_absent(next.slot().0);

@@ -100,3 +100,24 @@ fn limit_holds_when_values_change_their_sizes_at_full_size() {
         assert_limit_held(&mut nodes, &format!("values of {bytes} bytes"));
     }
 }
+
+#[test]
+fn few_keys_in_many_databases_take_little_memory() {
+    let nodes = cluster(128);
+    let mut wire = nodes.wire(1);
+    let used = |wire: &mut Wire| {
+        let info = wire.say("INFO memory");
+        let value = info.split_whitespace().find_map(|field| field.strip_prefix("used_memory:"));
+        value.and_then(|it| it.parse::<usize>().ok()).expect("INFO has the field")
+    };
+    let before = used(&mut wire);
+    for database in 0..16 {
+        assert_eq!(wire.say(&format!("SELECT {database}")), "OK");
+        let pairs: Vec<String> = (0..250).map(|key| format!("user:{database}:{key} x")).collect();
+        assert_eq!(wire.say(&format!("MSET {}", pairs.join(" "))), "OK");
+    }
+    // The node measures a few times a second.
+    thread::sleep(std::time::Duration::from_secs(1));
+    let grown = used(&mut wire) - before;
+    assert!((MIB..12 * MIB).contains(&grown), "{grown} bytes");
+}

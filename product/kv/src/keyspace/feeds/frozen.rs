@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use flotilla_rdb::write::KeyHeads;
-use flotilla_shard::slot_of;
+use flotilla_shard::{SLOTS, slot_of};
 
 use crate::feed::{Cursor, Page, Tag, push_item};
 use crate::keyspace::free_queue::FreeQueue;
@@ -192,9 +192,11 @@ impl FrozenKeys {
     /// Without one, moves the cursor to the end, and returns `None`.
     fn next_table(&self, keyspace: &Keyspace, cursor: &mut Cursor) -> Option<TableId> {
         let table_at = |part: u64| TableId::of_number(part.try_into().ok()?);
-        let live = table_at(cursor.part).and_then(|from| keyspace.slots.next_used(from));
         let saved = self.saved.range((cursor.part, 0, Vec::new())..).next();
-        let at = live.into_iter().chain(saved.and_then(|((part, ..), _)| table_at(*part))).min();
+        let saved = saved.and_then(|((part, ..), _)| table_at(*part));
+        let end = saved.map_or(SLOTS, |at| at.slot().0 + 1);
+        let live = table_at(cursor.part).and_then(|from| keyspace.slots.next_used_below(from, end));
+        let at = live.into_iter().chain(saved).min();
         let start_of = |at: TableId| Cursor { part: at.number().into(), ..Cursor::default() };
         *cursor = at.map_or(Cursor::END, start_of).max(*cursor);
         at
