@@ -65,7 +65,7 @@ impl Caller {
     }
 
     /// Whether a write of a closed client may start. If so, its next write may follow.
-    pub(super) fn admits_last_write(&mut self, now: Time) -> bool {
+    pub(crate) fn admits_last_write(&mut self, now: Time) -> bool {
         let is_in_time = now < self.writes_until;
         // A client that is gone has not read the replies so far.
         if is_in_time && !self.has_given_up {

@@ -45,10 +45,14 @@ impl RequestQueue {
         if now < self.not_before.max(self.disk_full_until) {
             return;
         }
+        // Joined writes have the same clients.
+        let mut of_previous = None;
         for write in self.writes.range_mut(self.sent..) {
-            if is_withdrawn(write) {
+            let verdict = of_previous.unwrap_or_else(|| is_withdrawn(write));
+            if verdict {
                 write.generation = WITHDRAWN;
             }
+            of_previous = write.joined.then_some(verdict);
         }
     }
 

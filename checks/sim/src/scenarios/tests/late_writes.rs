@@ -4,6 +4,7 @@ use flotilla_resp::Value;
 use flotilla_shard::ShardId;
 
 use super::world_of_two_shards;
+use crate::check::locks::locked;
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::scenarios::conversation::{Conversation, key_in};
 use crate::wait::await_leader;
@@ -80,6 +81,27 @@ fn node_that_wakes_up_drops_the_writes_of_closed_clients() -> Result<(), String>
 #[test]
 fn write_that_a_link_has_held_is_neither_logged_nor_resent() -> Result<(), String> {
     check_each_write(|scene| scene.world.cluster.set_cut([(scene.origin, scene.leader)]))
+}
+
+#[test]
+fn withdrawn_pop_is_not_attempted_again() -> Result<(), String> {
+    let mut scene = Scene::new()?;
+    let lists = [1, 2].map(|shard| key_in(&scene.world, ShardId(shard), "jobs"));
+    scene.ask_leader(&["RPUSH", &lists[1], "job"])?;
+    let until = scene.world.now() + 2 * PATIENCE;
+    for machine in &mut scene.world.cluster.machines {
+        machine.disk_stalled_until = until;
+    }
+    scene.client.send(&mut scene.world, &[&["BLPOP", &lists[0], &lists[1], "0.1"]]);
+    scene.world.run_for(PATIENCE)?;
+    scene.client.hang_up(&mut scene.world);
+    scene.world.run_for(4 * SECOND)?;
+    for _ in 0..100 {
+        assert_eq!(locked(scene.world.view()), None);
+        scene.world.run_for(MILLI)?;
+    }
+    assert_eq!(scene.ask_leader(&["LLEN", &lists[1]])?, Value::Integer(1));
+    Ok(())
 }
 
 #[test]
