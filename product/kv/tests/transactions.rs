@@ -566,6 +566,33 @@ fn prepared_delete_counts_an_expired_key_while_expiry_is_paused() {
     }
 }
 
+/// The first reply to a transaction of this age on `key`, behind the places that `ahead` makes.
+fn vote_behind(ahead: &[[&str; 2]], request: &str, key: &str) -> Option<String> {
+    let mut shard = Shard::new();
+    for (node, lines) in (1..).zip(ahead) {
+        shard.apply(node, lines);
+    }
+    shard.restored().replies(9, &[request, &format!("INCR {key}")]).into_iter().next()
+}
+
+#[test]
+fn transaction_with_a_timestamp_waits_only_for_older_ones() {
+    let older = ["FLOTILLA HOLD 1 1 1 9 TRY 0 @10", "INCR a"];
+    let younger = ["FLOTILLA HOLD 2 1 1 9 TRY 0 @30", "INCR a"];
+    let sequential = ["FLOTILLA HOLD 2 1 1 9 WAIT 0", "INCR b"];
+    let command = ["INCR b", "INCR c"];
+    let busy = |end: &str| Some(format!("-BUSY its keys are locked {end}"));
+    for request in ["FLOTILLA HOLD 9 1 1 9 TRY 0 @20", "FLOTILLA RUN 9 1 1 0 5 @20"] {
+        assert_eq!(vote_behind(&[older], request, "a"), None);
+        assert_eq!(vote_behind(&[older, sequential], request, "a"), None);
+        assert_eq!(vote_behind(&[younger], request, "a"), busy("since 30 "));
+        assert_eq!(vote_behind(&[older, younger], request, "a"), busy("since 30 "));
+        assert_eq!(vote_behind(&[older, sequential], request, "b"), busy(""));
+        assert_eq!(vote_behind(&[sequential, command], request, "c"), busy(""));
+        assert_eq!(vote_behind(&[younger, sequential], request, "c").as_deref(), Some("+OK "));
+    }
+}
+
 #[test]
 fn a_prepared_transaction_locks_all_its_watched_keys() {
     for key in ["a", "b"] {

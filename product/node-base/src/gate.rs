@@ -31,6 +31,8 @@ pub enum Gate {
     ControlOfAllClients,
     /// A node withdraws the writes of a client that has closed, instead of sending them late.
     WithdrawnWrites,
+    /// A transaction with a timestamp waits for locks in several shards at once.
+    LockTimestamps,
 }
 
 impl Gate {

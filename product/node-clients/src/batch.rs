@@ -2,7 +2,7 @@
 //! each change of shard (P8).
 //!
 //! A batch begins with a command over several shards, or in a pipeline that changes shards. A batch
-//! that begins with a write is one transaction, and any other is one validated read. So a pipeline
+//! with a write is one transaction, and any other is one validated read. So a pipeline
 //! of a hundred takes about as long as one command. The batch runs atomically, which clients cannot
 //! distinguish from serial execution.
 //!
@@ -46,8 +46,11 @@ pub struct Batch {
     spans_shards: bool,
     /// The total length of the requests, bytes.
     bytes: usize,
-    /// The number of reads that may still join.
-    reads_left: usize,
+    /// The number of reads.
+    reads: usize,
+    /// The most reads without a write, and the most beside one.
+    reads_max: usize,
+    logged_reads_max: usize,
     /// The slots of the commands that may wake a blocked client.
     pushed: Vec<u16>,
 }
@@ -57,13 +60,9 @@ impl Batch {
     pub fn new(client: &Client, spec: &Spec) -> Self {
         // A call of a script counts as the node's command, and may write.
         let is_write = spec.is_write() || spec.is_of_node();
-        let reads_left = match (is_write, client.expects_short_replies()) {
-            (false, true) => SHORT_READS_MAX,
-            (false, false) => READS_MAX,
-            // A tracking client must get each reply in order with the leader's invalidations (P28).
-            (true, true) if client.tracker.is_none() => READS_MAX,
-            (true, _) => 0,
-        };
+        let has_short_replies = client.expects_short_replies();
+        // A tracking client must get each reply in order with the leader's invalidations (P28).
+        let may_log_reads = has_short_replies && client.tracker.is_none();
         Self {
             requests: RequestList::new(),
             members: Vec::new(),
@@ -71,7 +70,9 @@ impl Batch {
             is_write,
             spans_shards: false,
             bytes: 0,
-            reads_left,
+            reads: 0,
+            reads_max: if has_short_replies { SHORT_READS_MAX } else { READS_MAX },
+            logged_reads_max: if may_log_reads { READS_MAX } else { 0 },
             pushed: Vec::new(),
         }
     }
@@ -88,8 +89,9 @@ impl Batch {
         self.members.push(Member::Parts(requests.len(), merge));
         self.spans_shards |= requests.iter().any(|request| request.spans_shards);
         self.bytes += requests.iter().map(|request| request.args().bytes().len()).sum::<usize>();
+        self.is_write |= spec.is_write();
         if !spec.is_write() {
-            self.reads_left = self.reads_left.saturating_sub(1);
+            self.reads += 1;
         } else if may_wake(spec) {
             self.pushed.extend(key_slots(spec, client.args()));
         }
@@ -125,7 +127,12 @@ impl Batch {
         if !self.pushed.is_empty() && spec.may_see_queue() && key_slots(spec, args).any(is_pushed) {
             return false;
         }
-        if spec.is_write() { self.is_write } else { self.reads_left > 0 }
+        match (self.is_write, spec.is_write()) {
+            (true, true) => true,
+            (true, false) => self.reads < self.logged_reads_max,
+            (false, true) => self.reads <= self.logged_reads_max,
+            (false, false) => self.reads < self.reads_max,
+        }
     }
 
     /// Whether the commands are for several shards.

@@ -21,6 +21,7 @@ use flotilla_node_shards::Shards;
 
 use crate::batch::{Batch, may_batch};
 use crate::connection::{Caller, Next, Start, Wait};
+use crate::dispatch::admits_write;
 use crate::plan::{plan_command, scan_scope};
 use crate::scripts::{NodeCalls, Suspended};
 use crate::{Backend, Clients};
@@ -124,7 +125,7 @@ impl Clients {
     /// joined, which the caller must park.
     ///
     /// Each command is admitted and planned like any other. `check_node`'s decision on the batch's
-    /// first command holds for all: only commands on keys join, and no write joins a read.
+    /// first command holds for all commands on keys, except the first write behind reads.
     fn fill_batch(
         &mut self,
         facts: &Facts,
@@ -146,6 +147,13 @@ impl Clients {
             {
                 return Some(spec);
             }
+            if spec.is_write()
+                && !batch.needs_locks()
+                && !admits_write(facts, shards, &self.connections.connection(conn)?, spec)
+            {
+                return Some(spec);
+            }
+            let client = &self.connections.get(conn)?.client;
             let plan = plan_command(facts, io, shards, client, spec);
             // A command with an immediate reply gets that reply when it starts by itself.
             let Plan::Requests(requests, merge) = plan else { return Some(spec) };

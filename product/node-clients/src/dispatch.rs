@@ -273,8 +273,7 @@ impl Clients {
         }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let client = &mut caller.client;
-        // Behind a barrier, all replies are complete.
-        if runs_alone(spec) && client.pending() > 0 && !client.has_barrier() {
+        if runs_alone(spec) && client.pending() > 0 {
             return Start::Wait(Wait::Replies);
         }
         match spec.route {
@@ -312,10 +311,7 @@ impl Clients {
             Route::Exec if client.may_execute() => self.start_transaction(facts, io, backend, conn),
             Route::Publish(_) => self.start_publishing(facts, io, conn, spec),
             Route::Subscribe(_) => self.start_subscribing(facts, conn, spec),
-            Route::Unsubscribe(kind) => {
-                let reply = self.pubsub.unsubscribe(caller, kind);
-                self.reply_locally(conn, &reply)
-            }
+            Route::Unsubscribe(_) => self.start_unsubscribing(facts, conn, spec),
             Route::Replica(verb) => self.start_for_replica(facts, io, backend, conn, verb),
             // The other subcommands are the kills, which must reach the leaders on all nodes.
             Route::Local(Local::Script(verb)) if verb != ScriptVerb::Exists => {
@@ -357,12 +353,6 @@ fn check_node(
     if caller.is_paused(spec) {
         return NodeCheck::Wait(Wait::Pause);
     }
-    // Only subscriptions may change behind a barrier (`pubsub/waiters.rs`).
-    if caller.client.has_barrier()
-        && !matches!(spec.route, Route::Subscribe(_) | Route::Unsubscribe(_))
-    {
-        return NodeCheck::Wait(Wait::Replies);
-    }
     if let Some(error) = caller.refusal(spec, facts.last_now.time) {
         return reject(caller, spec, error);
     }
@@ -371,25 +361,44 @@ fn check_node(
         return NodeCheck::TurnAway;
     }
     let Some(metadata) = stale else {
-        // While the cluster follows a Redis, only the importer's connection writes (P31). Otherwise
-        // both tokens are 0.
-        let may_write = facts.importer == caller.client.session().importer;
-        if !may_write && changes_data(&caller.client, spec) {
-            return reject(caller, spec, format!("-{READ_ONLY}\r\n").as_bytes());
-        }
-        // As in Redis, `min-replicas-to-write` refuses a write before it starts.
-        if shards.lacks_replicas && changes_data(&caller.client, spec) {
-            return reject(caller, spec, b"-NOREPLICAS Not enough good replicas to write.\r\n");
-        }
-        return NodeCheck::Run;
+        return match refusal_of_writes(facts, shards, caller) {
+            Some(error) if changes_data(&caller.client, spec) => {
+                reject(caller, spec, format!("-{error}\r\n").as_bytes())
+            }
+            _ => NodeCheck::Run,
+        };
     };
-    // Without the lease, nothing runs that changes data, so the two checks above are not needed.
+    // Without the lease, nothing runs that changes data, so the check above is not needed.
     match metadata.decide(facts, io, ConnId(caller.client.id()), caller, spec) {
         Decision::Run => NodeCheck::Run,
         Decision::Wait => NodeCheck::Wait(Wait::Metadata),
         Decision::TurnAway => NodeCheck::TurnAway,
         Decision::Reject(error) => reject(caller, spec, &error),
     }
+}
+
+/// The error that a client's writes get before they start, if any.
+#[inline(always)]
+fn refusal_of_writes(facts: &Facts, shards: &Shards, caller: &Caller) -> Option<&'static str> {
+    // While the cluster follows a Redis, only the importer's connection writes (P31). Otherwise
+    // both tokens are 0.
+    if facts.importer != caller.client.session().importer {
+        return Some(READ_ONLY);
+    }
+    // As in Redis, for `min-replicas-to-write`.
+    shards.lacks_replicas.then_some("NOREPLICAS Not enough good replicas to write.")
+}
+
+/// Whether [`check_node`] would surely let a write run, given that it has just let a read run.
+pub(crate) fn admits_write(
+    facts: &Facts,
+    shards: &Shards,
+    caller: &Connection<'_>,
+    spec: &Spec,
+) -> bool {
+    !caller.is_paused(spec)
+        && !caller.has_ended()
+        && refusal_of_writes(facts, shards, caller).is_none()
 }
 
 /// Answers a command with an error. A rejected `EXEC` discards its transaction, and so its watch.
@@ -582,6 +591,7 @@ fn runs_alone(spec: &Spec) -> bool {
                 | Local::Config(ConfigVerb::Set | ConfigVerb::Rewrite)
                 | Local::BgSave
                 | Local::LastSave
+                | Local::Reset
                 | Local::Save
                 | Local::Shutdown
         ),

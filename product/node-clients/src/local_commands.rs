@@ -46,6 +46,7 @@ impl Clients {
         {
             return Start::Wait(why);
         }
+        let pubsub_version = self.pubsub.version();
         let Some((change, reply)) = self.answer_local(facts, io, backend, conn, spec, now) else {
             return Start::Done;
         };
@@ -73,11 +74,13 @@ impl Clients {
             self.await_stop(facts, io, backend, conn);
             return Start::Done;
         }
+        // `RESET` and `CONFIG SET`, which run alone, may change what other nodes count or publish.
+        let awaits_peers = self.await_peers(facts, conn, pubsub_version);
         self.complete_local(conn, change.client, &reply);
         if change.ends_watch {
             self.end_watch(facts, backend.requests, conn);
         }
-        Start::Done
+        if awaits_peers { self.end_run(conn, None) } else { Start::Done }
     }
 
     /// Completes a `CONFIG SET` as the command that stores the eviction policy in the meta shard.

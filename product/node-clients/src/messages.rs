@@ -1,6 +1,7 @@
-//! Starts `PUBLISH` and `SUBSCRIBE`, and gives [`pubsub`](super::pubsub) its share of each turn.
+//! Starts `PUBLISH`, `SUBSCRIBE` and `UNSUBSCRIBE`, and gives [`pubsub`](super::pubsub) its share
+//! of each turn.
 //!
-//! The replies of both commands may wait for other nodes, and the client's next command waits for
+//! The replies of these commands may wait for other nodes, and the client's next command waits for
 //! those replies. So the commands of one kind that a client has pipelined start as one run, and
 //! share that wait.
 
@@ -85,6 +86,38 @@ impl Clients {
         self.end_run(conn, next)
     }
 
+    /// Starts a run of `UNSUBSCRIBE` and its variants. The client has no open command.
+    pub(super) fn start_unsubscribing(
+        &mut self,
+        facts: &Facts,
+        conn: ConnId,
+        spec: &'static Spec,
+    ) -> Start {
+        let version = self.pubsub.version();
+        let mut next = Some(spec);
+        while let Some(Route::Unsubscribe(kind)) = next.map(|spec| spec.route) {
+            let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+            let reply = self.pubsub.unsubscribe(caller, kind);
+            if !caller.client.has_barrier() && !self.await_peers(facts, conn, version) {
+                return self.reply_locally(conn, &reply);
+            }
+            _ = self.reply_locally(conn, &reply);
+            next = self.next_of_run(facts, conn);
+        }
+        self.end_run(conn, next)
+    }
+
+    /// Holds back a client's output until all nodes know what its command has changed since this
+    /// [`PubSub::version`]. Returns whether the client waits; the caller must then end its run.
+    pub(super) fn await_peers(&mut self, facts: &Facts, conn: ConnId, version: u64) -> bool {
+        let must_wait = self.pubsub.version() != version && self.pubsub.is_ordered();
+        if must_wait {
+            self.hold_output(conn);
+            self.pubsub.await_round(facts, conn);
+        }
+        must_wait
+    }
+
     fn hold_output(&mut self, conn: ConnId) {
         if let Some(caller) = self.connections.get_mut(conn) {
             caller.client.hold_output();
@@ -107,7 +140,7 @@ impl Clients {
     }
 
     /// Makes a client's later commands wait for its run. `next` is decoded already.
-    fn end_run(&mut self, conn: ConnId, next: Option<&'static Spec>) -> Start {
+    pub(super) fn end_run(&mut self, conn: ConnId, next: Option<&'static Spec>) -> Start {
         if let Some(caller) = self.connections.get_mut(conn) {
             caller.client.pause_pipeline();
         }

@@ -47,6 +47,14 @@ impl Clients {
         backend: &mut Backend<'_>,
         conn: ConnId,
     ) -> Start {
+        let queued = self.connections.get(conn).and_then(|caller| caller.client.queued());
+        let overtakes_subscriber = queued.unwrap_or_default().iter().any(|command| {
+            let Route::Publish(kind) = command.spec.route else { return false };
+            self.pubsub.awaits_subscriber(facts, &message_of(kind, command.args.as_args()))
+        });
+        if overtakes_subscriber {
+            return Start::Wait(Wait::Capacity);
+        }
         if let Some(why) = self.answer_ahead(facts, io, backend, conn) {
             return Start::Wait(why);
         }

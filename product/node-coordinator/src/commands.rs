@@ -32,6 +32,8 @@ pub struct Commands {
     pub(super) deadline: Time,
     /// Whether the next attempt locks one shard at a time, ascending, and so may wait for locks.
     pub(super) is_sequential: bool,
+    /// The number of attempts with a timestamp that a shard has refused.
+    pub(super) refusals: u32,
     /// Whether the commands lock all data shards.
     pub is_exclusive: bool,
     /// The number of attempts to read without locks that have failed because a key has changed
@@ -75,6 +77,7 @@ impl Commands {
             deadline: facts.request_deadline(),
             map_epoch: facts.map_epoch(),
             is_sequential: false,
+            refusals: 0,
             is_exclusive: false,
             failed_reads: 0,
             scripts: ScriptInput::default(),

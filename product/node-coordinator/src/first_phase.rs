@@ -11,9 +11,11 @@
 //! | on [borrowed](super::at_origin) values | all shards | secondary shards with writes | `RUN` |
 //! | at [home](super::home) | shards that lend values | shards with further keys | the call |
 //!
-//! There are no deadlocks, because a transaction waits only in a shard above all shards where it
-//! holds locks. The first attempt asks the shards in parallel, and none waits. If one is busy, the
-//! coordinator releases all locks, and the next attempt asks one shard at a time, ascending.
+//! The first attempt asks the shards in parallel. That can't deadlock: an attempt that is split by
+//! key has a timestamp, and waits only for older such attempts (wait-die); any other does not wait.
+//! If the shards keep refusing, the coordinator releases all locks, and the next attempt asks one
+//! shard at a time, ascending. That attempt waits only in a shard above all those where it holds
+//! locks.
 //!
 //! Invariants: `locked <= asked <= to_lock.len()`; the primary shard is asked to commit only while
 //! all locks are held; a decision never changes.
@@ -25,7 +27,7 @@
 use flotilla_kv::execute::home_call::ShardDumps;
 use flotilla_kv::rare::Branch;
 use flotilla_kv::{ArgsBuf, TransactionId, WatchCheck};
-use flotilla_node_requests::commands::{Hold, Locking, Run};
+use flotilla_node_requests::commands::{Hold, Locking, Run, with_timestamp};
 use flotilla_node_requests::{ReplyKind, ShardReply};
 use flotilla_shard::ShardId;
 
@@ -48,6 +50,8 @@ pub(super) struct FirstPhase {
     refused: Vec<ShardId>,
     /// Shards that may wait for locked keys are asked one at a time.
     locking: Locking,
+    /// The age by which the shards decide whether a parallel attempt may wait.
+    timestamp: Option<u64>,
     /// Whether all participants may hold locks, also those that this round has not asked.
     all_may_hold_locks: bool,
     /// The decision if the attempt ended now.
@@ -87,6 +91,11 @@ impl FirstPhase {
         Self::new(id, primary, secondaries.to_vec(), may_wait)
     }
 
+    /// Lets a parallel attempt wait for older ones.
+    pub(super) fn with_timestamp(self, timestamp: u64) -> Self {
+        Self { timestamp: (self.locking == Locking::Try).then_some(timestamp), ..self }
+    }
+
     /// An attempt that first locks the keys in all of `shards`, ascending.
     pub(super) fn new(
         id: TransactionId,
@@ -104,6 +113,7 @@ impl FirstPhase {
             locked: 0,
             refused: Vec::new(),
             locking: if is_sequential { Locking::Wait } else { Locking::Try },
+            timestamp: None,
             all_may_hold_locks: false,
             decision: Decision::Abort,
             results: ShardDumps::new(),
@@ -236,13 +246,26 @@ impl FirstPhase {
 
     /// The `HOLD` command, which also checks a watch.
     pub(super) fn hold(&self, watch: WatchCheck) -> ArgsBuf {
-        Hold { id: self.id, primary: self.primary, locking: self.locking, watch }.encode()
+        self.stamp(
+            Hold { id: self.id, primary: self.primary, locking: self.locking, watch }.encode(),
+        )
     }
 
     /// The `RUN` command, which also checks a watch.
     pub(super) fn run(&self, watch: WatchCheck) -> ArgsBuf {
         assert!(self.is_locked(), "the primary commits only after all locks are held");
-        Run { id: self.id, watch, secondaries: &self.secondaries }.encode()
+        self.stamp(Run { id: self.id, watch, secondaries: &self.secondaries }.encode())
+    }
+
+    fn stamp(&self, request: ArgsBuf) -> ArgsBuf {
+        match self.timestamp {
+            Some(timestamp) => with_timestamp(request, timestamp),
+            None => request,
+        }
+    }
+
+    pub(super) fn has_timestamp(&self) -> bool {
+        self.timestamp.is_some()
     }
 
     pub(super) fn id(&self) -> TransactionId {

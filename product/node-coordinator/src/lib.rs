@@ -76,7 +76,7 @@ use flotilla_shard::ShardId;
 
 use self::transfer::Transfer;
 pub use at_origin::ComputationJob;
-use batching::BatchKey;
+use batching::{BatchKey, BatchQueue};
 pub use commands::{Commands, FetchedReplies, shards_of};
 use cut::{CommitPause, Cuts};
 use loans::Sizes;
@@ -95,7 +95,7 @@ pub struct Coordinator {
     /// The work in progress, by numbers from [`Requests::next_number`].
     work: WorkMap,
     /// Commands that wait for this node's transaction on the same keys, and have no number yet.
-    waiting: BTreeMap<BatchKey, VecDeque<Commands>>,
+    waiting: BTreeMap<BatchKey, BatchQueue>,
     /// The move of keys that this node drives. Each of its requests has a number of its own.
     transfer: Option<Box<Transfer>>,
     /// The outcome of the move that has just ended, for [`Coordinator::take_move_result`].
@@ -110,6 +110,8 @@ pub struct Coordinator {
     recovery: Recovery,
     /// The latest time that a script on this node may have seen, in microseconds.
     script_clock_micros: u64,
+    /// The timestamps of transactions are this far ahead of the node's monotonic clock.
+    timestamp_offset_micros: u64,
 }
 
 /// The lower layers that the coordinator uses, and the effects that it asks of the higher ones.

@@ -17,7 +17,9 @@ use flotilla_kv::Publication;
 use flotilla_kv::publications::{publish, read_report, report_events};
 use flotilla_node_base::gate::Gate;
 use flotilla_node_requests::shard_reply::KEYS_MOVED;
-use flotilla_node_requests::{CoordinatorRequest, Request, RequestKind, ShardReply, errors};
+use flotilla_node_requests::{
+    CoordinatorRequest, ReplyKind, Request, RequestKind, ShardReply, errors,
+};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
@@ -26,10 +28,15 @@ use super::cut::Commit;
 use super::first_phase::{FirstPhase, Step};
 use super::{Commands, Coordinator, CoordinatorEnv, Effect, Outgoing, shards_of};
 
+/// After this many refused attempts with a timestamp, a transaction locks one shard at a time.
+const REFUSALS_MAX: u32 = 3;
+
 /// A client's transaction and the progress of its current attempt.
 #[derive(Debug)]
 pub struct Transaction {
     attempt: FirstPhase,
+    /// The start of the attempt.
+    begun_at: Time,
     pub(super) commands: Commands,
     /// The requests of all clients of the batch, kept for a retry.
     parts: Vec<Part>,
@@ -64,7 +71,7 @@ impl Transaction {
         parts: Vec<Part>,
         results: Option<Results>,
     ) -> Self {
-        Self { attempt, commands, parts, results, events: BTreeMap::new() }
+        Self { attempt, begun_at: Time(0), commands, parts, results, events: BTreeMap::new() }
     }
 
     /// Asks a secondary shard to prepare.
@@ -180,7 +187,11 @@ impl Coordinator {
         if commands.are_outdated(env.facts) {
             return env.fail(commands, KEYS_MOVED);
         }
-        let attempt = FirstPhase::split(env.new_attempt_id(), shards, commands.is_sequential);
+        let mut attempt = FirstPhase::split(env.new_attempt_id(), shards, commands.is_sequential);
+        if env.facts.has(Gate::LockTimestamps) {
+            attempt =
+                attempt.with_timestamp(env.facts.last_now.time.0 + self.timestamp_offset_micros);
+        }
         commands.reset();
         self.begin_transaction(env, Transaction::new(attempt, commands, parts, None));
     }
@@ -192,6 +203,7 @@ impl Coordinator {
         mut transaction: Transaction,
     ) {
         let number = transaction.attempt.number();
+        transaction.begun_at = env.facts.last_now.time;
         let step = transaction.attempt.advance();
         self.work.insert(number, transaction);
         self.take_step(env, number, step);
@@ -204,10 +216,38 @@ impl Coordinator {
         number: u64,
         reply: ShardReply<'_>,
     ) {
-        if let Some(transaction) = self.work.get_mut::<Transaction>(number) {
-            let step = transaction.attempt.on_reply(reply);
+        let Some(transaction) = self.work.get_mut::<Transaction>(number) else { return };
+        let step = transaction.attempt.on_reply(reply);
+        let may_retry =
+            transaction.attempt.has_timestamp() && transaction.commands.refusals < REFUSALS_MAX;
+        if reply.kind == ReplyKind::Busy && may_retry {
+            self.retry_in_parallel(env, number, reply);
+        } else {
             self.take_step(env, number, step);
         }
+    }
+
+    /// Releases all locks, and retries with a new timestamp. A sequential attempt would be safe
+    /// too, but would make the shards refuse all later parallel ones on its keys in turn.
+    fn retry_in_parallel(
+        &mut self,
+        env: &mut CoordinatorEnv<'_>,
+        number: u64,
+        refusal: ShardReply<'_>,
+    ) {
+        let Transaction { attempt, mut commands, parts, begun_at, .. } =
+            self.end_transaction(env, number);
+        assert!(attempt.is_aborted(), "commands that may have committed never run again");
+        commands.refusals += 1;
+        commands.requests = parts.into_iter().map(|part| part.request).collect();
+        let Some(younger) = refusal.younger_timestamp() else {
+            // The read of the whole shard waits for the locks that exist now.
+            return self.delay(env, refusal.shard, commands, Self::begin_split);
+        };
+        // As with Lamport's clocks, a node that lags catches up.
+        let caught_up = (younger + 1).saturating_sub(begun_at.0);
+        self.timestamp_offset_micros = self.timestamp_offset_micros.max(caught_up);
+        self.begin_split(env, commands);
     }
 
     /// Stores a shard's reply to one of the transaction's commands.

@@ -8,7 +8,7 @@
 
 use flotilla_kv::execute::transaction_commands;
 pub use flotilla_kv::execute::transaction_commands::{
-    Finish, Hold, Locking, Run, close, mark, resolve, unwatch, watch,
+    Finish, Hold, Locking, Run, close, mark, resolve, unwatch, watch, with_timestamp,
 };
 pub use flotilla_kv::internal::{last_id, versions};
 use flotilla_kv::{ArgsBuf, WatchCheck};

@@ -119,6 +119,11 @@ impl<'a> ShardReply<'a> {
         is_error(self.bytes)
     }
 
+    /// The timestamp of the younger transaction that a [`ReplyKind::Busy`] names, if any.
+    pub fn younger_timestamp(self) -> Option<u64> {
+        last_number(self.bytes)
+    }
+
     /// The message, if a lender could not store the values that a call has changed.
     pub fn lost_result(self) -> Option<&'a str> {
         if self.bytes != RESULT_NOT_STORED {

@@ -184,10 +184,10 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "flotilla|hold",
-        arity: 8,
+        arity: -8,
         summary: "Locks keys for a cross-shard transaction and returns the replies to its \
                   commands.",
-        syntax: "node incarnation number home WAIT|TRY client",
+        syntax: "node incarnation number home WAIT|TRY client [@timestamp]",
         complexity: "That of the commands it holds keys for",
         ..TRANSACTION
     },
@@ -274,7 +274,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         name: "flotilla|run",
         arity: -6,
         summary: "Commits a cross-shard transaction.",
-        syntax: "node incarnation number client [shard ...]",
+        syntax: "node incarnation number client [shard ...] [@timestamp]",
         complexity: "O(N) in the number of shards",
         run: Run::Write(two_phase::run),
         ..TRANSACTION

@@ -17,7 +17,7 @@
 //! | `UNTOUCHED node incarnation watch`, and the same for `ATTEMPT` | [`untouched`], [`attempt`] |
 //!
 //! An `id` is three decimal words: node, incarnation and number. A `watch` is the one word of a
-//! [`WatchCheck`].
+//! [`WatchCheck`]. `HOLD … TRY` and `RUN` may end with `@timestamp` ([`with_timestamp`]).
 
 use flotilla_shard::ShardId;
 
@@ -123,8 +123,24 @@ impl Run<'_> {
 
     /// Parses the secondaries of a `RUN`; [`id_in`] and [`watcher_in`] parse the other arguments.
     pub(crate) fn secondaries_in(args: Args<'_>) -> Option<Vec<u32>> {
-        (Self::SECONDARIES_AT..args.len()).map(|at| shard_at(args, at)).collect()
+        let end = args.len() - usize::from(timestamp_in(args).is_some());
+        (Self::SECONDARIES_AT..end).map(|at| shard_at(args, at)).collect()
     }
+}
+
+/// Gives a `HOLD` or a `RUN` its transaction's timestamp. The request then waits for locked keys,
+/// but only behind older transactions; otherwise the shard replies `BUSY`.
+pub fn with_timestamp(mut request: ArgsBuf, timestamp: u64) -> ArgsBuf {
+    request.push(format!("@{timestamp}").as_bytes());
+    request
+}
+
+/// The timestamp of a `HOLD` or a `RUN` that has one.
+pub(crate) fn timestamp_in(args: Args<'_>) -> Option<u64> {
+    if !Internal::Hold.matches(args) && !Internal::Run.matches(args) {
+        return None;
+    }
+    str::from_utf8(args.iter().last()?.strip_prefix(b"@")?).ok()?.parse().ok()
 }
 
 /// The decision of two-phase commit. The shard applies or discards the prepared commands, and

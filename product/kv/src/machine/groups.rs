@@ -41,9 +41,10 @@ use super::locks::locks_of;
 use super::moves::is_of_move;
 use super::scripts::has_scripts;
 use super::trial::awaits_verdict;
+use crate::args::Args;
 use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin, WITHDRAWN};
 use crate::execute::home_call::{HomeCall, HomeReply, RESULT_NOT_STORED, is_home_call, may_wait};
-use crate::execute::transaction_commands::{Finish, Hold, Locking, begun_by};
+use crate::execute::transaction_commands::{Finish, Hold, Locking, begun_by, timestamp_in};
 use crate::keyspace::{Keyspace, LOOKED_AT};
 use crate::level::Gate;
 use crate::session::Position;
@@ -133,10 +134,8 @@ impl Execution<'_> {
             // No other place needs the group's keys, and the group need not wait for the next
             // entry.
             self.run_group(group, LockRequest { place, locks }, Some(sender), sink);
-        } else if Hold::of(group[0].args).is_some_and(|hold| hold.locking != Locking::Wait) {
-            // A transaction may wait only in a shard above all those where it holds locks, or two
-            // transactions could deadlock. Each request says whether it may wait.
-            self.reply_to_group(group, |out| encode::error(out, BUSY), sink);
+        } else if let Some(refusal) = self.refusal_to_wait(group[0].args, &locks) {
+            self.reply_to_group(group, |out| encode::error(out, &refusal), sink);
         } else if is_home_call(group[0].args) && !may_wait(group[0].args) {
             // The same rule for a call, whose coordinator expects another format of reply.
             self.reply_to_group(group, |out| HomeReply::Busy(Vec::new()).write_to(out), sink);
@@ -157,6 +156,28 @@ impl Execution<'_> {
                 .lock_queue_mut()
                 .add(place, QueuedGroup { locks, state, group });
         }
+    }
+
+    /// The error for a `HOLD` or a `RUN` whose wait for these locks could deadlock.
+    ///
+    /// A transaction with a timestamp waits only for older ones that have a timestamp too. The
+    /// error names the youngest. Any other transaction may wait only in a shard above all those
+    /// where it holds locks, and its request says whether that is so.
+    fn refusal_to_wait(&self, request: Args<'_>, locks: &LockSet) -> Option<Vec<u8>> {
+        let Some(own) = timestamp_in(request).zip(begun_by(request)) else {
+            return Hold::of(request)
+                .filter(|it| it.locking != Locking::Wait)
+                .map(|_| BUSY.to_vec());
+        };
+        let mut youngest = own;
+        for (id, place) in self.state.lock_queue()?.transactions_before(locks) {
+            let first = Chunk::validated(&place.group).commands().next();
+            let Some(timestamp) = first.and_then(|command| timestamp_in(command.args)) else {
+                return Some(BUSY.to_vec());
+            };
+            youngest = youngest.max((timestamp, id));
+        }
+        (youngest > own).then(|| [BUSY, format!(" since {}", youngest.0).as_bytes()].concat())
     }
 
     /// Executes a further request of a transaction that has a place in the lock queue. The request

@@ -195,6 +195,23 @@ impl LockQueue {
             || locks.keys.iter().any(|key| self.by_key.get(key).is_some_and(has_one))
     }
 
+    /// The places of the transactions for which a new group with these locks would wait, directly
+    /// or behind other waiters. May have further ones.
+    pub(crate) fn transactions_before(
+        &self,
+        locks: &LockSet,
+    ) -> impl Iterator<Item = (TransactionId, &QueuedGroup)> {
+        let queues = locks.keys.iter().filter_map(|key| self.by_key.get(key)).chain([&self.whole]);
+        let conflicting: BTreeSet<u64> = queues.flat_map(|it| it.0.iter().copied()).collect();
+        let is_command =
+            |it: &u64| self.place(*it).is_some_and(|it| it.state == State::Waits(None));
+        // A waiting command may in turn wait for any transaction.
+        let is_any = locks.whole || conflicting.iter().any(is_command);
+        let ahead =
+            self.by_transaction.iter().filter(move |it| is_any || conflicting.contains(it.1));
+        ahead.filter_map(|(id, number)| Some((*id, self.place(*number)?)))
+    }
+
     /// The number of the next place, in the entry at `index`.
     pub(crate) fn next(&self, index: u64) -> u64 {
         let last = self.places.last_key_value().map_or(0, |(last, _)| last + 1);

@@ -15,6 +15,7 @@ use flotilla_kv::command::Spec;
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_node_base::event::Now;
 use flotilla_node_base::options::Options;
+use flotilla_resp::{Limits, RequestDecoder};
 
 use super::admission::no_room;
 use super::{Client, Queued};
@@ -200,6 +201,21 @@ impl Client {
     /// All bytes that have arrived.
     pub(crate) fn received_bytes(&self) -> u64 {
         self.received_bytes
+    }
+
+    /// Copies of the current command, and of the whole requests in the next `bytes` of the input.
+    pub(crate) fn peek(&self, bytes: usize) -> impl Iterator<Item = ArgsBuf> {
+        let input = self.buffer.get(self.start..).unwrap_or_default();
+        let mut rest = input.get(..bytes).unwrap_or(input);
+        let mut decoder = RequestDecoder::new(Limits::default());
+        let later = std::iter::from_fn(move || {
+            let request = decoder.decode(rest).ok()??;
+            let args = ArgsBuf::from_slices(&request.args().collect::<Vec<_>>());
+            rest = rest.get(request.consumed()..)?;
+            Some(args)
+        });
+        let current = (self.args().bytes().len() <= bytes).then(|| self.args().into());
+        current.into_iter().chain(later)
     }
 
     /// Bytes that arrived and are not decoded yet.

@@ -99,9 +99,8 @@ pub(super) struct Replies {
     /// Whether a [`Tail`] has some of the reply slots. `held` must not be compacted meanwhile,
     /// since the tail's ranges would not follow.
     is_cut: bool,
-    /// The number of waits for other nodes that keep the barrier in place. The last one to end
-    /// releases the output.
-    barrier_holders: u32,
+    /// Whether the front reply slot is a barrier, which has no reply and also holds back pushes.
+    has_barrier: bool,
     /// The conversions that no job has taken yet.
     conversions: Vec<Conversion>,
 }
@@ -138,7 +137,7 @@ impl Replies {
 
     /// Appends a push message, which waits for a barrier, but not for outstanding replies.
     pub(super) fn push_out_of_band(&mut self, protocol: Protocol, resp3: &[u8]) {
-        if self.has_barrier() {
+        if self.has_barrier {
             self.push(protocol, resp3);
         } else {
             write_as(protocol.into(), resp3, &mut self.ready);
@@ -146,34 +145,29 @@ impl Replies {
     }
 
     /// Holds back all later replies and pushes. No reply may be outstanding: such a command starts
-    /// only after its client's earlier commands, or joins their barrier.
+    /// only after its client's earlier commands.
     pub(super) fn set_barrier(&mut self) {
-        if !self.has_barrier() {
-            assert!(self.places.is_empty(), "a barrier is the front place");
-            self.defer(Encoding::Silent, TimedCommand::default());
-        }
-        self.barrier_holders += 1;
+        assert!(self.places.is_empty(), "a barrier is the front place");
+        self.defer(Encoding::Silent, TimedCommand::default());
+        self.has_barrier = true;
     }
 
-    /// Ends one command's hold on the barrier. Returns whether that has released the output.
-    pub(super) fn lift_barrier(&mut self) -> bool {
-        let is_last = self.barrier_holders == 1;
-        self.barrier_holders = self.barrier_holders.saturating_sub(1);
-        if is_last {
+    /// Releases the output behind the barrier.
+    pub(super) fn lift_barrier(&mut self) {
+        if std::mem::take(&mut self.has_barrier) {
             // The barrier's encoding is silent, so the client never sees this reply.
             self.fill(self.first, encode::OK);
         }
-        is_last
     }
 
     /// Whether the front reply slot is a barrier.
     pub(super) fn has_barrier(&self) -> bool {
-        self.barrier_holders > 0
+        self.has_barrier
     }
 
     /// The bytes behind the barrier, if there is one.
     pub(super) fn barred_bytes(&self) -> usize {
-        if self.has_barrier() { self.held_live } else { 0 }
+        if self.has_barrier { self.held_live } else { 0 }
     }
 
     /// Appends bytes that are identical in both protocols. They wait for nothing, not even a

@@ -187,14 +187,8 @@ impl Client {
 
     /// Ends [`Client::hold_output`], and a pause of the pipeline.
     pub(crate) fn release_output(&mut self) {
-        if self.replies.lift_barrier() {
-            self.resume_pipeline(EXPECTED_INITIAL_BYTES);
-        }
-    }
-
-    /// Ends a pause of the pipeline, while the output stays held back.
-    pub(crate) fn resume_behind_barrier(&mut self) {
-        self.resume_pipeline(EXPECTED_MIN_BYTES);
+        self.replies.lift_barrier();
+        self.resume_pipeline(EXPECTED_INITIAL_BYTES);
     }
 
     /// Whether [`Client::hold_output`] holds back the output.

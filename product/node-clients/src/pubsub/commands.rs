@@ -46,12 +46,11 @@ impl PubSub {
     ) -> Vec<u8> {
         let topic = topic_of(kind);
         let mut reply = Vec::new();
-        for name in names_in(caller.client.args()) {
+        for subscription in subscriptions_in(kind, caller.client.args()) {
             if caller.subscriptions.all().len() >= SUBSCRIPTIONS_MAX {
                 encode::error(&mut reply, TOO_MANY);
                 break;
             }
-            let subscription = (topic, name);
             // The Sentinel port has its own events, and no messages of applications.
             if caller.subscriptions.insert(&subscription)
                 && caller.client.port_kind() != PortKind::Sentinel
@@ -68,20 +67,20 @@ impl PubSub {
         let conn = ConnId(caller.client.id());
         let topic = topic_of(kind);
         let mut reply = Vec::new();
-        let mut names = names_in(caller.client.args());
+        let mut names = subscriptions_in(kind, caller.client.args());
         // A command without names means all subscriptions of its topic.
         if names.is_empty() {
             let of_topic = caller.subscriptions.all().iter().filter(|(of, _)| *of == topic);
-            names.extend(of_topic.map(|(_, name)| name.clone()));
+            names.extend(of_topic.cloned());
         }
         // As in Redis, a client without such subscriptions gets one confirmation with a null name.
         if names.is_empty() {
             return confirm(caller, topic, "unsubscribe", None);
         }
-        for name in names {
-            let subscription = (topic, name);
+        for subscription in names {
             if caller.subscriptions.remove(&subscription) {
                 self.remove(conn, &subscription);
+                self.version += u64::from(caller.client.port_kind() != PortKind::Sentinel);
             }
             reply.extend(confirm(caller, topic, "unsubscribe", Some(&subscription.1)));
         }
@@ -90,6 +89,8 @@ impl PubSub {
 
     /// Cancels all subscriptions of a client, for `RESET`.
     pub(crate) fn unsubscribe_all(&mut self, caller: &mut Caller) {
+        let is_counted = caller.client.port_kind() != PortKind::Sentinel;
+        self.version += u64::from(is_counted && caller.subscriptions.has_any());
         caller.client.set_subscription_counts([0; 3]);
         self.remove_all(ConnId(caller.client.id()), &std::mem::take(&mut caller.subscriptions));
     }
@@ -177,8 +178,9 @@ fn topic_of(kind: SubscriptionKind) -> Topic {
     }
 }
 
-fn names_in(args: Args<'_>) -> Vec<Vec<u8>> {
-    args.iter().skip(1).map(<[u8]>::to_vec).collect()
+/// The subscriptions that a `SUBSCRIBE`, an `UNSUBSCRIBE` or a variant names.
+pub(super) fn subscriptions_in(kind: SubscriptionKind, args: Args<'_>) -> Vec<Subscription> {
+    args.iter().skip(1).map(|name| (topic_of(kind), name.to_vec())).collect()
 }
 
 /// Tells a connection its new subscription counts, and returns the confirmation for the client.

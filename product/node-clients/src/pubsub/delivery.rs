@@ -180,6 +180,9 @@ impl PubSub {
         message: &Message,
     ) {
         self.spent_bytes += cost_of(message);
+        if !self.subscribers.has_local() {
+            return;
+        }
         let topic = channel_topic(message.is_sharded);
         let channel = &message.channel[..];
         let key = key_of_event(message);

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`commands`] | the replies of `PUBLISH`, `SUBSCRIBE`, `UNSUBSCRIBE` and `PUBSUB` |
 //! | [`waiters`] | the clients whose replies wait for other nodes |
+//! | [`pipelined`] | announces the subscriptions behind a waiting one |
 //! | [`sending`] | sends the messages of clients and of entries, and holds back replies |
 //! | [`delivery`] | passes received messages to the subscribers, once and without a gap |
 //! | [`session`] | the reliable stream between two nodes |
@@ -29,6 +30,7 @@ mod fan_out;
 pub mod notifications;
 mod patterns;
 mod peers;
+mod pipelined;
 mod sending;
 mod session;
 mod subscribers;
@@ -59,6 +61,7 @@ pub(crate) use commands::{listed_topic, message_of};
 pub(crate) use delivery::encode_push;
 use delivery::{Interrupted, channel_topic};
 use notifications::EventClasses;
+use pipelined::Pipelines;
 use sending::tell_positions;
 use session::{Phase, Session};
 use subscribers::Subscribers;
@@ -74,10 +77,15 @@ pub struct PubSub {
     subscribers: Subscribers,
     /// The subscribers that get no messages yet (`waiters.rs`).
     joining: Subscribers,
+    /// Whether the peers are told of the local ones. Their publishers must not wait for a node that
+    /// can't add subscribers.
+    announces_joining: bool,
+    pipelines: Pipelines,
     /// The subscriptions of closed clients that are not removed yet.
     abandoned: Vec<(ConnId, BTreeSet<Subscription>)>,
     /// The subscriptions whose changed counts have not been sent yet.
     changed: BTreeSet<Subscription>,
+    version: u64,
     /// Whether the tables have changed since the replicas were told what to record.
     has_new_counts: bool,
     /// The setting `notify-keyspace-events`.
@@ -193,6 +201,7 @@ impl PubSub {
     /// closed before their output leaves.
     pub(crate) fn end_turn(&mut self, facts: &Facts, env: &mut Env<'_>) -> Vec<ConnId> {
         self.remove_abandoned();
+        self.announce_pipelined(env.connections);
         self.exchange(facts, env);
         if env.metadata.may_deliver_messages() {
             self.deliver_unordered(env.connections);
@@ -207,7 +216,7 @@ impl PubSub {
         }
         // A subscriber's lease may end at any time.
         self.is_busy = self.subscribers.has_local()
-            || self.waiters.has_subscribers()
+            || !self.pipelines.is_empty()
             || self.sessions.values().any(|session| !session.inbox.is_empty())
             || self.has_work(facts, true);
         std::mem::take(&mut self.to_close).into_iter().collect()
@@ -252,8 +261,12 @@ impl PubSub {
         self.probe_peers(facts, env.io, env.metadata);
         self.withdraw_fan_out();
         self.to_close.extend(self.waiters.take_late(now));
+        // The answers bring the positions that this node may lack.
+        if !self.announces_joining && self.joining.has_local() {
+            self.waiters.next_round();
+        }
         // A publisher that waits for a node without a lease must get its error.
-        if self.has_delayed {
+        if self.has_delayed || self.awaits_joining {
             env.connections.release_throttled();
         }
         let tables = [&self.subscribers, &self.joining];
@@ -280,16 +293,27 @@ impl PubSub {
 
     /// Whether a `PUBLISH` must wait. [`Connections::release_throttled`] then follows.
     pub(crate) fn delays(&mut self, facts: &Facts, message: &Message) -> bool {
-        let topic = channel_topic(message.is_sharded);
-        // A program may subscribe and publish on two connections, without waiting in between.
-        let overtakes_subscriber = self.joining.has_local()
-            && self.joining.has_local_receiver(topic, &message.channel)
-            && !self.subscribers.has_local_receiver(topic, &message.channel);
         let must_wait = self.sessions.values().any(Session::delays_publishers)
             || !self.announce_fan_out(facts, message);
         self.has_delayed |= must_wait;
-        self.awaits_joining |= overtakes_subscriber;
-        overtakes_subscriber || must_wait
+        must_wait || self.awaits_subscriber(facts, message)
+    }
+
+    /// Whether a message must wait for a node's first subscriber of a name. A program may subscribe
+    /// and publish on two connections, without waiting in between.
+    pub(crate) fn awaits_subscriber(&mut self, facts: &Facts, message: &Message) -> bool {
+        if !self.joining.has_any() {
+            return false;
+        }
+        let topic = channel_topic(message.is_sharded);
+        let patterns = self.joining.patterns_for(topic, &message.channel).into_iter();
+        let mut names = patterns.map(|it| (Topic::Pattern, it)).chain([(topic, &*message.channel)]);
+        let must_wait = names.any(|(topic, name)| {
+            let has = |table: &Subscribers, node| table.has(facts.me, node, topic, name);
+            self.sessions.keys().any(|it| has(&self.joining, *it) && !has(&self.subscribers, *it))
+        });
+        self.awaits_joining |= must_wait;
+        must_wait
     }
 
     fn remove_abandoned(&mut self) {
@@ -339,6 +363,11 @@ impl PubSub {
     /// Whether replies wait for the nodes with subscribers: the cluster has that feature level.
     pub(crate) fn is_ordered(&self) -> bool {
         self.is_ordered
+    }
+
+    /// Grows whenever a command ends a subscription, or changes `notify-keyspace-events`.
+    pub(crate) fn version(&self) -> u64 {
+        self.version
     }
 
     /// The bytes of the messages on their way.

@@ -146,6 +146,7 @@ impl PubSub {
             // heard of.
             let version = self.classes.version.saturating_add(1).max(facts.last_now.wall_ms);
             self.classes = EventClasses { letters: letters.to_owned(), version };
+            self.version += 1;
             let update = ChannelUpdate::EventClasses(version);
             self.tell_peers(facts, io, (Topic::Channel, letters.as_bytes(), update));
             self.update_wants_key_events();

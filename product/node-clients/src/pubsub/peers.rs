@@ -144,12 +144,10 @@ impl PubSub {
                 session.covered.get_or_default(head.shard).opened_at = head.index;
             }
         }
-        if has_subscribers {
-            tell_positions(session, env.shards);
-            // The peer may lack messages of the entries that were applied before the session.
-            if former == (Phase::Opening { may_listen: true }) {
-                session.hold(Ticket::ALL);
-            }
+        tell_positions(session, env.shards);
+        // The peer may lack messages of the entries that were applied before the session.
+        if has_subscribers && former == (Phase::Opening { may_listen: true }) {
+            session.hold(Ticket::ALL);
         }
         session.signal(ChannelUpdate::Ack(round));
     }
@@ -166,7 +164,8 @@ impl PubSub {
                 for (topic, name, count) in self.subscribers.local_counts() {
                     session.add((topic, name, ChannelUpdate::Subscribers(count)));
                 }
-                for (topic, name, count) in self.joining.local_counts() {
+                let joining = self.joining.local_counts().filter(|_| self.announces_joining);
+                for (topic, name, count) in joining {
                     session.add((topic, name, ChannelUpdate::Joining(count)));
                 }
             }
@@ -183,7 +182,7 @@ impl PubSub {
             let count = |table: &Subscribers| {
                 table.local(topic).get(&name).map_or(0, |conns| conns.len() as u64)
             };
-            let joining = count(&self.joining);
+            let joining = if self.announces_joining { count(&self.joining) } else { 0 };
             let subscribers = count(&self.subscribers);
             self.tell_peers(facts, io, (topic, &name, ChannelUpdate::Subscribers(subscribers)));
             if self.is_ordered {

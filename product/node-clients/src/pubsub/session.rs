@@ -62,6 +62,8 @@ struct Batch {
     ticket: Option<Ticket>,
     /// Whether the batch has a message that no other node sends too.
     is_only_copy: bool,
+    /// Whether a further message would count as one of the batch's last entry.
+    ends_with_entry: bool,
 }
 
 /// The part of a shard's log whose messages a session has carried.
@@ -193,6 +195,7 @@ impl Session {
     pub(super) fn add(&mut self, item: ChannelItem<'_>) {
         if !self.needs_greeting {
             put_channel(&mut self.open.bytes, item);
+            self.open.ends_with_entry |= matches!(item.2, ChannelUpdate::Entry(_));
         }
     }
 
@@ -203,8 +206,9 @@ impl Session {
 
     /// Adds the message of a `PUBLISH`.
     pub(super) fn add_unlogged(&mut self, item: ChannelItem<'_>, ticket: Ticket) {
-        // The batch may end with the messages of an entry.
-        self.signal(ChannelUpdate::Unlogged);
+        if std::mem::take(&mut self.open.ends_with_entry) {
+            self.signal(ChannelUpdate::Unlogged);
+        }
         self.add(item);
         self.open.is_only_copy = true;
         self.hold(ticket);

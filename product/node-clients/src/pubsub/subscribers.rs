@@ -151,7 +151,9 @@ impl Subscribers {
 
     /// The subscribed patterns that match a channel of this topic. As in Redis, no pattern matches
     /// a shard channel.
+    #[inline]
     pub(super) fn patterns_for(&self, topic: Topic, channel: &[u8]) -> Vec<&[u8]> {
-        if topic == Topic::Channel { self.patterns.matching(channel) } else { Vec::new() }
+        let may_match = topic == Topic::Channel && !self.totals(Topic::Pattern).is_empty();
+        if may_match { self.patterns.matching(channel) } else { Vec::new() }
     }
 }

@@ -257,8 +257,8 @@ fn batch_includes_the_shard_of_a_pinned_key_with_the_slot_of_another_key() {
     rig.begin(9, "MSET a 5 pin:27308 6");
     rig.exchange(2, "RUN 0 1, MSET b 2", &[OK, OK]);
     assert_eq!(rig.answers(), "7 +OK");
-    rig.exchange(1, "FINISH COMMIT, HOLD 3 WAIT 0, MSET a 3, MSET a 5", &[OK; 4]);
-    rig.exchange(2, "CLOSE, HOLD 3 WAIT 0, MSET b 4", &[OK; 3]);
-    rig.exchange(3, "RUN 0 1 2, MSET pin:27308 6", &[OK; 2]);
+    rig.exchange(1, "FINISH COMMIT, HOLD 3 TRY 0 @1, MSET a 3, MSET a 5", &[OK; 4]);
+    rig.exchange(2, "HOLD 3 TRY 0 @1, MSET b 4, CLOSE", &[OK; 3]);
+    rig.exchange(3, "RUN 0 1 2 @1, MSET pin:27308 6", &[OK; 2]);
     assert_eq!(rig.answers(), "8 +OK, 9 +OK");
 }

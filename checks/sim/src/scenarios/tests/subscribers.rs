@@ -48,20 +48,66 @@ fn both_ways(one: usize, other: usize) -> [(usize, usize); 2] {
 
 /// Celery and Django's channels do not wait for the reply to `SUBSCRIBE`.
 #[test]
-fn subscription_counts_at_once_although_a_node_has_just_died() -> Result<(), String> {
-    let world = &mut world_of_one_shard()?;
-    let dead = await_leader(world, ShardId(1))?;
-    let listener = subscriber(world, (dead + 1) % 3, &[])?;
-    let publisher = Conversation::open(world, (dead + 2) % 3)?;
-    world.cluster.process_ends(dead, Loss::Nothing);
-    world.run_for(50 * MILLI)?;
-    for command in [["SUBSCRIBE", "own"], ["UNSUBSCRIBE", "own"], ["SUBSCRIBE", "news"]] {
-        listener.send(world, &[&command]);
-        world.run_for(50 * MILLI)?;
+fn message_waits_for_a_subscription_that_a_silent_node_delays() -> Result<(), String> {
+    let faults: [fn(&mut World, usize); 2] = [
+        |world, machine| _ = world.cluster.process_ends(machine, Loss::Nothing),
+        |world, machine| world.cluster.machines[machine].paused_until = world.now() + 9 * SECOND,
+    ];
+    let publish: &[&str] = &["PUBLISH", "news", "result"];
+    let publications: [&[&[&str]]; 2] =
+        [&[publish], &[&["MULTI"], &["SET", "task", "done"], publish, &["EXEC"]]];
+    for (fault, publication) in faults.into_iter().flat_map(|it| publications.map(|of| (it, of))) {
+        let world = &mut world_of_one_shard()?;
+        let leader = await_leader(world, ShardId(1))?;
+        let listener = subscriber(world, (leader + 1) % 3, &[])?;
+        let publisher = Conversation::open(world, leader)?;
+        fault(world, (leader + 2) % 3);
+        for command in [["SUBSCRIBE", "own"], ["UNSUBSCRIBE", "own"], ["SUBSCRIBE", "news"]] {
+            listener.send(world, &[&command]);
+            world.run_for(20 * MILLI)?;
+        }
+        let began = world.now();
+        publisher.ask(world, &[&["PUBLISH", "other", "at once"]])?;
+        assert!(world.now() < began + 20 * MILLI, "another channel has waited");
+        publisher.ask(world, publication)?;
+        assert!(world.now() < began + GIVEN_UP_WITHIN, "{} µs", world.now() - began);
+        assert_eq!(heard(world, listener)?, ["result"], "{publication:?}");
     }
-    publisher.ask(world, &[&["PUBLISH", "news", "result"]])?;
-    world.run_for(GIVEN_UP_WITHIN)?;
-    assert_eq!(heard(world, listener)?, ["result"]);
+    Ok(())
+}
+
+#[test]
+fn end_of_a_subscription_and_the_setting_count_on_all_nodes_with_their_reply() -> Result<(), String>
+{
+    let changes: [&[&str]; 3] =
+        [&["UNSUBSCRIBE", "news"], &["RESET"], &["CONFIG", "SET", "notify-keyspace-events", "El"]];
+    for change in changes {
+        let world = &mut world_of_one_shard()?;
+        let listener = subscriber(world, 0, &["news"])?;
+        let other = Conversation::open(world, 1)?;
+        let questions: &[&[&str]] =
+            &[&["PUBSUB", "NUMSUB", "news"], &["CONFIG", "GET", "notify-keyspace-events"]];
+        let before = other.ask(world, questions)?;
+        world.cluster.set_cut([(0, 1)]);
+        listener.ask(world, &[change])?;
+        assert_ne!(other.ask(world, questions)?, before, "{change:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn subscribers_that_keep_coming_do_not_starve_a_publisher() -> Result<(), String> {
+    let world = &mut world_of_one_shard()?;
+    let listeners: Result<Vec<_>, _> = (0..200).map(|_| subscriber(world, 1, &[])).collect();
+    let publisher = Conversation::open(world, 0)?;
+    for (number, listener) in listeners?.into_iter().enumerate() {
+        listener.send(world, &[&["SUBSCRIBE", "news"], &["SUBSCRIBE", &format!("user:{number}")]]);
+        world.run_for(MILLI / 2)?;
+        if number == 50 {
+            publisher.send(world, &[&["PUBLISH", "news", "hello"]]);
+        }
+    }
+    assert_eq!(publisher.received(world).len(), 1);
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use flotilla_node_base::event::ConnId;
+use flotilla_node_base::event::{ConnId, Event};
 use flotilla_shard::ShardId;
 
 use super::over_shards::{ask, host, key, logged};
@@ -80,6 +80,35 @@ fn a_long_pipeline_gets_the_replies_of_one_shard_in_few_commits() {
     let expected = ask(&mut Host::with_shards(1, None, BTreeMap::new()), &lines);
     let (entries, _) = logged(&mut host(), |host| assert_eq!(ask(host, &lines), expected));
     assert!(entries < 100, "{entries} entries");
+}
+
+#[test]
+fn a_write_joins_the_reads_of_a_batch_unless_writes_are_paused() {
+    let mut host = host();
+    let [a, b, c] = [1, 2, 3].map(|shard| key(&host, "k", shard));
+    // Only short reads may go through a log.
+    ask(&mut host, &format!("GET {a}\n").repeat(100));
+    let lines = format!("GET {c}\nGET {a}\nGET {b}\nINCR {c}");
+    assert_eq!(ask_other(&mut host, "CLIENT PAUSE 200 WRITE"), "+OK\r\n");
+    assert_eq!(ask(&mut host, &lines), "$-1 $-1 $-1");
+    host.wait(200_000);
+    assert_eq!(ask(&mut host, ""), ":1");
+    let (entries, _) = logged(&mut host, |host| assert_eq!(ask(host, &lines), "$1 1 $-1 $-1 :2"));
+    assert!(entries >= 5, "a transaction has more than {entries} entries");
+}
+
+#[test]
+fn a_stuck_batch_does_not_hold_up_the_pipelines_of_other_shards() {
+    let mut host = host();
+    let [stalled, second, third] = [1, 2, 3].map(|shard| key(&host, "k", shard));
+    let [mine, other] = [2, 3].map(|shard| key(&host, "other", shard));
+    stall(&mut host, 1, 2_000_000);
+    assert_eq!(ask(&mut host, &format!("INCR {second}\nINCR {third}\nINCR {stalled}")), ":1");
+    ask_other(&mut host, "PING");
+    let lines = format!("INCR {mine}\nINCR {other}\nINCR {mine}\n");
+    host.tell(Event::Received { conn: OTHER, bytes: lines.as_bytes() });
+    host.wait(100_000);
+    assert_eq!(host.take_answer_of(OTHER), ":1\r\n:1\r\n:2\r\n");
 }
 
 #[test]
