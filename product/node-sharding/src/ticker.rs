@@ -6,9 +6,9 @@
 //! The meta shard stores each reader's position. Each round polls the data shards, and logs a tick
 //! if something has changed. The reply to the tick says which effects some reader still needs.
 //!
-//! A restore ends only at a tick that is a cut (P40). So while Flotilla's own readers follow
-//! several shards, each round also reads the ends at a cut. The polls stand in if a shard is
-//! silent.
+//! A restore ends only at a tick that is a cut (P40), and a Redis replica applies each tick at
+//! once. So with several shards, each round also reads the ends at a cut. The polls stand in if a
+//! shard is silent.
 //!
 //! # Invariants
 //! - A tick names only committed entries, since a poll is a linearizable read.
@@ -223,7 +223,7 @@ impl Ticker {
         }
     }
 
-    /// Reads the ends of the backlogs at a cut, if a reader may restore from the tick.
+    /// Reads the ends of the backlogs at a cut, if several shards have keys.
     fn begin_cut(
         &mut self,
         facts: &Facts,
@@ -233,7 +233,10 @@ impl Ticker {
     ) {
         let shards = shards_with_keys(facts);
         self.has_one_shard = shards.len() == 1;
-        if facts.has(Gate::Cuts) && !self.has_one_shard && has_own_reader(readers) {
+        if facts.has(Gate::Cuts)
+            && !self.has_one_shard
+            && readers.all.values().any(|it| !it.is_lost)
+        {
             let read = |shard| Request::whole(shard, WHOLE_SHARD, changes::span());
             let reads = shards.into_iter().map(read).collect();
             self.cut_read =
@@ -312,11 +315,6 @@ impl Ticker {
 fn shards_with_keys(facts: &Facts) -> BTreeSet<ShardId> {
     let next = facts.next_map.iter().flat_map(flotilla_shard::SlotMap::shards);
     facts.data_shards.iter().copied().chain(next).collect()
-}
-
-/// Whether the stream has a reader that is no Redis replica, such as an archiver.
-fn has_own_reader(readers: &Readers) -> bool {
-    readers.all.values().any(|reader| reader.server.is_none() && !reader.is_lost)
 }
 
 /// The spans of the shards that have a backlog; `None` if a shard has replied with an error.

@@ -130,6 +130,12 @@ impl Merge {
         None
     }
 
+    /// Whether several data shards have admitted units, whose true order no backlog records.
+    pub(super) fn spans_shards(&self) -> bool {
+        self.shards.iter().filter(|(shard, it)| **shard != META && !it.admitted.is_empty()).count()
+            > 1
+    }
+
     /// Writes all admitted units that wait for no other shard. Returns false if a shard has
     /// admitted units, and none of them could be written.
     pub(super) fn drain(&mut self, out: &mut Output) -> bool {

@@ -44,6 +44,8 @@ pub(super) struct Output {
     pub(super) bytes: Vec<u8>,
     /// The properties that the step has left out. If one changes data, the step must not be sent.
     pub(super) losses: Vec<KeyLoss>,
+    /// Whether the step's units share one `MULTI`.
+    is_atomic: bool,
     /// The database of the last `SELECT` in this step.
     database: Option<u8>,
     /// The shard and the entry of the last unit.
@@ -83,10 +85,27 @@ impl Output {
         let start = self.bytes.len();
         let mut count = 0;
         each_item(parts, |tag, words| count += self.effect(tag, words, known));
-        if count > 1 {
-            self.bytes.splice(start..start, *b"*1\r\n$5\r\nMULTI\r\n");
-            encode_command(&[b"EXEC"], &mut self.bytes);
+        if count > 1 && !self.is_atomic {
+            self.enclose(start);
         }
+    }
+
+    /// Puts all commands that `write` writes for a Redis replica into one `MULTI`.
+    pub(super) fn atomically<T>(&mut self, write: impl FnOnce(&mut Self) -> T) -> T {
+        let start = self.bytes.len();
+        self.is_atomic = true;
+        let result = write(self);
+        self.is_atomic = false;
+        if self.bytes.len() > start {
+            self.enclose(start);
+        }
+        result
+    }
+
+    /// Makes the commands from `start` on a transaction.
+    fn enclose(&mut self, start: usize) {
+        self.bytes.splice(start..start, *b"*1\r\n$5\r\nMULTI\r\n");
+        encode_command(&[b"EXEC"], &mut self.bytes);
     }
 
     /// Writes an effect, or notes its loss. Returns the number of commands.

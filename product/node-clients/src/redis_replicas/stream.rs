@@ -191,7 +191,16 @@ impl Stream {
         let mut out = Output::new(self.commands);
         out.shows_settings = self.shows_settings;
         out.filter.clone_from(&self.filter);
-        let has_advanced = self.merge.drain(&mut out);
+        // Between two cuts, a Redis would show a later write without an earlier one. A copier of a
+        // Redis Cluster expects no `MULTI` over slots, and the importer's must stay short.
+        let is_redis = self.commands.is_some_and(|it| it != CommandSet::Flotilla);
+        let hides_order =
+            is_redis && self.filter.is_none() && tick.is_cut.is_some() && self.merge.spans_shards();
+        let has_advanced = if hides_order {
+            out.atomically(|out| self.merge.drain(out))
+        } else {
+            self.merge.drain(&mut out)
+        };
         let places = self.merge.shard_positions(&tick.ends);
         if self.commands.is_none() {
             // A unit that waits for another shard comes with a later tick. A restore must know

@@ -171,6 +171,30 @@ fn redis_7_follows() {
     a_server_follows("redis-server", &[&FIELD_EXPIRIES[..], &STREAM_STATE].concat());
 }
 
+/// A client counts up in keys of all shards, one after the other.
+#[test]
+#[ignore = "needs redis-server"]
+fn redis_7_shows_no_write_before_an_earlier_one() {
+    const KEYS: &str = "a b c d e f g h";
+    let (scene, ports) = (Scene::new(1, 3), PortRange::claim(1));
+    let mut replica = replicate(&scene, "redis-server", ports.first(), scene.nodes.port(1));
+    let mut wire = scene.nodes.wire(1);
+    let writer = std::thread::spawn(move || {
+        for key in KEYS.split(' ').cycle().take(8 * 500) {
+            wire.say(&format!("INCR {key}"));
+        }
+    });
+    let mut states = std::collections::BTreeSet::new();
+    while !writer.is_finished() {
+        let reply = replica.wire.say(&format!("MGET {KEYS}"));
+        let counts: Vec<u32> = reply.split(' ').filter_map(|it| it.parse().ok()).collect();
+        let is_whole = counts.first().is_none_or(|first| first - counts[counts.len() - 1] <= 1);
+        assert!(counts.is_sorted_by(|a, b| a >= b) && is_whole, "{reply}");
+        states.insert(counts);
+    }
+    assert!(states.len() > 3, "the replica has followed: {states:?}");
+}
+
 #[test]
 #[ignore = "needs Redis 8.8 in FLOTILLA_REDIS_8"]
 fn redis_8_follows() {
