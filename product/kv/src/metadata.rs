@@ -71,6 +71,11 @@ impl Kind {
     /// The [commands that control clients](client_control).
     pub(crate) const CONTROLS: Self = Self(6);
 
+    /// All kinds, ascending.
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        (1..).map_while(Self::of_number)
+    }
+
     fn of_number(number: u8) -> Option<Self> {
         (1..=KINDS.len()).contains(&number.into()).then_some(Self(number))
     }

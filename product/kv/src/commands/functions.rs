@@ -281,14 +281,14 @@ pub(crate) fn stats(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
 }
 
 /// `FLOTILLA VERSIONS`: the versions of the functions, the scripts and the users, and those of the
-/// settings and the indexes once they have changed.
+/// further kinds that have changed. Nodes compare their sum with [`Metadata::total_version`].
+///
+/// [`Metadata::total_version`]: crate::Metadata::total_version
 pub(crate) fn versions(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let version = |kind| call.metadata.map_or(0, |metadata| metadata.version(kind));
-    let mut versions =
-        Vec::from([LIBRARIES, SCRIPTS, MetadataKind::Users].map(|kind| version(kind).to_string()));
-    for kind in [Kind::SETTINGS, Kind::INDEXES] {
+    let mut versions = Vec::new();
+    for kind in Kind::all() {
         let version = call.metadata.map_or(0, |metadata| metadata.version_of(kind));
-        if version > 0 {
+        if version > 0 || kind <= MetadataKind::Users.into() {
             versions.push(version.to_string());
         }
     }

@@ -308,3 +308,15 @@ fn monitor_misses_no_command_of_a_restarted_node() -> Result<(), String> {
     assert_eq!(second.echoes(world)?, ["back"]);
     Ok(())
 }
+
+#[test]
+fn change_of_users_still_waits_for_a_hung_node_after_a_control_command() -> Result<(), String> {
+    let world = &mut world_of_one_shard()?;
+    let (operator, follower) = operator_and_follower(world)?;
+    ask(world, operator, &["CLIENT", "UNPAUSE"])?;
+    hang(world, follower, 4 * SECOND);
+    let began = world.now();
+    ask_in_time(world, operator, &["ACL", "SETUSER", "guest"])?;
+    assert!(world.now() > began + SECOND, "the hung node still has its lease");
+    Ok(())
+}
