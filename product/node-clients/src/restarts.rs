@@ -166,7 +166,7 @@ fn error_of_restart(
     caller: &mut Caller,
     spec: &Spec,
 ) -> Option<Vec<u8>> {
-    if let Some(error) = caller.refusal(spec, facts.last_now.time) {
+    if let Some(error) = caller.refusal_of_restart(spec, facts.last_now.time) {
         return Some(error.to_vec());
     }
     // During a restart, `last_input_at` is the arrival of the refused command.

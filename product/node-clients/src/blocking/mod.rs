@@ -146,12 +146,9 @@ impl BlockedClients {
             return None;
         }
         let client = self.all.get_mut(&number).filter(|it| !it.progress.is_attempting())?;
-        // Its write would be withdrawn (P7), and the refusal could lead to another attempt.
+        // A further attempt would be withdrawn too (P7).
         let conn = client.client.conn;
-        let caller = env.connections.get_mut(conn).filter(|it| it.has_ended());
-        if client.spec.is_write()
-            && caller.is_some_and(|it| !it.admits_last_write(env.facts.last_now.time))
-        {
+        if env.connections.get(conn).is_some_and(|caller| caller.has_withdrawn_write) {
             return Some(Outcome::Close(conn));
         }
         let request = whole_request(client.spec, &client.args, env.facts.map.as_ref()?)?;

@@ -60,6 +60,8 @@ pub struct Caller {
     pub(super) has_given_up: bool,
     /// The time from which no write of the client leaves the node.
     pub(super) writes_until: Time,
+    /// Whether the node has withdrawn a write. No command of the client starts again after that.
+    pub(crate) has_withdrawn_write: bool,
     /// Whether unread replies are piling up.
     pub(super) is_congested: bool,
     /// Whether a write was applied, or may have been, since the client was last idle. No error may
@@ -97,6 +99,7 @@ impl Caller {
             ended: false,
             has_given_up: false,
             writes_until: Time::NEVER,
+            has_withdrawn_write: false,
             is_congested: false,
             has_written: false,
             has_uncertain_write: false,

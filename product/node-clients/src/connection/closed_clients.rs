@@ -65,7 +65,7 @@ impl Caller {
     }
 
     /// Whether a write of a closed client may start. If so, its next write may follow.
-    pub(crate) fn admits_last_write(&mut self, now: Time) -> bool {
+    pub(super) fn admits_last_write(&mut self, now: Time) -> bool {
         let is_in_time = now < self.writes_until;
         // A client that is gone has not read the replies so far.
         if is_in_time && !self.has_given_up {
@@ -106,16 +106,20 @@ impl Connections {
     /// Whether a client's queued write must be withdrawn. All its later writes then are, too.
     #[inline]
     pub fn withdraws_write(&mut self, conn: ConnId, is_resent: bool, now: Time) -> bool {
-        let writes_until = match self.callers.get_mut(&conn) {
-            Some(caller) if !caller.ended => return false,
-            Some(caller) => Some(&mut caller.writes_until),
-            None => self.last_writes.get_mut(&conn),
+        let is_late = |writes_until: &mut Time| {
+            if is_resent {
+                *writes_until = now;
+            }
+            *writes_until <= now
         };
-        let Some(writes_until) = writes_until else { return true };
-        if is_resent {
-            *writes_until = now;
+        match self.callers.get_mut(&conn) {
+            Some(caller) if !caller.ended => false,
+            Some(caller) => {
+                caller.has_withdrawn_write |= is_late(&mut caller.writes_until);
+                caller.has_withdrawn_write
+            }
+            None => self.last_writes.get_mut(&conn).is_none_or(is_late),
         }
-        *writes_until <= now
     }
 
     /// Records the end of a client's input. Returns false if `conn` is not a client's connection.

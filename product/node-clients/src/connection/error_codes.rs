@@ -52,6 +52,12 @@ impl Caller {
         is_late.then_some(CLOSED)
     }
 
+    /// Like [`Self::refusal`] for a command that a shard has refused. Any command may need a log
+    /// entry, which would be withdrawn again and again.
+    pub(crate) fn refusal_of_restart(&mut self, spec: &Spec, now: Time) -> Option<&'static [u8]> {
+        self.refusal(spec, now).or(self.has_withdrawn_write.then_some(CLOSED))
+    }
+
     /// Sets the reply in the reply slot `place`, and returns the command that the reply belongs to.
     #[inline(always)]
     pub(crate) fn fill(&mut self, place: u64, reply: &[u8]) -> TimedCommand {
@@ -63,11 +69,14 @@ impl Caller {
 
     #[cold]
     fn fill_error(&mut self, place: u64, error: &[u8]) -> TimedCommand {
-        self.has_uncertain_write |= is_uncertain(error);
         if is_unreachable(error) && !self.may_retry() {
             return self.client.answer(place, &[b"-UNAVAILABLE", split_code(error).1].concat());
         }
-        self.client.answer(place, error)
+        let command = self.client.answer(place, error);
+        // A `WATCH` goes through the log, but changes no data.
+        let is_watch = command.spec.is_some_and(|spec| spec.route == Route::Watch);
+        self.has_uncertain_write |= is_uncertain(error) && !is_watch;
+        command
     }
 
     /// Whether the client can safely repeat everything it has sent since it was last idle.

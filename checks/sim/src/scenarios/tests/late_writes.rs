@@ -1,10 +1,9 @@
 //! A write that its client has given up does not run after that client's later writes (P7).
 
 use flotilla_resp::Value;
-use flotilla_shard::ShardId;
+use flotilla_shard::{META, ShardId};
 
 use super::world_of_two_shards;
-use crate::check::locks::locked;
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::scenarios::conversation::{Conversation, key_in};
 use crate::wait::await_leader;
@@ -84,23 +83,33 @@ fn write_that_a_link_has_held_is_neither_logged_nor_resent() -> Result<(), Strin
 }
 
 #[test]
-fn withdrawn_pop_is_not_attempted_again() -> Result<(), String> {
-    let mut scene = Scene::new()?;
-    let lists = [1, 2].map(|shard| key_in(&scene.world, ShardId(shard), "jobs"));
-    scene.ask_leader(&["RPUSH", &lists[1], "job"])?;
-    let until = scene.world.now() + 2 * PATIENCE;
-    for machine in &mut scene.world.cluster.machines {
-        machine.disk_stalled_until = until;
+fn withdrawn_command_does_not_start_again() -> Result<(), String> {
+    for kind in 0..3 {
+        let mut scene = Scene::new()?;
+        let [first, second] = &[1, 2].map(|shard| key_in(&scene.world, ShardId(shard), "jobs"));
+        scene.ask_leader(&["RPUSH", second, "job"])?;
+        let pipelines: [&[&[&str]]; 3] = [
+            &[&["BLPOP", first, second, "0.1"]],
+            &[&["WATCH", first], &["WATCH", second]],
+            &[&["MULTI"], &["DBSIZE"], &["EXEC"]],
+        ];
+        let until = scene.world.now() + 2 * PATIENCE;
+        for machine in &mut scene.world.cluster.machines {
+            machine.disk_stalled_until = until;
+        }
+        scene.client.send(&mut scene.world, pipelines[kind]);
+        scene.world.run_for(PATIENCE)?;
+        scene.client.hang_up(&mut scene.world);
+        scene.world.run_for(4 * SECOND)?;
+        let last_entry = |world: &World| {
+            let node = &world.cluster.machines[0].process.as_ref().expect("it runs").node;
+            node.inspect().filter(|it| it.shard != META).map(|it| it.applied.0).sum::<u64>()
+        };
+        let before = last_entry(&scene.world);
+        scene.world.run_for(100 * MILLI)?;
+        assert_eq!(last_entry(&scene.world), before, "{:?}", pipelines[kind]);
+        assert_eq!(scene.ask_leader(&["LLEN", second])?, Value::Integer(1));
     }
-    scene.client.send(&mut scene.world, &[&["BLPOP", &lists[0], &lists[1], "0.1"]]);
-    scene.world.run_for(PATIENCE)?;
-    scene.client.hang_up(&mut scene.world);
-    scene.world.run_for(4 * SECOND)?;
-    for _ in 0..100 {
-        assert_eq!(locked(scene.world.view()), None);
-        scene.world.run_for(MILLI)?;
-    }
-    assert_eq!(scene.ask_leader(&["LLEN", &lists[1]])?, Value::Integer(1));
     Ok(())
 }
 
