@@ -66,6 +66,7 @@ pub(super) fn all() -> Vec<Workload> {
     all.push(library::forwarded_cursors());
     all.extend(caches::workloads());
     all.extend(programs::workloads());
+    all.push(programs::sums());
     all.push(bank::long_scripts());
     all.push(Workload::new("ballast", 2, |session, _| write_ballast(session, session.step)));
     all

@@ -16,6 +16,8 @@ const ROUNDS: i64 = 10;
 /// So many files exist at all times, in a database of their own.
 const FILES: u64 = 8;
 const SELECT_FILES: &str = "SELECT 3";
+/// Money moves between so many hashes.
+const PURSES: u64 = 8;
 /// So many clients place orders, so that a node that hangs is likely to have one.
 const SHOPS: usize = 3;
 /// A shop gives a command up after this time, and tries it so many times.
@@ -43,6 +45,11 @@ pub(super) fn workloads() -> Vec<Workload> {
         all.push(Workload::new("repeated writes", 2, move |session, _| shop.step(session)));
     }
     all
+}
+
+/// The one program that needs Redis 8, for its search.
+pub(super) fn sums() -> Workload {
+    Workload::new("sums beside transfers", 10, |session, _| sum_beside_transfers(session))
 }
 
 pub(super) fn prepare(session: &mut Session) -> Outcome {
@@ -140,6 +147,24 @@ fn list_beside_renames(session: &mut Session) -> Outcome {
     };
     let (renamed, listed) = read_beside(session, rename, list);
     worst(renamed, listed)
+}
+
+/// An aggregation finds the same sum, while a client moves money in transactions.
+fn sum_beside_transfers(session: &mut Session) -> Outcome {
+    let transfer = |session: &mut Session, amount: i64| {
+        let [from, to] = [(); 2].map(|()| session.random.below(PURSES));
+        let debit = format!("HINCRBY program:purse:{from} coins -{amount}");
+        let credit = format!("HINCRBY program:purse:{to} coins {amount}");
+        session.transaction(&[&debit, &credit]).map(drop)
+    };
+    let add = |session: &mut Session| {
+        let reply = session.run("FT.AGGREGATE purses * GROUPBY 0 REDUCE SUM 1 @coins")?;
+        let sum = elements(&reply).get(1).and_then(|row| elements(row).get(1));
+        claim!(sum.is_none_or(|sum| text(sum) == "0"), "the purses have {reply:?} in all");
+        Ok(())
+    };
+    let (transferred, added) = read_beside(session, transfer, add);
+    worst(transferred, added)
 }
 
 /// Two clients raise a price. While its connection lasts, a cache hears each price once, in order.

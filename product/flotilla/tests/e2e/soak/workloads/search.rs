@@ -30,6 +30,7 @@ pub(super) fn prepare(session: &mut Session) -> Outcome {
     for definition in [
         "notes PREFIX 1 note: SCHEMA edits NUMERIC \
          place VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2",
+        "purses PREFIX 1 program:purse: SCHEMA coins NUMERIC SORTABLE",
         "bank PREFIX 3 account: counts leases SCHEMA balance NUMERIC transaction NUMERIC",
     ] {
         create(session, definition)?;
