@@ -48,6 +48,8 @@ use flotilla_shard::{META, Settings, ShardId};
 const ROUND_EVERY_MICROS: u64 = 100_000;
 /// The longest wait for a shard. One shard without a leader must not stop the others' changes.
 const SILENCE_MAX_MICROS: u64 = 500_000;
+/// The longest wait for a cut while all shards answer.
+const CUT_MICROS_MAX: u64 = 2_000_000;
 /// Ticks go on for this long after the last effect, since a later tick ends an archive's segment.
 /// A segment ends with the first tick of the next second.
 const LINGER_MICROS: u64 = 1_200_000;
@@ -134,12 +136,14 @@ impl Ticker {
                 self.poll(facts, requests);
                 self.begin_cut(facts, requests, coordinator, readers);
             }
-            // All shards have answered, so the cut will end too.
+            // All shards have answered, so the cut will end too, unless a write waits for a lock.
             Phase::Polling { began, began_ms, awaited }
-                if awaited.is_empty() && self.cut_read.is_some() =>
+                if awaited.is_empty()
+                    && self.cut_read.is_some()
+                    && now < began + CUT_MICROS_MAX =>
             {
                 self.phase = Phase::Polling { began, began_ms, awaited };
-                self.due_at = Time::NEVER;
+                self.due_at = began + CUT_MICROS_MAX;
             }
             Phase::Polling { began, began_ms, awaited } => {
                 // A silent shard may have acknowledged writes that the tick lacks, and 0 then

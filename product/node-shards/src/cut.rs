@@ -71,8 +71,8 @@ pub enum Request<'a> {
 pub struct ReadHistory {
     /// The read's number on its node, which all attempts share.
     pub number: u64,
-    /// Whether the log has all expiries and all pops of woken clients that were due when the read
-    /// began. Later ones must not starve the read.
+    /// Whether the table has all expiries, pops of woken clients and waiting writes that were due
+    /// when the read began. Later ones must not starve the read.
     pub is_settled: bool,
     /// Whether the shard has scanned its vectors for this search.
     pub has_scanned: bool,
@@ -92,7 +92,7 @@ pub enum Reply<'a> {
     AtBarrier(BarrierId, &'a [u8]),
     /// The leader has no such barrier, or the cut has no time left for a heavy read.
     Again,
-    /// The leader has waited for expiries or woken clients. The next attempt is settled.
+    /// The leader has waited for expiries, woken clients or locks. The next attempt is settled.
     Settled,
     /// The leader has scanned vectors, and keeps the distances for the next attempt.
     Scanned,

@@ -135,7 +135,7 @@ impl Summary {
             let has_wakeups =
                 machine.has_awaited_changes() || lead.wakeups.has_unchecked(replica.applied);
             flags.insert(Flags::LEADS);
-            flags.set(Flags::WORK, lead.has_work(replica.applied));
+            flags.set(Flags::WORK, lead.has_work(replica.applied) || replica.has_urgent_read());
             flags.set(Flags::STAGED, lead.has_staged());
             flags.set(Flags::EXPIRIES, machine.next_expiry_ms().is_some());
             flags.set(Flags::WAKEUPS, has_wakeups);

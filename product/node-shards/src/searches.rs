@@ -184,11 +184,10 @@ impl Scans {
             }
             let applied = replica.applied;
             let last = replica.raft.last_index();
-            let has_later_commits = replica.raft.commit_index() > applied;
-            let Some(lead) = &mut replica.lead else { continue };
             // The shard's writes and new reads wait for a barrier's heavy read anyway, so its table
             // may as well wait for a thread.
-            let is_urgent = has_later_commits && lead.reads.has_barrier_waiting(applied);
+            let is_urgent = replica.has_urgent_read();
+            let Some(lead) = &mut replica.lead else { continue };
             // This call also advances the queue's pause, so it runs even without a free
             // thread.
             let is_due = lead.is_heavy_turn_due(applied, last, facts.last_now.time);

@@ -68,6 +68,11 @@ impl Machine {
         self.state.lock_queue().is_some_and(LockQueue::is_held_whole)
     }
 
+    /// Whether a logged command waits in the lock queue.
+    pub fn has_waiting_commands(&self) -> bool {
+        self.state.lock_queue().is_some_and(LockQueue::has_waiters)
+    }
+
     /// Whether reads that are served together must also wait for a transaction that was prepared
     /// after their arrival. That transaction may have committed in another shard, and the reads
     /// must not show a later state without its changes. The danger exists if the transaction holds
@@ -86,7 +91,7 @@ impl Machine {
                 return false;
             }
             // A search names no keys, and may see any of them.
-            if spec.role == Role::Search && self.has_held_key_expired(lock_queue) {
+            if spec.role == Role::Search && self.has_held_key_expired() {
                 return true;
             }
             for (_, key) in spec.keys(args).into_iter().flatten() {
@@ -135,7 +140,8 @@ impl Machine {
     }
 
     /// Whether any key has expired since a transaction began to hold that key.
-    fn has_held_key_expired(&self, lock_queue: &LockQueue) -> bool {
+    pub fn has_held_key_expired(&self) -> bool {
+        let Some(lock_queue) = self.state.lock_queue() else { return false };
         let Some(first_ms) = lock_queue.held().map(|it| it.since_ms).min() else { return false };
         let mut due = self.state.keyspace.locks_due_between(first_ms, self.clock_ms);
         due.any(|(key, due_ms)| lock_queue.held_since(key).is_some_and(|(_, ms)| ms < due_ms))

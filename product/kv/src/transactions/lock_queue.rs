@@ -359,6 +359,11 @@ impl LockQueue {
         is_waited_for
     }
 
+    /// Whether any group is waiting.
+    pub(crate) fn has_waiters(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// Whether the group that ends with this origin's sequence number is waiting.
     pub(crate) fn has_waiting(&self, origin: Origin, seq: u64) -> bool {
         self.waiting.contains_key(&(origin, seq))

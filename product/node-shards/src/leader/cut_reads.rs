@@ -3,7 +3,8 @@
 //! Such a read needs no quorum round of its own, since the cut's `end` gets one. The read ignores
 //! locks, since the cut's node checks that no transaction is split. Like any other read, it must
 //! not show a key that has expired before the read began (P9), nor an element that a woken client
-//! is about to pop (P17). Both need a further entry, so the read then moves to the next cut.
+//! is about to pop (P17). Nor may it pass a logged write that waits for a lock, whose client may
+//! have given up (R2). These need a further entry, so the read then moves to the next cut.
 
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::indexes::Query;
@@ -70,7 +71,10 @@ impl LeaderState {
             let Some(waiting) = barrier.reads.pop_front() else { continue };
             let args = waiting.read.args.as_args();
             let has_reservations = !self.wakeups.reservations.is_empty();
-            if !waiting.history.is_settled && must_settle(args, serving, has_reservations) {
+            // The transaction that holds such a key still finds it alive.
+            if machine.has_held_key_expired()
+                || (!waiting.history.is_settled && must_settle(args, serving, has_reservations))
+            {
                 // An ordinary read of the whole shard waits for the missing entries.
                 let args = ArgsBuf::from_slices(&[b"DBSIZE"]);
                 self.reads.push(LeaderRead { args, ..waiting.read });
@@ -110,6 +114,13 @@ impl Replica {
         lead.reads.barriers.advance(log, now, &mut Answers { shard: self.shard, replies });
     }
 
+    /// Whether committed entries wait for a barrier's heavy read that has not got its turn.
+    #[inline]
+    pub(crate) fn has_urgent_read(&self) -> bool {
+        self.raft.commit_index() > self.applied
+            && self.lead.as_ref().is_some_and(|lead| lead.reads.has_barrier_waiting(self.applied))
+    }
+
     /// Whether a barrier needs the table in its present state.
     #[inline]
     pub(crate) fn is_pinned(&self) -> bool {
@@ -123,6 +134,7 @@ impl Replica {
 /// keys for which clients block.
 fn must_settle(args: Args<'_>, serving: &Serving<'_>, has_reservations: bool) -> bool {
     serving.machine.expiring_by(serving.now_ms).is_read_by(args)
+        || serving.machine.has_waiting_commands()
         || (has_reservations && !Query::is_in(args))
 }
 

@@ -267,3 +267,53 @@ fn writers_and_searches_share_the_shards() -> Result<(), String> {
     assert!(2 * writes > writes_alone && 3 * searches > searches_alone, "{shown}");
     Ok(())
 }
+
+/// Prepares a command on the key of shard 1 in a transaction that can't reach its primary shard.
+/// Returns two clients of a node that reaches all shards.
+fn hold(scene: &mut Scene, command: &str) -> Result<[Conversation; 2], String> {
+    let Scene { world, keys, .. } = scene;
+    let [origin, third, primary] = SHARDS.map(|shard| await_leader(world, shard));
+    let (origin, third) = (origin?, third?);
+    let clients = [Conversation::open(world, third)?, Conversation::open(world, third)?];
+    let holder = Conversation::open(world, origin)?;
+    world.cluster.set_cut([(origin, primary?)]);
+    holder.send(world, &[&["MULTI"], &[command, &keys[0]], &["PERSIST", &keys[2]], &["EXEC"]]);
+    world.run_for(20 * MILLI)?;
+    Ok(clients)
+}
+
+/// Counts the keys, and mends the link of [`hold`] after the time that a cut needs.
+fn count_keys(world: &mut World, reader: Conversation) -> Result<usize, String> {
+    reader.send(world, &[&["KEYS", "*"]]);
+    world.run_for(50 * MILLI)?;
+    world.cluster.set_cut([]);
+    Ok(elements(&reader.replies(world)?[0]).len())
+}
+
+#[test]
+fn a_read_passes_a_lock_but_no_write_that_waits_for_it() -> Result<(), String> {
+    let mut scene = Scene::new()?;
+    let [reader, writer] = hold(&mut scene, "PERSIST")?;
+    assert_eq!(reader.ask(&mut scene.world, &[&["DBSIZE"]])?, [Value::Integer(3)]);
+    writer.send(&mut scene.world, &[&["DEL", &scene.keys[0]]]);
+    scene.world.run_for(20 * MILLI)?;
+    assert!(!writer.is_open(&scene.world), "the write waits for the lock");
+    assert_eq!(count_keys(&mut scene.world, reader)?, 2);
+    Ok(())
+}
+
+#[test]
+fn a_read_has_a_key_that_a_prepared_transaction_keeps_alive() -> Result<(), String> {
+    let mut scene = Scene::new()?;
+    let client = Conversation::open(&mut scene.world, 0)?;
+    client.ask(&mut scene.world, &[&["PEXPIRE", &scene.keys[0], "60"]])?;
+    let [reader, _] = hold(&mut scene, "PERSIST")?;
+    scene.world.run_for(60 * MILLI)?;
+    // Any entry takes the shard's clock past the key's time.
+    let other = key_in(&scene.world, SHARDS[0], "other");
+    reader.ask(&mut scene.world, &[&["DEL", &other]])?;
+    assert_eq!(count_keys(&mut scene.world, reader)?, 3);
+    scene.world.run_for(SECOND)?;
+    assert_eq!(count_keys(&mut scene.world, reader)?, 3);
+    Ok(())
+}
