@@ -71,8 +71,8 @@ pub enum Request<'a> {
 pub struct ReadHistory {
     /// The read's number on its node, which all attempts share.
     pub number: u64,
-    /// Whether the table has all expiries, pops of woken clients and waiting writes that were due
-    /// when the read began. Later ones must not starve the read.
+    /// Whether the log has all expiries and all pops of woken clients that were due when the read
+    /// began. Later ones must not starve the read.
     pub is_settled: bool,
     /// Whether the shard has scanned its vectors for this search.
     pub has_scanned: bool,

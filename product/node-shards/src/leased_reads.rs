@@ -26,6 +26,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cache::Cache;
 use crate::leader::clock::Clock;
+use crate::leader::reads::OVERDUE_MICROS;
 use crate::read_guard::{LocalRead, NeedsLeader, ReadClock, ReadGuard};
 use crate::replica::{Replica, payload_of};
 use crate::replicas::Replicas;
@@ -169,6 +170,9 @@ impl LeasedReader<'_> {
         {
             return Err(NeedsLeader::Stale);
         }
+        if self.may_lack_overdue_write(facts, replica, machine, changes.stamp_ms) {
+            return Err(NeedsLeader::Stale);
+        }
         // The leader would evict a hot key whose reads it does not see.
         let database = args.database();
         if self.cache.settings().counts_uses_in(database)
@@ -184,6 +188,27 @@ impl LeasedReader<'_> {
         guard.read(read, &mut ReadClock { now_ms, expiring }, out)?;
         guard.probe(ReadId::Leased, end, read, now_ms, out);
         Ok(())
+    }
+
+    /// Whether commits have stalled for so long that a logged write may have been given up (P7).
+    /// A follower may lack that entry, and judges by the timestamp of its last one.
+    #[inline]
+    fn may_lack_overdue_write(
+        &self,
+        facts: &Facts,
+        replica: &Replica,
+        machine: &Machine,
+        last_stamp_ms: u64,
+    ) -> bool {
+        let committed = replica.raft.commit_index();
+        if committed == replica.raft.last_index() {
+            return false;
+        }
+        if let Some(lead) = &replica.lead {
+            return lead.has_overdue_write(committed, facts.last_now.time);
+        }
+        let median_ms = self.clock.median_ms(replica.voters(), facts.me, facts.last_now);
+        median_ms.is_none_or(|it| it + machine.ahead_ms() >= last_stamp_ms + OVERDUE_MICROS / 1_000)
     }
 
     /// Estimates the shard's clock at the leader, which follows the median of the voters' clocks.

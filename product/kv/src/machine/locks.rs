@@ -68,9 +68,9 @@ impl Machine {
         self.state.lock_queue().is_some_and(LockQueue::is_held_whole)
     }
 
-    /// Whether a logged command waits in the lock queue.
-    pub fn has_waiting_commands(&self) -> bool {
-        self.state.lock_queue().is_some_and(LockQueue::has_waiters)
+    /// The place of the command that has waited longest in the lock queue.
+    pub fn first_waiting_place(&self) -> Option<u64> {
+        self.state.lock_queue()?.first_waiter()
     }
 
     /// Whether reads that are served together must also wait for a transaction that was prepared

@@ -359,9 +359,9 @@ impl LockQueue {
         is_waited_for
     }
 
-    /// Whether any group is waiting.
-    pub(crate) fn has_waiters(&self) -> bool {
-        !self.waiting.is_empty()
+    /// The number of the first waiting place.
+    pub(crate) fn first_waiter(&self) -> Option<u64> {
+        self.places.iter().find(|(_, it)| matches!(it.state, State::Waits(_))).map(|it| *it.0)
     }
 
     /// Whether the group that ends with this origin's sequence number is waiting.

@@ -25,6 +25,7 @@ use flotilla_raft::{Index, Time};
 use flotilla_shard::ShardId;
 
 use super::LeaderRead;
+use super::cut_reads::LockMark;
 use crate::cut::{AGAIN_REPLY, BarrierId, ReadHistory};
 use crate::replies::{Replies, ShardAnswer};
 
@@ -50,6 +51,7 @@ pub(crate) struct Barriers {
     commit_micros: u64,
     /// No barrier is placed before this time.
     gap_until: Time,
+    pub(super) lock_mark: LockMark,
 }
 
 /// One shard's part of a cut.

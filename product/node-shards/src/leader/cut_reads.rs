@@ -15,11 +15,34 @@ use flotilla_raft::{Index, Time};
 use flotilla_shard::ShardId;
 
 use super::barriers::{Answers, BarrierRead, LogState};
+use super::reads::OVERDUE_MICROS;
 use super::reads::{ATTEMPT_BYTES, Serving, work_of};
 use super::{LeaderRead, LeaderState};
 use crate::cut::{AGAIN_REPLY, BarrierId, OpenTransactions, Request, is_snapshot};
 use crate::replica::Replica;
 use crate::replies::{Replies, ShardAnswer, count_work};
+
+/// The end of the lock queue at a recent time. Replicas don't record the age of a waiting command,
+/// but one behind this mark is young.
+#[derive(Debug, Default)]
+pub(super) struct LockMark {
+    place: u64,
+    expires_ms: u64,
+}
+
+impl LockMark {
+    /// Whether a command may have waited for so long that its client has given up. If so, renews an
+    /// expired mark, since the caller waits for the present places.
+    fn may_have_old_waiter(&mut self, machine: &Machine, now_ms: u64) -> bool {
+        let Some((first, end)) = machine.first_waiting_place().zip(machine.lock_queue_end()) else {
+            return false;
+        };
+        if now_ms >= self.expires_ms {
+            *self = Self { place: end, expires_ms: now_ms + OVERDUE_MICROS / 1_000 };
+        }
+        first < self.place
+    }
+}
 
 impl LeaderRead {
     /// The request of a cut that this read carries, if any.
@@ -66,13 +89,15 @@ impl LeaderState {
     #[cold]
     pub(super) fn serve_barriers(&mut self, serving: &mut Serving<'_>) {
         let Serving { applied, machine, .. } = *serving;
+        // The transaction that holds an expired key still finds that key alive.
+        let awaits_locks = machine.has_held_key_expired()
+            || self.reads.barriers.lock_mark.may_have_old_waiter(machine, serving.now_ms);
         while let Some(barrier) = self.reads.barriers.next_to_serve(applied) {
             barrier.transactions.get_or_insert_with(|| OpenTransactions::encode(machine));
             let Some(waiting) = barrier.reads.pop_front() else { continue };
             let args = waiting.read.args.as_args();
             let has_reservations = !self.wakeups.reservations.is_empty();
-            // The transaction that holds such a key still finds it alive.
-            if machine.has_held_key_expired()
+            if awaits_locks
                 || (!waiting.history.is_settled && must_settle(args, serving, has_reservations))
             {
                 // An ordinary read of the whole shard waits for the missing entries.
@@ -134,7 +159,6 @@ impl Replica {
 /// keys for which clients block.
 fn must_settle(args: Args<'_>, serving: &Serving<'_>, has_reservations: bool) -> bool {
     serving.machine.expiring_by(serving.now_ms).is_read_by(args)
-        || serving.machine.has_waiting_commands()
         || (has_reservations && !Query::is_in(args))
 }
 

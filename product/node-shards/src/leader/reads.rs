@@ -47,8 +47,9 @@ const SCAN_BYTES: usize = 256 << 10;
 /// The cost of an attempt at a read that turns out to be heavy, in reply bytes.
 pub(super) const ATTEMPT_BYTES: usize = 128 << 10;
 
-/// A write whose entry is uncommitted for this long may have been given up (P7).
-const OVERDUE_MICROS: u64 = 500_000;
+/// A write whose entry is uncommitted for this long may have been given up a second ago, since its
+/// link may have taken the rest (P7).
+pub(crate) const OVERDUE_MICROS: u64 = 250_000;
 
 /// The reply to a read whose client has gone.
 const ABANDONED: &[u8] = b"-ERR the client has closed its side of the connection while this read \
@@ -143,10 +144,16 @@ impl LeaderState {
     /// of such a write may have given up, and may now read to learn whether the write has happened.
     #[inline]
     pub(crate) fn await_overdue_writes(&mut self, committed: Index, now: Time) {
-        let since = self.in_flight.uncommitted_since(committed);
-        if since.is_some_and(|since| now.since(since) >= OVERDUE_MICROS) {
+        if self.has_overdue_write(committed, now) {
             self.reads.await_writes(self.next_batch);
         }
+    }
+
+    /// Whether a client's write is uncommitted for [`OVERDUE_MICROS`].
+    #[inline]
+    pub(crate) fn has_overdue_write(&self, committed: Index, now: Time) -> bool {
+        let since = self.in_flight.uncommitted_since(committed);
+        since.is_some_and(|since| now.since(since) >= OVERDUE_MICROS)
     }
 
     /// Counts all keys as just used: the leader does not see the reads of lease holders.

@@ -115,18 +115,22 @@ fn withdrawn_command_does_not_start_again() -> Result<(), String> {
 
 #[test]
 fn read_waits_for_a_logged_write_that_was_given_up() -> Result<(), String> {
-    let mut scene = Scene::new()?;
-    let order = scene.order.clone();
-    let until = scene.world.now() + 2 * SECOND;
-    for follower in scene.world.cluster.all_but(scene.leader) {
-        scene.world.cluster.machines[follower].disk_stalled_until = until;
+    for reads in ["quorum", "lease"] {
+        let mut scene = Scene::new()?;
+        let order = scene.order.clone();
+        scene.ask_leader(&["FLOTILLA", "CHANGE", "SET", "reads", reads])?;
+        scene.world.run_for(SECOND)?;
+        let until = scene.world.now() + 2 * SECOND;
+        for follower in scene.world.cluster.all_but(scene.leader) {
+            scene.world.cluster.machines[follower].disk_stalled_until = until;
+        }
+        scene.client.send(&mut scene.world, &[&["SET", &order, "pending"]]);
+        scene.world.run_for(PATIENCE)?;
+        scene.client.hang_up(&mut scene.world);
+        scene.world.run_for(SECOND)?;
+        let first = scene.ask_leader(&["GET", &order])?;
+        scene.world.run_for(2 * SECOND)?;
+        assert_eq!(first, scene.ask_leader(&["GET", &order])?, "{reads}");
     }
-    scene.client.send(&mut scene.world, &[&["SET", &order, "pending"]]);
-    scene.world.run_for(PATIENCE)?;
-    scene.client.hang_up(&mut scene.world);
-    scene.world.run_for(SECOND)?;
-    let first = scene.ask_leader(&["GET", &order])?;
-    scene.world.run_for(2 * SECOND)?;
-    assert_eq!(first, scene.ask_leader(&["GET", &order])?);
     Ok(())
 }

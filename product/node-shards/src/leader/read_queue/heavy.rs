@@ -137,9 +137,12 @@ impl ReadQueue {
             || self.ready.iter().any(|group| group.has_turn)
     }
 
-    /// Whether a barrier's heavy read waits for the table at `applied`, and no read has the turn.
+    /// Whether a barrier's heavy read waits for the table at `applied`, and no read is about to take
+    /// the table. A group with the turn may be waiting for an entry behind the barrier.
     pub(crate) fn has_barrier_waiting(&self, applied: Index) -> bool {
-        self.barriers.have_heavy_read(applied) && !self.has_heavy_turn()
+        self.barriers.have_heavy_read(applied)
+            && self.heavy_reads.is_none()
+            && self.heavy_queue.barrier_turn.is_none()
     }
 
     /// Advances the pause, and returns whether a heavy read waits and the short requests that go
@@ -175,9 +178,10 @@ impl ReadQueue {
 
     /// Makes the next heavy read servable, ahead of the later reads of its connection.
     pub(crate) fn begin_heavy_turn(&mut self, applied: Index, now: Time) {
+        let has_group_turn = self.has_heavy_turn();
         let queue = &mut self.heavy_queue;
         queue.was_barrier_last = self.barriers.have_heavy_read(applied)
-            && (queue.turns.is_empty() || !queue.was_barrier_last);
+            && (queue.turns.is_empty() || !queue.was_barrier_last || has_group_turn);
         if queue.was_barrier_last {
             queue.barrier_turn = Some(now);
         } else if let Some(mut reads) = self.heavy_queue.turns.pop_front() {
