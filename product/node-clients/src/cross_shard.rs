@@ -20,7 +20,7 @@ use flotilla_node_requests::{RequestList, Requests};
 use flotilla_node_shards::Shards;
 
 use crate::batch::{Batch, may_batch};
-use crate::connection::{Caller, Next, Start, Wait};
+use crate::connection::{Caller, Start, Wait};
 use crate::dispatch::admits_write;
 use crate::plan::{plan_command, scan_scope};
 use crate::scripts::{NodeCalls, Suspended};
@@ -136,11 +136,7 @@ impl Clients {
         batch: &mut Batch,
     ) -> Option<&'static Spec> {
         while batch.has_room() {
-            let mut caller = self.connections.connection(conn)?;
-            let level = facts.level_for_clients();
-            let next = caller.decode(&facts.options, level, &mut self.stats, facts.last_now);
-            let Next::Command(spec) = next else { break };
-            self.tracking.on_command(&mut caller.client, spec);
+            let spec = self.decode_ahead(facts, conn)?;
             let client = &self.connections.get(conn)?.client;
             if !may_batch(facts, &self.pubsub, spec, client.args())
                 || !batch.admits(spec, client.args())

@@ -55,7 +55,7 @@ use flotilla_node_shards::replies::count_work;
 use flotilla_raft::Time;
 use flotilla_shard::slot_of;
 
-use crate::connection::{Caller, Connection, Start, Wait};
+use crate::connection::{Caller, Connection, Next, Start, Wait};
 use crate::leaving::{redirection, turns_away};
 use crate::metadata::MetadataState;
 use crate::metadata::changes::changes_metadata;
@@ -212,6 +212,16 @@ impl Clients {
                 return None;
             }
         }
+    }
+
+    /// Decodes a client's next command, which the caller must start with the current one, or park.
+    pub(super) fn decode_ahead(&mut self, facts: &Facts, conn: ConnId) -> Option<&'static Spec> {
+        let mut caller = self.connections.connection(conn)?;
+        let level = facts.level_for_clients();
+        let next = caller.decode(&facts.options, level, &mut self.stats, facts.last_now);
+        let Next::Command(spec) = next else { return None };
+        self.tracking.on_command(&mut caller.client, spec);
+        Some(spec)
     }
 
     /// Like `start_command`. But a change of metadata, such as `FUNCTION LOAD`, runs alone, and its

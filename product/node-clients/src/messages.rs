@@ -13,7 +13,7 @@ use flotilla_node_requests::Requests;
 use flotilla_node_shards::Shards;
 
 use crate::Clients;
-use crate::connection::{Closing, Next, Start, Wait};
+use crate::connection::{Closing, Start, Wait};
 use crate::pubsub::{Env, PubSub, message_of};
 
 impl Clients {
@@ -131,12 +131,7 @@ impl Clients {
         if !self.connections.has_local_budget() || !self.pubsub.has_budget() {
             return None;
         }
-        let mut caller = self.connections.connection(conn)?;
-        let level = facts.level_for_clients();
-        let next = caller.decode(&facts.options, level, &mut self.stats, facts.last_now);
-        let Next::Command(spec) = next else { return None };
-        self.tracking.on_command(&mut caller.client, spec);
-        Some(spec)
+        self.decode_ahead(facts, conn)
     }
 
     /// Makes a client's later commands wait for its run. `next` is decoded already.

@@ -44,6 +44,7 @@ pub(super) struct FreeQueue {
     /// The tables of whole slots.
     slots: Vec<SlotTable>,
     /// The tables of neighbouring slots, from a flush.
+    #[expect(clippy::vec_box, reason = "a flush moves the pages here, and must not copy them")]
     pages: Vec<Box<Page>>,
     /// The old values of a snapshot that no longer needs them.
     cow_entries: Vec<CowEntries>,
