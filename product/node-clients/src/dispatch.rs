@@ -320,8 +320,9 @@ impl Clients {
             }
             Route::Exec if client.may_execute() => self.start_transaction(facts, io, backend, conn),
             Route::Publish(_) => self.start_publishing(facts, io, conn, spec),
-            Route::Subscribe(_) => self.start_subscribing(facts, conn, spec),
-            Route::Unsubscribe(_) => self.start_unsubscribing(facts, conn, spec),
+            Route::Subscribe(_) | Route::Unsubscribe(_) => {
+                self.start_subscribing(facts, conn, spec)
+            }
             Route::Replica(verb) => self.start_for_replica(facts, io, backend, conn, verb),
             // The other subcommands are the kills, which must reach the leaders on all nodes.
             Route::Local(Local::Script(verb)) if verb != ScriptVerb::Exists => {

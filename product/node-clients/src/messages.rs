@@ -14,7 +14,7 @@ use flotilla_node_shards::Shards;
 
 use crate::Clients;
 use crate::connection::{Closing, Start, Wait};
-use crate::pubsub::{Env, PubSub, message_of};
+use crate::pubsub::{Env, SubscriptionChanges, message_of};
 
 impl Clients {
     /// Starts a run of `PUBLISH` and `SPUBLISH`. The client has no open command.
@@ -56,59 +56,43 @@ impl Clients {
         self.end_run(conn, next)
     }
 
-    /// Starts a run of `SUBSCRIBE` and its variants. The client has no open command.
+    /// Starts a run of `SUBSCRIBE`, `UNSUBSCRIBE` and their variants, of which only the net effect
+    /// reaches the tables. The client has no open command.
     pub(super) fn start_subscribing(
         &mut self,
         facts: &Facts,
         conn: ConnId,
         spec: &'static Spec,
     ) -> Start {
-        let mut joining = Vec::new();
+        let mut changes = SubscriptionChanges::default();
         let mut next = Some(spec);
-        while let Some(Route::Subscribe(kind)) = next.map(|spec| spec.route) {
+        while let Some(spec) = next {
             let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
-            let is_first = joining.is_empty();
-            let reply = PubSub::subscribe(caller, kind, &mut joining);
-            if joining.is_empty() {
-                return self.reply_locally(conn, &reply);
-            }
-            if !self.pubsub.is_ordered() {
-                self.pubsub.join(facts, conn, joining);
-                return self.reply_locally(conn, &reply);
-            }
-            if is_first {
+            let reply = match spec.route {
+                Route::Subscribe(kind) => changes.subscribe(caller, kind),
+                Route::Unsubscribe(kind) if changes.admit_removal(caller, kind) => {
+                    changes.unsubscribe(caller, kind)
+                }
+                _ => break,
+            };
+            if !caller.client.has_barrier() {
+                if changes.is_empty() || !self.pubsub.is_ordered() {
+                    self.pubsub.change_subscriptions(facts, conn, changes);
+                    return self.reply_locally(conn, &reply);
+                }
                 self.hold_output(conn);
             }
             _ = self.reply_locally(conn, &reply);
             next = self.next_of_run(facts, conn);
         }
-        self.pubsub.join(facts, conn, joining);
-        self.end_run(conn, next)
-    }
-
-    /// Starts a run of `UNSUBSCRIBE` and its variants. The client has no open command.
-    pub(super) fn start_unsubscribing(
-        &mut self,
-        facts: &Facts,
-        conn: ConnId,
-        spec: &'static Spec,
-    ) -> Start {
-        let version = self.pubsub.version();
-        let mut next = Some(spec);
-        while let Some(Route::Unsubscribe(kind)) = next.map(|spec| spec.route) {
-            let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
-            let reply = self.pubsub.unsubscribe(caller, kind);
-            if !caller.client.has_barrier() && !self.await_peers(facts, conn, version) {
-                return self.reply_locally(conn, &reply);
-            }
-            _ = self.reply_locally(conn, &reply);
-            next = self.next_of_run(facts, conn);
+        if !self.pubsub.change_subscriptions(facts, conn, changes) {
+            self.pubsub.await_round(facts, conn);
         }
         self.end_run(conn, next)
     }
 
     /// Holds back a client's output until all nodes know what its command has changed since this
-    /// [`PubSub::version`]. Returns whether the client waits; the caller must then end its run.
+    /// [version](crate::pubsub::PubSub::version). Returns whether the client waits; the caller must then end its run.
     pub(super) fn await_peers(&mut self, facts: &Facts, conn: ConnId, version: u64) -> bool {
         let must_wait = self.pubsub.version() != version && self.pubsub.is_ordered();
         if must_wait {

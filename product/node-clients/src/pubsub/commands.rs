@@ -8,13 +8,14 @@
 //! Invariant: a client's own set of subscriptions and the node's tables change together. The
 //! exception is a client of the Sentinel port, which is in no table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::Args;
 use flotilla_kv::command::{Local, PubSubVerb, Route, Spec, SubscriptionKind};
 use flotilla_kv::execute::Glob;
 use flotilla_kv::scripts::Message;
 use flotilla_node_base::event::{ConnId, PortKind};
+use flotilla_node_base::facts::Facts;
 use flotilla_node_base::limits::SUBSCRIPTIONS_MAX;
 use flotilla_node_io::transport::codec::Topic;
 use flotilla_resp::encode;
@@ -27,6 +28,77 @@ const TOO_MANY: &[u8] = b"ERR a client can subscribe to at most 1048576 channels
 /// Matching a name with a pattern takes about as long as replying with this many bytes.
 const MATCHED_NAME_BYTES: usize = 8;
 
+/// The net effect of a client's run of `SUBSCRIBE`, `UNSUBSCRIBE` and their variants. Celery, for
+/// one, ends and renews a subscription whose message is on its way.
+#[derive(Debug, Default)]
+pub(crate) struct SubscriptionChanges {
+    added: BTreeSet<Subscription>,
+    removed: BTreeSet<Subscription>,
+}
+
+impl SubscriptionChanges {
+    /// Executes a client's `SUBSCRIBE`, `PSUBSCRIBE` or `SSUBSCRIBE`, and returns the reply.
+    pub(crate) fn subscribe(&mut self, caller: &mut Caller, kind: SubscriptionKind) -> Vec<u8> {
+        let mut reply = Vec::new();
+        for subscription in subscriptions_in(kind, caller.client.args()) {
+            if caller.subscriptions.all().len() >= SUBSCRIPTIONS_MAX {
+                encode::error(&mut reply, TOO_MANY);
+                break;
+            }
+            let is_new = caller.subscriptions.insert(&subscription) && is_in_tables(caller);
+            reply.extend(confirm(caller, subscription.0, "subscribe", Some(&subscription.1)));
+            if is_new && !self.removed.remove(&subscription) {
+                self.added.insert(subscription);
+            }
+        }
+        reply
+    }
+
+    /// Whether a client's `UNSUBSCRIBE` may join the run. An older subscription must not end before
+    /// the added ones have begun.
+    pub(crate) fn admit_removal(&self, caller: &Caller, kind: SubscriptionKind) -> bool {
+        let is_older = |it| caller.subscriptions.all().contains(it) && !self.added.contains(it);
+        self.added.is_empty() || !ended_by(caller, kind).iter().any(is_older)
+    }
+
+    /// Executes a client's `UNSUBSCRIBE` or one of its variants, and returns the reply.
+    pub(crate) fn unsubscribe(&mut self, caller: &mut Caller, kind: SubscriptionKind) -> Vec<u8> {
+        let ended = ended_by(caller, kind);
+        // As in Redis, a client without such subscriptions gets one confirmation with a null name.
+        if ended.is_empty() {
+            return confirm(caller, topic_of(kind), "unsubscribe", None);
+        }
+        let mut reply = Vec::new();
+        for subscription in ended {
+            let has_ended = caller.subscriptions.remove(&subscription) && is_in_tables(caller);
+            reply.extend(confirm(caller, subscription.0, "unsubscribe", Some(&subscription.1)));
+            if has_ended && !self.added.remove(&subscription) {
+                self.removed.insert(subscription);
+            }
+        }
+        reply
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.added.is_empty() && self.removed.is_empty()
+    }
+}
+
+/// The subscriptions that a client's `UNSUBSCRIBE` names. No names mean all of its topic.
+fn ended_by(caller: &Caller, kind: SubscriptionKind) -> Vec<Subscription> {
+    let mut named = subscriptions_in(kind, caller.client.args());
+    if named.is_empty() {
+        let all = caller.subscriptions.all().iter();
+        named.extend(all.filter(|(topic, _)| *topic == topic_of(kind)).cloned());
+    }
+    named
+}
+
+/// The Sentinel port has its own events, and no messages of applications.
+fn is_in_tables(caller: &Caller) -> bool {
+    caller.client.port_kind() != PortKind::Sentinel
+}
+
 impl PubSub {
     /// The reply to a `PUBLISH` or `SPUBLISH` to this channel: the number of receivers.
     pub(crate) fn publish_reply(&self, is_sharded: bool, channel: &[u8]) -> Vec<u8> {
@@ -36,61 +108,26 @@ impl PubSub {
         reply
     }
 
-    /// Executes a client's `SUBSCRIBE`, `PSUBSCRIBE` or `SSUBSCRIBE`, and returns the reply.
-    ///
-    /// Adds the new subscriptions to `joining`. The caller must pass these to [`Self::join`].
-    pub(crate) fn subscribe(
-        caller: &mut Caller,
-        kind: SubscriptionKind,
-        joining: &mut Vec<Subscription>,
-    ) -> Vec<u8> {
-        let topic = topic_of(kind);
-        let mut reply = Vec::new();
-        for subscription in subscriptions_in(kind, caller.client.args()) {
-            if caller.subscriptions.all().len() >= SUBSCRIPTIONS_MAX {
-                encode::error(&mut reply, TOO_MANY);
-                break;
-            }
-            // The Sentinel port has its own events, and no messages of applications.
-            if caller.subscriptions.insert(&subscription)
-                && caller.client.port_kind() != PortKind::Sentinel
-            {
-                joining.push(subscription.clone());
-            }
-            reply.extend(confirm(caller, topic, "subscribe", Some(&subscription.1)));
+    /// Applies the changes of a run. Returns whether the client joins, and so waits already.
+    pub(crate) fn change_subscriptions(
+        &mut self,
+        facts: &Facts,
+        conn: ConnId,
+        SubscriptionChanges { added, removed }: SubscriptionChanges,
+    ) -> bool {
+        for subscription in &removed {
+            self.remove(conn, subscription);
         }
-        reply
-    }
-
-    /// Executes a client's `UNSUBSCRIBE` or one of its variants, and returns the reply.
-    pub(crate) fn unsubscribe(&mut self, caller: &mut Caller, kind: SubscriptionKind) -> Vec<u8> {
-        let conn = ConnId(caller.client.id());
-        let topic = topic_of(kind);
-        let mut reply = Vec::new();
-        let mut names = subscriptions_in(kind, caller.client.args());
-        // A command without names means all subscriptions of its topic.
-        if names.is_empty() {
-            let of_topic = caller.subscriptions.all().iter().filter(|(of, _)| *of == topic);
-            names.extend(of_topic.cloned());
+        let joins = !added.is_empty();
+        if joins {
+            self.join(facts, conn, added.into_iter().collect());
         }
-        // As in Redis, a client without such subscriptions gets one confirmation with a null name.
-        if names.is_empty() {
-            return confirm(caller, topic, "unsubscribe", None);
-        }
-        for subscription in names {
-            if caller.subscriptions.remove(&subscription) {
-                self.remove(conn, &subscription);
-                self.version += u64::from(caller.client.port_kind() != PortKind::Sentinel);
-            }
-            reply.extend(confirm(caller, topic, "unsubscribe", Some(&subscription.1)));
-        }
-        reply
+        joins
     }
 
     /// Cancels all subscriptions of a client, for `RESET`.
     pub(crate) fn unsubscribe_all(&mut self, caller: &mut Caller) {
-        let is_counted = caller.client.port_kind() != PortKind::Sentinel;
-        self.version += u64::from(is_counted && caller.subscriptions.has_any());
+        self.version += u64::from(is_in_tables(caller) && caller.subscriptions.has_any());
         caller.client.set_subscription_counts([0; 3]);
         self.remove_all(ConnId(caller.client.id()), &std::mem::take(&mut caller.subscriptions));
     }

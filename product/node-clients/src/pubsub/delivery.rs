@@ -180,11 +180,14 @@ impl PubSub {
         message: &Message,
     ) {
         self.spent_bytes += cost_of(message);
+        let topic = channel_topic(message.is_sharded);
+        let channel = &message.channel[..];
+        if self.joining.has_local() {
+            self.note_passed_over(topic, channel);
+        }
         if !self.subscribers.has_local() {
             return;
         }
-        let topic = channel_topic(message.is_sharded);
-        let channel = &message.channel[..];
         let key = key_of_event(message);
         let patterns = self.subscribers.patterns_for(topic, channel).into_iter();
         let patterns = patterns.map(|pattern| (Topic::Pattern, pattern));

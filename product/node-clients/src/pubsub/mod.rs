@@ -57,7 +57,7 @@ use crate::connection::{Connections, Subscription, Subscriptions};
 use crate::metadata::MetadataState;
 use crate::settings::Settings;
 use absence::Notices;
-pub(crate) use commands::{listed_topic, message_of};
+pub(crate) use commands::{SubscriptionChanges, listed_topic, message_of};
 pub(crate) use delivery::encode_push;
 use delivery::{Interrupted, channel_topic};
 use notifications::EventClasses;
@@ -365,7 +365,7 @@ impl PubSub {
         self.is_ordered
     }
 
-    /// Grows whenever a command ends a subscription, or changes `notify-keyspace-events`.
+    /// Grows whenever `RESET` ends a subscription, or a command changes `notify-keyspace-events`.
     pub(crate) fn version(&self) -> u64 {
         self.version
     }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::command::{Route, entry_of};
 use flotilla_node_base::event::ConnId;
+use flotilla_node_io::transport::codec::Topic;
 
 use super::PubSub;
 use super::commands::subscriptions_in;
@@ -28,9 +29,21 @@ pub(super) struct Pipeline {
     seen: (u64, usize),
     /// Whether the wait had ended by the last turn.
     is_released: bool,
+    /// Whether a message has passed a subscription that was still joining.
+    pub(super) is_passed_over: bool,
 }
 
 impl PubSub {
+    /// Notes the local subscribers that a message passes, since they are still joining.
+    pub(super) fn note_passed_over(&mut self, topic: Topic, channel: &[u8]) {
+        let patterns = self.joining.patterns_for(topic, channel).into_iter();
+        for (topic, name) in patterns.map(|it| (Topic::Pattern, it)).chain([(topic, channel)]) {
+            for conn in self.joining.local(topic).get(name).into_iter().flatten() {
+                self.pipelines.entry(*conn).or_default().is_passed_over = true;
+            }
+        }
+    }
+
     /// Makes the announced subscriptions equal to those in the clients' input.
     pub(super) fn announce_pipelined(&mut self, connections: &Connections) {
         let mut pipelines = std::mem::take(&mut self.pipelines);

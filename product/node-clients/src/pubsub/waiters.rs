@@ -28,6 +28,10 @@ use super::session::Phase;
 use super::{Env, PubSub};
 use crate::connection::{Connections, Subscription};
 
+/// A subscriber whose first round takes longer is closed if a message has passed it meanwhile. Its
+/// program may have relied on the subscription without the reply, and must learn of the gap.
+const SLOW_ROUND_MICROS: u64 = 500_000;
+
 /// The waiting clients, each queue oldest first. A client is in at most one queue.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
@@ -84,7 +88,7 @@ impl PubSub {
 
     /// Adds a client's new subscriptions. If [`Self::is_ordered`], the client must be behind a
     /// barrier.
-    pub(crate) fn join(&mut self, facts: &Facts, conn: ConnId, subscriptions: Vec<Subscription>) {
+    pub(super) fn join(&mut self, facts: &Facts, conn: ConnId, subscriptions: Vec<Subscription>) {
         let is_known =
             subscriptions.iter().all(|it| self.subscribers.local(it.0).contains_key(&it.1));
         let table = if self.is_ordered { &mut self.joining } else { &mut self.subscribers };
@@ -153,6 +157,12 @@ impl PubSub {
         let is_due = |(waiter, _): &mut (Waiter<u64>, _)| waiter.awaits <= round;
         while let Some((waiter, subscriptions)) = self.waiters.joining.pop_front_if(is_due) {
             if env.connections.get(waiter.conn).is_none() {
+                continue;
+            }
+            let pipeline = self.pipelines.entry(waiter.conn).or_default();
+            let is_slow = facts.request_deadline().since(waiter.deadline) > SLOW_ROUND_MICROS;
+            if std::mem::take(&mut pipeline.is_passed_over) && is_slow {
+                self.to_close.insert(waiter.conn);
                 continue;
             }
             for subscription in subscriptions {

@@ -62,8 +62,9 @@ fn message_waits_for_a_subscription_that_a_silent_node_delays() -> Result<(), St
         let listener = subscriber(world, (leader + 1) % 3, &[])?;
         let publisher = Conversation::open(world, leader)?;
         fault(world, (leader + 2) % 3);
-        for command in [["SUBSCRIBE", "own"], ["UNSUBSCRIBE", "own"], ["SUBSCRIBE", "news"]] {
-            listener.send(world, &[&command]);
+        let verbs = ["SUBSCRIBE", "UNSUBSCRIBE"].into_iter().cycle();
+        for (verb, channel) in verbs.zip(["own", "own", "news", "news", "news"]) {
+            listener.send(world, &[&[verb, channel]]);
             world.run_for(20 * MILLI)?;
         }
         let began = world.now();
@@ -73,6 +74,22 @@ fn message_waits_for_a_subscription_that_a_silent_node_delays() -> Result<(), St
         assert!(world.now() < began + GIVEN_UP_WITHIN, "{} µs", world.now() - began);
         assert_eq!(heard(world, listener)?, ["result"], "{publication:?}");
     }
+    Ok(())
+}
+
+#[test]
+fn subscriber_is_closed_if_a_message_passes_it_beside_a_silent_node() -> Result<(), String> {
+    let world = &mut world_of_one_shard()?;
+    let leader = await_leader(world, ShardId(1))?;
+    let [passed, other] = [subscriber(world, leader, &[])?, subscriber(world, leader, &[])?];
+    let publisher = Conversation::open(world, leader)?;
+    world.cluster.machines[(leader + 1) % 3].paused_until = world.now() + 9 * SECOND;
+    passed.send(world, &[&["SUBSCRIBE", "news"]]);
+    other.send(world, &[&["SUBSCRIBE", "other"]]);
+    world.run_for(20 * MILLI)?;
+    publisher.ask(world, &[&["EVAL", "redis.call('PUBLISH', 'news', 'result')", "0"]])?;
+    world.run_for(GIVEN_UP_WITHIN)?;
+    assert!(!passed.is_open(world) && other.is_open(world));
     Ok(())
 }
 
