@@ -92,7 +92,8 @@ impl Clients {
     }
 
     /// Holds back a client's output until all nodes know what its command has changed since this
-    /// [version](crate::pubsub::PubSub::version). Returns whether the client waits; the caller must then end its run.
+    /// [version](crate::pubsub::PubSub::version). Returns whether the client waits; the caller must
+    /// then end its run.
     pub(super) fn await_peers(&mut self, facts: &Facts, conn: ConnId, version: u64) -> bool {
         let must_wait = self.pubsub.version() != version && self.pubsub.is_ordered();
         if must_wait {

@@ -44,8 +44,8 @@ pub(super) struct Output {
     pub(super) bytes: Vec<u8>,
     /// The properties that the step has left out. If one changes data, the step must not be sent.
     pub(super) losses: Vec<KeyLoss>,
-    /// Whether the step's units share one `MULTI`.
-    is_atomic: bool,
+    /// The number of commands so far, while the step's units share one `MULTI`.
+    atomic_commands: Option<usize>,
     /// The database of the last `SELECT` in this step.
     database: Option<u8>,
     /// The shard and the entry of the last unit.
@@ -85,18 +85,19 @@ impl Output {
         let start = self.bytes.len();
         let mut count = 0;
         each_item(parts, |tag, words| count += self.effect(tag, words, known));
-        if count > 1 && !self.is_atomic {
-            self.enclose(start);
+        match &mut self.atomic_commands {
+            Some(total) => *total += count,
+            None if count > 1 => self.enclose(start),
+            None => {}
         }
     }
 
     /// Puts all commands that `write` writes for a Redis replica into one `MULTI`.
     pub(super) fn atomically<T>(&mut self, write: impl FnOnce(&mut Self) -> T) -> T {
         let start = self.bytes.len();
-        self.is_atomic = true;
+        self.atomic_commands = Some(0);
         let result = write(self);
-        self.is_atomic = false;
-        if self.bytes.len() > start {
+        if self.atomic_commands.take() > Some(1) {
             self.enclose(start);
         }
         result

@@ -118,7 +118,9 @@ fn read_waits_for_a_logged_write_that_was_given_up() -> Result<(), String> {
     for reads in ["quorum", "lease"] {
         let mut scene = Scene::new()?;
         let order = scene.order.clone();
-        scene.ask_leader(&["FLOTILLA", "CHANGE", "SET", "reads", reads])?;
+        let meta_leader = await_leader(&mut scene.world, META)?;
+        let operator = Conversation::open(&mut scene.world, meta_leader)?;
+        operator.ask(&mut scene.world, &[&["FLOTILLA", "CHANGE", "SET", "reads", reads]])?;
         scene.world.run_for(SECOND)?;
         let until = scene.world.now() + 2 * SECOND;
         for follower in scene.world.cluster.all_but(scene.leader) {

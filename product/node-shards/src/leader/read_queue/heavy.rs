@@ -137,8 +137,8 @@ impl ReadQueue {
             || self.ready.iter().any(|group| group.has_turn)
     }
 
-    /// Whether a barrier's heavy read waits for the table at `applied`, and no read is about to take
-    /// the table. A group with the turn may be waiting for an entry behind the barrier.
+    /// Whether a barrier's heavy read waits for the table at `applied`, and no read is about to
+    /// take the table. A group with the turn may be waiting for an entry behind the barrier.
     pub(crate) fn has_barrier_waiting(&self, applied: Index) -> bool {
         self.barriers.have_heavy_read(applied)
             && self.heavy_reads.is_none()
