@@ -175,18 +175,20 @@ fn redis_7_follows() {
 #[test]
 #[ignore = "needs redis-server"]
 fn redis_7_shows_no_write_before_an_earlier_one() {
-    const KEYS: &str = "a b c d e f g h";
+    // With long names, the replica needs several reads for one tick's writes.
+    let keys: Vec<_> = (0..8).map(|number| format!("{{{number}}}{}", "x".repeat(8_000))).collect();
+    let read = format!("MGET {}", keys.join(" "));
     let (scene, ports) = (Scene::new(1, 3), PortRange::claim(1));
     let mut replica = replicate(&scene, "redis-server", ports.first(), scene.nodes.port(1));
     let mut wire = scene.nodes.wire(1);
     let writer = std::thread::spawn(move || {
-        for key in KEYS.split(' ').cycle().take(8 * 500) {
+        for key in keys.iter().cycle().take(8 * 500) {
             wire.say(&format!("INCR {key}"));
         }
     });
     let mut states = std::collections::BTreeSet::new();
     while !writer.is_finished() {
-        let reply = replica.wire.say(&format!("MGET {KEYS}"));
+        let reply = replica.wire.say(&read);
         let counts: Vec<u32> = reply.split(' ').filter_map(|it| it.parse().ok()).collect();
         let is_whole = counts.first().is_none_or(|first| first - counts[counts.len() - 1] <= 1);
         assert!(counts.is_sorted_by(|a, b| a >= b) && is_whole, "{reply}");
