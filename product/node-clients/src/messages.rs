@@ -2,8 +2,8 @@
 //! of each turn.
 //!
 //! The replies of these commands may wait for other nodes, and the client's next command waits for
-//! those replies. So the commands of one kind that a client has pipelined start as one run, and
-//! share that wait.
+//! those replies. So a client's pipelined messages start as one run, and share that wait. So do its
+//! pipelined changes of subscriptions.
 
 use flotilla_kv::command::{Route, Spec};
 use flotilla_node_base::event::ConnId;

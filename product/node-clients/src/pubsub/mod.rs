@@ -85,6 +85,7 @@ pub struct PubSub {
     abandoned: Vec<(ConnId, BTreeSet<Subscription>)>,
     /// The subscriptions whose changed counts have not been sent yet.
     changed: BTreeSet<Subscription>,
+    /// See [`PubSub::version`].
     version: u64,
     /// Whether the tables have changed since the replicas were told what to record.
     has_new_counts: bool,
