@@ -101,6 +101,7 @@ impl Clients {
         let words = args.iter().map(<[u8]>::to_vec).collect();
         let request = ControlRequest { id, caller: client.public_id(), words };
         let parsed = ControlCommand::parse(spec, args, None);
+        let is_monitor = matches!(parsed, Ok(ControlCommand::Monitor));
         let mut awaited = BTreeSet::new();
         let mut version = None;
         if let Ok(ControlCommand::List(_)) = parsed {
@@ -114,14 +115,13 @@ impl Clients {
             self.metadata.request_update();
         } else {
             io.log(audit::requested(client, spec, args));
-            let monitoring = matches!(parsed, Ok(ControlCommand::Monitor)).then_some(facts.me);
-            let store = store_control(&to_json(&request), monitoring);
+            let store = store_control(&to_json(&request), is_monitor.then_some(facts.me));
             let reply_to = ReplyTo::Users { number: id.number };
             queues.submit_to_meta(facts, RequestKind::Write, store, reply_to);
         }
         let deadline = self.control_deadline(facts);
         let outcome = Ok(FoundClients::default());
-        let open = OpenRequest { conn, command, version, awaited, outcome, deadline };
+        let open = OpenRequest { conn, command, is_monitor, version, awaited, outcome, deadline };
         self.control.requests.insert(id.number, open);
     }
 
@@ -151,7 +151,9 @@ impl Clients {
         for (position, request) in requests {
             self.run_request(facts, io, backend, &request, Some(position), now);
             if is_own(facts, request.id) {
-                self.control.requests.on_applied(request.id.number, version);
+                let is_monitor =
+                    request.words.first().is_some_and(|it| it.eq_ignore_ascii_case(b"monitor"));
+                self.control.requests.on_applied(request.id.number, is_monitor, version);
             }
         }
         for node in io.linked_nodes() {

@@ -39,6 +39,7 @@ pub(crate) struct OpenRequests {
 pub(crate) struct OpenRequest {
     pub(crate) conn: ConnId,
     pub(crate) command: ArgsBuf,
+    pub(crate) is_monitor: bool,
     /// The version of the metadata that must be acknowledged; `None` until this node has applied
     /// the command.
     pub(crate) version: Option<u64>,
@@ -75,9 +76,14 @@ impl OpenRequests {
     }
 
     /// Records that this node has applied its own command, with this version of the metadata.
-    pub(crate) fn on_applied(&mut self, number: u64, version: u64) {
-        if let Some(request) = self.by_number.get_mut(&number) {
-            request.version = Some(version);
+    ///
+    /// The record of a `MONITOR` replaces those of the node's earlier ones, perhaps before this
+    /// node has seen them. So that record confirms the earlier ones too.
+    pub(crate) fn on_applied(&mut self, number: u64, is_monitor: bool, version: u64) {
+        for (open_number, request) in self.by_number.range_mut(..=number) {
+            if *open_number == number || (is_monitor && request.is_monitor) {
+                request.version.get_or_insert(version);
+            }
         }
     }
 

@@ -285,6 +285,19 @@ fn monitor_sees_the_commands_of_all_nodes() -> Result<(), String> {
 }
 
 #[test]
+fn monitors_that_start_together_on_one_node_all_get_their_reply() -> Result<(), String> {
+    let world = &mut world_of_one_shard()?;
+    let monitors = [Conversation::open(world, 0)?, Conversation::open(world, 0)?];
+    for monitor in monitors {
+        monitor.send(world, &[&["MONITOR"]]);
+    }
+    for monitor in monitors {
+        assert_eq!(monitor.replies(world)?, [Value::Simple("OK".into())]);
+    }
+    Ok(())
+}
+
+#[test]
 fn monitor_misses_no_command_of_a_restarted_node() -> Result<(), String> {
     let world = &mut world_of_one_shard()?;
     let (_, restarted) = operator_and_follower(world)?;
