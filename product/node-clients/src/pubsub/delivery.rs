@@ -189,9 +189,7 @@ impl PubSub {
             return;
         }
         let key = key_of_event(message);
-        let patterns = self.subscribers.patterns_for(topic, channel).into_iter();
-        let patterns = patterns.map(|pattern| (Topic::Pattern, pattern));
-        for (topic, name) in [(topic, channel)].into_iter().chain(patterns) {
+        for (topic, name) in self.subscribers.names_for(topic, channel) {
             let Some(conns) = self.subscribers.local(topic).get(name) else { continue };
             let push = encode_push(topic, name, message);
             self.spent_bytes += conns.len() * cost_of(message);

@@ -307,9 +307,7 @@ impl PubSub {
             return false;
         }
         let topic = channel_topic(message.is_sharded);
-        let patterns = self.joining.patterns_for(topic, &message.channel).into_iter();
-        let mut names = patterns.map(|it| (Topic::Pattern, it)).chain([(topic, &*message.channel)]);
-        let must_wait = names.any(|(topic, name)| {
+        let must_wait = self.joining.names_for(topic, &message.channel).any(|(topic, name)| {
             let has = |table: &Subscribers, node| table.has(facts.me, node, topic, name);
             self.sessions.keys().any(|it| has(&self.joining, *it) && !has(&self.subscribers, *it))
         });
@@ -378,10 +376,8 @@ impl PubSub {
 
     /// The number of clients on all nodes that receive a message to this channel.
     pub(crate) fn receiver_count(&self, is_sharded: bool, channel: &[u8]) -> u64 {
-        let topic = channel_topic(is_sharded);
-        let patterns = self.subscribers.patterns_for(topic, channel).into_iter();
-        let by_pattern = patterns.map(|pattern| self.subscribers.count(Topic::Pattern, pattern));
-        self.subscribers.count(topic, channel) + by_pattern.sum::<u64>()
+        let names = self.subscribers.names_for(channel_topic(is_sharded), channel);
+        names.map(|(topic, name)| self.subscribers.count(topic, name)).sum()
     }
 
     /// Whether a local client gets a message.

@@ -36,8 +36,7 @@ pub(super) struct Pipeline {
 impl PubSub {
     /// Notes the local subscribers that a message passes, since they are still joining.
     pub(super) fn note_passed_over(&mut self, topic: Topic, channel: &[u8]) {
-        let patterns = self.joining.patterns_for(topic, channel).into_iter();
-        for (topic, name) in patterns.map(|it| (Topic::Pattern, it)).chain([(topic, channel)]) {
+        for (topic, name) in self.joining.names_for(topic, channel) {
             for conn in self.joining.local(topic).get(name).into_iter().flatten() {
                 self.pipelines.entry(*conn).or_default().is_passed_over = true;
             }

@@ -149,6 +149,17 @@ impl Subscribers {
         })
     }
 
+    /// The names under which a subscriber gets a message: the channel, and the matching patterns.
+    #[inline]
+    pub(super) fn names_for<'a>(
+        &'a self,
+        topic: Topic,
+        channel: &'a [u8],
+    ) -> impl Iterator<Item = (Topic, &'a [u8])> {
+        let patterns = self.patterns_for(topic, channel).into_iter();
+        std::iter::once((topic, channel)).chain(patterns.map(|pattern| (Topic::Pattern, pattern)))
+    }
+
     /// The subscribed patterns that match a channel of this topic. As in Redis, no pattern matches
     /// a shard channel.
     #[inline]
