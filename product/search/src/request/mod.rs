@@ -112,7 +112,7 @@ impl Request {
     /// `FT.ALTER`. `altered` must extend the `earlier` definition. The parts of this request merge
     /// like those of the request under `altered`.
     ///
-    /// Returns `None` if the words may name an added field, or are wrong.
+    /// Returns `None` if the words may use an added field, or are wrong.
     pub fn parse_before_alteration(
         verb: Verb,
         earlier: &Definition,
@@ -125,13 +125,13 @@ impl Request {
             return None;
         }
         let request = Self::parse(verb, earlier, words).ok()?;
-        // The statistics of all shards have one count for each term.
-        let terms = |request: &Self| request.search().map(|search| search.query.terms.len());
+        // A word without a field name is looked up in the added text fields too.
         let altered_request = Self::parse(verb, altered, words).ok()?;
-        if terms(&request) != terms(&altered_request) {
-            return None;
-        }
-        Some(request)
+        request.fields_of_terms().eq(altered_request.fields_of_terms()).then_some(request)
+    }
+
+    fn fields_of_terms(&self) -> impl Iterator<Item = &[usize]> {
+        self.searches().iter().flat_map(|search| &search.query.terms).map(|term| &*term.fields)
     }
 
     /// The same request, of which each step fails beyond `work_max`.

@@ -166,6 +166,15 @@ fn old_index_stays_current_while_the_altered_one_lacks_memory() {
 }
 
 #[test]
+fn word_without_a_field_is_found_in_a_text_field_that_was_just_added() {
+    let host = &mut slow_host(2);
+    let mut replies =
+        ask(host, "FT.ALTER i SCHEMA ADD v TEXT;HSET d0 v new;FT.SEARCH i new NOCONTENT");
+    replies += &after_ms(host, 1_000);
+    assert!(replies.ends_with(":1 d0"), "{replies}");
+}
+
+#[test]
 fn info_waits_for_the_build_after_a_swap_of_databases() {
     assert_eq!(progress_after(&mut slow_host(2), "SWAPDB 0 1;SWAPDB 0 1"), COMPLETE);
 }
