@@ -45,7 +45,7 @@ impl Clients {
             .allowing(facts.reply_max());
         let client = caller.client.wait_for(conn, vec![place], is_write);
         let reader = CutReader::Command(Box::new((client, gather)));
-        backend.coordinator.read_at_cut(facts, backend.requests, reader, requests);
+        backend.coordinator.read_at_cut(facts, backend.requests, reader, requests, None);
         Start::Done
     }
 

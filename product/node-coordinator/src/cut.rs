@@ -8,6 +8,9 @@
 //! 2. After the last of those replies, the node sends `end`. Each leader goes on, and reports the
 //!    transactions that were open at its index.
 //!
+//! If a read has a [`Sequel`], only preliminary requests go with `begin`. Step 2 then waits briefly
+//! for their replies, and the reads go with `end`.
+//!
 //! At the moment between the two steps, each shard's index was the end of its committed log. So the
 //! reads take effect at that moment, unless a transaction is *split*: committed in its primary
 //! shard, and only prepared in another. The node then has all coordinators [pause] their
@@ -34,7 +37,7 @@ use flotilla_shard::{NodeId, ShardId};
 
 pub(super) use self::pause::{Commit, CommitPause};
 use self::read::CutRead;
-pub use self::read::{CutOutcome, CutReader};
+pub use self::read::{CutOutcome, CutReader, Sequel};
 use super::{Coordinator, CoordinatorEnv, Outgoing};
 
 /// The leaders give up a cut after this time, unless the last cut has shown that the shards need
@@ -73,6 +76,8 @@ struct Cut {
     began_at: Time,
     deadline: Time,
     has_reads: bool,
+    /// Once all shards have answered `begin`, and until `end` is sent: the latest time for that.
+    ends_at: Option<Time>,
     /// The number of shards whose reply this step lacks.
     missing: usize,
     /// The barrier of each shard that has answered `begin`.
@@ -107,9 +112,10 @@ impl Coordinator {
         queues: &mut Requests,
         reader: CutReader,
         requests: RequestList,
+        sequel: Option<Box<dyn Sequel>>,
     ) -> u64 {
         let number = queues.next_number();
-        self.cuts.waiting.insert(number, CutRead::new(facts, number, reader, requests));
+        self.cuts.waiting.insert(number, CutRead::new(facts, number, reader, requests, sequel));
         number
     }
 
@@ -143,12 +149,14 @@ impl Coordinator {
     pub fn run_cut_timers(&mut self, env: &mut CoordinatorEnv<'_>, now: Time) {
         self.commit_pause.expire(env);
         self.cuts.not_before.take_if(|time| *time <= now);
+        self.end_cut_if_due(env, now);
     }
 
     /// The time for [`Self::run_cut_timers`].
     #[inline]
     pub fn next_cut_timer_at(&self) -> Time {
-        self.commit_pause.deadline().min(self.cuts.not_before.unwrap_or(Time::NEVER))
+        let ends_at = self.cuts.current.as_ref().and_then(|cut| cut.ends_at);
+        self.commit_pause.deadline().min(ends_at.or(self.cuts.not_before).unwrap_or(Time::NEVER))
     }
 
     /// Begins a cut for the waiting reads, if one is due.
@@ -171,7 +179,9 @@ impl Coordinator {
             self.cuts.not_before = Some(allowed_at);
             return;
         }
-        let hold_micros = (2 * self.cuts.begin_micros).clamp(HOLD_MICROS_MIN, HOLD_MICROS_MAX);
+        let patience = self.cuts.waiting.values().take(READS_MAX).filter_map(CutRead::patience);
+        let needed_micros = self.cuts.begin_micros + patience.max().unwrap_or(0);
+        let hold_micros = (2 * needed_micros).clamp(HOLD_MICROS_MIN, HOLD_MICROS_MAX);
         self.cuts.send_begin(env, &shards, hold_micros);
         if !matches!(self.cuts.contention, Contention::Draining { .. }) {
             self.cuts.send_reads(env);
@@ -205,7 +215,7 @@ impl Coordinator {
         self.cuts.contention = if has_found_split { Contention::Found } else { Contention::None };
     }
 
-    /// Handles a shard's reply to `begin`, and after the last one releases all barriers.
+    /// Handles a shard's reply to `begin`.
     pub(super) fn on_cut_begun(&mut self, env: &mut CoordinatorEnv<'_>, reply: ShardReply<'_>) {
         let cut = self.cuts.current.as_mut().expect("a cut waits for all its replies");
         if let Some((barrier, _)) = cut.record(reply) {
@@ -214,7 +224,25 @@ impl Coordinator {
         if cut.missing > 0 {
             return;
         }
-        self.cuts.begin_micros = env.facts.last_now.time.since(cut.began_at);
+        let now = env.facts.last_now.time;
+        self.cuts.begin_micros = now.since(cut.began_at);
+        let waiting = self.cuts.sent.values().filter(|read| read.awaits_preliminary_reply());
+        let patience_micros = waiting.filter_map(CutRead::patience).max().unwrap_or(0);
+        cut.ends_at = Some(if cut.has_failed { now } else { now + patience_micros });
+        self.end_cut_if_due(env, now);
+    }
+
+    /// Sends the reads that have waited, and releases all barriers, once the preliminary replies
+    /// are complete or late.
+    fn end_cut_if_due(&mut self, env: &mut CoordinatorEnv<'_>, now: Time) {
+        let Some(cut) = &mut self.cuts.current else { return };
+        let is_complete = || !self.cuts.sent.values().any(CutRead::awaits_preliminary_reply);
+        if cut.ends_at.take_if(|time| *time <= now || is_complete()).is_none() {
+            return;
+        }
+        for read in self.cuts.sent.values_mut() {
+            if cut.has_failed { read.miss_cut() } else { read.ask(env, cut.number) }
+        }
         cut.missing = cut.barriers.len();
         for shard in cut.barriers.keys() {
             let end = Request::End { cut: cut.number }.encode();
@@ -246,10 +274,16 @@ impl Coordinator {
     }
 
     /// Handles a shard's reply to the read `number`.
-    pub(super) fn on_cut_read(&mut self, number: u64, reply: ShardReply<'_>) {
+    pub(super) fn on_cut_read(
+        &mut self,
+        env: &mut CoordinatorEnv<'_>,
+        number: u64,
+        reply: ShardReply<'_>,
+    ) {
         if let Some(read) = self.cuts.sent.get_mut(&number) {
             read.on_reply(reply);
             self.cuts.settle(number);
+            self.end_cut_if_due(env, env.facts.last_now.time);
         }
     }
 }
@@ -281,6 +315,7 @@ impl Cuts {
             began_at: env.facts.last_now.time,
             deadline,
             has_reads: false,
+            ends_at: None,
             missing: shards.len(),
             barriers: BTreeMap::new(),
             has_failed: false,
@@ -295,8 +330,12 @@ impl Cuts {
         cut.has_reads = true;
         for _ in 0..READS_MAX {
             let Some((number, mut read)) = self.waiting.pop_first() else { break };
-            read.send(env, cut.number);
+            read.begin(env, cut.number);
             self.sent.insert(number, read);
+        }
+        // The barriers hold until the preliminary replies, so no heavy read may delay those.
+        if !self.sent.values().any(CutRead::awaits_preliminary_reply) {
+            self.sent.values_mut().for_each(|read| read.ask(env, cut.number));
         }
     }
 

@@ -235,7 +235,7 @@ impl Coordinator {
             Purpose::ReadBatch => self.on_read_batch_reply(env, number, reply),
             Purpose::LockedRead => self.on_locked_read(number, reply),
             Purpose::CutBegin => self.on_cut_begun(env, reply),
-            Purpose::CutRead { .. } => self.on_cut_read(number, reply),
+            Purpose::CutRead { .. } => self.on_cut_read(env, number, reply),
             Purpose::CutEnd => self.on_cut_ended(env, reply),
             Purpose::ScanPage => self.on_scan_reply(env, shards, number, reply),
             Purpose::Transfer => self.on_transfer_reply(env, number, reply),

@@ -244,7 +244,7 @@ impl Ticker {
             let read = |shard| Request::whole(shard, WHOLE_SHARD, changes::span());
             let reads = shards.into_iter().map(read).collect();
             self.cut_read =
-                Some(coordinator.read_at_cut(facts, requests, CutReader::Ticker, reads));
+                Some(coordinator.read_at_cut(facts, requests, CutReader::Ticker, reads, None));
         }
     }
 

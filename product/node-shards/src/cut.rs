@@ -38,6 +38,7 @@ const SCANNED: u8 = 3;
 
 const IS_SETTLED: u64 = 1;
 const HAS_SCANNED: u64 = 2;
+const IS_PRELIMINARY: u64 = 4;
 const COMMITTED_HERE: u64 = u64::MAX;
 
 /// A request to a leader. `cut` is a number that the sending node uses once.
@@ -76,6 +77,9 @@ pub struct ReadHistory {
     pub is_settled: bool,
     /// Whether the shard has scanned its vectors for this search.
     pub has_scanned: bool,
+    /// Whether the read only gathers the input of another read at the same barrier. The barrier
+    /// holds until the reply, so the read waits for no entry; the other read does.
+    pub is_preliminary: bool,
 }
 
 /// Identifies a barrier among all of its shard.
@@ -128,7 +132,8 @@ impl<'a> Request<'a> {
             Self::Read { cut, history, args } => {
                 let settled = if history.is_settled { IS_SETTLED } else { 0 };
                 let scanned = if history.has_scanned { HAS_SCANNED } else { 0 };
-                let numbers = to_bytes(&[cut, history.number, settled | scanned]);
+                let preliminary = if history.is_preliminary { IS_PRELIMINARY } else { 0 };
+                let numbers = to_bytes(&[cut, history.number, settled | scanned | preliminary]);
                 ArgsBuf::from_slices(&[NAME, b"read", &numbers, args.bytes()])
             }
             Self::End { cut } => ArgsBuf::from_slices(&[NAME, b"end", &to_bytes(&[cut])]),
@@ -143,7 +148,8 @@ impl<'a> Request<'a> {
             (b"read", &[cut, number, flags]) => {
                 let is_settled = flags & IS_SETTLED > 0;
                 let has_scanned = flags & HAS_SCANNED > 0;
-                let history = ReadHistory { number, is_settled, has_scanned };
+                let is_preliminary = flags & IS_PRELIMINARY > 0;
+                let history = ReadHistory { number, is_settled, has_scanned, is_preliminary };
                 Some(Self::Read { cut, history, args: Args::parse(args.get(3)?).ok()? })
             }
             (b"end", &[cut]) => Some(Self::End { cut }),

@@ -1,4 +1,4 @@
-//! Makes the cut of a backup: each data shard's leader begins a snapshot at its barrier (P25, P40).
+//! Makes the cut of a backup: each shard's leader begins a snapshot at its barrier (P25, P40).
 //!
 //! The driver asks for the cut, and looks for its outcome in each turn. The backup then fetches the
 //! snapshots from the leaders' nodes.
@@ -8,15 +8,15 @@ use flotilla_node_base::gate::Gate;
 use flotilla_node_coordinator::cut::{CutOutcome, CutReader};
 use flotilla_node_requests::Request;
 use flotilla_node_shards::cut::{CutSnapshot, snapshot};
-use flotilla_shard::{META, ShardId};
+use flotilla_shard::ShardId;
 
 use crate::node::Node;
 
-/// Each data shard's snapshot, or the reason why the cut has failed.
+/// Each shard's snapshot, or the reason why the cut has failed.
 pub type BackupCut = Result<Vec<(ShardId, CutSnapshot)>, String>;
 
 impl Node {
-    /// Begins snapshots of all data shards at one cut. The caller must await the outcome from
+    /// Begins snapshots of all shards at one cut. The caller must await the outcome from
     /// [`Self::take_backup_cut`] before it asks for another.
     pub fn begin_backup_cut(&mut self) {
         let Self { facts, requests, coordinator, .. } = self;
@@ -25,9 +25,8 @@ impl Node {
             self.backup_cut = Some(Err(reason.to_owned()));
             return;
         }
-        let shards = facts.all_shards().filter(|shard| *shard != META);
-        let reads = shards.map(|shard| Request::whole(shard, WHOLE_SHARD, snapshot())).collect();
-        coordinator.read_at_cut(facts, requests, CutReader::Backup, reads);
+        let reads = facts.all_shards().map(|shard| Request::whole(shard, WHOLE_SHARD, snapshot()));
+        coordinator.read_at_cut(facts, requests, CutReader::Backup, reads.collect(), None);
     }
 
     /// Takes the outcome of [`Self::begin_backup_cut`], once there is one.

@@ -280,7 +280,7 @@ impl AdminEnd {
     }
 
     /// Has all leaders begin their snapshots at one cut. Returns a line with `SHARD:NODE:INDEX` for
-    /// each data shard, separated by commas.
+    /// each shard, separated by commas.
     pub(crate) async fn make_cut(&self) -> Result<String, Refusal> {
         let (answer, answered) = oneshot::channel();
         self.to_lane.send(Message::MakeCut(answer)).map_err(|_| stopping())?;

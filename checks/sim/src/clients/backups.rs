@@ -92,10 +92,11 @@ fn await_cut(cluster: &mut Cluster, at: usize, boot: u64, began: Micros) -> Back
         return Backups::Cutting { at, boot, began };
     };
     cluster.trace_line(|| format!("the cut of a backup: {outcome:?}"));
-    let data_shards = cluster.checkers.voters.keys().filter(|shard| **shard != META).count();
-    let Some(missing) = outcome.ok().filter(|cut| cut.len() == data_shards) else {
+    let Some(mut missing) = outcome.ok().filter(|cut| cut.len() == cluster.checkers.voters.len())
+    else {
         return Backups::Idle;
     };
+    missing.retain(|(shard, _)| *shard != META);
     let name = format!("the backup of {began}..{}", cluster.now);
     let copy = FullCopy { name, began, ended: cluster.now, values: BTreeMap::new() };
     Backups::Loading { copy, missing }

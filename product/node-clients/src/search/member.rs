@@ -8,8 +8,9 @@
 //! Invariant: a query names its index by the id of the definition under which the command was
 //! parsed. An id is never used again, so no shard answers from another index of the same name.
 
+use flotilla_kv::ArgsBuf;
 use flotilla_kv::index_catalog::{Catalog, NamedIndex};
-use flotilla_kv::indexes::{Query, guarded};
+use flotilla_kv::indexes::{Batch, Query, guarded};
 use flotilla_kv::rare::{Limit, may_panic};
 use flotilla_node_base::facts::Facts;
 use flotilla_search::{Error, Gatherer, Request, Verb};
@@ -19,7 +20,7 @@ use flotilla_search::{Error, Gatherer, Request, Verb};
 const EAGER_BYTES: usize = 128 << 10;
 
 /// A parsed command, with the state of its rounds.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Member {
     pub(super) index: NamedIndex,
     verb: Verb,
@@ -55,7 +56,7 @@ impl Member {
     }
 
     /// The next round's query for the shard at this position among the data shards.
-    pub(super) fn query(&self, position: usize) -> Query<'_> {
+    fn query(&self, position: usize) -> Query<'_> {
         Query {
             index: self.index.id,
             verb: self.verb,
@@ -69,4 +70,13 @@ impl Member {
     pub(super) fn is_defined(&self, catalog: &Catalog) -> bool {
         catalog.find(&self.index.name).is_some_and(|index| index.id == self.index.id)
     }
+}
+
+/// The read that asks the shard at this position for the next round of these commands.
+pub(super) fn read_of<'a>(
+    members: impl Iterator<Item = &'a Member>,
+    position: usize,
+    work_max: u64,
+) -> ArgsBuf {
+    Batch { queries: members.map(|member| member.query(position)).collect(), work_max }.encode()
 }

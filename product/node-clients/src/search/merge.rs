@@ -101,7 +101,7 @@ impl MergeJob {
 }
 
 /// Each shard's part for the command at this position, or the first error reply among them.
-fn parts_at<'a>(
+pub(super) fn parts_at<'a>(
     answers: &[Vec<QueryResult<&'a [u8]>>],
     position: usize,
 ) -> Result<Vec<&'a [u8]>, Vec<u8>> {

@@ -15,9 +15,10 @@
 //! | `admission` | finds the index, and checks the client's permissions |
 //! | `member` | parses one command |
 //! | `rounds` | asks the shards for all commands of a transaction, or for a single one |
+//! | `ranking` | asks for the matches at the cut that has given the counts of words |
 //! | `merge` | turns the shards' parts into replies, or into the next round |
 //! | `task` | turns those replies into the client's |
-//! | `deletion` | for `FT.DROPINDEX DD`, deletes the keys that the shards name |
+//! | `deletion` | for `FT.DROPINDEX DD` below level 6, deletes the keys that the shards name |
 //! | `cursors`, `questions` | hold the rest of an aggregation; wait for the node that holds one |
 
 mod admission;
@@ -26,6 +27,7 @@ mod deletion;
 pub mod member;
 mod merge;
 mod questions;
+mod ranking;
 mod rounds;
 mod task;
 

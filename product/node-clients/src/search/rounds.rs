@@ -19,10 +19,10 @@ use std::collections::BTreeMap;
 
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::reply_too_long;
-use flotilla_kv::indexes::{Batch, NotReady};
+use flotilla_kv::indexes::NotReady;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_base::gate::Gate;
-use flotilla_node_coordinator::cut::{CutOutcome, CutReader};
+use flotilla_node_coordinator::cut::{CutOutcome, CutReader, Sequel};
 use flotilla_node_requests::shard_reply::{KEYS_MOVED, bulk_in, is_error};
 use flotilla_node_requests::{Intent, Request};
 use flotilla_node_shards::indexing::inline_search_work;
@@ -31,7 +31,9 @@ use flotilla_raft::Time;
 use flotilla_search::{Gathered, Reply};
 use flotilla_shard::ShardId;
 
+use super::member::read_of;
 use super::merge::Merged;
+use super::ranking::{Ranking, add_statistics};
 use super::{Env, Event, Member, MergeJob};
 
 /// The first pause before a shard is asked again. Each later one is twice as long.
@@ -117,26 +119,44 @@ impl Rounds {
     pub(super) fn handle(&mut self, env: &mut Env<'_>, event: Event<'_>) -> Step {
         match event {
             Event::Start => self.begin(env),
-            Event::PauseEnded => self.ask(env),
+            Event::PauseEnded => self.resume(env),
             Event::Reply(shard, reply) => self.on_reply(env, shard, reply),
             Event::Cut(outcome) => self.on_cut(env, outcome),
             Event::Merged(outcomes) => self.on_merged(env, outcomes),
         }
     }
 
-    /// Begins a round. While any command lacks *statistics*, the counts of words by which all
-    /// shards rank alike, the round fetches only those.
+    /// Begins a round.
     fn begin(&mut self, env: &mut Env<'_>) -> Step {
-        let gathers_statistics = self.running().any(|(_, it)| it.gatherer.needs_statistics());
-        let is_due = |member: &Member| !gathers_statistics || member.gatherer.needs_statistics();
-        let due = self.running().filter(|(_, member)| is_due(member));
-        self.asked = due.map(|(position, _)| position).collect();
+        self.choose_commands(env.facts);
         self.deadline = env.facts.request_deadline();
         if self.running().any(|(_, member)| member.gatherer.needs_shards()) {
             self.ask(env)
         } else {
             self.merge(env)
         }
+    }
+
+    /// Chooses the commands to ask for. While any command lacks *statistics*, the counts of words
+    /// by which all shards rank alike, the shards are asked only for those.
+    fn choose_commands(&mut self, facts: &Facts) {
+        if self.needs_cut(facts) {
+            self.members.iter_mut().flatten().for_each(|it| it.gatherer.forget_statistics());
+        }
+        let lacking = self.running().filter(|(_, member)| member.gatherer.needs_statistics());
+        self.asked = lacking.map(|(position, _)| position).collect();
+        if self.asked.is_empty() {
+            self.asked = self.running().map(|(position, _)| position).collect();
+        }
+    }
+
+    /// Goes on after a pause. A new cut needs new statistics.
+    fn resume(&mut self, env: &mut Env<'_>) -> Step {
+        if self.needs_cut(env.facts) {
+            self.parts.clear();
+            self.choose_commands(env.facts);
+        }
+        self.ask(env)
     }
 
     /// Asks each shard whose part the round lacks.
@@ -146,48 +166,49 @@ impl Rounds {
         if !is_defined || env.facts.map_epoch() != self.map_epoch {
             return Step::Fails(KEYS_MOVED.to_vec());
         }
-        let needs_cut = self.needs_cut(env.facts);
-        if needs_cut {
-            self.parts.clear();
-        }
+        let work_max = env.facts.cluster_settings.search_work_max;
         let shards = env.facts.data_shards.iter().enumerate();
         let lacking = shards.filter(|(_, shard)| !self.parts.contains_key(shard));
         let reads = lacking.map(|(position, shard)| {
-            let batch = Batch {
-                queries: self.asked_members().map(|member| member.query(position)).collect(),
-                work_max: env.facts.cluster_settings.search_work_max,
-            };
-            Request::whole(*shard, WHOLE_SHARD, batch.encode())
+            Request::whole(*shard, WHOLE_SHARD, read_of(self.asked_members(), position, work_max))
         });
         let reads = reads.collect();
-        if needs_cut {
-            let reader = CutReader::Search(env.conn);
-            env.coordinator.read_at_cut(env.facts, env.requests, reader, reads);
-        } else {
+        if !self.needs_cut(env.facts) {
             self.open = env.send(reads, Intent::Read);
+            return Step::Waits;
         }
+        let mut sequel: Option<Box<dyn Sequel>> = None;
+        if self.asked_members().any(|member| member.gatherer.needs_statistics()) {
+            let members = self.members.iter().flatten().cloned().collect();
+            sequel = Some(Box::new(Ranking { members, work_max }));
+        }
+        let reader = CutReader::Search(env.conn);
+        env.coordinator.read_at_cut(env.facts, env.requests, reader, reads, sequel);
         Step::Waits
     }
 
-    /// Whether the round must see all shards at one moment. Statistics only weigh the words of the
-    /// next round.
+    /// Whether the round must see all shards at one moment.
     fn needs_cut(&self, facts: &Facts) -> bool {
-        self.shard_count > 1
-            && facts.has(Gate::Cuts)
-            && !self.asked_members().all(|member| member.gatherer.needs_statistics())
+        self.shard_count > 1 && facts.has(Gate::Cuts)
     }
 
     /// Handles the replies of all shards at a cut.
     fn on_cut(&mut self, env: &mut Env<'_>, outcome: CutOutcome) -> Step {
-        match outcome {
-            Ok(replies) => {
-                for (shard, reply) in replies {
-                    self.keep_or_fail(env, shard, &reply);
-                }
-                self.end_round(env)
-            }
-            Err(error) => Step::Fails(error),
+        let mut replies = match outcome {
+            Ok(replies) => replies,
+            Err(error) => return Step::Fails(error),
+        };
+        // The statistics come first. Without further replies, they have an error for the merge.
+        if replies.len() > self.shard_count {
+            let statistics: Vec<_> = replies.drain(..self.shard_count).collect();
+            add_statistics(self.members.iter_mut().flatten(), &statistics)
+                .expect("the same statistics have made the second requests");
+            self.asked = self.running().map(|(position, _)| position).collect();
         }
+        for (shard, reply) in replies {
+            self.keep_or_fail(env, shard, &reply);
+        }
+        self.end_round(env)
     }
 
     /// Handles a shard's reply, and after the round's last reply takes the next step. The request

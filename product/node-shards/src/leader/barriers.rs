@@ -150,6 +150,8 @@ impl Barriers {
         barrier.reads.retain(|old| old.read.epoch >= new.read.epoch);
         barrier.heavy_reads.retain(|old| old.read.epoch >= new.read.epoch);
         barrier.reads.push_back(new);
+        // The reads that follow preliminary ones get their own time.
+        barrier.heavy_reads_until = Time::NEVER;
     }
 
     /// Lets writes go on. Returns false if the cut has no placed barrier here.

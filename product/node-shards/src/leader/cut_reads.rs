@@ -97,9 +97,9 @@ impl LeaderState {
             let Some(waiting) = barrier.reads.pop_front() else { continue };
             let args = waiting.read.args.as_args();
             let has_reservations = !self.wakeups.reservations.is_empty();
-            if awaits_locks
-                || (!waiting.history.is_settled && must_settle(args, serving, has_reservations))
-            {
+            let lacks_entries = awaits_locks
+                || (!waiting.history.is_settled && must_settle(args, serving, has_reservations));
+            if lacks_entries && !waiting.history.is_preliminary {
                 // An ordinary read of the whole shard waits for the missing entries.
                 let args = ArgsBuf::from_slices(&[b"DBSIZE"]);
                 self.reads.push(LeaderRead { args, ..waiting.read });

@@ -138,6 +138,11 @@ impl Gatherer {
         self.statistics.as_deref()
     }
 
+    /// Makes the next round fetch the statistics again.
+    pub fn forget_statistics(&mut self) {
+        self.statistics = None;
+    }
+
     /// Whether the next round fetches only statistics. A single shard scores by its own, and the
     /// rows that a cursor holds have their scores already.
     pub fn needs_statistics(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Has a cluster begin the snapshots of all its data shards at one cut (P25, P40).
+//! Has a cluster begin the snapshots of all its shards at one cut (P25, P40).
 //!
 //! One node makes the cut, and each shard's leader begins a snapshot at its barrier. The leaders'
 //! nodes then keep those files while the backup copies them one by one. `mod.rs` calls these

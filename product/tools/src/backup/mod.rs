@@ -5,11 +5,12 @@
 //! majority of the shard's voters reported after the backup began. Every write acknowledged by then
 //! is in the log of one of these voters, and therefore in the snapshot. Each snapshot is read back
 //! from disk and verified before the next shard is requested. Several data shards are copied
-//! from their leaders instead, whose snapshots are of one moment (`cut`).
+//! from their leaders instead, whose snapshots are of one moment (`cut`). So is a single one if the
+//! metadata changes during its copy.
 //!
 //! Without a majority, `from_data` makes the same files from the directories of stopped nodes.
 //!
-//! The order of a backup is: the data shards, the functions, the meta shard, and last the manifest.
+//! The order of a backup is: the data shards, the meta shard, and last the manifest.
 //! [`run`] also passes the flags for archives on to `crate::archive`. The archiver takes its bases
 //! with `take`, and `export` and `compare` use `copy_data`.
 
@@ -34,6 +35,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_cli::login::{self, Login};
 use flotilla_cli::progress::{Progress, mib};
+use flotilla_kv::Metadata;
 use flotilla_node::Gate;
 use flotilla_resp::Value;
 use flotilla_server::{utc, wall_ms};
@@ -46,7 +48,6 @@ use self::folder::{Folder, settle};
 use crate::archive::{self, store::Store, store::is_url};
 use crate::arguments::Backup;
 use crate::patience::{Attempts, PATIENCE};
-use crate::restore::Pipe;
 use crate::sharding;
 use crate::status::{IF_MAJORITY_IS_LOST, look_at_founded, table};
 use crate::view::{ClusterView, NodeView, ReplicaView, ShardView};
@@ -156,11 +157,10 @@ pub(crate) fn take(
     let folder = Folder::begin(to)?;
     let task = Task::new(&view, at, login, &folder, mib_per_second);
     let mut manifest = task.copy_consistently(&view, progress)?;
-    task.copy_functions(&mut manifest)?;
-    let (meta, _) = task.copy(META.0, &Cut::default(), progress)?;
     match purpose {
-        Purpose::Single => users::keep_if_any(&folder, meta, &mut manifest)?,
-        Purpose::Base => manifest.users = Some(meta),
+        Purpose::Single => users::keep_if_any(&folder, &mut manifest)?,
+        // A restore relies on a copy that is later than the data.
+        Purpose::Base => _ = task.copy_meta(&Cut::default(), &mut manifest, progress)?,
     }
     manifest.settings = Some(view.settings);
     finish(folder, manifest)
@@ -190,11 +190,7 @@ pub(crate) fn copy_data(
     let view = check_permissions(at, login)?;
     let folder = Folder::begin(to)?;
     let task = Task::new(&view, at, login.clone(), &folder, mib_per_second);
-    let mut manifest = task.copy_consistently(&view, progress)?;
-    task.copy_functions(&mut manifest)?;
-    // The definitions of search indexes are in the meta shard.
-    manifest.users = Some(task.copy(META.0, &Cut::default(), progress)?.0);
-    Ok(manifest)
+    task.copy_consistently(&view, progress)
 }
 
 /// A backup in progress.
@@ -229,7 +225,7 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// Copies all data shards until the copies are of one moment.
+    /// Copies all shards until the copies are of one moment.
     fn copy_consistently(
         &self,
         view: &ClusterView,
@@ -257,7 +253,7 @@ impl<'a> Task<'a> {
         bail!("{}", reasons.join("; "))
     }
 
-    /// Copies all data shards one by one, using the cut's snapshots if there are any. Returns
+    /// Copies all shards one by one, using the cut's snapshots if there are any. Returns
     /// `None` as soon as the copies may be of different moments.
     fn copy_all(
         &self,
@@ -272,9 +268,15 @@ impl<'a> Task<'a> {
         let shards = self.shards_to_copy(view, cut);
         // A single shard is always consistent.
         let may_split = shards.len() > 1;
-        let needs_cut = may_split && Gate::Cuts.is_open(view.level);
+        let has_cuts = Gate::Cuts.is_open(view.level);
+        let needs_cut = may_split && has_cuts;
         if needs_cut && cut.indexes.is_empty() {
             return Ok(None);
+        }
+        // Without a cut, the metadata must be the same before and after the data.
+        let mut version_before = None;
+        if has_cuts && cut.indexes.is_empty() {
+            version_before = Some(self.copy_meta(cut, &mut manifest, progress)?);
         }
         let mut indexes = Indexes::new();
         for shard in shards {
@@ -302,6 +304,16 @@ impl<'a> Task<'a> {
             seeds.push(verified.audited.hash_seed);
             manifest.shards.push(copy);
         }
+        let version = self.copy_meta(cut, &mut manifest, progress)?;
+        if version_before.is_some_and(|before| before != version) {
+            return Ok(None);
+        }
+        if has_cuts && !cut.indexes.is_empty() {
+            indexes.extend(manifest.users.iter().map(|meta| (META.0, meta.index)));
+            if indexes != cut.indexes {
+                return Ok(None);
+            }
+        }
         // Keys may have moved to a shard that was added after the listing.
         if indexes != cut.indexes && !self.has_all_shards(&indexes).unwrap_or(false) {
             return Ok(None);
@@ -321,8 +333,8 @@ impl<'a> Task<'a> {
     /// The data shards, beginning with the owner of [`RESTORE_MARKER_PREFIX`]. A cut may know
     /// shards that were added after `view`.
     fn shards_to_copy(&self, view: &ClusterView, cut: &Cut) -> Vec<u32> {
-        let listed = view.shards.iter().map(|shard| shard.id).filter(|shard| *shard != META.0);
-        let mut shards: Vec<u32> = listed.chain(cut.indexes.keys().copied()).collect();
+        let listed = view.shards.iter().map(|shard| shard.id).chain(cut.indexes.keys().copied());
+        let mut shards: Vec<u32> = listed.filter(|shard| *shard != META.0).collect();
         // Only the full map has the pinned prefixes, which may override a key's slot.
         let report = view.has_moved_keys().then(|| sharding::report(view, &self.login).ok());
         let map = report.flatten().map(|it| it.sharding.map).or_else(|| view.slot_map().ok());
@@ -333,14 +345,21 @@ impl<'a> Task<'a> {
         shards
     }
 
-    /// Copies the function libraries into the manifest, and notes the time as the backup's end.
-    fn copy_functions(&self, manifest: &mut Manifest) -> anyhow::Result<()> {
-        let mut pipe = Pipe::new(self.nodes.clone(), self.login.clone(), 0);
-        if let Some(payload) = functions(&mut |words| pipe.ask(words)).map_err(with_advice)? {
-            manifest.set_functions(&payload);
-        }
+    /// Copies the meta shard and its functions into the manifest, and notes the time as the
+    /// backup's end. Returns the version of the metadata.
+    fn copy_meta(
+        &self,
+        cut: &Cut,
+        manifest: &mut Manifest,
+        progress: &mut Progress,
+    ) -> anyhow::Result<u64> {
+        let (copy, verified) = self.copy(META.0, cut, progress)?;
+        let meta = users::load(self.folder.path(), &copy.file, verified.audited.hash_seed)?;
+        manifest.functions.clear();
+        users::add_functions(&meta, manifest)?;
+        manifest.users = Some(copy);
         manifest.ended = utc(wall_ms());
-        Ok(())
+        Ok(meta.metadata().map_or(0, Metadata::total_version))
     }
 
     /// Copies a shard from the first replica whose snapshot passes verification. Retries for a

@@ -8,12 +8,13 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use flotilla_kv::cache_settings::CacheSettings;
-use flotilla_kv::{ArgsBuf, MetadataKind, Restorer};
+use flotilla_kv::{ArgsBuf, Machine, MetadataKind, Restorer, WHOLE_SHARD};
+use flotilla_resp::parse_value;
 use flotilla_shard::sharding::{Sharding, from_json};
 use flotilla_storage::SnapshotReader;
 
 use super::folder::Folder;
-use super::{Manifest, ShardCopy};
+use super::{Manifest, ShardCopy, functions};
 use crate::indexes::Indexes;
 use crate::read_only::ReadOnly;
 
@@ -34,16 +35,9 @@ pub(crate) struct RestoredMetadata {
     pub(crate) indexes: Indexes,
 }
 
-/// Adds the copy of the meta shard to the manifest, or removes its file if a restore needs none of
-/// it.
-pub(super) fn keep_if_any(
-    folder: &Folder,
-    meta: ShardCopy,
-    manifest: &mut Manifest,
-) -> anyhow::Result<()> {
-    let name = meta.file.clone();
-    // The reader finds the file by the manifest.
-    manifest.users = Some(meta);
+/// Removes the manifest's copy of the meta shard, with its file, if a restore needs none of it.
+pub(super) fn keep_if_any(folder: &Folder, manifest: &mut Manifest) -> anyhow::Result<()> {
+    let Some(name) = manifest.users.as_ref().map(|meta| meta.file.clone()) else { return Ok(()) };
     let RestoredMetadata { users, cache, sharding, indexes } =
         read_metadata(folder.path(), manifest, &[])?;
     if users.is_empty() && !cache.evicts() && sharding.is_none() && indexes.is_empty() {
@@ -81,15 +75,35 @@ pub(crate) fn read_meta(
     manifest: &Manifest,
 ) -> anyhow::Result<Option<flotilla_kv::Metadata>> {
     let Some(ShardCopy { file, .. }) = &manifest.users else { return Ok(None) };
+    Ok(load(directory, file, manifest.seed()?)?.metadata().cloned())
+}
+
+/// Loads a snapshot of the meta shard.
+pub(super) fn load(directory: &Path, file: &str, hash_seed: u64) -> anyhow::Result<Machine> {
     let damaged = || format!("{file} is damaged");
     let mut disk = ReadOnly::new(directory);
     let (_, reader) = SnapshotReader::open(&mut disk, file)?;
-    let mut restorer = Restorer::new(manifest.seed()?);
+    let mut restorer = Restorer::new(hash_seed);
     for number in 0..reader.chunks() {
         let chunk = reader.read(&mut disk, number)?.with_context(damaged)?;
         restorer.chunk(&chunk).with_context(damaged)?;
     }
-    Ok(restorer.finish().with_context(damaged)?.metadata().cloned())
+    restorer.finish().with_context(damaged)
+}
+
+/// Puts the function libraries of the meta shard into the manifest.
+pub(super) fn add_functions(meta: &Machine, manifest: &mut Manifest) -> anyhow::Result<()> {
+    let mut read = |words: &[&[u8]]| {
+        let mut reply = Vec::new();
+        meta.read(ArgsBuf::from_slices(words).as_args(), WHOLE_SHARD, 0, 0, &mut reply);
+        Ok(parse_value(&reply)?.context("shard 0 gave no reply")?.0)
+    };
+    if meta.metadata().is_some()
+        && let Some(payload) = functions(&mut read)?
+    {
+        manifest.set_functions(&payload);
+    }
+    Ok(())
 }
 
 /// Whether the placement of keys has anything that a restore passes on.

@@ -131,6 +131,31 @@ fn has_sum(reply: &Value, sums: &[&str]) -> bool {
 }
 
 #[test]
+fn scores_are_those_of_the_state_that_has_the_matches() -> Result<(), String> {
+    const SEARCH: &str = "FT.SEARCH texts word NOCONTENT WITHSCORES";
+    let mut scene = Scene::new()?;
+    let [first, _, last] = scene.keys.clone();
+    let client = Conversation::open(&mut scene.world, 0)?;
+    let mut ask = |command: &str| {
+        let replies = client.ask(&mut scene.world, &[&command.split(' ').collect::<Vec<_>>()])?;
+        Ok::<_, String>(replies[0].clone())
+    };
+    ask("FT.CREATE texts SCHEMA t TEXT")?;
+    ask(&format!("HSET {first} t word"))?;
+    let writes = [format!("HSET {last} t word"), format!("HDEL {last} t")];
+    let mut states = Vec::new();
+    for write in &writes {
+        ask(write)?;
+        states.push(ask(SEARCH)?);
+    }
+    scene.add_writer(0, &writes)?;
+    scene.add_readers(SEARCH)?;
+    scene.run_for(SECOND / 4)?;
+    scene.check(|reply| states.contains(reply));
+    Ok(())
+}
+
+#[test]
 fn aggregation_sees_no_half_of_a_transaction() -> Result<(), String> {
     let mut scene = Scene::new()?;
     scene.add_transfers()?;
@@ -207,7 +232,8 @@ fn backup_has_one_index_of_each_shard_beside_transactions() -> Result<(), String
     scene.world.cluster.schedule_turn(0);
     scene.run_for(SECOND / 2)?;
     let cut = scene.node(0).take_backup_cut().ok_or("the cut has no outcome")??;
-    assert_eq!(cut.iter().map(|(shard, _)| *shard).collect::<Vec<_>>(), SHARDS);
+    let shards: Vec<_> = cut.iter().map(|(shard, _)| *shard).collect();
+    assert_eq!(shards, [&[flotilla_shard::META][..], &SHARDS].concat());
     for (shard, CutSnapshot { node, index }) in cut {
         let leader = await_leader(&mut scene.world, shard)?;
         assert_eq!(scene.world.cluster.id_of(leader), node);

@@ -15,9 +15,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow, ensure};
 use flotilla_cli::progress::Progress;
-use flotilla_kv::{ArgsBuf, Machine, WHOLE_SHARD};
+use flotilla_kv::Machine;
 use flotilla_node::salvage::Salvage;
-use flotilla_resp::{Value, parse_value};
 use flotilla_server::{utc, wall_ms};
 use flotilla_shard::{META, ShardId};
 use flotilla_storage::SnapshotWriter;
@@ -25,7 +24,7 @@ use flotilla_storage::SnapshotWriter;
 use self::directories::Directories;
 use super::folder::Folder;
 use super::owners::Owners;
-use super::{Manifest, check, functions, random_id, read_back, users};
+use super::{Manifest, check, random_id, read_back, users};
 use crate::arguments::Backup;
 
 /// The bytes of a table that are serialized at a time.
@@ -77,12 +76,9 @@ pub(super) fn copy(
             manifest.shards.insert(0, copy);
             continue;
         }
-        users::keep_if_any(&folder, copy, &mut manifest)?;
-        if table.metadata().is_some()
-            && let Some(payload) = functions(&mut |words| read(&table, words))?
-        {
-            manifest.set_functions(&payload);
-        }
+        manifest.users = Some(copy);
+        users::keep_if_any(&folder, &mut manifest)?;
+        users::add_functions(&table, &mut manifest)?;
     }
     // The logs may end on different sides of a move of keys. Only then does a restore need the
     // owners.
@@ -119,11 +115,4 @@ fn write_table(
     }
     append(writer.finish().0)?;
     Ok(file)
-}
-
-/// Answers a read from the table of the meta shard.
-fn read(meta: &Machine, words: &[&[u8]]) -> anyhow::Result<Value> {
-    let mut reply = Vec::new();
-    meta.read(ArgsBuf::from_slices(words).as_args(), WHOLE_SHARD, 0, 0, &mut reply);
-    Ok(parse_value(&reply)?.context("shard 0 gave no reply")?.0)
 }
