@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_search::{Definition, Synonyms};
 
 use crate::args::{Args, ArgsBuf};
+use crate::internal::Internal;
 use crate::metadata::{Kind, Metadata};
 
 /// The kind's name, which also begins its item in the stream of changes.
@@ -34,6 +35,9 @@ pub const UNKNOWN_DROPPED_INDEX: &str = "Unknown Index name";
 pub const UNKNOWN_ALIASED_INDEX: &str = "Unknown index name (or name is an alias itself)";
 /// The same for an alias that is to be deleted.
 pub const UNKNOWN_ALIAS: &str = "Alias does not exist";
+/// The meta shard's refusal to prepare the drop of an index that has changed. The client's node
+/// then plans the command again.
+pub const OUTDATED_DROP: &[u8] = b"-CLUSTERDOWN the index has changed\r\n";
 
 /// The number of one definition of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -140,6 +144,16 @@ impl Catalog {
 }
 
 impl NamedIndex {
+    /// Builds the meta shard's part of `FT.DROPINDEX … DD`.
+    pub fn drop_with_keys(&self) -> ArgsBuf {
+        Internal::DropWithKeys.encode_with_numbers(&[&self.name], &[self.id.0])
+    }
+
+    /// Builds a data shard's part of `FT.DROPINDEX … DD`.
+    pub fn delete_documents(&self) -> ArgsBuf {
+        Internal::DeleteDocuments.encode(self.definition.words().iter().map(Vec::as_slice))
+    }
+
     fn decode(name: &[u8], bytes: &[u8]) -> Option<Self> {
         let id = id_in(bytes)?;
         let words: Vec<&[u8]> = Args::parse(&bytes[size_of::<u64>()..]).ok()?.iter().collect();

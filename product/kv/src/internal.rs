@@ -149,6 +149,10 @@ commands! {
     DropIndexes = b"drop_indexes",
     /// Name, prefixes: deletes the search index of this name, if the index has these prefixes.
     DropIndex = b"drop_index",
+    /// Name and number, or nothing: deletes that search index, or all, in a transaction.
+    DropWithKeys = b"drop_with_keys",
+    /// The words of a definition: deletes the keys that such an index holds.
+    DeleteDocuments = b"delete_documents",
     /// Permissions, an encoded command: changes a search index or an alias, if the user may.
     ChangeIndex = b"change_index",
 }
@@ -224,14 +228,19 @@ pub fn versions() -> ArgsBuf {
     Internal::Versions.encode([])
 }
 
-/// Builds `drop_indexes`, which follows a flush of database 0.
+/// Builds `drop_indexes`, which below level 6 follows a flush of database 0.
 pub fn drop_indexes() -> ArgsBuf {
     Internal::DropIndexes.encode([])
 }
 
-/// Builds `drop_index`, which follows the deletion of the keys under these prefixes.
+/// Builds `drop_index`, which below level 6 follows the deletion of the keys under these prefixes.
 pub fn drop_index(name: &[u8], prefixes: &[Vec<u8>]) -> ArgsBuf {
     Internal::DropIndex.encode([name].into_iter().chain(prefixes.iter().map(Vec::as_slice)))
+}
+
+/// Builds the meta shard's part of a flush of database 0.
+pub fn drop_all_with_keys() -> ArgsBuf {
+    Internal::DropWithKeys.encode([])
 }
 
 /// Builds `change_index` for a client's command and the encoded permissions of its user.

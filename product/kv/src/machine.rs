@@ -115,6 +115,8 @@ pub struct Machine {
     pub(crate) cluster_map: Option<Box<ClusterMap>>,
     /// The search indexes. Not replicated state.
     pub(crate) indexes: Option<Box<Indexes>>,
+    /// Whether `indexes` has ever been set.
+    pub(crate) has_had_indexes: bool,
 }
 
 impl Machine {
@@ -133,6 +135,7 @@ impl Machine {
             writer: None,
             cluster_map: None,
             indexes: None,
+            has_had_indexes: false,
         }
     }
 

@@ -33,6 +33,8 @@ pub enum Gate {
     WithdrawnWrites,
     /// A transaction with a timestamp waits for locks in several shards at once.
     LockTimestamps,
+    /// A flush, or `FT.DROPINDEX … DD`, deletes keys and drops indexes in one transaction.
+    AtomicDrops,
 }
 
 impl Gate {

@@ -20,7 +20,7 @@ use flotilla_node_requests::{ReplyTo, RequestKind, ShardReply};
 use flotilla_node_sharding::EndedCall;
 use flotilla_shard::ShardId;
 
-use crate::indexes::drops_indexes;
+use crate::drops_in_steps::leaves_indexes;
 use crate::metadata::changes::awaits_confirmation;
 use crate::{Backend, Clients, search};
 
@@ -86,6 +86,7 @@ impl Clients {
         if caller.changes_metadata() && awaits_confirmation(&caller.client, reply) {
             return self.metadata.delay_reply(conn, place, reply);
         }
+        caller.end_metadata_change();
         let mut command = caller.client.take_command(place);
         // No shard has applied the command, so the node plans it again by the new map (P14).
         if reply == KEYS_MOVED
@@ -93,11 +94,9 @@ impl Clients {
         {
             return self.connections.replan(conn, place, command);
         }
-        // As in Redis, a flush also drops the search indexes, and its reply waits for that.
-        if self.searches.has_indexes && drops_indexes(command.as_ref(), reply) {
+        if self.searches.has_indexes && leaves_indexes(facts, command.as_ref(), reply) {
             return self.drop_indexes(facts, backend.requests, conn, place);
         }
-        caller.end_metadata_change();
         // A `SELECT` or the like within a transaction counts only if the transaction has committed.
         caller.client.resolve_session_change(place, reply);
         if self.stats.timing.note(caller.fill(place, reply))

@@ -107,7 +107,12 @@ impl Clients {
         }
         let mut batch = Batch::new(&caller.client, spec);
         batch.add(&mut caller.client, spec, plan);
-        let next = self.fill_batch(facts, io, backend.shards, backend.requests, conn, &mut batch);
+        // The commands behind a change of metadata wait until all nodes have that change.
+        let next = if caller.changes_metadata() {
+            None
+        } else {
+            self.fill_batch(facts, io, backend.shards, backend.requests, conn, &mut batch)
+        };
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         // A pipeline that has settled in one shard is cheaper without batches.
         caller.changes_shards &= batch.changes_shards();

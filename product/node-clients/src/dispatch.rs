@@ -236,7 +236,7 @@ impl Clients {
         now: Now,
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
-        if !changes_metadata(&caller.client, spec) {
+        if !changes_metadata(facts, backend.shards, &caller.client, spec) {
             return self.start_command(facts, io, backend, conn, spec, now);
         }
         // Many clients load their scripts on each connection. If that changes nothing, it needs no

@@ -8,30 +8,28 @@
 //! A client has at most one search, and starts no other command meanwhile. A search takes no locks,
 //! and reads several shards at a cut (P40).
 
-use flotilla_kv::command::{IndexChange, Role, Route, Spec, entry_of};
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::{Combine, IndexChange, Merge, Route, Spec};
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::{ArgsBuf, internal};
-use flotilla_node_base::event::{ConnId, Now};
+use flotilla_kv::index_catalog::NamedIndex;
+use flotilla_node_base::event::{ConnId, Now, PortKind};
 use flotilla_node_base::facts::Facts;
+use flotilla_node_base::gate::Gate;
 use flotilla_node_coordinator::WaitingClient;
 use flotilla_node_io::Io;
-use flotilla_node_requests::plan::Plan;
-use flotilla_node_requests::{Intent, ReplyTo, Request, RequestList, Requests};
+use flotilla_node_requests::plan::{Plan, Planner};
+use flotilla_node_requests::{Request, RequestList, Requests};
 use flotilla_resp::encode;
 use flotilla_search::Verb;
 use flotilla_shard::META;
 use smallvec::SmallVec;
 
-use crate::connection::{Protocol, Queued, Start, StartedCommand, Wait};
+use crate::connection::{Protocol, Queued, Start, Wait};
 use crate::plan::plan_command;
 use crate::search::{
     Env, Event, MergeJob, Progress, Search, admit_change, admit_search, request_for_change,
 };
 use crate::{Backend, Clients};
-
-const INDEXES_MAY_REMAIN: &[u8] =
-    b"-UNCERTAIN the keys are deleted, but shard 0 has not confirmed \
-    that the search indexes are dropped: repeat the command\r\n";
 
 const WATCHED_SEARCHES: &[u8] = b"-EXECABORT Transaction discarded because of: a transaction of \
     searches can't check watched keys: send UNWATCH first\r\n";
@@ -145,16 +143,44 @@ impl Clients {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         match admit_change(backend.shards.indexing.catalog(), &mut caller.client, spec, change) {
             Ok(None) => self.send_index_change(facts, io, backend, conn, spec, change),
+            Ok(Some(index)) if facts.has(Gate::AtomicDrops) => {
+                self.start_drop_with_keys(facts, io, backend, conn, spec, &index)
+            }
             Ok(Some(_)) if lacks_capacity_for_search(facts, backend.requests) => {
                 Start::Wait(Wait::Capacity)
             }
-            // The command also deletes the index's keys, which it finds like a search.
-            Ok(Some(deletion)) => self.begin_search(facts, io, backend, conn, deletion),
+            Ok(Some(index)) => {
+                self.begin_search(facts, io, backend, conn, Search::for_deletion(&index))
+            }
             Err(error) => self.reply_locally(conn, &error),
         }
     }
 
-    /// Sends a change that needs no search to the meta shard.
+    /// Starts the transaction that drops an index, and deletes its keys in every shard.
+    fn start_drop_with_keys(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        conn: ConnId,
+        spec: &'static Spec,
+        index: &NamedIndex,
+    ) -> Start {
+        let deletion = index.delete_documents();
+        let planner = Planner::of(facts, io, backend.shards);
+        let mut requests = planner.to_every_shard(deletion.as_args(), PortKind::Plain);
+        requests.push(Request::whole(META, WHOLE_SHARD, index.drop_with_keys()));
+        let Backend { shards, requests: queues, .. } = backend;
+        if let Some(why) =
+            self.prepare_to_submit(facts, shards, queues, conn, spec.is_write(), &requests)
+        {
+            return Start::Wait(why);
+        }
+        let merge = Some(Merge::Combine(Combine::AllOk));
+        self.start_cross_shard(facts, io, backend, conn, spec, (requests, merge))
+    }
+
+    /// Sends a change that deletes no key to the meta shard.
     fn send_index_change(
         &mut self,
         facts: &Facts,
@@ -280,58 +306,9 @@ impl Clients {
         self.searches.on_merged(&job);
         self.drive_search(facts, io, backend, job.conn(), Event::Merged(job.into_merged()));
     }
-
-    /// Drops all indexes as the second step of a client's flush, whose reply waits.
-    pub(super) fn drop_indexes(
-        &mut self,
-        facts: &Facts,
-        queues: &mut Requests,
-        conn: ConnId,
-        place: u64,
-    ) {
-        let Some(caller) = self.connections.get_mut(conn) else { return };
-        let requests =
-            SmallVec::from([Request::whole(META, WHOLE_SHARD, internal::drop_indexes())]);
-        let reply_to = |_| ReplyTo::Flush { conn, place };
-        queues.submit_for_client(facts, &mut caller.open, requests, Intent::Write, reply_to);
-        // Another pass sends the request.
-        self.connections.wake(conn);
-    }
-
-    /// Handles the meta shard's reply to [`Self::drop_indexes`]. The keys are deleted by then, so
-    /// any error becomes `UNCERTAIN`.
-    pub(super) fn on_indexes_dropped(
-        &mut self,
-        facts: &Facts,
-        io: &mut Io,
-        backend: &mut Backend<'_>,
-        conn: ConnId,
-        place: u64,
-        reply: &[u8],
-    ) {
-        if reply == encode::OK {
-            // Like any change of metadata, the drop is acknowledged once all nodes have it.
-            self.metadata.delay_reply(conn, place, reply);
-        } else {
-            self.answer_combined(facts, io, backend, conn, place, INDEXES_MAY_REMAIN);
-        }
-    }
 }
 
 /// Whether the request queue of any data shard is full. A search needs them all.
 pub(super) fn lacks_capacity_for_search(facts: &Facts, queues: &Requests) -> bool {
     facts.data_shards.iter().any(|shard| queues.is_full(facts, *shard))
-}
-
-/// Whether a command outside a transaction has flushed database 0, which in Redis drops indexes.
-pub(super) fn drops_indexes(command: Option<&StartedCommand>, reply: &[u8]) -> bool {
-    let Some(command) = command else { return false };
-    if reply != encode::OK || command.is_transaction() {
-        return false;
-    }
-    command.commands().any(|args| match entry_of(args).map(|spec| spec.role) {
-        Some(Role::FlushAll) => true,
-        Some(Role::FlushDatabase) => args.database() == 0,
-        _ => false,
-    })
 }

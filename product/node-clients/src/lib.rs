@@ -60,6 +60,7 @@ mod cross_shard;
 mod cursors;
 mod cut_reads;
 mod dispatch;
+mod drops_in_steps;
 mod eval;
 pub mod exec;
 mod indexes;

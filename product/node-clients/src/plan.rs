@@ -20,6 +20,7 @@ use flotilla_kv::command::{Merge, Part, Role, Route, Spec, split_by, split_read}
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::may_leave_slot;
 use flotilla_kv::feed::FLUSH_BY_KEY;
+use flotilla_kv::internal;
 use flotilla_node_base::buffer_pool::BufferPool;
 use flotilla_node_base::event::PortKind;
 use flotilla_node_base::facts::Facts;
@@ -34,6 +35,7 @@ use flotilla_shard::{FEATURE_LEVEL, META, NodeId, ShardId, Slot, SlotMap, slot_o
 use smallvec::SmallVec;
 
 use crate::connection::Client;
+use crate::metadata::changes::flush_changes_metadata;
 use crate::status::report::cluster_address;
 
 /// The reply of a replica's cluster port to a flush, as in Redis.
@@ -129,13 +131,15 @@ impl<'a> CommandPlanner<'a> {
                 let request = Request::whole(META, WHOLE_SHARD, pool.copy(args));
                 Plan::Requests(SmallVec::from([request]), None)
             }
-            Route::EveryShard(merge) if spec.is_write() && port_kind == PortKind::Cluster => {
-                self.plan_write_of_primary(spec, args, merge)
+            Route::EveryShard(merge) => {
+                let plan = if spec.is_write() && port_kind == PortKind::Cluster {
+                    self.plan_write_of_primary(spec, args, merge)
+                } else {
+                    let planner = Planner::of(self.facts, self.io, self.shards);
+                    Plan::Requests(planner.to_every_shard(args, port_kind), Some(merge))
+                };
+                self.with_drop_of_indexes(plan, spec, args)
             }
-            Route::EveryShard(merge) => Plan::Requests(
-                Planner::of(self.facts, self.io, self.shards).to_every_shard(args, port_kind),
-                Some(merge),
-            ),
             Route::Scan => Planner::of(self.facts, self.io, self.shards).plan_scan(
                 args,
                 scan_scope(client),
@@ -144,6 +148,16 @@ impl<'a> CommandPlanner<'a> {
             // The node itself executes all other commands.
             _ => Plan::Reply(Vec::new()),
         }
+    }
+
+    /// Adds the meta shard's part to the plan of a flush that drops indexes.
+    pub(crate) fn with_drop_of_indexes(self, plan: Plan, spec: &Spec, args: Args<'_>) -> Plan {
+        let Plan::Requests(mut requests, merge) = plan else { return plan };
+        if !flush_changes_metadata(self.facts, self.shards, spec, args) {
+            return Plan::Requests(requests, merge);
+        }
+        requests.push(Request::whole(META, WHOLE_SHARD, internal::drop_all_with_keys()));
+        Plan::Requests(requests, spec.merge_of_shards())
     }
 
     /// Plans a write of all keys on the cluster port. A flush covers this primary's shards.

@@ -110,7 +110,7 @@ impl Clients {
             let Some(caller) = self.connections.get_mut(conn) else { return false };
             let start = if is_paused {
                 Start::Wait(Wait::Pause)
-            } else if caller.client.is_pipeline_paused() {
+            } else if caller.client.is_pipeline_paused() || caller.changes_metadata() {
                 // A command that has just started again must run alone, as a transaction over
                 // several shards does. The later refused commands wait for its reply.
                 Start::Wait(Wait::Replies)
@@ -119,7 +119,7 @@ impl Clients {
                 caller.fill(place, &error);
                 Start::Done
             } else {
-                self.start_command(facts, io, backend, conn, spec, facts.last_now)
+                self.start_in_order(facts, io, backend, conn, spec, facts.last_now)
             };
             if !self.connections.end_restart(conn, *restart, start) {
                 return false;

@@ -25,9 +25,11 @@
 //! phase](FirstPhase::second_phase), which releases the locks.
 
 use flotilla_kv::execute::home_call::ShardDumps;
+use flotilla_kv::index_catalog::OUTDATED_DROP;
 use flotilla_kv::rare::Branch;
 use flotilla_kv::{ArgsBuf, TransactionId, WatchCheck};
 use flotilla_node_requests::commands::{Hold, Locking, Run, with_timestamp};
+use flotilla_node_requests::shard_reply::KEYS_MOVED;
 use flotilla_node_requests::{ReplyKind, ShardReply};
 use flotilla_shard::ShardId;
 
@@ -219,7 +221,8 @@ impl FirstPhase {
             // The request has certainly had no effect.
             ReplyKind::Refused => {
                 self.refused.push(reply.shard);
-                Step::Failed(reply.bytes)
+                // The node plans the command again, as after a move of keys.
+                Step::Failed(if reply.bytes == OUTDATED_DROP { KEYS_MOVED } else { reply.bytes })
             }
             _ => Step::Failed(reply.bytes),
         }

@@ -179,6 +179,8 @@ pub enum VersionRead {
     Startup,
     /// The version includes a client's committed change.
     Change,
+    /// The read only makes that of [`Self::Change`] wait for the meta shard's locks.
+    Locks,
     /// A client loads a script or library that the node already has.
     Reload,
     /// The read carries the commit index to the followers before the next heartbeat.

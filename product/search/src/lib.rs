@@ -69,7 +69,7 @@ pub use definition::{Definition, Grammar, KeyType, Synonyms};
 pub use document::{Document, Documents, JsonPieces};
 pub use error::Error;
 pub use index::{Distances, Estimate, Excess, Index, Inputs, Scan};
-pub use matcher::{matches, reply_without_index};
+pub use matcher::{is_indexed, matches, reply_without_index};
 pub use part::Part;
 pub use request::{
     Cursor, CursorCounts, CursorOptions, CursorUpdate, Fetch, Format, Gathered, Gatherer, Hits,

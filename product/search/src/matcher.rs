@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use crate::aggregate::{self, Match, Pipeline};
 use crate::compat::Rules;
 use crate::content::Content;
-use crate::definition::Schema;
+use crate::definition::{Definition, Schema};
 use crate::document::Document;
 use crate::error::Result;
 use crate::info::{FailedField, Failure, Summary};
@@ -109,6 +109,25 @@ pub fn matches(request: &Request, key: &[u8], document: Document<'_>) -> bool {
     searches.is_empty() || searches.iter().any(|search| candidate.matches(&search.query))
 }
 
+/// Whether an index with this definition holds a document.
+pub fn is_indexed(definition: &Definition, key: &[u8], document: Document<'_>) -> bool {
+    matches!(content_of(definition, key, document), Ok(Some(_)))
+}
+
+/// Returns `None` if the index does not cover the document, and an error if indexing fails.
+fn content_of<'a>(
+    definition: &Definition,
+    key: &[u8],
+    document: Document<'a>,
+) -> Result<Option<Content<'a>>> {
+    if !definition.covers(key) || document.key_type() != definition.key_type() {
+        return Ok(None);
+    }
+    let work = &mut Work::of_indexing(Rules::Current, u64::MAX, usize::MAX);
+    // No result depends on the seed.
+    Content::of(&definition.schema, document, 0, work).map(Some)
+}
+
 fn parse_shapes(request: &Request) -> Result<()> {
     let work = &mut Work::up_to(u64::MAX);
     request.searches().iter().try_for_each(|search| search.query.parse_shapes(work))
@@ -128,12 +147,9 @@ impl<'a> Candidate<'a> {
     /// Returns `None` if the index does not cover the document, and an error if indexing fails.
     fn new(request: &'a Request, key: &'a [u8], document: Document<'a>) -> Result<Option<Self>> {
         let schema = &request.definition.schema;
-        if !request.definition.covers(key) || document.key_type() != schema.key_type {
+        let Some(content) = content_of(&request.definition, key, document)? else {
             return Ok(None);
-        }
-        let work = &mut Work::of_indexing(Rules::Current, u64::MAX, usize::MAX);
-        // No result depends on the seed.
-        let content = Content::of(schema, document, 0, work)?;
+        };
         let mut texts = Vec::new();
         for (field, values) in content.fields.iter().enumerate() {
             for text in &values.texts {

@@ -8,7 +8,8 @@ use super::{at, code_lines, none, root, rust_files};
 const KV: [&str; 7] = [
     "args hashing internal level limits parse prefix_set rare scope",
     "values",
-    "keyspace metadata cache_settings changes feed following index_catalog moves",
+    "keyspace metadata cache_settings changes feed following index_catalog \
+     live_documents moves",
     "command commands entry exclusive execute functions permissions publications scripts \
      state transactions",
     "session",

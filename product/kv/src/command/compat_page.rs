@@ -86,7 +86,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
         "Search",
         "[A search](search.md) covers all shards on both ports, and waits until its index is \
          built. A transaction with a search can have only searches, and scripts refuse all `FT.` \
-         commands. A flush in either leaves the indexes defined.",
+         commands. A flush in a script leaves the indexes defined.",
     ),
     (
         "Errors of scripts",

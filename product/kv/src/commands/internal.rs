@@ -28,7 +28,7 @@ use flotilla_resp::encode;
 use super::generic::whole;
 use super::transactions::two_phase;
 use super::{NODE, backlog, feeds, metadata, search};
-use crate::command::{Combine, Cost, Merge, Role, Route, Run, Spec, find};
+use crate::command::{Combine, Cost, Flag, Merge, Role, Route, Run, Spec, find};
 use crate::execute::{Failure, compound, home_call, lending, read_batch};
 use crate::internal::Internal;
 use crate::publications;
@@ -255,13 +255,33 @@ const CHANGE_INDEX: Spec = Spec {
     ..DROP_INDEX
 };
 
+const DROP_WITH_KEYS: Spec = Spec {
+    name: "flotilla|drop_with_keys",
+    arity: -2,
+    flag_list: &[Flag::Write],
+    route: Route::EveryShard(Merge::Combine(Combine::AllOk)),
+    level: 6,
+    run: Run::Write(search::drop_with_keys),
+    ..NODE
+};
+
+const DELETE_DOCUMENTS: Spec = Spec {
+    name: "flotilla|delete_documents",
+    arity: -3,
+    cost: Cost::Shard,
+    run: Run::Write(search::delete_documents),
+    ..DROP_WITH_KEYS
+};
+
 /// All rows of this file.
-static HIDDEN: [Spec; 36] = [
+static HIDDEN: [Spec; 38] = [
     PUBLISH,
     REPORT_EVENTS,
     SEARCH,
     DROP_INDEXES,
     DROP_INDEX,
+    DROP_WITH_KEYS,
+    DELETE_DOCUMENTS,
     CHANGE_INDEX,
     of_backlog("flotilla|backlog_open", FEED_OPEN.route, Run::Write(backlog::open)),
     of_backlog("flotilla|backlog_tick", FEED_OPEN.route, Run::Write(backlog::tick)),

@@ -58,7 +58,7 @@ mod monitoring;
 mod pubsub;
 mod replication;
 mod scripting;
-mod search;
+pub(crate) mod search;
 mod server;
 mod set;
 mod sorted_set;

@@ -6,11 +6,11 @@
 use flotilla_resp::{Value, parse_value};
 use flotilla_search::{Document, Documents, Gatherer, Request, Verb, reply_without_index};
 
-use super::live_documents::LiveDocuments;
 use super::searching::{OpenQuery, Opened, error_reply};
 use super::{Batch, Query};
 use crate::args::Args;
 use crate::keyspace::Keyspace;
+use crate::live_documents::LiveDocuments;
 use crate::machine::Machine;
 
 impl Keyspace {

@@ -14,7 +14,6 @@
 //! new one's place.
 
 mod audit;
-mod live_documents;
 mod local_index;
 mod query;
 mod searching;
@@ -25,11 +24,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use flotilla_search::{Definition, Excess, Index, Rules};
 
-use self::live_documents::LiveDocuments;
 use self::local_index::{Build, LocalIndex, Reading};
 use crate::execute::charge;
 use crate::index_catalog::{Catalog, IndexId};
 use crate::keyspace::{DirtyKeys, Keyspace};
+use crate::live_documents::LiveDocuments;
 use crate::machine::Machine;
 use crate::rare::is_simulated;
 
@@ -138,6 +137,7 @@ impl Machine {
     /// Creates and drops indexes until the replica has those of the catalog, under these rules.
     /// Builds pause unless the node `has_room`.
     pub fn follow_catalog(&mut self, catalog: &Catalog, rules: Rules, has_room: bool) {
+        self.has_had_indexes = true;
         let indexes = self.indexes.get_or_insert_default();
         indexes.room.may_build = has_room;
         if indexes.rules != rules {

@@ -20,11 +20,11 @@ use flotilla_resp::encode;
 use flotilla_search::limits::QUERY_BYTES_MAX;
 use flotilla_search::{Distances, Error, Fetch, Index, Inputs, Part, Request, Scan, Verb};
 
-use super::live_documents::LiveDocuments;
 use super::query::{QueryResult, reply_with};
 use super::{Allowance, Batch, NotReady, Query, WORK_PER_ELEMENT};
 use crate::args::Args;
 use crate::execute::charge;
+use crate::live_documents::LiveDocuments;
 use crate::machine::Machine;
 use crate::rare::{is_simulated, may_panic};
 

@@ -25,6 +25,7 @@ use crate::execute::home_call::{commands_of, is_long_call};
 use crate::execute::options::Comparison;
 use crate::execute::{BYTES_PER_ELEMENT, ELEMENT_BYTES, MAX_VALUE_BYTES, compound};
 use crate::feed::is_flush_by_key;
+use crate::internal::Internal;
 use crate::level::Gate;
 use crate::parse::parse_i64;
 use crate::scripts::{ScriptCall, is_long, level_of_call};
@@ -53,13 +54,18 @@ impl Machine {
     /// Panics if [`Machine::apply`] would panic on the entry.
     #[inline]
     pub fn is_heavy(&self, entry: &[u8], elements: usize) -> bool {
-        // A short entry may run a deferred script, or commit a move of many keys.
+        // A short entry may run a deferred script, or commit a move or a deletion of many keys.
         let may_release_work = || {
-            self.state.lock_queue().is_some_and(|it| it.has_deferred() || self.moves.is_active())
+            self.state.lock_queue().is_some_and(|it| {
+                it.has_deferred() || it.has_whole_shard_place() || self.moves.is_active()
+            })
         };
-        // For its readers, a shard may have to name each key of a flush.
+        // For its readers, a shard may have to name each key of a flush. The drop of an index may
+        // look at each key, also after this replica has given that index up.
         let keyspace = &self.state.keyspace;
-        let may_walk_keys = || keyspace.has_readers() && keyspace.len() as usize > elements;
+        let may_walk_keys = || {
+            (keyspace.has_readers() || self.has_had_indexes) && keyspace.len() as usize > elements
+        };
         // Most shards have only small values, and their short entries need no estimate.
         (keyspace.has_had_large_value
             || entry.len() / ELEMENT_BYTES > elements
@@ -194,6 +200,11 @@ impl Machine {
                 Cost::Script if Gate::ScriptBudgets.is_open(level_of_call(args)) => 0,
                 Cost::Script => ScriptCall::of(args)
                     .map_or(0, |script| self.elements_in(args, script.keys.iter().copied())),
+                // The command parses each document.
+                Cost::Shard if Internal::DeleteDocuments.matches_exactly(args) => {
+                    let keyspace = &self.state.keyspace;
+                    keyspace.len() as usize + keyspace.bytes() as usize / json::ELEMENT_BYTES
+                }
                 Cost::Shard => self.state.keyspace.len() as usize,
             }
     }

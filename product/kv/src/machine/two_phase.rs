@@ -49,12 +49,15 @@ use super::groups::{Group, LockRequest, NO_SENDER, bytes_of, prefetch};
 use super::moves::is_of_move;
 use crate::args::Args;
 use crate::command::{Role, Spec, entry_of};
+use crate::commands::search::is_outdated_drop;
 use crate::commands::transactions::two_phase::ABORTED;
 use crate::entry::{Chunk, ChunkCommand};
 use crate::execute::home_call::{HomeReply, is_home_call};
 use crate::execute::lending::is_too_large;
 use crate::execute::transaction_commands::{Finish, Hold};
 use crate::feed::Tag;
+use crate::index_catalog::OUTDATED_DROP;
+use crate::internal::Internal;
 use crate::level::Gate;
 use crate::limits::DRY_RUN_BYTES_MAX;
 use crate::publications::{Publication, Recorded, is_publish, is_report, write_report};
@@ -83,6 +86,9 @@ impl Execution<'_> {
         // so no write can break that watch before the decision.
         if hold.watcher().is_some_and(is_broken) {
             return self.reply_to_group(group, encode::null, sink);
+        }
+        if group.iter().any(|command| is_outdated_drop(self.state, command.args)) {
+            return self.reply_to_group(group, |out| out.extend_from_slice(OUTDATED_DROP), sink);
         }
         if group.iter().any(|command| is_too_large(&self.state.keyspace, command.args, now_ms)) {
             // The shard refuses to lend such large values to a call in another shard, and only
@@ -285,7 +291,10 @@ impl Execution<'_> {
         let commands: Group<'_> = Chunk::validated(&group).commands().skip(1).collect();
         let recorded = self.state.keyspace.recorded_events();
         // The primary shard has published the events of the prepare.
-        let is_quiet = recorded != Recorded::Nothing && reports_events(&commands);
+        let is_quiet = recorded != Recorded::Nothing
+            && reports_events(&commands)
+            // The dry run of this command has seen no keys.
+            && !commands.iter().any(|it| Internal::DeleteDocuments.matches_exactly(it.args));
         if is_quiet {
             self.state.keyspace.record_events(Recorded::Nothing);
         }

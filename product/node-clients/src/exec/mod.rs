@@ -288,6 +288,7 @@ impl ExecPlanner<'_> {
     /// Plans a command of the shards. A `SCAN` asks all shards at once if that is possible.
     fn plan_requests(&mut self, draft: &mut Draft, Queued { spec, args, .. }: &Queued) -> Plan {
         let planner = Planner::of(self.facts, self.io, self.shards);
+        let command_planner = CommandPlanner::of(self.facts, self.io, self.shards);
         let args = args.as_args();
         // An exclusive call runs a command on all keys once, on this node. So the command stays
         // whole, and its shard is only a placeholder.
@@ -298,19 +299,15 @@ impl ExecPlanner<'_> {
         {
             let mut request = Request::whole(shard, WHOLE_SHARD, args.into());
             request.spans_shards = true;
-            return Plan::Requests([request].into_iter().collect(), None);
+            let plan = Plan::Requests([request].into_iter().collect(), None);
+            return command_planner.with_drop_of_indexes(plan, spec, args);
         }
         let is_wide = spec.route == Route::Scan
             && *draft.scans_all.get_or_insert_with(|| may_scan_all_shards(self.facts, self.client));
         if is_wide && let Some(count) = count_of(args) {
             return planner.plan_wide_scan(args, ScanScope::All, count, count);
         }
-        CommandPlanner::of(self.facts, self.io, self.shards).plan(
-            self.client,
-            spec,
-            args,
-            self.pool,
-        )
+        command_planner.plan(self.client, spec, args, self.pool)
     }
 
     /// Decides how the planned commands run together.

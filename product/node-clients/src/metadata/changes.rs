@@ -12,11 +12,14 @@
 //! Invariant: a client gets a success only for an acknowledged change. Any other committed change
 //! ends with `UNCERTAIN`.
 
+use flotilla_kv::Args;
 use flotilla_kv::command::{Route, Spec};
 use flotilla_node_base::event::{ConnId, PortKind};
 use flotilla_node_base::facts::Facts;
+use flotilla_node_base::gate::Gate;
 use flotilla_node_requests::shard_reply::is_error;
 use flotilla_node_requests::{Requests, VersionRead};
+use flotilla_node_shards::Shards;
 use flotilla_raft::Time;
 use flotilla_shard::META;
 
@@ -62,14 +65,34 @@ enum Progress {
     Failed,
 }
 
-/// Whether a client's command changes functions or scripts, alone or as a transaction.
-pub(crate) fn changes_metadata(client: &Client, spec: &Spec) -> bool {
-    let changes = |spec: &Spec| spec.is_write() && spec.is_of_meta();
-    if changes(spec) {
+/// Whether a client's command changes functions, scripts or indexes, alone or as a transaction.
+pub(crate) fn changes_metadata(
+    facts: &Facts,
+    shards: &Shards,
+    client: &Client,
+    spec: &Spec,
+) -> bool {
+    let changes = |spec: &Spec, args| {
+        spec.is_write() && (spec.is_of_meta() || flush_changes_metadata(facts, shards, spec, args))
+    };
+    if changes(spec, client.args()) {
         return true;
     }
     let mut queued = client.queued().unwrap_or_default().iter();
-    spec.route == Route::Exec && queued.any(|queued| changes(queued.spec))
+    spec.route == Route::Exec && queued.any(|queued| changes(queued.spec, queued.args.as_args()))
+}
+
+/// Whether a command is a flush whose transaction drops search indexes.
+#[inline]
+pub(crate) fn flush_changes_metadata(
+    facts: &Facts,
+    shards: &Shards,
+    spec: &Spec,
+    args: Args<'_>,
+) -> bool {
+    spec.drops_indexes(args)
+        && facts.has(Gate::AtomicDrops)
+        && !shards.indexing.catalog().is_empty()
 }
 
 /// Whether the meta shard's reply to a change must wait until all nodes have that shard's metadata.

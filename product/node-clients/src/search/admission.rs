@@ -14,7 +14,7 @@
 use flotilla_access::Reason;
 use flotilla_kv::command::{IndexChange, KeyUse, Spec};
 use flotilla_kv::index_catalog::{
-    Catalog, UNKNOWN_ALIAS, UNKNOWN_ALIASED_INDEX, UNKNOWN_DROPPED_INDEX, UNKNOWN_INDEX,
+    Catalog, NamedIndex, UNKNOWN_ALIAS, UNKNOWN_ALIASED_INDEX, UNKNOWN_DROPPED_INDEX, UNKNOWN_INDEX,
 };
 use flotilla_kv::indexes::guarded;
 use flotilla_kv::{Args, ArgsBuf, internal};
@@ -22,7 +22,7 @@ use flotilla_node_base::facts::Facts;
 use flotilla_resp::parse_i64;
 use flotilla_search::{Definition, Verb};
 
-use super::{CursorRef, Member, Search, error_reply, refusal};
+use super::{CursorRef, Member, error_reply, refusal};
 use crate::connection::Client;
 
 /// An error repeats at most this many bytes of a name or of prefixes.
@@ -76,14 +76,14 @@ pub(crate) fn admit_cursor(
     Ok(Some((CursorRef { id: id as u64, index: index.clone() }, count)))
 }
 
-/// Admits the client's command, which changes an index or an alias. Returns the search for the keys
-/// that must be deleted first, if any.
+/// Admits the client's command, which changes an index or an alias. Returns the index whose keys
+/// the command deletes, if any.
 pub(crate) fn admit_change(
     catalog: &Catalog,
     client: &mut Client,
     spec: &Spec,
     change: IndexChange,
-) -> Result<Option<Search>, Vec<u8>> {
+) -> Result<Option<NamedIndex>, Vec<u8>> {
     let command = ArgsBuf::from(client.args());
     let name = command.as_args().get(1).unwrap_or_default();
     let options: Vec<&[u8]> = command.as_args().iter().skip(2).collect();
@@ -125,7 +125,7 @@ pub(crate) fn admit_change(
             let index = find(name, UNKNOWN_DROPPED_INDEX)?;
             check(&index.definition, deletes_keys)?;
             if deletes_keys {
-                return Ok(Some(Search::for_deletion(index)));
+                return Ok(Some(index.clone()));
             }
         }
     }

@@ -1,4 +1,5 @@
-//! `FT.DROPINDEX … DD`: deletes the keys of an index page by page, and then the index.
+//! `FT.DROPINDEX … DD` below feature level 6: deletes the keys of an index page by page, and then
+//! the index. From that level on, the command is one transaction (`indexes.rs`).
 //!
 //! | stage | requests | next stage |
 //! |---|---|---|

@@ -94,8 +94,8 @@ impl Search {
         )
     }
 
-    /// The deletion of all keys of an index, and then of the index.
-    pub(super) fn for_deletion(index: &NamedIndex) -> Self {
+    /// The deletion of all keys of an index, and then of the index, below feature level 6.
+    pub(crate) fn for_deletion(index: &NamedIndex) -> Self {
         Self(Task::Deletion(Deletion::new(index)))
     }
 

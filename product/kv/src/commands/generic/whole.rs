@@ -13,6 +13,8 @@
 
 use std::ops::Range;
 
+use crate::args::Args;
+use crate::command::{Role, Spec};
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::pages::PageSize;
@@ -22,6 +24,7 @@ use crate::execute::{
 use crate::feed::is_flush_by_key;
 use crate::keyspace::{DATABASES, KeyPage, Keyspace, cursor_at, cursor_slot};
 use crate::limits::LISTED_KEYS_MAX;
+use crate::live_documents::INDEXED_DATABASE;
 use crate::parse::{Glob, until_nul};
 use crate::scope::SlotSet;
 use flotilla_resp::encode;
@@ -90,10 +93,7 @@ fn remove_each(call: &mut WriteCall<'_>, database: u8) -> Result<(), Failure> {
 /// Checks the options of a flush of these databases, and tells the observers of their keys.
 fn begin_flush(call: &mut WriteCall<'_>, databases: Range<u8>) -> Result<(), Failure> {
     let is_by_key = is_flush_by_key(call.args) && Gate::FlushesByKey.is_open(call.level());
-    let option_count = call.args.len() - 1 - usize::from(is_by_key);
-    let known =
-        |word: &[u8]| word.eq_ignore_ascii_case(b"async") || word.eq_ignore_ascii_case(b"sync");
-    if option_count > 1 || !call.args.iter().skip(1).take(option_count).all(known) {
+    if !has_flush_options(call.args, call.args.len() - 1 - usize::from(is_by_key)) {
         return Err(Failure::Syntax);
     }
     call.state.keyspace.note_flush();
@@ -101,6 +101,23 @@ fn begin_flush(call: &mut WriteCall<'_>, databases: Range<u8>) -> Result<(), Fai
         call.state.keyspace.feed_removal_of_all(databases);
     }
     Ok(())
+}
+
+/// Whether the first `count` arguments of a flush are valid options.
+fn has_flush_options(flush: Args<'_>, count: usize) -> bool {
+    let is_known =
+        |word: &[u8]| word.eq_ignore_ascii_case(b"async") || word.eq_ignore_ascii_case(b"sync");
+    count <= 1 && flush.iter().skip(1).take(count).all(is_known)
+}
+
+impl Spec {
+    /// Whether a client's command empties database 0, which in Redis drops all search indexes.
+    #[inline]
+    pub fn drops_indexes(&self, args: Args<'_>) -> bool {
+        let is_flush = self.role == Role::FlushAll
+            || (self.role == Role::FlushDatabase && args.database() == INDEXED_DATABASE);
+        is_flush && has_flush_options(args, args.len() - 1)
+    }
 }
 
 /// `KEYS pattern`

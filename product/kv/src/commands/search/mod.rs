@@ -1,8 +1,8 @@
 //! The commands that create, change, drop and list the definitions of search indexes.
 //!
 //! The meta shard stores definitions, aliases and synonyms as records of metadata
-//! ([`crate::index_catalog`]), and each of its replicas runs these writes from the log. No function
-//! here touches an index or a key: every node reads the records, and builds the indexes of its own
+//! ([`crate::index_catalog`]), and each of its replicas runs these writes from the log. Only
+//! `deletion.rs` touches keys. Every node reads the records, and builds the indexes of its own
 //! shards. Searches are in `node-clients/search` and [`crate::indexes`].
 //!
 //! The errors without a code are those of Redis's module: libraries compare their whole texts.
@@ -12,6 +12,7 @@
 //! - Each stored definition gets a new id, so no replica takes an index for an earlier namesake.
 //! - A command makes all its changes in one step, or none.
 
+mod deletion;
 pub(super) mod table;
 
 use flotilla_resp::encode;
@@ -29,6 +30,9 @@ use crate::level::Gate;
 use crate::limits::INDEX_NAME_BYTES_MAX;
 use crate::metadata::{Kind, Metadata, MetadataChange};
 use crate::permissions::Permissions;
+
+pub(crate) use deletion::is_outdated_drop;
+pub(super) use deletion::{delete_documents, drop_with_keys};
 
 /// The work of reading, copying and storing one word of a synonym group, in about nanoseconds.
 const SYNONYM_WORK: u64 = 2_000;
@@ -89,15 +93,15 @@ fn dump_synonyms(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> 
     Ok(())
 }
 
-/// `FT.DROPINDEX index [DD]` and `FT.DROP index [KEEPDOCS]`. The client's node deletes the keys.
+/// `FT.DROPINDEX index` and `FT.DROP index KEEPDOCS`. `deletion.rs` has the forms that delete keys.
 fn drop_index(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let index = named_index(call).ok_or(Failure::Text(UNKNOWN_DROPPED_INDEX.as_bytes()))?;
     remove(call, &index, out)
 }
 
-/// `FLOTILLA drop_index name prefix…`: drops an index after the client's node has deleted the keys
-/// under these prefixes. An index of this name with other prefixes was created meanwhile, and
-/// stays.
+/// `FLOTILLA drop_index name prefix…`: below level 6, drops an index after the client's node has
+/// deleted the keys under these prefixes. An index of this name with other prefixes was created
+/// meanwhile, and stays.
 pub(super) fn drop_with_prefixes(
     call: &mut WriteCall<'_>,
     out: &mut Vec<u8>,

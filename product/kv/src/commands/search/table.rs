@@ -44,8 +44,7 @@ const CHANGE: Spec = Spec {
 const DROP: Spec = Spec {
     arity: -2,
     categories: &[Category::Write, Category::Search, Category::Slow, Category::Dangerous],
-    complexity: "O(1), or O(N) in the number of deleted keys",
-    difference: "Deletes the keys in several steps, and the index last.",
+    complexity: "O(1); if it deletes keys, O(N) in the number of keys in the database",
     run: Run::Write(drop_index),
     ..CHANGE
 };
@@ -196,7 +195,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                  TEXT|TAG|NUMERIC|GEO|GEOSHAPE|VECTOR [option ...]",
         complexity: "O(N) in the number of keys, in the background",
         difference: "Builds the index anew. Meanwhile the old index answers, and a search that \
-            names a new field waits.",
+            uses a new field waits.",
         run: Run::Write(alter),
         ..CHANGE
     },

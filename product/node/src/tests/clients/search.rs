@@ -2,6 +2,7 @@
 
 mod costs;
 mod cursors;
+mod drops;
 mod pages;
 mod permissions;
 mod rebuilds;
@@ -80,7 +81,7 @@ fn search_sees_each_kind_of_write() {
         ("SWAPDB 0 1", ":1 d2"),
         ("EVAL \"redis.call('HSET','d4','t','x')\" 0", ":2 d2 d4"),
         ("SELECT 1;HSET d5 t x;FLUSHDB;SELECT 0", ":2 d2 d4"),
-        ("MULTI;FLUSHALL;HSET d6 t x;EXEC", ":1 d6"),
+        ("EVAL \"redis.call('FLUSHALL') redis.call('HSET','d6','t','x')\" 0", ":1 d6"),
     ] {
         ask(host, write);
         assert_eq!(ask(host, "FT.SEARCH i @t:{x} NOCONTENT"), keys, "{write}");
@@ -390,24 +391,6 @@ fn restarted_node_builds_its_indexes_again() {
     let mut host = host(2, 5).restart();
     host.wait(10_000);
     assert_eq!(ask(&mut host, COUNT), ":5");
-}
-
-#[test]
-fn drops_and_flushes_remove_indexes_and_aliases() {
-    simulate(None, &[Limit::DroppedKeys]);
-    for (drop, keys) in [
-        ("FT.DROPINDEX i", 6),
-        ("FT.DROPINDEX a DD", 1),
-        ("FT.DROP i ''", 1),
-        ("FT.DROP i KEEPDOCS", 6),
-        ("FLUSHDB", 0),
-        ("FLUSHALL", 0),
-    ] {
-        let host = &mut host(if drop == "FLUSHDB" { 1 } else { 2 }, 5);
-        assert_eq!(ask(host, "SET d text;FT.ALIASADD a i;FT._LIST"), "+OK +OK i");
-        let expected = format!("+OK :{keys} -ERR i: no such index -Alias does not exist");
-        assert_eq!(ask(host, &format!("{drop};FT._LIST;DBSIZE;{COUNT};FT.ALIASDEL a")), expected);
-    }
 }
 
 #[test]

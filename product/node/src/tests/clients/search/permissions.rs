@@ -1,10 +1,9 @@
 //! A change acts on the index whose rights were checked, whatever its name means by then.
 
-use flotilla_kv::rare::{Limit, simulate};
 use flotilla_node_base::event::ConnId;
 use flotilla_shard::{FEATURE_LEVEL, META, ShardId};
 
-use super::{CREATE, OTHER, after_ms, ask, run_job, split};
+use super::{CREATE, OTHER, ask};
 use crate::testing::Host;
 
 const STALL_MICROS: u64 = 30_000;
@@ -21,7 +20,7 @@ fn host() -> Host {
     host
 }
 
-fn stall(host: &mut Host, shard: ShardId) {
+pub(super) fn stall(host: &mut Host, shard: ShardId) {
     let replica = host.node.shards.replicas.get_mut(shard).expect("the shard exists");
     replica.deferred_until = Some(host.now.time + STALL_MICROS);
 }
@@ -94,44 +93,6 @@ fn change_of_an_allowed_index_passes_both_checks() {
         assert_eq!(race(host, &[earlier], command), "+OK\r\n", "{command}");
         assert_eq!(catalog(host), catalog_after(&[earlier, command]));
     }
-}
-
-#[test]
-fn deletion_stays_with_its_index_when_it_starts_over() {
-    simulate(None, &[Limit::DroppedKeys]);
-    let host = &mut super::host(1, 5);
-    ask(host, "FT.CREATE other PREFIX 1 e SCHEMA t TAG;HSET e0 t x;FT.ALIASADD a i");
-    stall(host, ShardId(1));
-    host.ask_as(OTHER, "FT.DROPINDEX a DD");
-    // The new definition makes the deletion start over after its first page.
-    assert_eq!(ask(host, "FT.ALIASUPDATE a other;FT.ALTER i SCHEMA ADD n NUMERIC"), "+OK +OK");
-    after_ms(host, 100);
-    assert_eq!(host.take_answer_of(OTHER), "+OK\r\n");
-    assert_eq!(ask(host, "FT._LIST;KEYS *"), "other e0");
-}
-
-#[test]
-fn deletion_goes_on_after_a_split() {
-    simulate(None, &[Limit::DroppedKeys]);
-    let host = &mut super::host(1, 40);
-    ask(host, "FT.CREATE other PREFIX 1 e SCHEMA t TAG;HSET e0 t x;FT.ALIASADD a i");
-    host.node.facts.options.max_inline_elements = 0;
-    host.holds_jobs = true;
-    host.ask_as(OTHER, "FT.DROPINDEX a DD");
-    for _ in 0..6 {
-        run_job(host);
-    }
-    assert_eq!(ask(host, "FT.ALIASUPDATE a other"), "+OK");
-    // The deletion advances by one job at a time, and so outlasts the split.
-    split(host, |host| {
-        for _ in 0..host.jobs.len() {
-            run_job(host);
-        }
-    });
-    host.holds_jobs = false;
-    after_ms(host, 200);
-    assert_eq!(host.take_answer_of(OTHER), "+OK\r\n");
-    assert_eq!(ask(host, "FT._LIST;KEYS *"), "other e0");
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Shows the keys of a shard to the search crate as documents. Indexes cover only database 0, as in
 //! Redis.
 //!
-//! Indexing and searches read through here, between entries and on one replica. The file has three
-//! jobs:
+//! Indexing and searches read through here, between entries and on one replica. So does the entry
+//! that deletes the documents of an index. The file has three jobs:
 //!
 //! 1. **Nothing expired is shown.** A key or hash field that has expired at `now_ms`, the timestamp
 //!    of the last entry, is absent although it may wait for its purge.
@@ -16,27 +16,28 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use flotilla_json::Stored;
-use flotilla_search::{Document, Documents, JsonPieces};
+use flotilla_search::{Definition, Document, Documents, JsonPieces, is_indexed};
 use flotilla_shard::slot_of;
 
 use crate::keyspace::{Entry, Keyspace};
 use crate::values::hash::each_expiry;
 use crate::values::{Element, Hash, Kind, Large, Value, json};
 
-const INDEXED_DATABASE: u8 = 0;
+/// The database whose keys indexes cover.
+pub(crate) const INDEXED_DATABASE: u8 = 0;
 /// The length of the longest 64-bit integer in decimal, with its sign.
 const INTEGER_DIGITS_MAX: usize = 20;
 
 /// The keys of database 0 at one time of the shard's clock.
-pub(super) struct LiveDocuments<'a> {
-    pub(super) keyspace: &'a Keyspace,
+pub(crate) struct LiveDocuments<'a> {
+    pub(crate) keyspace: &'a Keyspace,
     now_ms: u64,
     /// The bytes that a search may still read; `None` once the search has asked for more.
     bytes_left: Cell<Option<u64>>,
 }
 
 /// The value of one key.
-pub(super) struct LiveValue<'a> {
+pub(crate) struct LiveValue<'a> {
     keyspace: &'a Keyspace,
     now_ms: u64,
     key: &'a [u8],
@@ -45,23 +46,23 @@ pub(super) struct LiveValue<'a> {
 }
 
 impl<'a> LiveDocuments<'a> {
-    pub(super) fn new(keyspace: &'a Keyspace, now_ms: u64) -> Self {
+    pub(crate) fn new(keyspace: &'a Keyspace, now_ms: u64) -> Self {
         Self { keyspace, now_ms, bytes_left: Cell::new(Some(u64::MAX)) }
     }
 
     /// Limits the bytes that [`Documents::read`] shows. The caller must check
     /// [`Self::has_exceeded_limit`] after the search. [`Self::value_of`] ignores the limit.
-    pub(super) fn limited_to(self, bytes: u64) -> Self {
+    pub(crate) fn limited_to(self, bytes: u64) -> Self {
         Self { bytes_left: Cell::new(Some(bytes)), ..self }
     }
 
     /// Whether existing keys have looked absent, so that the search's result is incomplete.
-    pub(super) fn has_exceeded_limit(&self) -> bool {
+    pub(crate) fn has_exceeded_limit(&self) -> bool {
         self.bytes_left.get().is_none()
     }
 
     /// Looks up a key.
-    pub(super) fn value_of(&self, key: &'a [u8]) -> LiveValue<'a> {
+    pub(crate) fn value_of(&self, key: &'a [u8]) -> LiveValue<'a> {
         let Self { keyspace, now_ms, .. } = *self;
         let table = keyspace.table(slot_of(key), INDEXED_DATABASE);
         let entry = keyspace.find(table, key, now_ms).filter(|entry| {
@@ -91,7 +92,7 @@ impl Documents for LiveDocuments<'_> {
 impl LiveValue<'_> {
     /// Records when the indexes must read this key again, if that expiry is hidden.
     /// `Indexes::mark_expired` makes the key dirty at that time.
-    pub(super) fn note_hidden_expiry(&self, hidden_expiries: &mut BTreeMap<Vec<u8>, u64>) {
+    pub(crate) fn note_hidden_expiry(&self, hidden_expiries: &mut BTreeMap<Vec<u8>, u64>) {
         // Keep the earlier time: the build of a new index reads the key only into that index, and
         // the other indexes may not have seen the earlier expiry yet.
         if let Some(due_ms) = self.hidden_expiry_ms() {
@@ -101,7 +102,7 @@ impl LiveValue<'_> {
     }
 
     /// Calls `visit` with the document, or with `None` if the key has none.
-    pub(super) fn with_document<R>(&self, visit: impl FnOnce(Option<Document<'_>>) -> R) -> R {
+    pub(crate) fn with_document<R>(&self, visit: impl FnOnce(Option<Document<'_>>) -> R) -> R {
         let Some(Entry { value, .. }) = self.entry else { return visit(None) };
         let Some(hash) = Hash::of(self.keyspace.hasher(), value, self.now_ms) else {
             // The value is no hash. A long JSON document is stored in pieces.
@@ -144,10 +145,32 @@ impl LiveValue<'_> {
 
     /// The bytes that count for reading this value. A JSON document in pieces counts as one piece:
     /// a path reads only the pieces that it needs, and counts those as its own work.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.entry.map_or(0, |entry| match entry.value {
             Value::Large(Large::Json(_)) => json::piece_bytes() as u64,
             value => value.bytes(),
         })
     }
+}
+
+/// The keys that a complete index with this definition holds at `now_ms`, in ascending order.
+pub(crate) fn keys_indexed_by(
+    definition: &Definition,
+    keyspace: &Keyspace,
+    now_ms: u64,
+) -> Vec<Box<[u8]>> {
+    let mut keys: Vec<Box<[u8]>> = Vec::new();
+    keyspace.keys_of_database(INDEXED_DATABASE, now_ms, &mut |key| {
+        if definition.covers(key) {
+            keys.push(key.into());
+        }
+    });
+    let documents = LiveDocuments::new(keyspace, now_ms);
+    keys.retain(|key| {
+        let value = documents.value_of(key);
+        value.with_document(|it| it.is_some_and(|document| is_indexed(definition, key, document)))
+    });
+    // Replicas walk their tables in different orders, but must record the same effects.
+    keys.sort_unstable();
+    keys
 }
