@@ -89,6 +89,43 @@ fn backup_of_several_shards_has_no_write_without_the_earlier_ones() {
     load::check(&mut client(target.port(1)), &acknowledged);
 }
 
+#[test]
+fn backup_has_the_functions_of_the_moment_of_its_keys() {
+    for shards in [1, 2] {
+        let source = Cluster::of_shards(3, shards).start();
+        let mut deployer = client(source.port(1));
+        deploy(&mut deployer, 0);
+        let directory = temporary();
+        std::thread::scope(|scope| {
+            let port = source.port(2);
+            let to = directory.path();
+            let copying = scope.spawn(move || succeeded(backup(port, to, &[])));
+            for version in (1..).take_while(|_| !copying.is_finished()) {
+                deploy(&mut deployer, version);
+            }
+        });
+        drop(source);
+
+        let target = Cluster::of_run(1).start();
+        succeeded(restore(target.port(1), directory.path(), &[]));
+        let mut restored = client(target.port(1));
+        let of_key: u64 = redis::cmd("GET").arg("version").query(&mut restored).expect("a number");
+        let of_function: u64 =
+            redis::cmd("FCALL").arg("version").arg(0).query(&mut restored).expect("a number");
+        assert!((of_key..=of_key + 1).contains(&of_function), "{of_function} beside {of_key}");
+    }
+}
+
+/// Loads a function that returns this version, and then stores the version in a key.
+fn deploy(connection: &mut redis::Connection, version: u64) {
+    let code = format!(
+        "#!lua name=app\nredis.register_function('version', function() return {version} end)"
+    );
+    let mut commands = redis::pipe();
+    commands.cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code).set("version", version);
+    commands.exec(connection).expect("the cluster serves");
+}
+
 /// Says how long writes took without and during the backup.
 fn check_waits(times: &[(Instant, Duration)], before: Instant, begin: Instant, end: Instant) {
     let [without, during] =
