@@ -177,7 +177,12 @@ fn error_of_restart(
     }
     // The commands of a batch that has timed out would otherwise time out again, one by one.
     let (shard, ..) = shard_of(spec, caller.client.args(), facts.map.as_ref()?)?;
-    let is_due = age_micros + facts.deadline_slack() >= facts.options.request_timeout_ms * 1_000;
+    let timeout_micros = facts.options.request_timeout_ms * 1_000;
     let is_lost = backend.shards.target_of(facts, io, shard).is_none();
-    (is_due && is_lost).then(|| errors::no_leader(facts, shard).into_bytes())
+    if !is_lost || age_micros + facts.deadline_slack() < timeout_micros {
+        return None;
+    }
+    // A batch gives up a little before the timeout, and then proves no long lack of a leader.
+    let error = if age_micros < timeout_micros { errors::not_locked } else { errors::no_leader };
+    Some(error(facts, shard).into_bytes())
 }

@@ -24,7 +24,6 @@ pub(crate) mod unclaimed;
 
 use std::collections::BTreeSet;
 
-use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::{Args, Metadata};
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
@@ -154,7 +153,7 @@ impl MetadataState {
             }
             VersionRead::Change => self.on_change_version(number, version),
             VersionRead::Reload => self.on_reload_version(connections, number, version),
-            VersionRead::Commit | VersionRead::Locks => None,
+            VersionRead::Commit => None,
         };
         // `Some` says that the reply has changed a state, on which the next pass must act.
         self.has_news |= was_awaited.is_some();
@@ -368,13 +367,7 @@ fn grantors_of<'a>(facts: &'a Facts, shards: &Shards, shard: ShardId) -> Voters<
 fn read_version(facts: &Facts, requests: &mut Requests, purpose: VersionRead) -> u64 {
     let number = requests.next_number();
     let reply_to = ReplyTo::Metadata { number, purpose };
-    let mut reads = vec![(WHOLE_SHARD, commands::versions(), reply_to)];
-    // A transaction over several shards is committed before the meta shard applies its part.
-    if purpose == VersionRead::Change {
-        let reply_to = ReplyTo::Metadata { number, purpose: VersionRead::Locks };
-        reads.insert(0, (WHOLE_SHARD, commands::lock_meta(), reply_to));
-    }
-    requests.submit_joined(META, RequestKind::Read, reads, facts.request_deadline());
+    requests.submit_to_meta(facts, RequestKind::Read, commands::versions(), reply_to);
     number
 }
 
