@@ -84,7 +84,9 @@ impl Clients {
         // A change of metadata is acknowledged only once every node has it, or has lost its
         // metadata lease (P19).
         if caller.changes_metadata() && awaits_confirmation(&caller.client, reply) {
-            return self.metadata.delay_reply(conn, place, reply);
+            // The coordinator's commands pause their client.
+            let is_cross_shard = caller.client.is_pipeline_paused();
+            return self.metadata.delay_reply(conn, place, reply, is_cross_shard);
         }
         caller.end_metadata_change();
         let mut command = caller.client.take_command(place);

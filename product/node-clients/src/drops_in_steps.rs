@@ -52,7 +52,8 @@ impl Clients {
     ) {
         if reply == encode::OK {
             // Like any change of metadata, the drop is acknowledged once all nodes have it.
-            self.metadata.delay_reply(conn, place, reply);
+            let is_cross_shard = false;
+            self.metadata.delay_reply(conn, place, reply, is_cross_shard);
         } else {
             self.answer_combined(facts, io, backend, conn, place, INDEXES_MAY_REMAIN);
         }

@@ -14,11 +14,12 @@
 
 use flotilla_kv::Args;
 use flotilla_kv::command::{Route, Spec};
+use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_node_base::event::{ConnId, PortKind};
 use flotilla_node_base::facts::Facts;
 use flotilla_node_base::gate::Gate;
 use flotilla_node_requests::shard_reply::is_error;
-use flotilla_node_requests::{Requests, VersionRead};
+use flotilla_node_requests::{ReplyTo, RequestKind, Requests, VersionRead, commands};
 use flotilla_node_shards::Shards;
 use flotilla_raft::Time;
 use flotilla_shard::META;
@@ -38,6 +39,9 @@ const LIBRARY_ERROR: &[u8] = b"-ERR Library ";
 #[derive(Debug)]
 pub(super) struct Change {
     reply: ChangeReply,
+    /// Whether the change is a part of a transaction over several shards. Such a transaction is
+    /// committed before the meta shard applies its part.
+    is_cross_shard: bool,
     progress: Progress,
     /// The time at which the node gives up; `NEVER` until it has asked for the version.
     deadline: Time,
@@ -112,9 +116,20 @@ impl MetadataState {
 
     /// Delays the reply to a client's committed change.
     #[cold]
-    pub(crate) fn delay_reply(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
+    pub(crate) fn delay_reply(
+        &mut self,
+        conn: ConnId,
+        place: u64,
+        reply: &[u8],
+        is_cross_shard: bool,
+    ) {
         let reply = ChangeReply { conn, place, reply: reply.to_vec(), is_confirmed: false };
-        self.changes.push(Change { reply, progress: Progress::Committed, deadline: Time::NEVER });
+        self.changes.push(Change {
+            reply,
+            is_cross_shard,
+            progress: Progress::Committed,
+            deadline: Time::NEVER,
+        });
         self.has_news = true;
     }
 
@@ -140,7 +155,11 @@ impl MetadataState {
                     replies.push(change.reply);
                 }
                 Progress::Committed => {
-                    let number = read_version(facts, requests, VersionRead::Change);
+                    let number = if change.is_cross_shard {
+                        read_version_behind_locks(facts, requests)
+                    } else {
+                        read_version(facts, requests, VersionRead::Change)
+                    };
                     change.progress = Progress::Asked(number);
                     // A silent node delays the acknowledgement until its last grant ends.
                     change.deadline = facts.request_deadline() + self.lease.grant_micros();
@@ -159,4 +178,16 @@ impl MetadataState {
         change.progress = version.map_or(Progress::Failed, Progress::Spreads);
         Some(())
     }
+}
+
+/// Asks for the version once the meta shard's present locks are gone. Returns the request's number.
+fn read_version_behind_locks(facts: &Facts, requests: &mut Requests) -> u64 {
+    let number = requests.next_number();
+    let read = |args, purpose| (WHOLE_SHARD, args, ReplyTo::Metadata { number, purpose });
+    let reads = [
+        read(commands::lock_meta(), VersionRead::Locks),
+        read(commands::versions(), VersionRead::Change),
+    ];
+    requests.submit_joined(META, RequestKind::Read, reads, facts.request_deadline());
+    number
 }

@@ -153,7 +153,7 @@ impl MetadataState {
             }
             VersionRead::Change => self.on_change_version(number, version),
             VersionRead::Reload => self.on_reload_version(connections, number, version),
-            VersionRead::Commit => None,
+            VersionRead::Commit | VersionRead::Locks => None,
         };
         // `Some` says that the reply has changed a state, on which the next pass must act.
         self.has_news |= was_awaited.is_some();
