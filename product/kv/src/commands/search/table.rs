@@ -45,6 +45,7 @@ const DROP: Spec = Spec {
     arity: -2,
     categories: &[Category::Write, Category::Search, Category::Slow, Category::Dangerous],
     complexity: "O(1); if it deletes keys, O(N) in the number of keys in the database",
+    difference: "To delete the keys, examines all keys of the database.",
     run: Run::Write(drop_index),
     ..CHANGE
 };
