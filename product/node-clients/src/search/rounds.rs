@@ -28,13 +28,13 @@ use flotilla_node_requests::{Intent, Request};
 use flotilla_node_shards::indexing::inline_search_work;
 use flotilla_node_shards::replies::is_long_or_postponed;
 use flotilla_raft::Time;
-use flotilla_search::{Gathered, Reply};
+use flotilla_search::{Error, Gathered, Reply};
 use flotilla_shard::ShardId;
 
 use super::member::read_of;
 use super::merge::Merged;
 use super::ranking::{Ranking, add_statistics};
-use super::{Env, Event, Member, MergeJob};
+use super::{Env, Event, Member, MergeJob, refusal};
 
 /// The first pause before a shard is asked again. Each later one is twice as long.
 const PAUSE_MICROS_MIN: u64 = 1_000;
@@ -201,8 +201,9 @@ impl Rounds {
         // The statistics come first. Without further replies, they have an error for the merge.
         if replies.len() > self.shard_count {
             let statistics: Vec<_> = replies.drain(..self.shard_count).collect();
-            add_statistics(self.members.iter_mut().flatten(), &statistics)
-                .expect("the same statistics have made the second requests");
+            if add_statistics(self.members.iter_mut().flatten(), &statistics).is_none() {
+                return Step::Fails(refusal(Error::MalformedPart));
+            }
             self.asked = self.running().map(|(position, _)| position).collect();
         }
         for (shard, reply) in replies {

@@ -32,7 +32,9 @@ fn host_of_level_5(documents: usize) -> Host {
 fn drops_and_flushes_remove_indexes_and_aliases() {
     simulate(None, &[Limit::DroppedKeys]);
     for (drop, keys) in DROPS {
-        for host in &mut [host(1, 5), host(2, 5), host_of_level_5(5)] {
+        let hosts: [fn() -> Host; 3] = [|| host(1, 5), || host(2, 5), || host_of_level_5(5)];
+        for new_host in hosts {
+            let host = &mut new_host();
             assert_eq!(ask(host, "SET d text;FT.ALIASADD a i;FT._LIST"), "+OK +OK i");
             let expected = format!("+OK :{keys} -ERR i: no such index -Alias does not exist");
             let commands = format!("{drop};FT._LIST;DBSIZE;{COUNT};FT.ALIASDEL a");
