@@ -53,8 +53,8 @@
 //! - The applied index and the entry timestamp never decrease.
 //! - Replies, purge order and snapshot bytes never depend on the layout of a table (P12).
 //! - One call does bounded work: an entry purges at most [`machine::PURGED_PER_ENTRY`] keys, plus
-//!   two per command, and frees at most [`machine::FREED_PER_ENTRY`]; one hash table holds at most
-//!   1,000 keys, and a slot with more keys has several.
+//!   two per command or new expiry, and frees at most [`machine::FREED_PER_ENTRY`]; one hash table
+//!   holds at most 1,000 keys, and a slot with more keys has several.
 
 pub mod args;
 pub mod cache_settings;

@@ -65,6 +65,7 @@ use crate::following::MARKER;
 use crate::index_catalog::Catalog;
 use crate::indexes::{Indexes, WORK_PER_ELEMENT};
 use crate::keyspace::DATABASES;
+use crate::level::Gate;
 use crate::metadata::Metadata;
 use crate::rare::Limit;
 use crate::scope::{Ownership, SlotSet};
@@ -80,8 +81,11 @@ pub use reads::ReadOutcome;
 pub use state_hash::{CHECKPOINT_INTERVAL, Diverged};
 pub use trial::{LongScript, TrialVerdict};
 
-/// Maximum number of expired keys that one entry purges, plus two per command of the entry.
-pub const PURGED_PER_ENTRY: usize = 128;
+/// Maximum number of expired keys that one entry purges, plus two for each of its commands and for
+/// each key that those give an expiry.
+pub const PURGED_PER_ENTRY: usize = 1_024;
+/// The same below [`Gate::FastPurges`].
+const PURGED_PER_OLD_ENTRY: usize = 128;
 
 /// Maximum number of removed keys that one entry frees.
 pub const FREED_PER_ENTRY: usize = 1_024;
@@ -193,6 +197,7 @@ impl Machine {
             if view.count() > 1 {
                 _ = self.state.keyspace.prefetch_keys(small_batch_commands(view));
             }
+            let expiring_before = self.state.keyspace.expiring();
             // Deferred scripts arrived before this entry's batches, and get its budget first.
             if self.state.transactions.wake_deferred() {
                 self.resume_unlocked(&is_answered, answers);
@@ -213,7 +218,10 @@ impl Machine {
             }
             // The following removals belong to no client's command.
             self.state.keyspace.set_writer(None, false);
-            // Each command may have set an expiring key: purge faster than such keys arrive.
+            // Purge faster than expiring keys arrive. One script may have set many.
+            if Gate::FastPurges.is_open(level) {
+                executed += self.state.keyspace.expiring().saturating_sub(expiring_before) as usize;
+            }
             self.state.purge(view.stamp_ms, PURGED_PER_COMMAND * executed);
             // A flush puts the slots' tables into the queue of memory to free. One command may have
             // allocated the tables of 64 slots before that, so the freeing must keep pace with the
@@ -396,7 +404,9 @@ impl Machine {
         assert!(stamp_ms >= self.clock_ms, "stamps never go back");
         let earlier_ms = std::mem::replace(&mut self.clock_ms, stamp_ms);
         self.state.keyspace.expire_watches(stamp_ms);
-        self.state.purge(stamp_ms, Limit::Purges.of(PURGED_PER_ENTRY, 1));
+        let is_fast = Gate::FastPurges.is_open(self.state.context.level);
+        let keys_max = if is_fast { PURGED_PER_ENTRY } else { PURGED_PER_OLD_ENTRY };
+        self.state.purge(stamp_ms, Limit::Purges.of(keys_max, 1));
         self.state.keyspace.free(FREED_PER_ENTRY);
         // The purge may lag behind, but clients must drop their cached copies of all expired keys.
         if self.state.keyspace.records_changed_keys() {

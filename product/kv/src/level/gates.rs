@@ -146,6 +146,8 @@ gates! {
     UnwatchedGroups = 6,
     /// A flush may cover only some shards, and its effects then name each key.
     FlushesByKey = 6,
+    /// An entry purges more expired keys, in step with the keys that it gives an expiry.
+    FastPurges = 6,
 }
 
 impl Gate {

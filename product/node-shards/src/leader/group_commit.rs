@@ -30,6 +30,9 @@ use crate::replicas::{Flags, Replicas};
 /// The minimum interval between clock entries for expiries, microseconds. Keys that expire one
 /// after the other thus share entries.
 const CLOCK_ENTRY_MICROS: u64 = 5_000;
+/// The same while the last entry has left expired keys, so that memory returns as fast as clients
+/// can fill it.
+const PURGING_ENTRY_MICROS: u64 = 1_000;
 
 /// The entries that a leader has proposed and not applied yet.
 #[derive(Debug, Default)]
@@ -135,6 +138,7 @@ impl Replica {
         // An entry in flight advances the clock anyway.
         let quiet = self.applied == self.raft.last_index();
         let expiry_ms = self.machine().and_then(Machine::next_expiry_ms);
+        let interval_micros = self.clock_entry_micros();
         let Some(lead) = &mut self.lead else { return false };
         let expired = expiry_ms.zip(clock_ms).is_some_and(|(expiry, clock)| expiry <= clock);
         // No client waits for this entry, so skip it on a full disk.
@@ -143,11 +147,18 @@ impl Replica {
             && !lead.trials.blocks_proposals()
             && !lead.reads.barriers.hold_writes()
             && lead.shortage == Shortage::None
-            && now.time.since(lead.clock_entry_at) >= CLOCK_ENTRY_MICROS;
+            && now.time.since(lead.clock_entry_at) >= interval_micros;
         if due {
             lead.clock_entry_at = now.time;
         }
         due || lead.wants_clock_entry()
+    }
+
+    /// The minimum interval before the next clock entry for an expiry.
+    #[inline]
+    fn clock_entry_micros(&self) -> u64 {
+        let lags = |it: &Machine| it.next_expiry_ms().is_some_and(|at_ms| at_ms <= it.clock_ms());
+        if self.machine().is_some_and(lags) { PURGING_ENTRY_MICROS } else { CLOCK_ENTRY_MICROS }
     }
 
     /// Whether the shard needs an entry now, or may need one for an expiry.
@@ -179,7 +190,7 @@ pub(crate) fn next_clock_entry_at(facts: &Facts, replicas: &Replicas, clock: &Cl
         // The timer lies at least a millisecond ahead, so that the node does not spin.
         let ahead_ms = expiry_ms.saturating_sub(clock_ms).max(1);
         let at = now.time + ahead_ms.saturating_mul(1_000);
-        Some(at.max(lead.clock_entry_at + CLOCK_ENTRY_MICROS))
+        Some(at.max(lead.clock_entry_at + replica.clock_entry_micros()))
     };
     replicas.values().filter_map(at).min().unwrap_or(Time::NEVER)
 }

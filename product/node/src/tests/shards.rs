@@ -15,6 +15,7 @@ mod leader_read_queue_heavy;
 mod leased_reads;
 mod max_memory;
 mod primaries;
+mod purges;
 mod readiness;
 mod replica_apply;
 mod replica_offload;
