@@ -33,7 +33,7 @@ use flotilla_raft::Time;
 use flotilla_shard::sharding::{
     Edit, Group, GroupReason, Move, MoveReason, ShardCount, Sharding, from_json,
 };
-use flotilla_shard::{LEVEL_2, Life, META, NodeId, ShardId, Slot};
+use flotilla_shard::{LEVEL_2, Life, META, NodeFacts, NodeId, ShardId, Slot};
 
 use self::measuring::Measuring;
 use self::splitting::Splitting;
@@ -411,15 +411,19 @@ impl Planner {
     fn record(&mut self, env: &Env<'_>, next: &mut Sharding, planned: Move, bytes: u64) -> Stage {
         let members = &env.facts.members;
         let now = env.facts.last_now.time;
-        let survey = env.planning.survey(env.facts, env.io, now).unwrap_or_default();
-        let lacks_room = |node: &&NodeId| {
-            (bytes > SMALL_MOVE_BYTES || !members.voters_of(planned.from).contains(node))
-                && survey
-                    .nodes
-                    .get(node)
-                    .is_some_and(|it| it.life == Life::Up && it.room_bytes < ROOM_FACTOR * bytes)
+        let needs_room = |node: &&NodeId| {
+            bytes > SMALL_MOVE_BYTES || !members.voters_of(planned.from).contains(node)
         };
-        let full = members.voters_of(planned.to).iter().find(lacks_room);
+        let mut receivers = members.voters_of(planned.to).iter().filter(needs_room).peekable();
+        let survey = env.planning.survey(env.facts, env.io, now);
+        // A new planner has no reports yet, and so knows of no room.
+        if survey.is_none() && receivers.peek().is_some() {
+            self.not_before = now + tick_micros(env.facts);
+            return Stage::Idle;
+        }
+        let nodes = survey.unwrap_or_default().nodes;
+        let is_full = |it: &NodeFacts| it.life == Life::Up && it.room_bytes < ROOM_FACTOR * bytes;
+        let full = receivers.find(|node| nodes.get(node).is_some_and(is_full));
         self.lacks_room = full.is_some();
         if let Some(node) = full {
             let mib = (ROOM_FACTOR * bytes).div_ceil(1 << 20);

@@ -1,5 +1,6 @@
 //! Tests of `sharding::planner` in a whole node.
 
+use flotilla_node_base::event::{Event, MemoryUse};
 use flotilla_node_sharding::planner::measuring::Measuring;
 use flotilla_node_sharding::planner::{LASTING_TICKS, Planner, indexed_step_bytes};
 use flotilla_node_sharding::tick_micros;
@@ -34,4 +35,18 @@ fn imbalance_is_reported_only_after_it_has_lasted() {
         planner.watch_imbalance(facts, &sharding).map(|(shard, _)| shard)
     });
     assert_eq!(reported, [None, None, Some(ShardId(1)), Some(ShardId(1))]);
+}
+
+#[test]
+fn new_planner_begins_no_large_move_before_it_knows_of_room() {
+    let mut host = Host::with_shards(2, None, <_>::default());
+    host.ask("SETRANGE a 70000000 x");
+    let memory = MemoryUse { used_bytes: 150 << 20, max_bytes: 256 << 20, ..MemoryUse::default() };
+    host.tell(Event::Memory(memory));
+    let owner = |host: &Host| host.node.facts.map.as_ref()?.owner_of(b"a");
+    let before = owner(&host).expect("the cluster is founded");
+    host.ask(&format!("FLOTILLA CHANGE GROUP ADD g KEY a SHARD {}", before.0 % 2 + 1));
+    host.wait(3_000_000);
+    assert_eq!(host.take_answer(), ":70000001\r\n$8\r\naccepted\r\n");
+    assert_eq!(owner(&host), Some(before));
 }
