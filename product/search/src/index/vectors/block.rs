@@ -202,7 +202,12 @@ impl Block {
         query.distance(vector.bytes, vector.squared_norm)
     }
 
-    fn vector(&self, row: u32) -> VectorView<'_> {
+    /// The id of the document that has an occupied row.
+    pub(super) fn document_in(&self, row: u32) -> u32 {
+        self.occupant(row).id
+    }
+
+    pub(super) fn vector(&self, row: u32) -> VectorView<'_> {
         VectorView { bytes: self.elements.row(row), squared_norm: self.occupant(row).squared_norm }
     }
 

@@ -42,6 +42,10 @@ use crate::work::{STEP, Work};
 /// new scan costs less than those writes did.
 const JOURNAL_LENGTH_MIN: usize = 64;
 
+/// A column fills its unused slots with its last vectors once it has more than one for this many
+/// vectors. Otherwise a few survivors would keep every page.
+const VECTORS_PER_FREE_SLOT: u64 = 16;
+
 /// The column of a `VECTOR` field. A document may have any number of vectors.
 #[derive(Clone, Debug)]
 pub(super) struct Vectors {
@@ -49,7 +53,7 @@ pub(super) struct Vectors {
     store: Arc<Store>,
     /// The unused slots below `slots_end`.
     free: RoaringBitmap,
-    /// The least slot that was never used.
+    /// The slot after the last used one.
     slots_end: u32,
     /// A bound above the ids of all documents.
     ids_end: u32,
@@ -83,12 +87,7 @@ impl Vectors {
 
     /// Adds a vector to the document `id`.
     pub(super) fn insert(&mut self, id: u32, vector: &Vector) {
-        // Reusing the least slot keeps the blocks dense.
-        let slot = self.free.min().unwrap_or(self.slots_end);
-        if !self.free.remove(slot) {
-            self.slots_end += 1;
-        }
-        Arc::make_mut(&mut self.store).insert(slot, id, vector);
+        self.occupy_slot(id, vector);
         self.ids_end = self.ids_end.max(id + 1);
         self.count += 1;
         self.record_change(id);
@@ -107,9 +106,25 @@ impl Vectors {
             *self = Self::with_layout(self.layout);
             return;
         }
+        self.free_slots(id);
+        self.record_change(id);
+        // Two moves for each removed vector keep the share of unused slots.
+        self.compact(2 * count);
+    }
+
+    /// Puts a vector into the least unused slot, which keeps the blocks dense.
+    fn occupy_slot(&mut self, id: u32, vector: &Vector) {
+        let slot = self.free.min().unwrap_or(self.slots_end);
+        if !self.free.remove(slot) {
+            self.slots_end += 1;
+        }
+        Arc::make_mut(&mut self.store).insert(slot, id, vector);
+    }
+
+    /// Frees the slots of a document.
+    fn free_slots(&mut self, id: u32) {
         let store = Arc::make_mut(&mut self.store);
-        for _ in 0..count {
-            let slot = store.pop(id);
+        while let Some(slot) = store.pop(id) {
             self.free.insert(slot);
             let block_start = slot - self.layout.row(slot);
             let block_end = self.slots_end.min(block_start + self.layout.block_slots());
@@ -118,7 +133,30 @@ impl Vectors {
                 store.release_block(slot);
             }
         }
-        self.record_change(id);
+        while self.slots_end > 0 && self.free.remove(self.slots_end - 1) {
+            self.slots_end -= 1;
+        }
+    }
+
+    /// Moves the documents with the last slots into unused ones, while there are too many of
+    /// those, and until `vectors_max` have moved. The journal knows only documents, not slots.
+    fn compact(&mut self, vectors_max: usize) {
+        let mut moved = 0;
+        // An update frees slots only for a moment, and must move nothing.
+        while moved < vectors_max && self.free.len() > 1 + self.count as u64 / VECTORS_PER_FREE_SLOT
+        {
+            let id = self.store.document_in(self.slots_end - 1);
+            // With too few unused slots, the document would return to its own.
+            if self.store.slots_of(id).nth(self.free.len() as usize).is_some() {
+                return;
+            }
+            let vectors: Vec<_> = self.store.slots_of(id).map(|it| self.store.vector(it)).collect();
+            self.free_slots(id);
+            for vector in &vectors {
+                self.occupy_slot(id, vector);
+            }
+            moved += vectors.len();
+        }
     }
 
     fn record_change(&mut self, id: u32) {

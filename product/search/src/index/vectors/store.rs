@@ -18,8 +18,8 @@ use super::Layout;
 use super::block::Block;
 use super::neighbours::Neighbours;
 use super::pages::Pages;
-use crate::vector::Vector;
 use crate::vector::bound::Target;
+use crate::vector::{Vector, VectorView};
 
 /// All that a scan reads. A clone shares the blocks, and a write copies only what it touches.
 #[derive(Clone, Debug)]
@@ -54,13 +54,24 @@ impl Store {
         self.first.set(id, Some(slot));
     }
 
-    /// Removes one of the vectors of a document that has some, and returns the freed slot.
-    pub(super) fn pop(&mut self, id: u32) -> u32 {
-        let slot = self.first.get(id).expect("the document has a vector");
+    /// Removes one of the vectors of a document, if it has any, and returns the freed slot.
+    pub(super) fn pop(&mut self, id: u32) -> Option<u32> {
+        let slot = self.first.get(id)?;
         self.first.set(id, self.next.get(slot));
         let block = self.blocks[self.layout.block(slot)].as_mut().expect("the slot is in use");
         Arc::make_mut(block).remove(self.layout.row(slot));
-        slot
+        Some(slot)
+    }
+
+    /// The document that has an occupied slot.
+    pub(super) fn document_in(&self, slot: u32) -> u32 {
+        self.block(slot).document_in(self.layout.row(slot))
+    }
+
+    /// A copy of the vector in an occupied slot.
+    pub(super) fn vector(&self, slot: u32) -> Vector {
+        let VectorView { bytes, squared_norm } = self.block(slot).vector(self.layout.row(slot));
+        Vector { space: self.layout.space, bytes: bytes.to_vec(), squared_norm }
     }
 
     /// Drops the block of `slot`, which has no vectors left.

@@ -249,6 +249,22 @@ fn search_picks_its_own_answer_among_several() {
 
 /// The vectors lie far from the origin, one is an outlier, and then all move elsewhere.
 #[test]
+fn scattered_survivors_keep_no_unused_slots() {
+    let mut twins = Twins::on_line(1_000);
+    twins.put(5, vec![on_line(5.0), on_line(5.5), on_line(2_000.0)]);
+    let snapshot = twins.snapshot(&on_line(700.0), NEAREST);
+    for id in (0..1_000).filter(|id| id % 10 != 5) {
+        twins.column.remove(id);
+        twins.plain.remove(&id);
+        assert!(twins.column.slots_end as usize <= twins.column.count * 17 / 16 + 4);
+    }
+    let known = [measure(snapshot)];
+    for position in [0.0, 700.0, 3_000.0] {
+        twins.check(&twins.ids(), &on_line(position), NEAREST, &known);
+    }
+}
+
+#[test]
 fn codes_skip_most_vectors() {
     const VECTORS: u32 = 1024;
     for metric in Metric::ALL {
