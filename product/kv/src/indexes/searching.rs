@@ -319,8 +319,9 @@ impl OpenQuery<'_> {
 
     /// A guess of all work for the query.
     fn estimated_work(&self) -> u64 {
-        // The limits of the attempt are enough for a fetch that only reads documents.
-        if matches!(self.query.fetch, Fetch::Keys(_)) {
+        // The limits of the attempt are enough for a fetch whose work follows its page.
+        let fetch = &self.query.fetch;
+        if matches!(fetch, Fetch::Keys(_)) || self.request.is_later_page(fetch) {
             return 0;
         }
         let estimate = self.index.estimate(&self.request);

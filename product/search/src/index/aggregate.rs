@@ -25,7 +25,7 @@ use roaring::RoaringBitmap;
 use super::Index;
 use super::column_groups::GroupColumns;
 use super::search::read;
-use super::select::QueryEvaluation;
+use super::select::{QueryEvaluation, set_of};
 use crate::aggregate::{
     Budget, Collector, Input, Memory, Need, Pipeline, Slots, Source, Stored, Window,
 };
@@ -36,7 +36,7 @@ use crate::part::Writer;
 use crate::request::Search;
 use crate::score::Statistics;
 use crate::value::Value;
-use crate::work::{BYTE, LOOKUP, STEP};
+use crate::work::{BYTE, LOOKUP, STEP, Work};
 
 /// The work of finding the entry of a match. Matches come in the order of the entries.
 const MATCH_WORK: u64 = 2 * STEP;
@@ -48,6 +48,8 @@ const DOCUMENT_WORK: u64 = 4 * LOOKUP;
 const KEY_STEP_WORK: u64 = 4 * STEP;
 /// The usual work of a step for one row, for estimates.
 const USUAL_STEP_WORK: u64 = LOOKUP;
+/// A cursor's later page looks at all matches only if there are at most this many for each row.
+const MATCHES_PER_ROW_MAX: u64 = 16;
 /// The matches that are scored together, so that the scores of all need no memory.
 const SCORED_IDS_MAX: usize = 1 << 14;
 
@@ -78,11 +80,12 @@ struct Stream<'a> {
 
 impl<'a> QueryEvaluation<'a> {
     /// Appends the part for `matches`, and returns the ids of that part's rows, in their order.
-    /// Fails if the part or the collector's memory passes `bytes_max`.
+    /// Without `matches`, finds those of a cursor's later page. Fails if the part or the
+    /// collector's memory passes `bytes_max`.
     pub(super) fn aggregate<'s>(
         &mut self,
         aggregation: Aggregation<'s>,
-        matches: &RoaringBitmap,
+        matches: Option<&RoaringBitmap>,
         bytes_max: Option<usize>,
         writer: &mut Writer,
     ) -> Result<Vec<u32>>
@@ -93,19 +96,27 @@ impl<'a> QueryEvaluation<'a> {
         let (inputs, mut further_inputs): (Vec<_>, Vec<_>) =
             pipeline.inputs().iter().partition(|input| input.need == Need::Collector);
         further_inputs.retain(|input| !(window.loads_late && input.is_late()));
+        // A later page repeats the total of the first.
+        let total = matches.map_or(0, |matches| matches.len() as usize);
         let mut stream = Stream {
-            collector: Collector::new(pipeline, matches.len() as usize, window, self.index.seed),
+            collector: Collector::new(pipeline, total, window, self.index.seed),
             inputs,
             documents,
             memory: Memory::up_to(bytes_max),
             slots: Slots::default(),
             passed: window.after,
         };
-        if let Some(statistics) = statistics {
-            self.stream_with_scores(&mut stream, matches, search, statistics)?;
-        } else if !self.stream_by_key(&mut stream, matches)? {
-            let rest = self.group_by_columns(&mut stream, matches)?;
-            rest.iter().try_for_each(|id| self.offer(&mut stream, id, 0.0))?;
+        match (matches, statistics) {
+            (None, _) => self.stream_in_runs(&mut stream, search, statistics)?,
+            (Some(matches), Some(statistics)) => {
+                self.stream_with_scores(&mut stream, matches, search, statistics)?;
+            }
+            (Some(matches), None) => {
+                if !self.stream_by_key(&mut stream, matches)? {
+                    let rest = self.group_by_columns(&mut stream, matches)?;
+                    rest.iter().try_for_each(|id| self.offer(&mut stream, id, 0.0))?;
+                }
+            }
         }
 
         let Stream { collector, mut memory, .. } = stream;
@@ -121,6 +132,54 @@ impl<'a> QueryEvaluation<'a> {
         }
         writer.check_size(bytes_max)?;
         Ok(ids)
+    }
+
+    /// The matches for a cursor's later page, unless finding or scoring all would cost far more
+    /// than the page.
+    pub(super) fn matches_if_few(
+        &mut self,
+        search: &Search,
+        window: Window<'_>,
+    ) -> Result<Option<RoaringBitmap>> {
+        self.query.parse_shapes(self.work)?;
+        let matches_max = window.rows_max.unwrap_or(1) as u64 * MATCHES_PER_ROW_MAX;
+        let mut trial = Work::up_to(matches_max * USUAL_STEP_WORK);
+        let matches = QueryEvaluation::new(self.index, self.query, &mut trial)
+            .and_then(|mut it| it.select(&it.query.filter, &it.index.live));
+        self.work.spend(1, trial.done().min(matches_max * USUAL_STEP_WORK))?;
+        Ok(matches.ok().filter(|matches| !search.is_scored() || matches.len() <= matches_max))
+    }
+
+    /// Tests the query on ever longer runs of keys, in their order, until the page is full.
+    fn stream_in_runs<'s>(
+        &mut self,
+        stream: &mut Stream<'s>,
+        search: &Search,
+        statistics: Option<&Statistics>,
+    ) -> Result<()>
+    where
+        'a: 's,
+    {
+        let Self { index, query, .. } = *self;
+        let start = stream.passed.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut ids = index.ids.range::<[u8], _>((start, Bound::Unbounded)).map(|(_, id)| *id);
+        let mut run_len = stream.collector.rows_wanted_by_key().unwrap_or(usize::MAX);
+        while stream.collector.rows_wanted_by_key() != Some(0) {
+            let run: Vec<u32> = ids.by_ref().take(run_len).collect();
+            if run.is_empty() {
+                break;
+            }
+            self.work.spend(run.len(), KEY_STEP_WORK)?;
+            let matches = self.select(&query.filter, &set_of(run, &index.live))?;
+            match statistics {
+                Some(statistics) => {
+                    self.stream_with_scores(stream, &matches, search, statistics)?
+                }
+                None => matches.iter().try_for_each(|id| self.offer(stream, id, 0.0))?,
+            }
+            run_len = run_len.saturating_mul(2);
+        }
+        Ok(())
     }
 
     /// Walks the keys in their order while that promises to fill the page sooner than a visit to

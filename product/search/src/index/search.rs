@@ -156,11 +156,15 @@ impl<'a> QueryEvaluation<'a> {
             Fetch::Keys(keys) => return loader.write_keys(keys, self.work, writer),
             Fetch::Statistics | Fetch::Page => return Err(Error::MalformedPart),
         };
-        let matches = self.matches(inputs)?;
+        let matches = if search.is_later_page(fetch) {
+            self.matches_if_few(search, window)?
+        } else {
+            Some(self.matches(inputs)?)
+        };
         let statistics = self.statistics_for(search, inputs)?;
         let statistics = statistics.as_ref();
         let aggregation = Aggregation { search, pipeline, window, statistics, documents };
-        let ids = self.aggregate(aggregation, &matches, bytes_max, writer)?;
+        let ids = self.aggregate(aggregation, matches.as_ref(), bytes_max, writer)?;
         if let Fetch::Hits(asked) = fetch {
             // The collector's part gets a length in front, so that the origin finds the late values
             // after it.

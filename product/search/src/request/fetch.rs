@@ -15,6 +15,7 @@
 
 use std::ops::Range;
 
+use super::Search;
 use crate::error::{Error, Result};
 use crate::part::{Reader, Writer};
 
@@ -51,6 +52,14 @@ pub struct Hits {
     pub(crate) rows_max: Option<usize>,
     /// The last key that such a cursor has passed.
     pub(crate) after: Option<Vec<u8>>,
+}
+
+impl Search {
+    /// Whether a fetch continues after a key, and the query can be tested on a few documents alone.
+    /// The nearest vectors depend on all documents.
+    pub(crate) fn is_later_page(&self, fetch: &Fetch) -> bool {
+        matches!(fetch, Fetch::Hits(hits) if hits.after.is_some()) && self.query.probes.is_empty()
+    }
 }
 
 impl Fetch {

@@ -215,6 +215,11 @@ impl Request {
         }
     }
 
+    /// Whether a fetch is a cursor's later page whose cost follows the page, not the matches.
+    pub fn is_later_page(&self, fetch: &Fetch) -> bool {
+        self.search().is_some_and(|search| search.is_later_page(fetch))
+    }
+
     /// The search whose terms score, and which has the options of the whole command.
     pub(crate) fn search(&self) -> Option<&Search> {
         self.searches().first()

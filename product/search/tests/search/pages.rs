@@ -90,6 +90,33 @@ fn all_pages_of_a_cursor_equal_one_reply() {
 }
 
 #[test]
+fn later_page_of_a_cursor_costs_the_same_in_a_larger_index() {
+    for query in ["@n:[0,+inf]", "\"cat,cat\"|cat", "cat ADDSCORES"] {
+        let [small, large] = [2_000, 20_000].map(|documents| {
+            let cluster = numbered(documents, 1);
+            let request = loading(&cluster, query, "WITHCURSOR COUNT 5");
+            let first = cluster.rounds(cluster.gatherer(&request), false).expect("a page");
+            let Some(CursorUpdate::Opens(cursor)) = first.sequel else { panic!("no cursor") };
+            let mut gatherer = cluster.gatherer(&request);
+            gatherer.resume(&cursor.portion(5)).expect("the portion is whole");
+            let inputs = Inputs { fetch: Some(&gatherer.fetch(0)), ..Inputs::default() };
+            cluster.shards[0].search(&request, &cluster, inputs).expect("a part").work
+        });
+        assert!(large < 2 * small, "{query}: {small} and {large}");
+    }
+}
+
+#[test]
+fn pages_of_a_cursor_over_many_matches_have_the_rows_of_one_reply() {
+    let cluster = numbered(600, 2);
+    for query in ["@n:[100,500]", "cat ADDSCORES", "-@n:[3,590]"] {
+        let request = |options| loading(&cluster, query, options);
+        let whole = cluster.expected(&request("TIMEOUT 0"), false).expect("a reply");
+        assert_eq!(pages(&cluster, &request("WITHCURSOR COUNT 2")).concat(), rows_of(&whole));
+    }
+}
+
+#[test]
 fn cursor_holds_no_value_that_only_the_reply_shows() {
     let mut cluster = numbered(0, 2);
     for number in 0..50 {
@@ -203,6 +230,13 @@ fn pages(cluster: &Cluster, request: &Request) -> Vec<Vec<Value>> {
 fn rows_of(reply: &[u8]) -> Vec<Value> {
     let Ok(Some((Value::Array(mut elements), _))) = parse_value(reply) else { panic!("no array") };
     elements.split_off(1)
+}
+
+/// An aggregation that loads `n`. A comma in the query stands for a space.
+fn loading(cluster: &Cluster, query: &str, options: &str) -> Request {
+    let mut words = words(&format!("i {query} LOAD 1 n {options}"));
+    words[1] = words[1].iter().map(|it| if *it == b',' { b' ' } else { *it }).collect();
+    cluster.request(Verb::Aggregate, &words).expect("the query is valid")
 }
 
 fn numbered(documents: usize, shards: u64) -> Cluster {
