@@ -31,7 +31,10 @@ impl Clients {
             let Some(caller) = self.connections.get(conn) else { return Start::Done };
             let message = message_of(kind, caller.client.args());
             // No request queue limits messages.
-            if self.connections.has_congested_link() || self.pubsub.delays(facts, &message) {
+            if self.connections.has_congested_link()
+                || self.connections.is_copying_messages()
+                || self.pubsub.delays(facts, &message)
+            {
                 if last_ticket.is_none() {
                     return Start::Wait(Wait::Capacity);
                 }

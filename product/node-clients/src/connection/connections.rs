@@ -22,6 +22,7 @@ use super::monitors::Monitors;
 use super::output_buffers::OutputBuffers;
 use super::replanning::Replanning;
 use super::schedule::{Connection, Schedule};
+use super::shared_messages::SharedMessages;
 use super::{Client, Conversion};
 use crate::connection::Census;
 
@@ -38,6 +39,7 @@ pub struct Connections {
     pub long_requests: LongRequests,
     /// The limits on replies that wait for their clients.
     pub output_buffers: OutputBuffers,
+    pub(super) shared_messages: SharedMessages,
     pub(super) holdings: ClientMemory,
     pub(super) idle: IdleClients,
     pub(super) monitors: Monitors,
@@ -167,6 +169,11 @@ impl Connections {
 
     /// The time of the next timer: the end of a pause, or a sweep for idle clients.
     pub(crate) fn deadline(&self) -> Time {
-        self.schedule.pause.deadline().min(self.idle.deadline()).min(self.stall.deadline())
+        self.schedule
+            .pause
+            .deadline()
+            .min(self.idle.deadline())
+            .min(self.stall.deadline())
+            .min(self.shared_messages.deadline())
     }
 }

@@ -63,7 +63,8 @@ impl Connections {
             }
             self.holdings = sum;
         }
-        (self.holdings.requests, self.holdings.replies + self.output_buffers.bytes())
+        let unsent = self.output_buffers.bytes() + self.shared_messages.bytes();
+        (self.holdings.requests, self.holdings.replies + unsent)
     }
 
     /// Frees the large buffers that hold nothing.

@@ -76,6 +76,7 @@ mod replies;
 mod replying;
 pub mod schedule;
 mod session;
+mod shared_messages;
 mod slow_clients;
 pub mod started;
 mod subscriptions;

@@ -49,6 +49,9 @@ impl Connections {
     #[inline]
     pub(crate) fn begin_flush(&mut self) {
         self.flush_monitors();
+        if self.is_copying_messages() {
+            self.copy_chunks();
+        }
         // The driver is about to get these bytes, and reports those that stay unsent.
         self.output_buffers.unflushed = 0;
         self.schedule.end_turn();
@@ -74,6 +77,9 @@ impl Connections {
             let must_send = caller.client.has_output();
             let mut bytes = if must_send { io.pool.short() } else { Vec::new() };
             let is_over = caller.client.take_output(&mut bytes) || caller.should_close();
+            let backlog_bytes = caller.client.replies.backlog_bytes();
+            // A client that reads gets its backlog first.
+            let is_over = is_over && (backlog_bytes == 0 || caller.client.unsent() > 0);
             let mut closing = is_over.then_some(Closing::Orderly);
             if caller.client.has_errors() {
                 stats.commands.add_errors(caller.client.take_errors());
@@ -89,7 +95,7 @@ impl Connections {
                 if caller.is_waiting() {
                     self.schedule.wake(conn);
                 }
-                let unsent = caller.client.unsent() + bytes.len();
+                let unsent = caller.client.unsent() + bytes.len() + backlog_bytes;
                 if unsent > SOCKET_BYTES && caller.exceeds_hard_limit(settings, unsent) {
                     closing = Some(OVER_HARD_LIMIT);
                 } else {
@@ -99,7 +105,7 @@ impl Connections {
             } else {
                 // Messages pile up behind a `SUBSCRIBE` whose reply waits, and the driver sees none
                 // of them. So the limit applies to these bytes too.
-                let barred = caller.client.replies.barred_bytes();
+                let barred = caller.client.replies.barred_bytes() + backlog_bytes;
                 if barred > SOCKET_BYTES && caller.exceeds_hard_limit(settings, barred) {
                     closing = Some(OVER_HARD_LIMIT);
                 }

@@ -57,7 +57,7 @@ pub struct OutputBuffers {
     /// The congested links.
     links: BTreeMap<ConnId, Unsent>,
     /// Whether a buffer has grown since the last check.
-    has_grown: bool,
+    pub(super) has_grown: bool,
     /// The time of the last check of the soft limits.
     checked_at: Time,
 }
@@ -143,10 +143,13 @@ impl Connections {
         has_progressed: bool,
         now: Time,
     ) {
-        let buffers = &mut self.output_buffers;
         let new = Unsent { bytes: 0, progress_at: now, over_since: None };
         let backlog = if let Some(caller) = self.callers.get_mut(&conn) {
             caller.client.set_unsent(bytes);
+            if caller.client.replies.backlog.is_some() {
+                self.continue_backlog(conn);
+            }
+            let buffers = &mut self.output_buffers;
             if bytes == 0 {
                 return buffers.remove(conn);
             }
@@ -157,10 +160,10 @@ impl Connections {
         } else if bytes > LINK_CONGESTED_BYTES
             && io.peers.map.values().any(|it| it.link == Some(conn))
         {
-            buffers.links.entry(conn).or_insert(new)
+            self.output_buffers.links.entry(conn).or_insert(new)
         } else {
             // The congestion is over, so the publishers may go on.
-            if buffers.links.remove(&conn).is_some() {
+            if self.output_buffers.links.remove(&conn).is_some() {
                 self.release_throttled();
             }
             return;
@@ -196,6 +199,9 @@ impl Connections {
         // excess too.
         let limit = facts.budget.readers_share() - 1;
         excess.clients.extend(self.take_over_total_limit(limit, BUDGET_STUCK_MICROS, now));
+        excess
+            .clients
+            .extend(self.longest_backlogs(limit).iter().map(|it| (*it, OVER_TOTAL_LIMIT)));
         excess.links = self.take_stalled_links(io, now);
         excess
     }
@@ -204,9 +210,10 @@ impl Connections {
     fn take_over_soft_limit(&mut self, settings: &Settings, now: Time) -> Vec<(ConnId, Closing)> {
         let mut late = Vec::new();
         for (conn, backlog) in &mut self.output_buffers.clients {
-            let is_subscriber = self.callers.get(conn).is_some_and(|it| it.subscriptions.has_any());
-            let limit = settings.output_limit(is_subscriber);
-            if limit.soft_bytes == 0 || (backlog.bytes as u64) < limit.soft_bytes {
+            let Some(caller) = self.callers.get(conn) else { continue };
+            let limit = settings.output_limit(caller.subscriptions.has_any());
+            let bytes = backlog.bytes + caller.client.replies.backlog_bytes();
+            if limit.soft_bytes == 0 || (bytes as u64) < limit.soft_bytes {
                 backlog.over_since = None;
             } else if now.since(*backlog.over_since.get_or_insert(now))
                 > limit.soft_seconds.saturating_mul(1_000_000)

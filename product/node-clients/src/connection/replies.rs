@@ -25,6 +25,7 @@ use flotilla_kv::command::Route;
 use flotilla_kv::execute::charge;
 use flotilla_resp::{downgrade, encode};
 
+use super::shared_messages::Backlog;
 use super::{Protocol, StartedCommand};
 use crate::stats::timing::TimedCommand;
 
@@ -85,6 +86,8 @@ impl Conversion {
 /// The queue of a connection's replies.
 #[derive(Debug, Default)]
 pub(super) struct Replies {
+    /// The output before `ready`, while the client has shared messages to get.
+    pub(super) backlog: Option<Box<Backlog>>,
     /// The bytes ready to send, already in the protocol of their requests.
     ready: Vec<u8>,
     /// Replies that are queued behind a waiting reply slot.
@@ -142,6 +145,20 @@ impl Replies {
         } else {
             write_as(protocol.into(), resp3, &mut self.ready);
         }
+    }
+
+    /// Takes the ready bytes, followed by the start of a push message whose items are strings.
+    pub(super) fn take_with_head(&mut self, protocol: Protocol, resp3: &[u8]) -> Vec<u8> {
+        let mut bytes = std::mem::take(&mut self.ready);
+        bytes.push(if protocol == Protocol::Resp3 { b'>' } else { b'*' });
+        bytes.extend(resp3.iter().skip(1));
+        bytes.shrink_to_fit();
+        bytes
+    }
+
+    /// The bytes that wait in and behind the backlog.
+    pub(super) fn backlog_bytes(&self) -> usize {
+        self.backlog.as_ref().map_or(0, |backlog| backlog.bytes + self.ready.len())
     }
 
     /// Holds back all later replies and pushes. No reply may be outstanding: such a command starts
@@ -349,12 +366,22 @@ impl Replies {
 
     /// Whether bytes are ready to send.
     pub(super) fn has_ready(&self) -> bool {
-        !self.ready.is_empty()
+        match &self.backlog {
+            None => !self.ready.is_empty(),
+            Some(backlog) => !backlog.chunk.is_empty(),
+        }
     }
 
     /// Appends the ready bytes to `out`. If `out` is empty, swaps the buffers instead, which saves
     /// a copy.
     pub(super) fn take(&mut self, out: &mut Vec<u8>) {
+        if let Some(backlog) = &mut self.backlog {
+            out.extend(std::mem::take(&mut backlog.chunk));
+            if backlog.bytes > 0 {
+                return;
+            }
+            self.backlog = None;
+        }
         if out.is_empty() && !self.ready.is_empty() {
             std::mem::swap(out, &mut self.ready);
         } else {

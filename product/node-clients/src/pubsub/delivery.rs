@@ -11,6 +11,8 @@
 //!
 //! Invariant: a batch that the budget has interrupted goes on before any other.
 
+use std::cell::LazyCell;
+
 use flotilla_kv::rare::Limit;
 use flotilla_kv::scripts::Message;
 use flotilla_node_base::event::PortKind;
@@ -29,6 +31,10 @@ use crate::connection::Connections;
 pub const BYTES_PER_TURN: usize = 4 << 20;
 /// The fixed cost of a message for one receiver, in bytes.
 const MESSAGE_COST_BYTES: usize = 128;
+/// Once the copies of a message take this many bytes, its further subscribers share one.
+const COPIED_BYTES_MAX: usize = 1 << 20;
+/// Sharing a shorter message would save little.
+const SHARED_BYTES_MIN: usize = 1 << 10;
 /// A batch waits this long for a gap to be covered, microseconds. Replicas tell their positions at
 /// each tick.
 const GAP_MICROS_MAX: u64 = 1_000_000;
@@ -114,7 +120,7 @@ impl PubSub {
             match item.2 {
                 ChannelUpdate::Message(_) | ChannelUpdate::ForeignEvent(_) if is_copy => {}
                 ChannelUpdate::Message(_) | ChannelUpdate::ForeignEvent(_) => {
-                    if !self.has_budget() {
+                    if !self.has_budget() || env.connections.is_copying_messages() {
                         break Progress::Interrupted;
                     }
                     if let Some((audience, message)) = message_in(item) {
@@ -179,7 +185,7 @@ impl PubSub {
         audience: Audience,
         message: &Message,
     ) {
-        self.spent_bytes += cost_of(message);
+        self.spent_bytes += cost_of(message) + self.subscribers.take_compared_bytes();
         let topic = channel_topic(message.is_sharded);
         let channel = &message.channel[..];
         if self.joining.has_local() {
@@ -189,22 +195,41 @@ impl PubSub {
             return;
         }
         let key = key_of_event(message);
+        let mut copies_left = copies_of(message);
+        let mut shared = None;
         for (topic, name) in self.subscribers.names_for(topic, channel) {
             let Some(conns) = self.subscribers.local(topic).get(name) else { continue };
-            let push = encode_push(topic, name, message);
+            let push = LazyCell::new(|| encode_push(topic, name, message));
+            let head = LazyCell::new(|| encode_head(topic, name, channel, 0));
             self.spent_bytes += conns.len() * cost_of(message);
             for &conn in conns {
                 // A closed client with many subscriptions stays in the table for some turns.
-                if let Some(caller) = connections.get_mut(conn)
-                    && (audience == Audience::All || caller.client.port_kind() == PortKind::Plain)
-                    && key.is_none_or(|key| caller.client.user().may_access_key(key))
+                let Some(caller) = connections.get_mut(conn) else { continue };
+                if (audience != Audience::All && caller.client.port_kind() != PortKind::Plain)
+                    || key.is_some_and(|key| !caller.client.user().may_access_key(key))
                 {
+                    continue;
+                }
+                if copies_left > 0 {
+                    copies_left -= 1;
                     caller.client.push(&push);
                     connections.schedule_flush(conn);
+                } else {
+                    let tail =
+                        shared.get_or_insert_with(|| connections.share(encode_tail(message)));
+                    connections.push_shared(conn, &head, tail);
                 }
             }
         }
     }
+}
+
+/// The number of subscribers that get a copy of their own. The simulator may let all share one.
+fn copies_of(Message { message, .. }: &Message) -> usize {
+    if message.len() < Limit::DeliveredBytes.of(SHARED_BYTES_MIN, 1) {
+        return usize::MAX;
+    }
+    Limit::DeliveredBytes.of(1 + COPIED_BYTES_MAX / message.len(), 0)
 }
 
 /// The topic of a channel or a shard channel.
@@ -223,17 +248,31 @@ pub(crate) fn encode_push(
     name: &[u8],
     Message { channel, message, .. }: &Message,
 ) -> Vec<u8> {
-    let words: &[&[u8]] = match topic {
-        Topic::Channel => &[b"message", channel, message],
-        Topic::Pattern => &[b"pmessage", name, channel, message],
-        Topic::ShardChannel => &[b"smessage", channel, message],
-    };
-    let mut push = Vec::with_capacity(name.len() + channel.len() + message.len() + 64);
-    encode::push_header(&mut push, words.len());
-    for word in words {
-        encode::bulk(&mut push, word);
-    }
+    let mut push = encode_head(topic, name, channel, message.len());
+    encode::bulk(&mut push, message);
     push
+}
+
+/// Encodes such a push up to the message itself, with room for this many more bytes.
+fn encode_head(topic: Topic, name: &[u8], channel: &[u8], spare_bytes: usize) -> Vec<u8> {
+    let words: &[&[u8]] = match topic {
+        Topic::Channel => &[b"message", channel],
+        Topic::Pattern => &[b"pmessage", name, channel],
+        Topic::ShardChannel => &[b"smessage", channel],
+    };
+    let mut head = Vec::with_capacity(name.len() + channel.len() + spare_bytes + 64);
+    encode::push_header(&mut head, words.len() + 1);
+    for word in words {
+        encode::bulk(&mut head, word);
+    }
+    head
+}
+
+/// Encodes the rest of such a push, which is equal for all subscribers.
+fn encode_tail(Message { message, .. }: &Message) -> Vec<u8> {
+    let mut tail = Vec::with_capacity(message.len() + 32);
+    encode::bulk(&mut tail, message);
+    tail
 }
 
 /// The message in an item, with its audience; `None` for other items.

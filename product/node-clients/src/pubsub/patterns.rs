@@ -7,13 +7,16 @@
 //! pattern's literal part, down to nothing, but must never contain a byte that a matching channel
 //! could lack. `subscribers.rs` keeps the patterns of all nodes here.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 
 use flotilla_kv::execute::Glob;
 
 /// The most bytes of each end that the index uses.
 const END_BYTES_MAX: usize = 64;
+
+/// The fixed cost of comparing a channel with a pattern, in bytes.
+const COMPARISON_BYTES: usize = 128;
 
 /// The patterns with equal ends. A pattern is compiled when a channel first has these ends.
 type Bucket = BTreeMap<Vec<u8>, OnceCell<Option<Glob>>>;
@@ -23,6 +26,8 @@ type Bucket = BTreeMap<Vec<u8>, OnceCell<Option<Glob>>>;
 pub(super) struct Patterns {
     /// By the lengths of the two ends, then by the bytes of both.
     buckets: BTreeMap<(usize, usize), BTreeMap<Vec<u8>, Bucket>>,
+    /// The work of the comparisons so far, in bytes of messages that take as long to deliver.
+    compared_bytes: Cell<usize>,
 }
 
 impl Patterns {
@@ -49,6 +54,11 @@ impl Patterns {
         }
     }
 
+    /// Returns and resets the work of the comparisons.
+    pub(super) fn take_compared_bytes(&self) -> usize {
+        self.compared_bytes.take()
+    }
+
     /// The patterns that match a channel, in ascending order.
     pub(super) fn matching(&self, channel: &[u8]) -> Vec<&[u8]> {
         let mut found = Vec::new();
@@ -60,6 +70,7 @@ impl Patterns {
             ends.extend_from_slice(start);
             ends.extend_from_slice(end);
             for (pattern, glob) in by_ends.get(&ends).into_iter().flatten() {
+                self.compared_bytes.update(|bytes| bytes + COMPARISON_BYTES + channel.len());
                 let glob = glob.get_or_init(|| Glob::new(pattern, usize::MAX));
                 if glob.as_ref().is_some_and(|glob| glob.matches(channel)) {
                     found.push(pattern.as_slice());

@@ -149,6 +149,11 @@ impl Subscribers {
         })
     }
 
+    /// Returns and resets the work of matching channels with patterns, as bytes of messages.
+    pub(super) fn take_compared_bytes(&self) -> usize {
+        self.patterns.take_compared_bytes()
+    }
+
     /// The names under which a subscriber gets a message: the channel, and the matching patterns.
     #[inline]
     pub(super) fn names_for<'a>(

@@ -262,3 +262,51 @@ fn waiting_subscriber_is_closed_at_its_output_limit() {
     assert!(outputs.iter().any(|it| matches!(it, Output::Abort { conn: LISTENER })));
     host.carry_out_all(outputs, write);
 }
+
+/// Handles an event, ends the turn, and returns the bytes that each client is sent.
+fn sent_in_turn(host: &mut Host, event: Event<'_>) -> BTreeMap<ConnId, Vec<u8>> {
+    let mut outputs = Vec::new();
+    host.node.handle(host.now, event);
+    assert!(host.node.end_turn(host.now, &mut outputs).is_none(), "nothing is written");
+    let sent = outputs.into_iter().filter_map(|output| match output {
+        Output::Send { conn, bytes } => Some((conn, bytes)),
+        _ => None,
+    });
+    sent.collect()
+}
+
+#[test]
+fn subscribers_of_a_long_message_get_it_in_chunks_before_the_next() {
+    let mut host = Host::start(None, BTreeMap::new());
+    let listeners: Vec<_> = (100..400).map(ConnId).collect();
+    for listener in &listeners {
+        host.ask_as(*listener, "SUBSCRIBE news");
+    }
+    let long = "x".repeat(200_000);
+    let bytes =
+        format!("*3\r\n$7\r\nPUBLISH\r\n$4\r\nnews\r\n$200000\r\n{long}\r\nPUBLISH news a\r\n");
+    let mut sent =
+        sent_in_turn(&mut host, Event::Received { conn: CLIENT, bytes: bytes.as_bytes() });
+    let mut received: BTreeMap<ConnId, Vec<u8>> = BTreeMap::new();
+    for _ in 0..30 {
+        assert!(sent.values().map(Vec::len).sum::<usize>() < 6 << 20);
+        for (conn, bytes) in sent {
+            received.entry(conn).or_default().extend(bytes);
+        }
+        sent = sent_in_turn(&mut host, Event::Wake);
+    }
+    let head = "*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n";
+    let expected = format!("{head}$200000\r\n{long}\r\n{head}$1\r\na\r\n");
+    assert!(listeners.iter().all(|listener| received[listener] == expected.as_bytes()));
+    assert_eq!(received[&CLIENT], b":300\r\n:300\r\n");
+}
+
+#[test]
+fn turn_ends_after_many_comparisons_with_patterns() {
+    let mut host = Host::start(None, BTreeMap::new());
+    let patterns: Vec<_> = (0..5_000).map(|number| format!("*{number}*")).collect();
+    host.ask_as(LISTENER, &format!("PSUBSCRIBE {}", patterns.join(" ")));
+    let bytes = "PUBLISH news a\r\n".repeat(100);
+    let sent = sent_in_turn(&mut host, Event::Received { conn: CLIENT, bytes: bytes.as_bytes() });
+    assert!(sent[&CLIENT].len() < 20 * ":0\r\n".len(), "{} bytes", sent[&CLIENT].len());
+}
