@@ -49,6 +49,7 @@ mod scripts;
 mod state_hash;
 mod trial;
 mod two_phase;
+mod witness;
 
 use std::collections::VecDeque;
 
@@ -80,6 +81,7 @@ pub use history::{Commit, Participation, Prepare, TransactionHistory};
 pub use reads::ReadOutcome;
 pub use state_hash::{CHECKPOINT_INTERVAL, Diverged};
 pub use trial::{LongScript, TrialVerdict};
+pub use witness::{RequestKey, RunningRequest, Witness};
 
 /// Maximum number of expired keys that one entry purges, plus two for each of its commands and for
 /// each key that those give an expiry.

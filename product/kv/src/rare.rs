@@ -9,10 +9,16 @@
 
 use std::cell::Cell;
 
+use crate::entry::ChunkCommand;
+
 /// Gets a branch and its condition, and returns whether the branch is taken.
 pub type Chooser = fn(Branch, bool) -> bool;
 
+/// Gets the commands of a request, and panics if the request must end its process.
+pub type Killer = fn(&[ChunkCommand<'_>]);
+
 thread_local! {
+    static KILLER: Cell<Option<Killer>> = const { Cell::new(None) };
     static CHOOSER: Cell<Option<Chooser>> = const { Cell::new(None) };
     /// One bit for each [`Limit`], so there can be at most 64.
     static SHRUNK: Cell<u64> = const { Cell::new(0) };
@@ -42,6 +48,19 @@ pub fn may_panic() {
     if let Some(steps) = STEPS_BEFORE_PANIC.get() {
         STEPS_BEFORE_PANIC.set(steps.checked_sub(1));
         assert!(steps > 0, "a test has asked for this panic");
+    }
+}
+
+/// Sets or removes this thread's killer.
+pub fn set_killer(killer: Option<Killer>) {
+    KILLER.set(killer);
+}
+
+/// Marks the start of a script or of a step of a transaction, at which a test may end the process.
+#[inline]
+pub(crate) fn may_die(request: &[ChunkCommand<'_>]) {
+    if let Some(killer) = KILLER.get() {
+        killer(request);
     }
 }
 

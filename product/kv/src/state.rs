@@ -17,6 +17,7 @@ use flotilla_lua::Interrupt;
 
 use crate::hashing::hash_words;
 use crate::keyspace::{BEFORE_ANY_EXPIRY_MS, KeyBackup, Keyspace};
+use crate::machine::Witness;
 use crate::metadata::Metadata;
 use crate::scripts::{Attempt, Budget, ScriptCache};
 use crate::transactions::{LockQueue, LockSet, ReplayContext, Transactions};
@@ -66,6 +67,8 @@ pub(crate) struct EntryContext {
     pub(crate) attempt: Option<Box<Attempt>>,
     /// The budget of that attempt's long scripts.
     pub(crate) budget: Budget,
+    /// Names the entry's requests to the host, and refuses the skipped ones.
+    pub(crate) witness: Option<Box<Witness>>,
 }
 
 /// The parts of a shard's state that reads use.

@@ -142,6 +142,14 @@ impl Machine {
                             is_within_group = false;
                             break;
                         }
+                        // A skipped group consumes further commands too.
+                        if execution.state.context.witness.is_some()
+                            && !is_within_group
+                            && execution.refuses_next(command, &mut commands, &mut sink)
+                        {
+                            follows_group = true;
+                            break;
+                        }
                         // No key is locked, so a group needs no common check of locks. Its commands
                         // run one by one, and are atomic since one entry has them all.
                         is_within_group = command.joined;

@@ -108,7 +108,10 @@ impl Execution<'_> {
             && !is_of_move(group)
         {
             // Nothing is locked here, and the group locks nothing.
-            return self.execute_all(group, sink);
+            if !self.refuses_skipped(group, sink) {
+                self.execute_all(group, sink);
+            }
+            return;
         }
         let locks = locks_of(
             self.state,
@@ -230,7 +233,7 @@ impl Execution<'_> {
         sink: &mut AnswerSink<'_>,
     ) {
         // Keys may have moved while the group was waiting.
-        if self.refuses_outdated(group, sink) {
+        if self.refuses_outdated(group, sink) || self.refuses_skipped(group, sink) {
             return;
         }
         if is_of_move(group) {

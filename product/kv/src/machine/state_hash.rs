@@ -96,6 +96,9 @@ impl Machine {
     /// kept.
     pub(super) fn compare(&self, check: Option<(u64, u64)>) -> Result<(), Diverged> {
         let Some((index, theirs)) = check else { return Ok(()) };
+        if self.state.context.witness.as_ref().is_some_and(|it| it.ignores_state_hash) {
+            return Ok(());
+        }
         match self.checkpoints.iter().rfind(|&&(at, _)| at == index) {
             Some(&(_, own)) if own != theirs => Err(Diverged { index, own, theirs }),
             // Without a checkpoint at that index, the replica has nothing to compare.
